@@ -1,6 +1,7 @@
 //! Reads the files that the command line names; a folder gives its `*.hcl` and `*.json`, by name, not deeper.
 
 use std::fs;
+use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use crate::problem::{Place, Problem};
@@ -46,11 +47,17 @@ fn is_configuration(path: &Path) -> bool {
 }
 
 fn read_one(path: &Path) -> Result<Source, Problem> {
-    let size = fs::metadata(path).map_err(|error| problem(path, format!("cannot be read: {error}")))?.len();
+    let unreadable = |error: io::Error| problem(path, format!("cannot be read: {error}"));
+    let file = fs::File::open(path).map_err(unreadable)?;
+    let size = file.metadata().map_err(unreadable)?.len();
     if size > MAX_FILE as u64 {
         return Err(problem(path, format!("the file has {size} bytes; at most {MAX_FILE} are read")));
     }
-    let text = fs::read_to_string(path).map_err(|error| problem(path, format!("cannot be read: {error}")))?;
+    // Pipes and devices have no size.
+    let text = io::read_to_string(file.take(MAX_FILE as u64 + 1)).map_err(unreadable)?;
+    if text.len() > MAX_FILE {
+        return Err(problem(path, format!("the file has more than {MAX_FILE} bytes, and no more are read")));
+    }
     Ok(Source { name: path.display().to_string(), text })
 }
 

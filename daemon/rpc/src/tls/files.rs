@@ -1,11 +1,16 @@
 //! The files of `tls { ca_file, cert_file, key_file }`: read, checked for what can be checked alone, named in errors.
 
+use std::fs::File;
+use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustls::RootCertStore;
 use rustls::pki_types::pem::{Error as PemError, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+
+/// The largest file of certificates or of a key, in bytes: all CAs that a distribution trusts have a twentieth of it.
+const MAX_FILE: u64 = 4 << 20;
 
 /// Which TLS is spoken with the certificates.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -125,9 +130,19 @@ pub(crate) struct Material {
     pub(crate) key: PrivateKeyDer<'static>,
 }
 
+/// What is in a file; a device may have no end.
+fn read(file: &Path) -> Result<Vec<u8>, PemError> {
+    let mut bytes = Vec::new();
+    File::open(file).and_then(|file| file.take(MAX_FILE + 1).read_to_end(&mut bytes)).map_err(PemError::Io)?;
+    if bytes.len() as u64 > MAX_FILE {
+        return Err(PemError::Io(io::Error::other(format!("it has more than {MAX_FILE} bytes"))));
+    }
+    Ok(bytes)
+}
+
 fn certificates(setting: &'static str, file: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let wrong = |source| TlsError::File { setting, file: file.to_owned(), source };
-    let found: Result<Vec<_>, _> = CertificateDer::pem_file_iter(file).map_err(wrong)?.collect();
+    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(file).map_err(wrong)?).collect();
     let found = found.map_err(wrong)?;
     if found.is_empty() {
         return Err(TlsError::Empty { setting, file: file.to_owned(), what: "certificate" });
@@ -143,10 +158,11 @@ impl TlsFiles {
         }
         let chain = certificates("tls.cert_file", &self.cert)?;
         let setting = "tls.key_file";
-        let key = PrivateKeyDer::from_pem_file(&self.key).map_err(|source| match source {
-            PemError::NoItemsFound => TlsError::Empty { setting, file: self.key.clone(), what: "private key" },
-            source => TlsError::File { setting, file: self.key.clone(), source },
-        })?;
+        let key =
+            read(&self.key).and_then(|bytes| PrivateKeyDer::from_pem_slice(&bytes)).map_err(|source| match source {
+                PemError::NoItemsFound => TlsError::Empty { setting, file: self.key.clone(), what: "private key" },
+                source => TlsError::File { setting, file: self.key.clone(), source },
+            })?;
         Ok(Material { roots: Arc::new(roots), chain, key })
     }
 }

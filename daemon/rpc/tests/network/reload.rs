@@ -132,6 +132,12 @@ async fn files_that_are_wrong_are_named_and_change_nothing() {
     let error = listening.network.reload(&missing).unwrap_err();
     assert!(matches!(error, TlsError::File { setting: "tls.ca_file", .. }), "{error:?}");
     assert!(error.to_string().contains("nope.pem"), "{error}");
+    for endless in
+        [TlsFiles { ca: "/dev/zero".into(), ..good.clone() }, TlsFiles { key: "/dev/zero".into(), ..good.clone() }]
+    {
+        let error = listening.network.reload(&endless).unwrap_err();
+        assert!(format!("{error:?}").contains("it has more than"), "{error:?}");
+    }
     let empty = TlsFiles { cert: good.key.clone(), ..good.clone() };
     let error = listening.network.reload(&empty).unwrap_err();
     assert!(error.to_string().contains("holds no certificate"), "{error}");
