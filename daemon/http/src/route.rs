@@ -1,6 +1,6 @@
 //! Which resource answers which path.
 //!
-//! Job ids may hold slashes, so a job's path is matched from its end.
+//! Job ids may hold slashes, so a job's path is matched from its end. A slash that came escaped belongs to the id.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -189,13 +189,15 @@ fn outside(app: &App, path: &str) -> Answered {
 
 /// A job's own paths; the id may hold slashes.
 fn job<'a>(app: &'a App, call: Call, rest: &'a str) -> Pending<'a> {
-    if let Some((id, tag)) = rest.strip_suffix("/tag").and_then(|head| head.rsplit_once("/versions/")) {
+    let without = |end: &str| rest.strip_suffix(end).filter(|_| call.uri.path().ends_with(end));
+    if let Some((id, tag)) = without("/tag").and_then(|head| head.rsplit_once("/versions/")) {
         return later(move || jobs::tag_version(app, call, id, tag));
     }
-    if let Some(id) = rest.strip_suffix("/periodic/force") {
+    if let Some(id) = without("/periodic/force") {
         return later(move || jobs::periodic_force(app, call, id));
     }
-    let Some((id, last)) = rest.rsplit_once('/').filter(|(id, _)| !id.is_empty()) else {
+    let is_apart = |last: &str| call.uri.path().rsplit('/').next() == Some(last);
+    let Some((id, last)) = rest.rsplit_once('/').filter(|(id, last)| !id.is_empty() && is_apart(last)) else {
         return later(move || jobs::one(app, call, rest));
     };
     match last {

@@ -119,3 +119,25 @@ async fn links_and_pipes_of_a_job_lead_nowhere() {
         assert!(refused.err.contains(part) && !refused.out.contains("root:"), "{path}: {refused:?}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_job_whose_id_ends_like_a_path_of_the_api_is_shown_and_stopped() {
+    let agent = Agent::dev().await;
+    for id in ["a/summary", "a/allocations", "a/periodic/force", "a/versions/1/tag"] {
+        agent.file("job.nomad.hcl", &jobs::service(id, 0, "", "exit 0"));
+        agent.ctl(&["job", "run", "-detach", "job.nomad.hcl"]).await.ok();
+        let path = format!("/v1/job/{}", nomadd_api::segment(id));
+        assert_eq!(agent.get(&path).await["ID"], id);
+        assert_eq!(agent.get(&format!("{path}/summary")).await["JobID"], id);
+        agent.ctl(&["job", "stop", "-detach", id]).await.ok();
+        assert_eq!(agent.get(&path).await["Stop"], true);
+    }
+}
+
+#[test]
+fn a_configuration_without_an_end_is_refused() {
+    let mut validate = std::process::Command::new(nomadd_tests::agent::binary("nomadd"));
+    let ended = validate.args(["config", "validate", "/dev/zero"]).output().unwrap();
+    let said = String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).into_owned();
+    assert!(ended.status.code() == Some(1) && said.contains("/dev/zero") && said.contains("more than"), "{said}");
+}
