@@ -10,6 +10,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixDatagram;
 use std::time::{Duration, Instant};
 
+use nomadd_executor::line::first_feed;
 use nomadd_executor::logs::{self, Stream};
 use nomadd_executor::spec::JournalSpec;
 
@@ -77,7 +78,7 @@ impl Journal {
     pub fn write(&mut self, stream: Stream, mut data: &[u8]) {
         let place = place(stream);
         while !data.is_empty() {
-            let end = data.iter().position(|byte| *byte == b'\n');
+            let end = first_feed(data);
             let (line, rest) = match end {
                 Some(end) => (&data[..end], &data[end + 1..]),
                 None => (data, &[][..]),

@@ -6,6 +6,7 @@
 
 pub mod cgroup;
 pub mod container;
+pub mod line;
 pub mod logs;
 pub mod process;
 pub mod record;

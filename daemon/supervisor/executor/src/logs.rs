@@ -10,6 +10,8 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use crate::line::{first_feed, last_feed};
+
 /// One of the two streams of a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Stream {
@@ -196,7 +198,7 @@ impl Writer {
     /// Appends bytes, rotating between lines where possible.
     pub fn write(&mut self, mut data: &[u8]) {
         if self.lost_line.is_some_and(|thrown| thrown < LONGEST_LOST) {
-            let end = data.iter().position(|byte| *byte == b'\n').map_or(data.len(), |newline| newline + 1);
+            let end = first_feed(data).map_or(data.len(), |newline| newline + 1);
             self.lose(&data[..end]);
             data = &data[end..];
         } else {
@@ -208,7 +210,7 @@ impl Writer {
             if data.len() <= room {
                 return self.put(data);
             }
-            let cut = match data[..room].iter().rposition(|byte| *byte == b'\n') {
+            let cut = match last_feed(&data[..room]) {
                 Some(newline) => newline + 1,
                 None if self.at_line_start && self.size > 0 => 0,
                 None if self.line_begins > 0 => match self.rest_of_line(data) {
@@ -230,7 +232,7 @@ impl Writer {
     fn rest_of_line(&self, data: &[u8]) -> Option<usize> {
         let most = (self.rotation.max_file_size + LONGEST_REST).saturating_sub(self.size);
         let most = usize::try_from(most).unwrap_or(usize::MAX);
-        let end = data.iter().take(most).position(|byte| *byte == b'\n').map(|newline| newline + 1);
+        let end = first_feed(&data[..most.min(data.len())]).map(|newline| newline + 1);
         end.or((data.len() >= most).then_some(most))
     }
 
@@ -253,7 +255,7 @@ impl Writer {
         let loss = Loss { lines, bytes: data.len() as u64 };
         self.lost += loss;
         self.unmarked += loss;
-        self.lost_line = match data.iter().rposition(|byte| *byte == b'\n') {
+        self.lost_line = match last_feed(data) {
             Some(newline) if newline + 1 == data.len() => None,
             Some(newline) => Some((data.len() - newline - 1) as u64),
             None => Some(self.lost_line.unwrap_or_default() + data.len() as u64),
@@ -294,7 +296,7 @@ impl Writer {
             match self.file.write(&data[written..]) {
                 Ok(0) => return (written, Err(io::ErrorKind::WriteZero.into())),
                 Ok(count) => {
-                    if let Some(newline) = data[written..written + count].iter().rposition(|byte| *byte == b'\n') {
+                    if let Some(newline) = last_feed(&data[written..written + count]) {
                         self.line_begins = self.size + newline as u64 + 1;
                     }
                     written += count;

@@ -1,0 +1,36 @@
+//! Finds the ends of lines in what tasks write, by libc: a loop over bytes takes longer than writing them to a file does.
+
+/// Where the first line feed is.
+pub fn first_feed(data: &[u8]) -> Option<usize> {
+    find(data, libc::memchr)
+}
+
+/// Where the last line feed is.
+pub fn last_feed(data: &[u8]) -> Option<usize> {
+    find(data, libc::memrchr)
+}
+
+type Search = unsafe extern "C" fn(*const libc::c_void, libc::c_int, libc::size_t) -> *mut libc::c_void;
+
+fn find(data: &[u8], search: Search) -> Option<usize> {
+    if data.is_empty() {
+        return None;
+    }
+    // SAFETY: both searches read no more than the bytes of the slice, and answer null or the address of one of them.
+    let found = unsafe { search(data.as_ptr().cast(), b'\n'.into(), data.len()) };
+    (!found.is_null()).then(|| found.addr() - data.as_ptr().addr())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn line_feeds_are_found_from_both_ends() {
+        for (data, first, last) in
+            [("", None, None), ("a\0b", None, None), ("\n", Some(0), Some(0)), ("a\n\0\nb", Some(1), Some(3))]
+        {
+            assert_eq!((first_feed(data.as_bytes()), last_feed(data.as_bytes())), (first, last), "{data:?}");
+        }
+    }
+}
