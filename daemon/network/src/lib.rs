@@ -10,6 +10,7 @@ pub mod files;
 pub mod fingerprint;
 pub mod namespace;
 pub mod networks;
+mod orphans;
 pub mod outcome;
 pub mod plugin;
 pub mod ports;

@@ -14,12 +14,13 @@ use std::time::Duration;
 
 use nomadd_model::spec::DNSConfig;
 use nomadd_runtime::Runtime;
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::{Mutex, OnceCell, Semaphore};
 
 use crate::chain::{Plugins, Wish};
 use crate::configuration::{self, Bridge, Configuration, ConfigurationError};
 use crate::files::{self, OwnNamespace};
 use crate::namespace::{self, NamespaceError};
+use crate::orphans::Orphans;
 use crate::plugin::{self, PluginError, PortMapping};
 use crate::ports::{Listeners, Protocol};
 use crate::record::Record;
@@ -176,6 +177,8 @@ pub struct Networks {
     current: std::sync::Mutex<BTreeMap<String, Arc<Attachment>>>,
     /// Those that are to be taken down, or of which something stayed when they were.
     left: std::sync::Mutex<BTreeSet<String>>,
+    /// Looked for when the first network with plugins is taken down.
+    orphans: OnceCell<Orphans>,
 }
 
 impl Networks {
@@ -183,7 +186,8 @@ impl Networks {
     pub fn new(config: Config, runtime: Runtime) -> Self {
         let plugins = Plugins { folders: config.plugins.clone(), limit: config.limit };
         let (permits, admitting) = (Semaphore::new(AT_A_TIME), Mutex::new(()));
-        Self { config, plugins, runtime, permits, admitting, current: Default::default(), left: Default::default() }
+        let (current, left, orphans) = Default::default();
+        Self { config, plugins, runtime, permits, admitting, current, left, orphans }
     }
 
     /// A network that is set up.
@@ -377,8 +381,11 @@ impl Networks {
             self.left().remove(id);
             return Ok(());
         }
-        let _permit = self.permits.acquire().await.map_err(|_| "the agent is shutting down".to_owned())?;
         let record = Record::read(&folder).map_err(|error| error.to_string())?;
+        if record.as_ref().is_some_and(|record| record.configuration.is_some()) {
+            self.outwait_orphans(id).await;
+        }
+        let _permit = self.permits.acquire().await.map_err(|_| "the agent is shutting down".to_owned())?;
         // Without a record nothing but the namespace can be there: it is written first.
         let wish = Wish { id: id.to_owned(), namespace: folder.join(NAMESPACE), ..Wish::default() };
         let record = record.unwrap_or_else(|| Record::new(None, wish));
@@ -393,6 +400,16 @@ impl Networks {
                 Err(reason)
             }
         }
+    }
+
+    /// Waits until no plugin that an earlier agent has called works on a network any more.
+    async fn outwait_orphans(&self, id: &str) {
+        let plugins = plugin::search_path(&self.config.plugins);
+        let find = || {
+            let plugins = plugins.clone();
+            async { self.runtime.pool.run(move || Orphans::find(&plugins)).await.unwrap_or_default() }
+        };
+        self.orphans.get_or_init(find).await.outwait(id, &plugins, self.config.limit).await;
     }
 
     /// Why something is left.

@@ -1,6 +1,9 @@
 //! Plugins that fail, hang, talk nonsense or are missing; an agent that ends half-way. The host is clean after each.
 
 use std::collections::BTreeSet;
+use std::io::Read as _;
+use std::os::unix::process::CommandExt as _;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use nomadd_network::{Kept, Mode};
@@ -121,4 +124,33 @@ fn what_an_agent_that_died_half_way_left_is_taken_down_by_the_next() {
         later.detach("a-1").await.unwrap();
         assert_eq!(world.left(), CLEAN);
     });
+}
+
+#[test]
+fn a_plugin_that_outlives_its_agent_is_waited_for_or_killed_before_its_network_is_taken_down() {
+    for (work, limit, expected) in [("sleep 2", LONG, "ADD\nDEL\n"), ("sleep 1000", Duration::from_secs(10), "DEL\n")] {
+        alone(async move |world: World| {
+            let script = r#"cat >/dev/null; [ -z "$WORK" ] || { echo; $WORK; }; [ -z "$WORK" -a $CNI_COMMAND = ADD ] || echo $CNI_COMMAND >>$0.done"#;
+            let folder = world.plugin("portmap", script);
+            let mut config = world.config();
+            config.plugins.insert(0, folder.clone());
+            world.networks(config.clone()).attach(&request("a-1", Mode::Bridge)).await.unwrap();
+            // As an agent calls it; it says when it is at work.
+            let mut orphan = Command::new(folder.join("portmap"))
+                .envs([("CNI_COMMAND", "ADD"), ("CNI_CONTAINERID", "a-1"), ("WORK", work)])
+                .env("CNI_PATH", nomadd_network::plugin::search_path(&config.plugins))
+                .stdin(Stdio::null())
+                .stdout(Stdio::piped())
+                .process_group(0)
+                .spawn()
+                .unwrap();
+            orphan.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+
+            config.limit = limit;
+            world.networks(config).detach("a-1").await.unwrap();
+            orphan.wait().unwrap();
+            assert_eq!(std::fs::read_to_string(folder.join("portmap.done")).unwrap(), expected);
+            assert_eq!(world.left(), CLEAN);
+        });
+    }
 }
