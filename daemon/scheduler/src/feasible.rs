@@ -93,7 +93,8 @@ fn check_drivers(ask: &Ask<'_>, node: &Node) -> Result<(), Reason> {
     if missing_drivers(ask, node).is_empty() { Ok(()) } else { Err("missing drivers".to_owned()) }
 }
 
-fn check_network(ask: &Ask<'_>, node: &Node) -> Result<(), Reason> {
+/// Whether a node has the kind of network that is asked for, and the host networks of its ports.
+pub(crate) fn check_network(ask: &Ask<'_>, node: &Node) -> Result<(), Reason> {
     let Some(network) = ask.network else { return Ok(()) };
     let mode = network.mode.as_str();
     if !matches!(mode, "" | "host" | "none") {
@@ -127,8 +128,13 @@ pub fn host_network(port: &Port, node: &Node) -> Option<String> {
 }
 
 fn check_volumes(ask: &Ask<'_>, node: &Node) -> Result<(), Reason> {
+    if missing_volumes(ask, node).next().is_none() { Ok(()) } else { Err("missing compatible host volumes".to_owned()) }
+}
+
+/// The host volumes that a node lacks, or has only for reading where they are to be written.
+pub(crate) fn missing_volumes<'a>(ask: &Ask<'a>, node: &Node) -> impl Iterator<Item = &'a str> {
     // A volume per allocation has the allocation's number in its name; any of them makes the node a candidate.
-    let has = |source: &str, read_only: bool, per_allocation: bool| {
+    let has = move |(source, read_only, per_allocation): (&str, bool, bool)| {
         node.host_volumes.iter().any(|(name, volume)| {
             let named = if per_allocation {
                 name.strip_prefix(source).is_some_and(|rest| rest.starts_with('[') && rest.ends_with(']'))
@@ -138,11 +144,7 @@ fn check_volumes(ask: &Ask<'_>, node: &Node) -> Result<(), Reason> {
             named && (read_only || !volume.read_only)
         })
     };
-    if ask.host_volumes.iter().all(|(source, read_only, per_allocation)| has(source, *read_only, *per_allocation)) {
-        Ok(())
-    } else {
-        Err("missing compatible host volumes".to_owned())
-    }
+    ask.host_volumes.iter().copied().filter(move |asked| !has(*asked)).map(|(source, ..)| source)
 }
 
 /// Whether the volumes of one allocation are on a node (only `per_alloc` depends on its number).

@@ -4,6 +4,9 @@
 
 use nomadd_model::Node;
 
+/// Longer names are not compared for slips of the pen, in bytes.
+const LONGEST_NAME: usize = 100;
+
 /// Where a value comes from.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Target {
@@ -77,6 +80,23 @@ impl Target {
             Self::Nothing => None,
         }
     }
+
+    /// The attribute or metadata of a node, as a job writes it, whose name is at most two slips of the pen from this one's. Names
+    /// that differ in a digit are no slips: `rack1` is not `rack2`.
+    pub fn likely_meant(&self, node: &Node) -> Option<String> {
+        let (kind, wrong, known) = match self {
+            Self::Attribute(key) => ("attr", key, &node.attributes),
+            Self::Meta(key) => ("meta", key, &node.meta),
+            _ => return None,
+        };
+        let digits = |name: &str| name.bytes().filter(u8::is_ascii_digit).collect::<Vec<_>>();
+        let near = known.keys().filter(|name| name.len() <= LONGEST_NAME && name.len().abs_diff(wrong.len()) <= 2);
+        let near = near.filter(|name| digits(name) == digits(wrong));
+        let (slips, name) = near.map(|name| (strsim::osa_distance(wrong, name), name)).min()?;
+        // `cpu.id` is no slip for `cpu.os`.
+        let last = wrong.rsplit('.').next().unwrap_or_default();
+        (slips <= 2 && 2 * slips < last.len()).then(|| format!("${{{kind}.{name}}}"))
+    }
 }
 
 /// Whether a target as written escapes the computed class.
@@ -104,6 +124,24 @@ pub fn datacenter_matches(pattern: &str, datacenter: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn what_is_misspelt_is_told_from_what_is_another_thing() {
+        let mut node = Node::default();
+        node.attributes.extend(["kernel.name", "cpu.os"].map(|key| (key.into(), "x".into())));
+        node.meta.extend(["rack1", "storage"].map(|key| (key.into(), "x".into())));
+        for (written, expected) in [
+            ("${attr.kernel.nmae}", Some("${attr.kernel.name}")),
+            ("${attr.kernal.name}", Some("${attr.kernel.name}")),
+            ("${meta.Storage}", Some("${meta.storage}")),
+            ("${attr.storage}", None),
+            ("${attr.cpu.id}", None),
+            ("${meta.rack2}", None),
+            ("kernel.name", None),
+        ] {
+            assert_eq!(Target::parse(written).likely_meant(&node).as_deref(), expected, "{written}");
+        }
+    }
 
     #[test]
     fn globs_match_datacenters() {

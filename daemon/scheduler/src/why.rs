@@ -13,20 +13,18 @@ use nomadd_state::State;
 
 use crate::ask::Ask;
 use crate::feasible;
-use crate::fleet::{self, Fleet};
+use crate::fleet::Fleet;
 use crate::ids::Random;
 use crate::offer::{Ledger, amount_on, usable_cores};
 use crate::rank::binpack::Amount;
 use crate::reconcile::classify::{is_done, is_succeeded, is_terminal};
 use crate::reconcile::{deployment, reschedule};
-use crate::target::Target;
 
 mod distinct;
+mod obstacles;
 
 /// How many nodes with room are asked what they lack for a group.
 const TRIED: usize = 64;
-/// The attributes that tell which CNI plugins a node has.
-const CNI_PLUGINS: &str = "plugins.cni.version.";
 
 /// What is wrong with one group (or the whole job), and what would help.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -218,15 +216,19 @@ fn explain_missing(
     let mut note = |reason: String, help: String| {
         counts.entry(reason).or_insert((0, help)).0 += 1;
     };
-    let mut feasible_nodes = Vec::new();
+    let (mut feasible_nodes, mut excluded) = (Vec::new(), Vec::new());
     for node in nodes {
-        if let Err((reason, help)) = reach(job, node) {
+        if let Err((reason, help)) = obstacles::reach(job, node) {
             note(reason, help);
-        } else if let Some((reason, help)) = exclusion(ask, node) {
-            note(reason, help);
+            continue;
+        }
+        let found = obstacles::all(ask, node);
+        if !found.is_empty() {
+            excluded.push(node);
         } else if !served.contains(&node.id) {
             feasible_nodes.push(node);
         }
+        found.into_iter().for_each(|(reason, help)| note(reason, help));
     }
     let mut counts: Vec<_> = counts.into_iter().collect();
     counts.sort_by_key(|(_, (count, _))| std::cmp::Reverse(*count));
@@ -238,93 +240,58 @@ fn explain_missing(
     }
     if !feasible_nodes.is_empty() {
         explain_resources(state, fleet, ask, &feasible_nodes, explanation);
+    } else if served.is_empty() {
+        explain_size(fleet, ask, &excluded, explanation);
     }
 }
 
-/// Whether a node is the job's to use, and if not why.
-fn reach(job: &Job, node: &Node) -> Result<(), (String, String)> {
-    let none = String::new;
-    if node.status != NodeStatus::Ready {
-        return Err((format!("are {}", node.status), none()));
-    }
-    if node.drain || node.drain_strategy.is_some() {
-        return Err(("are being drained".to_owned(), none()));
-    }
-    if !fleet::is_ready(node) {
-        let help = "make nodes eligible with `nomadctl node eligibility -enable NODE`".to_owned();
-        return Err(("are ineligible for new allocations".to_owned(), help));
-    }
-    if feasible::is_in_reach(job, node) {
-        return Ok(());
-    }
-    let in_datacenter =
-        job.datacenters.iter().any(|pattern| crate::target::datacenter_matches(pattern, &node.datacenter));
-    if in_datacenter {
-        let help = format!("set `node_pool` to one that has nodes, such as {:?}", node.node_pool);
-        Err((format!("are not in node pool {:?}", job.node_pool), help))
-    } else {
-        let wanted = job.datacenters.iter().map(|name| name.as_str()).collect::<Vec<_>>().join(", ");
-        let help = format!("add {:?} to `datacenters`", node.datacenter);
-        Err((format!("are not in datacenter {wanted}"), help))
+/// No node may run it: what none of them would have room for either is said at once, not after the rest was mended.
+fn explain_size(fleet: &Fleet, ask: &Ask<'_>, nodes: &[&Node], explanation: &mut Explanation) {
+    let Some(asked) = nodes.first().map(|node| amount_on(ask, node)) else { return };
+    for ((dimension, asked, unit), best) in dimensions(asked).into_iter().zip(most_free(fleet, nodes)) {
+        if let Some((most, node)) = best.filter(|(most, _)| *most < asked) {
+            explanation.reasons.push(format!(
+                "none of these has enough free {dimension} either: largest free {dimension} is {most} {unit} on node {}, \
+                 the group asks {asked} {unit}",
+                node.name
+            ));
+        }
     }
 }
 
-/// Why a node may not run the group, and what would help.
-fn exclusion(ask: &Ask<'_>, node: &Node) -> Option<(String, String)> {
-    let missing = feasible::missing_drivers(ask, node);
-    let rule = ask.rules().find(|rule| !rule.holds(node));
-    if let Some(rule) = rule {
-        let (id, name) = (node.id.to_string(), &node.name);
-        let help = match (rule.left.resolve(node, &id), &rule.left) {
-            (Some(value), _) => format!("change the constraint `{}`: on {name} it is {value:?}", rule.text),
-            // Servers add these constraints to groups on a bridge: the job's author has none to change.
-            (None, Target::Attribute(key)) if key.starts_with(CNI_PLUGINS) => {
-                format!("install the CNI plugins on {name} (`nomadctl doctor` there names the package)")
+/// The parts of an amount with their names and units.
+fn dimensions(Amount { cpu, memory, disk }: Amount) -> [(&'static str, i64, &'static str); 3] {
+    [("cpu", cpu, "MHz"), ("memory", memory, "MB"), ("disk", disk, "MB")]
+}
+
+/// For each of the dimensions: the most that one of the nodes has free, and that node.
+fn most_free<'n>(fleet: &Fleet, nodes: &[&'n Node]) -> [Option<(i64, &'n Node)>; 3] {
+    let mut best = [None; 3];
+    for node in nodes {
+        let Some(row) = fleet.find(node.id).and_then(|row| fleet.row(row)) else { continue };
+        for (slot, (_, free, _)) in best.iter_mut().zip(dimensions(row.capacity.minus(row.used))) {
+            if slot.is_none_or(|(most, _)| free > most) {
+                *slot = Some((free, *node));
             }
-            (None, _) => format!("change the constraint `{}`: {name} does not have it", rule.text),
-        };
-        return Some((format!("do not satisfy `{}`", rule.text), help));
+        }
     }
-    if !missing.is_empty() {
-        let names = missing.join(", ");
-        let unhealthy = missing.iter().find_map(|name| {
-            let info = node.drivers.get(*name)?;
-            (info.detected && !info.healthy).then(|| info.health_description.clone())
-        });
-        let help = match unhealthy.as_deref() {
-            None | Some("") => format!("enable or install driver {names} on a node"),
-            Some(text) => format!("driver {names} on {} says: {text}", node.name),
-        };
-        return Some((format!("lack driver {names}"), help));
-    }
-    match feasible::verdict(ask, node) {
-        Ok(()) => None,
-        Err(reason) => Some((format!("are excluded: {reason}"), String::new())),
-    }
+    best
 }
 
 /// The nodes may run it and have no room: what is free at most, against what is asked.
 fn explain_resources(state: &State, fleet: &Fleet, ask: &Ask<'_>, nodes: &[&Node], explanation: &mut Explanation) {
-    let mut best: [Option<(i64, &Node)>; 3] = [None; 3];
     let mut short: BTreeMap<&'static str, usize> = BTreeMap::new();
     let (mut fitting, mut out_of_cores) = (Vec::new(), 0);
     for node in nodes {
         let Some(row) = fleet.find(node.id).and_then(|row| fleet.row(row)) else { continue };
-        let free = row.capacity.minus(row.used);
-        for (slot, amount) in best.iter_mut().zip([free.cpu, free.memory, free.disk]) {
-            if slot.is_none_or(|(most, _)| amount > most) {
-                *slot = Some((amount, node));
-            }
-        }
         match row.misfit(amount_on(ask, node)) {
             Some(dimension) => *short.entry(dimension).or_default() += 1,
             None if cores_free(state, node) < ask.cores => out_of_cores += 1,
             None => fitting.push(*node),
         }
     }
-    let Amount { cpu, memory, disk } = nodes.first().map(|node| amount_on(ask, node)).unwrap_or_default();
-    let units = [("cpu", cpu, "MHz"), ("memory", memory, "MB"), ("disk", disk, "MB")];
-    for ((dimension, asked, unit), best) in units.into_iter().zip(best) {
+    let asked = nodes.first().map(|node| amount_on(ask, node)).unwrap_or_default();
+    for ((dimension, asked, unit), best) in dimensions(asked).into_iter().zip(most_free(fleet, nodes)) {
         let (Some(count), Some((most, node))) = (short.get(dimension), best) else { continue };
         explanation.reasons.push(format!(
             "{count} of {} suitable nodes have not enough free {dimension}: largest free {dimension} is {most} {unit} \

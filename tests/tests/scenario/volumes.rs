@@ -94,7 +94,7 @@ async fn volumes_that_cannot_be_had_are_named() {
     agent.ctl(&["job", "run", "-detach", "none.nomad.hcl"]).await.ok();
     until("job why says what is missing", || async {
         let why = agent.ctl(&["job", "why", "none"]).await;
-        if why.out.contains("missing compatible host volumes") { Ok(()) } else { Err(why) }
+        if why.out.contains("lack host volume \"elsewhere\"") { Ok(()) } else { Err(why) }
     })
     .await;
     let unknown = mounted(&jobs::service("bad", 1, "", "exit 0"), "/d", "/f");
@@ -117,7 +117,7 @@ async fn volumes_come_and_go_with_the_configuration_while_tasks_run() {
     agent.ctl(&["job", "run", "-detach", "new.nomad.hcl"]).await.ok();
     until("the other job waits for a volume", || async {
         let why = agent.ctl(&["job", "why", "new"]).await;
-        if why.out.contains("missing compatible host volumes") { Ok(()) } else { Err(why) }
+        if why.out.contains("lack host volume \"fresh\"") { Ok(()) } else { Err(why) }
     })
     .await;
 

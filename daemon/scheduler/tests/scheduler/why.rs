@@ -2,7 +2,7 @@
 
 use nomadd_model::{
     AllocationId, ClientStatus, DeploymentStatus, DriverInfo, EvaluationStatus, JobType, NodeStatus, TaskEvent,
-    TaskEventKind, TaskState, Trigger, detail,
+    TaskEventKind, TaskState, Trigger, VolumeRequest, detail,
 };
 use nomadd_scheduler::why;
 use nomadd_state::{AllocationClientUpdate, Command, EvaluationUpsert};
@@ -53,6 +53,35 @@ fn missing_drivers_constraints_and_memory_are_counted_and_the_nearest_node_is_na
          - 2 of 2 suitable nodes have not enough free memory: largest free memory is 1500 MB on node n3, the group asks 2048 MB\n\
          > ask for at most 1500 MB of memory, stop something, or add a node\n\
          > change the constraint `${attr.kernel.name} = linux`: on n1 it is \"plan9\"\n\
+         > enable or install driver raw_exec on a node"
+    );
+}
+
+#[test]
+fn all_that_keeps_a_group_off_a_node_is_said_at_once() {
+    let mut world = World::new();
+    world.add_nodes(1, |_, node| {
+        node.name = "n".into();
+        node.drivers.clear();
+        node.node_resources.memory.memory_mb = 512;
+    });
+    let mut web = job("web", 1);
+    web.constraints = vec![constraint("${attr.kernel.nmae}", "=", "linux"), constraint("${meta.rack}", "=", "r1")];
+    let volume = VolumeRequest { kind: "host".into(), source: "data".into(), ..VolumeRequest::default() };
+    web.task_groups[0].volumes.insert("d".into(), volume);
+    web.task_groups[0].tasks[0].resources.memory_mb = 2_048;
+    world.run(web);
+    assert_eq!(
+        explain(&world, "web"),
+        "g: 1 of 1 are not placed, 0 are running\n\
+         - 1 of 1 nodes do not satisfy `${attr.kernel.nmae} = linux`\n\
+         - 1 of 1 nodes do not satisfy `${meta.rack} = r1`\n\
+         - 1 of 1 nodes lack driver raw_exec\n\
+         - 1 of 1 nodes lack host volume \"data\"\n\
+         - none of these has enough free memory either: largest free memory is 512 MB on node n, the group asks 2048 MB\n\
+         > add `host_volume \"data\"` to the `client` block of a node, and reload its agent\n\
+         > change the constraint `${attr.kernel.nmae} = linux`: n does not have it, but has ${attr.kernel.name}\n\
+         > change the constraint `${meta.rack} = r1`: n does not have it\n\
          > enable or install driver raw_exec on a node"
     );
 }

@@ -1,7 +1,7 @@
 //! What a job goes by and no node has: a spread over it does nothing, nor does a constraint that is to keep the job off
 //! nodes, and nothing else says so.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use nomadd_model::Job;
 use nomadd_model::spec::Constraint;
@@ -9,34 +9,52 @@ use nomadd_scheduler::target::Target;
 use nomadd_state::State;
 
 /// How many attributes of a job are looked for on all nodes.
-const MOST: usize = 8;
+const MOST: usize = 16;
+/// How many nodes are asked for a name like one that none has.
+const ASKED: usize = 16;
 
-/// One sentence for each attribute of a platform and each piece of metadata that a job goes by and no node has. None as
-/// long as there are no nodes.
+/// One sentence for each thing that a job goes by and no node has, if that is likely a mistake. None as long as there are no nodes.
 pub(super) fn warnings(state: &State, job: &Job) -> Vec<String> {
     if state.nodes().next().is_none() {
         return Vec::new();
     }
-    let is_missing = |text: &&str| {
+    let warning = |(text, is_expected): (&str, bool)| {
         let target = Target::parse(text);
-        !state.nodes().any(|node| target.resolve(node, "").is_some())
+        if state.nodes().any(|node| target.resolve(node, "").is_some()) {
+            return None;
+        }
+        let missing = format!("no node has {text}, by which the job is constrained or spread");
+        match state.nodes().take(ASKED).find_map(|node| target.likely_meant(node)) {
+            Some(meant) => Some(format!("{missing}; did you mean {meant}?")),
+            None => (target == Target::Nothing || is_expected && is_of_operators(text)).then_some(missing),
+        }
     };
-    let missing = named(job).into_iter().take(MOST).filter(is_missing);
-    missing.map(|text| format!("no node has {text}, by which the job is constrained or spread")).collect()
+    named(job).into_iter().take(MOST).filter_map(warning).collect()
 }
 
-/// The attributes of platforms and the metadata that the constraints and spreads of a job name.
-fn named(job: &Job) -> BTreeSet<&str> {
+/// What the constraints, affinities and spreads of a job name, and whether one of them is written for nodes that have it.
+fn named(job: &Job) -> BTreeMap<&str, bool> {
     let groups = || job.task_groups.iter();
-    let of_tasks = groups().flat_map(|group| &group.tasks).flat_map(|task| &task.constraints);
-    let constraints = job.constraints.iter().chain(groups().flat_map(|group| &group.constraints)).chain(of_tasks);
+    let tasks = || groups().flat_map(|group| &group.tasks);
+    let constraints = job.constraints.iter().chain(groups().flat_map(|group| &group.constraints));
+    let constraints = constraints.chain(tasks().flat_map(|task| &task.constraints));
+    let affinities = job.affinities.iter().chain(groups().flat_map(|group| &group.affinities));
+    let affinities = affinities.chain(tasks().flat_map(|task| &task.affinities));
     let spreads = job.spreads.iter().chain(groups().flat_map(|group| &group.spreads));
-    let constraints = constraints.filter(|each| expects_it(each)).map(|each| each.l_target.as_str());
-    let all = constraints.chain(spreads.map(|each| each.attribute.as_str()));
-    all.filter(|text| {
-        ["${attr.platform.", "${attr.unique.platform.", "${meta."].iter().any(|start| text.starts_with(start))
-    })
-    .collect()
+    let all = constraints
+        .map(|each| (each.l_target.as_str(), expects_it(each)))
+        .chain(affinities.map(|each| (each.l_target.as_str(), false)))
+        .chain(spreads.map(|each| (each.attribute.as_str(), true)));
+    let mut named = BTreeMap::new();
+    for (text, is_expected) in all.filter(|(text, _)| text.starts_with("${")) {
+        *named.entry(text).or_default() |= is_expected;
+    }
+    named
+}
+
+/// Whether nodes have it by where they run or by what their operators say. Of other attributes servers ask some themselves.
+fn is_of_operators(text: &str) -> bool {
+    ["${attr.platform.", "${attr.unique.platform.", "${meta."].iter().any(|start| text.starts_with(start))
 }
 
 /// Whether a constraint is written for nodes that have its attribute. People mark nodes to keep jobs off them, and
@@ -90,5 +108,13 @@ mod tests {
         let missing = ["${attr.platform.aws.instance-life-cycle}", zone, "${meta.tier}"];
         let expected = missing.map(|text| format!("no node has {text}, by which the job is constrained or spread"));
         assert_eq!(warnings(&state, &job), expected);
+
+        let constraints = vec![constraint("${meta.rakc}", "!="), constraint("${node.name}", "!=")];
+        let misspelt = Job { constraints, ..Job::default() };
+        let expected = [
+            "no node has ${meta.rakc}, by which the job is constrained or spread; did you mean ${meta.rack}?",
+            "no node has ${node.name}, by which the job is constrained or spread",
+        ];
+        assert_eq!(warnings(&state, &misspelt), expected);
     }
 }

@@ -1,0 +1,109 @@
+//! What keeps a group off a node, whatever room that has, and what would help. The scheduler stops at the first obstacle; people
+//! are told all of them, or they would mend one only to learn of the next.
+
+use nomadd_model::{Job, Node, NodeStatus};
+
+use crate::ask::{Ask, Rule};
+use crate::target::Target;
+use crate::{feasible, fleet};
+
+/// The attributes that tell which CNI plugins a node has.
+const CNI_PLUGINS: &str = "plugins.cni.version.";
+
+/// What is said of such nodes ("lack driver exec"), and what would help; that may be empty.
+pub(super) type Obstacle = (String, String);
+
+/// Whether a node is the job's to use, and if not why.
+pub(super) fn reach(job: &Job, node: &Node) -> Result<(), Obstacle> {
+    let none = String::new;
+    if node.status != NodeStatus::Ready {
+        return Err((format!("are {}", node.status), none()));
+    }
+    if node.drain || node.drain_strategy.is_some() {
+        return Err(("are being drained".to_owned(), none()));
+    }
+    if !fleet::is_ready(node) {
+        let help = "make nodes eligible with `nomadctl node eligibility -enable NODE`".to_owned();
+        return Err(("are ineligible for new allocations".to_owned(), help));
+    }
+    if feasible::is_in_reach(job, node) {
+        return Ok(());
+    }
+    let in_datacenter =
+        job.datacenters.iter().any(|pattern| crate::target::datacenter_matches(pattern, &node.datacenter));
+    if in_datacenter {
+        let help = format!("set `node_pool` to one that has nodes, such as {:?}", node.node_pool);
+        Err((format!("are not in node pool {:?}", job.node_pool), help))
+    } else {
+        let wanted = job.datacenters.iter().map(|name| name.as_str()).collect::<Vec<_>>().join(", ");
+        let help = format!("add {:?} to `datacenters`", node.datacenter);
+        Err((format!("are not in datacenter {wanted}"), help))
+    }
+}
+
+/// Why a node that is the job's to use may not run the group, each reason once; nothing when it may.
+pub(super) fn all(ask: &Ask<'_>, node: &Node) -> Vec<Obstacle> {
+    let Err(first) = feasible::verdict(ask, node) else { return Vec::new() };
+    let excluded = |reason| (format!("are excluded: {reason}"), String::new());
+    let mut found: Vec<Obstacle> =
+        ask.rules().filter(|rule| !rule.holds(node)).map(|rule| broken(rule, node)).collect();
+    found.extend(drivers(ask, node));
+    // A node without CNI plugins has no bridge: that is said already.
+    if !ask.rules().any(|rule| is_of_plugins(rule) && !rule.holds(node)) {
+        found.extend(feasible::check_network(ask, node).err().map(excluded));
+    }
+    found.extend(feasible::missing_volumes(ask, node).map(|source| volume(source, node)));
+    if found.is_empty() {
+        found.push(excluded(first));
+    }
+    found.sort();
+    found.dedup();
+    found
+}
+
+/// Whether servers have added the constraint to a group on a bridge: the job's author has none to change.
+fn is_of_plugins(rule: &Rule) -> bool {
+    matches!(&rule.left, Target::Attribute(key) if key.starts_with(CNI_PLUGINS))
+}
+
+fn broken(rule: &Rule, node: &Node) -> Obstacle {
+    let (id, name) = (node.id.to_string(), &node.name);
+    let help = match rule.left.resolve(node, &id) {
+        Some(value) => format!("change the constraint `{}`: on {name} it is {value:?}", rule.text),
+        None if is_of_plugins(rule) => {
+            format!("install the CNI plugins on {name} (`nomadctl doctor` there names the package)")
+        }
+        None => match rule.left.likely_meant(node) {
+            Some(meant) => format!("change the constraint `{}`: {name} does not have it, but has {meant}", rule.text),
+            None => format!("change the constraint `{}`: {name} does not have it", rule.text),
+        },
+    };
+    (format!("do not satisfy `{}`", rule.text), help)
+}
+
+fn drivers(ask: &Ask<'_>, node: &Node) -> Option<Obstacle> {
+    let missing = feasible::missing_drivers(ask, node);
+    if missing.is_empty() {
+        return None;
+    }
+    let names = missing.join(", ");
+    let unhealthy = missing.iter().find_map(|name| {
+        let info = node.drivers.get(*name)?;
+        (info.detected && !info.healthy).then(|| info.health_description.clone())
+    });
+    let help = match unhealthy.as_deref() {
+        None | Some("") => format!("enable or install driver {names} on a node"),
+        Some(text) => format!("driver {names} on {} says: {text}", node.name),
+    };
+    Some((format!("lack driver {names}"), help))
+}
+
+fn volume(source: &str, node: &Node) -> Obstacle {
+    if node.host_volumes.get(source).is_some_and(|volume| volume.read_only) {
+        let help =
+            format!("set `read_only = true` in the `volume` whose source is {source:?}, if nothing writes there");
+        return (format!("have host volume {source:?} only for reading"), help);
+    }
+    let help = format!("add `host_volume {source:?}` to the `client` block of a node, and reload its agent");
+    (format!("lack host volume {source:?}"), help)
+}
