@@ -11,12 +11,14 @@ mod hosts {
     pub mod doctor;
     pub mod first_cluster;
     pub mod hello;
+    pub mod ipv6;
     pub mod limits;
     pub mod logs;
     pub mod measured;
     pub mod migrate;
     pub mod mysql;
     pub mod network;
+    pub mod propagation;
     pub mod rootless;
     pub mod shutdown;
     pub mod small_disk;

@@ -1,4 +1,4 @@
-//! How soon a host that vanished is `down`, and whether any is that did not; how soon writes go on without a leader that
+//! How soon a host that vanished is `down` and its task replaced, and whether any is that did not; how soon writes go on without a leader that
 //! vanished; what an idle client sends and receives. Prints lines for `make bench`. Minutes each, so only when asked for:
 //! `cargo test --release -p nomadd-tests --test hosts -- --ignored --nocapture measured`.
 
@@ -37,18 +37,43 @@ async fn vanished(lab: Lab, simulated: usize) {
     };
     let server = &fleet.servers[0];
     let known = server.get("/v1/nodes?stale").await.unwrap();
-    let mut took = Vec::new();
-    for client in &fleet.clients {
+    let (mut took, mut replaced) = (Vec::new(), Vec::new());
+    for (number, client) in fleet.clients.iter().enumerate() {
+        let name = format!("of-{}", client.name());
+        prefers(&fleet, &name, client, &fleet.clients[(number + 1) % ROUNDS]).await;
         let node = known.as_array().unwrap().iter().find(|node| node["Name"] == client.name()).unwrap();
         let path = format!("/v1/node/{}?stale", node["ID"].as_str().unwrap());
         fleet.lab.link(client, false);
         let begun = Instant::now();
         is(server, &path, "down").await;
         took.push(begun.elapsed().as_secs_f64());
+        let begun = Instant::now();
+        until_within(LIMIT, "the replacement runs", || async {
+            let starts = fleet.starts().of(&name);
+            if starts == 2 { Ok(()) } else { Err(starts) }
+        })
+        .await;
+        replaced.push(begun.elapsed().as_secs_f64());
+        let _: Value = server.ask(Request::delete(format!("/v1/job/{name}"))).await.unwrap();
         fleet.lab.link(client, true);
         is(server, &path, "ready").await;
     }
-    rows(&format!("one of {} nodes vanishes → down", simulated + ROUNDS), took, [3.0, 5.0]);
+    let what = format!("one of {} nodes vanishes → down", simulated + ROUNDS);
+    rows(&what, took, [3.0, 5.0]);
+    rows(&format!("{what} → its task's replacement runs"), replaced, [1.0, 1.0]);
+}
+
+/// Runs a service of one task on a host; another one may take it, too. Every node's name is looked at for that.
+async fn prefers(fleet: &Fleet, name: &str, first: &Host, second: &Host) {
+    let named = |operand, text: &str| json!({ "LTarget": "${node.unique.name}", "Operand": operand, "RTarget": text });
+    let mut job = fleet.job(name, "service", 1, "exec sleep 100000");
+    let group = &mut job["Job"]["TaskGroups"][0];
+    group["Constraints"] = json!([named("regexp", &format!("^({}|{})$", first.name(), second.name()))]);
+    group["Affinities"] = json!([named("=", first.name())]);
+    group["Affinities"][0]["Weight"] = 100.into();
+    group["Spreads"] = Value::Null;
+    fleet.register(&job).await;
+    fleet.runs(name, 1).await;
 }
 
 /// Two lines of the table: the median and the longest of spans in seconds.

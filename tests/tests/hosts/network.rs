@@ -225,6 +225,30 @@ async fn lossy(lab: Lab) {
 }
 
 #[test]
+fn the_tasks_of_a_paused_client_are_replaced_once_and_end_when_it_goes_on() {
+    on_hosts(paused);
+}
+
+async fn paused(lab: Lab) {
+    let fleet = Fleet::form(lab, 1, 2, |_| ()).await;
+    fleet.service("web", 2).await;
+    let token = fleet.lab.token();
+    let before = running(&token, "web");
+    Fleet::signal(&fleet.clients[0], "STOP");
+    until("its task, which goes on, has a replacement", || async {
+        let real = running(&token, "web");
+        if real.len() == 3 { Ok(()) } else { Err(real) }
+    })
+    .await;
+    Fleet::signal(&fleet.clients[0], "CONT");
+    fleet.ready().await;
+    fleet.runs("web", 2).await;
+    let stayed = running(&token, "web").into_iter().filter(|one| before.contains(one)).count();
+    assert_eq!((stayed, fleet.starts().of("web")), (1, 3), "{:?}", fleet.starts());
+    fleet.starts().none_twice();
+}
+
+#[test]
 fn a_client_that_takes_no_connection_is_as_good_as_any() {
     on_hosts(closed);
 }

@@ -139,13 +139,32 @@ async fn left_alone(lab: Lab) {
     .await;
 
     // What has become root's, as by sudo, goes with the cgroup; without one that is left to it the agent may not end it.
-    host.sh("cp /usr/bin/setpriv /usr/bin/become && chmod 4755 /usr/bin/become").await;
-    let script =
-        "become --reuid 0 --clear-groups sleep 1000 & until pgrep -u root -x sleep; do sleep 0.1; done; exit 3";
-    register(&host, &job("left", "batch", &[("t", script)])).await;
-    let ended = becomes(&host, "left", "failed").await;
-    assert_eq!(event(&ended, "t", "Terminated")["Details"]["exit_code"], "3");
+    leave_a_process_of_root(&host).await;
     let left = host.sh("pgrep -u root -x sleep; true").await;
     assert!(left.is_empty(), "{left}");
     refuses_what_needs_root(&host).await;
+}
+
+/// Runs a task that ends while a process of it, which has become root's, goes on; the event of its end.
+async fn leave_a_process_of_root(host: &Booted) -> Value {
+    host.sh("cp /usr/bin/setpriv /usr/bin/become && chmod 4755 /usr/bin/become").await;
+    let script =
+        "become --reuid 0 --clear-groups sleep 1000 & until pgrep -u root -x sleep; do sleep 0.1; done; exit 3";
+    register(host, &job("left", "batch", &[("t", script)])).await;
+    let ended = event(&becomes(host, "left", "failed").await, "t", "Terminated").clone();
+    assert_eq!(ended["Details"]["exit_code"], "3");
+    ended
+}
+
+#[test]
+fn without_a_cgroup_it_says_what_it_may_not_end() {
+    on_hosts(|lab| async move {
+        let host = Booted::boot(&lab, "host").await;
+        host.sh("useradd -m alice").await;
+        std::fs::write(host.path("agent.hcl"), AGENT).unwrap();
+        host.sh("systemd-run --unit alices --uid alice /lab/bin/nomadd agent -config /lab/own/agent.hcl").await;
+        ready(&host).await;
+        let told = leave_a_process_of_root(&host).await["DisplayMessage"].to_string();
+        assert!(told.contains("are another user's, whom this agent may not end"), "{told}");
+    });
 }

@@ -1,8 +1,11 @@
-//! The RPM package in a fresh root that has nothing but a shell.
+//! The RPM package in a fresh root that has nothing but a shell, and on a host that systemd has booted.
 
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+
+use nomadd_tests::lab::{Booted, Lab, on_hosts};
+use nomadd_tests::until;
 
 use crate::{build, has, is_root, said, tree};
 
@@ -58,4 +61,39 @@ fn the_rpm_package_installs_upgrades_and_goes_without_the_users_data() {
     assert!(!root.join("usr/bin/nomadd").exists() && !configuration.exists());
     assert!(root.join("etc/nomad.d/nomad.hcl.rpmsave").is_file(), "changed configuration is set aside");
     assert!(root.join("var/lib/nomadd/kept").is_file(), "data stays");
+
+    on_hosts(move |lab| upgrade_at_work(lab, first, second));
+}
+
+/// An upgrade restarts the agent, at its end, and touches no task; a removal stops the agent.
+async fn upgrade_at_work(lab: Lab, first: String, second: String) {
+    let host = Booted::boot(&lab, "host").await;
+    fs::copy(first, host.path("first.rpm")).unwrap();
+    fs::copy(second, host.path("second.rpm")).unwrap();
+    fs::write(host.path("site.hcl"), "plugin \"raw_exec\" {\n  config {\n    enabled = true\n  }\n}\n").unwrap();
+    let task = "task \"t\" {\n  driver = \"raw_exec\"\n  config {\n    command = \"/bin/sleep\"\n    args = [\"100000\"]\n  }\n}";
+    let group = format!("group \"g\" {{\nephemeral_disk {{\n  size = 110\n}}\n{task}\n}}");
+    fs::write(host.path("web.nomad.hcl"), format!("job \"web\" {{\n{group}\n}}\n")).unwrap();
+    host.sh("rpm -i --nodeps /lab/own/first.rpm && cp /lab/own/site.hcl /etc/nomad.d && systemctl start nomadd").await;
+    let works = async |line: &str| {
+        until(line, || async {
+            let said = host.run(&["sh", "-c", line]).await;
+            if said.code == 0 { Ok(said.out) } else { Err((said, host.agent_log().await)) }
+        })
+        .await
+    };
+    works("/usr/bin/nomadctl job run -detach /lab/own/web.nomad.hcl").await;
+    // Only a task that its agent holds takes a signal.
+    let held = "/usr/bin/nomadctl alloc signal -s SIGCONT $(/usr/bin/nomadctl job allocs -t '{{range .}}{{.ID}}{{end}}' web) t";
+    works(held).await;
+    let (agent, task) = (host.property("nomadd", "MainPID").await, works("pgrep -x sleep").await);
+
+    let text = host.sh("rpm -U --nodeps /lab/own/second.rpm").await;
+    assert!(text.ends_with("nomadd: restarting the agent; its tasks go on\n"), "{text}");
+    assert_ne!(host.property("nomadd", "MainPID").await, agent);
+    works(held).await;
+    assert_eq!(host.sh("pgrep -x sleep").await, task);
+
+    host.sh("rpm -e nomadd").await;
+    assert_eq!(host.property("nomadd", "ActiveState").await, "inactive");
 }

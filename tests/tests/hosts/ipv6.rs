@@ -1,0 +1,96 @@
+//! A cluster whose hosts reach each other by IPv6 alone: gossip, consensus, nodes, their logs and the ports of jobs.
+
+use nomadd_tests::lab::{CLIENT, Fleet, Host, Lab, on_hosts, server_text};
+use nomadd_tests::until;
+use serde_json::{Value, json};
+
+/// Its address of IPv6.
+fn address(host: &Host) -> String {
+    host.address().replace("10.77.0.", "fd77::")
+}
+
+/// A host that takes IPv4 only from the test, and what its agent's configuration begins with.
+fn host(lab: &Lab, name: &str) -> (Host, String) {
+    let host = lab.host(name);
+    let own = address(&host);
+    host.sh(&format!("ip addr add {own}/64 dev eth0 nodad"));
+    host.drop_in("ip saddr != 10.77.0.254");
+    let text = format!("advertise {{\n  http = \"{own}\"\n  rpc = \"{own}\"\n  serf = \"[{own}]:4648\"\n}}\n");
+    (host, text)
+}
+
+/// Waits until all servers that run name the same one of them as their leader; its place.
+async fn leader(fleet: &Fleet) -> usize {
+    until("the servers agree on a leader", || async {
+        let mut named = Vec::new();
+        for server in fleet.up() {
+            named.push(server.get("/v1/status/leader").await?);
+        }
+        let leads = |server: &Host| named.iter().all(|one| *one == format!("[{}]:4647", address(server)));
+        let place = fleet.servers.iter().position(|server| server.is_up("agent") && leads(server));
+        place.ok_or_else(|| format!("{named:?}"))
+    })
+    .await
+}
+
+#[test]
+fn a_cluster_on_ipv6_alone_loses_its_leader_and_a_node_and_goes_on() {
+    on_hosts(cluster);
+}
+
+async fn cluster(lab: Lab) {
+    let servers = ["s1", "s2", "s3"].map(|name| host(&lab, name));
+    let clients = ["c1", "c2"].map(|name| host(&lab, name));
+    let [first, second, third] = [0, 1, 2].map(|place| address(&servers[place].0));
+    for (server, top) in &servers {
+        // All ways to write an address.
+        let join = format!(
+            "  server_join {{\n    retry_join = [\"{first}\", \"[{second}]\", \"[{third}]:4648\"]\n    retry_interval = \"1s\"\n  }}\n"
+        );
+        server.file("agent.hcl", &server_text(server.name(), 3, &join, top));
+    }
+    for (client, top) in &clients {
+        let block = format!("  servers = [\"[{first}]:4647\", \"{second}\"]\n  preferred_address_family = \"ipv6\"\n");
+        client.file(
+            "agent.hcl",
+            &format!("name = \"{}\"\n{top}{CLIENT}client {{\n  enabled = true\n{block}}}\n", client.name()),
+        );
+    }
+    let fleet =
+        Fleet { servers: servers.map(|(host, _)| host).into(), clients: clients.map(|(host, _)| host).into(), lab };
+    fleet.all().for_each(Fleet::start);
+    leader(&fleet).await;
+    fleet.voters(3).await;
+    fleet.members().await;
+    fleet.ready().await;
+
+    let mut job = fleet.job("web", "service", 2, "echo $NOMAD_ADDR_http; exec sleep 100000");
+    job["Job"]["TaskGroups"][0]["Networks"] = json!([{ "ReservedPorts": [{ "Label": "http", "Value": 8080 }] }]);
+    fleet.register(&job).await;
+    fleet.runs("web", 2).await;
+
+    Fleet::kill(&fleet.servers[leader(&fleet).await]);
+    let server = &fleet.servers[leader(&fleet).await];
+    let stubs = until("the new leader answers", || server.get("/v1/job/web/allocations")).await;
+    for (client, other) in [(0, 1), (1, 0)].map(|(one, other)| (&fleet.clients[one], &fleet.clients[other])) {
+        let stub = stubs.as_array().unwrap().iter().find(|stub| stub["NodeName"] == client.name()).unwrap();
+        until("its log is read at the other client, and names its port", || async {
+            let logs = other.ctl(&["alloc", "logs", stub["ID"].as_str().unwrap()]).await;
+            if logs.out == format!("[{}]:8080\n", address(client)) { Ok(()) } else { Err(logs) }
+        })
+        .await;
+    }
+
+    fleet.lab.link(&fleet.clients[0], false);
+    until("the node that is cut off is down, and only that", || async {
+        let nodes = server.get("/v1/nodes").await?;
+        let is = |name: &str, status: &str| {
+            nodes.as_array().unwrap().iter().any(|node: &Value| node["Name"] == name && node["Status"] == status)
+        };
+        if is("c1", "down") && is("c2", "ready") { Ok(()) } else { Err(nodes.to_string()) }
+    })
+    .await;
+    fleet.lab.link(&fleet.clients[0], true);
+    fleet.ready().await;
+    fleet.runs("web", 2).await;
+}

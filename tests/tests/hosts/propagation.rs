@@ -1,0 +1,79 @@
+//! What is mounted in a volume while its task runs: `propagation_mode` says who else sees it.
+
+use nomadd_tests::image::Registry;
+use nomadd_tests::lab::{Booted, Lab, on_hosts};
+use nomadd_tests::until;
+use serde_json::json;
+
+use super::units::{becomes, job, register};
+
+const AGENT: &str = r#"server {
+  enabled = true
+}
+client {
+  enabled = true
+  host_volume "data" {
+    path = "/srv/data"
+  }
+}
+plugin "raw_exec" {
+  config {
+    enabled = true
+  }
+}
+plugin "docker" {
+  config {
+    allow_privileged = true
+  }
+}
+"#;
+
+#[test]
+fn mounts_in_a_volume_go_the_ways_that_its_propagation_mode_names() {
+    on_hosts(propagation);
+}
+
+async fn propagation(lab: Lab) {
+    let host = Booted::boot(&lab, "host").await;
+    let registry = Registry::start_in(host.network()).await;
+    let image = registry.push("mounts:1", "", &[]);
+    // As on every host that is no container.
+    host.sh("mount --make-rshared / && mkdir -p /srv/data && mount -t tmpfs data /srv/data").await;
+    host.start_agent(AGENT).await;
+    for driver in ["docker", "exec", "raw_exec"] {
+        for (mode, comes_in, goes_out) in
+            [("private", false, false), ("host-to-task", true, false), ("bidirectional", true, true)]
+        {
+            let id = format!("{driver}-{mode}");
+            // An exec task may not mount.
+            let goes_out = goes_out && driver != "exec";
+            let script = format!(
+                "cd /mnt/{id}; mount -t tmpfs none out && touch out/of-task; touch runs; until [ -e go ]; do sleep 0.05; done; ls in >seen"
+            );
+            let mut body = job(&id, "batch", &[("t", &script)]);
+            let group = &mut body["Job"]["TaskGroups"][0];
+            group["Volumes"] = json!({ "d": { "Name": "d", "Type": "host", "Source": "data" } });
+            let task = &mut group["Tasks"][0];
+            task["Driver"] = driver.into();
+            task["VolumeMounts"] = json!([{ "Volume": "d", "Destination": "/mnt", "PropagationMode": mode }]);
+            if driver == "docker" {
+                (task["Config"]["image"], task["Config"]["privileged"]) = (json!(image), json!(true));
+                task["Config"]["network_mode"] = "host".into();
+            }
+            let folder = format!("/srv/data/{id}");
+            host.sh(&format!("mkdir -m 777 {folder} {folder}/in {folder}/out")).await;
+            register(&host, &body).await;
+            until("the task runs", || async {
+                let runs = host.run(&["test", "-e", &format!("{folder}/runs")]).await.code == 0;
+                if runs { Ok(()) } else { Err(host.get(&format!("/v1/job/{id}/allocations")).await) }
+            })
+            .await;
+            let out = host
+                .sh(&format!("cd {folder}; mount -t tmpfs none in && touch in/of-host && ls out && touch go"))
+                .await;
+            becomes(&host, &id, "complete").await;
+            let seen = host.sh(&format!("cat {folder}/seen")).await;
+            assert_eq!((seen == "of-host\n", out == "of-task\n"), (comes_in, goes_out), "{id}");
+        }
+    }
+}
