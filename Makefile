@@ -82,7 +82,7 @@ deb rpm: binaries
 lint:
 	@packaging/install-deps lint
 	$(CARGO) fmt --all --check
-	$(CARGO) clippy $(PROFILE) --locked --workspace --all-targets -- -D warnings
+	$(CARGO) clippy --profile ci --locked --workspace --all-targets -- -D warnings
 	$(CARGO) deny --locked --log-level error check bans licenses sources
 
 fmt:

@@ -12,8 +12,17 @@ fn the_scripts_of_the_packages_are_sound() {
     for script in &scripts {
         said(Command::new("sh").arg("-n").arg(script));
     }
-    let helpers = ["make-packages", "install-tree", "install-deps", "fetch-kernel", "fetch-root", "run-benches"]
-        .map(|name| tree().join("packaging").join(name));
+    let helpers = [
+        "make-packages",
+        "install-tree",
+        "install-deps",
+        "fetch-kernel",
+        "fetch-root",
+        "run-benches",
+        "run-tests",
+        "rustc-for-tests",
+    ]
+    .map(|name| tree().join("packaging").join(name));
     for helper in &helpers {
         said(Command::new("bash").arg("-n").arg(helper));
     }

@@ -26,14 +26,18 @@ pub fn executor() -> PathBuf {
         if let Some(named) = std::env::var_os("NOMADD_EXECUTOR") {
             return PathBuf::from(named);
         }
-        let mut cargo = Command::new(env!("CARGO"));
-        cargo.args(["build", "--quiet", "--package", "nomadd-executor", "--bin", "nomadd-executor"]);
-        if !cfg!(debug_assertions) {
-            cargo.arg("--release");
-        }
-        assert!(cargo.current_dir(env!("CARGO_MANIFEST_DIR")).status().unwrap().success());
         let program = std::env::current_exe().unwrap();
-        let path = program.parent().unwrap().parent().unwrap().join("nomadd-executor");
+        let folder = program.parent().unwrap().parent().unwrap();
+        // `make test` has built it, and other tests use that file meanwhile.
+        if !folder.ends_with("ci") {
+            let mut cargo = Command::new(env!("CARGO"));
+            cargo.args(["build", "--quiet", "--package", "nomadd-executor", "--bin", "nomadd-executor"]);
+            if !cfg!(debug_assertions) {
+                cargo.arg("--release");
+            }
+            assert!(cargo.current_dir(env!("CARGO_MANIFEST_DIR")).status().unwrap().success());
+        }
+        let path = folder.join("nomadd-executor");
         assert!(path.is_file(), "no {}", path.display());
         path
     };
