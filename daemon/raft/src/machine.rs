@@ -458,12 +458,9 @@ mod tests {
         let name: String = (0..100_000_u64).map(|n| n.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_string()).collect();
         let node = Arc::new(Node { id: NodeId([1; 16]), name: name.into(), ..Node::default() });
         large.apply(1, Time(1), Command::NodeRegister(NodeRegister { node, ..NodeRegister::default() }));
-        let mut pieces = Vec::new();
-        let keep = |piece| {
-            pieces.push(piece);
-            Ok(())
-        };
-        restore::pieces(7, &large, &SnapshotHeader::default(), Box::new(keep)).unwrap();
+        let mut saved = Vec::new();
+        crate::archive::write(&large, &SnapshotHeader::default(), &mut saved).unwrap();
+        let pieces: Vec<Piece> = restore::pieces(7, &saved).collect();
         let mut take = |piece: &Piece| {
             let stored = piece.stored(Time(1)).unwrap();
             let is_taken = thread.read(1, &Proposal::stored(stored.into())).unwrap().is_some();

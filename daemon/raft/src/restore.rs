@@ -5,7 +5,7 @@
 //! applied again from the log. A new leader's first entry ends one that its predecessor left half-way. With one server the room
 //! replaces the state without the log (`room.rs`).
 
-use std::io::{self, Write};
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use nomadd_model::Time;
 use nomadd_state::{CommandSet, State};
 use serde::{Deserialize, Serialize};
 
-use crate::archive::{self, SnapshotHeader};
+use crate::archive;
 use crate::disk::{Disk, DiskFile, Open};
 use crate::error::SnapshotError;
 use crate::snapshots::{FileReader, Snapshots};
@@ -155,45 +155,11 @@ impl Spool {
     }
 }
 
-/// Writes the state into pieces. Blocking.
-pub(crate) fn pieces(restore: u64, state: &State, header: &SnapshotHeader, out: Out<'_>) -> Result<(), SnapshotError> {
-    let mut cutter = Cutter { restore, offset: 0, data: Vec::with_capacity(PIECE), out };
-    let size = archive::write(state, header, &mut cutter)?;
-    let failed = |source| SnapshotError::Io { what: "restore the snapshot", source };
-    cutter.cut(Some(size)).map_err(failed)
-}
-
-/// Where pieces go.
-pub(crate) type Out<'a> = Box<dyn FnMut(Piece) -> io::Result<()> + 'a>;
-
-struct Cutter<'a> {
-    restore: u64,
-    offset: u64,
-    data: Vec<u8>,
-    out: Out<'a>,
-}
-
-impl Cutter<'_> {
-    fn cut(&mut self, whole: Option<u64>) -> io::Result<()> {
-        let data = std::mem::replace(&mut self.data, Vec::with_capacity(PIECE));
-        let length = data.len() as u64;
-        let (restore, offset, data) = (self.restore, self.offset, nomadd_model::Bytes(data));
-        let piece = Piece { restore, offset, data, whole };
-        self.offset += length;
-        (self.out)(piece)
-    }
-}
-
-impl Write for Cutter<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let room = (PIECE - self.data.len()).min(bytes.len());
-        self.data.extend_from_slice(&bytes[..room]);
-        if self.data.len() == PIECE {
-            self.cut(None)?;
-        }
-        Ok(room)
-    }
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
+/// The pieces of a snapshot, as it was saved: to write its state anew would take a third as long again.
+pub(crate) fn pieces(restore: u64, snapshot: &[u8]) -> impl Iterator<Item = Piece> {
+    snapshot.chunks(PIECE).enumerate().map(move |(place, data)| {
+        let offset = place * PIECE;
+        let whole = (offset + data.len() == snapshot.len()).then_some(snapshot.len() as u64);
+        Piece { restore, offset: offset as u64, data: nomadd_model::Bytes(data.to_vec()), whole }
+    })
 }

@@ -7,10 +7,10 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesOrdered;
 use nomadd_runtime::TaskKind;
 use nomadd_state::State;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 
 use super::{Raft, TRIES};
-use crate::archive::{self, SnapshotHeader};
+use crate::archive;
 use crate::error::{ProposeError, SnapshotError};
 use crate::restore::{self, Piece};
 use crate::room::Order;
@@ -19,6 +19,20 @@ use crate::types::Proposal;
 
 /// So many pieces are under way at once.
 const AT_ONCE: usize = 8;
+
+/// Keeps what is read. A snapshot takes a fifteenth of the memory that its state does, and what is none is not read far.
+struct Keeping<R> {
+    from: R,
+    kept: Vec<u8>,
+}
+
+impl<R: Read> Read for Keeping<R> {
+    fn read(&mut self, into: &mut [u8]) -> std::io::Result<usize> {
+        let count = self.from.read(into)?;
+        self.kept.extend_from_slice(&into[..count]);
+        Ok(count)
+    }
+}
 
 impl Raft {
     /// Reads a snapshot, checks all of it, and only then puts its state in the place of this cluster's. Returns the index at
@@ -30,34 +44,35 @@ impl Raft {
         }
         // What not every server can apply must not come in by this way either.
         let (most, known) = (self.0.limits.restore, self.state().command_set());
-        let mut from = std::io::BufReader::new(from);
+        let mut from = Keeping { from: std::io::BufReader::new(from), kept: Vec::new() };
         let read = self.0.runtime.pool.run(move || {
-            let whole = archive::read(&mut from, most, known)?;
+            let (_, state) = archive::read(&mut from, most, known)?;
             match from.read(&mut [0]) {
-                Ok(0) => Ok(whole),
+                Ok(0) => Ok((from.kept, state)),
                 Ok(_) => Err(SnapshotError::Damaged("something follows after its end".to_owned())),
                 Err(source) => Err(SnapshotError::Io { what: "read the snapshot", source }),
             }
         });
         let read = read.await;
-        let (header, state) = read.map_err(|error| SnapshotError::Start(error.to_string()))??;
+        let (saved, state) = read.map_err(|error| SnapshotError::Start(error.to_string()))??;
         if self.configuration().members.len() > 1 {
             // Half a restore helps nobody: it goes on when whoever asked for it has gone away.
             let (raft, (done, told)) = (self.clone(), oneshot::channel());
             self.0.runtime.tasks.spawn(TaskKind::Background, async move {
-                let _gone = done.send(raft.restore_through_log(header, state).await);
+                let _gone = done.send(raft.restore_through_log(&saved, state).await);
             });
             return told.await.map_err(|_| ProposeError::Stopped)?;
         }
+        drop(saved);
         let state = Box::new(state);
         self.order(|done| Order::Restore { state, done }).await?
     }
 
-    /// Restores on every server of the cluster: the state goes through the log.
-    async fn restore_through_log(&self, header: SnapshotHeader, state: State) -> Result<u64, SnapshotError> {
+    /// Restores on every server of the cluster: the snapshot goes through the log. `state` is what it holds.
+    async fn restore_through_log(&self, saved: &[u8], state: State) -> Result<u64, SnapshotError> {
         let _alone = self.0.restoring.lock().await;
         for _ in 0..TRIES {
-            match self.send_out(header.clone(), state.clone()).await {
+            match self.send_out(saved, state.clone()).await {
                 // As with any write. The pieces after a refused one count for nothing, so all of them go out again.
                 Err(SnapshotError::Refused(ProposeError::NoMajority)) if self.leads() => {
                     self.read_barrier().await?;
@@ -69,46 +84,14 @@ impl Raft {
     }
 
     /// Sends out the pieces of a restore.
-    async fn send_out(&self, header: SnapshotHeader, state: State) -> Result<u64, SnapshotError> {
+    async fn send_out(&self, saved: &[u8], state: State) -> Result<u64, SnapshotError> {
         let restore = self.0.runtime.seeds.seed();
-        self.0.shared.published.prepare(Some((restore, state.clone())));
-        let (out, pieces) = mpsc::channel::<Piece>(4);
-        let inline = self.0.runtime.pool.is_inline();
-        let cut = async {
-            if inline {
-                let mut all = Vec::new();
-                restore::pieces(
-                    restore,
-                    &state,
-                    &header,
-                    Box::new(|piece| {
-                        all.push(piece);
-                        Ok(())
-                    }),
-                )?;
-                for piece in all {
-                    // Nobody takes them when the write has failed, which is what counts then.
-                    if out.send(piece).await.is_err() {
-                        break;
-                    }
-                }
-                drop(out);
-                return Ok(());
-            }
-            let cut = move || {
-                let gone = |_| std::io::Error::other("nobody takes the pieces any more");
-                restore::pieces(restore, &state, &header, Box::new(|piece| out.blocking_send(piece).map_err(gone)))
-            };
-            let cut = self.0.runtime.pool.run(cut).await;
-            cut.map_err(|error| SnapshotError::Start(error.to_string()))?
-        };
+        self.0.shared.published.prepare(Some((restore, state)));
         let write = async {
-            // Whoever cuts them ends when nobody takes them any more, and that is here.
-            let mut pieces = pieces;
             // Few at a time, so that other writes come between; several, so that they share what a write to the disk costs.
             let mut under_way = FuturesOrdered::new();
             let mut index = Err(SnapshotError::from(ProposeError::Uncertain));
-            while let Some(piece) = pieces.recv().await {
+            for piece in restore::pieces(restore, saved) {
                 let now = self.0.runtime.clock.now();
                 self.0.space.must_have_room(Purpose::Other, now)?;
                 let stored = piece.stored(now);
@@ -125,13 +108,12 @@ impl Raft {
             }
             index
         };
-        let (cut, index) = tokio::join!(cut, write);
+        let index = write.await;
         self.0.shared.published.prepare(None);
-        if cut.is_err() || index.is_err() {
+        if index.is_err() {
             self.give_up(restore).await;
         }
         let index = index?;
-        cut?;
         // A new leader in between has ended it.
         if self.0.shared.published.restored.load(Ordering::SeqCst) != restore {
             return Err(ProposeError::Uncertain.into());
