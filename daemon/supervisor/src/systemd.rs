@@ -294,7 +294,11 @@ impl Systemd {
     /// Units of tasks whose allocation is none of these: those of this node, and those of others.
     async fn strangers(&self, node: &str, known: &BTreeSet<String>) -> Result<[Vec<String>; 2], BusError> {
         let (mut own, mut others) = (Vec::new(), Vec::new());
-        for unit in self.units(name::PATTERN).await? {
+        // Asking for the fields of each of hundreds would be a good part of the time that the agent takes to start.
+        let named: BTreeSet<String> = known.iter().map(|id| name::short(id)).collect();
+        let units = self.units(name::PATTERN).await?;
+        for unit in units.into_iter().filter(|unit| !name::allocation(unit).is_some_and(|short| named.contains(short)))
+        {
             let Ok(fields) = self.fields(&unit).await else { continue };
             let is = |name: &str| fields.get(name).cloned().unwrap_or_default();
             let its_node = is("NOMAD_NODE_ID");

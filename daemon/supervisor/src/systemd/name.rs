@@ -86,6 +86,11 @@ pub fn pattern(allocation: &str) -> String {
     format!("*.*.*.{}.*.service", short(allocation))
 }
 
+/// What stands for its allocation in the name of a task's unit.
+pub fn allocation(unit: &str) -> Option<&str> {
+    unit.rsplit('.').nth(2)
+}
+
 fn part(text: &str) -> String {
     let safe = |letter: char| if letter.is_ascii_alphanumeric() { letter } else { '_' };
     let part: String = text.chars().map(safe).take(LONGEST).collect();
