@@ -216,12 +216,17 @@ async fn logs(lab: Lab) {
         assert!(!events.contains("could not be written"), "{events}");
         row(&format!("log of a task to its files, the journal along: {id}"), unit, "higher", vec![speed], goal);
     }
-    // The journal's own pace with what systemd hands it, for comparison.
-    let plain = "systemd-run --quiet --wait -p LogRateLimitIntervalSec=0 -p SyslogIdentifier=plain seq 300000";
-    host.sh(plain).await;
+    // The journal's own pace with what systemd hands it, for comparison: with as many fields as a task has, and with none.
+    let fields = ["NAMESPACE", "JOB_ID", "GROUP", "TASK", "ALLOC_ID", "NODE_ID"];
+    let fields = fields.map(|field| format!("-p LogExtraFields=NOMAD_{field}=x")).join(" ");
+    for (name, fields) in [("named", &*fields), ("plain", "")] {
+        let unit = format!("-p LogRateLimitIntervalSec=0 -p SyslogIdentifier={name} {fields}");
+        host.sh(&format!("systemd-run --quiet --wait {unit} sh -c 'seq 300000; sleep 1'")).await;
+    }
     for (what, whose, goal) in [
         ("lines of a task arriving in the journal", "NOMAD_JOB_ID=lines SYSLOG_IDENTIFIER=t", 50_000.0),
-        ("the same of a service of systemd", "SYSLOG_IDENTIFIER=plain", f64::NAN),
+        ("the same of a service of systemd with the same fields", "SYSLOG_IDENTIFIER=named", f64::NAN),
+        ("the same of a service of systemd without them", "SYSLOG_IDENTIFIER=plain", f64::NAN),
     ] {
         let rate = "awk 'NR == 1 { first = $1 } { last = $1 } END { print (NR - 1) / (last - first) }'";
         let journal = format!("journalctl --sync && journalctl -q -o short-unix {whose}");
