@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use nomadd_gossip::{Gossip, Member, Status};
 use nomadd_model::{NodeId, Text, Time};
-use nomadd_raft::ServerId;
+use nomadd_raft::{MembershipError, ServerId};
 use nomadd_rpc::connection::call;
 use nomadd_rpc::{Method, RpcError, ServerHelloRequest, ServerHelloResponse};
 use nomadd_runtime::TaskKind;
@@ -179,7 +179,11 @@ impl Cluster {
         let raft = self.0.server.raft();
         for (id, Known { server, presence, seat }) in self.known() {
             let is_there = seat.is_some() && presence == Some(Presence::Alive) && id != raft.id();
-            if is_there && let Err(error) = raft.reach_at(id, server).await {
+            // One that is unknown has become a member this very moment, as when the cluster forms.
+            if is_there
+                && let Err(error) = raft.reach_at(id, server).await
+                && !matches!(error, MembershipError::Unknown { .. })
+            {
                 self.complain(error.to_string());
             }
         }

@@ -159,7 +159,9 @@ async fn a_cluster_forms_places_on_all_clients_and_outlives_its_leader() {
 
     // An operator need not wait until it counts as gone for good.
     let dead = format!("s{}.global", leader + 1);
-    cluster.servers[follower].ctl(&["server", "force-leave", &dead]).await.ok();
+    let unknown = cluster.servers[follower].ctl(&["server", "force-leave", "s9"]).await.code(0);
+    assert!(unknown.err.contains("No server is called \"s9\""), "{unknown:?}");
+    assert_eq!(cluster.servers[follower].ctl(&["server", "force-leave", &dead]).await.code(0).err, "");
     until_peers(&cluster.servers[follower], 2).await;
     let members = table(&cluster.servers[follower].ctl(&["server", "members"]).await.ok(), "Name");
     assert!(members.iter().any(|row| row["Name"] == dead && row["Status"] == "left"), "{members:?}");

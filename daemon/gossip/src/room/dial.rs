@@ -1,5 +1,6 @@
 //! Dials a member and asks it something, within a bound of time.
 
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -80,6 +81,10 @@ async fn ask(session: &mut Session<TcpStream>, to: SocketAddr, request: &Request
 
 fn failed(address: SocketAddr, error: StreamError) -> JoinError {
     match error {
+        StreamError::Io(error) if matches!(error.kind(), ErrorKind::ConnectionReset | ErrorKind::UnexpectedEof) => {
+            let reason = "it closed the connection: is it the port of `ports.serf`?".to_owned();
+            JoinError::Unreachable { address, reason }
+        }
         StreamError::Io(error) => JoinError::Unreachable { address, reason: error.to_string() },
         StreamError::Told(Told::UnknownKey) | StreamError::Shut(Shut::WrongKey) => JoinError::OtherKey { address },
         StreamError::Told(Told::KeyWanted) | StreamError::Shut(Shut::Encrypted) => JoinError::KeyWanted { address },

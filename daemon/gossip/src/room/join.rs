@@ -94,6 +94,11 @@ pub async fn rejoin(room: Arc<Room>, peers: Vec<SocketAddr>) {
 
 /// The addresses of `HOST`, `HOST:PORT`, `IP`, `IP:PORT` or `[IPv6]:PORT`.
 async fn resolve(text: &str, port: u16) -> Result<Vec<SocketAddr>, JoinError> {
+    // What else is there may be the keys of an account: it goes neither to a name server nor into an error.
+    if let Some(provider) = text.split_whitespace().find(|word| word.starts_with("provider=")) {
+        let reason = "this build does not ask clouds for addresses; name the servers".to_owned();
+        return Err(JoinError::Resolve { text: provider.to_owned(), reason });
+    }
     let failed = |reason: &str| JoinError::Resolve { text: text.to_owned(), reason: reason.to_owned() };
     let (host, port) = parse(text, port).ok_or_else(|| failed("it is neither HOST, HOST:PORT nor an IP address"))?;
     if let Ok(ip) = host.parse::<IpAddr>() {
@@ -154,5 +159,7 @@ mod tests {
         assert!(found.iter().all(|address| address.ip().is_loopback() && address.port() == 7));
         let error = resolve("no such host", 4648).await.unwrap_err();
         assert!(error.to_string().contains("no such host"), "{error}");
+        let error = resolve("provider=aws secret_access_key=hidden", 4648).await.unwrap_err().to_string();
+        assert!(error.contains("does not ask clouds") && !error.contains("hidden"), "{error}");
     }
 }

@@ -129,6 +129,13 @@ async fn joins_that_lead_nowhere_say_why() {
     assert!(matches!(errors[1], ("no such name", JoinError::Resolve { .. })), "{errors:?}");
     assert_eq!(errors.len(), 3);
 
+    let other = std::net::TcpListener::bind(free()).unwrap();
+    let texts = [other.local_addr().unwrap().to_string()];
+    let closes = std::thread::spawn(move || other.accept().unwrap().0.peek(&mut [0]).unwrap());
+    let (_, error) = &a.join(&texts).await.errors[0];
+    assert!(error.to_string().contains("is it the port of `ports.serf`?"), "{error}");
+    closes.join().unwrap();
+
     let taken = config("x");
     let Err(error) = Gossip::start(nomadd_gossip::Config { bind: a.local().address, ..taken }).await else { panic!() };
     assert!(matches!(error, StartError::Bind { .. }), "{error}");
