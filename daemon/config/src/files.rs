@@ -20,7 +20,7 @@ pub struct Source {
 pub fn read(paths: &[PathBuf]) -> Result<Vec<Source>, Problem> {
     let mut sources = Vec::new();
     for path in paths {
-        let wrong = |error: std::io::Error| problem(path, format!("cannot be read: {error}"));
+        let wrong = |error: io::Error| problem(path, format!("cannot be read: {error}"));
         if fs::metadata(path).map_err(wrong)?.is_dir() {
             let mut inside: Vec<PathBuf> = fs::read_dir(path)
                 .map_err(wrong)?

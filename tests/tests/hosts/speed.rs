@@ -149,15 +149,15 @@ async fn one_by_one(host: &Booted, what: &str, image: Option<&str>, network: &st
 /// How long the agent has nothing to do before its memory is taken.
 const QUIET: Duration = Duration::from_secs(15);
 
-/// Memory of processes in MB, with shared pages counted by their share.
-async fn memory(host: &Booted, pids: &str) -> f64 {
+/// Memory of processes in MB, with shared pages counted by their share: all (`Pss`), or what no file has (`Pss_Anon`).
+async fn memory(host: &Booted, pids: &str, kind: &str) -> f64 {
     let files: Vec<String> = pids.split_whitespace().map(|pid| format!("/proc/{pid}/smaps_rollup")).collect();
-    let sum = format!("awk '/^Pss:/ {{ all += $2 }} END {{ print all * 1024 / 1e6 }}' {}", files.join(" "));
+    let sum = format!("awk '/^{kind}:/ {{ all += $2 }} END {{ print all * 1024 / 1e6 }}' {}", files.join(" "));
     host.sh(&sum).await.trim().parse().unwrap()
 }
 
 async fn at_once(host: &Booted, what: &str, image: Option<&str>) {
-    let (mut starts, mut adoptions, mut agents, mut helpers) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let [mut starts, mut adoptions, mut agents, mut heaps, mut helpers] = [const { Vec::new() }; 5];
     for _ in 0..3 {
         let took = started(host, &shells("many", TASKS, image, "host"), TASKS).await;
         starts.push(TASKS as f64 / took);
@@ -170,9 +170,11 @@ async fn at_once(host: &Booted, what: &str, image: Option<&str>) {
         .await;
         // What the starts alone needed is given back by then.
         tokio::time::sleep(QUIET).await;
-        agents.push(memory(host, &host.property("nomadd", "MainPID").await).await);
+        let agent = host.property("nomadd", "MainPID").await;
+        agents.push(memory(host, &agent, "Pss").await);
+        heaps.push(memory(host, &agent, "Pss_Anon").await);
         let executors = host.sh("systemctl show --value -p MainPID '*.*.*.*.*.service'").await;
-        helpers.push(memory(host, &executors).await / TASKS as f64);
+        helpers.push(memory(host, &executors, "Pss").await / TASKS as f64);
 
         let before = host.sh("pgrep -x sleep").await;
         let begun = Instant::now();
@@ -195,6 +197,7 @@ async fn at_once(host: &Booted, what: &str, image: Option<&str>) {
     row(&format!("{TASKS} {what}, systemctl restart to all taken back"), "s", "lower", adoptions, 1.0);
     row(&format!("{TASKS} {what}: memory of the helper of each"), "MB", "lower", helpers, helper);
     row(&format!("{TASKS} {what}: memory of the agent"), "MB", "lower", agents, 60.0);
+    row(&format!("{TASKS} {what}: the same without its program's pages"), "MB", "lower", heaps, f64::NAN);
 }
 
 async fn logs(lab: Lab) {

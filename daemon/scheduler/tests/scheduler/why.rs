@@ -1,8 +1,9 @@
 //! What `job why` says.
 
+use nomadd_model::spec::VolumeRequest;
 use nomadd_model::{
     AllocationId, ClientStatus, DeploymentStatus, DriverInfo, EvaluationStatus, JobType, NodeStatus, TaskEvent,
-    TaskEventKind, TaskState, Trigger, VolumeRequest, detail,
+    TaskEventKind, TaskState, Trigger, detail,
 };
 use nomadd_scheduler::why;
 use nomadd_state::{AllocationClientUpdate, Command, EvaluationUpsert};
