@@ -15,6 +15,8 @@ use nomadd_tests::load::http::Connection;
 const WATCHERS: usize = 10_000;
 const WRITES: usize = 20_000;
 const ROUNDS: usize = 5;
+/// By then an agent has written its snapshot and given back what it needed for that.
+const AT_REST: Duration = Duration::from_secs(25);
 const LIMITS: &str = "limits {\n  http_max_conns_per_client = 0\n}\n";
 
 /// Blocking queries on 10,000 distinct jobs: memory of each, and the rate of writes beside them.
@@ -24,16 +26,21 @@ pub async fn distinct() {
     register(agent.port, 16, WATCHERS, "watched").await;
     // Once before, so that neither round is the first of its kind.
     register(agent.port, 16, WRITES, "warm").await;
-    tokio::time::sleep(Duration::from_secs(6)).await;
+    // Memory is taken once, of an agent at rest: between rounds of writes its snapshots need more than all who wait.
+    tokio::time::sleep(AT_REST).await;
+    let watched = |number| format!("/v1/job/watched-{number}");
+    let before = resident(agent.pid());
+    let waiting = wait_for_all(agent.port, watched).await;
+    tokio::time::sleep(AT_REST).await;
+    let cost = (resident(agent.pid()) - before).max(0.0) * 1e6 / WATCHERS as f64 / 1024.0;
+    drop(waiting);
+    tokio::time::sleep(Duration::from_secs(3)).await;
     // Each round stands between two without watchers: more jobs make every write dearer.
     let mut alone = rate(agent.port, "alone").await;
     let mut ratios = Vec::new();
-    let mut costs = Vec::new();
     for round in 0..ROUNDS {
-        let before = resident(agent.pid());
-        let waiting = wait_for_all(agent.port, |number| format!("/v1/job/watched-{number}")).await;
+        let waiting = wait_for_all(agent.port, watched).await;
         tokio::time::sleep(Duration::from_secs(2)).await;
-        costs.push((resident(agent.pid()) - before).max(0.0) * 1e6 / WATCHERS as f64 / 1024.0);
         let beside = rate(agent.port, &format!("beside{round}")).await;
         drop(waiting);
         tokio::time::sleep(Duration::from_secs(3)).await;
@@ -43,7 +50,7 @@ pub async fn distinct() {
     }
     let load = "10,000 connections, each a blocking query on its own job; 20,000 durable registrations over 16 others";
     row("write rate beside 10,000 blocking queries", "% of without", Better::Higher, &ratios, 95.0, load);
-    row("a blocking query: resident memory of the agent", "KiB", Better::Lower, &costs, 8.0, load);
+    row("a blocking query: resident memory of the agent", "KiB", Better::Lower, &[cost], 8.0, load);
 }
 
 /// 10,000 on one list of 100 jobs: from one write to the last answer, and the agent's CPU for it.
