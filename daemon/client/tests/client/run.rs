@@ -306,6 +306,8 @@ async fn a_task_whose_executor_does_not_answer_ends_in_order_when_nobody_wants_i
     server.wait_status(next, ClientStatus::Complete).await;
     assert_eq!(fs::read_to_string(&order).unwrap(), "first\nsecond\n");
     agent.crash().await;
+    // Else it stays on the machine for ever.
+    drop(std::process::Command::new("kill").args(["-KILL", executor]).status());
 }
 
 #[tokio::test(flavor = "multi_thread")]
