@@ -26,12 +26,12 @@ pub async fn distinct() {
     register(agent.port, 16, WATCHERS, "watched").await;
     // Once before, so that neither round is the first of its kind.
     register(agent.port, 16, WRITES, "warm").await;
-    // Memory is taken once, of an agent at rest: between rounds of writes its snapshots need more than all who wait.
+    // Memory is taken once, of an agent at rest: between rounds of writes it swings by more than all who wait need.
     tokio::time::sleep(AT_REST).await;
     let watched = |number| format!("/v1/job/watched-{number}");
     let before = resident(agent.pid());
     let waiting = wait_for_all(agent.port, watched).await;
-    tokio::time::sleep(AT_REST).await;
+    tokio::time::sleep(Duration::from_secs(2)).await;
     let cost = (resident(agent.pid()) - before).max(0.0) * 1e6 / WATCHERS as f64 / 1024.0;
     drop(waiting);
     tokio::time::sleep(Duration::from_secs(3)).await;
