@@ -1,0 +1,1 @@
+//! Service discovery on an agent: the watch cache, DNS and the Consul-compatible API.

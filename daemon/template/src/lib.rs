@@ -1,0 +1,1 @@
+//! Templates in Go syntax and tera: template and data to output.

@@ -1,0 +1,1 @@
+//! Volumes on a node: the CSI client, host volume plugins and mounts.

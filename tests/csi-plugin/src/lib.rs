@@ -1,0 +1,1 @@
+//! A small CSI plugin with real mounts, for tests.
