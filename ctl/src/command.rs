@@ -26,6 +26,7 @@ pub mod scaling;
 pub mod server;
 pub mod status;
 pub mod system;
+pub mod template;
 pub mod tls;
 pub mod ui;
 pub mod version;
@@ -84,6 +85,9 @@ pub enum Command {
     /// Collect garbage and count anew
     #[command(subcommand)]
     System(system::System),
+    /// Try templates against the cluster
+    #[command(subcommand)]
+    Template(template::Template),
     /// Make and look at certificates for the cluster
     #[command(subcommand)]
     Tls(tls::Tls),
@@ -133,6 +137,7 @@ impl Command {
             Self::Server(command) => command.run(context).await,
             Self::Status(args) => status::run(args, context).await,
             Self::System(command) => command.run(context).await,
+            Self::Template(command) => command.run(context).await,
             Self::Tls(command) => command.run(context).await,
             Self::Ui(args) => ui::run(args, context).await,
             Self::Version(args) => version::run(args, context).await,
