@@ -75,6 +75,8 @@ noun! {
         pub change_signal: String = "ChangeSignal",
         pub dest_path: String = "DestPath",
         pub embedded_tmpl: String = "EmbeddedTmpl",
+        /// Not in Nomad: `go` or `tera`. Empty means tera for a source that ends in `.tera`, and Go otherwise.
+        pub engine: String = "Engine" [omit],
         pub envvars: bool = "Envvars",
         pub err_missing_key: bool = "ErrMissingKey",
         pub gid: Option<i64> = "Gid",

@@ -1,12 +1,19 @@
 //! Host and CSI volumes.
 
+mod operation;
+mod request;
+
 use std::collections::BTreeMap;
+
+pub use operation::*;
+pub use request::*;
 
 use crate::node::{CSIInfo, CSITopology};
 use crate::noun;
 use crate::spec::{CSIMountOptions, Constraint};
 use crate::stub::AllocationListStub;
-use crate::value::Time;
+use crate::value::{Duration, Time};
+use crate::variable::SecretMap;
 
 noun! {
     /// A host volume.
@@ -60,6 +67,8 @@ noun! {
         pub allocations: Vec<AllocationListStub> = "Allocations",
         pub attachment_mode: String = "AttachmentMode",
         pub capacity: i64 = "Capacity",
+        /// Not in Nomad: every claim with the step that its release has reached.
+        pub claims: Vec<CSIClaimStatus> = "Claims" [omit],
         pub clone_id: String = "CloneID",
         pub context: BTreeMap<String, String> = "Context",
         pub controller_required: bool = "ControllerRequired",
@@ -68,6 +77,8 @@ noun! {
         pub create_index: u64 = "CreateIndex",
         pub create_time: i64 = "CreateTime",
         pub external_id: String = "ExternalID",
+        /// Not in Nomad: how long after its node went down a claim is released without confirmation; 0 is never.
+        pub force_detach_after: Duration = "ForceDetachAfter" [omit],
         pub id: String = "ID",
         pub modify_index: u64 = "ModifyIndex",
         pub modify_time: i64 = "ModifyTime",
@@ -80,14 +91,19 @@ noun! {
         pub plugin_id: String = "PluginID",
         pub provider: String = "Provider",
         pub provider_version: String = "ProviderVersion",
+        /// The keys are allocation IDs; the values are `null`, as in Nomad.
+        pub read_allocs: BTreeMap<String, Option<AllocationListStub>> = "ReadAllocs" [empty],
         pub requested_capabilities: Vec<CSIVolumeCapability> = "RequestedCapabilities",
         pub requested_capacity_max: i64 = "RequestedCapacityMax",
         pub requested_capacity_min: i64 = "RequestedCapacityMin",
         pub requested_topologies: Option<CSITopologyRequest> = "RequestedTopologies",
         pub resource_exhausted: Time = "ResourceExhausted",
         pub schedulable: bool = "Schedulable",
+        /// Empty in what is stored and in what the API returns.
+        pub secrets: SecretMap = "Secrets",
         pub snapshot_id: String = "SnapshotID",
         pub topologies: Vec<CSITopology> = "Topologies",
+        pub write_allocs: BTreeMap<String, Option<AllocationListStub>> = "WriteAllocs" [empty],
     }
 
     /// How a CSI volume may be used.

@@ -94,6 +94,8 @@ words! {
         Running = "Running",
         NotEnforced = "Not Enforced",
         AllocUnhealthy = "Alloc Unhealthy",
+        /// Since command set 2.
+        Template = "Template",
     }
 }
 

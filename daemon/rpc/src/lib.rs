@@ -14,6 +14,7 @@ pub mod peer;
 pub mod scheduling;
 pub mod tls;
 pub mod tunnel;
+pub mod workload;
 
 pub use codec::{CodecError, MAX_MESSAGE, decode, encode};
 pub use connection::{Connection, Dial, InProcess, Service, Updates};
@@ -25,3 +26,4 @@ pub use peer::{Identity, Link, LinkEnd, Peer, Role};
 pub use scheduling::*;
 pub use tls::{Https, HttpsClients, Oldest, TlsError, TlsFiles, TlsRules, Trust, cipher_suites};
 pub use tunnel::{ByteStream, NodeOrder, Tunnel, TunnelHello};
+pub use workload::*;

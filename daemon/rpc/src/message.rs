@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use nomadd_model::{
     AllocDeploymentStatus, AllocNetworkStatus, Allocation, AllocationId, Bytes, ClientStatus, DesiredStatus, Duration,
-    Job, KeyId, Node, NodeEvent, NodeId, NodeStatus, TaskState, Text, Time, noun,
+    Job, KeyId, Node, NodeEvent, NodeId, NodeStatus, ServiceInstance, TaskState, Text, Time, noun,
 };
 use std::collections::BTreeMap;
 
@@ -56,6 +56,8 @@ noun! {
         pub index: u64 = "Index",
         /// The number of the node's newest batch; one above the batch's own: this one was not taken.
         pub reported: u64 = "Reported",
+        /// The cluster cannot store services until all its servers are upgraded: send them again later.
+        pub services_deferred: bool = "ServicesDeferred",
     }
 
     /// What a client says of one allocation.
@@ -67,6 +69,8 @@ noun! {
         pub deployment_status: Option<AllocDeploymentStatus> = "DeploymentStatus",
         pub network_status: Option<AllocNetworkStatus> = "NetworkStatus",
         pub time: Time = "Time",
+        /// All service instances of the allocation, if they changed. Release 0.1 never sends them.
+        pub services: Option<Vec<ServiceInstance>> = "Services",
     }
 
     /// Things that happened to a node.

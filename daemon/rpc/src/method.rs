@@ -87,6 +87,14 @@ methods! {
     NodeHere = "node-here", Call, SERVERS, SMALL;
     /// `NodeSilentRequest` → `Acknowledged`: a server tells the leader that a node's stream went silent.
     NodeSilent = "node-silent", Call, SERVERS, SMALL;
+    /// A subscription: `NodeWatchRequest` → a stream of `DataValue`, the current one first.
+    NodeWatch = "node-watch", Subscription, ANY, SMALL;
+    /// `VolumeClaimRequest` → `VolumeClaimResponse`.
+    VolumeClaim = "volume-claim", Call, ANY, SMALL;
+    /// `VolumeReleaseRequest` → `Acknowledged`.
+    VolumeRelease = "volume-release", Call, ANY, SMALL;
+    /// `NodeVolumeResult` → `Acknowledged`; sent to the server whose control stream carried the order.
+    NodeVolumeResult = "node-volume-result", Call, ANY, NODE;
 }
 
 impl Method {

@@ -3,7 +3,7 @@
 //! Carries bytes and knows nothing of HTTP. Used by the agent's router (serves them as it serves sockets) and by whoever
 //! forwards requests.
 
-use nomadd_model::NodeId;
+use nomadd_model::{NodeId, VolumeOperation};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::message::NodeSecret;
@@ -35,7 +35,7 @@ pub enum TunnelHello {
 }
 
 /// What a server tells a node over its control stream.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 pub enum NodeOrder {
     /// Open a tunnel to me and serve your HTTP API on it: `TunnelHello::Reverse` with this id.
     OpenTunnel {
@@ -44,4 +44,11 @@ pub enum NodeOrder {
     },
     /// Nothing to do; the stream is alive.
     Ping,
+    /// Run this and answer with `Method::NodeVolumeResult`. Sent only to nodes that advertise the feature.
+    Volume {
+        /// The order's id.
+        id: [u8; 16],
+        /// What to run.
+        operation: Box<VolumeOperation>,
+    },
 }

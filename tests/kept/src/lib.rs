@@ -102,3 +102,21 @@ fn frames(path: &Path) -> Vec<Vec<u8>> {
     assert!(rest.is_empty(), "{} ends within a sample", path.display());
     frames
 }
+
+/// Reports that the calling test cannot run on this host; the caller then returns.
+///
+/// The reason is appended to the file that `NOMADD_SKIP_LOG` names, from which the test runner lists the skipped tests.
+///
+/// # Panics
+/// Under `CI=true`, where every test must run.
+pub fn skip(reason: &str) {
+    use std::io::Write as _;
+    let thread = std::thread::current();
+    let line = format!("SKIPPED {}: {reason}\n", thread.name().unwrap_or("a test"));
+    assert!(std::env::var("CI").as_deref() != Ok("true"), "no test may be skipped under CI=true. {line}");
+    // Written directly, since the test harness hides what a passing test prints.
+    let _ = std::io::stderr().write_all(line.as_bytes());
+    if let Some(path) = std::env::var_os("NOMADD_SKIP_LOG") {
+        fs::OpenOptions::new().create(true).append(true).open(path).unwrap().write_all(line.as_bytes()).unwrap();
+    }
+}

@@ -233,6 +233,7 @@ impl From<spec::Template> for Template {
             vault_grace,
             wait,
             err_missing_key,
+            engine,
         } = written;
         Self {
             change_mode: change_mode.unwrap_or_default(),
@@ -241,6 +242,7 @@ impl From<spec::Template> for Template {
             dest_path: dest_path.unwrap_or_default(),
             embedded_tmpl: embedded_tmpl.unwrap_or_default(),
             envvars: envvars.unwrap_or_default(),
+            engine: engine.unwrap_or_default(),
             err_missing_key: err_missing_key.unwrap_or_default(),
             gid,
             left_delim: left_delim.unwrap_or_default(),
@@ -416,6 +418,7 @@ impl From<&Template> for spec::Template {
             change_signal,
             dest_path,
             embedded_tmpl,
+            engine,
             envvars,
             err_missing_key,
             gid,
@@ -447,6 +450,7 @@ impl From<&Template> for spec::Template {
             vault_grace: Some(*vault_grace),
             wait: wait.clone(),
             err_missing_key: Some(*err_missing_key),
+            engine: Some(engine.clone()).filter(|engine| !engine.is_empty()),
         }
     }
 }

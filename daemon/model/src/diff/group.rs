@@ -78,7 +78,10 @@ fn objects(old: Option<&TaskGroup>, new: Option<&TaskGroup>, detail: Detail) -> 
         |volume| volume.name.clone(),
         |old, new| {
             let options = |volume: Option<&VolumeRequest>| volume.and_then(|volume| volume.mount_options.clone());
-            let children = mount_options(options(old).as_ref(), options(new).as_ref(), detail).into_iter().collect();
+            let create = |volume: Option<&VolumeRequest>| volume.and_then(|volume| volume.create.clone());
+            let create = block("Create", create(old).as_ref(), create(new).as_ref(), &[], Vec::new(), detail);
+            let options = mount_options(options(old).as_ref(), options(new).as_ref(), detail);
+            let children = options.into_iter().chain(create).collect();
             block("Volume", old, new, &[], children, detail)
         },
     ));

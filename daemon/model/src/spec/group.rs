@@ -130,6 +130,8 @@ noun! {
         pub attachment_mode: String = "AttachmentMode",
         pub mount_options: Option<CSIMountOptions> = "MountOptions",
         pub per_alloc: bool = "PerAlloc",
+        /// Not in Nomad: makes the volume if it is missing.
+        pub create: Option<crate::volume::VolumeCreate> = "Create" [omit],
     }
 
     /// How a volume is mounted.

@@ -93,6 +93,8 @@ noun! {
         pub vault_grace: Option<Duration> = "VaultGrace",
         pub wait: Option<WaitConfig> = "Wait",
         pub err_missing_key: Option<bool> = "ErrMissingKey",
+        /// Not in Nomad: `go` or `tera`.
+        pub engine: Option<String> = "Engine" [omit],
     }
 
     /// How long changes of a template are collected.

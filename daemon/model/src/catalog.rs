@@ -1,0 +1,182 @@
+//! The service catalog: instances of both providers with their health, and the nodes that run them.
+
+use std::collections::BTreeMap;
+
+use crate::registration::ServiceRegistration;
+use crate::value::{AllocationId, NodeId, Text};
+use crate::{noun, words};
+
+/// The most bytes of a check's output that a client reports to the servers.
+pub const MAX_REPORTED_CHECK_OUTPUT: usize = 256;
+
+words! {
+    /// Which discovery scheme a service is registered for.
+    pub enum Provider { #[default] Consul = "consul", Nomad = "nomad" }
+
+    /// The state of a check, from best to worst. A check that has not run yet is critical.
+    pub enum CheckState { Passing = "passing", Warning = "warning", #[default] Critical = "critical" }
+}
+
+noun! {
+    /// One instance of a service, as the registry stores it.
+    pub struct ServiceInstance {
+        pub id: Text = "ID",
+        pub name: Text = "ServiceName",
+        pub provider: Provider = "Provider",
+        pub namespace: Text = "Namespace",
+        pub job_id: Text = "JobID",
+        pub alloc_id: AllocationId = "AllocID",
+        pub node_id: NodeId = "NodeID",
+        pub datacenter: Text = "Datacenter",
+        pub address: Text = "Address",
+        pub port: u16 = "Port",
+        pub tags: Vec<Text> = "Tags",
+        /// Absent when the service has no meta, tagged addresses or weights.
+        pub extras: Option<Box<ServiceExtras>> = "Extras" [omit],
+        pub checks: Vec<InstanceCheck> = "Checks",
+        pub create_index: u64 = "CreateIndex",
+        pub modify_index: u64 = "ModifyIndex",
+    }
+
+    /// The parts of an instance that most services do not set.
+    pub struct ServiceExtras {
+        pub meta: BTreeMap<String, String> = "Meta",
+        /// Values are `IP` or `IP:PORT`.
+        pub tagged_addresses: BTreeMap<String, String> = "TaggedAddresses",
+        pub weights: Option<crate::spec::ServiceWeights> = "Weights",
+    }
+
+    /// The last reported state of one check of an instance.
+    pub struct InstanceCheck {
+        pub name: Text = "Name",
+        pub kind: Text = "Type",
+        pub state: CheckState = "Status",
+        /// The output at the last change of state, at most [`MAX_REPORTED_CHECK_OUTPUT`] bytes.
+        pub output: Text = "Output",
+    }
+
+    /// A node as the catalog shows it.
+    pub struct CatalogNode {
+        pub id: NodeId = "ID",
+        pub name: Text = "Name",
+        /// The IP address that the node advertises, without a port.
+        pub address: Text = "Address",
+        pub datacenter: Text = "Datacenter",
+        pub meta: BTreeMap<Text, Text> = "Meta",
+        /// False while the node is down or disconnected; its instances then count as critical.
+        pub alive: bool = "Alive",
+    }
+
+    /// The latest result of a check, as the client that runs it knows it.
+    pub struct AllocCheckStatus {
+        pub check: String = "Check",
+        pub group: String = "Group",
+        pub id: String = "ID",
+        pub mode: String = "Mode",
+        pub output: String = "Output",
+        pub service: String = "Service",
+        pub status: String = "Status",
+        pub status_code: i64 = "StatusCode" [omit],
+        pub task: String = "Task" [omit],
+        pub timestamp: i64 = "Timestamp",
+    }
+
+    /// An entry of `/v1/service/NAME?provider=…`: Nomad's registration, and what Nomad does not keep.
+    pub struct ServiceDetail {
+        pub address: Text = "Address",
+        pub alloc_id: AllocationId = "AllocID",
+        pub checks: Vec<InstanceCheck> = "Checks" [empty],
+        pub create_index: u64 = "CreateIndex",
+        pub datacenter: Text = "Datacenter",
+        pub extras: Option<Box<ServiceExtras>> = "Extras" [omit],
+        pub id: Text = "ID",
+        pub job_id: Text = "JobID",
+        pub meta: BTreeMap<String, String> = "Meta" [empty],
+        pub modify_index: u64 = "ModifyIndex",
+        pub namespace: Text = "Namespace",
+        pub node_id: NodeId = "NodeID",
+        pub port: u16 = "Port",
+        pub provider: Provider = "Provider",
+        pub name: Text = "ServiceName",
+        pub status: CheckState = "Status",
+        pub tags: Vec<Text> = "Tags" [empty],
+    }
+}
+
+impl ServiceInstance {
+    /// The worst state of its checks; an instance without checks passes.
+    pub fn state(&self) -> CheckState {
+        self.checks.iter().map(|check| check.state).max().unwrap_or(CheckState::Passing)
+    }
+
+    /// The instance as Nomad's API shows it.
+    pub fn registration(&self) -> ServiceRegistration {
+        ServiceRegistration {
+            address: self.address.to_string(),
+            alloc_id: self.alloc_id,
+            create_index: self.create_index,
+            datacenter: self.datacenter.to_string(),
+            id: self.id.to_string(),
+            job_id: self.job_id.to_string(),
+            modify_index: self.modify_index,
+            namespace: self.namespace.to_string(),
+            node_id: self.node_id,
+            port: self.port.into(),
+            service_name: self.name.to_string(),
+            tags: self.tags.iter().map(ToString::to_string).collect(),
+        }
+    }
+
+    /// The instance with its provider and health. It is critical while its node is not alive.
+    pub fn detail(&self, node_alive: bool) -> ServiceDetail {
+        let status = if node_alive { self.state() } else { CheckState::Critical };
+        let meta = self.extras.as_ref().map(|extras| extras.meta.clone()).unwrap_or_default();
+        let Self {
+            id,
+            name,
+            provider,
+            namespace,
+            job_id,
+            alloc_id,
+            node_id,
+            datacenter,
+            address,
+            port,
+            tags,
+            extras,
+            checks,
+            create_index,
+            modify_index,
+        } = self.clone();
+        ServiceDetail {
+            address,
+            alloc_id,
+            checks,
+            create_index,
+            datacenter,
+            extras,
+            id,
+            job_id,
+            meta,
+            modify_index,
+            namespace,
+            node_id,
+            port,
+            provider,
+            name,
+            status,
+            tags,
+        }
+    }
+
+    /// The bytes whose SHA-256 ranks this instance for `choose=N|KEY`; the lowest hashes are chosen.
+    pub fn choose_input(&self, key: &str) -> Vec<u8> {
+        let mut bytes = u64::from(self.port).to_be_bytes().to_vec();
+        let alloc_id = self.alloc_id.to_string();
+        let fields = [alloc_id.as_str(), &self.id, &self.namespace, &self.address, &self.name];
+        for part in fields.into_iter().chain(self.tags.iter().map(Text::as_str)).chain([key]) {
+            bytes.extend_from_slice(part.as_bytes());
+        }
+        bytes
+    }
+}

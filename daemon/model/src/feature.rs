@@ -1,0 +1,49 @@
+//! Node features: what a client's release can run. The scheduler places a group only where its features exist.
+
+use crate::group::TaskGroup;
+use crate::node::Node;
+use crate::words;
+
+/// The node attribute that lists the features, separated by commas. Clients of release 0.1 do not set it.
+pub const FEATURES_ATTRIBUTE: &str = "nomadd.features";
+
+words! {
+    /// A capability that clients of earlier releases lack.
+    pub enum Feature {
+        #[default] Services = "services",
+        Templates = "templates",
+        Csi = "csi",
+        DynamicHostVolumes = "dynamic-host-volumes",
+    }
+}
+
+impl Feature {
+    /// The value of [`FEATURES_ATTRIBUTE`] for a client of this release.
+    pub fn advertised() -> String {
+        Self::ALL.iter().map(|feature| feature.as_str()).collect::<Vec<_>>().join(",")
+    }
+}
+
+impl Node {
+    /// Whether the node advertises the feature.
+    pub fn has_feature(&self, feature: Feature) -> bool {
+        self.attributes.get(FEATURES_ATTRIBUTE).is_some_and(|list| list.split(',').any(|name| name == feature.as_str()))
+    }
+}
+
+impl TaskGroup {
+    /// The features that a node needs to run this group.
+    pub fn required_features(&self) -> Vec<Feature> {
+        let (tasks, volumes) = (|| self.tasks.iter(), || self.volumes.values());
+        let needs = |feature: &Feature| match feature {
+            Feature::Services => !self.services.is_empty() || tasks().any(|task| !task.services.is_empty()),
+            Feature::Templates => tasks().any(|task| !task.templates.is_empty()),
+            Feature::Csi => {
+                volumes().any(|volume| volume.is_csi()) || tasks().any(|task| task.csi_plugin_config.is_some())
+            }
+            Feature::DynamicHostVolumes => volumes()
+                .any(|volume| !volume.is_csi() && (volume.sticky || volume.create.is_some() || volume.is_indexed())),
+        };
+        Feature::ALL.iter().copied().filter(needs).collect()
+    }
+}

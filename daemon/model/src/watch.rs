@@ -1,0 +1,87 @@
+//! The data that templates, DNS and the catalog API subscribe to, and the client's template settings.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::catalog::{CatalogNode, ServiceInstance};
+use crate::field::Field;
+use crate::noun;
+use crate::registration::ServiceRegistrationStub;
+use crate::value::{Duration, NodeId, Text};
+use crate::variable::{Variable, VariableMetadata};
+
+/// One thing that can be subscribed to. Each variant names the fields of [`DataValue`] that it fills.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum DataKey {
+    /// `instances` of provider consul in all namespaces, and their `nodes`. The name is in lower case.
+    ConsulService { name: Text },
+    /// `services` of provider consul.
+    ConsulServices,
+    /// All `instances` of provider consul, and all `nodes`.
+    ConsulCatalog,
+    /// `instances` of provider nomad, and their `nodes`.
+    NomadService { namespace: Text, name: Text },
+    /// `services` of provider nomad.
+    NomadServices { namespace: Text },
+    /// All `nodes`.
+    #[default]
+    Nodes,
+    /// The node of this name or ID in `nodes`, and its `instances` of provider consul.
+    Node { name: Text },
+    /// `variable`, if it exists.
+    Variable { namespace: Text, path: Text },
+    /// `variables` whose path starts with the prefix.
+    Variables { namespace: Text, prefix: Text },
+}
+
+impl Field for DataKey {
+    fn is_zero(&self) -> bool {
+        *self == Self::Nodes
+    }
+}
+
+noun! {
+    /// The current value of a [`DataKey`]. Instances are listed whatever their health.
+    pub struct DataValue {
+        /// Rises with every change of the value, removals included.
+        pub index: u64 = "Index",
+        pub instances: Vec<Arc<ServiceInstance>> = "Instances",
+        pub nodes: Vec<CatalogNode> = "Nodes",
+        pub services: Vec<ServiceRegistrationStub> = "Services",
+        pub variable: Option<Variable> = "Variable",
+        pub variables: Vec<VariableMetadata> = "Variables",
+    }
+}
+
+impl DataValue {
+    /// The node of an instance.
+    pub fn node(&self, id: NodeId) -> Option<&CatalogNode> {
+        self.nodes.iter().find(|node| node.id == id)
+    }
+}
+
+/// The `template` block of a client's configuration.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TemplateSettings {
+    /// Globs of the functions that templates may not call.
+    pub function_denylist: Vec<String>,
+    /// Lets `source` and `file` read outside the task directory.
+    pub disable_file_sandbox: bool,
+    /// Minimum and maximum wait of templates that set none.
+    pub wait: (Duration, Duration),
+    /// Clamps the wait that a template sets.
+    pub wait_bounds: Option<(Duration, Duration)>,
+}
+
+impl Default for TemplateSettings {
+    fn default() -> Self {
+        const SECOND: i64 = 1_000_000_000;
+        Self {
+            function_denylist: ["executeTemplate", "plugin", "writeToFile"].map(String::from).into(),
+            disable_file_sandbox: false,
+            wait: (Duration(5 * SECOND), Duration(240 * SECOND)),
+            wait_bounds: None,
+        }
+    }
+}
