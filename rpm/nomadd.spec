@@ -1,7 +1,7 @@
 # Built by `make rpm`, which hands in: nomadd_version, nomadd_binaries (a folder with nomadd and nomadd-executor; without it cargo
 # builds them) and nomadd_changelog (made from CHANGELOG.md). Paths are written out, for distributions define their macros
 # differently or not at all.
-%{!?nomadd_version:%global nomadd_version 0.1.0}
+%{!?nomadd_version:%global nomadd_version 0.2.0}
 %global debug_package %{nil}
 %global _build_id_links none
 # Nothing of a build host's habits: install-tree compresses the pages, and this file strips.
@@ -21,6 +21,9 @@ Conflicts:      nomad
 # The agent runs without: for groups on the bridge, and for containers whose ports have other numbers inside.
 Recommends:     containernetworking-plugins
 Recommends:     iptables-nft
+# For isolated tasks to resolve service names.
+Recommends:     nftables
+Recommends:     iproute
 
 %description
 nomadd turns Linux hosts into one place to run things. Every host runs this
