@@ -67,20 +67,6 @@ noun! {
         pub alive: bool = "Alive",
     }
 
-    /// The latest result of a check, as the client that runs it knows it.
-    pub struct AllocCheckStatus {
-        pub check: String = "Check",
-        pub group: String = "Group",
-        pub id: String = "ID",
-        pub mode: String = "Mode",
-        pub output: String = "Output",
-        pub service: String = "Service",
-        pub status: String = "Status",
-        pub status_code: i64 = "StatusCode" [omit],
-        pub task: String = "Task" [omit],
-        pub timestamp: i64 = "Timestamp",
-    }
-
     /// An entry of `/v1/service/NAME?provider=…`: Nomad's registration, and what Nomad does not keep.
     pub struct ServiceDetail {
         pub address: Text = "Address",
