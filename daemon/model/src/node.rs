@@ -221,6 +221,8 @@ noun! {
         pub healthy: bool = "Healthy",
         pub node_info: Option<CSINodeInfo> = "NodeInfo" [omit],
         pub plugin_id: String = "PluginID",
+        pub provider: String = "Provider" [omit],
+        pub provider_version: String = "ProviderVersion" [omit],
         pub requires_controller_plugin: bool = "RequiresControllerPlugin",
         pub requires_topologies: bool = "RequiresTopologies",
         pub update_time: Time = "UpdateTime",
