@@ -1,7 +1,9 @@
 # The commands of this project; README.md explains the first two.
 #
 #   make run    build, start an agent and run an example job
-#   make test   install what the tests need, build, and run every test
+#   make run-elasticsearch   build an image, start an agent, run examples/elasticsearch and print its health (as root)
+#   make test   install what the tests need, build, and run the tests that every change must pass
+#   make test-all   those, and the slow ones: all seeds and mutants, power cuts, packages, Elasticsearch, third-party clients
 #   make simulate SEEDS=N [SEED=k] [MUTANT=name]   the cluster in virtual time, everything failing; SEED alone replays.
 #               With MUTANT a defect is planted: exits 0 when it is found, non-zero when it is not. Names: make simulate-mutants
 #   make power-cut [CUTS=20] [SEED=k]  a server in a virtual machine loses its power while it is written to; nothing acknowledged is lost
@@ -23,7 +25,7 @@ PROFILE := --release
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 export CARGO_TERM_COLOR ?= auto
 
-.PHONY: help build completions man run test simulate simulate-mutants power-cut kept hostile bench bench-c1m deb rpm lint fmt deps
+.PHONY: help build completions man run run-elasticsearch test test-all simulate simulate-mutants power-cut kept hostile bench bench-c1m deb rpm lint fmt deps
 
 help:
 	@sed -n 's/^#   //p' Makefile
@@ -40,8 +42,17 @@ binaries:
 run: build
 	@packaging/run-example "$(TARGET)/release"
 
-test: deps
+run-elasticsearch: build
+	@packaging/install-deps elasticsearch
+	@packaging/run-elasticsearch "$(TARGET)/release"
+
+test:
+	@packaging/install-deps quick
 	@packaging/run-tests
+
+test-all: deps
+	@packaging/install-clients "$(TARGET)/tools"
+	@PATH="$(abspath $(TARGET))/tools/bin:$$PATH" packaging/run-tests --all
 
 simulate:
 	@$(CARGO) test $(PROFILE) --locked --quiet -p nomadd-tests --test simulate -- \
@@ -82,6 +93,7 @@ deb rpm: binaries
 lint:
 	@packaging/install-deps lint
 	$(CARGO) fmt --all --check
+	shellcheck .ci/run $$(grep -ls '^#!/usr/bin/env bash' packaging/*)
 	$(CARGO) clippy --profile ci --locked --workspace --all-targets -- -D warnings
 	$(CARGO) deny --locked --log-level error check bans licenses sources
 
