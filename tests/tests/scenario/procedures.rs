@@ -1,4 +1,4 @@
-//! What `docs/cluster.md` tells operators to do with a cluster that runs, done as it says there: recovery from a lost majority,
+//! What `docs/operations.md and docs/security.md` tells operators to do with a cluster that runs, done as it says there: recovery from a lost majority,
 //! the move to TLS, a new CA.
 
 use std::io::{Read as _, Write as _};

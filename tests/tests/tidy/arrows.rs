@@ -1,4 +1,4 @@
-//! Which room may use which: the arrows of daemon/README.md, checked against every Cargo.toml.
+//! Which room may use which: the arrows of docs/architecture.md, checked against every Cargo.toml.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,9 +7,11 @@ use super::files::root;
 /// A room and the rooms it may use. All may use `model`; impure ones `runtime`, too. Nothing points back.
 const ARROWS: &[(&str, &[&str])] = &[
     ("model", &[]),
-    ("config", &["model"]),
-    ("jobspec", &["model"]),
-    ("admission", &["model", "scheduler"]),
+    ("hcl", &[]),
+    ("template", &["model"]),
+    ("config", &["model", "hcl"]),
+    ("jobspec", &["model", "hcl"]),
+    ("admission", &["model", "scheduler", "template"]),
     ("state", &["model"]),
     ("scheduler", &["model", "state"]),
     ("runtime", &["model"]),
@@ -23,13 +25,18 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("image", &["oci"]),
     ("driver", &["model", "runtime", "supervisor", "oci"]),
     ("network", &["model", "runtime"]),
-    ("client", &["model", "runtime", "driver", "supervisor", "network", "rpc", "config"]),
+    ("discovery", &["model", "runtime"]),
+    ("volume", &["model", "runtime"]),
+    (
+        "client",
+        &["model", "runtime", "driver", "supervisor", "network", "rpc", "config", "template", "discovery", "volume"],
+    ),
     ("http", &["model", "runtime", "server", "client", "rpc", "state", "jobspec"]),
     ("api", &["model"]),
 ];
 
 /// Rooms without tokio, clock, randomness, files or sockets: what may not stand among their dependencies.
-const PURE: &[&str] = &["model", "config", "jobspec", "admission", "state", "scheduler"];
+const PURE: &[&str] = &["model", "hcl", "template", "config", "jobspec", "admission", "state", "scheduler"];
 const IMPURE: &[&str] =
     &["tokio", "getrandom", "rand", "socket2", "rustix", "nix", "libc", "hyper", "tracing-subscriber"];
 
@@ -65,7 +72,7 @@ fn rooms_use_only_the_rooms_they_may() {
         .keys()
         .filter(|name| {
             name.starts_with("nomadd-")
-                && !["nomadd-tests", "nomadd-fuzz", "nomadd-kept"].contains(&name.as_str())
+                && !["nomadd-tests", "nomadd-fuzz", "nomadd-kept", "nomadd-csi-plugin"].contains(&name.as_str())
                 && !known.contains(*name)
         })
         .collect();
