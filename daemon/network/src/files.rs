@@ -1,7 +1,7 @@
-//! The files of a namespace that programs look names up in: `hosts`, `resolv.conf`, `hostname`. Texts in, texts out; `networks`
-//! writes them.
+//! The files of a namespace that programs look names up in: `hosts`, `resolv.conf`, `hostname`. This makes their
+//! text; `networks` writes them.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use nomadd_model::spec::DNSConfig;
 
@@ -56,6 +56,31 @@ pub fn resolv_conf(wished: Option<&DNSConfig>, host: &str, behind: &str, own_nam
         text.push_str(&format!("options {}\n", options.join(" ")));
     }
     text
+}
+
+/// [`resolv_conf`] from the files of this host.
+pub fn of_host(wished: Option<&DNSConfig>, own_namespace: OwnNamespace) -> String {
+    let [host, behind] =
+        ["/etc/resolv.conf", BEHIND_STUB].map(|path| std::fs::read_to_string(path).unwrap_or_default());
+    resolv_conf(wished, &host, &behind, own_namespace)
+}
+
+/// The first IPv4 name server of a `resolv.conf`.
+pub(crate) fn first_ipv4_server(text: &str) -> Option<Ipv4Addr> {
+    read(text).0.iter().find_map(|server| server.parse().ok())
+}
+
+/// A `resolv.conf` whose queries go to `first` before any other server.
+pub(crate) fn with_first_server(text: &str, first: Ipv4Addr) -> String {
+    let (mut servers, searches, mut options) = read(text);
+    // Queries over IPv6 are not redirected, and musl would take their NXDOMAIN. Such servers stay only where no other is left.
+    if first_ipv4_server(text).is_some() {
+        servers.retain(|server| server.parse::<Ipv4Addr>().is_ok_and(|server| server != first));
+    }
+    servers.insert(0, first.to_string());
+    options.retain(|option| option != "rotate");
+    let dns = DNSConfig { servers: Some(servers), searches: Some(searches), options: Some(options) };
+    resolv_conf(Some(&dns), "", "", OwnNamespace::No)
 }
 
 /// Whether the files are for a namespace of its own.
@@ -122,6 +147,16 @@ mod tests {
         let wish = DNSConfig { servers: list(&["1.1.1.1"]), searches: None, options: list(&[]) };
         let text = resolv_conf(Some(&wish), "search lan\nnameserver 9.9.9.9\noptions a\n", "", OwnNamespace::Yes);
         assert_eq!(text, "search lan\nnameserver 1.1.1.1\noptions a\n");
+    }
+
+    #[test]
+    fn the_agent_is_asked_first_and_the_hosts_servers_remain() {
+        let first = Ipv4Addr::new(127, 53, 0, 1);
+        let host = "search lan\nnameserver fd00::1\nnameserver 10.0.0.1\noptions rotate ndots:2\n";
+        let expected = "search lan\nnameserver 127.53.0.1\nnameserver 10.0.0.1\noptions ndots:2\n";
+        assert_eq!(with_first_server(host, first), expected);
+        assert_eq!(with_first_server(expected, first), expected);
+        assert_eq!(with_first_server("nameserver fd00::1\n", first), "nameserver 127.53.0.1\nnameserver fd00::1\n");
     }
 
     #[test]

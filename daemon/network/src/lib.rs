@@ -6,6 +6,7 @@
 
 pub mod chain;
 pub mod configuration;
+mod discovery;
 pub mod files;
 pub mod fingerprint;
 pub mod namespace;
@@ -15,8 +16,10 @@ pub mod outcome;
 pub mod plugin;
 pub mod ports;
 mod record;
+pub mod resolver;
 pub mod rules;
 
 pub use configuration::{Bridge, Configuration, ConfigurationError, Hairpin};
+pub use discovery::{Discovery, ReleasePorts};
 pub use networks::{AttachError, Attachment, Config, Kept, Mode, Networks, Request};
 pub use plugin::PortMapping;

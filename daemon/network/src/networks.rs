@@ -18,6 +18,7 @@ use tokio::sync::{Mutex, OnceCell, Semaphore};
 
 use crate::chain::{Plugins, Wish};
 use crate::configuration::{self, Bridge, Configuration, ConfigurationError};
+use crate::discovery::Discovery;
 use crate::files::{self, OwnNamespace};
 use crate::namespace::{self, NamespaceError};
 use crate::orphans::Orphans;
@@ -52,6 +53,8 @@ pub struct Config {
     pub bridge: Bridge,
     /// How long a plugin may work.
     pub limit: Duration,
+    /// The agent's DNS and catalog listeners.
+    pub discovery: Discovery,
 }
 
 impl Config {
@@ -64,6 +67,7 @@ impl Config {
             configurations: "/opt/cni/config".into(),
             bridge: Bridge::default(),
             limit: plugin::LIMIT,
+            discovery: Discovery::default(),
         }
     }
 }
@@ -212,6 +216,36 @@ impl Networks {
         &self.config
     }
 
+    /// Has the agent close its own DNS or catalog listener if a job was given that port.
+    pub async fn release_ports(&self, ports: &[u16]) {
+        if let Some(listeners) = &self.config.discovery.listeners {
+            listeners.release(ports).await;
+        }
+    }
+
+    /// The `resolv.conf` with which an isolated task on the host's network resolves through the agent, if it can.
+    pub async fn host_resolv_conf(&self) -> Option<PathBuf> {
+        self.config.discovery.resolver.as_ref()?.host_resolv_conf().await
+    }
+
+    /// Leads the DNS queries of a network on the bridge to the agent, unless its job names servers of its own.
+    async fn redirect_dns(&self, record: &Record, folder: &Path) {
+        let Some(resolver) = &self.config.discovery.resolver else { return };
+        let own_servers = record.dns.as_ref().and_then(|dns| dns.servers.as_ref()).is_some_and(|list| !list.is_empty());
+        let device =
+            |plugin: &serde_json::Map<_, _>| plugin.get("bridge").is_some_and(|name| *name == *self.config.bridge.name);
+        if own_servers || !record.configuration.iter().flat_map(|configuration| &configuration.plugins).any(device) {
+            return;
+        }
+        let path = folder.join("resolv.conf");
+        let Ok(old) = fs::read_to_string(&path) else { return };
+        if let Some(new) = resolver.redirect_bridge(&old).await.filter(|new| *new != old)
+            && let Err(error) = fs::write(&path, new)
+        {
+            tracing::warn!(%error, "cannot write {}", path.display());
+        }
+    }
+
     fn folder(&self, id: &str) -> PathBuf {
         self.config.folder.join(id)
     }
@@ -250,6 +284,7 @@ impl Networks {
                     self.take_down(&record, &folder).await;
                     return Err(error);
                 }
+                self.redirect_dns(&record, &folder).await;
                 Ok(self.remember(&request.id, attachment(&record, &folder)))
             }
             Err(mut error) => {
@@ -346,6 +381,11 @@ impl Networks {
     pub async fn admit_kept(&self) {
         if Path::new("/sys/class/net").join(&self.config.bridge.name).exists() {
             self.admit().await;
+        }
+        for folder in self.beginning_with("").iter().map(|id| self.folder(id)) {
+            if let Ok(Some(record)) = Record::read(&folder) {
+                self.redirect_dns(&record, &folder).await;
+            }
         }
     }
 
@@ -514,12 +554,10 @@ impl Networks {
 
 /// The files that tasks see, by name, with their content.
 fn texts(record: &Record) -> BTreeMap<&'static str, String> {
-    let host = fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
-    let behind = fs::read_to_string(files::BEHIND_STUB).unwrap_or_default();
     let own = if record.wish.namespace.as_os_str().is_empty() { OwnNamespace::No } else { OwnNamespace::Yes };
     let mut texts = BTreeMap::new();
     if own == OwnNamespace::Yes || record.dns.is_some() {
-        texts.insert("resolv.conf", files::resolv_conf(record.dns.as_ref(), &host, &behind, own));
+        texts.insert("resolv.conf", files::of_host(record.dns.as_ref(), own));
     }
     if own == OwnNamespace::Yes {
         // Without a device its name still leads to itself.

@@ -21,6 +21,8 @@ type Place = [&'static str; 2];
 const ADMITTED: Place = ["filter", ADMIN_CHAIN];
 /// Where packets come before their addresses are changed.
 const ARRIVED: Place = ["mangle", "PREROUTING"];
+/// Where packets for the host itself are filtered.
+const INPUT: Place = ["filter", "INPUT"];
 
 /// Lets through what is sent to the bridge. Harmless where it was done before.
 pub async fn admit(bridge: &Bridge) -> Result<(), PluginError> {
@@ -52,6 +54,25 @@ pub async fn guard(bridge: &Bridge) -> Result<(), PluginError> {
     }
     let message = "cannot add a rule to the chain PREROUTING of the table mangle".to_owned();
     Err(PluginError::Failed { name: "iptables".to_owned(), message })
+}
+
+/// Lets the DNS queries that are redirected to the agent pass a firewall that drops input by default.
+pub(crate) async fn admit_redirected_dns(device: &str) -> Result<(), PluginError> {
+    let (program, rule) = (find("iptables")?, redirected_dns(device));
+    if is_done(&program, "-C", INPUT, &rule).await? || is_done(&program, "-I", INPUT, &rule).await? {
+        return Ok(());
+    }
+    let message = "cannot add a rule to the chain INPUT".to_owned();
+    Err(PluginError::Failed { name: "iptables".to_owned(), message })
+}
+
+/// Undoes [`admit_redirected_dns`].
+pub(crate) async fn revoke_redirected_dns(device: &str) -> Result<(), PluginError> {
+    is_done(&find("iptables")?, "-D", INPUT, &redirected_dns(device)).await.map(drop)
+}
+
+fn redirected_dns(device: &str) -> [&str; 10] {
+    ["-i", device, "-m", "conntrack", "--ctstate", "DNAT", "--ctorigdstport", "53", "-j", "ACCEPT"]
 }
 
 /// Where a program of the host's firewall is.

@@ -1,0 +1,31 @@
+//! What the networks of allocations need to know about the agent's DNS and catalog listeners.
+
+use std::fmt::Debug;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use crate::resolver::TaskResolver;
+
+/// The agent's service discovery. By default there is none.
+#[derive(Clone, Debug, Default)]
+pub struct Discovery {
+    /// The listeners that give way to a job's static port.
+    pub listeners: Option<Arc<dyn ReleasePorts>>,
+    /// Leads the DNS queries of isolated tasks to the agent.
+    pub resolver: Option<Arc<TaskResolver>>,
+}
+
+/// Listeners that close when a job needs their port.
+pub trait ReleasePorts: Debug + Send + Sync {
+    /// Closes the listeners on these ports, and returns when the ports are free.
+    fn release<'a>(&'a self, ports: &'a [u16]) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>>;
+}
+
+impl PartialEq for Discovery {
+    fn eq(&self, other: &Self) -> bool {
+        fn same<T: ?Sized>(a: Option<&Arc<T>>, b: Option<&Arc<T>>) -> bool {
+            a.map(|a| Arc::as_ptr(a).cast::<()>()) == b.map(|b| Arc::as_ptr(b).cast::<()>())
+        }
+        same(self.listeners.as_ref(), other.listeners.as_ref()) && same(self.resolver.as_ref(), other.resolver.as_ref())
+    }
+}

@@ -1,0 +1,213 @@
+//! Leads the DNS queries of isolated tasks to the agent.
+//!
+//! A task's `resolv.conf` keeps the host's name servers, so names still resolve while the agent is down. While the agent
+//! runs, an nftables table redirects the queries to it; nothing listens on port 53. The table belongs to an `nft` process
+//! that reads from a pipe of the agent, so the kernel removes it however the agent ends.
+
+mod ruleset;
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io;
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::time::Duration;
+
+use nomadd_runtime::Pool;
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::process::{Child, ChildStdin, Command};
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use crate::files::{self, OwnNamespace};
+use crate::plugin::PluginError;
+use crate::rules;
+
+/// The first name server of a bridge allocation on a host that has none for it. RFC 5737 keeps it out of real networks.
+const PLACEHOLDER_SERVER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 53);
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long after a failure tasks start without another attempt to install the table.
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Where queries are redirected to.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// The `resolv.conf` that is written for tasks on the host's network.
+    pub file: PathBuf,
+    /// The port on 127.0.0.1 at which the agent answers those tasks.
+    pub host_port: u16,
+    /// Where it answers allocations on the bridge.
+    pub bridge: Option<BridgeTarget>,
+}
+
+/// The agent's DNS socket on the bridge.
+#[derive(Clone, Debug)]
+pub struct BridgeTarget {
+    /// The bridge's device.
+    pub device: String,
+    /// The bridge's own address.
+    pub gateway: Ipv4Addr,
+    /// The port of the socket.
+    pub port: u16,
+}
+
+/// The redirect of one agent. It changes nothing on the host until the first isolated task needs it.
+#[derive(Debug)]
+pub struct TaskResolver {
+    config: Config,
+    pool: Pool,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    table: Option<Table>,
+    /// The first name servers of bridge allocations. Running allocations keep theirs when the host's change.
+    bridge_servers: BTreeSet<Ipv4Addr>,
+    failed_at: Option<Instant>,
+    firewall_opened: bool,
+    stopped: bool,
+}
+
+/// An installed table; dropping it removes the table.
+#[derive(Debug)]
+struct Table {
+    process: Child,
+    _input: ChildStdin,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum InstallError {
+    #[error("the program nft was not found; install the package nftables")]
+    Missing(#[from] PluginError),
+    #[error("cannot run nft: {0}")]
+    Io(#[from] io::Error),
+    #[error("nft rejected the rules (they need nftables 1.0 and Linux 5.12): {0}")]
+    Rejected(String),
+    #[error("nft did not answer within {} s", INSTALL_TIMEOUT.as_secs())]
+    Timeout,
+}
+
+impl TaskResolver {
+    /// A resolver that has installed nothing yet.
+    pub fn new(config: Config, pool: Pool) -> Self {
+        Self { config, pool, state: Mutex::default() }
+    }
+
+    /// Installs the redirect if tasks on the host's network of an earlier agent may be relying on it.
+    pub async fn resume(&self) {
+        if self.config.file.exists() {
+            self.install(None).await;
+        }
+    }
+
+    /// The `resolv.conf` for a task on the host's network, or `None` if the redirect cannot be installed.
+    pub async fn host_resolv_conf(&self) -> Option<PathBuf> {
+        if !self.install(None).await {
+            return None;
+        }
+        let (path, first) = (self.config.file.clone(), ruleset::host_address(&self.config.file));
+        // Tasks that start at the same time must not write the same temporary file.
+        let _exclusive = self.state.lock().await;
+        let write = move || {
+            let text = files::with_first_server(&files::of_host(None, OwnNamespace::No), first);
+            if fs::read_to_string(&path).is_ok_and(|old| old == text) {
+                return Ok(path);
+            }
+            let temporary = path.with_extension("new");
+            fs::write(&temporary, text).and_then(|()| fs::rename(temporary, &path)).map(|()| path)
+        };
+        let written = self.pool.run(write).await.ok()?;
+        written.inspect_err(|error| tracing::warn!(%error, "cannot write {}", self.config.file.display())).ok()
+    }
+
+    /// Redirects the queries of a bridge allocation with this `resolv.conf`, and returns the file that it gets instead.
+    pub(crate) async fn redirect_bridge(&self, resolv_conf: &str) -> Option<String> {
+        self.config.bridge.as_ref()?;
+        let first = files::first_ipv4_server(resolv_conf).unwrap_or(PLACEHOLDER_SERVER);
+        self.install(Some(first)).await.then(|| files::with_first_server(resolv_conf, first))
+    }
+
+    /// Removes the redirect for good.
+    pub async fn stop(&self) {
+        let mut state = self.state.lock().await;
+        state.stopped = true;
+        if let Some(mut table) = state.table.take() {
+            drop(table.process.kill().await);
+        }
+        if let (true, Some(bridge)) = (state.firewall_opened, &self.config.bridge)
+            && let Err(error) = rules::revoke_redirected_dns(&bridge.device).await
+        {
+            tracing::warn!(%error, "cannot remove the firewall rule for DNS queries from the bridge");
+        }
+    }
+
+    /// Makes sure that the table exists and covers this name server. Returns whether it does.
+    async fn install(&self, bridge_server: Option<Ipv4Addr>) -> bool {
+        let mut state = self.state.lock().await;
+        let is_new = bridge_server.is_some_and(|server| state.bridge_servers.insert(server));
+        if state.stopped || state.failed_at.is_some_and(|at| at.elapsed() < RETRY_INTERVAL) {
+            return false;
+        }
+        if let (true, Some(bridge)) = (is_new, &self.config.bridge) {
+            match rules::admit_redirected_dns(&bridge.device).await {
+                Ok(()) => state.firewall_opened = true,
+                Err(error) => tracing::warn!(%error, "the host's firewall may drop DNS queries from the bridge"),
+            }
+        }
+        if !is_new && state.table.as_mut().is_some_and(|table| matches!(table.process.try_wait(), Ok(None))) {
+            return true;
+        }
+        // The new table is in place before the old one goes, so that no query slips through.
+        let script = ruleset::script(&self.config, &state.bridge_servers);
+        let created = tokio::time::timeout(INSTALL_TIMEOUT, Table::create(&script)).await;
+        match created.unwrap_or(Err(InstallError::Timeout)) {
+            Ok(table) => {
+                (state.table, state.failed_at) = (Some(table), None);
+                true
+            }
+            Err(error) => {
+                if state.failed_at.replace(Instant::now()).is_none() {
+                    tracing::warn!(
+                        "isolated tasks cannot resolve .consul and .nomad names: {error}. Set discovery.task_dns = false to do without"
+                    );
+                }
+                false
+            }
+        }
+    }
+}
+
+impl Table {
+    async fn create(script: &str) -> Result<Self, InstallError> {
+        let mut command = Command::new(rules::find("nft")?);
+        // In interactive mode nft would write a history file into its home directory.
+        command.arg("--interactive").env_clear().env("HOME", "/nonexistent").kill_on_drop(true).process_group(0);
+        let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+        let (Some(mut input), Some(output), Some(errors)) =
+            (process.stdin.take(), process.stdout.take(), process.stderr.take())
+        else {
+            return Err(io::Error::other("its pipes are missing").into());
+        };
+        input.write_all(script.as_bytes()).await?;
+        let (mut lines, mut message) = (BufReader::new(output).lines(), String::new());
+        let mut errors = BufReader::new(errors.take(512));
+        loop {
+            tokio::select! {
+                biased;
+                read = errors.read_line(&mut message) => {
+                    read?;
+                    return Err(InstallError::Rejected(message.trim().to_owned()));
+                }
+                line = lines.next_line() => match line? {
+                    // The script ends by listing the table, and this is the listing's last line.
+                    Some(line) if line == "}" => return Ok(Self { process, _input: input }),
+                    Some(line) if line.starts_with("Error") => return Err(InstallError::Rejected(line)),
+                    Some(_) => {}
+                    None => return Err(InstallError::Rejected("it exited".to_owned())),
+                },
+            }
+        }
+    }
+}
