@@ -1,5 +1,15 @@
 //! Service discovery on an agent: the watch cache, DNS and the Consul-compatible API.
+//!
+//! [`Cache`] shares subscriptions to the servers between templates and both listeners. [`Listeners`] serves DNS and the API
+//! from a [`Catalog`], and [`resolved`] routes the host's own queries there.
 
 mod cache;
+mod catalog;
+mod consul;
+mod dns;
+mod listeners;
+pub mod resolved;
 
 pub use cache::{Cache, CacheFull, MAX_ON_DEMAND_KEYS, Source, SourceError, Updates, Watch};
+pub use catalog::{Blocking, Catalog, CatalogError, Identity};
+pub use listeners::{Config, Listeners, Service};

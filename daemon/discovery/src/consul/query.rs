@@ -1,0 +1,61 @@
+//! The query parameters of Consul's read endpoints.
+
+use std::time::Duration;
+
+use super::ApiError;
+use crate::catalog::Blocking;
+
+const DEFAULT_WAIT: Duration = Duration::from_secs(300);
+const MAX_WAIT: Duration = Duration::from_secs(600);
+
+/// The parameters that change an answer. Consistency modes do not: every answer comes from the agent's cache.
+#[derive(Debug, Default)]
+pub struct Query {
+    pub blocking: Option<Blocking>,
+    pub datacenter: Option<String>,
+    pub near: Option<String>,
+    pub node_meta: Vec<(String, String)>,
+    pub passing: bool,
+    pub tags: Vec<String>,
+}
+
+impl Query {
+    pub(super) fn parse(text: &str) -> Result<Self, ApiError> {
+        let (mut query, mut index, mut wait) = (Self::default(), 0, DEFAULT_WAIT);
+        for pair in text.split('&') {
+            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+            let value = percent_encoding::percent_decode_str(&value.replace('+', " ")).decode_utf8_lossy().into_owned();
+            let invalid = |expected: &str| ApiError::BadRequest(format!("{name} must be {expected}, not {value:?}"));
+            match name {
+                "passing" => {
+                    query.passing = match value.to_ascii_lowercase().as_str() {
+                        "" | "1" | "t" | "true" => true,
+                        "0" | "f" | "false" => false,
+                        _ => return Err(invalid("true or false")),
+                    };
+                }
+                _ if value.is_empty() => {}
+                "index" => index = value.parse().map_err(|_| invalid("a whole number"))?,
+                "wait" => {
+                    let given = nomadd_model::Duration::parse(&value).map_err(|_| invalid("a duration such as 60s"))?;
+                    wait = if given.0 > 0 { given.to_std().min(MAX_WAIT) } else { DEFAULT_WAIT };
+                }
+                "dc" => query.datacenter = Some(value),
+                "near" => query.near = Some(value),
+                "tag" => query.tags.push(value),
+                "node-meta" => {
+                    let (key, value) = value.split_once(':').unwrap_or((&value, ""));
+                    query.node_meta.push((key.to_owned(), value.to_owned()));
+                }
+                "ns" | "partition" if matches!(value.as_str(), "default" | "*") => {}
+                "ns" | "partition" | "peer" | "sameness-group" | "filter" => {
+                    let hint = "Select instances with tag, node-meta and passing.";
+                    return Err(ApiError::Unsupported(format!("the parameter {name}"), hint));
+                }
+                _ => {}
+            }
+        }
+        query.blocking = (index > 0).then_some(Blocking { index, wait });
+        Ok(query)
+    }
+}

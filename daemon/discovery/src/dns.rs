@@ -1,0 +1,177 @@
+//! The DNS server: answers for `.consul` and `.nomad` from the catalog, and forwards other names for local callers.
+
+mod forward;
+mod name;
+mod records;
+pub(crate) mod transport;
+
+use std::sync::Arc;
+
+use hickory_proto::op::{Edns, Message, MessageType, Metadata, OpCode, ResponseCode};
+use hickory_proto::rr::{DNSClass, RecordType};
+use hickory_proto::serialize::binary::{BinEncodable as _, BinEncoder};
+use nomadd_model::DataKey;
+use nomadd_runtime::Runtime;
+
+pub(crate) use self::forward::Forwarder;
+use self::name::Lookup;
+use self::records::{Answer, Question};
+use crate::catalog::{Catalog, CatalogError, Identity};
+
+const HEADER_SIZE: usize = 12;
+/// The largest UDP answer, whatever size a caller offers.
+const MAX_UDP_SIZE: u16 = 4096;
+/// Consul's limit for callers without EDNS.
+const MAX_PLAIN_UDP_ANSWERS: usize = 3;
+const MAX_EDNS_ANSWERS: usize = 256;
+const MAX_TCP_ANSWERS: usize = 2048;
+
+/// How a query arrived.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Transport {
+    Udp,
+    Tcp,
+}
+
+/// What a caller may ask for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Caller {
+    /// Another host. It gets the catalog's names only, so that the agent is no open resolver.
+    Remote,
+    /// This host or one of its allocations.
+    Local,
+    /// A task whose query was meant for the host's name servers. Their reverse names come before the catalog's.
+    Redirected,
+}
+
+/// Turns queries into responses.
+pub(crate) struct Responder {
+    pub catalog: Arc<dyn Catalog>,
+    pub identity: Identity,
+    pub forwarder: Forwarder,
+    pub runtime: Runtime,
+}
+
+impl Responder {
+    /// The response to a packet; `None` for what is not a query at all.
+    pub async fn respond(&self, packet: &[u8], transport: Transport, caller: Caller) -> Option<Vec<u8>> {
+        // Answering a response could start an endless exchange with another server.
+        if packet.len() < HEADER_SIZE || packet[2] & 0x80 != 0 {
+            return None;
+        }
+        let Ok(request) = Message::from_vec(packet) else {
+            let id = u16::from_be_bytes([packet[0], packet[1]]);
+            return Message::error_msg(id, OpCode::Query, ResponseCode::FormErr).to_vec().ok();
+        };
+        let reply = |answer| encode(&request, answer, transport, caller);
+        let query = match (request.metadata.op_code, request.queries.as_slice()) {
+            (OpCode::Query, _) if request.version() > 0 => return reply(Answer::error(ResponseCode::BADVERS)),
+            (OpCode::Query, [query]) => query,
+            (OpCode::Query, _) => return reply(Answer::error(ResponseCode::FormErr)),
+            _ => return reply(Answer::error(ResponseCode::NotImp)),
+        };
+        let limit = match (transport, &request.edns) {
+            (Transport::Udp, None) => MAX_PLAIN_UDP_ANSWERS,
+            (Transport::Udp, Some(_)) => MAX_EDNS_ANSWERS,
+            (Transport::Tcp, _) => MAX_TCP_ANSWERS,
+        };
+        let question = Question {
+            name: &query.name,
+            kind: query.query_type,
+            limit,
+            seed: self.runtime.seeds.seed(),
+            serial: u32::try_from(self.runtime.clock.now().0 / 1_000_000_000).unwrap_or(u32::MAX),
+            identity: &self.identity,
+        };
+        if let Some((zone, lookup)) = name::parse(&query.name) {
+            if !matches!(query.query_class, DNSClass::IN | DNSClass::ANY) {
+                return reply(Answer::error(ResponseCode::Refused));
+            }
+            let value = match lookup.key() {
+                Some(key) => self.catalog.read(key, None).await,
+                None => Ok(Arc::default()),
+            };
+            return reply(match value {
+                Ok(value) => question.answer(zone, &lookup, &value),
+                Err(_) => Answer::error(ResponseCode::ServFail),
+            });
+        }
+        if caller != Caller::Redirected
+            && let Some(answer) = self.reverse(&question, &[DataKey::Nodes, DataKey::ConsulCatalog]).await
+        {
+            return reply(answer);
+        }
+        if caller == Caller::Remote {
+            return reply(Answer::error(ResponseCode::Refused));
+        }
+        let forwarded = self.forwarder.forward(packet, transport).await;
+        // Programs look addresses up all the time; that must not subscribe every node to the whole catalog.
+        if caller == Caller::Redirected
+            && forwarded.as_deref().is_none_or(|response| forward::code(response) == ResponseCode::NXDomain)
+            && let Some(answer) = self.reverse(&question, &[DataKey::Nodes]).await
+        {
+            return reply(answer);
+        }
+        forwarded.or_else(|| reply(Answer::error(ResponseCode::ServFail)))
+    }
+
+    /// The name of the node or service at an address, if that is what is asked and one of these keys has it.
+    async fn reverse(&self, question: &Question<'_>, keys: &[DataKey]) -> Option<Answer> {
+        let address = (question.kind == RecordType::PTR).then(|| name::reverse_address(question.name))??;
+        for key in keys {
+            let value: Result<_, CatalogError> = self.catalog.read(key.clone(), None).await;
+            if let Some(answer) = question.reverse(address, &*value.ok()?) {
+                return Some(answer);
+            }
+        }
+        None
+    }
+}
+
+impl Lookup {
+    /// The data that the answer is made from.
+    fn key(&self) -> Option<DataKey> {
+        match self {
+            Self::Service { name, namespace: None, .. } => Some(DataKey::ConsulService { name: name.as_str().into() }),
+            Self::Service { name, namespace: Some(namespace), .. } => {
+                Some(DataKey::NomadService { namespace: namespace.as_str().into(), name: name.as_str().into() })
+            }
+            Self::Node { .. } => Some(DataKey::Nodes),
+            Self::Apex | Self::NameServer | Self::Address(_) | Self::Empty | Self::Unknown => None,
+        }
+    }
+}
+
+/// Builds the response. What does not fit is left out, and the truncation flag sends the caller to TCP.
+fn encode(request: &Message, answer: Answer, transport: Transport, caller: Caller) -> Option<Vec<u8>> {
+    let mut response = Message::new(request.metadata.id, MessageType::Response, request.metadata.op_code);
+    response.metadata = Metadata::response_from_request(&request.metadata);
+    response.metadata.response_code = answer.code;
+    response.metadata.authoritative = matches!(answer.code, ResponseCode::NoError | ResponseCode::NXDomain);
+    response.metadata.recursion_available = caller != Caller::Remote;
+    response.queries.extend(request.queries.first().cloned());
+    (response.answers, response.authorities, response.additionals) =
+        (answer.answers, answer.authorities, answer.additionals);
+    if request.edns.is_some() {
+        let mut edns = Edns::new();
+        edns.set_max_payload(MAX_UDP_SIZE);
+        response.set_edns(edns);
+    }
+    let size = match transport {
+        Transport::Udp => request.max_payload().min(MAX_UDP_SIZE),
+        Transport::Tcp => u16::MAX,
+    };
+    loop {
+        let mut bytes = Vec::with_capacity(512);
+        response.emit(&mut BinEncoder::new(&mut bytes)).ok()?;
+        let is_cut = bytes[2] & 0x02 != 0 && !response.metadata.truncation;
+        if (bytes.len() <= usize::from(size) && !is_cut) || response.answers.is_empty() {
+            return Some(bytes);
+        }
+        if response.additionals.is_empty() {
+            response.answers.truncate(response.answers.len() / 2);
+            response.metadata.truncation = true;
+        }
+        response.additionals.clear();
+    }
+}

@@ -1,0 +1,270 @@
+//! The sockets of DNS and the Consul API: where they are bound, whom they answer, and how they give way to a job.
+
+use std::fmt;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use ipnet::Ipv4Net;
+use nomadd_runtime::{Runtime, TaskKind, Tasks};
+use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::sync::Semaphore;
+
+use crate::catalog::{Catalog, Identity};
+use crate::consul::{self, Api};
+use crate::dns::{Caller, Forwarder, Responder, transport};
+
+/// How often a port that the kernel chose for TCP is given up because it is taken for UDP.
+const EPHEMERAL_ATTEMPTS: usize = 8;
+/// The pause after `accept` fails, as it does while the agent is out of file descriptors.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+
+/// What an agent serves.
+#[derive(Clone, Debug, Default)]
+pub struct Config {
+    /// Who the agent is.
+    pub identity: Identity,
+    /// Where DNS is served, if at all.
+    pub dns: Option<SocketAddr>,
+    /// Where the Consul API is served, if at all.
+    pub consul_api: Option<SocketAddr>,
+    /// Where other names are forwarded to; `None` is the host's name servers.
+    pub recursors: Option<Vec<SocketAddr>>,
+    /// The bridge's own address with the prefix length of its subnet, on a client.
+    pub bridge: Option<Ipv4Net>,
+}
+
+/// The listeners of an agent.
+pub struct Listeners {
+    responder: Arc<Responder>,
+    bridge: Option<Ipv4Net>,
+    runtime: Runtime,
+    bound: Mutex<Vec<Bound>>,
+}
+
+/// One of the two services, with the tasks that own its sockets and connections.
+struct Bound {
+    service: Service,
+    address: SocketAddr,
+    tasks: Tasks,
+}
+
+/// What a listener serves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Service {
+    /// DNS over UDP and TCP.
+    Dns,
+    /// Consul's HTTP API.
+    ConsulApi,
+}
+
+/// Whom a socket answers.
+#[derive(Clone, Copy)]
+enum Peers {
+    /// Everyone who reaches it.
+    All(Caller),
+    /// Only these addresses. Linux accepts packets for any of the host's addresses on any interface.
+    Only(Ipv4Net, Caller),
+    /// Everyone, but only this host and its bridge count as local.
+    Mixed { own: IpAddr, bridge: Option<Ipv4Net> },
+}
+
+impl Listeners {
+    /// Binds and serves. An address that cannot be bound is reported once, and the agent goes on without that listener.
+    pub fn start(config: Config, catalog: Arc<dyn Catalog>, runtime: &Runtime) -> Self {
+        let Config { identity, dns, consul_api, recursors, bridge } = config;
+        let api = Arc::new(Api { catalog: Arc::clone(&catalog), identity: identity.clone() });
+        let forwarder = Forwarder::new(recursors, dns);
+        let responder = Arc::new(Responder { catalog, identity, forwarder, runtime: runtime.clone() });
+        let listeners = Self { responder, bridge, runtime: runtime.clone(), bound: Mutex::default() };
+        listeners.open(Service::Dns, dns, |address, peers, tasks| listeners.serve_dns(address, peers, tasks));
+        listeners.open(Service::ConsulApi, consul_api, |address, peers, tasks| {
+            let (listener, api) = (bind_tcp(address, peers)?, Arc::clone(&api));
+            let address = listener.local_addr()?;
+            let serve = move |stream, _| consul::serve_connection(stream, Arc::clone(&api));
+            tasks.spawn(TaskKind::Background, accept(listener, peers, consul::MAX_CONNECTIONS, tasks.clone(), serve));
+            Ok(address)
+        });
+        listeners
+    }
+
+    /// Where a service is served at the moment.
+    pub fn address(&self, service: Service) -> Option<SocketAddr> {
+        let bound = self.bound.lock().unwrap_or_else(PoisonError::into_inner);
+        bound.iter().find(|bound| bound.service == service).map(|bound| bound.address)
+    }
+
+    /// Serves DNS for redirected queries on a free port of a local address, and returns the port. `peers` limits the callers.
+    /// These sockets are separate so that tasks keep their names when the main listener gives way.
+    pub fn serve_redirected(&self, address: Ipv4Addr, peers: Option<Ipv4Net>) -> io::Result<u16> {
+        let peers = peers.map_or(Peers::All(Caller::Redirected), |peers| Peers::Only(peers, Caller::Redirected));
+        self.serve_dns((address, 0).into(), peers, &self.runtime.tasks).map(|address| address.port())
+    }
+
+    /// Closes the listeners on these ports until the agent restarts, and returns when the ports are free.
+    pub async fn release(&self, ports: &[u16]) {
+        let affected = |bound: &Bound| ports.contains(&bound.address.port());
+        let closing: Vec<Tasks> = {
+            let bound = self.bound.lock().unwrap_or_else(PoisonError::into_inner);
+            bound.iter().filter(|bound| affected(bound)).map(|bound| bound.tasks.clone()).collect()
+        };
+        // The entries stay until the sockets are closed, so that a second task of the job waits as well.
+        for tasks in closing {
+            tasks.shutdown().await;
+        }
+        let mut bound = self.bound.lock().unwrap_or_else(PoisonError::into_inner);
+        for Bound { service, address, .. } in bound.extract_if(.., |bound| affected(bound)) {
+            let key = service.key();
+            tracing::warn!("{service} is no longer served on {address}: a job uses that port. Move it with {key}");
+        }
+    }
+
+    fn open(
+        &self,
+        service: Service,
+        address: Option<SocketAddr>,
+        serve: impl Fn(SocketAddr, Peers, &Tasks) -> io::Result<SocketAddr>,
+    ) {
+        let Some(address) = address else { return };
+        let tasks = self.runtime.tasks.child();
+        let peers = match address.ip() {
+            own if own.is_loopback() => Peers::All(Caller::Local),
+            own => Peers::Mixed { own, bridge: self.bridge },
+        };
+        let address = match serve(address, peers, &tasks) {
+            Ok(address) => address,
+            Err(error) => {
+                let key = service.key();
+                return tracing::warn!(
+                    "{service} is not served on {address}: {error}. Move it or switch it off with {key}"
+                );
+            }
+        };
+        tracing::info!("serving {service} on {address}");
+        if let Some(bridge) =
+            self.bridge.filter(|bridge| !address.ip().is_unspecified() && address.ip() != bridge.addr())
+            && let Err(error) =
+                serve((bridge.addr(), address.port()).into(), Peers::Only(bridge, Caller::Local), &tasks)
+        {
+            tracing::warn!("{service} is not served to the bridge on {}:{}: {error}", bridge.addr(), address.port());
+        }
+        self.bound.lock().unwrap_or_else(PoisonError::into_inner).push(Bound { service, address, tasks });
+    }
+
+    fn serve_dns(&self, address: SocketAddr, peers: Peers, tasks: &Tasks) -> io::Result<SocketAddr> {
+        let bind = || -> io::Result<_> {
+            let tcp = bind_tcp(address, peers)?;
+            let address = tcp.local_addr()?;
+            Ok((tcp, UdpSocket::from_std(bind_socket(address, SocketType::DGRAM, peers)?.into())?, address))
+        };
+        let retries = if address.port() == 0 { EPHEMERAL_ATTEMPTS } else { 0 };
+        let (tcp, udp, address) = (0..retries).fold(bind(), |bound, _| bound.or_else(|_| bind()))?;
+        let responder = Arc::clone(&self.responder);
+        let classify = move |peer| peers.classify(peer);
+        tasks.spawn(TaskKind::Background, transport::serve_udp(udp, Arc::clone(&responder), classify, tasks.clone()));
+        let serve = move |stream, caller| transport::serve_connection(stream, Arc::clone(&responder), caller);
+        tasks.spawn(TaskKind::Background, accept(tcp, peers, transport::MAX_CONNECTIONS, tasks.clone(), serve));
+        Ok(address)
+    }
+}
+
+impl fmt::Debug for Listeners {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries([Service::Dns, Service::ConsulApi].map(|service| self.address(service))).finish()
+    }
+}
+
+impl Service {
+    const fn key(self) -> &'static str {
+        match self {
+            Self::Dns => "discovery.dns_address",
+            Self::ConsulApi => "discovery.consul_api_address",
+        }
+    }
+}
+
+impl fmt::Display for Service {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Dns => "DNS",
+            Self::ConsulApi => "the Consul API",
+        })
+    }
+}
+
+impl Peers {
+    fn classify(self, peer: IpAddr) -> Option<Caller> {
+        let peer = peer.to_canonical();
+        let within = |subnet: Ipv4Net| matches!(peer, IpAddr::V4(peer) if subnet.contains(&peer));
+        match self {
+            Self::All(caller) => Some(caller),
+            Self::Only(subnet, caller) => within(subnet).then_some(caller),
+            Self::Mixed { own, bridge } if peer.is_loopback() || peer == own || bridge.is_some_and(within) => {
+                Some(Caller::Local)
+            }
+            Self::Mixed { .. } => Some(Caller::Remote),
+        }
+    }
+}
+
+async fn accept<F: Future<Output = ()> + Send + 'static>(
+    listener: TcpListener,
+    peers: Peers,
+    max_connections: usize,
+    tasks: Tasks,
+    serve: impl Fn(TcpStream, Caller) -> F,
+) {
+    let slots = Arc::new(Semaphore::new(max_connections));
+    loop {
+        let Ok((stream, peer)) = listener.accept().await else {
+            tokio::time::sleep(ACCEPT_BACKOFF).await;
+            continue;
+        };
+        if let (Some(caller), Ok(slot)) = (peers.classify(peer.ip()), Arc::clone(&slots).try_acquire_owned()) {
+            drop(stream.set_nodelay(true));
+            let connection = serve(stream, caller);
+            tasks.spawn(TaskKind::HttpConnection, async move {
+                connection.await;
+                drop(slot);
+            });
+        }
+    }
+}
+
+fn bind_tcp(address: SocketAddr, peers: Peers) -> io::Result<TcpListener> {
+    let socket = bind_socket(address, SocketType::STREAM, peers)?;
+    rustix::net::listen(&socket, 1024)?;
+    TcpListener::from_std(socket.into())
+}
+
+fn bind_socket(address: SocketAddr, kind: SocketType, peers: Peers) -> io::Result<std::os::fd::OwnedFd> {
+    let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
+    let socket = rustix::net::socket_with(family, kind, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK, None)?;
+    if kind == SocketType::STREAM {
+        sockopt::set_socket_reuseaddr(&socket, true)?;
+    }
+    // The bridge gets its address only with its first allocation.
+    if matches!(peers, Peers::Only(..)) {
+        sockopt::set_ip_freebind(&socket, true)?;
+    }
+    rustix::net::bind(&socket, &address)?;
+    Ok(socket)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_this_host_and_its_bridge_are_local() {
+        let bridge: Ipv4Net = "172.26.64.1/20".parse().unwrap();
+        let public = Peers::Mixed { own: [10, 0, 0, 1].into(), bridge: Some(bridge) };
+        for local in ["127.0.0.1", "::ffff:127.0.0.1", "10.0.0.1", "172.26.79.3"] {
+            assert_eq!(public.classify(local.parse().unwrap()), Some(Caller::Local), "{local}");
+        }
+        assert_eq!(public.classify([10, 0, 0, 2].into()), Some(Caller::Remote));
+        assert_eq!(Peers::Only(bridge, Caller::Local).classify([10, 0, 0, 2].into()), None);
+    }
+}

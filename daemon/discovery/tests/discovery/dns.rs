@@ -1,0 +1,175 @@
+//! DNS over UDP and TCP.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use hickory_proto::op::{Edns, Message, Query, ResponseCode};
+use hickory_proto::rr::{Name, Record, RecordType};
+use nomadd_discovery::{Config, Listeners, Service};
+use nomadd_model::{CheckState, DataKey};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
+
+use crate::support::{agent, cache, config, instance, key, value, web};
+
+fn query(name: &str, kind: RecordType) -> Message {
+    let mut message = Message::query();
+    message.add_query(Query::query(Name::from_ascii(name).unwrap(), kind));
+    message
+}
+
+async fn udp(server: SocketAddr, query: &Message) -> Message {
+    let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    socket.send_to(&query.to_vec().unwrap(), server).await.unwrap();
+    let mut buffer = vec![0; 65_535];
+    let length = tokio::time::timeout(Duration::from_secs(60), socket.recv(&mut buffer)).await.unwrap().unwrap();
+    assert!(length <= usize::from(query.max_payload()));
+    let response = Message::from_vec(&buffer[..length]).unwrap();
+    assert_eq!(response.metadata.id, query.metadata.id);
+    response
+}
+
+async fn tcp(server: SocketAddr, query: &Message) -> Message {
+    let (mut stream, bytes) = (TcpStream::connect(server).await.unwrap(), query.to_vec().unwrap());
+    stream.write_u16(bytes.len().try_into().unwrap()).await.unwrap();
+    stream.write_all(&bytes).await.unwrap();
+    let mut buffer = vec![0; stream.read_u16().await.unwrap().into()];
+    stream.read_exact(&mut buffer).await.unwrap();
+    Message::from_vec(&buffer).unwrap()
+}
+
+fn data(records: &[Record]) -> String {
+    let mut texts: Vec<String> = records.iter().map(|record| record.data.to_string()).collect();
+    texts.sort();
+    texts.join(", ")
+}
+
+#[tokio::test]
+async fn names_of_both_zones_give_healthy_instances() {
+    use RecordType::{A, AAAA, NS, PTR, SRV, TXT};
+    use ResponseCode::{NXDomain, NoError};
+    let agent = agent(vec![]);
+    let nomad = DataKey::NomadService { namespace: "prod".into(), name: "api".into() };
+    for key in [key("web"), nomad, DataKey::Nodes, DataKey::ConsulCatalog] {
+        agent.servers.set(&key, web());
+    }
+    agent.servers.set(&key("six"), value(1, vec![instance(1, "fd00::1", 1, "", CheckState::Passing)]));
+    agent.servers.set(&key("alias"), value(1, vec![instance(1, "db.example", 1, "", CheckState::Passing)]));
+    for (name, kind, code, expected) in [
+        ("Web.service.consul.", A, NoError, "10.1.0.1, 10.1.0.2"),
+        ("web.service.dc1.consul.", A, NoError, "10.1.0.1, 10.1.0.2"),
+        ("web.service.dc2.consul.", A, NoError, "10.1.0.2"),
+        ("blue.web.service.consul.", A, NoError, "10.1.0.1"),
+        ("red.web.service.consul.", A, NXDomain, ""),
+        ("none.service.consul.", A, NXDomain, ""),
+        ("web.service.consul.", AAAA, NoError, ""),
+        ("six.service.consul.", AAAA, NoError, "fd00::1"),
+        ("alias.service.consul.", A, NoError, "db.example."),
+        ("_web._blue.service.consul.", SRV, NoError, "1 1 81 0a010001.addr.dc1.consul."),
+        ("0a010001.addr.dc1.consul.", A, NoError, "10.1.0.1"),
+        ("api.service.prod.nomad.", A, NoError, "10.1.0.1, 10.1.0.2"),
+        ("api.service.default.nomad.", A, NXDomain, ""),
+        ("n2.node.consul.", A, NoError, "10.0.0.2"),
+        ("n2.node.consul.", TXT, NoError, "rack=r2"),
+        ("2.0.0.10.in-addr.arpa.", PTR, NoError, "n2.node.dc2.consul."),
+        ("1.0.1.10.in-addr.arpa.", PTR, NoError, "web.service.consul."),
+        ("consul.", NS, NoError, "ns.consul."),
+    ] {
+        let query = query(name, kind);
+        for response in [udp(agent.dns, &query).await, tcp(agent.dns, &query).await] {
+            assert_eq!((response.metadata.response_code, data(&response.answers)), (code, expected.into()), "{name}");
+            assert_eq!(data(&response.authorities).starts_with("ns."), expected.is_empty(), "{name}");
+            assert!(response.metadata.authoritative);
+        }
+    }
+    let located = udp(agent.dns, &query("web.service.consul.", SRV)).await;
+    assert_eq!(data(&located.additionals), "10.1.0.1, 10.1.0.2");
+}
+
+#[tokio::test]
+async fn a_large_service_fits_each_transport() {
+    let agent = agent(vec![]);
+    let instances = (1..=200).map(|n| instance(1, &format!("10.2.0.{n}"), n, "", CheckState::Passing));
+    agent.servers.set(&key("web"), value(1, instances.collect()));
+    let mut query = query("web.service.consul.", RecordType::SRV);
+    let plain = udp(agent.dns, &query).await;
+    assert_eq!((plain.answers.len(), plain.metadata.truncation), (3, false));
+    assert_ne!(data(&plain.answers), data(&udp(agent.dns, &query).await.answers), "instances are shuffled");
+    assert_eq!(tcp(agent.dns, &query).await.answers.len(), 200);
+    let mut edns = Edns::new();
+    edns.set_max_payload(1232);
+    let extended = udp(agent.dns, query.set_edns(edns)).await;
+    assert!(extended.metadata.truncation && extended.answers.len() > 3);
+}
+
+#[tokio::test]
+async fn an_outage_is_a_server_failure_and_not_a_missing_name() {
+    let agent = agent(vec![]);
+    agent.servers.set(&key("web"), None);
+    let response = udp(agent.dns, &query("web.service.consul.", RecordType::A)).await;
+    assert_eq!(response.metadata.response_code, ResponseCode::ServFail);
+}
+
+#[tokio::test]
+async fn malformed_packets_do_no_harm() {
+    let agent = agent(vec![]);
+    agent.servers.set(&key("web"), web());
+    let good = query("blue.web.service.consul.", RecordType::A);
+    let (bytes, socket) = (good.to_vec().unwrap(), UdpSocket::bind("127.0.0.1:0").await.unwrap());
+    for position in 0..bytes.len() {
+        socket.send_to(&bytes[..position], agent.dns).await.unwrap();
+        for byte in [0, 0x3f, 0xc0, 0xff] {
+            let mut damaged = bytes.clone();
+            damaged[position] = byte;
+            socket.send_to(&damaged, agent.dns).await.unwrap();
+        }
+        assert_eq!(data(&udp(agent.dns, &good).await.answers), "10.1.0.1");
+    }
+    assert_eq!(udp(agent.dns, &Message::query()).await.metadata.response_code, ResponseCode::FormErr);
+}
+
+#[tokio::test]
+async fn other_names_are_forwarded_and_a_loop_ends_at_the_next_recursor() {
+    let (looping, real) =
+        (UdpSocket::bind("127.0.0.1:0").await.unwrap(), UdpSocket::bind("127.0.0.1:0").await.unwrap());
+    let agent = agent(vec![looping.local_addr().unwrap(), real.local_addr().unwrap()]);
+    let (rounds, dns) = (Arc::new(AtomicUsize::new(0)), agent.dns);
+    let counted = Arc::clone(&rounds);
+    tokio::spawn(async move {
+        let mut buffer = [0; 512];
+        while let Ok(length) = looping.recv(&mut buffer).await {
+            if buffer[2] & 0x80 == 0 {
+                counted.fetch_add(1, Ordering::Relaxed);
+                looping.send_to(&buffer[..length], dns).await.unwrap();
+            }
+        }
+    });
+    tokio::spawn(async move {
+        let mut buffer = [0; 512];
+        while let Ok((length, peer)) = real.recv_from(&mut buffer).await {
+            let mut response = Message::from_vec(&buffer[..length]).unwrap().into_response();
+            let address = std::net::IpAddr::from([192, 0, 2, 1]);
+            response.add_answer(Record::from_rdata(response.queries[0].name.clone(), 5, address.into()));
+            real.send_to(&response.to_vec().unwrap(), peer).await.unwrap();
+        }
+    });
+    assert_eq!(data(&udp(dns, &query("www.example.", RecordType::A)).await.answers), "192.0.2.1");
+    assert_eq!(rounds.load(Ordering::Relaxed), 1);
+}
+
+#[tokio::test]
+async fn a_listener_gives_way_to_a_program_and_to_a_job() {
+    let agent = agent(vec![]);
+    let (_, cache, runtime) = cache();
+    let second = Listeners::start(Config { dns: Some(agent.dns), ..config(vec![]) }, Arc::new(cache), &runtime);
+    assert_eq!(second.address(Service::Dns), None);
+    assert!(second.address(Service::ConsulApi).is_some());
+
+    let _connected = TcpStream::connect(agent.dns).await.unwrap();
+    agent.listeners.release(&[agent.dns.port()]).await;
+    TcpListener::bind(agent.dns).await.unwrap();
+    UdpSocket::bind(agent.dns).await.unwrap();
+    assert_eq!(agent.listeners.address(Service::ConsulApi), Some(agent.api));
+}
