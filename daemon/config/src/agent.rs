@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use nomadd_model::Duration;
+use nomadd_model::{Duration, TemplateSettings};
 use serde_json::Value;
 
 /// Whether this is `agent -dev`.
@@ -70,10 +70,29 @@ pub struct Config {
     pub server: Server,
     /// The client half.
     pub client: Client,
+    /// DNS and the Consul API.
+    pub discovery: Discovery,
     /// Driver configuration by driver, as written.
     pub plugins: BTreeMap<String, Value>,
     /// The files that made it, in order.
     pub files: Vec<String>,
+}
+
+/// How the agent serves the service catalog. Not Nomad's.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Discovery {
+    /// Where DNS is served, if at all.
+    pub dns: Option<SocketAddr>,
+    /// Where Consul's catalog and health API is served, if at all.
+    pub consul_api: Option<SocketAddr>,
+    /// Where other names are forwarded to; `None` is the host's name servers.
+    pub recursors: Option<Vec<SocketAddr>>,
+    /// Whether isolated tasks resolve through the agent.
+    pub task_dns: bool,
+    /// Whether systemd-resolved is asked to route the catalog's domains to the agent.
+    pub systemd_resolved: bool,
+    /// Whether `consul.address` names a real Consul agent.
+    pub external_consul: bool,
 }
 
 /// What is logged, and where.
@@ -324,6 +343,12 @@ pub struct Client {
     pub state_dir: Option<PathBuf>,
     /// Where allocations live; default `data_dir/alloc`.
     pub alloc_dir: Option<PathBuf>,
+    /// Where dynamic host volumes are created; default `data_dir/host_volumes`.
+    pub host_volumes_dir: Option<PathBuf>,
+    /// Where their plugins are; default `data_dir/host_volume_plugins`.
+    pub host_volume_plugin_dir: Option<PathBuf>,
+    /// What templates may do, and how long they wait.
+    pub template: TemplateSettings,
     /// The class.
     pub node_class: String,
     /// The pool.

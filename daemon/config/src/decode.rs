@@ -1,6 +1,7 @@
 //! Files and flags to the typed configuration; the `client` block is `client`, `tls` and `limits` are `tls`.
 
 mod client;
+mod discovery;
 mod tls;
 
 use std::collections::BTreeMap;
@@ -263,6 +264,7 @@ impl Decoder {
             },
             server,
             client,
+            discovery: self.discovery(top),
             plugins: top
                 .named("plugin")
                 .map(|(name, block)| {

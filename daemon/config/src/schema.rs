@@ -79,8 +79,16 @@ pub const AGENT: &[Key] = &[
     Key("eventlog", Free, Later),
     Key("consul", Free, Later),
     Key("vault", Free, Later),
+    Key("discovery", Block(DISCOVERY), In),
 ];
 
+const DISCOVERY: &[Key] = &[
+    Key("dns_address", Text, In),
+    Key("consul_api_address", Text, In),
+    Key("recursors", Texts, In),
+    Key("task_dns", Bool, In),
+    Key("systemd_resolved", Bool, In),
+];
 const PORTS: &[Key] = &[Key("http", Number, In), Key("rpc", Number, In), Key("serf", Number, In)];
 const ADDRESSES: &[Key] = &[Key("http", Text, In), Key("rpc", Text, In), Key("serf", Text, In)];
 const RPC: &[Key] = &[
@@ -190,14 +198,29 @@ const HOST_VOLUME: &[Key] = &[Key("path", Text, In), Key("read_only", Bool, In)]
 const HOST_NETWORK: &[Key] = &[Key("cidr", Text, In), Key("interface", Text, In), Key("reserved_ports", Text, In)];
 const DRAIN: &[Key] = &[Key("deadline", Span, In), Key("ignore_system_jobs", Bool, In), Key("force", Bool, In)];
 const USERS: &[Key] = &[Key("dynamic_user_min", Number, Later), Key("dynamic_user_max", Number, Later)];
+const WAIT: &[Key] = &[Key("min", Span, In), Key("max", Span, In)];
+const TEMPLATE: &[Key] = &[
+    Key("function_denylist", Texts, In),
+    Key("function_blacklist", Texts, In),
+    Key("disable_file_sandbox", Bool, In),
+    Key("wait", Block(WAIT), In),
+    Key("wait_bounds", Block(WAIT), In),
+    Key("max_stale", Free, Later),
+    Key("block_query_wait", Free, Later),
+    Key("consul_retry", Free, Later),
+    Key("vault_retry", Free, Later),
+    Key("nomad_retry", Free, Later),
+    Key("vault_default_lease_duration", Free, Later),
+    Key("use_client_consul_token", Free, Later),
+];
 
 const CLIENT: &[Key] = &[
     Key("enabled", Bool, In),
     Key("state_dir", Text, In),
     Key("alloc_dir", Text, In),
     Key("alloc_mounts_dir", Text, Later),
-    Key("host_volumes_dir", Text, Later),
-    Key("host_volume_plugin_dir", Text, Later),
+    Key("host_volumes_dir", Text, In),
+    Key("host_volume_plugin_dir", Text, In),
     Key("common_plugin_dir", Text, Later),
     Key("servers", Texts, In),
     Key("node_class", Text, In),
@@ -228,7 +251,7 @@ const CLIENT: &[Key] = &[
     Key("gc_volumes_on_node_gc", Bool, Later),
     Key("no_host_uuid", Bool, In),
     Key("disable_remote_exec", Bool, Guard),
-    Key("template", Free, Later),
+    Key("template", Block(TEMPLATE), In),
     Key("server_join", Block(JOIN), In),
     Key("host_volume", Named(HOST_VOLUME), In),
     Key("cni_path", Text, In),
@@ -358,4 +381,7 @@ pub const SWITCHES: &[&str] = &[
     "ignore_system_jobs",
     "force",
     "bind_wildcard_default_host_network",
+    "disable_file_sandbox",
+    "task_dns",
+    "systemd_resolved",
 ];

@@ -380,6 +380,50 @@ fn the_users_page_lists_every_key_as_it_is() {
     assert!(rows.is_empty(), "docs/configuration.md has lines for keys that there are not: {rows:#?}");
 }
 
+#[test]
+fn discovery_listeners_move_switch_off_and_leave_their_ports_to_consul() {
+    let of = |text: &str| loaded(&[("a.hcl", SERVER), ("b.hcl", text)], "").map(|loaded| loaded.config.discovery);
+    let address = |text: &str| Some(text.parse().unwrap());
+    let default = of("").unwrap();
+    assert_eq!((default.dns, default.consul_api), (address("127.0.0.1:8600"), address("127.0.0.1:8500")));
+    assert!(default.task_dns && default.systemd_resolved && default.recursors.is_none());
+
+    let text = "discovery {\n dns_address = \"off\"\n consul_api_address = \"[::1]:1\"\n recursors = [\"10.0.0.1\"]\n}";
+    let moved = of(text).unwrap();
+    assert_eq!((moved.dns, moved.consul_api, moved.task_dns), (None, address("[::1]:1"), false));
+    assert_eq!(moved.recursors, Some(vec!["10.0.0.1:53".parse().unwrap()]));
+
+    let beside = of("consul { address = \"127.0.0.1:8500\" }").unwrap();
+    assert_eq!((beside.dns, beside.consul_api), (None, None));
+    for (text, expected) in [("dns_address = \"8600\"", "IP:PORT"), ("recursors = [\"ns.lan\"]", "\"ns.lan\"")] {
+        let problems = of(&format!("discovery {{ {text} }}")).unwrap_err().to_string();
+        assert!(problems.contains("b.hcl:1") && problems.contains(expected), "{problems}");
+    }
+}
+
+#[test]
+fn the_consul_api_is_off_where_the_main_api_asks_for_a_certificate() {
+    let tls = "tls {\n http = true\n verify_https_client = true\n ca_file = \"/a\"\n cert_file = \"/b\"\n key_file = \"/c\"\n}";
+    assert_eq!(loaded(&[("a.hcl", SERVER), ("b.hcl", tls)], "").unwrap().config.discovery.consul_api, None);
+    let asked = loaded(&[("a.hcl", SERVER), ("b.hcl", tls)], "discovery { consul_api_address = \"127.0.0.1:1\" }");
+    assert!(asked.unwrap_err().to_string().contains("verify_https_client"));
+}
+
+#[test]
+fn template_settings_replace_the_defaults() {
+    let of = |text: &str| {
+        let client = format!("client {{\n template {{\n{text}\n }}\n}}");
+        loaded(&[("a.hcl", SERVER), ("b.hcl", &client)], "").map(|loaded| loaded.config.client.template)
+    };
+    let seconds = nomadd_model::Duration::from_secs;
+    assert_eq!(of("").unwrap(), nomadd_model::TemplateSettings::default());
+    let set = of("function_denylist = []\nwait { max = \"1s\" }\nwait_bounds { max = \"9s\" }").unwrap();
+    assert!(set.function_denylist.is_empty());
+    assert_eq!((set.wait, set.wait_bounds), ((seconds(1), seconds(1)), Some((seconds(0), seconds(9)))));
+    let problems = of("wait {\n min = \"2s\"\n max = \"1s\"\n}").unwrap_err().to_string();
+    assert!(problems.contains("min (2s) must be between 0s and max (1s)"), "{problems}");
+}
+
 proptest::proptest! {
     #[test]
     fn no_text_panics(text in "[ -~\n]{0,200}") {

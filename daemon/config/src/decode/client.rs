@@ -54,6 +54,9 @@ impl Decoder {
             join,
             state_dir: block.path("state_dir"),
             alloc_dir: block.path("alloc_dir"),
+            host_volumes_dir: self.absolute_path(block, "host_volumes_dir"),
+            host_volume_plugin_dir: self.absolute_path(block, "host_volume_plugin_dir"),
+            template: self.template(block.block("template")),
             node_class: block.text_or("node_class", ""),
             node_pool: block.text_or("node_pool", "default"),
             meta: block.map("meta"),
@@ -105,6 +108,14 @@ impl Decoder {
             disable_remote_exec: block.flag("disable_remote_exec", false),
             default_ineligible: block.flag("default_ineligible", false),
         }
+    }
+
+    fn absolute_path(&mut self, block: Block<'_>, key: &str) -> Option<PathBuf> {
+        let path = block.path(key)?;
+        if !path.is_absolute() {
+            self.wrong(block.place(key), format!("{key:?} must be an absolute path, not {path:?}"));
+        }
+        Some(path)
     }
 
     /// The ports that no task gets: `22,80,8000-8100`.

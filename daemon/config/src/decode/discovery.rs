@@ -1,0 +1,88 @@
+//! The `discovery` block, and the `template` block of a client.
+
+use nomadd_model::TemplateSettings;
+
+use super::*;
+
+/// The most recursors; a query may wait two seconds for each.
+const MAX_RECURSORS: usize = 8;
+
+impl Decoder {
+    pub(super) fn discovery(&mut self, top: Block<'_>) -> Discovery {
+        let block = top.block("discovery");
+        // The default ports are those of a real Consul agent, so they are left to it.
+        let external_consul = top.block("consul").text("address").is_some_and(|address| !address.is_empty());
+        let default = |port| (!external_consul).then(|| SocketAddr::from(([127, 0, 0, 1], port)));
+        let dns = self.listener(block, "dns_address", default(8600));
+        let mut consul_api = self.listener(block, "consul_api_address", default(8500));
+        let tls = top.block("tls");
+        if tls.flag("http", false) && tls.flag("verify_https_client", false) {
+            if consul_api.is_some() && block.entry("consul_api_address").is_some() {
+                let sentence = "\"consul_api_address\" would serve the catalog without the client certificate that \
+                                tls.verify_https_client asks for; remove the key or set it to \"off\"";
+                self.wrong(block.place("consul_api_address"), sentence.to_owned());
+            }
+            consul_api = None;
+        }
+        Discovery {
+            dns,
+            consul_api,
+            recursors: block.entry("recursors").map(|_| self.recursors(block)),
+            task_dns: dns.is_some() && block.flag("task_dns", true),
+            systemd_resolved: dns.is_some() && block.flag("systemd_resolved", true),
+            external_consul,
+        }
+    }
+
+    fn listener(&mut self, block: Block<'_>, key: &str, default: Option<SocketAddr>) -> Option<SocketAddr> {
+        let Some(text) = block.text(key) else { return default };
+        let address = text.parse().ok();
+        if address.is_none() && text != "off" {
+            let sentence = format!("{key:?} must be IP:PORT, such as \"127.0.0.1:8653\", or \"off\", not {text:?}");
+            self.wrong(block.place(key), sentence);
+        }
+        address
+    }
+
+    fn recursors(&mut self, block: Block<'_>) -> Vec<SocketAddr> {
+        let (texts, place) = (block.texts("recursors"), block.place("recursors"));
+        if texts.len() > MAX_RECURSORS {
+            self.wrong(
+                place,
+                format!("\"recursors\" has {} entries; at most {MAX_RECURSORS} are allowed", texts.len()),
+            );
+            return Vec::new();
+        }
+        let mut recursors = Vec::new();
+        for text in texts {
+            match text.parse().or_else(|_| text.parse().map(|ip| SocketAddr::new(ip, 53))) {
+                Ok(recursor) => recursors.push(recursor),
+                Err(_) => self.wrong(place.clone(), format!("\"recursors\": {text:?} is neither IP nor IP:PORT")),
+            }
+        }
+        recursors
+    }
+
+    pub(super) fn template(&mut self, block: Block<'_>) -> TemplateSettings {
+        let defaults = TemplateSettings::default();
+        let denylist = ["function_denylist", "function_blacklist"].into_iter().find(|key| block.entry(key).is_some());
+        let unbounded = (Duration(0), Duration(i64::MAX));
+        TemplateSettings {
+            function_denylist: denylist.map_or(defaults.function_denylist, |key| block.texts(key)),
+            disable_file_sandbox: block.flag("disable_file_sandbox", false),
+            wait: self.wait_range(block, "wait", defaults.wait),
+            wait_bounds: block.entry("wait_bounds").map(|_| self.wait_range(block, "wait_bounds", unbounded)),
+        }
+    }
+
+    /// A block with `min` and `max`. A default gives way to the other bound where only that one is set.
+    fn wait_range(&mut self, parent: Block<'_>, key: &str, default: (Duration, Duration)) -> (Duration, Duration) {
+        let block = parent.block(key);
+        let min = block.span("min", default.0.min(block.span("max", default.1)));
+        let max = block.span("max", default.1.max(min));
+        if min < Duration(0) || min > max {
+            self.wrong(parent.place(key), format!("{key:?}: min ({min}) must be between 0s and max ({max})"));
+        }
+        (min, max)
+    }
+}
