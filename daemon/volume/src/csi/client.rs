@@ -1,0 +1,205 @@
+//! gRPC calls to a CSI plugin over its Unix socket, with timeouts and retries.
+//!
+//! Each call has its own connection. Calls are rare, and a plugin that was restarted needs no special handling that way.
+
+use std::io;
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::FileTypeExt as _;
+use std::path::{Path, PathBuf};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use http::uri::PathAndQuery;
+use hyper_util::rt::TokioIo;
+use nix::fcntl::OFlag;
+use nix::sys::stat::Mode;
+use tokio::net::UnixStream;
+use tonic::transport::Endpoint;
+use tonic::{Code, Status};
+use tonic_prost::ProstCodec;
+
+use crate::csi::wire::Map;
+
+/// How long one attempt at a volume operation may take.
+const CALL_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long a plugin may take to describe itself.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
+const ATTEMPTS: u32 = 3;
+const FIRST_BACKOFF: Duration = Duration::from_millis(200);
+/// How much of a plugin's error message is kept, in characters.
+const MAX_MESSAGE: usize = 1024;
+
+/// A call that failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{call} failed ({code:?}): {message}")]
+pub struct CallError {
+    /// The name of the call, such as `NodeStageVolume`.
+    pub call: &'static str,
+    /// The gRPC status.
+    pub code: Code,
+    /// What the plugin said, without the secrets of the request.
+    pub message: String,
+}
+
+impl CallError {
+    /// Whether the same call may succeed later without anybody changing the request.
+    pub fn is_transient(&self) -> bool {
+        use Code::{Aborted, Cancelled, DeadlineExceeded, FailedPrecondition, ResourceExhausted, Unavailable};
+        matches!(
+            self.code,
+            Unavailable | DeadlineExceeded | Aborted | Cancelled | ResourceExhausted | FailedPrecondition
+        )
+    }
+}
+
+/// Treats a missing volume or snapshot as success, which is right for every call that undoes something.
+pub fn ignore_not_found<T>(result: Result<T, CallError>) -> Result<(), CallError> {
+    match result {
+        Err(error) if error.code != Code::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// The socket of a plugin.
+#[derive(Clone, Debug)]
+pub struct CsiClient {
+    socket: PathBuf,
+    timeout: Duration,
+}
+
+impl CsiClient {
+    /// A client of the plugin at `socket`, whose path may be longer than the 107 bytes of a socket address.
+    pub fn new(socket: PathBuf) -> Self {
+        Self { socket, timeout: CALL_TIMEOUT }
+    }
+
+    /// Sets how long one attempt at a volume operation may take.
+    pub fn with_timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
+    }
+
+    /// Asks the plugin about itself, once. `path` is like `/csi.v1.Identity/Probe`.
+    pub async fn query<A>(&self, path: &'static str) -> Result<A, CallError>
+    where
+        A: prost::Message + Default + 'static,
+    {
+        let answer = self.attempt(path, super::wire::Empty {}, QUERY_TIMEOUT.min(self.timeout)).await;
+        answer.map_err(|status| call_error(path, &status, &Map::new()))
+    }
+
+    /// Runs an idempotent volume operation. The values of `secrets` are removed from an error's message.
+    pub async fn call<Q, A>(&self, path: &'static str, request: Q, secrets: &Map) -> Result<A, CallError>
+    where
+        Q: prost::Message + Clone + 'static,
+        A: prost::Message + Default + 'static,
+    {
+        let mut attempt = 1;
+        loop {
+            match self.attempt(path, request.clone(), self.timeout).await {
+                Ok(answer) => return Ok(answer),
+                Err(status) if attempt < ATTEMPTS && matches!(status.code(), Code::Unavailable | Code::Aborted) => {
+                    tokio::time::sleep(FIRST_BACKOFF * attempt).await;
+                    attempt += 1;
+                }
+                Err(status) => return Err(call_error(path, &status, secrets)),
+            }
+        }
+    }
+
+    async fn attempt<Q, A>(&self, path: &'static str, request: Q, timeout: Duration) -> Result<A, Status>
+    where
+        Q: prost::Message + 'static,
+        A: prost::Message + Default + 'static,
+    {
+        let call = async {
+            let endpoint = Endpoint::from_static("http://localhost");
+            let channel = endpoint.connect_with_connector(Connector(self.socket.clone())).await;
+            let mut grpc = tonic::client::Grpc::new(channel.map_err(|error| self.unreachable(&error))?);
+            grpc.ready().await.map_err(|error| self.unreachable(&error))?;
+            let mut request = tonic::Request::new(request);
+            request.set_timeout(timeout);
+            match grpc.unary(request, PathAndQuery::from_static(path), ProstCodec::default()).await {
+                Ok(response) => Ok(response.into_inner()),
+                // Only a status that was made on this side has a source: the connection broke, as when the plugin crashes.
+                Err(status) if std::error::Error::source(&status).is_some() => Err(self.unreachable(&status)),
+                Err(status) => Err(status),
+            }
+        };
+        let started = tokio::time::Instant::now();
+        match tokio::time::timeout(timeout, call).await {
+            Ok(Ok(answer)) => Ok(answer),
+            Ok(Err(status)) if started.elapsed() < timeout => Err(status),
+            _ => Err(Status::deadline_exceeded(format!("the plugin did not answer within {timeout:?}"))),
+        }
+    }
+
+    fn unreachable(&self, mut error: &dyn std::error::Error) -> Status {
+        while let Some(source) = error.source() {
+            error = source;
+        }
+        Status::unavailable(format!("cannot reach the plugin at {}: {error}", self.socket.display()))
+    }
+}
+
+fn call_error(path: &'static str, status: &Status, secrets: &Map) -> CallError {
+    let message = redact(status.message(), secrets);
+    CallError { call: path.rsplit('/').next().unwrap_or(path), code: status.code(), message }
+}
+
+/// The start of a plugin's message, without the values of `secrets`.
+pub(super) fn redact(message: &str, secrets: &Map) -> String {
+    // The longest first, because one secret may contain another.
+    let mut values: Vec<_> = secrets.values().filter(|value| !value.is_empty()).collect();
+    values.sort_by_key(|value| std::cmp::Reverse(value.len()));
+    let redacted = values.iter().fold(message.to_owned(), |text, value| text.replace(*value, "\0"));
+    redacted.chars().take(MAX_MESSAGE).collect::<String>().replace('\0', "[REDACTED]")
+}
+
+/// Connects through a descriptor, so that the length of the path does not matter and a link left by the task is not followed.
+async fn connect(socket: &Path) -> io::Result<UnixStream> {
+    let flags = OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
+    let file = std::fs::File::from(nix::fcntl::open(socket, flags, Mode::empty())?);
+    if !file.metadata()?.file_type().is_socket() {
+        return Err(io::Error::other("it is not a socket"));
+    }
+    UnixStream::connect(format!("/proc/self/fd/{}", file.as_raw_fd())).await
+}
+
+struct Connector(PathBuf);
+
+impl tower_service::Service<http::Uri> for Connector {
+    type Response = TokioIo<UnixStream>;
+    type Error = io::Error;
+    type Future = Pin<Box<dyn Future<Output = io::Result<Self::Response>> + Send>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, _: http::Uri) -> Self::Future {
+        let socket = self.0.clone();
+        Box::pin(async move { connect(&socket).await.map(TokioIo::new) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_contain_no_secret() {
+        let secrets = Map::from([("a".into(), "key".into()), ("b".into(), "key-two".into())]);
+        let error = call_error("/csi.v1.Node/NodeStageVolume", &Status::internal("rbd --id key key-two"), &secrets);
+        assert_eq!(error.to_string(), "NodeStageVolume failed (Internal): rbd --id [REDACTED] [REDACTED]");
+    }
+
+    #[tokio::test]
+    async fn a_link_in_place_of_the_socket_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let _listener = tokio::net::UnixListener::bind(dir.path().join("other")).unwrap();
+        std::os::unix::fs::symlink("other", dir.path().join("csi.sock")).unwrap();
+        assert!(connect(&dir.path().join("other")).await.is_ok());
+        assert_eq!(connect(&dir.path().join("csi.sock")).await.unwrap_err().to_string(), "it is not a socket");
+    }
+}

@@ -1,0 +1,175 @@
+//! The calls to a controller plugin. Each checks the plugin's capabilities first.
+
+use nomadd_model::{CSIControllerInfo, CSISnapshot, CSIVolume, VolumeOutcome, VolumeUsage};
+
+use crate::csi::client::ignore_not_found;
+use crate::csi::wire::{self, Empty, Map};
+use crate::csi::{CsiClient, Registry, Role, convert};
+use crate::error::Error;
+
+type Outcome = Result<VolumeOutcome, Error>;
+
+/// Has the provider confirm that the volume exists and has the requested capabilities.
+pub async fn validate(plugins: &Registry, volume: &CSIVolume) -> Outcome {
+    let (client, _) = controller(plugins, &volume.plugin_id).await?;
+    let requested = convert::requested_capabilities(volume)?;
+    let request = wire::ValidateRequest {
+        volume_id: convert::external_id(volume),
+        volume_context: volume.context.clone(),
+        volume_capabilities: requested.clone(),
+        parameters: volume.parameters.clone(),
+        secrets: volume.secrets.0.clone(),
+    };
+    let path = "/csi.v1.Controller/ValidateVolumeCapabilities";
+    let wire::ValidateResponse { confirmed, message } = client.call(path, request, &volume.secrets).await?;
+    let modes = |it: &wire::VolumeCapability| (it.access_mode.clone(), it.block.is_some());
+    // Some plugins confirm nothing and object to nothing, which counts as consent.
+    let is_refused = confirmed.map_or(!message.is_empty(), |confirmed| {
+        let confirmed: Vec<_> = confirmed.volume_capabilities.iter().map(modes).collect();
+        !confirmed.is_empty() && !requested.iter().all(|it| confirmed.contains(&modes(it)))
+    });
+    if is_refused {
+        let message = super::client::redact(&message, &volume.secrets);
+        return Err(Error::Invalid(format!("the plugin does not confirm the volume's capabilities: {message}")));
+    }
+    Ok(VolumeOutcome::default())
+}
+
+/// Creates the volume, or finds the one with its name.
+pub async fn create(plugins: &Registry, volume: &CSIVolume) -> Outcome {
+    let (client, can) = controller(plugins, &volume.plugin_id).await?;
+    require(can.supports_create_delete, "creating volumes")?;
+    require(volume.clone_id.is_empty() || can.supports_clone, "cloning volumes")?;
+    require(volume.snapshot_id.is_empty() || can.supports_create_delete_snapshot, "snapshots")?;
+    let response: wire::CreateVolumeResponse =
+        client.call("/csi.v1.Controller/CreateVolume", convert::create_request(volume)?, &volume.secrets).await?;
+    let created = response.volume.filter(|it| !it.volume_id.is_empty());
+    let created = created.ok_or_else(|| Error::Invalid("CreateVolume returned no volume ID".to_owned()))?;
+    Ok(VolumeOutcome {
+        external_id: created.volume_id,
+        capacity: created.capacity_bytes,
+        context: created.volume_context,
+        topologies: created.accessible_topology.into_iter().map(convert::topology).collect(),
+        ..VolumeOutcome::default()
+    })
+}
+
+/// Deletes the volume and its data.
+pub async fn delete(plugins: &Registry, volume: &CSIVolume) -> Outcome {
+    let _turn = plugins.lock_controller(&volume.plugin_id).await;
+    let (client, can) = controller(plugins, &volume.plugin_id).await?;
+    require(can.supports_create_delete, "deleting volumes")?;
+    let request = wire::DeleteRequest { id: convert::external_id(volume), secrets: volume.secrets.0.clone() };
+    ignore_not_found::<Empty>(client.call("/csi.v1.Controller/DeleteVolume", request, &volume.secrets).await)?;
+    Ok(VolumeOutcome::default())
+}
+
+/// Grows the volume to its requested capacity.
+pub async fn expand(plugins: &Registry, volume: &CSIVolume) -> Outcome {
+    let _turn = plugins.lock_controller(&volume.plugin_id).await;
+    let (client, can) = controller(plugins, &volume.plugin_id).await?;
+    require(can.supports_expand, "expanding volumes")?;
+    let request = wire::ControllerExpandRequest {
+        volume_id: convert::external_id(volume),
+        capacity_range: convert::capacity_range(volume),
+        secrets: volume.secrets.0.clone(),
+        // The field is optional, and the modes are known only while the volume is in use.
+        volume_capability: convert::capability(&volume.access_mode, &volume.attachment_mode, None).ok(),
+    };
+    let wire::ExpandResponse { capacity_bytes, node_expansion_required } =
+        client.call("/csi.v1.Controller/ControllerExpandVolume", request, &volume.secrets).await?;
+    Ok(VolumeOutcome { capacity: capacity_bytes, node_expansion_required, ..VolumeOutcome::default() })
+}
+
+/// Attaches the volume to a node, if the plugin has that step.
+pub async fn attach(plugins: &Registry, volume: &CSIVolume, node_id: String, usage: &VolumeUsage) -> Outcome {
+    let _turn = plugins.lock_controller(&volume.plugin_id).await;
+    let (client, can) = controller(plugins, &volume.plugin_id).await?;
+    if !can.supports_attach_detach {
+        return Ok(VolumeOutcome::default());
+    }
+    let request = wire::ControllerPublishRequest {
+        volume_id: convert::external_id(volume),
+        node_id,
+        volume_capability: Some(convert::used_capability(usage)?),
+        readonly: usage.read_only && can.supports_read_only_attach,
+        secrets: volume.secrets.0.clone(),
+        volume_context: volume.context.clone(),
+    };
+    let response: wire::ControllerPublishResponse =
+        client.call("/csi.v1.Controller/ControllerPublishVolume", request, &volume.secrets).await?;
+    Ok(VolumeOutcome { context: response.publish_context, ..VolumeOutcome::default() })
+}
+
+/// Detaches the volume from one node. Success fences that node, so a plugin without this step is an error.
+pub async fn detach(plugins: &Registry, volume: &CSIVolume, node_id: String) -> Outcome {
+    if node_id.is_empty() {
+        // The plugin would detach the volume from every node.
+        return Err(Error::Invalid("cannot detach a volume without the provider's ID of the node".to_owned()));
+    }
+    let _turn = plugins.lock_controller(&volume.plugin_id).await;
+    let (client, can) = controller(plugins, &volume.plugin_id).await?;
+    require(can.supports_attach_detach, "detaching volumes")?;
+    let (volume_id, secrets) = (convert::external_id(volume), volume.secrets.0.clone());
+    let request = wire::ControllerUnpublishRequest { volume_id, node_id, secrets };
+    let path = "/csi.v1.Controller/ControllerUnpublishVolume";
+    ignore_not_found::<Empty>(client.call(path, request, &volume.secrets).await)?;
+    Ok(VolumeOutcome::default())
+}
+
+/// Takes a snapshot, or finds the one with its name.
+pub async fn create_snapshot(plugins: &Registry, wanted: CSISnapshot) -> Outcome {
+    let (client, can) = controller(plugins, &wanted.plugin_id).await?;
+    require(can.supports_create_delete_snapshot, "snapshots")?;
+    let request = wire::CreateSnapshotRequest {
+        source_volume_id: wanted.external_source_volume_id,
+        name: wanted.name.clone(),
+        secrets: wanted.secrets.0.clone(),
+        parameters: wanted.parameters,
+    };
+    let entry = client.call("/csi.v1.Controller/CreateSnapshot", request, &wanted.secrets).await?;
+    let created = convert::snapshot(entry, &wanted.plugin_id);
+    let created = CSISnapshot { name: wanted.name, source_volume_id: wanted.source_volume_id, ..created };
+    Ok(VolumeOutcome { snapshots: vec![created], ..VolumeOutcome::default() })
+}
+
+/// Deletes a snapshot.
+pub async fn delete_snapshot(plugins: &Registry, snapshot: CSISnapshot) -> Outcome {
+    let (client, can) = controller(plugins, &snapshot.plugin_id).await?;
+    require(can.supports_create_delete_snapshot, "snapshots")?;
+    let request = wire::DeleteRequest { id: snapshot.id, secrets: snapshot.secrets.0.clone() };
+    ignore_not_found::<Empty>(client.call("/csi.v1.Controller/DeleteSnapshot", request, &snapshot.secrets).await)?;
+    Ok(VolumeOutcome::default())
+}
+
+/// A page of the provider's snapshots.
+pub async fn list_snapshots(plugins: &Registry, id: &str, secrets: &Map, max_entries: i32, token: String) -> Outcome {
+    let (client, can) = controller(plugins, id).await?;
+    require(can.supports_list_snapshots, "listing snapshots")?;
+    let request =
+        wire::ListSnapshotsRequest { max_entries, starting_token: token, secrets: secrets.clone(), ..<_>::default() };
+    let wire::ListSnapshotsResponse { entries, next_token } =
+        client.call("/csi.v1.Controller/ListSnapshots", request, secrets).await?;
+    let snapshots = entries.into_iter().map(|entry| convert::snapshot(entry, id)).collect();
+    Ok(VolumeOutcome { snapshots, next_token, ..VolumeOutcome::default() })
+}
+
+/// A page of the provider's volumes.
+pub async fn list_volumes(plugins: &Registry, id: &str, max_entries: i32, token: String) -> Outcome {
+    let (client, can) = controller(plugins, id).await?;
+    require(can.supports_list_volumes, "listing volumes")?;
+    let request = wire::ListVolumesRequest { max_entries, starting_token: token };
+    let wire::ListVolumesResponse { entries, next_token } =
+        client.call("/csi.v1.Controller/ListVolumes", request, &Map::new()).await?;
+    let volumes = entries.into_iter().map(convert::external_volume).collect();
+    Ok(VolumeOutcome { volumes, next_token, ..VolumeOutcome::default() })
+}
+
+async fn controller(plugins: &Registry, id: &str) -> Result<(CsiClient, CSIControllerInfo), Error> {
+    let plugin = plugins.get(id, Role::Controller).await?;
+    Ok((plugin.client.clone(), plugin.info.controller_info.clone().unwrap_or_default()))
+}
+
+fn require(is_supported: bool, what: &'static str) -> Result<(), Error> {
+    if is_supported { Ok(()) } else { Err(Error::Unsupported(what)) }
+}

@@ -1,0 +1,98 @@
+//! Asks a plugin whether it is healthy and what it can do.
+
+use nomadd_model::{CSIControllerInfo, CSIInfo, CSINodeInfo};
+
+use crate::csi::wire::{self, controller_rpc, node_rpc, plugin_service};
+use crate::csi::{CsiClient, convert};
+use crate::error::Error;
+
+/// The `type` of a `csi_plugin` block.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PluginKind {
+    /// It talks to the storage provider.
+    Controller,
+    /// It mounts volumes on its node.
+    Node,
+    /// It does both.
+    Monolith,
+}
+
+impl PluginKind {
+    /// Reads the word of a job file.
+    pub fn from_word(word: &str) -> Option<Self> {
+        match word {
+            "controller" => Some(Self::Controller),
+            "node" => Some(Self::Node),
+            "monolith" => Some(Self::Monolith),
+            _ => None,
+        }
+    }
+}
+
+/// Describes a healthy plugin. The caller fills in its ID, its allocation and the time.
+///
+/// What the specification calls constant is taken from the `previous` result: `NodeGetInfo` may call the provider's API.
+pub async fn fingerprint(client: &CsiClient, kind: PluginKind, previous: Option<&CSIInfo>) -> Result<CSIInfo, Error> {
+    let probe: wire::ProbeResponse = client.query("/csi.v1.Identity/Probe").await?;
+    if probe.ready == Some(false) {
+        return Err(Error::NotReady);
+    }
+    let mut info = match previous {
+        Some(previous) => previous.clone(),
+        None => describe(client, kind).await?,
+    };
+    if let Some(node) = &mut info.node_info {
+        let can: wire::ServiceCapabilities = client.query("/csi.v1.Node/NodeGetCapabilities").await?;
+        node.requires_node_stage_volume = can.has(node_rpc::STAGE_UNSTAGE_VOLUME);
+        node.supports_condition = can.has(node_rpc::VOLUME_CONDITION);
+        node.supports_expand = can.has(node_rpc::EXPAND_VOLUME);
+        node.supports_stats = can.has(node_rpc::GET_VOLUME_STATS);
+    }
+    if kind == PluginKind::Controller || (kind == PluginKind::Monolith && info.requires_controller_plugin) {
+        info.controller_info = Some(controller(&client.query("/csi.v1.Controller/ControllerGetCapabilities").await?));
+    }
+    Ok(CSIInfo { healthy: true, health_description: "healthy".to_owned(), ..info })
+}
+
+async fn describe(client: &CsiClient, kind: PluginKind) -> Result<CSIInfo, Error> {
+    let identity: wire::PluginInfo = client.query("/csi.v1.Identity/GetPluginInfo").await?;
+    let services: wire::PluginCapabilities = client.query("/csi.v1.Identity/GetPluginCapabilities").await?;
+    let mut info = CSIInfo {
+        provider: identity.name,
+        provider_version: identity.vendor_version,
+        requires_controller_plugin: services.has(plugin_service::CONTROLLER_SERVICE),
+        requires_topologies: services.has(plugin_service::VOLUME_ACCESSIBILITY_CONSTRAINTS),
+        ..CSIInfo::default()
+    };
+    if kind != PluginKind::Controller {
+        let node: wire::NodeInfo = client.query("/csi.v1.Node/NodeGetInfo").await?;
+        if node.node_id.is_empty() {
+            return Err(Error::Invalid("NodeGetInfo returned no node ID".to_owned()));
+        }
+        info.node_info = Some(CSINodeInfo {
+            id: node.node_id,
+            // The specification's 0 means no limit, which Nomad's API shows as the largest number.
+            max_volumes: if node.max_volumes_per_node > 0 { node.max_volumes_per_node } else { i64::MAX },
+            accessible_topology: node.accessible_topology.map(convert::topology),
+            ..CSINodeInfo::default()
+        });
+    }
+    Ok(info)
+}
+
+fn controller(can: &wire::ServiceCapabilities) -> CSIControllerInfo {
+    CSIControllerInfo {
+        supports_attach_detach: can.has(controller_rpc::PUBLISH_UNPUBLISH_VOLUME),
+        supports_clone: can.has(controller_rpc::CLONE_VOLUME),
+        supports_condition: can.has(controller_rpc::VOLUME_CONDITION),
+        supports_create_delete: can.has(controller_rpc::CREATE_DELETE_VOLUME),
+        supports_create_delete_snapshot: can.has(controller_rpc::CREATE_DELETE_SNAPSHOT),
+        supports_expand: can.has(controller_rpc::EXPAND_VOLUME),
+        supports_get: can.has(controller_rpc::GET_VOLUME),
+        supports_get_capacity: can.has(controller_rpc::GET_CAPACITY),
+        supports_list_snapshots: can.has(controller_rpc::LIST_SNAPSHOTS),
+        supports_list_volumes: can.has(controller_rpc::LIST_VOLUMES),
+        supports_list_volumes_attached_nodes: can.has(controller_rpc::LIST_VOLUMES_PUBLISHED_NODES),
+        supports_read_only_attach: can.has(controller_rpc::PUBLISH_READONLY),
+    }
+}

@@ -1,0 +1,334 @@
+//! Stages and publishes CSI volumes for allocations, and undoes both.
+//!
+//! A record is on disk from before the first call to the plugin until after the last, and every call is idempotent, so any step
+//! resumes after a crash of the agent or the plugin. Directories are only ever removed with `rmdir`, which cannot touch data.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use nomadd_model::{AllocationId, CSIVolume, VolumeUsage};
+use nomadd_runtime::{TaskKind, Tasks};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::csi::client::ignore_not_found;
+use crate::csi::wire::{self, Empty, Map};
+use crate::csi::{Plugin, Registry, Role, convert};
+use crate::error::{Error, blocking};
+use crate::lock::KeyedLock;
+use crate::mount;
+use crate::records::{Records, create_private, path_component};
+
+/// How long after the agent's start a record that no allocation has asked for counts as abandoned.
+const RESTORE_GRACE: Duration = Duration::from_secs(300);
+
+/// A claim that servers have granted.
+#[derive(Clone, Debug)]
+pub struct Grant {
+    /// Who has claimed.
+    pub allocation: AllocationId,
+    /// The label of the job's `volume` block.
+    pub label: String,
+    /// The volume, with its secrets.
+    pub volume: CSIVolume,
+    /// How it is used.
+    pub usage: VolumeUsage,
+    /// What the controller returned when it attached the volume.
+    pub publish_context: Map,
+}
+
+/// All that is needed to undo a publication; it holds no secrets.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Record {
+    allocation: AllocationId,
+    label: String,
+    namespace: String,
+    volume_id: String,
+    external_id: String,
+    plugin_id: String,
+    /// Relative to the plugin's base directory, like `target`; absent if the plugin does not stage.
+    staging: Option<PathBuf>,
+    target: PathBuf,
+    /// Whether publishing has finished and unpublishing has not begun.
+    published: bool,
+    #[serde(skip)]
+    user: User,
+}
+
+/// What is known of the allocation behind a record.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum User {
+    /// The record is from an earlier agent, and its allocation has not been restored yet.
+    #[default]
+    Unknown,
+    Running,
+    Stopping,
+    Exited,
+}
+
+impl Record {
+    fn new(grant: &Grant, plugin: &Plugin) -> Self {
+        let Grant { allocation, label, volume, usage, .. } = grant;
+        let access = if usage.read_only { "ro" } else { "rw" };
+        let usage = path_component(&format!("{access}-{}-{}", usage.attachment_mode, usage.access_mode));
+        let tail = Path::new(&path_component(&volume.id)).join(usage);
+        let stages = plugin.info.node_info.as_ref().is_some_and(|info| info.requires_node_stage_volume);
+        Self {
+            allocation: *allocation,
+            label: label.clone(),
+            namespace: volume.namespace.clone(),
+            volume_id: volume.id.clone(),
+            external_id: convert::external_id(volume),
+            plugin_id: volume.plugin_id.clone(),
+            staging: stages.then(|| Path::new("staging").join(path_component(&volume.namespace)).join(&tail)),
+            target: Path::new("per-alloc").join(allocation.to_string()).join(tail),
+            published: false,
+            user: User::Running,
+        }
+    }
+
+    fn key(&self) -> String {
+        format!("{}-{}", self.allocation, self.label)
+    }
+
+    fn is_of(&self, allocation: AllocationId, volume: &CSIVolume) -> bool {
+        self.allocation == allocation && self.namespace == volume.namespace && self.volume_id == volume.id
+    }
+}
+
+/// The CSI volumes that are mounted on this node.
+#[derive(Debug)]
+pub struct Publisher {
+    root: PathBuf,
+    plugins: Arc<Registry>,
+    tasks: Tasks,
+    disk: Records,
+    records: watch::Sender<BTreeMap<String, Record>>,
+    volumes: KeyedLock,
+    /// Held while directories that volumes have in common are created or removed.
+    directories: tokio::sync::Mutex<()>,
+    opened: Instant,
+}
+
+impl Publisher {
+    /// Loads the records below `root`, which need not exist and must contain no links.
+    pub async fn open(root: PathBuf, plugins: Arc<Registry>, tasks: Tasks) -> Result<Arc<Self>, Error> {
+        let disk = Records(root.join("published"));
+        let records = watch::Sender::new(disk.load::<Record>().await?.into_iter().map(|it| (it.key(), it)).collect());
+        let (volumes, directories, opened) = (KeyedLock::default(), <_>::default(), Instant::now());
+        Ok(Arc::new(Self { root, plugins, tasks, disk, records, volumes, directories, opened }))
+    }
+
+    /// The host's side of a node plugin's base directory. It outlives the plugin's allocations.
+    pub fn base_dir(&self, plugin_id: &str) -> PathBuf {
+        self.root.join("node").join(path_component(plugin_id))
+    }
+
+    /// Where the volume is mounted, if an earlier agent has published it and the mount is still there.
+    pub async fn restore(&self, allocation: AllocationId, label: &str) -> Result<Option<PathBuf>, Error> {
+        self.set_user(allocation, User::Running);
+        let found = self.select(|it| it.allocation == allocation && it.label == label && it.published).pop();
+        let Some(record) = found else { return Ok(None) };
+        let target = self.base_dir(&record.plugin_id).join(record.target);
+        Ok(is_mounted(&target).await?.then_some(target))
+    }
+
+    /// Stages and publishes a volume, and returns its path on the host.
+    ///
+    /// If this is cancelled the work goes on, so that a later `unpublish` cannot overtake a mount that the plugin is still making.
+    pub async fn publish(self: &Arc<Self>, grant: Grant) -> Result<PathBuf, Error> {
+        let plugin = self.plugins.get(&grant.volume.plugin_id, Role::Node).await?;
+        let record = Record::new(&grant, &plugin);
+        let turn = self.lock(&record).await;
+        // Before anything can be cancelled, so that `unpublish` finds the record and waits for its turn.
+        self.records.send_modify(|all| drop(all.insert(record.key(), record.clone())));
+        let this = Arc::clone(self);
+        let work = self.tasks.spawn(TaskKind::Background, async move {
+            let _turn = turn;
+            this.mount(&plugin, grant, record).await
+        });
+        work.await.ok().flatten().unwrap_or(Err(Error::ShuttingDown))
+    }
+
+    /// Notes that the allocation's tasks are being stopped; see [`Self::wait_for_releases`].
+    pub fn expect_release(&self, allocation: AllocationId) {
+        self.set_user(allocation, User::Stopping);
+    }
+
+    /// Unmounts all volumes of an allocation whose tasks have exited. One that fails does not hold up the others.
+    pub async fn unpublish(&self, allocation: AllocationId) -> Result<(), Error> {
+        self.set_user(allocation, User::Exited);
+        let mut result = Ok(());
+        for record in self.select(|it| it.allocation == allocation) {
+            result = result.and(self.unmount(record).await);
+        }
+        result
+    }
+
+    /// Unmounts one volume on the order of a server, unless the allocation's tasks may still be using it.
+    pub async fn unpublish_ordered(&self, allocation: AllocationId, volume: &CSIVolume) -> Result<(), Error> {
+        for record in self.select(|it| it.is_of(allocation, volume)) {
+            let is_abandoned = record.user == User::Unknown && self.opened.elapsed() > RESTORE_GRACE;
+            if record.user != User::Exited && !is_abandoned {
+                return Err(Error::InUse(allocation));
+            }
+            self.unmount(record).await?;
+        }
+        Ok(())
+    }
+
+    /// Grows the file system of a published volume. A volume that is not published has nothing to grow.
+    pub async fn expand(&self, allocation: AllocationId, volume: &CSIVolume, usage: &VolumeUsage) -> Result<(), Error> {
+        let Some(record) = self.select(|it| it.is_of(allocation, volume)).pop() else { return Ok(()) };
+        let plugin = self.plugins.get(&record.plugin_id, Role::Node).await?;
+        let _turn = self.lock(&record).await;
+        if !self.records.borrow().get(&record.key()).is_some_and(|it| it.published) {
+            return Ok(());
+        }
+        if !plugin.info.node_info.as_ref().is_some_and(|info| info.supports_expand) {
+            return Err(Error::Unsupported("expanding volumes on a node"));
+        }
+        let request = wire::NodeExpandRequest {
+            volume_id: record.external_id,
+            volume_path: seen_by(&plugin, Some(&record.target)),
+            capacity_range: convert::capacity_range(volume),
+            staging_target_path: seen_by(&plugin, record.staging.as_ref()),
+            volume_capability: Some(convert::used_capability(usage)?),
+            secrets: volume.secrets.0.clone(),
+        };
+        let Empty {} = plugin.client.call("/csi.v1.Node/NodeExpandVolume", request, &volume.secrets).await?;
+        Ok(())
+    }
+
+    /// Whether any volume of the plugin is mounted, wholly or in part.
+    pub fn has_volumes(&self, plugin_id: &str) -> bool {
+        self.records.borrow().values().any(|it| it.plugin_id == plugin_id)
+    }
+
+    /// Waits until the plugin has unmounted the volumes of all allocations that are stopping, other than its own.
+    pub async fn wait_for_releases(&self, plugin_id: &str, own: AllocationId) {
+        let is_pending = |it: &Record| {
+            it.plugin_id == plugin_id && it.allocation != own && matches!(it.user, User::Stopping | User::Exited)
+        };
+        drop(self.records.subscribe().wait_for(|all| !all.values().any(is_pending)).await);
+    }
+
+    async fn mount(&self, plugin: &Plugin, grant: Grant, record: Record) -> Result<PathBuf, Error> {
+        let Grant { volume, usage, publish_context, .. } = grant;
+        let capability = Some(convert::used_capability(&usage)?);
+        self.disk.put(&record.key(), record.clone()).await?;
+        let base = self.base_dir(&record.plugin_id);
+        let target = base.join(&record.target);
+        // The plugin creates the target itself: a directory, or a file for a block device.
+        let parents = record.staging.iter().map(PathBuf::as_path).chain(record.target.parent());
+        let parents: Vec<_> = parents.map(|path| base.join(path)).collect();
+        let directories = self.directories.lock().await;
+        let creation = blocking(move || parents.iter().try_for_each(|path| create_private(path))).await;
+        drop(directories);
+        creation?;
+
+        let staging_target_path = seen_by(plugin, record.staging.as_ref());
+        if record.staging.is_some() {
+            let request = wire::NodeStageRequest {
+                volume_id: record.external_id.clone(),
+                publish_context: publish_context.clone(),
+                staging_target_path: staging_target_path.clone(),
+                volume_capability: capability.clone(),
+                secrets: volume.secrets.0.clone(),
+                volume_context: volume.context.clone(),
+            };
+            let Empty {} = plugin.client.call("/csi.v1.Node/NodeStageVolume", request, &volume.secrets).await?;
+        }
+        let request = wire::NodePublishRequest {
+            volume_id: record.external_id.clone(),
+            publish_context,
+            staging_target_path,
+            target_path: seen_by(plugin, Some(&record.target)),
+            volume_capability: capability,
+            readonly: usage.read_only,
+            secrets: volume.secrets.0.clone(),
+            volume_context: volume.context,
+        };
+        let Empty {} = plugin.client.call("/csi.v1.Node/NodePublishVolume", request, &volume.secrets).await?;
+        if !is_mounted(&target).await? {
+            return Err(Error::NotMounted(target));
+        }
+        self.set_published(record, true).await?;
+        Ok(target)
+    }
+
+    async fn unmount(&self, record: Record) -> Result<(), Error> {
+        let _turn = self.lock(&record).await;
+        let Some(record) = self.records.borrow().get(&record.key()).cloned() else { return Ok(()) };
+        let plugin = self.plugins.get(&record.plugin_id, Role::Node).await?;
+        if record.published {
+            self.set_published(record.clone(), false).await?;
+        }
+        let shares_staging = |other: &Record| {
+            other.key() != record.key() && other.plugin_id == record.plugin_id && other.staging == record.staging
+        };
+        let staging = record.staging.as_ref().filter(|_| self.select(shares_staging).is_empty());
+        let steps =
+            [("/csi.v1.Node/NodeUnpublishVolume", Some(&record.target)), ("/csi.v1.Node/NodeUnstageVolume", staging)];
+        let base = self.base_dir(&record.plugin_id);
+        for (call, path) in steps {
+            let Some(path) = path else { continue };
+            let (volume_id, on_host) = (record.external_id.clone(), base.join(path));
+            let request = wire::NodeUnmountRequest { volume_id, path: seen_by(&plugin, Some(path)) };
+            ignore_not_found::<Empty>(plugin.client.call(call, request, &Map::new()).await)?;
+            if is_mounted(&on_host).await? {
+                return Err(Error::StillMounted(on_host));
+            }
+            let _directories = self.directories.lock().await;
+            // The directory of another publication that is under way is empty too, and must stay.
+            let others = self.select(|other| other.key() != record.key());
+            let needed = others.into_iter().flat_map(|other| [Some(other.target), other.staging]).flatten();
+            let needed: Vec<_> = needed.collect();
+            let unused = path.ancestors().take(3).take_while(|it| !needed.iter().any(|path| path.starts_with(it)));
+            let unused: Vec<_> = unused.map(|it| base.join(it)).collect();
+            blocking(move || {
+                // What is not empty stays: it is the plugin's.
+                unused.iter().for_each(|path| drop(fs::remove_dir(path)));
+                Ok(())
+            })
+            .await?;
+        }
+        self.disk.remove(&record.key()).await?;
+        self.records.send_modify(|all| drop(all.remove(&record.key())));
+        Ok(())
+    }
+
+    async fn set_published(&self, record: Record, published: bool) -> Result<(), Error> {
+        let key = record.key();
+        self.disk.put(&key, Record { published, ..record }).await?;
+        self.records.send_modify(|all| all.get_mut(&key).into_iter().for_each(|it| it.published = published));
+        Ok(())
+    }
+
+    fn set_user(&self, allocation: AllocationId, user: User) {
+        self.records
+            .send_modify(|all| all.values_mut().filter(|it| it.allocation == allocation).for_each(|it| it.user = user));
+    }
+
+    fn select(&self, wanted: impl Fn(&Record) -> bool) -> Vec<Record> {
+        self.records.borrow().values().filter(|record| wanted(record)).cloned().collect()
+    }
+
+    async fn lock(&self, record: &Record) -> tokio::sync::OwnedMutexGuard<()> {
+        self.volumes.lock(&format!("{}/{}", record.namespace, record.volume_id)).await
+    }
+}
+
+/// A path below the base directory as the plugin sees it; empty for none.
+fn seen_by(plugin: &Plugin, path: Option<&PathBuf>) -> String {
+    path.map(|path| plugin.base_dir.join(path).to_string_lossy().into_owned()).unwrap_or_default()
+}
+
+async fn is_mounted(path: &Path) -> Result<bool, Error> {
+    let path = path.to_owned();
+    blocking(move || mount::is_mount_point(&path).map_err(Error::io("look for a mount at", &path))).await
+}

@@ -1,0 +1,103 @@
+//! The CSI plugins that run on this node.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use nomadd_model::CSIInfo;
+use tokio::sync::{OwnedMutexGuard, watch};
+
+use crate::csi::CsiClient;
+use crate::error::Error;
+use crate::lock::KeyedLock;
+
+/// How long an operation waits for its plugin, which may be restarting.
+const PLUGIN_WAIT: Duration = Duration::from_secs(5);
+
+/// The service of a plugin that a call needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// The controller service.
+    Controller,
+    /// The node service.
+    Node,
+}
+
+impl std::fmt::Display for Role {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(if *self == Self::Node { "node" } else { "controller" })
+    }
+}
+
+/// A running instance of a plugin.
+#[derive(Clone, Debug)]
+pub struct Plugin {
+    /// Its socket.
+    pub client: CsiClient,
+    /// Its last fingerprint.
+    pub info: CSIInfo,
+    /// Its directory for staging and publishing, as it sees it.
+    pub base_dir: PathBuf,
+    /// Orders the instances of one plugin, of which an update leaves two for a moment. The highest gets the calls.
+    pub generation: u64,
+}
+
+impl Plugin {
+    fn serves(&self, role: Role) -> bool {
+        if role == Role::Node { self.info.node_info.is_some() } else { self.info.controller_info.is_some() }
+    }
+}
+
+/// The instances, each under a key of the caller's choice.
+#[derive(Debug, Default)]
+pub struct Registry {
+    instances: watch::Sender<BTreeMap<String, Arc<Plugin>>>,
+    controllers: KeyedLock,
+}
+
+impl Registry {
+    /// Adds or replaces an instance.
+    pub fn insert(&self, key: &str, plugin: Plugin) {
+        self.instances.send_modify(|all| drop(all.insert(key.to_owned(), Arc::new(plugin))));
+    }
+
+    /// Removes an instance, and returns it.
+    pub fn remove(&self, key: &str) -> Option<Arc<Plugin>> {
+        let mut removed = None;
+        self.instances.send_modify(|all| removed = all.remove(key));
+        removed
+    }
+
+    /// What the node advertises for a role, by plugin ID: the instance that gets the calls.
+    pub fn advertised(&self, role: Role) -> BTreeMap<String, CSIInfo> {
+        let mut plugins: Vec<_> = self.instances.borrow().values().filter(|it| it.serves(role)).cloned().collect();
+        plugins.sort_by_key(|it| (it.info.healthy, it.generation));
+        let entry = |plugin: Arc<Plugin>| {
+            let mut info = plugin.info.clone();
+            match role {
+                Role::Controller => info.node_info = None,
+                Role::Node => info.controller_info = None,
+            }
+            (info.plugin_id.clone(), info)
+        };
+        plugins.into_iter().map(entry).collect()
+    }
+
+    /// The newest instance of a plugin, a healthy one if there is any.
+    pub async fn get(&self, id: &str, role: Role) -> Result<Arc<Plugin>, Error> {
+        let best = |all: &BTreeMap<String, Arc<Plugin>>| {
+            let instances = all.values().filter(|it| it.info.plugin_id == id && it.serves(role));
+            instances.max_by_key(|it| (it.info.healthy, it.generation)).cloned()
+        };
+        let mut instances = self.instances.subscribe();
+        let healthy = instances.wait_for(|all| best(all).is_some_and(|it| it.info.healthy));
+        drop(tokio::time::timeout(PLUGIN_WAIT, healthy).await);
+        best(&self.instances.borrow()).ok_or_else(|| Error::NoPlugin { id: id.to_owned(), role })
+    }
+
+    /// Serialises the calls to one controller that providers cannot run side by side.
+    pub(super) async fn lock_controller(&self, id: &str) -> OwnedMutexGuard<()> {
+        self.controllers.lock(id).await
+    }
+}

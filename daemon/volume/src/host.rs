@@ -1,0 +1,125 @@
+//! Dynamic host volumes: created by a plugin or registered, and recorded so that they come back at each start.
+
+mod external;
+mod mkdir;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use nomadd_model::HostVolume;
+
+use crate::error::{Error, blocking};
+use crate::lock::KeyedLock;
+use crate::records::{Records, create_private};
+
+/// Where host volumes and their plugins are, and what plugins are told about the node.
+#[derive(Clone, Debug)]
+pub struct HostSettings {
+    /// Where the agent keeps its records.
+    pub records_dir: PathBuf,
+    /// Where plugins create volumes.
+    pub volumes_dir: PathBuf,
+    /// Where external plugins are installed.
+    pub plugin_dir: PathBuf,
+    /// The node's ID.
+    pub node_id: String,
+    /// The node's pool.
+    pub node_pool: String,
+}
+
+/// The dynamic host volumes of this node.
+#[derive(Debug)]
+pub struct HostVolumes {
+    settings: HostSettings,
+    records: Records,
+    names: KeyedLock,
+}
+
+impl HostVolumes {
+    /// Touches nothing on disk.
+    pub fn new(settings: HostSettings) -> Self {
+        Self { records: Records(settings.records_dir.clone()), settings, names: KeyedLock::default() }
+    }
+
+    /// The versions of the plugins that work, by ID. The others are logged.
+    pub async fn fingerprint(&self) -> BTreeMap<String, String> {
+        let mut plugins = external::fingerprint_all(&self.settings).await;
+        plugins.insert(mkdir::ID.to_owned(), mkdir::VERSION.to_owned());
+        plugins
+    }
+
+    /// The volumes that this node has been given, whether or not they are available.
+    pub async fn recorded(&self) -> Result<Vec<HostVolume>, Error> {
+        self.records.load().await
+    }
+
+    /// Creates, updates or registers a volume, and returns it with its path and capacity. A failure deletes nothing.
+    pub async fn create(&self, volume: HostVolume) -> Result<HostVolume, Error> {
+        let _turn = self.names.lock(&volume.name).await;
+        let recorded = self.recorded().await?;
+        if let Some(other) = recorded.iter().find(|it| it.name == volume.name && it.id != volume.id) {
+            let HostVolume { name, id, .. } = other;
+            return Err(Error::Invalid(format!("this node already has a host volume named {name:?}, with ID {id}")));
+        }
+        self.provision(volume).await
+    }
+
+    /// Makes a recorded volume available again, as after a reboot. Returns nothing if it was deleted meanwhile.
+    pub async fn restore(&self, volume: &HostVolume) -> Result<Option<HostVolume>, Error> {
+        let _turn = self.names.lock(&volume.name).await;
+        let Some(volume) = self.records.get(&volume.id).await? else { return Ok(None) };
+        self.provision(volume).await.map(Some)
+    }
+
+    /// Deletes a volume and its data. Of a registered volume only the record is removed.
+    pub async fn delete(&self, volume: HostVolume) -> Result<(), Error> {
+        let _turn = self.names.lock(&volume.name).await;
+        let volume = self.records.get(&volume.id).await?.unwrap_or(volume);
+        match volume.plugin_id.as_str() {
+            "" => {}
+            mkdir::ID => {
+                let path = mkdir::path(&self.settings.volumes_dir, &volume);
+                blocking(move || crate::mount::remove_tree(&path).map_err(Error::io("remove", &path))).await?;
+            }
+            _ => external::delete(&self.settings, &volume).await?,
+        }
+        self.records.remove(&volume.id).await
+    }
+
+    async fn provision(&self, mut volume: HostVolume) -> Result<HostVolume, Error> {
+        if !volume.plugin_id.is_empty() {
+            let directory = self.settings.volumes_dir.clone();
+            blocking(move || require_mounted(&directory).and_then(|()| create_private(&directory))).await?;
+        }
+        if volume.plugin_id == mkdir::ID {
+            let path = mkdir::path(&self.settings.volumes_dir, &volume);
+            let options = mkdir::Options::parse(&volume.parameters)?;
+            (volume.host_path, volume.capacity_bytes) = (path.to_string_lossy().into_owned(), 0);
+            blocking(move || options.create(&path).map_err(Error::io("create", &path))).await?;
+        } else if !volume.plugin_id.is_empty() {
+            (volume.host_path, volume.capacity_bytes) = external::create(&self.settings, &volume).await?;
+        }
+        let path = PathBuf::from(&volume.host_path);
+        if !path.is_absolute() {
+            return Err(Error::Invalid(format!("the volume's path {:?} is not absolute", volume.host_path)));
+        }
+        blocking(move || {
+            require_mounted(&path)?;
+            std::fs::metadata(&path).map(drop).map_err(Error::io("find the volume's path", &path))
+        })
+        .await?;
+        volume.allocations.clear();
+        if self.records.get(&volume.id).await?.as_ref() != Some(&volume) {
+            self.records.put(&volume.id, volume.clone()).await?;
+        }
+        Ok(volume)
+    }
+}
+
+/// Refuses a path whose file system is not mounted yet: a database would start afresh in the empty directory.
+fn require_mounted(path: &Path) -> Result<(), Error> {
+    nomadd_runtime::mounts::missing(path).map_or(Ok(()), |reason| Err(Error::Invalid(reason)))
+}
+
+#[cfg(test)]
+mod tests;

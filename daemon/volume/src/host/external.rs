@@ -1,0 +1,158 @@
+//! Host volume plugins that are executables: the operation is the argument, the input `DHV_` variables, the output JSON.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::PermissionsExt as _;
+use std::process::Stdio;
+use std::time::Duration;
+
+use nix::sys::signal::{Signal, killpg};
+use nix::unistd::Pid;
+use nomadd_model::HostVolume;
+use serde::Deserialize;
+use tokio::io::{AsyncRead, AsyncReadExt as _};
+
+use crate::error::{Error, blocking};
+use crate::host::HostSettings;
+
+const FINGERPRINT_TIMEOUT: Duration = Duration::from_secs(5);
+const OPERATION_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long output is read after the plugin's exit. A daemon that it started may hold the pipes open.
+const OUTPUT_GRACE: Duration = Duration::from_millis(200);
+/// How many bytes of each output stream are kept.
+const MAX_OUTPUT: u64 = 64 * 1024;
+/// How many characters of a plugin's error are shown.
+const MAX_MESSAGE: usize = 1024;
+const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+/// Everything that a plugin may print.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Output {
+    version: String,
+    path: String,
+    bytes: i64,
+    error: String,
+}
+
+pub(super) async fn fingerprint_all(settings: &HostSettings) -> BTreeMap<String, String> {
+    let directory = settings.plugin_dir.clone();
+    let ids = blocking(move || {
+        let entries = match std::fs::read_dir(&directory) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
+            entries => entries.map_err(Error::io("read", &directory))?,
+        };
+        let is_executable = |it: std::fs::Metadata| it.is_file() && it.permissions().mode() & 0o111 != 0;
+        let plugins = entries.flatten().filter(|entry| entry.path().metadata().is_ok_and(is_executable));
+        Ok(plugins.filter_map(|entry| entry.file_name().into_string().ok()).collect())
+    });
+    let ids = ids.await.inspect_err(|error| tracing::error!(%error, "host volume plugins are not available"));
+    let version = async |id: String| {
+        let output = run(settings, &id, "fingerprint", Vec::new(), FINGERPRINT_TIMEOUT).await;
+        match output.and_then(|stdout| parse(&id, "fingerprint", &stdout)) {
+            Ok(output) if !output.version.is_empty() => return Some((id, output.version)),
+            Ok(_) => tracing::error!(plugin = id, "the host volume plugin printed no version and is ignored"),
+            Err(error) => tracing::error!(%error, "the host volume plugin is ignored"),
+        }
+        None
+    };
+    futures_util::future::join_all(ids.unwrap_or_default().into_iter().map(version))
+        .await
+        .into_iter()
+        .flatten()
+        .collect()
+}
+
+/// Returns the volume's path and capacity.
+pub(super) async fn create(settings: &HostSettings, volume: &HostVolume) -> Result<(String, i64), Error> {
+    let mut variables = variables(settings, volume);
+    variables.push(("DHV_CAPACITY_MIN_BYTES", volume.requested_capacity_min_bytes.to_string()));
+    variables.push(("DHV_CAPACITY_MAX_BYTES", volume.requested_capacity_max_bytes.to_string()));
+    let stdout = run(settings, &volume.plugin_id, "create", variables, OPERATION_TIMEOUT).await?;
+    parse(&volume.plugin_id, "create", &stdout).map(|output| (output.path, output.bytes))
+}
+
+pub(super) async fn delete(settings: &HostSettings, volume: &HostVolume) -> Result<(), Error> {
+    let mut variables = variables(settings, volume);
+    variables.push(("DHV_CREATED_PATH", volume.host_path.clone()));
+    run(settings, &volume.plugin_id, "delete", variables, OPERATION_TIMEOUT).await.map(drop)
+}
+
+fn variables(settings: &HostSettings, volume: &HostVolume) -> Vec<(&'static str, String)> {
+    vec![
+        ("DHV_VOLUMES_DIR", settings.volumes_dir.to_string_lossy().into_owned()),
+        ("DHV_PLUGIN_DIR", settings.plugin_dir.to_string_lossy().into_owned()),
+        ("DHV_NAMESPACE", volume.namespace.clone()),
+        ("DHV_VOLUME_NAME", volume.name.clone()),
+        ("DHV_VOLUME_ID", volume.id.clone()),
+        ("DHV_NODE_ID", settings.node_id.clone()),
+        ("DHV_NODE_POOL", settings.node_pool.clone()),
+        ("DHV_PARAMETERS", serde_json::json!(volume.parameters).to_string()),
+    ]
+}
+
+fn parse(id: &str, operation: &'static str, stdout: &[u8]) -> Result<Output, Error> {
+    serde_json::from_slice(stdout).map_err(|error| {
+        let reason = format!("its output is not the expected JSON object of at most {MAX_OUTPUT} bytes: {error}");
+        Error::HostPlugin { id: id.to_owned(), operation, reason }
+    })
+}
+
+/// Kills a plugin and its children, unless it has exited by itself.
+struct ProcessGroup(Option<Pid>);
+
+impl Drop for ProcessGroup {
+    fn drop(&mut self) {
+        let _already_gone = self.0.map(|group| killpg(group, Signal::SIGKILL));
+    }
+}
+
+/// Returns the standard output of a plugin that has succeeded.
+pub(super) async fn run(
+    settings: &HostSettings,
+    id: &str,
+    operation: &'static str,
+    variables: Vec<(&'static str, String)>,
+    timeout: Duration,
+) -> Result<Vec<u8>, Error> {
+    let failed = |reason: String| Error::HostPlugin { id: id.to_owned(), operation, reason };
+    if id.contains('/') {
+        return Err(failed(format!("a plugin's ID is the name of a file in {}", settings.plugin_dir.display())));
+    }
+    let program = settings.plugin_dir.join(id);
+    let mut command = tokio::process::Command::new(&program);
+    command.arg(operation).env_clear().env("PATH", PATH).env("DHV_OPERATION", operation).envs(variables);
+    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
+    let mut child = command.spawn().map_err(|error| failed(format!("cannot run {}: {error}", program.display())))?;
+    let mut group = ProcessGroup(child.id().map(|id| Pid::from_raw(id.cast_signed())));
+
+    let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
+    let (stdout_pipe, stderr_pipe) = (child.stdout.take(), child.stderr.take());
+    let finished = async {
+        let read = async { tokio::join!(read_start(stdout_pipe, &mut stdout), read_start(stderr_pipe, &mut stderr)) };
+        tokio::pin!(read);
+        tokio::select! {
+            _ = &mut read => child.wait().await,
+            status = child.wait() => {
+                drop(tokio::time::timeout(OUTPUT_GRACE, read).await);
+                status
+            }
+        }
+    };
+    let status = tokio::time::timeout(timeout, finished).await;
+    let status = status.map_err(|_| failed(format!("it did not finish within {timeout:?} and was killed")))?;
+    group.0 = None;
+    let status = status.map_err(|error| failed(error.to_string()))?;
+    if status.success() {
+        return Ok(stdout);
+    }
+    let reported = serde_json::from_slice::<Output>(&stdout).unwrap_or_default().error;
+    let message = if reported.is_empty() { String::from_utf8_lossy(&stderr).into_owned() } else { reported };
+    Err(failed(format!("{status}: {}", message.trim().chars().take(MAX_MESSAGE).collect::<String>())))
+}
+
+/// Keeps the start of a stream and discards the rest, so that the plugin never blocks. A read error ends the stream.
+async fn read_start(stream: Option<impl AsyncRead + Unpin>, start: &mut Vec<u8>) {
+    let Some(mut stream) = stream else { return };
+    drop((&mut stream).take(MAX_OUTPUT).read_to_end(start).await);
+    drop(tokio::io::copy(&mut stream, &mut tokio::io::sink()).await);
+}

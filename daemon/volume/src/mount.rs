@@ -1,0 +1,116 @@
+//! Bind mounts, and what the kernel says about mount points.
+
+use std::ffi::OsString;
+use std::io;
+use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::os::unix::ffi::OsStringExt as _;
+use std::path::{Path, PathBuf};
+
+use nix::fcntl::{AT_FDCWD, OFlag, OpenHow, ResolveFlag};
+use nix::mount::{MntFlags, MsFlags};
+
+const NONE: Option<&str> = None;
+
+/// One line of `/proc/self/mountinfo`.
+#[derive(Debug, PartialEq, Eq)]
+struct MountInfo {
+    point: PathBuf,
+    is_shared: bool,
+}
+
+/// Whether something is mounted at `path`, which contains no links. The mounted file system is not touched, so it may hang.
+pub fn is_mount_point(path: &Path) -> io::Result<bool> {
+    Ok(table()?.iter().any(|mount| mount.point == path))
+}
+
+/// The mount points strictly below `directory`, which contains no links.
+pub fn mounts_below(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    let points = table()?.into_iter().map(|mount| mount.point);
+    Ok(points.filter(|point| point.starts_with(directory) && point != directory).collect())
+}
+
+/// Mounts `source` at `target`. Neither path may contain a link.
+pub fn bind(source: &Path, target: &Path) -> io::Result<()> {
+    let (source, target) = (resolve(source)?, resolve(target)?);
+    let flags = MsFlags::MS_BIND | MsFlags::MS_REC;
+    Ok(nix::mount::mount(Some(&in_proc(&source)), &in_proc(&target), NONE, flags, NONE)?)
+}
+
+/// Makes the bind mount at `target` read-only.
+pub fn make_read_only(target: &Path) -> io::Result<()> {
+    let flags = MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY;
+    Ok(nix::mount::mount(NONE, &in_proc(&resolve(target)?), NONE, flags, NONE)?)
+}
+
+/// Unmounts `target`, and fails if it is in use.
+pub fn unmount(target: &Path) -> io::Result<()> {
+    Ok(nix::mount::umount2(target, MntFlags::UMOUNT_NOFOLLOW)?)
+}
+
+/// Makes sure that what a container mounts below `directory` propagates to the host. Where the host's mounts are not shared,
+/// the directory becomes a shared mount of its own.
+pub fn make_shared(directory: &Path) -> io::Result<()> {
+    let table = table()?;
+    // Of mounts at the same place the last one is on top, and `max_by_key` returns the last maximum.
+    let above = table.iter().filter(|mount| directory.starts_with(&mount.point));
+    match above.max_by_key(|mount| mount.point.as_os_str().len()) {
+        Some(mount) if mount.is_shared => return Ok(()),
+        Some(mount) if mount.point == directory => {}
+        _ => bind(directory, directory)?,
+    }
+    let flags = MsFlags::MS_SHARED | MsFlags::MS_REC;
+    Ok(nix::mount::mount(NONE, &in_proc(&resolve(directory)?), NONE, flags, NONE)?)
+}
+
+/// Removes a directory tree, unless something is mounted at or below it.
+pub fn remove_tree(directory: &Path) -> io::Result<()> {
+    match std::fs::symlink_metadata(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        Ok(found) if !found.is_dir() => return std::fs::remove_file(directory),
+        other => drop(other?),
+    }
+    let directory = std::fs::canonicalize(directory)?;
+    if let Some(mount) = table()?.iter().find(|mount| mount.point.starts_with(&directory)) {
+        return Err(io::Error::other(format!("{} is a mount point; unmount it first", mount.point.display())));
+    }
+    std::fs::remove_dir_all(directory)
+}
+
+fn resolve(path: &Path) -> io::Result<OwnedFd> {
+    let how = OpenHow::new().flags(OFlag::O_PATH | OFlag::O_CLOEXEC).resolve(ResolveFlag::RESOLVE_NO_SYMLINKS);
+    Ok(nix::fcntl::openat2(AT_FDCWD, path, how)?)
+}
+
+fn in_proc(file: &OwnedFd) -> PathBuf {
+    format!("/proc/thread-self/fd/{}", file.as_raw_fd()).into()
+}
+
+fn table() -> io::Result<Vec<MountInfo>> {
+    Ok(std::fs::read("/proc/thread-self/mountinfo")?.split(|byte| *byte == b'\n').filter_map(parse).collect())
+}
+
+fn parse(line: &[u8]) -> Option<MountInfo> {
+    let mut fields = line.split(|byte| *byte == b' ');
+    // Blanks and backslashes in a path are written as three octal digits.
+    let mut parts = fields.nth(4)?.split(|byte| *byte == b'\\');
+    let mut point = parts.next()?.to_vec();
+    for part in parts {
+        let (octal, rest) = part.split_at_checked(3)?;
+        point.push(octal.iter().fold(0, |number, digit| (number << 3) | (digit & 7)));
+        point.extend_from_slice(rest);
+    }
+    let is_shared = fields.take_while(|field| *field != b"-").any(|field| field.starts_with(b"shared:"));
+    Some(MountInfo { point: OsString::from_vec(point).into(), is_shared })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mount_points_are_unescaped_and_their_propagation_is_read() {
+        let shared = parse(br"36 35 98:0 / /my\040data rw master:2 shared:1 - ext4 /dev/a rw");
+        assert_eq!(shared, Some(MountInfo { point: "/my data".into(), is_shared: true }));
+        assert!(!parse(b"36 35 98:0 / /a rw - tmpfs shared:1 rw").unwrap().is_shared);
+    }
+}

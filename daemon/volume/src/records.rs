@@ -1,0 +1,120 @@
+//! A directory of small JSON records that survive a power loss, and names that are safe in paths.
+
+use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::error::{Error, blocking};
+
+/// The longest name that is used whole; file systems allow 255 bytes.
+const MAX_COMPONENT: usize = 200;
+
+/// Turns any text into one path component. Ordinary IDs stay as they are.
+pub fn path_component(text: &str) -> String {
+    let mut name = String::new();
+    for (at, byte) in text.bytes().enumerate() {
+        if byte.is_ascii_alphanumeric() || b"-_[]".contains(&byte) || (byte == b'.' && at > 0) {
+            name.push(byte.into());
+        } else {
+            name.push_str(&format!("%{byte:02X}"));
+        }
+    }
+    if name.is_empty() || name.len() > MAX_COMPONENT {
+        // FNV-1a, because the name must be the same in every release.
+        let hash = text
+            .bytes()
+            .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3));
+        name.truncate(MAX_COMPONENT);
+        name.push_str(&format!("~{hash:016x}"));
+    }
+    name
+}
+
+/// Creates a directory and its parents for the agent's user alone.
+pub(crate) fn create_private(path: &Path) -> Result<(), Error> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(Error::io("create", path))
+}
+
+/// The directory, which is created with its first record.
+#[derive(Clone, Debug)]
+pub(crate) struct Records(pub(crate) PathBuf);
+
+impl Records {
+    /// Reads all records. A damaged one is an error: without it a mounted volume would be reported as released.
+    pub(crate) async fn load<T: DeserializeOwned + Send + 'static>(&self) -> Result<Vec<T>, Error> {
+        let directory = self.0.clone();
+        blocking(move || {
+            let entries = match fs::read_dir(&directory) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+                entries => entries.map_err(Error::io("read", &directory))?,
+            };
+            let mut records = Vec::new();
+            for entry in entries {
+                let path = entry.map_err(Error::io("read", &directory))?.path();
+                if path.extension().is_some_and(|extension| extension == "json") {
+                    let record = fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
+                    records.push(record.map_err(Error::io("read the volume record", &path))?);
+                }
+            }
+            Ok(records)
+        })
+        .await
+    }
+
+    pub(crate) async fn get<T: DeserializeOwned + Send + 'static>(&self, key: &str) -> Result<Option<T>, Error> {
+        let path = self.path(key);
+        blocking(move || match fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            record => record.map(Some).map_err(Error::io("read the volume record", &path)),
+        })
+        .await
+    }
+
+    pub(crate) async fn put(&self, key: &str, record: impl Serialize + Send + 'static) -> Result<(), Error> {
+        let (directory, path) = (self.0.clone(), self.path(key));
+        blocking(move || {
+            create_private(&directory)?;
+            let write = || {
+                let new = path.with_extension("new");
+                let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
+                file.write_all(&serde_json::to_vec(&record)?)?;
+                file.sync_all()?;
+                fs::rename(&new, &path)?;
+                File::open(&directory)?.sync_all()
+            };
+            write().map_err(Error::io("write", &path))
+        })
+        .await
+    }
+
+    pub(crate) async fn remove(&self, key: &str) -> Result<(), Error> {
+        let (directory, path) = (self.0.clone(), self.path(key));
+        blocking(move || match fs::remove_file(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed.and_then(|()| File::open(&directory)?.sync_all()).map_err(Error::io("remove", &path)),
+        })
+        .await
+    }
+
+    fn path(&self, key: &str) -> PathBuf {
+        self.0.join(format!("{}.json", path_component(key)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_text_becomes_one_distinct_component() {
+        assert_eq!(path_component("es-data[0].a"), "es-data[0].a");
+        assert_eq!(path_component("../a b%"), "%2E.%2Fa%20b%25");
+        assert!(!path_component("").is_empty());
+        let [first, second] = ["a", "b"].map(|end| path_component(&("/".repeat(500) + end)));
+        assert!(first != second && first.len() < 250);
+    }
+}

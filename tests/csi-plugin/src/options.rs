@@ -1,0 +1,74 @@
+//! The plugin's command line.
+
+use std::path::PathBuf;
+
+use anyhow::{Context as _, bail};
+use nomadd_volume::csi::wire::{Map, Topology};
+use tonic::Status;
+
+const USAGE: &str = "usage: nomadd-csi-plugin --root DIR [--endpoint unix://PATH] [--node-id ID] [--mode OCTAL] \
+    [--topology KEY=VALUE]... [--secret KEY=VALUE]... [--create-unknown] [--no-attach]";
+
+/// How one instance of the plugin behaves.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// The directory that stands for the storage provider.
+    pub root: PathBuf,
+    /// Where the plugin listens.
+    pub socket: PathBuf,
+    /// The provider's name for this node.
+    pub node_id: String,
+    /// The permissions of new volumes.
+    pub mode: u32,
+    /// The segments of this node, and of volumes that are created without a requirement.
+    pub topology: Map,
+    /// The secrets that every call which can carry some must carry.
+    pub secrets: Map,
+    /// Whether an unknown volume ID names an empty volume, as if somebody had created it before.
+    pub create_unknown: bool,
+    /// Whether the controller attaches volumes to nodes.
+    pub attach: bool,
+}
+
+impl Options {
+    /// Reads the arguments; `endpoint` is the value of `CSI_ENDPOINT`.
+    pub fn parse(arguments: impl IntoIterator<Item = String>, mut endpoint: Option<String>) -> anyhow::Result<Self> {
+        let (mut root, mut node_id, mut mode) = (None, "node".to_owned(), 0o755);
+        let (mut topology, mut secrets, mut create_unknown, mut attach) = (Map::new(), Map::new(), false, true);
+        let mut arguments = arguments.into_iter();
+        while let Some(flag) = arguments.next() {
+            let mut value = || arguments.next().with_context(|| format!("{flag} needs a value; {USAGE}"));
+            match flag.as_str() {
+                "--root" => root = Some(PathBuf::from(value()?)),
+                "--endpoint" => endpoint = Some(value()?),
+                "--node-id" => node_id = value()?,
+                "--mode" => mode = u32::from_str_radix(&value()?, 8).context("--mode is an octal number")?,
+                "--topology" => topology.extend([pair(&value()?)?]),
+                "--secret" => secrets.extend([pair(&value()?)?]),
+                "--create-unknown" => create_unknown = true,
+                "--no-attach" => attach = false,
+                _ => bail!("unknown argument {flag:?}; {USAGE}"),
+            }
+        }
+        let root = root.context(USAGE)?;
+        let endpoint = endpoint.context("neither --endpoint nor CSI_ENDPOINT is set")?;
+        let socket = endpoint.strip_prefix("unix://").unwrap_or(&endpoint).into();
+        Ok(Self { root, socket, node_id, mode, topology, secrets, create_unknown, attach })
+    }
+
+    pub(crate) fn topology(&self) -> Option<Topology> {
+        (!self.topology.is_empty()).then(|| Topology { segments: self.topology.clone() })
+    }
+
+    pub(crate) fn authenticate(&self, given: &Map) -> Result<(), Status> {
+        match self.secrets.iter().find(|(key, value)| given.get(*key) != Some(value)) {
+            Some((key, _)) => Err(Status::unauthenticated(format!("the secret {key} is missing or wrong"))),
+            None => Ok(()),
+        }
+    }
+}
+
+fn pair(text: &str) -> anyhow::Result<(String, String)> {
+    let (key, value) = text.split_once('=').context("expected KEY=VALUE")?;
+    Ok((key.to_owned(), value.to_owned()))
+}

@@ -1,0 +1,272 @@
+//! The node's CSI code against the plugin as a process, with real mounts; and the plugin against csi-sanity.
+
+#![expect(clippy::unwrap_used, reason = "the helpers of tests")]
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::{Child, Command};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use nomadd_model::{AllocationId, CSIInfo, CSISnapshot, CSIVolume, CSIVolumeCapability, Redacted, VolumeUsage};
+use nomadd_runtime::Tasks;
+use nomadd_volume::csi::{CsiClient, Grant, Plugin, PluginKind, Publisher, Registry, controller, fingerprint};
+use nomadd_volume::{Error, mount};
+
+const A: AllocationId = AllocationId::from_random([1; 16]);
+const B: AllocationId = AllocationId::from_random([2; 16]);
+
+/// A node with the plugin. The test's thread, and all that it starts, has a mount namespace of its own.
+struct Node {
+    root: tempfile::TempDir,
+    plugins: Arc<Registry>,
+    process: Option<Child>,
+}
+
+impl Node {
+    fn new() -> Option<Self> {
+        use nix::mount::MsFlags;
+        if let Err(error) = nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS) {
+            nomadd_kept::skip(&format!("no mount namespace can be created: {error}"));
+            return None;
+        }
+        let none = None::<&str>;
+        nix::mount::mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).unwrap();
+        Some(Self { root: tempfile::tempdir().unwrap(), plugins: Arc::default(), process: None })
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.root.path().canonicalize().unwrap().join(name)
+    }
+
+    async fn start(&mut self, socket: PathBuf, arguments: &[&str]) -> CsiClient {
+        self.stop();
+        fs::create_dir_all(socket.parent().unwrap()).unwrap();
+        let mut command = Command::new(env!("CARGO_BIN_EXE_nomadd-csi-plugin"));
+        command.arg("--root").arg(self.path("provider")).arg("--endpoint").arg(&socket).args(arguments);
+        self.process = Some(command.spawn().unwrap());
+        let client = CsiClient::new(socket);
+        until(async || fingerprint(&client, PluginKind::Monolith, None).await.is_ok()).await;
+        client
+    }
+
+    /// Starts the plugin, at a path that is too long for a socket address, and registers it.
+    async fn start_plugin(&mut self) {
+        let arguments = ["--secret", "key=hunter2", "--topology", "zone=a"];
+        let client = self.start(self.path(&"long/".repeat(30)).join("csi.sock"), &arguments).await;
+        let info = CSIInfo { plugin_id: "p".into(), ..fingerprint(&client, PluginKind::Monolith, None).await.unwrap() };
+        self.plugins.insert("p", Plugin { client, info, base_dir: self.path("csi/node/p"), generation: 0 });
+    }
+
+    fn stop(&mut self) {
+        if let Some(mut process) = self.process.take() {
+            process.kill().unwrap();
+            process.wait().unwrap();
+        }
+    }
+
+    /// What a newly started agent has.
+    async fn publisher(&self) -> Arc<Publisher> {
+        Publisher::open(self.path("csi"), Arc::clone(&self.plugins), Tasks::new()).await.unwrap()
+    }
+
+    async fn create(&self, volume: CSIVolume) -> CSIVolume {
+        CSIVolume { external_id: controller::create(&self.plugins, &volume).await.unwrap().external_id, ..volume }
+    }
+
+    async fn grant(&self, allocation: AllocationId, volume: &CSIVolume) -> Grant {
+        let publish_context = controller::attach(&self.plugins, volume, "node".into(), &usage()).await.unwrap().context;
+        Grant { allocation, label: "data".into(), volume: volume.clone(), usage: usage(), publish_context }
+    }
+
+    fn inject(&self, call: &str, fault: &str) {
+        fs::create_dir_all(self.path("provider/faults")).unwrap();
+        fs::write(self.path("provider/faults").join(call), fault).unwrap();
+    }
+
+    fn calls(&self, call: &str) -> usize {
+        fs::read_to_string(self.path("provider/calls.log")).unwrap().matches(call).count()
+    }
+
+    fn mounts(&self) -> Vec<PathBuf> {
+        mount::mounts_below(&self.path("")).unwrap()
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        self.stop();
+        self.mounts().iter().rev().for_each(|path| drop(mount::unmount(path)));
+    }
+}
+
+async fn until(mut condition: impl AsyncFnMut() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while !condition().await {
+        assert!(Instant::now() < deadline, "the condition was not met in time");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+fn usage() -> VolumeUsage {
+    VolumeUsage { access_mode: "single-node-writer".into(), attachment_mode: "file-system".into(), ..<_>::default() }
+}
+
+fn volume(id: &str) -> CSIVolume {
+    let VolumeUsage { access_mode, attachment_mode, .. } = usage();
+    CSIVolume {
+        id: id.into(),
+        namespace: "default".into(),
+        plugin_id: "p".into(),
+        requested_capabilities: vec![CSIVolumeCapability { access_mode, attachment_mode }],
+        secrets: Redacted([("key".to_owned(), "hunter2".to_owned())].into()),
+        ..CSIVolume::default()
+    }
+}
+
+#[tokio::test]
+async fn a_volume_is_unstaged_after_its_last_user_also_across_an_agent_restart() {
+    let Some(mut node) = Node::new() else { return };
+    node.start_plugin().await;
+    let (volume, publisher) = (node.create(volume("a/b")).await, node.publisher().await);
+    let first = publisher.publish(node.grant(A, &volume).await).await.unwrap();
+    let second = publisher.publish(node.grant(B, &volume).await).await.unwrap();
+    fs::write(first.join("file"), "kept").unwrap();
+    for record in fs::read_dir(node.path("csi/published")).unwrap() {
+        assert!(!fs::read_to_string(record.unwrap().path()).unwrap().contains("hunter2"));
+    }
+
+    let publisher = node.publisher().await;
+    assert!(matches!(publisher.unpublish_ordered(A, &volume).await, Err(Error::InUse(_))), "before it is restored");
+    assert_eq!(publisher.restore(A, "data").await.unwrap(), Some(first));
+    assert!(matches!(publisher.unpublish_ordered(A, &volume).await, Err(Error::InUse(_))));
+    publisher.expand(A, &volume, &usage()).await.unwrap();
+    assert_eq!(node.calls("NodeExpandVolume"), 1);
+    publisher.unpublish(A).await.unwrap();
+    assert_eq!(node.calls("NodeUnstageVolume"), 0);
+    assert_eq!(fs::read_to_string(second.join("file")).unwrap(), "kept");
+    publisher.unpublish(B).await.unwrap();
+    assert_eq!((node.calls("NodeUnstageVolume"), node.mounts()), (1, vec![]));
+    assert!(!node.publisher().await.has_volumes("p"));
+}
+
+#[tokio::test]
+async fn every_step_resumes_after_a_crash_of_the_plugin_and_the_agent() {
+    let Some(mut node) = Node::new() else { return };
+    node.start_plugin().await;
+    let volume = node.create(volume("v")).await;
+    let mut expected = String::new();
+    for fault in ["crash", "crash-after"] {
+        let grant = node.grant(A, &volume).await;
+        for call in ["NodeStageVolume", "NodePublishVolume"] {
+            node.inject(call, fault);
+            let error = node.publisher().await.publish(grant.clone()).await.unwrap_err();
+            assert!(error.is_transient(), "{error}");
+            assert_eq!(node.publisher().await.restore(A, "data").await.unwrap(), None);
+            node.start_plugin().await;
+        }
+        let file = node.publisher().await.publish(grant).await.unwrap().join("file");
+        assert_eq!((fs::read_to_string(&file).unwrap_or_default(), node.mounts().len()), (expected, 2));
+        expected = fault.to_owned();
+        fs::write(file, fault).unwrap();
+        for call in ["NodeUnpublishVolume", "NodeUnstageVolume"] {
+            node.inject(call, fault);
+            assert!(node.publisher().await.unpublish(A).await.unwrap_err().is_transient());
+            node.start_plugin().await;
+        }
+        node.publisher().await.unpublish(A).await.unwrap();
+        assert_eq!(node.mounts(), [] as [PathBuf; 0]);
+    }
+}
+
+#[tokio::test]
+async fn an_unpublish_does_not_overtake_a_cancelled_publish() {
+    let Some(mut node) = Node::new() else { return };
+    node.start_plugin().await;
+    let (volume, publisher) = (node.create(volume("v")).await, node.publisher().await);
+    node.inject("NodePublishVolume", "hang");
+    let grant = node.grant(A, &volume).await;
+    tokio::select! {
+        result = publisher.publish(grant) => panic!("{result:?}"),
+        () = until(async || node.calls("NodePublishVolume") == 1) => {}
+    }
+    assert!(tokio::time::timeout(Duration::from_millis(200), publisher.unpublish(A)).await.is_err());
+    assert_eq!(node.calls("NodeUnpublishVolume"), 0);
+    node.inject("NodePublishVolume", "");
+    publisher.unpublish(A).await.unwrap();
+    assert_eq!(node.mounts(), [] as [PathBuf; 0]);
+}
+
+#[tokio::test]
+async fn a_call_that_hangs_times_out() {
+    let Some(mut node) = Node::new() else { return };
+    let client = node.start(node.path("csi.sock"), &[]).await.with_timeout(Duration::from_millis(100));
+    node.inject("Probe", "hang");
+    let error = fingerprint(&client, PluginKind::Node, None).await.unwrap_err();
+    assert_eq!(error.to_string(), "Probe failed (DeadlineExceeded): the plugin did not answer within 100ms");
+}
+
+#[tokio::test]
+async fn the_controller_snapshots_clones_expands_and_deletes() {
+    let Some(mut node) = Node::new() else { return };
+    node.start_plugin().await;
+    let plugins = &node.plugins;
+    let denied = controller::create(plugins, &CSIVolume { secrets: <_>::default(), ..volume("v") }).await.unwrap_err();
+    assert!(!denied.is_transient() && denied.to_string().contains("Unauthenticated"), "{denied}");
+    assert_eq!(controller::create(plugins, &volume("v")).await.unwrap().topologies[0].segments["zone"], "a");
+    let source = node.create(volume("v")).await;
+    controller::validate(plugins, &source).await.unwrap();
+    let mut block = source.clone();
+    block.requested_capabilities[0].attachment_mode = "block-device".into();
+    assert!(controller::validate(plugins, &block).await.unwrap_err().to_string().contains("not block devices"));
+
+    fs::write(node.path("provider/volumes/vol-v/file"), "kept").unwrap();
+    let (secrets, external_source_volume_id) = (source.secrets.clone(), source.external_id.clone());
+    let mut snapshot =
+        CSISnapshot { name: "s".into(), plugin_id: "p".into(), secrets, external_source_volume_id, ..<_>::default() };
+    snapshot.id = controller::create_snapshot(plugins, snapshot.clone()).await.unwrap().snapshots.remove(0).id;
+    node.create(CSIVolume { snapshot_id: snapshot.id.clone(), ..volume("copy") }).await;
+    assert_eq!(fs::read_to_string(node.path("provider/volumes/vol-copy/file")).unwrap(), "kept");
+    let snapshots = async || controller::list_snapshots(plugins, "p", &source.secrets, 0, String::new()).await;
+    assert_eq!(snapshots().await.unwrap().snapshots.len(), 1);
+    controller::delete_snapshot(plugins, snapshot).await.unwrap();
+    assert_eq!(snapshots().await.unwrap().snapshots.len(), 0);
+
+    let larger = CSIVolume { requested_capacity_min: 5 << 30, ..source.clone() };
+    assert_eq!(controller::expand(plugins, &larger).await.unwrap().capacity, 5 << 30);
+    node.grant(A, &source).await;
+    assert!(controller::delete(plugins, &source).await.is_err(), "it is attached");
+    assert!(controller::detach(plugins, &source, String::new()).await.is_err(), "that would mean every node");
+    controller::detach(plugins, &source, "node".into()).await.unwrap();
+    controller::delete(plugins, &source).await.unwrap();
+    let left = controller::list_volumes(plugins, "p", 0, String::new()).await.unwrap().volumes;
+    assert_eq!(left.iter().map(|it| it.external_id.as_str()).collect::<Vec<_>>(), ["vol-copy"]);
+}
+
+#[test]
+fn a_tree_with_a_mount_in_it_is_not_removed() {
+    let Some(node) = Node::new() else { return };
+    ["data", "tree/inner"].iter().for_each(|name| fs::create_dir_all(node.path(name)).unwrap());
+    fs::write(node.path("data/file"), "kept").unwrap();
+    mount::bind(&node.path("data"), &node.path("tree/inner")).unwrap();
+    assert!(mount::remove_tree(&node.path("tree")).unwrap_err().to_string().contains("is a mount point"));
+    assert!(node.path("data/file").exists());
+}
+
+#[tokio::test]
+#[ignore = "slow: needs csi-sanity"]
+async fn the_plugin_passes_csi_sanity() {
+    let mut places: Vec<_> = std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).collect();
+    places.extend(std::env::home_dir().map(|home| home.join("go/bin")));
+    let Some(sanity) = places.into_iter().map(|place| place.join("csi-sanity")).find(|path| path.is_file()) else {
+        return nomadd_kept::skip("csi-sanity is not installed");
+    };
+    let Some(mut node) = Node::new() else { return };
+    node.start(node.path("csi.sock"), &["--topology", "zone=a"]).await;
+    let flags = [("endpoint", "csi.sock"), ("mountdir", "mount"), ("stagingdir", "staging")];
+    let flags = flags.map(|(flag, name)| format!("--csi.{flag}={}", node.path(name).display()));
+    let output = Command::new(sanity).args(flags).arg("--ginkgo.no-color").output().unwrap();
+    let report = String::from_utf8_lossy(&output.stdout);
+    println!("{report}");
+    assert!(output.status.success() && !report.contains("Ran 0 of"), "{}", String::from_utf8_lossy(&output.stderr));
+}
