@@ -12,6 +12,9 @@ use crate::error::{Error, blocking};
 use crate::lock::KeyedLock;
 use crate::records::{Records, create_private};
 
+/// The plugin of a volume that names none.
+pub const DEFAULT_PLUGIN: &str = mkdir::ID;
+
 /// Where host volumes and their plugins are, and what plugins are told about the node.
 #[derive(Clone, Debug)]
 pub struct HostSettings {

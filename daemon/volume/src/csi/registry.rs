@@ -62,11 +62,9 @@ impl Registry {
         self.instances.send_modify(|all| drop(all.insert(key.to_owned(), Arc::new(plugin))));
     }
 
-    /// Removes an instance, and returns it.
-    pub fn remove(&self, key: &str) -> Option<Arc<Plugin>> {
-        let mut removed = None;
-        self.instances.send_modify(|all| removed = all.remove(key));
-        removed
+    /// Removes an instance.
+    pub fn remove(&self, key: &str) {
+        self.instances.send_modify(|all| drop(all.remove(key)));
     }
 
     /// What the node advertises for a role, by plugin ID: the instance that gets the calls.
