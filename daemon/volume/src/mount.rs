@@ -67,7 +67,8 @@ pub fn remove_tree(directory: &Path) -> io::Result<()> {
     match std::fs::symlink_metadata(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Ok(found) if !found.is_dir() => return std::fs::remove_file(directory),
-        other => drop(other?),
+        Err(error) => return Err(error),
+        Ok(_) => {}
     }
     let directory = std::fs::canonicalize(directory)?;
     if let Some(mount) = table()?.iter().find(|mount| mount.point.starts_with(&directory)) {
