@@ -4,34 +4,28 @@
 //! server lends no files. Input is bounded in size, depth and work, and no input panics.
 //! Called by `http` (parse), `server` (submissions) and `ctl` (run, plan, validate).
 //!
-//! The way of a file: `scan` (brackets and quotes) → `native`, `hcl1` or `json_body` (the tree) → `variables` →
+//! The way of a file: `nomadd_hcl` or `json_body` (the syntax tree) → `variables` →
 //! `decode` by the tables of `schema`, evaluating with `evaluate` and `functions` → `rules` → the job.
 
 mod decode;
-mod diagnostic;
 mod evaluate;
 pub mod expression;
 mod functions;
-mod hcl1;
 mod json;
 mod json_body;
 mod locate;
-mod native;
 mod node;
-mod number;
 mod rules;
-mod scan;
 mod schema;
-mod source;
 #[cfg(test)]
 mod tests;
-mod tree;
 mod types;
 mod value;
 mod variables;
 
 use std::collections::BTreeMap;
 
+use nomadd_hcl::{diagnostic, hcl1, native, number, source, tree};
 use nomadd_model::spec::Job;
 use nomadd_model::value::Time;
 use serde_json::Value as Json;

@@ -1,4 +1,4 @@
-//! What is told about a job file that cannot be used: place, sentence, source line, suggestion.
+//! What is reported about a file that cannot be used: place, sentence, source line, suggestion.
 //!
 //! `Problem` is the inner form (a span and words); `Diagnostic` is what callers see. The first line of a diagnostic has
 //! the shape that Nomad prints.
@@ -61,7 +61,7 @@ impl Diagnostic {
         }
     }
 
-    pub(crate) fn at(file: &File<'_>, problem: Problem) -> Self {
+    pub fn at(file: &File<'_>, problem: Problem) -> Self {
         let Details { span, summary, detail, suggestion } = *problem.0;
         let ((line, column), (end_line, end_column)) = (file.place(span.start), file.place(span.end));
         let mut source_line = file.line(line).to_owned();
@@ -130,10 +130,10 @@ impl From<Diagnostic> for Errors {
 
 /// A thing that is wrong at a span of the text at hand.
 #[derive(Clone, Debug)]
-pub(crate) struct Problem(Box<Details>);
+pub struct Problem(Box<Details>);
 
 #[derive(Clone, Debug)]
-pub(crate) struct Details {
+pub struct Details {
     pub span: Span,
     pub summary: Cow<'static, str>,
     pub detail: String,
@@ -153,7 +153,7 @@ impl DerefMut for Problem {
     }
 }
 
-pub(crate) type Outcome<T> = Result<T, Problem>;
+pub type Outcome<T> = Result<T, Problem>;
 
 impl Problem {
     pub fn new(span: Span, summary: impl Into<Cow<'static, str>>, detail: impl Into<String>) -> Self {
@@ -171,7 +171,7 @@ impl Problem {
 const CANDIDATES: usize = 200;
 
 /// The known name that a misspelt one probably means: at most two edits away, and not a wholly different word.
-pub(crate) fn nearest<'n>(wrong: &str, known: impl IntoIterator<Item = &'n str>) -> Option<&'n str> {
+pub fn nearest<'n>(wrong: &str, known: impl IntoIterator<Item = &'n str>) -> Option<&'n str> {
     if wrong.len() > 64 {
         return None;
     }

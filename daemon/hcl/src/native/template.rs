@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use hcl_edit::Span as _;
-use hcl_edit::template::{Directive, Element, ForDirective, IfDirective, Interpolation, Strip, Template};
+use hcl::edit::Span as _;
+use hcl::edit::template::{Directive, Element, ForDirective, IfDirective, Interpolation, Strip, Template};
 use unicode_segmentation::UnicodeSegmentation as _;
 
 use super::Lower;
@@ -101,7 +101,7 @@ impl Lower<'_> {
     ) -> Outcome<crate::tree::Expression> {
         let mut expression = self.expression(&value.expr)?;
         let bare =
-            matches!(value.expr, hcl_edit::expr::Expression::Variable(_) | hcl_edit::expr::Expression::Traversal(_));
+            matches!(value.expr, hcl::edit::expr::Expression::Variable(_) | hcl::edit::expr::Expression::Traversal(_));
         if let (true, Strip::None, Kind::Reference(reference)) = (bare, value.strip, &mut expression.kind) {
             let written = self.slice(range);
             if written.starts_with("${") && written.ends_with('}') {

@@ -1,14 +1,14 @@
-//! HCL2 in its own syntax → the tree. The parser is hcl-edit's; places and words of its errors are made here.
+//! HCL2 in its own syntax → the tree. The parser is that of hcl-rs; the positions and texts of its errors are made here.
 //!
-//! Nothing outside of this file and its folder knows hcl-edit.
+//! Only this module and its children use `hcl::edit`.
 
 mod template;
 
 use std::sync::Arc;
 
-use hcl_edit::expr::{self as edit, BinaryOperator, ObjectKey, TraversalOperator, UnaryOperator};
-use hcl_edit::structure::{self, BlockLabel, Structure};
-use hcl_edit::{Span as _, parser};
+use hcl::edit::expr::{self as edit, BinaryOperator, ObjectKey, TraversalOperator, UnaryOperator};
+use hcl::edit::structure::{self, BlockLabel, Structure};
+use hcl::edit::{Span as _, parser};
 
 use crate::diagnostic::{Outcome, Problem};
 use crate::number::Number;
@@ -19,7 +19,7 @@ use crate::tree::{
 };
 
 /// Summaries of errors that no HCL1 file has: such a file is meant to be HCL2.
-pub(crate) const ONLY_HCL2: [&str; 6] = [
+pub const ONLY_HCL2: [&str; 6] = [
     "Attribute redefined",
     "Duplicate object key",
     "Nesting too deep",
@@ -31,7 +31,7 @@ pub(crate) const ONLY_HCL2: [&str; 6] = [
 const MISPLACED: &str = "Argument or block definition required";
 
 /// Reads a whole file.
-pub(crate) fn parse_body(source: &str) -> Outcome<Body> {
+pub fn parse_body(source: &str) -> Outcome<Body> {
     let scanned = scan::scan(source);
     if let Err(problem) = &scanned
         && problem.summary != scan::UNCLOSED_BLOCK
@@ -50,7 +50,7 @@ pub(crate) fn parse_body(source: &str) -> Outcome<Body> {
 }
 
 /// Reads an expression that stands alone. With `fixed` all spans are this one.
-pub(crate) fn parse_expression(source: &str, fixed: Option<Span>) -> Outcome<Expression> {
+pub fn parse_expression(source: &str, fixed: Option<Span>) -> Outcome<Expression> {
     let at = |problem| place(problem, fixed);
     let source = source.trim();
     scan::scan(source).map_err(at)?;
@@ -66,7 +66,7 @@ pub(crate) fn parse_expression(source: &str, fixed: Option<Span>) -> Outcome<Exp
 }
 
 /// Reads a text that may contain `${…}`, such as a string of a JSON file.
-pub(crate) fn parse_template(source: &str, fixed: Span) -> Outcome<Expression> {
+pub fn parse_template(source: &str, fixed: Span) -> Outcome<Expression> {
     if !source.contains("${") && !source.contains("%{") {
         return Ok(Expression { span: fixed, kind: Kind::Text(Arc::from(source)) });
     }

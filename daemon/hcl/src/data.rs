@@ -1,0 +1,145 @@
+//! Data files (agent configuration; namespace, node pool, volume and variable specifications) as one tree of plain
+//! values with positions, whether they are HCL or JSON.
+//!
+//! Blocks and objects become `Node::Block`, labels become keys of an inner block, repeated blocks a `Node::List`.
+//! Nothing is evaluated: `${…}` stays as it is written.
+
+mod json;
+mod lower;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use crate::hcl1::{self, Grammar};
+use crate::native;
+use crate::source::File;
+use lower::Lower;
+
+/// The deepest nesting.
+pub const MAX_DEPTH: usize = 32;
+/// The largest file, in bytes.
+pub const MAX_FILE: usize = 1 << 20;
+
+/// A position in a file.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Place {
+    /// The file, or `command line`.
+    pub file: String,
+    /// Line and column, from 1; 0 where there is none (flags, JSON values).
+    pub line: usize,
+    /// The column.
+    pub column: usize,
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.line == 0 { f.write_str(&self.file) } else { write!(f, "{}:{}:{}", self.file, self.line, self.column) }
+    }
+}
+
+/// Why a file cannot be used.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{place}: {sentence}")]
+pub struct Problem {
+    /// Where.
+    pub place: Place,
+    /// What, with the key, the value and the next step.
+    pub sentence: String,
+}
+
+/// A value with its place.
+#[derive(Clone, Debug)]
+pub struct Entry {
+    /// Where its key stands, or the value itself in a list.
+    pub place: Place,
+    /// The value.
+    pub node: Node,
+}
+
+/// A value.
+#[derive(Clone, Debug)]
+pub enum Node {
+    /// A text.
+    Text(String),
+    /// A number.
+    Number(f64),
+    /// True or false.
+    Bool(bool),
+    /// `null`.
+    Null,
+    /// A list, or a block that stands several times.
+    List(Vec<Entry>),
+    /// A block or an object.
+    Block(BTreeMap<String, Entry>),
+}
+
+impl Node {
+    /// What it is, for people.
+    pub fn word(&self) -> &'static str {
+        match self {
+            Self::Text(_) => "a text",
+            Self::Number(_) => "a number",
+            Self::Bool(_) => "true or false",
+            Self::Null => "nothing",
+            Self::List(_) => "a list",
+            Self::Block(_) => "a block",
+        }
+    }
+    /// The value as it is shown in an error.
+    pub fn shown(&self) -> String {
+        match self {
+            Self::Text(text) => format!("{text:?}"),
+            Self::Number(number) => number.to_string(),
+            Self::Bool(flag) => flag.to_string(),
+            other => other.word().to_owned(),
+        }
+    }
+}
+
+/// How unquoted numbers are read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Numbers {
+    /// As `Node::Number`.
+    AsValues,
+    /// As `Node::Text` with the digits of the file, so that `1.10` and `0123` lose nothing. Fractions in JSON stay numbers.
+    AsWritten,
+}
+
+/// Parses a file; `.json` and whatever begins with `{` is JSON.
+pub fn parse(file: &str, text: &str) -> Result<BTreeMap<String, Entry>, Problem> {
+    parse_with(file, text, Numbers::AsValues)
+}
+
+/// As `parse`, with a choice of how numbers are read.
+pub fn parse_with(file: &str, text: &str, numbers: Numbers) -> Result<BTreeMap<String, Entry>, Problem> {
+    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    if text.len() > MAX_FILE {
+        let sentence = format!("the file has {} bytes; at most {MAX_FILE} are read", text.len());
+        return Err(Problem { place: Place { file: file.to_owned(), line: 0, column: 0 }, sentence });
+    }
+    if file.ends_with(".json") || text.trim_start().starts_with('{') {
+        return json::parse(file, text, numbers);
+    }
+    // Heredocs must not depend on the editor that saved the file.
+    let text = text.replace("\r\n", "\n");
+    let lower = Lower { file: File::new(file, &text), numbers };
+    // These files are HCL1 by origin, where `${` and `%{` are ordinary text. HCL2 would interpret them.
+    let has_templates = text.contains("${") || text.contains("%{");
+    if !has_templates
+        && let Ok(body) = native::parse_body(&text)
+        && let Ok(entries) = lower.body(&body, 0)
+    {
+        return Ok(entries);
+    }
+    let body = hcl1::parse(&text, Grammar::Data).map_err(|problem| {
+        let sentence = match &*problem.summary {
+            hcl1::TOO_DEEP => format!("blocks are nested more than {MAX_DEPTH} deep"),
+            hcl1::NOT_A_VALUE => problem.detail.clone(),
+            _ => format!("this is not HCL: {}", problem.detail),
+        };
+        Problem { place: lower.place(problem.span), sentence }
+    })?;
+    lower.body(&body, 0)
+}

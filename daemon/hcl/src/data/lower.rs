@@ -1,0 +1,116 @@
+//! From the syntax tree to the entries of a data file.
+
+use std::collections::BTreeMap;
+
+use super::{Entry, MAX_DEPTH, Node, Numbers, Place, Problem};
+use crate::source::{File, Span};
+use crate::tree::{Body, Expression, Item, Kind};
+
+type Entries = BTreeMap<String, Entry>;
+
+pub(super) struct Lower<'a> {
+    pub file: File<'a>,
+    pub numbers: Numbers,
+}
+
+impl Lower<'_> {
+    pub fn place(&self, span: Span) -> Place {
+        let (line, column) = self.file.place(span.start);
+        Place { file: self.file.name.to_owned(), line, column }
+    }
+
+    fn check_depth(&self, depth: usize, span: Span) -> Result<(), Problem> {
+        if depth > MAX_DEPTH {
+            let sentence = format!("blocks are nested more than {MAX_DEPTH} deep");
+            return Err(Problem { place: self.place(span), sentence });
+        }
+        Ok(())
+    }
+
+    pub fn body(&self, body: &Body, depth: usize) -> Result<Entries, Problem> {
+        let mut entries = Entries::new();
+        for item in &body.items {
+            match item {
+                Item::Attribute(attribute) => {
+                    let node = self.value(&attribute.value, depth + 1)?;
+                    set(&mut entries, &attribute.name, Entry { place: self.place(attribute.name_span), node })?;
+                }
+                Item::Block(block) => {
+                    let depth = depth + 1 + block.labels.len();
+                    self.check_depth(depth, block.brace)?;
+                    let place = self.place(block.kind_span);
+                    let mut node = Node::Block(self.body(&block.body, depth)?);
+                    for label in block.labels.iter().rev() {
+                        node = Node::Block(Entries::from([(label.text.clone(), Entry { place: place.clone(), node })]));
+                    }
+                    join(&mut entries, &block.kind, Entry { place, node }, !block.labels.is_empty());
+                }
+            }
+        }
+        Ok(entries)
+    }
+
+    fn value(&self, value: &Expression, depth: usize) -> Result<Node, Problem> {
+        self.check_depth(depth, value.span)?;
+        let not_plain =
+            |span| Problem { place: self.place(span), sentence: "only plain values are allowed here".to_owned() };
+        Ok(match &value.kind {
+            Kind::Null => Node::Null,
+            Kind::Bool(flag) => Node::Bool(*flag),
+            Kind::Number(number) => match self.numbers {
+                Numbers::AsValues => Node::Number(number.to_f64()),
+                Numbers::AsWritten => Node::Text(self.file.slice(value.span).to_owned()),
+            },
+            Kind::Text(text) => Node::Text(text.to_string()),
+            Kind::List(items) => {
+                let entry =
+                    |item: &Expression| Ok(Entry { place: self.place(item.span), node: self.value(item, depth + 1)? });
+                Node::List(items.iter().map(entry).collect::<Result<_, _>>()?)
+            }
+            Kind::Object(items) => {
+                let mut entries = Entries::new();
+                for (key, item) in items {
+                    let Kind::Text(name) = &key.kind else { return Err(not_plain(key.span)) };
+                    set(&mut entries, name, Entry { place: self.place(key.span), node: self.value(item, depth + 1)? })?;
+                }
+                Node::Block(entries)
+            }
+            _ => return Err(not_plain(value.span)),
+        })
+    }
+}
+
+fn set(entries: &mut Entries, key: &str, entry: Entry) -> Result<(), Problem> {
+    match entries.get(key) {
+        // `meta = { … }` is the same as `meta { … }`, which may be repeated.
+        Some(old) if !matches!((&old.node, &entry.node), (Node::Block(_) | Node::List(_), Node::Block(_))) => {
+            let first = old.place.line;
+            let sentence = format!("this is not HCL: {key:?} is set twice; it was set on line {first} before");
+            Err(Problem { place: entry.place, sentence })
+        }
+        _ => {
+            join(entries, key, entry, false);
+            Ok(())
+        }
+    }
+}
+
+/// Joins a block to its like: labelled ones by label, others as a list.
+fn join(entries: &mut BTreeMap<String, Entry>, key: &str, entry: Entry, labelled: bool) {
+    let Some(existing) = entries.get_mut(key) else {
+        entries.insert(key.to_owned(), entry);
+        return;
+    };
+    match (&mut existing.node, entry.node) {
+        (Node::Block(old), Node::Block(new)) if labelled => {
+            for (label, inner) in new {
+                join(old, &label, inner, false);
+            }
+        }
+        (Node::List(list), node) => list.push(Entry { place: entry.place, node }),
+        (_, node) => {
+            let first = existing.clone();
+            existing.node = Node::List(vec![first, Entry { place: entry.place, node }]);
+        }
+    }
+}

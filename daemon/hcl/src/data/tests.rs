@@ -1,0 +1,109 @@
+//! Data files as users write them, and their errors.
+
+use super::*;
+
+fn shown(node: &Node) -> String {
+    match node {
+        Node::Block(block) => {
+            let items = block.iter().map(|(key, entry)| format!("{key}={}", shown(&entry.node)));
+            format!("{{{}}}", items.collect::<Vec<_>>().join(" "))
+        }
+        Node::List(list) => {
+            let items = list.iter().map(|entry| shown(&entry.node));
+            format!("[{}]", items.collect::<Vec<_>>().join(" "))
+        }
+        Node::Null => "null".to_owned(),
+        other => other.shown(),
+    }
+}
+fn read(text: &str) -> String {
+    match parse("a.hcl", text) {
+        Ok(block) => shown(&Node::Block(block)),
+        Err(problem) => problem.to_string(),
+    }
+}
+
+#[test]
+fn what_nomads_users_write_is_read() {
+    for (text, expected) in [
+        ("\"data_dir\" = \"/x\"", r#"{data_dir="/x"}"#),
+        ("ports { http = 5656 rpc = 5657, serf = 5658 }", "{ports={http=5656 rpc=5657 serf=5658}}"),
+        ("options {\n  \"driver.raw_exec.enable\" = \"1\"\n}", r#"{options={driver.raw_exec.enable="1"}}"#),
+        ("meta = { \"rack\" = \"r1\", }", r#"{meta={rack="r1"}}"#),
+        ("plugin \"raw_exec\" { config { enabled = true } }", "{plugin={raw_exec={config={enabled=true}}}}"),
+        (
+            "host_volume \"a\" { path = \"/a\" }\nhost_volume b { path = \"/b\" }",
+            r#"{host_volume={a={path="/a"} b={path="/b"}}}"#,
+        ),
+        ("server_join { retry_join = [ \"a\", \"b\", ] }", r#"{server_join={retry_join=["a" "b"]}}"#),
+        ("a = -1.5 # one\nb = 0x10 // two\n/* three\n */ c = 1e3", "{a=-1.5 b=16 c=1000}"),
+        ("bind_addr = \"{{ GetInterfaceIP \\\"eth0\\\" }}\"", r#"{bind_addr="{{ GetInterfaceIP \"eth0\" }}"}"#),
+        ("a = \"${f(\"x\")}\\n\"", r#"{a="${f(\"x\")}\n"}"#),
+        ("a = <<-EOF\n    one\n      two\n    EOF\nb = 1", r#"{a="one\n  two\n" b=1}"#),
+        ("a { b = 1 }\na { b = 2 }", "{a=[{b=1} {b=2}]}"),
+        ("a = [{ b = 1 }, { b = 2 }]", "{a=[{b=1} {b=2}]}"),
+        ("a = null\r\nb = true\r\n", "{a=null b=true}"),
+    ] {
+        assert_eq!(read(text), expected, "{text}");
+    }
+}
+
+#[test]
+fn what_is_wrong_is_told_where_it_is() {
+    for (text, expected) in [
+        ("a = {", "a.hcl:1:5: this is not HCL: this brace is never closed"),
+        ("a {\n  b = 1\n", "a.hcl:1:3: this is not HCL: this brace is never closed"),
+        ("a = 1\n}", "a.hcl:2:1: this is not HCL: nothing is open that this brace could close"),
+        ("a = [1, 2", "a.hcl:1:5: this is not HCL: this bracket is never closed"),
+        ("a = [1 2]", "a.hcl:1:8: this is not HCL: a comma is expected here, not '2'"),
+        ("a = \"x\nb = 1", "a.hcl:1:5: this is not HCL: this text is not closed on its line"),
+        ("a = \"\\q\"", "a.hcl:1:6: this is not HCL: \\q is no escape; a backslash is written \\\\"),
+        ("interval = 5s", "a.hcl:1:12: this is not HCL: this is no number; texts stand in quotes"),
+        ("a = b", "a.hcl:1:5: this word is no value: plain values only are taken here"),
+        ("a\n= 1", "a.hcl:1:2: this is not HCL: after \"a\" comes an equals sign or a block, not the end of the line"),
+        ("= 1", "a.hcl:1:1: this is not HCL: a key is expected here, not '='"),
+        ("a = ", "a.hcl:1:5: this is not HCL: a value is expected here, not the end of the file"),
+        ("a = 1\na = 2", "a.hcl:2:1: this is not HCL: \"a\" is set twice; it was set on line 1 before"),
+        ("a = <<EOF\nx\n", "a.hcl:1:5: this is not HCL: no line EOF ends this text"),
+        ("/* a", "a.hcl:1:1: this is not HCL: this comment is never closed"),
+    ] {
+        let found = read(text);
+        assert!(found.starts_with(expected), "{text}\n{found}");
+    }
+}
+
+#[test]
+fn a_secret_without_quotes_is_not_shown() {
+    for secret in ["7g8StVXbQJ0gPvMd9o7yrg==", "cg8StVXbQJ0gPvMd9o7yrg=="] {
+        let found = read(&format!("encrypt = {secret}"));
+        assert!(found.starts_with("a.hcl:1:11: ") && !found.contains("StVXb"), "{found}");
+    }
+}
+
+#[test]
+fn deep_nesting_is_refused() {
+    for text in ["a { ".repeat(5000), format!("a = {}", "[".repeat(5000)), format!("a = {}", "{ b = ".repeat(5000))] {
+        assert!(read(&text).contains("nested more than"), "{}", read(&text));
+    }
+}
+
+#[test]
+fn both_parsers_give_the_same_tree() {
+    let modern = "a = \"x\\ty\"\nb = -2\nc \"l\" {\n  d = [1, { e = true }]\n}\nf = <<-EOF\n  one\n\n   two\n  EOF\n";
+    assert!(crate::native::parse_body(modern).is_ok());
+    let old = format!("\"z\" = 1\n{modern}");
+    assert!(crate::native::parse_body(&old).is_err());
+    assert_eq!(read(&old), read(&format!("z = 1\n{modern}")));
+    assert_eq!(read(&modern.replace('\n', "\r\n")), read(modern));
+}
+
+#[test]
+fn interpolations_stay_as_they_are_written() {
+    assert_eq!(read("a = \"$${x} ${y} %%{z}\""), r#"{a="$${x} ${y} %%{z}"}"#);
+}
+
+#[test]
+fn numbers_can_be_kept_as_they_are_written() {
+    let block = parse_with("a.hcl", "a = 1.10\nb = 0123\nc = 12345678901234567891", Numbers::AsWritten).unwrap();
+    assert_eq!(shown(&Node::Block(block)), r#"{a="1.10" b="0123" c="12345678901234567891"}"#);
+}

@@ -1,0 +1,311 @@
+//! The HCL1 fallback, for files that hcl-rs refuses: quoted keys, commas at the end of lines, everything on one line.
+//!
+//! HCL1 has no expressions. What stands in `${ }` stays as it is written. The result is the same tree as for HCL2.
+//! No error quotes a value, because it may be a secret that lacks its quotes.
+
+mod text;
+
+use std::fmt::Display;
+use std::sync::Arc;
+
+use crate::diagnostic::{Outcome, Problem};
+use crate::number::Number;
+use crate::source::Span;
+use crate::tree::{Attribute, Block, Body, Expression, Item, Kind, Label};
+
+/// The summary of errors about nesting.
+pub(crate) const TOO_DEEP: &str = "Nesting too deep";
+/// The summary of errors about a bare word in the place of a value.
+pub(crate) const NOT_A_VALUE: &str = "Invalid value";
+
+const MAX_DEPTH: usize = 64;
+
+/// The kind of file, which decides a few points of the grammar.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Grammar {
+    /// Line ends count as blanks, and commas in lists are optional.
+    Job,
+    /// `null`, `key: value` and keys that begin with a digit are allowed; a key and its `=` or `{` share a line.
+    Data,
+}
+
+/// Parses a job file.
+pub fn parse_body(source: &str) -> Outcome<Body> {
+    parse(source, Grammar::Job)
+}
+
+pub(crate) fn parse(source: &str, grammar: Grammar) -> Outcome<Body> {
+    Reader { source, grammar, at: 0 }.items(0, None)
+}
+
+/// Whether nothing in a file speaks of HCL2: then it may be read as HCL1 without having been asked for.
+pub fn is_plain(body: &Body) -> bool {
+    body.items.iter().all(|item| match item {
+        Item::Attribute(attribute) => is_plain_value(&attribute.value),
+        Item::Block(block) => {
+            let is_fixed = block.labels.iter().all(|label| !label.text.contains("${"));
+            is_fixed
+                && !matches!(block.kind.as_str(), "variable" | "variables" | "locals" | "dynamic")
+                && is_plain(&block.body)
+        }
+    })
+}
+
+fn is_plain_value(value: &Expression) -> bool {
+    match &value.kind {
+        Kind::Text(text) => {
+            let opened = text
+                .match_indices("${")
+                .map(|(at, _)| (at, ["var.", "local."]))
+                .chain(text.match_indices("%{").map(|(at, _)| (at, ["if ", "for "])));
+            // HCL1 has neither escapes of templates nor functions: the task would get them as they are written.
+            let is_escaped = text.contains("$${") || text.contains("%%{");
+            let is_call = |inside: &str| {
+                let of_name = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
+                inside.trim_start_matches(of_name).starts_with('(')
+            };
+            !is_escaped
+                && opened.into_iter().all(|(at, words)| {
+                    let inside = text[at + 2..].trim_start_matches(['~', ' ']);
+                    !is_call(inside) && !words.iter().any(|word| inside.starts_with(word))
+                })
+        }
+        Kind::List(items) => items.iter().all(is_plain_value),
+        Kind::Object(items) => items.iter().all(|(_, value)| is_plain_value(value)),
+        _ => true,
+    }
+}
+
+struct Reader<'a> {
+    source: &'a str,
+    grammar: Grammar,
+    at: usize,
+}
+
+impl<'a> Reader<'a> {
+    fn rest(&self) -> &'a str {
+        self.source.get(self.at..).unwrap_or_default()
+    }
+
+    fn peek(&self) -> Option<char> {
+        self.rest().chars().next()
+    }
+
+    fn problem<T>(&self, at: usize, summary: &'static str, detail: impl Display) -> Outcome<T> {
+        let length = self.source.get(at..).and_then(|rest| rest.chars().next()).map_or(0, char::len_utf8);
+        Err(Problem::new(Span::new(at, at + length), summary, detail.to_string()))
+    }
+
+    fn invalid<T>(&self, at: usize, detail: impl Display) -> Outcome<T> {
+        self.problem(at, "Invalid HCL1", detail)
+    }
+
+    /// Describes the next character for an error.
+    fn found(&self) -> String {
+        match self.peek() {
+            None => "the end of the file".to_owned(),
+            Some('\n' | '\r') => "the end of the line".to_owned(),
+            Some(c) => format!("{c:?}"),
+        }
+    }
+
+    /// Skips white space, line ends and comments.
+    fn skip_blank(&mut self) -> Outcome<()> {
+        self.skip_while(char::is_whitespace)
+    }
+
+    fn skip_while(&mut self, is_blank: fn(char) -> bool) -> Outcome<()> {
+        loop {
+            let rest = self.rest().trim_start_matches(is_blank);
+            self.at = self.source.len() - rest.len();
+            if rest.starts_with('#') || rest.starts_with("//") {
+                self.at += rest.find('\n').unwrap_or(rest.len());
+            } else if let Some(inside) = rest.strip_prefix("/*") {
+                let Some(end) = inside.find("*/") else { return self.invalid(self.at, "this comment is never closed") };
+                self.at += end + 4;
+            } else {
+                return Ok(());
+            }
+        }
+    }
+
+    fn check_depth(&self, depth: usize) -> Outcome<()> {
+        if depth > MAX_DEPTH {
+            return self.problem(
+                self.at,
+                TOO_DEEP,
+                format_args!("blocks and values are nested more than {MAX_DEPTH} deep"),
+            );
+        }
+        Ok(())
+    }
+
+    /// Reads items up to the end of the file, or up to the brace that closes the one at `opened`.
+    fn items(&mut self, depth: usize, opened: Option<usize>) -> Outcome<Body> {
+        let mut items = Vec::new();
+        loop {
+            self.skip_blank()?;
+            match (self.peek(), opened) {
+                (None, None) => return Ok(Body { items }),
+                (None, Some(opened)) => {
+                    return self.problem(opened, "Unclosed configuration block", "this brace is never closed");
+                }
+                (Some('}'), Some(_)) => {
+                    self.at += 1;
+                    return Ok(Body { items });
+                }
+                (Some('}'), None) => return self.invalid(self.at, "nothing is open that this brace could close"),
+                (Some(','), Some(_)) if self.grammar == Grammar::Job => self.at += 1,
+                (Some(','), _) if self.grammar == Grammar::Data && !items.is_empty() => self.at += 1,
+                _ => items.push(self.item(depth)?),
+            }
+        }
+    }
+
+    /// Reads `key = value`, `key { … }` or `key "label" { … }`.
+    fn item(&mut self, depth: usize) -> Outcome<Item> {
+        self.check_depth(depth)?;
+        let Some(name) = self.name()? else {
+            return self.invalid(self.at, format_args!("a key is expected here, not {}", self.found()));
+        };
+        let mut labels = Vec::new();
+        loop {
+            match self.grammar {
+                Grammar::Job => self.skip_blank()?,
+                Grammar::Data => self.skip_while(|c| c.is_whitespace() && c != '\n')?,
+            }
+            match (self.peek(), self.grammar) {
+                (Some('='), _) | (Some(':'), Grammar::Data) if labels.is_empty() => {
+                    self.at += 1;
+                    self.skip_blank()?;
+                    // An object after an equals sign is a block too.
+                    if self.peek() == Some('{') {
+                        break;
+                    }
+                    let value = self.value(depth)?;
+                    let span = name.span.to(value.span);
+                    return Ok(Item::Attribute(Attribute { name: name.text, name_span: name.span, span, value }));
+                }
+                (Some('{'), _) => break,
+                _ => self.check_depth(labels.len())?,
+            }
+            let Some(label) = self.name()? else {
+                let (key, found) = (&name.text, self.found());
+                return self
+                    .invalid(self.at, format_args!("after {key:?} comes an equals sign or a block, not {found}"));
+            };
+            labels.push(label);
+        }
+        let brace = Span::new(self.at, self.at + 1);
+        self.at += 1;
+        let body = self.items(depth + 1, Some(brace.start as usize))?;
+        Ok(Item::Block(Block { kind: name.text, kind_span: name.span, labels, brace, body }))
+    }
+
+    /// Reads a word or a quoted string; `None` where there is neither.
+    fn name(&mut self) -> Outcome<Option<Label>> {
+        let start = self.at;
+        let text = match self.peek() {
+            Some('"') => self.string()?,
+            Some(c) if c.is_alphabetic() || c == '_' || (c.is_numeric() && self.grammar == Grammar::Data) => {
+                self.take(|c| c.is_alphanumeric() || matches!(c, '_' | '-' | '.')).to_owned()
+            }
+            _ => return Ok(None),
+        };
+        Ok(Some(Label { text, span: Span::new(start, self.at) }))
+    }
+
+    fn take(&mut self, belongs: fn(char) -> bool) -> &'a str {
+        let rest = self.rest();
+        let length = rest.find(|c| !belongs(c)).unwrap_or(rest.len());
+        self.at += length;
+        &rest[..length]
+    }
+
+    fn value(&mut self, depth: usize) -> Outcome<Expression> {
+        self.check_depth(depth)?;
+        let start = self.at;
+        let kind = match self.peek() {
+            Some('"') => Kind::Text(Arc::from(self.string()?)),
+            Some('<') if self.rest().starts_with("<<") => Kind::Text(Arc::from(self.heredoc()?)),
+            Some('[') => self.list(depth)?,
+            Some('{') => {
+                self.at += 1;
+                object(self.items(depth + 1, Some(start))?)
+            }
+            _ => self.word()?,
+        };
+        Ok(Expression { span: Span::new(start, self.at), kind })
+    }
+
+    fn list(&mut self, depth: usize) -> Outcome<Kind> {
+        let opened = self.at;
+        self.at += 1;
+        let mut items = Vec::new();
+        loop {
+            self.skip_blank()?;
+            match self.peek() {
+                None => return self.problem(opened, "Unclosed bracket", "this bracket is never closed"),
+                Some(']') => {
+                    self.at += 1;
+                    return Ok(Kind::List(items));
+                }
+                Some(',') if self.grammar == Grammar::Job || !items.is_empty() => self.at += 1,
+                _ => {
+                    items.push(self.value(depth + 1)?);
+                    self.skip_blank()?;
+                    if self.grammar == Grammar::Data && !matches!(self.peek(), None | Some(',' | ']')) {
+                        return self.invalid(self.at, format_args!("a comma is expected here, not {}", self.found()));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Reads a number, `true`, `false` or `null`.
+    fn word(&mut self) -> Outcome<Kind> {
+        let start = self.at;
+        match self.take(|c| c.is_alphanumeric() || matches!(c, '_' | '-' | '+' | '.')) {
+            "" => self.invalid(start, format_args!("a value is expected here, not {}", self.found())),
+            "true" => Ok(Kind::Bool(true)),
+            "false" => Ok(Kind::Bool(false)),
+            "null" if self.grammar == Grammar::Data => Ok(Kind::Null),
+            word => match number(word) {
+                Some(number) => Ok(Kind::Number(number)),
+                None if word.starts_with(|c: char| c.is_ascii_digit() || matches!(c, '-' | '+')) => {
+                    self.invalid(start, "this is no number; texts stand in quotes, and so do spans of time: \"10s\"")
+                }
+                None => self.problem(
+                    start,
+                    NOT_A_VALUE,
+                    "this word is no value: plain values only are taken here, no variables, functions or conditions; \
+                     texts stand in quotes",
+                ),
+            },
+        }
+    }
+}
+
+/// Parses a decimal or hexadecimal number.
+fn number(word: &str) -> Option<Number> {
+    let unsigned = word.strip_prefix('-').unwrap_or(word);
+    let Some(digits) = unsigned.strip_prefix("0x").or_else(|| unsigned.strip_prefix("0X")) else {
+        return Number::parse(word);
+    };
+    let number = Number::from(num_bigint::BigInt::from(u64::from_str_radix(digits, 16).ok()?));
+    Some(if word.starts_with('-') { number.negate() } else { number })
+}
+
+/// An object among values, such as in a list.
+fn object(body: Body) -> Kind {
+    let items = body.items.into_iter().map(|item| match item {
+        Item::Attribute(attribute) => (attribute.name, attribute.name_span, attribute.value),
+        Item::Block(block) => {
+            let value = Expression { span: block.brace, kind: object(block.body) };
+            (block.kind, block.kind_span, value)
+        }
+    });
+    Kind::Object(
+        items.map(|(name, span, value)| (Expression { span, kind: Kind::Text(Arc::from(name)) }, value)).collect(),
+    )
+}

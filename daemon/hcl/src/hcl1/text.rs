@@ -1,0 +1,91 @@
+//! Strings and heredocs of HCL1.
+
+use super::{Grammar, Reader};
+use crate::diagnostic::Outcome;
+
+impl Reader<'_> {
+    /// Reads a string in double quotes. Inside of `${ }`, quotes and escapes are left alone.
+    pub(super) fn string(&mut self) -> Outcome<String> {
+        let opened = self.at;
+        self.at += 1;
+        let mut text = String::new();
+        let mut braces = 0_usize;
+        loop {
+            let Some(c) = self.peek() else {
+                return self.problem(opened, "Unterminated string", "this text is never closed");
+            };
+            let at = self.at;
+            self.at += c.len_utf8();
+            match c {
+                '"' if braces == 0 => return Ok(text),
+                '\n' if braces == 0 => {
+                    return self.problem(opened, "Unterminated string", "this text is not closed on its line");
+                }
+                '\\' if braces == 0 => {
+                    text.push(self.escape(at)?);
+                    continue;
+                }
+                '{' if braces > 0 || self.source[..at].ends_with('$') => braces += 1,
+                '}' if braces > 0 => braces -= 1,
+                _ => {}
+            }
+            text.push(c);
+        }
+    }
+
+    /// Reads what follows the backslash at `at`.
+    fn escape(&mut self, at: usize) -> Outcome<char> {
+        let Some(c) = self.peek() else { return self.invalid(at, "this escape is not complete") };
+        self.at += c.len_utf8();
+        let digits = match (c, self.grammar) {
+            ('n', _) => return Ok('\n'),
+            ('t', _) => return Ok('\t'),
+            ('r', _) => return Ok('\r'),
+            ('"' | '\\', _) => return Ok(c),
+            ('a', Grammar::Job) => return Ok('\u{7}'),
+            ('b', Grammar::Job) => return Ok('\u{8}'),
+            ('f', Grammar::Job) => return Ok('\u{c}'),
+            ('v', Grammar::Job) => return Ok('\u{b}'),
+            ('x', Grammar::Data) => 2,
+            ('u', _) => 4,
+            ('U', _) => 8,
+            _ => {
+                let shown = c.escape_debug();
+                return self.invalid(at, format_args!("\\{shown} is no escape; a backslash is written \\\\"));
+            }
+        };
+        let code = self.rest().get(..digits).and_then(|hex| u32::from_str_radix(hex, 16).ok());
+        let Some(escaped) = code.and_then(char::from_u32) else {
+            return self.invalid(at, format_args!("after \\{c} come {digits} hexadecimal digits of a character"));
+        };
+        self.at += digits;
+        Ok(escaped)
+    }
+
+    /// Reads `<<WORD`, lines, `WORD`. With `<<-`, the indentation that the lines share is removed.
+    pub(super) fn heredoc(&mut self) -> Outcome<String> {
+        let opened = self.at;
+        let rest = &self.rest()[2..];
+        let (indented, rest) = rest.strip_prefix('-').map_or((false, rest), |rest| (true, rest));
+        let (head, mut body) = rest.split_once('\n').unwrap_or((rest, ""));
+        let tag = head.trim();
+        let is_word = tag.chars().all(|c| c.is_alphanumeric() || matches!(c, '_' | '-'));
+        if tag.is_empty() || (self.grammar == Grammar::Data && !is_word) {
+            return self.problem(opened, "Invalid heredoc", "after << comes the word that ends this text");
+        }
+        let mut lines: Vec<&str> = Vec::new();
+        while !body.is_empty() {
+            let (line, next) = body.split_once('\n').unwrap_or((body, ""));
+            if line.trim() == tag {
+                self.at = self.source.len() - body.len() + line.len();
+                let counted = lines.iter().filter(|line| self.grammar == Grammar::Job || !line.trim().is_empty());
+                let shared = counted.map(|line| line.len() - line.trim_start_matches([' ', '\t']).len()).min();
+                let cut = if indented { shared.unwrap_or(0) } else { 0 };
+                return Ok(lines.iter().map(|line| format!("{}\n", line.get(cut..).unwrap_or_default())).collect());
+            }
+            lines.push(line.trim_end_matches('\r'));
+            body = next;
+        }
+        self.problem(opened, "Unterminated heredoc", format_args!("no line {tag} ends this text"))
+    }
+}
