@@ -90,9 +90,9 @@ fn deep_nesting_is_refused() {
 #[test]
 fn both_parsers_give_the_same_tree() {
     let modern = "a = \"x\\ty\"\nb = -2\nc \"l\" {\n  d = [1, { e = true }]\n}\nf = <<-EOF\n  one\n\n   two\n  EOF\n";
-    assert!(crate::native::parse_body(modern).is_ok());
+    assert!(native::parse_body(modern).is_ok());
     let old = format!("\"z\" = 1\n{modern}");
-    assert!(crate::native::parse_body(&old).is_err());
+    assert!(native::parse_body(&old).is_err());
     assert_eq!(read(&old), read(&format!("z = 1\n{modern}")));
     assert_eq!(read(&modern.replace('\n', "\r\n")), read(modern));
 }

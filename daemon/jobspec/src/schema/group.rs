@@ -108,7 +108,18 @@ static VOLUME: Schema = labelled(
         text("attachment_mode", "AttachmentMode"),
         bool("per_alloc", "PerAlloc"),
     ],
-    &[one("mount_options", "MountOptions", &MOUNT_OPTIONS)],
+    &[one("mount_options", "MountOptions", &MOUNT_OPTIONS), one("create", "Create", &VOLUME_CREATE)],
+);
+
+static VOLUME_CREATE: Schema = schema(
+    &[
+        text("plugin_id", "PluginID"),
+        text("capacity_min", "CapacityMin"),
+        text("capacity_max", "CapacityMax"),
+        text_map("parameters", "Parameters"),
+        duration("force_detach_after", "ForceDetachAfter"),
+    ],
+    &[map_block("parameters", "Parameters")],
 );
 
 static MOUNT_OPTIONS: Schema = schema(&[text("fs_type", "FSType"), texts("mount_flags", "MountFlags")], &[]);

@@ -98,6 +98,7 @@ static TEMPLATE: Schema = schema(
         text("source", "SourcePath"),
         text("destination", "DestPath"),
         text("data", "EmbeddedTmpl"),
+        text("engine", "Engine"),
         text("change_mode", "ChangeMode"),
         text("change_signal", "ChangeSignal"),
         bool("once", "Once"),

@@ -505,3 +505,37 @@ fn values_and_variable_files_can_stand_alone() {
         "v:1,1-2: Unexpected \"a\" block; Blocks are not allowed here: a file of variables has lines of the form name = value."
     );
 }
+
+#[test]
+fn a_volume_can_be_created_per_allocation_and_a_template_names_its_engine() {
+    let text = r#"job "es" {
+  group "data" {
+    volume "data" {
+      type   = "csi"
+      source = "es-data-${NOMAD_ALLOC_INDEX}"
+      create {
+        plugin_id    = "ceph"
+        capacity_min = "10GiB"
+        parameters {
+          pool = "fast"
+        }
+      }
+    }
+    task "es" {
+      template {
+        engine = "tera"
+        data   = "{% if true %}x{% endif %}"
+      }
+    }
+  }
+}
+"#;
+    let job = parse(Source { name: "es.hcl", text }, &Options::default()).unwrap().job;
+    let group = &serde_json::to_value(job).unwrap()["TaskGroups"][0];
+    let volume = &group["Volumes"]["data"];
+    assert_eq!(volume["Source"], "es-data-${NOMAD_ALLOC_INDEX}");
+    assert_eq!(volume["Create"]["PluginID"], "ceph");
+    assert_eq!(volume["Create"]["CapacityMin"], "10GiB");
+    assert_eq!(volume["Create"]["Parameters"]["pool"], "fast");
+    assert_eq!(group["Tasks"][0]["Templates"][0]["Engine"], "tera");
+}
