@@ -13,6 +13,7 @@ use hickory_proto::serialize::binary::{BinEncodable as _, BinEncoder};
 use nomadd_model::DataKey;
 use nomadd_runtime::Runtime;
 
+pub use self::forward::FORWARDED_TTL;
 pub(crate) use self::forward::Forwarder;
 use self::name::Lookup;
 use self::records::{Answer, Question};

@@ -12,4 +12,5 @@ pub mod resolved;
 
 pub use cache::{Cache, CacheFull, MAX_ON_DEMAND_KEYS, Source, SourceError, Updates, Watch};
 pub use catalog::{Blocking, Catalog, CatalogError, Identity};
+pub use dns::FORWARDED_TTL;
 pub use listeners::{Config, Listeners, Service};

@@ -65,16 +65,16 @@ pub fn of_host(wished: Option<&DNSConfig>, own_namespace: OwnNamespace) -> Strin
     resolv_conf(wished, &host, &behind, own_namespace)
 }
 
-/// The first IPv4 name server of a `resolv.conf`.
-pub(crate) fn first_ipv4_server(text: &str) -> Option<Ipv4Addr> {
-    read(text).0.iter().find_map(|server| server.parse().ok())
+/// The IPv4 name servers of a `resolv.conf`, in order.
+pub(crate) fn ipv4_servers(text: &str) -> Vec<Ipv4Addr> {
+    read(text).0.iter().filter_map(|server| server.parse().ok()).collect()
 }
 
 /// A `resolv.conf` whose queries go to `first` before any other server.
 pub(crate) fn with_first_server(text: &str, first: Ipv4Addr) -> String {
     let (mut servers, searches, mut options) = read(text);
     // Queries over IPv6 are not redirected, and musl would take their NXDOMAIN. Such servers stay only where no other is left.
-    if first_ipv4_server(text).is_some() {
+    if !ipv4_servers(text).is_empty() {
         servers.retain(|server| server.parse::<Ipv4Addr>().is_ok_and(|server| server != first));
     }
     servers.insert(0, first.to_string());

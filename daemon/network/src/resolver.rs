@@ -6,7 +6,6 @@
 
 mod ruleset;
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::net::Ipv4Addr;
@@ -39,6 +38,8 @@ pub struct Config {
     pub host_port: u16,
     /// Where it answers allocations on the bridge.
     pub bridge: Option<BridgeTarget>,
+    /// The IP time to live of the queries that the agent forwards, which are never redirected.
+    pub forwarded_ttl: u8,
 }
 
 /// The agent's DNS socket on the bridge.
@@ -63,8 +64,7 @@ pub struct TaskResolver {
 #[derive(Debug, Default)]
 struct State {
     table: Option<Table>,
-    /// The first name servers of bridge allocations. Running allocations keep theirs when the host's change.
-    bridge_servers: BTreeSet<Ipv4Addr>,
+    servers: ruleset::Servers,
     failed_at: Option<Instant>,
     firewall_opened: bool,
     stopped: bool,
@@ -97,21 +97,21 @@ impl TaskResolver {
 
     /// Installs the redirect if tasks on the host's network of an earlier agent may be relying on it.
     pub async fn resume(&self) {
-        if self.config.file.exists() {
-            self.install(None).await;
+        if let Ok(text) = fs::read_to_string(&self.config.file) {
+            self.install(&mut *self.state.lock().await, &text, None).await;
         }
     }
 
     /// The `resolv.conf` for a task on the host's network, or `None` if the redirect cannot be installed.
     pub async fn host_resolv_conf(&self) -> Option<PathBuf> {
-        if !self.install(None).await {
+        let (path, first) = (self.config.file.clone(), ruleset::host_address(&self.config.file));
+        let text = files::with_first_server(&files::of_host(None, OwnNamespace::No), first);
+        // The lock is held to the end, so that tasks that start together do not write the same temporary file.
+        let mut state = self.state.lock().await;
+        if !self.install(&mut state, &text, None).await {
             return None;
         }
-        let (path, first) = (self.config.file.clone(), ruleset::host_address(&self.config.file));
-        // Tasks that start at the same time must not write the same temporary file.
-        let _exclusive = self.state.lock().await;
         let write = move || {
-            let text = files::with_first_server(&files::of_host(None, OwnNamespace::No), first);
             if fs::read_to_string(&path).is_ok_and(|old| old == text) {
                 return Ok(path);
             }
@@ -125,8 +125,9 @@ impl TaskResolver {
     /// Redirects the queries of a bridge allocation with this `resolv.conf`, and returns the file that it gets instead.
     pub(crate) async fn redirect_bridge(&self, resolv_conf: &str) -> Option<String> {
         self.config.bridge.as_ref()?;
-        let first = files::first_ipv4_server(resolv_conf).unwrap_or(PLACEHOLDER_SERVER);
-        self.install(Some(first)).await.then(|| files::with_first_server(resolv_conf, first))
+        let first = files::ipv4_servers(resolv_conf).first().copied().unwrap_or(PLACEHOLDER_SERVER);
+        let text = files::with_first_server(resolv_conf, first);
+        self.install(&mut *self.state.lock().await, &text, Some(first)).await.then_some(text)
     }
 
     /// Removes the redirect for good.
@@ -143,28 +144,30 @@ impl TaskResolver {
         }
     }
 
-    /// Makes sure that the table exists and covers this name server. Returns whether it does.
-    async fn install(&self, bridge_server: Option<Ipv4Addr>) -> bool {
-        let mut state = self.state.lock().await;
-        let is_new = bridge_server.is_some_and(|server| state.bridge_servers.insert(server));
+    /// Makes sure that the table exists and covers the servers of a `resolv.conf`. Returns whether it does.
+    async fn install(&self, state: &mut State, resolv_conf: &str, first_on_bridge: Option<Ipv4Addr>) -> bool {
+        let mut servers = state.servers.clone();
+        servers.listed.extend(files::ipv4_servers(resolv_conf));
+        servers.first_on_bridge.extend(first_on_bridge);
         if state.stopped || state.failed_at.is_some_and(|at| at.elapsed() < RETRY_INTERVAL) {
             return false;
         }
-        if let (true, Some(bridge)) = (is_new, &self.config.bridge) {
+        if let (true, Some(bridge)) = (first_on_bridge.is_some() && !state.firewall_opened, &self.config.bridge) {
             match rules::admit_redirected_dns(&bridge.device).await {
                 Ok(()) => state.firewall_opened = true,
                 Err(error) => tracing::warn!(%error, "the host's firewall may drop DNS queries from the bridge"),
             }
         }
-        if !is_new && state.table.as_mut().is_some_and(|table| matches!(table.process.try_wait(), Ok(None))) {
+        let is_installed = state.table.as_mut().is_some_and(|table| matches!(table.process.try_wait(), Ok(None)));
+        if is_installed && servers == state.servers {
             return true;
         }
         // The new table is in place before the old one goes, so that no query slips through.
-        let script = ruleset::script(&self.config, &state.bridge_servers);
+        let script = ruleset::script(&self.config, &servers);
         let created = tokio::time::timeout(INSTALL_TIMEOUT, Table::create(&script)).await;
         match created.unwrap_or(Err(InstallError::Timeout)) {
             Ok(table) => {
-                (state.table, state.failed_at) = (Some(table), None);
+                (state.table, state.servers, state.failed_at) = (Some(table), servers, None);
                 true
             }
             Err(error) => {

@@ -17,6 +17,9 @@ use tokio::time::Instant;
 use super::transport::{read_frame, write_frame};
 use super::{HEADER_SIZE, Transport};
 
+/// The IP time to live of forwarded UDP queries, by which a firewall rule can tell them from those of tasks. Unlike a
+/// socket mark it cannot change how they are routed.
+pub const FORWARDED_TTL: u8 = 77;
 const RECURSOR_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most different queries that wait for a recursor at a time.
 const MAX_IN_FLIGHT: usize = 512;
@@ -117,6 +120,9 @@ async fn exchange(recursor: SocketAddr, query: &[u8], transport: Transport) -> i
     }
     let any: IpAddr = if recursor.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).await?;
+    if recursor.is_ipv4() {
+        socket.set_ttl(FORWARDED_TTL.into())?;
+    }
     socket.connect(recursor).await?;
     socket.send(query).await?;
     let mut response = Vec::with_capacity(usize::from(u16::MAX));

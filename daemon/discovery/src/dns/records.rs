@@ -141,9 +141,9 @@ impl Question<'_> {
     }
 
     fn node(&self, node: &CatalogNode) -> Answer {
-        let meta = node.meta.iter().filter(|_| self.wants(RecordType::TXT)).map(|(key, value)| {
+        let meta = node.meta.iter().filter(|_| self.wants(RecordType::TXT)).filter_map(|(key, value)| {
             let text = format!("{key}={value}");
-            record(self.name.clone(), RData::TXT(TXT::from_bytes(text.as_bytes().chunks(MAX_TXT_STRING).collect())))
+            Some(record(self.name.clone(), RData::TXT(TXT::try_new(text.as_bytes().chunks(MAX_TXT_STRING)).ok()?)))
         });
         Answer::of(self.host(&node.address).into_iter().chain(meta))
     }

@@ -14,6 +14,15 @@ use super::{BridgeTarget, Config};
 /// Ahead of the port mappings of the CNI plugins, which have priority -100.
 const PRIORITY: i32 = -110;
 
+/// The name servers that tasks were given. Running tasks keep theirs when the host's change.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Servers {
+    /// All of them; never empty in a script.
+    pub listed: BTreeSet<Ipv4Addr>,
+    /// Those that stand first for a bridge allocation.
+    pub first_on_bridge: BTreeSet<Ipv4Addr>,
+}
+
 /// The first name server of tasks on the host's network. Each agent of a host has its own, and keeps it across restarts.
 pub fn host_address(file: &Path) -> Ipv4Addr {
     let fnv = |hash: u32, byte: &u8| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193);
@@ -22,28 +31,59 @@ pub fn host_address(file: &Path) -> Ipv4Addr {
 }
 
 /// The input for `nft --interactive`: one line that creates the table atomically, and one that lists it.
-pub fn script(config: &Config, bridge_servers: &BTreeSet<Ipv4Addr>) -> String {
-    // The set only grows, so its size tells a table from the one that it replaces.
-    let table = format!("ip nomadd_dns_{}_{}", config.host_port, bridge_servers.len());
-    let first = format!("ip daddr {}", host_address(&config.file));
-    let target = format!("127.0.0.1:{}", config.host_port);
-    let mut body = chain("output", "", &first, ("inet_service", "udp sport"), &target);
-    if let (Some(BridgeTarget { device, gateway, port }), false) = (&config.bridge, bridge_servers.is_empty()) {
-        let servers: Vec<String> = bridge_servers.iter().map(ToString::to_string).collect();
-        let first = format!("ip daddr {{ {} }}", servers.join(", "));
-        let socket = ("ipv4_addr . inet_service", "ip saddr . udp sport");
-        body += &chain("prerouting", &format!("iifname \"{device}\""), &first, socket, &format!("{gateway}:{port}"));
-    }
+pub fn script(config: &Config, servers: &Servers) -> String {
+    let Servers { listed, first_on_bridge } = servers;
+    // The sets only grow, so their size tells a table from the one that it replaces.
+    let table = format!("ip nomadd_dns_{}_{}", config.host_port, listed.len() + first_on_bridge.len());
+    let on_host = Chain {
+        hook: "output",
+        from: String::new(),
+        first: destinations(&[host_address(&config.file)].into()),
+        // The agent's own socket may get the port number that a task's socket has just given up.
+        others: format!("{} ip ttl != {}", destinations(listed), config.forwarded_ttl),
+        socket: ("inet_service", "udp sport"),
+        target: format!("127.0.0.1:{}", config.host_port),
+    };
+    let bridge = config.bridge.as_ref().filter(|_| !first_on_bridge.is_empty());
+    let on_bridge = bridge.map(|BridgeTarget { device, gateway, port }| Chain {
+        hook: "prerouting",
+        from: format!("iifname \"{device}\""),
+        first: destinations(first_on_bridge),
+        others: destinations(listed),
+        socket: ("ipv4_addr . inet_service", "ip saddr . udp sport"),
+        target: format!("{gateway}:{port}"),
+    });
+    let body: String = [on_host].iter().chain(&on_bridge).map(Chain::text).collect();
     format!("add table {table} {{ flags owner; {body}}}\nlist table {table}\n")
 }
 
-/// `socket` is the type and the expression of what identifies a client's socket.
-fn chain(hook: &str, from: &str, first: &str, (kind, socket): (&str, &str), target: &str) -> String {
-    format!(
-        "set {hook}_sockets {{ type {kind}; flags dynamic,timeout; timeout 1s; size 65535; }}; \
-         chain {hook} {{ type nat hook {hook} priority {PRIORITY}; \
-         {from} {first} udp dport 53 update @{hook}_sockets {{ {socket} }}; \
-         {from} {first} meta l4proto {{ tcp, udp }} th dport 53 dnat to {target}; \
-         {from} udp dport 53 {socket} @{hook}_sockets dnat to {target}; }}; "
-    )
+fn destinations(addresses: &BTreeSet<Ipv4Addr>) -> String {
+    format!("ip daddr {{ {} }}", addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))
+}
+
+/// The rules for the tasks of one kind of network.
+struct Chain {
+    hook: &'static str,
+    /// Matches their packets.
+    from: String,
+    /// Matches packets to their first name server.
+    first: String,
+    /// Matches packets to their other name servers.
+    others: String,
+    /// The type and the expression of what identifies a task's socket.
+    socket: (&'static str, &'static str),
+    target: String,
+}
+
+impl Chain {
+    fn text(&self) -> String {
+        let Self { hook, from, first, others, socket: (kind, socket), target } = self;
+        format!(
+            "set {hook}_sockets {{ type {kind}; flags dynamic,timeout; timeout 1s; size 65535; }}; \
+             chain {hook} {{ type nat hook {hook} priority {PRIORITY}; \
+             {from} {first} udp dport 53 update @{hook}_sockets {{ {socket} }}; \
+             {from} {first} meta l4proto {{ tcp, udp }} th dport 53 dnat to {target}; \
+             {from} {others} udp dport 53 {socket} @{hook}_sockets dnat to {target}; }}; "
+        )
+    }
 }
