@@ -5,18 +5,22 @@
 
 mod allocations;
 mod client_updates;
+mod csi;
 mod deployments;
 mod evaluations;
+mod host_volumes;
 mod jobs;
 mod nodes;
 mod placements;
 mod plans;
 mod records;
 mod scale;
+mod services;
 mod settings;
 mod status;
 mod stops;
 mod summaries;
+mod variables;
 mod versions;
 
 pub(crate) use allocations::is_live;
@@ -159,6 +163,29 @@ impl<'a> Applier<'a> {
             Command::ClusterId(command) => self.cluster_id(command),
             Command::CommandSetRaise(command) => self.command_set_raise(&command),
             Command::Rehearsal(command) => self.rehearsal(command),
+            Command::ServiceDelete(command) => self.service_delete(&command),
+            Command::VariableSet(command) => self.variable_set(command).unwrap_or_else(Response::Refused),
+            Command::VariableDelete(command) => self.variable_delete(command).unwrap_or_else(Response::Refused),
+            Command::VariableLockAcquire(command) => {
+                self.variable_lock_acquire(command).unwrap_or_else(Response::Refused)
+            }
+            Command::VariableLockRelease(command) => {
+                self.variable_lock_release(command).unwrap_or_else(Response::Refused)
+            }
+            Command::Reseal(command) => self.reseal(command).unwrap_or_else(Response::Refused),
+            Command::CsiVolumeUpsert(command) => self.csi_volume_upsert(command).unwrap_or_else(Response::Refused),
+            Command::CsiVolumeDeleting(command) => self.csi_volume_deleting(&command).unwrap_or_else(Response::Refused),
+            Command::CsiVolumeDeregister(command) => {
+                self.csi_volume_deregister(&command).unwrap_or_else(Response::Refused)
+            }
+            Command::CsiClaimTake(command) => self.csi_claim_take(&command).unwrap_or_else(Response::Refused),
+            Command::CsiClaimRelease(command) => self.csi_claim_release(command).unwrap_or_else(Response::Refused),
+            Command::HostVolumeUpsert(command) => self.host_volume_upsert(command).unwrap_or_else(Response::Refused),
+            Command::HostVolumeDeleting(command) => {
+                self.host_volume_deleting(&command).unwrap_or_else(Response::Refused)
+            }
+            Command::HostVolumeDelete(command) => self.host_volume_delete(&command).unwrap_or_else(Response::Refused),
+            Command::StickyClaimDelete(command) => self.sticky_claim_delete(&command).unwrap_or_else(Response::Refused),
         }
     }
 
@@ -266,5 +293,7 @@ fn payload(state: &State, event: &Event) -> Option<Payload> {
         Subject::Allocation(id) => Payload::Allocation(state.allocation(*id)?.clone()),
         Subject::Evaluation(id) => Payload::Evaluation(state.evaluation(*id)?.clone()),
         Subject::Deployment(id) => Payload::Deployment(state.deployment(*id)?.clone()),
+        // These events get their payload when they are made.
+        Subject::Service(_) | Subject::Variable(_) | Subject::CsiVolume(_) | Subject::HostVolume(_) => return None,
     })
 }

@@ -9,8 +9,11 @@ mod deployments;
 mod evaluations;
 mod jobs;
 mod nodes;
+mod services;
 mod set;
 mod settings;
+mod variables;
+mod volumes;
 
 use serde::{Deserialize, Serialize};
 
@@ -20,8 +23,11 @@ pub use deployments::*;
 pub use evaluations::*;
 pub use jobs::*;
 pub use nodes::*;
+pub use services::*;
 pub use set::*;
 pub use settings::*;
+pub use variables::*;
+pub use volumes::*;
 
 /// A change of the replicated state.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -96,4 +102,34 @@ pub enum Command {
     CommandSetRaise(CommandSetRaise),
     /// Keeps a note (tests of upgrades).
     Rehearsal(Rehearsal),
+    /// Removes a service instance.
+    ServiceDelete(ServiceDelete),
+    /// Writes a variable.
+    VariableSet(VariableSet),
+    /// Removes a variable.
+    VariableDelete(VariableDelete),
+    /// Locks a variable.
+    VariableLockAcquire(VariableLockAcquire),
+    /// Unlocks a variable.
+    VariableLockRelease(VariableLockRelease),
+    /// Re-encrypts variables and volume secrets with another root key.
+    Reseal(Reseal),
+    /// Writes a CSI volume.
+    CsiVolumeUpsert(CsiVolumeUpsert),
+    /// Closes a CSI volume to claims before its plugin deletes it.
+    CsiVolumeDeleting(CsiVolumeDeleting),
+    /// Removes a CSI volume.
+    CsiVolumeDeregister(CsiVolumeDeregister),
+    /// Claims a CSI volume for an allocation.
+    CsiClaimTake(CsiClaimTake),
+    /// Advances the release of a CSI claim.
+    CsiClaimRelease(CsiClaimRelease),
+    /// Writes a dynamic host volume.
+    HostVolumeUpsert(HostVolumeUpsert),
+    /// Closes a host volume to placements before its plugin deletes it.
+    HostVolumeDeleting(HostVolumeDeleting),
+    /// Removes a dynamic host volume.
+    HostVolumeDelete(HostVolumeDelete),
+    /// Removes a sticky claim on a host volume.
+    StickyClaimDelete(StickyClaimDelete),
 }

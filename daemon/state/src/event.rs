@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use nomadd_model::{
-    Allocation, AllocationId, Deployment, DeploymentId, Evaluation, EvaluationId, Job, Node, NodeId, NodePool, Text,
-    words,
+    Allocation, AllocationId, CSIVolume, Deployment, DeploymentId, Evaluation, EvaluationId, HostVolume, Job, Node,
+    NodeId, NodePool, ServiceInstance, Text, VariableMetadata, words,
 };
 
 use crate::key::JobKey;
@@ -18,6 +18,10 @@ words! {
         Allocation = "Allocation",
         Evaluation = "Evaluation",
         Deployment = "Deployment",
+        Service = "Service",
+        Variable = "Variable",
+        CsiVolume = "CSIVolume",
+        HostVolume = "HostVolume",
     }
 
     /// What happened, in Nomad's words.
@@ -39,6 +43,15 @@ words! {
         AllocationUpdateDesiredStatus = "AllocationUpdateDesiredStatus",
         EvaluationUpdated = "EvaluationUpdated",
         PlanResult = "PlanResult",
+        ServiceRegistration = "ServiceRegistration",
+        ServiceDeregistration = "ServiceDeregistration",
+        VariableUpdated = "VariableUpdated",
+        CsiVolumeRegistered = "CSIVolumeRegistered",
+        CsiVolumeDeregistered = "CSIVolumeDeregistered",
+        CsiVolumeClaim = "CSIVolumeClaim",
+        HostVolumeRegistered = "HostVolumeRegistered",
+        HostVolumeDeleted = "HostVolumeDeleted",
+        HostVolumeClaimDeleted = "HostVolumeClaimDeleted",
     }
 }
 
@@ -61,6 +74,14 @@ pub enum Subject {
     Evaluation(EvaluationId),
     /// A deployment.
     Deployment(DeploymentId),
+    /// A service instance, by ID.
+    Service(Text),
+    /// A variable.
+    Variable(JobKey),
+    /// A CSI volume.
+    CsiVolume(JobKey),
+    /// A dynamic host volume.
+    HostVolume(JobKey),
 }
 
 /// A thing as it was right after the command that an event tells of.
@@ -78,6 +99,19 @@ pub enum Payload {
     Evaluation(Arc<Evaluation>),
     /// A deployment.
     Deployment(Arc<Deployment>),
+    /// A service instance.
+    Service(Arc<ServiceInstance>),
+    /// A variable, without its items and its lock.
+    Variable {
+        /// Its metadata.
+        meta: Arc<VariableMetadata>,
+        /// Whether it was deleted.
+        deleted: bool,
+    },
+    /// A CSI volume, without secrets and without its plugin's counts.
+    CsiVolume(Arc<CSIVolume>),
+    /// A dynamic host volume.
+    HostVolume(Arc<HostVolume>),
 }
 
 /// Something that happened.
@@ -101,16 +135,22 @@ impl Event {
             Subject::Allocation(_) => Topic::Allocation,
             Subject::Evaluation(_) => Topic::Evaluation,
             Subject::Deployment(_) => Topic::Deployment,
+            Subject::Service(_) => Topic::Service,
+            Subject::Variable(_) => Topic::Variable,
+            Subject::CsiVolume(_) => Topic::CsiVolume,
+            Subject::HostVolume(_) => Topic::HostVolume,
         }
     }
     /// The key by which a subscriber asks for it.
     pub fn key(&self) -> String {
         match &self.subject {
-            Subject::Job(key) => key.id.to_string(),
+            Subject::Job(key) | Subject::Variable(key) | Subject::CsiVolume(key) | Subject::HostVolume(key) => {
+                key.id.to_string()
+            }
             Subject::DeletedJob(job) => job.id.to_string(),
             Subject::Node(id) => id.to_string(),
             Subject::DeletedNode(node) => node.id.to_string(),
-            Subject::NodePool(name) => name.to_string(),
+            Subject::NodePool(name) | Subject::Service(name) => name.to_string(),
             Subject::Allocation(id) => id.to_string(),
             Subject::Evaluation(id) => id.to_string(),
             Subject::Deployment(id) => id.to_string(),
@@ -127,7 +167,10 @@ impl Event {
             Payload::Allocation(found) => Some(vec![found.job_id.to_string(), text(found.deployment_id)]),
             Payload::Evaluation(found) => Some(vec![found.job_id.to_string(), text(found.deployment_id)]),
             Payload::Deployment(found) => Some(vec![found.job_id.to_string()]),
-            Payload::Job(_) | Payload::Node(_) | Payload::NodePool(_) => None,
+            Payload::Service(found) => Some(vec![found.job_id.to_string(), found.name.to_string()]),
+            Payload::CsiVolume(found) => Some(vec![found.id.clone(), found.name.clone(), found.plugin_id.clone()]),
+            Payload::HostVolume(found) => Some(vec![found.id.clone(), found.name.clone(), found.plugin_id.clone()]),
+            Payload::Job(_) | Payload::Node(_) | Payload::NodePool(_) | Payload::Variable { .. } => None,
         }
     }
     /// The namespace of the thing; empty for what belongs to none.
@@ -137,6 +180,10 @@ impl Event {
             Some(Payload::Evaluation(found)) => &found.namespace,
             Some(Payload::Deployment(found)) => &found.namespace,
             Some(Payload::Job(found)) => &found.namespace,
+            Some(Payload::Service(found)) => &found.namespace,
+            Some(Payload::Variable { meta, .. }) => &meta.namespace,
+            Some(Payload::CsiVolume(found)) => &found.namespace,
+            Some(Payload::HostVolume(found)) => &found.namespace,
             Some(Payload::Node(_) | Payload::NodePool(_)) | None => "",
         }
     }

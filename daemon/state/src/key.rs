@@ -9,7 +9,7 @@ use equivalent::{Comparable, Equivalent};
 use nomadd_model::{Text, noun};
 
 noun! {
-    /// Names a job.
+    /// Names a job, or anything else that has an ID within a namespace: a variable, a volume.
     #[derive(Eq, PartialOrd, Ord, Hash)]
     pub struct JobKey {
         pub namespace: Text = "Namespace",

@@ -4,28 +4,39 @@
 //! deterministic and total. `raft` calls it with committed entries; `scheduler` and `server` read clones of `State`.
 
 mod apply;
+mod claim;
 pub mod class;
 pub mod command;
+mod data;
 mod event;
 mod key;
 mod ports;
 mod response;
 mod root_key;
+mod sealed;
 pub mod snapshot;
 mod state;
 mod table;
 mod usage;
 mod verify;
+mod view;
 mod watch;
 
 pub use apply::job_is_over;
+pub use claim::{ClaimPhase, FENCE_GRACE, ReleaseAction, StoredClaim};
 pub use command::*;
+pub use data::catalog_node;
 pub use event::{Event, EventKind, Payload, Subject, Topic};
 pub use key::JobKey;
 pub use ports::PortRanges;
 pub use response::{Applied, Refused, Response};
 pub use root_key::{RootKey, Wrapping};
+pub use sealed::Sealed;
 pub use state::State;
+pub use table::csi::StoredCsiVolume;
+pub use table::host_volumes::{StoredHostVolume, allocation_index, host_requests_conflict};
 pub use table::nodes::{NodeChange, NodeRecord, NodeTable};
+pub use table::services::ServiceKey;
+pub use table::variables::StoredVariable;
 pub use usage::{Capacity, DeviceKey, Footprint, HeldPort, Misfit, NodeUsage};
 pub use watch::{Table, WatchKey};

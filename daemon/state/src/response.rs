@@ -1,6 +1,6 @@
 //! What an applied command answers, and what it changed.
 
-use nomadd_model::{AllocationId, NodeId, PlanResult, Text};
+use nomadd_model::{AllocationId, NodeId, PlanResult, Text, VariableMetadata};
 use serde::{Deserialize, Serialize};
 
 use crate::event::Event;
@@ -54,6 +54,8 @@ pub enum Response {
     Batch(Vec<Self>),
     /// Nothing was changed, and why.
     Refused(Refused),
+    /// A variable was written, locked or unlocked.
+    Variable(Box<VariableMetadata>),
 }
 
 impl Response {
@@ -136,4 +138,10 @@ pub enum Refused {
     /// The thing is in a state in which this cannot be done.
     #[error("{0}")]
     State(Text),
+    /// A variable has another index than the caller expects, or its lock is not the caller's.
+    #[error("{0}")]
+    Conflict(Text),
+    /// A volume cannot be claimed now, and the same claim may succeed later.
+    #[error("{0}")]
+    Wait(Text),
 }

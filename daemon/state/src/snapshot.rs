@@ -22,6 +22,7 @@ use nomadd_model::{
 
 use crate::command::ClusterIdSet;
 use crate::key::JobKey;
+use crate::table::services::ServiceKey;
 
 noun! {
     /// The first frame.
@@ -37,6 +38,8 @@ noun! {
         /// The set of commands that the cluster may use; 0: the first.
         pub command_set: u32 = "CommandSet",
         pub rehearsal: Text = "Rehearsal",
+        pub second_set_index: u64 = "SecondSetIndex",
+        pub service_removed_index: u64 = "ServiceRemovedIndex",
     }
 
     /// The last frame: how many came before it.
@@ -50,6 +53,12 @@ noun! {
         pub secret: SecretId = "Secret",
         pub generation: u64 = "Generation",
         pub reported: u64 = "Reported",
+    }
+
+    /// The index of a service's last change. It follows the instances of the service.
+    pub struct StoredServiceName {
+        pub key: ServiceKey = "Key",
+        pub index: u64 = "Index",
     }
 
     /// A job record. Counts are made anew from what follows.

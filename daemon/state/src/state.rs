@@ -7,14 +7,18 @@ use std::sync::Arc;
 
 use nomadd_model::{
     Allocation, AllocationId, AutopilotConfiguration, Deployment, DeploymentId, Evaluation, EvaluationId, KeyId,
-    Namespace, NodeId, NodePool, SchedulerConfiguration, Text,
+    Namespace, NodeId, NodePool, SchedulerConfiguration, TaskGroupHostVolumeClaim, Text,
 };
 
 use crate::command::{ClusterIdSet, CommandSet};
 use crate::key::JobKey;
 use crate::root_key::RootKey;
+use crate::table::csi::StoredCsiVolume;
+use crate::table::host_volumes::{StickyKey, StoredHostVolume};
 use crate::table::jobs::JobRecord;
 use crate::table::nodes::NodeRecord;
+use crate::table::services::ServiceTable;
+use crate::table::variables::StoredVariable;
 use crate::watch::Table;
 
 /// The replicated state as of one index of the log.
@@ -52,7 +56,18 @@ pub struct State {
     pub(crate) root_keys: OrdMap<KeyId, Arc<RootKey>>,
     pub(crate) cluster: Option<Arc<ClusterIdSet>>,
     pub(crate) command_set: CommandSet,
+    /// The index at which the cluster reached the second command set.
+    pub(crate) second_set_index: u64,
     pub(crate) rehearsal: Text,
+    pub(crate) services: ServiceTable,
+    pub(crate) variables: OrdMap<JobKey, Arc<StoredVariable>>,
+    pub(crate) locked_variables: OrdSet<JobKey>,
+    pub(crate) csi_volumes: OrdMap<JobKey, Arc<StoredCsiVolume>>,
+    /// The volumes that have a claim from each node.
+    pub(crate) csi_volumes_by_node: OrdSet<(NodeId, JobKey)>,
+    pub(crate) host_volumes: OrdMap<JobKey, Arc<StoredHostVolume>>,
+    pub(crate) host_volumes_by_name: OrdMap<(Text, NodeId), JobKey>,
+    pub(crate) sticky_claims: OrdMap<StickyKey, Arc<TaskGroupHostVolumeClaim>>,
 }
 
 impl State {
@@ -84,7 +99,16 @@ impl State {
             root_keys: OrdMap::new(),
             cluster: None,
             command_set: CommandSet::FIRST,
+            second_set_index: 0,
             rehearsal: Text::default(),
+            services: ServiceTable::default(),
+            variables: OrdMap::new(),
+            locked_variables: OrdSet::new(),
+            csi_volumes: OrdMap::new(),
+            csi_volumes_by_node: OrdSet::new(),
+            host_volumes: OrdMap::new(),
+            host_volumes_by_name: OrdMap::new(),
+            sticky_claims: OrdMap::new(),
         };
         state.add_built_in();
         state
@@ -101,13 +125,14 @@ impl State {
     }
 
     /// The index of the last change of a table.
-    pub const fn table_index(&self, table: Table) -> u64 {
-        self.table_indexes[table as usize]
+    pub fn table_index(&self, table: Table) -> u64 {
+        let (index, oldest) = (self.table_indexes[table as usize], self.oldest_table_index());
+        index.max(oldest)
     }
 
     /// The index that no table is older than: that of the last restore, as some tables are written only once.
     pub fn oldest_table_index(&self) -> u64 {
-        self.table_indexes.into_iter().min().unwrap_or(0)
+        self.table_indexes.into_iter().take(Table::FIRST_SET).min().unwrap_or(0)
     }
 
     /// Takes the place of another state at an entry of the log. All that comes is newer than what either of them has, so indexes
@@ -115,7 +140,8 @@ impl State {
     pub fn restore_at(&mut self, entry: u64, before: &Self) {
         self.index = before.index_of(entry).max(self.index + 1);
         self.ahead = self.index - entry;
-        self.table_indexes.fill(self.index);
+        // The later tables follow through `oldest_table_index`, so that a snapshot of the first set never names them.
+        self.table_indexes[..Table::FIRST_SET].fill(self.index);
     }
 }
 

@@ -1,11 +1,31 @@
 //! The tables: what is kept, and the getters that read it. One file per table.
 
 pub(crate) mod allocations;
+pub(crate) mod csi;
 pub(crate) mod deployments;
 pub(crate) mod evaluations;
+pub(crate) mod host_volumes;
 pub(crate) mod jobs;
 pub(crate) mod nodes;
+pub(crate) mod services;
 pub(crate) mod settings;
+pub(crate) mod variables;
+
+use imbl::OrdMap;
+
+use crate::key::JobKey;
+
+/// The rows of a namespace whose ID starts with a prefix, by ID.
+pub(crate) fn by_prefix<'a, T>(
+    table: &'a OrdMap<JobKey, T>,
+    namespace: &str,
+    prefix: &str,
+) -> impl Iterator<Item = &'a T> + use<'a, T> {
+    let first = JobKey { namespace: namespace.into(), id: prefix.into() };
+    let rows = table.range(first.clone()..);
+    rows.take_while(move |(key, _)| key.namespace == first.namespace && key.id.starts_with(&*first.id))
+        .map(|(_, row)| row)
+}
 
 /// The ids that begin with a text of hexadecimal digits (dashes where a UUID has them are optional): lowest and highest.
 ///

@@ -2,6 +2,8 @@
 //!
 //! For property tests, the simulation and `doctor`; nobody calls it while serving.
 
+mod workloads;
+
 use std::collections::BTreeMap;
 
 use imbl::OrdSet;
@@ -18,6 +20,9 @@ impl State {
         self.verify_usage(&mut wrong);
         self.verify_allocations(&mut wrong);
         self.verify_jobs(&mut wrong);
+        self.verify_services(&mut wrong);
+        self.verify_variables(&mut wrong);
+        self.verify_volumes(&mut wrong);
         wrong
     }
 

@@ -3,6 +3,7 @@
 use nomadd_model::{AllocationId, DeploymentId, EvaluationId, NodeId};
 
 use crate::key::JobKey;
+use crate::table::services::ServiceKey;
 
 /// A table; each has an index of its last change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -32,11 +33,21 @@ pub enum Table {
     RootKeys,
     /// The name of the cluster.
     Cluster,
+    /// Service instances.
+    Services,
+    /// Variables.
+    Variables,
+    /// CSI volumes and their claims.
+    CsiVolumes,
+    /// Dynamic host volumes.
+    HostVolumes,
+    /// Sticky claims on host volumes.
+    StickyClaims,
 }
 
 impl Table {
     /// Every table, in order.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 17] = [
         Self::Jobs,
         Self::Summaries,
         Self::Scaling,
@@ -49,7 +60,15 @@ impl Table {
         Self::SchedulerConfiguration,
         Self::RootKeys,
         Self::Cluster,
+        Self::Services,
+        Self::Variables,
+        Self::CsiVolumes,
+        Self::HostVolumes,
+        Self::StickyClaims,
     ];
+
+    /// How many of them the first command set has.
+    pub(crate) const FIRST_SET: usize = 12;
 
     /// The name of the table; snapshots refer to it.
     pub const fn name(self) -> &'static str {
@@ -66,6 +85,11 @@ impl Table {
             Self::SchedulerConfiguration => "scheduler_config",
             Self::RootKeys => "root_keys",
             Self::Cluster => "cluster_meta",
+            Self::Services => "service_registrations",
+            Self::Variables => "variables",
+            Self::CsiVolumes => "csi_volumes",
+            Self::HostVolumes => "host_volumes",
+            Self::StickyClaims => "task_group_host_volume_claims",
         }
     }
 }
@@ -95,4 +119,8 @@ pub enum WatchKey {
     Evaluation(EvaluationId),
     /// A deployment.
     Deployment(DeploymentId),
+    /// The instances of a service, or the nodes that run them.
+    Service(ServiceKey),
+    /// A variable, by namespace and path.
+    Variable(JobKey),
 }

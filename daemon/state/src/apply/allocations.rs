@@ -41,6 +41,9 @@ impl Applier<'_> {
         if old.as_ref().is_none_or(|old| old.alloc_modify_index != new.alloc_modify_index) {
             self.assign(node, id);
         }
+        if new.client_status.is_terminal() {
+            self.drop_services(id);
+        }
         self.put_usage(old.as_deref(), &new, holds);
         self.put_indexes(&key, old.as_deref(), &new);
         let new = Arc::new(new);
@@ -173,6 +176,7 @@ impl Applier<'_> {
         self.state.allocations_by_evaluation.remove(&(old.eval_id, id));
         self.state.allocations_by_deployment.remove(&(old.deployment_id, id));
         self.state.released.remove(&id);
+        self.drop_services(id);
         self.state.allocations.remove(&id);
         self.touch(&key).allocations = true;
         self.change(WatchKey::Allocation(id));

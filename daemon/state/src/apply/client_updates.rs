@@ -61,6 +61,7 @@ impl Applier<'_> {
             network_status,
             time,
             number: _,
+            services,
         } = update;
         let mut new = (*old).clone();
         new.client_status = client_status;
@@ -87,6 +88,9 @@ impl Applier<'_> {
         new.modify_index = self.index;
         new.modify_time = if time.unix_nanos() == 0 { self.now.unix_nanos() } else { time.unix_nanos() };
         self.count_health(Some(&old), &new);
+        if let Some(services) = services.filter(|_| !client_status.is_terminal()) {
+            self.replace_services(&new, services);
+        }
         self.put_allocation(Some(old), new, None);
         self.event(EventKind::AllocationUpdated, Subject::Allocation(id));
     }

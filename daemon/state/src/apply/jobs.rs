@@ -24,7 +24,11 @@ pub(crate) fn enforce(job: Option<&Arc<Job>>, wanted: Option<u64>) -> Result<(),
 }
 
 pub(crate) fn not_found(kind: &str, id: &Text) -> Response {
-    Response::Refused(Refused::NotFound { kind: kind.into(), id: id.clone() })
+    Response::Refused(missing(kind, id))
+}
+
+pub(crate) fn missing(kind: &str, id: &str) -> Refused {
+    Refused::NotFound { kind: kind.into(), id: id.into() }
 }
 
 impl Applier<'_> {
@@ -174,6 +178,7 @@ impl Applier<'_> {
         record.has_history = false;
         record.last_plan_index = 0;
         self.change_parent(key, job.status, &job.parent_id, "");
+        self.drop_sticky_claims(key);
         let touched = self.touch(key);
         touched.job = true;
         touched.summary = true;

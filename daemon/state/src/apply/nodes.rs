@@ -80,6 +80,7 @@ impl Applier<'_> {
             generation: self.index,
         };
         self.state.nodes.insert(id, Arc::new(record));
+        self.update_catalog_node(id, known.as_ref().map(|known| &*known.node));
         self.changed_in(Table::Nodes, WatchKey::Node(id));
         self.event(EventKind::NodeRegistration, Subject::Node(id));
         self.evaluations(evaluations);
@@ -119,6 +120,7 @@ impl Applier<'_> {
         for id in command.ids {
             let Some(record) = self.state.nodes.remove(&id) else { continue };
             self.state.reports.remove(&id);
+            self.update_catalog_node(id, Some(&record.node));
             count += 1;
             self.changed_in(Table::Nodes, WatchKey::Node(id));
             self.event(EventKind::NodeDeregistration, Subject::DeletedNode(record.node.clone()));
@@ -130,6 +132,7 @@ impl Applier<'_> {
     pub(crate) fn node_status(&mut self, command: NodeStatusSet) -> Response {
         let NodeStatusSet { id, status, description, event, evaluations } = command;
         let (index, seconds) = (self.index, self.now.unix_nanos() / 1_000_000_000);
+        let before = self.state.node(id).cloned();
         let changed = self.change_node(id, EventKind::NodeEvent, event, |node| {
             if node.status != status {
                 node.status_updated_at = seconds;
@@ -140,6 +143,7 @@ impl Applier<'_> {
                 node.last_missed_heartbeat_index = index;
             }
         });
+        self.update_catalog_node(id, before.as_deref());
         self.after_node(id, changed, evaluations)
     }
 

@@ -47,6 +47,7 @@ impl Applier<'_> {
         for (wanted, node_name) in placed.iter().zip(node_names) {
             let allocation = self.allocation(plan, job, wanted, &mut name, node_name);
             let (id, allocation) = (allocation.id, Arc::new(allocation));
+            self.record_sticky_claims(&allocation);
             self.wrote(&allocation);
             self.event(EventKind::PlanResult, Subject::Allocation(id));
             new.push((id, allocation));

@@ -13,10 +13,9 @@ use nomadd_model::{
 
 use super::Applier;
 use super::placements::Wanted;
-use crate::command::PlanResults;
+use crate::command::{CommandSet, PlanResults};
 use crate::key::JobKey;
 use crate::response::Response;
-use crate::table::nodes::NodeRecord;
 use crate::usage::Footprint;
 
 /// How a plan stands to its job.
@@ -88,7 +87,7 @@ impl Applier<'_> {
         let mut parts = self.parts(&key, plan, job.as_deref(), &wanted, &stops, &preemptions);
         let mut rejected = BTreeSet::new();
         for (node, part) in &mut parts {
-            if !self.part_holds(self.state.nodes.get(node), part, &wanted) {
+            if !self.part_holds(job.as_deref(), *node, part, &wanted) {
                 part.released.extend(self.ending_namesakes(&key, *node, part, &wanted));
                 rejected.insert(*node);
             }
@@ -97,7 +96,7 @@ impl Applier<'_> {
         while !rejected.is_empty() {
             rejected = parts
                 .iter()
-                .filter(|(node, part)| !self.part_holds(self.state.nodes.get(*node), part, &wanted))
+                .filter(|(node, part)| !self.part_holds(job.as_deref(), **node, part, &wanted))
                 .map(|(node, _)| *node)
                 .collect();
             if !self.keep_replaced(&wanted, &rejected, &mut stops, &mut parts) {
@@ -259,12 +258,19 @@ impl Applier<'_> {
     }
 
     /// Whether what a plan wants of a node can be had there.
-    fn part_holds(&self, record: Option<&Arc<NodeRecord>>, part: &Part<'_>, wanted: &[Wanted<'_>]) -> bool {
+    fn part_holds(&self, job: Option<&Job>, node: NodeId, part: &Part<'_>, wanted: &[Wanted<'_>]) -> bool {
         let resized = part.in_place.iter().any(|(_, holds)| holds.is_some());
         if part.wanted.is_empty() && !resized {
             return true;
         }
-        let Some(record) = record else { return false };
+        let Some(record) = self.state.nodes.get(&node) else { return false };
+        // Servers of the first set know no host volumes, and must reach the same result.
+        if let Some(job) = job.filter(|_| self.state.command_set >= CommandSet::SECOND) {
+            let placements = part.wanted.iter().filter_map(|at| wanted.get(*at));
+            if !self.host_volumes_admit(job, node, placements, &part.released) {
+                return false;
+            }
+        }
         if !part.wanted.is_empty() && !takes_allocations(&record.node) {
             return false;
         }

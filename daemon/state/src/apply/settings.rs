@@ -11,6 +11,7 @@ use crate::command::{
 };
 use crate::event::{EventKind, Payload, Subject};
 use crate::response::{Refused, Response};
+use crate::table::by_prefix;
 use crate::table::settings::{BUILT_IN_POOLS, DEFAULT_NAMESPACE};
 use crate::watch::Table;
 
@@ -73,6 +74,14 @@ impl Applier<'_> {
             }
             if self.state.jobs_in(name).any(|job| job.status != JobStatus::Dead) {
                 return in_use("namespace", name, "it has jobs that are not dead");
+            }
+            if self.state.variables_by_prefix(name, "").next().is_some() {
+                return in_use("namespace", name, "it has variables");
+            }
+            if by_prefix(&self.state.csi_volumes, name, "").next().is_some()
+                || by_prefix(&self.state.host_volumes, name, "").next().is_some()
+            {
+                return in_use("namespace", name, "it has volumes");
             }
         }
         for name in &command.names {
@@ -157,6 +166,11 @@ impl Applier<'_> {
         if key.meta.state == "active" {
             return in_use("root key", &command.id.to_string().into(), "it is the active one");
         }
+        if self.state.root_keys_in_use().contains(&command.id) {
+            let reason =
+                "it still encrypts variables or volume secrets; run `nomadctl operator root keyring rotate -full`";
+            return in_use("root key", &command.id.to_string().into(), reason);
+        }
         self.state.root_keys.remove(&command.id);
         self.table(Table::RootKeys);
         self.ok()
@@ -171,7 +185,11 @@ impl Applier<'_> {
     }
 
     pub(crate) fn command_set_raise(&mut self, command: &CommandSetRaise) -> Response {
-        self.state.command_set = self.state.command_set.max(CommandSet::of(command.set));
+        let set = CommandSet::of(command.set);
+        if self.state.command_set < CommandSet::SECOND && set >= CommandSet::SECOND {
+            self.state.second_set_index = self.index;
+        }
+        self.state.command_set = self.state.command_set.max(set);
         self.ok()
     }
 

@@ -2,7 +2,7 @@
 
 use nomadd_model::{
     AllocDeploymentStatus, AllocNetworkStatus, AllocationId, ClientStatus, DesiredTransition, Evaluation, Plan,
-    SmallMap, TaskState, Text, Time, noun,
+    ServiceInstance, SmallMap, TaskState, Text, Time, noun,
 };
 
 noun! {
@@ -21,6 +21,8 @@ noun! {
         pub time: Time = "Time",
         /// The number of its node's batch. Not taken after a batch with a higher one; zero: taken in any order.
         pub number: u64 = "Number",
+        /// All service instances of the allocation; if absent, they stay as they are.
+        pub services: Option<Vec<ServiceInstance>> = "Services" [omit],
     }
 
     /// What clients say of their allocations; unknown ones are ignored.

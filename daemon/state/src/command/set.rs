@@ -6,9 +6,9 @@
 
 use std::fmt;
 
-use nomadd_model::{Text, noun};
+use nomadd_model::{Job, TaskEventKind, Text, noun};
 
-use super::Command;
+use super::{AllocationClientUpdate, Command, DeploymentAllocHealth, DeploymentStatusSet};
 
 /// A set of commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -17,8 +17,10 @@ pub struct CommandSet(u32);
 impl CommandSet {
     /// What the first release could apply.
     pub const FIRST: Self = Self(1);
+    /// Release 0.2: services, variables and volumes.
+    pub const SECOND: Self = Self(2);
     /// What this release can apply.
-    pub const CURRENT: Self = Self::FIRST;
+    pub const CURRENT: Self = Self::SECOND;
     /// What the next release will be able to apply. Its only command so far is `Rehearsal`, for tests of upgrades.
     pub const NEXT: Self = Self(Self::CURRENT.0 + 1);
 
@@ -58,8 +60,30 @@ impl Command {
             Self::Batch(commands) => commands.iter().map(Self::since).max().unwrap_or(CommandSet::FIRST),
             Self::CommandSetRaise(raise) => CommandSet::of(raise.set),
             Self::Rehearsal(_) => CommandSet::NEXT,
+            Self::JobRegister(register)
+            | Self::DeploymentStatus(DeploymentStatusSet { revert: Some(register), .. })
+            | Self::DeploymentAllocHealth(DeploymentAllocHealth { revert: Some(register), .. }) => {
+                job_since(&register.job)
+            }
+            Self::AllocationClientUpdate(command) => {
+                command.updates.iter().map(AllocationClientUpdate::since).max().unwrap_or(CommandSet::FIRST)
+            }
+            Self::ServiceDelete(_)
+            | Self::VariableSet(_)
+            | Self::VariableDelete(_)
+            | Self::VariableLockAcquire(_)
+            | Self::VariableLockRelease(_)
+            | Self::Reseal(_)
+            | Self::CsiVolumeUpsert(_)
+            | Self::CsiVolumeDeleting(_)
+            | Self::CsiVolumeDeregister(_)
+            | Self::CsiClaimTake(_)
+            | Self::CsiClaimRelease(_)
+            | Self::HostVolumeUpsert(_)
+            | Self::HostVolumeDeleting(_)
+            | Self::HostVolumeDelete(_)
+            | Self::StickyClaimDelete(_) => CommandSet::SECOND,
             Self::Noop
-            | Self::JobRegister(_)
             | Self::JobDeregister(_)
             | Self::JobDelete(_)
             | Self::JobStability(_)
@@ -74,7 +98,6 @@ impl Command {
             | Self::NodeEvents(_)
             | Self::EvaluationUpsert(_)
             | Self::EvaluationDelete(_)
-            | Self::AllocationClientUpdate(_)
             | Self::AllocationDesiredTransition(_)
             | Self::PlanResults(_)
             | Self::DeploymentStatus(_)
@@ -92,6 +115,31 @@ impl Command {
             | Self::ClusterId(_) => CommandSet::FIRST,
         }
     }
+}
+
+impl AllocationClientUpdate {
+    /// Removes what a server of the first set cannot apply. Returns whether it had services, which must be sent again later.
+    pub fn downgrade(&mut self) -> bool {
+        for task in self.task_states.values_mut() {
+            task.events.retain(|event| event.kind != TaskEventKind::Template);
+        }
+        self.services.take().is_some()
+    }
+
+    fn since(&self) -> CommandSet {
+        let mut events = self.task_states.values().flat_map(|task| &task.events);
+        let is_new = self.services.is_some() || events.any(|event| event.kind == TaskEventKind::Template);
+        if is_new { CommandSet::SECOND } else { CommandSet::FIRST }
+    }
+}
+
+/// A server of the first set would drop a template's engine and a volume's `create` block without noticing.
+fn job_since(job: &Job) -> CommandSet {
+    let is_new = job.task_groups.iter().any(|group| {
+        group.volumes.values().any(|volume| volume.create.is_some())
+            || group.tasks.iter().flat_map(|task| &task.templates).any(|template| !template.engine.is_empty())
+    });
+    if is_new { CommandSet::SECOND } else { CommandSet::FIRST }
 }
 
 #[cfg(test)]

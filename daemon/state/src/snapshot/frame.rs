@@ -29,11 +29,17 @@ pub(crate) enum Kind {
     Allocation = 9,
     Evaluation = 10,
     Deployment = 11,
+    Service = 12,
+    ServiceName = 13,
+    Variable = 14,
+    CsiVolume = 15,
+    HostVolume = 16,
+    StickyClaim = 17,
     End = 255,
 }
 
 impl Kind {
-    const ALL: [Self; 12] = [
+    const ALL: [Self; 18] = [
         Self::Header,
         Self::Namespace,
         Self::NodePool,
@@ -45,6 +51,12 @@ impl Kind {
         Self::Allocation,
         Self::Evaluation,
         Self::Deployment,
+        Self::Service,
+        Self::ServiceName,
+        Self::Variable,
+        Self::CsiVolume,
+        Self::HostVolume,
+        Self::StickyClaim,
         Self::End,
     ];
 }

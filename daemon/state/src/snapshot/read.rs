@@ -12,12 +12,13 @@ use nomadd_model::{
 
 use super::frame::{Kind, Reader, SnapshotError};
 use super::value::{Batch, Value, decode};
-use super::{End, Header, KIND, StoredJob, StoredNode};
+use super::{End, Header, KIND, StoredJob, StoredNode, StoredServiceName};
 use crate::apply::{is_live, pin};
 use crate::command::CommandSet;
 use crate::key::{JobKey, Pair};
 use crate::state::State;
 use crate::table::filling;
+use crate::table::host_volumes::sticky_key;
 use crate::table::jobs::{JobRecord, Pin};
 use crate::table::nodes::NodeRecord;
 use crate::usage::{Capacity, Footprint, NodeUsage};
@@ -114,6 +115,8 @@ impl Builder {
         state.cluster = header.cluster.map(Arc::new);
         state.command_set = CommandSet::of(header.command_set);
         state.rehearsal = header.rehearsal;
+        state.second_set_index = header.second_set_index;
+        state.services.removed_index = header.service_removed_index;
         Ok(Self {
             state,
             job: None,
@@ -166,6 +169,20 @@ impl Builder {
             }
             Value::Evaluation(evaluation) => self.evaluation(evaluation)?,
             Value::Deployment(deployment) => self.deployment(deployment)?,
+            Value::Service(instance) => drop(self.state.services.insert(instance)),
+            Value::ServiceName(StoredServiceName { key, index }) => {
+                *self.state.services.names.get_mut(&key).ok_or("a service has no instances")? = index;
+            }
+            Value::Variable(variable) => {
+                let key = JobKey::new(&variable.meta.namespace, &variable.meta.path);
+                if variable.meta.lock.is_some() {
+                    self.state.locked_variables.insert(key.clone());
+                }
+                self.state.variables.insert(key, Arc::new(variable));
+            }
+            Value::CsiVolume(volume) => self.state.insert_csi_volume(*volume),
+            Value::HostVolume(volume) => self.state.insert_host_volume(*volume),
+            Value::StickyClaim(claim) => drop(self.state.sticky_claims.insert(sticky_key(&claim), Arc::new(claim))),
             Value::End(End { frames }) if frames + 1 != frame => return Err("the number of frames differs"),
             Value::End(_) => {}
         }

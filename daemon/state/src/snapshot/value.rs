@@ -3,13 +3,17 @@
 use std::sync::Arc;
 
 use nomadd_model::{
-    AllocatedResources, Allocation, AllocationMetric, Deployment, Evaluation, Namespace, NodePool, Text,
+    AllocatedResources, Allocation, AllocationMetric, Deployment, Evaluation, Namespace, NodePool, ServiceInstance,
+    TaskGroupHostVolumeClaim, Text,
 };
 use serde::de::DeserializeOwned;
 
 use super::frame::{Kind, Reader, SnapshotError};
-use super::{End, StoredAllocation, StoredJob, StoredNode};
+use super::{End, StoredAllocation, StoredJob, StoredNode, StoredServiceName};
 use crate::root_key::RootKey;
+use crate::table::csi::StoredCsiVolume;
+use crate::table::host_volumes::StoredHostVolume;
+use crate::table::variables::StoredVariable;
 
 /// About how many bytes a thread takes apart at a time.
 const BATCH: usize = 2 << 20;
@@ -27,6 +31,12 @@ pub(crate) enum Value {
     Allocation(Arc<Allocation>, u64, u64, bool),
     Evaluation(Evaluation),
     Deployment(Deployment),
+    Service(ServiceInstance),
+    ServiceName(StoredServiceName),
+    Variable(StoredVariable),
+    CsiVolume(Box<StoredCsiVolume>),
+    HostVolume(Box<StoredHostVolume>),
+    StickyClaim(TaskGroupHostVolumeClaim),
     End(End),
 }
 
@@ -82,6 +92,12 @@ fn value(frame: u64, kind: Kind, bytes: &[u8], texts: &mut Texts) -> Result<Valu
         }
         Kind::Evaluation => Value::Evaluation(decode(frame, bytes)?),
         Kind::Deployment => Value::Deployment(decode(frame, bytes)?),
+        Kind::Service => Value::Service(decode(frame, bytes)?),
+        Kind::ServiceName => Value::ServiceName(decode(frame, bytes)?),
+        Kind::Variable => Value::Variable(decode(frame, bytes)?),
+        Kind::CsiVolume => Value::CsiVolume(decode(frame, bytes)?),
+        Kind::HostVolume => Value::HostVolume(decode(frame, bytes)?),
+        Kind::StickyClaim => Value::StickyClaim(decode(frame, bytes)?),
         Kind::End => Value::End(decode(frame, bytes)?),
     })
 }

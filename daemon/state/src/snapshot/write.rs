@@ -5,11 +5,12 @@ use std::io::Write;
 use std::sync::Arc;
 
 use super::frame::{Frames, Kind, SnapshotError};
-use super::{End, Header, KIND, StoredAllocation, StoredJob, StoredNode};
+use super::{End, Header, KIND, StoredAllocation, StoredJob, StoredNode, StoredServiceName};
 use crate::command::CommandSet;
 use crate::key::JobKey;
 use crate::state::State;
 use crate::table::jobs::JobRecord;
+use crate::table::services::ServiceTable;
 use crate::watch::Table;
 
 /// Writes the whole state. The state is a snapshot already: writers go on meanwhile.
@@ -19,50 +20,90 @@ pub fn write(state: &State, mut out: impl Write) -> Result<(), SnapshotError> {
 
 /// Once in the program, not for each kind of writer: the encoding of all nouns is in here.
 fn write_to(state: &State, out: &mut dyn Write) -> Result<(), SnapshotError> {
+    // No `..` here: a field that is added to the state does not compile until it is written or named as derived.
+    let State {
+        index,
+        ahead,
+        table_indexes,
+        next_number,
+        jobs,
+        nodes,
+        reports,
+        evaluations,
+        deployments,
+        namespaces,
+        node_pools,
+        scheduler_configuration,
+        autopilot_configuration,
+        root_keys,
+        cluster,
+        command_set,
+        second_set_index,
+        rehearsal,
+        services: ServiceTable { names: service_names, removed_index, rows: services, by_allocation: _ },
+        variables,
+        csi_volumes,
+        host_volumes,
+        sticky_claims,
+        // Written with each job, by `allocations`.
+        allocations: _,
+        released: _,
+        // Indexes, which the reader derives.
+        children: _,
+        allocations_by_job: _,
+        allocations_by_node: _,
+        allocations_by_evaluation: _,
+        allocations_by_deployment: _,
+        evaluations_by_job: _,
+        deployments_by_job: _,
+        locked_variables: _,
+        csi_volumes_by_node: _,
+        host_volumes_by_name: _,
+    } = state;
+    // The tables of later sets are named once they are used, so a snapshot of the first set is what release 0.1 writes.
+    let tables = Table::ALL.into_iter().zip(*table_indexes);
+    let tables = tables.filter(|(table, index)| (*table as usize) < Table::FIRST_SET || *index > 0);
+    let header = Header {
+        kind: KIND.into(),
+        index: *index,
+        ahead: *ahead,
+        table_indexes: tables.map(|(table, index)| (table.name().into(), index)).collect(),
+        next_number: *next_number,
+        scheduler_configuration: (**scheduler_configuration).clone(),
+        autopilot: autopilot_configuration.as_deref().cloned(),
+        cluster: cluster.as_deref().cloned(),
+        command_set: if *command_set == CommandSet::FIRST { 0 } else { command_set.number() },
+        rehearsal: rehearsal.clone(),
+        second_set_index: *second_set_index,
+        service_removed_index: *removed_index,
+    };
     let mut frames = Frames::new(out);
-    frames.write(Kind::Header, &header(state))?;
-    for namespace in state.namespaces.values() {
-        frames.write(Kind::Namespace, &**namespace)?;
-    }
-    for pool in state.node_pools.values() {
-        frames.write(Kind::NodePool, &**pool)?;
-    }
-    for key in state.root_keys.values() {
-        frames.write(Kind::RootKey, &**key)?;
-    }
-    for record in state.nodes.values() {
-        let (node, reported) = (record.node.clone(), state.reported(record.node.id));
+    frames.write(Kind::Header, &header)?;
+    namespaces.values().try_for_each(|namespace| frames.write(Kind::Namespace, &**namespace))?;
+    node_pools.values().try_for_each(|pool| frames.write(Kind::NodePool, &**pool))?;
+    root_keys.values().try_for_each(|key| frames.write(Kind::RootKey, &**key))?;
+    for (id, record) in nodes {
+        let (node, reported) = (record.node.clone(), reports.get(id).copied().unwrap_or(0));
         let node = StoredNode { node, secret: record.secret, generation: record.generation, reported };
         frames.write(Kind::Node, &node)?;
     }
-    for (key, record) in &state.jobs {
+    for (key, record) in jobs {
         frames.write(Kind::Job, &stored_job(key, record))?;
         allocations(state, key, &mut frames)?;
     }
-    for evaluation in state.evaluations.values() {
-        frames.write(Kind::Evaluation, &**evaluation)?;
+    evaluations.values().try_for_each(|evaluation| frames.write(Kind::Evaluation, &**evaluation))?;
+    deployments.values().try_for_each(|deployment| frames.write(Kind::Deployment, &**deployment))?;
+    services.values().try_for_each(|row| frames.write(Kind::Service, &row.instance()))?;
+    for (key, index) in service_names {
+        frames.write(Kind::ServiceName, &StoredServiceName { key: (**key).clone(), index: *index })?;
     }
-    for deployment in state.deployments.values() {
-        frames.write(Kind::Deployment, &**deployment)?;
-    }
+    variables.values().try_for_each(|variable| frames.write(Kind::Variable, &**variable))?;
+    csi_volumes.values().try_for_each(|volume| frames.write(Kind::CsiVolume, &**volume))?;
+    host_volumes.values().try_for_each(|volume| frames.write(Kind::HostVolume, &**volume))?;
+    sticky_claims.values().try_for_each(|claim| frames.write(Kind::StickyClaim, &**claim))?;
     let end = End { frames: frames.count() };
     frames.write(Kind::End, &end)?;
     frames.finish()
-}
-
-fn header(state: &State) -> Header {
-    Header {
-        kind: KIND.into(),
-        index: state.index,
-        ahead: state.ahead,
-        table_indexes: Table::ALL.iter().map(|table| (table.name().into(), state.table_index(*table))).collect(),
-        next_number: state.next_number,
-        scheduler_configuration: (*state.scheduler_configuration).clone(),
-        autopilot: state.autopilot_configuration.as_deref().cloned(),
-        cluster: state.cluster.as_deref().cloned(),
-        command_set: if state.command_set == CommandSet::FIRST { 0 } else { state.command_set.number() },
-        rehearsal: state.rehearsal.clone(),
-    }
 }
 
 fn stored_job(key: &JobKey, record: &JobRecord) -> StoredJob {

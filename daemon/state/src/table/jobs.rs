@@ -84,6 +84,11 @@ impl State {
             .take_while(move |(key, _)| key.namespace == *namespace && key.id.starts_with(prefix))
             .filter_map(|(_, record)| record.job.as_ref())
     }
+    /// The version that `auto_revert` returns to: the newest stable one, unless it has the job's present specification.
+    pub fn revert_target(&self, job: &Job) -> Option<&Arc<Job>> {
+        let stable = self.job_versions(&job.namespace, &job.id).find(|version| version.stable)?;
+        nomadd_model::update::specification_changed(job, stable).then_some(stable)
+    }
     /// How many jobs there are.
     pub fn job_count(&self) -> usize {
         self.jobs().count()

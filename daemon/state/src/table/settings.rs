@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use nomadd_model::{
-    AutopilotConfiguration, Duration, KeyId, Namespace, NodePool, PreemptionConfig, SchedulerConfiguration, Text, Time,
+    AutopilotConfiguration, Duration, Job, KeyId, Namespace, NodePool, PreemptionConfig, SchedulerConfiguration, Text,
+    Time,
 };
 
 use crate::command::CommandSet;
@@ -96,6 +97,13 @@ impl State {
     /// The newest set of commands that the cluster may use: every server can apply it.
     pub const fn command_set(&self) -> CommandSet {
         self.command_set
+    }
+    /// Whether a job version may only run on nodes that have its features. Versions from before the cluster reached the
+    /// second command set were admitted for clients without any.
+    pub fn requires_features(&self, job: &Job) -> bool {
+        // A version that is only being planned has no index yet.
+        let is_older = (1..self.second_set_index).contains(&job.job_modify_index);
+        self.command_set >= CommandSet::SECOND && !is_older
     }
     /// The note of the last rehearsal of an upgrade.
     pub const fn rehearsal(&self) -> &Text {

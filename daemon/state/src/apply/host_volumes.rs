@@ -1,0 +1,233 @@
+//! Dynamic host volumes are registered and removed, and placements on them are checked and recorded.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use nomadd_model::spec::VolumeRequest;
+use nomadd_model::{Allocation, AllocationId, HostVolume, Job, NodeId, ObjectId, TaskGroupHostVolumeClaim};
+
+use super::placements::Wanted;
+use super::{Applier, jobs};
+use crate::command::{HostVolumeDelete, HostVolumeDeleting, HostVolumeUpsert, StickyClaimDelete};
+use crate::event::{EventKind, Payload, Subject};
+use crate::key::JobKey;
+use crate::response::{Refused, Response};
+use crate::table::host_volumes::{StoredHostVolume, allocation_index, host_requests_conflict, sticky_key};
+use crate::watch::Table;
+
+impl Applier<'_> {
+    pub(crate) fn host_volume_upsert(&mut self, command: HostVolumeUpsert) -> Result<Response, Refused> {
+        let HostVolumeUpsert { volume, check_index } = command;
+        self.check_sealed(&volume.namespace, None)?;
+        let old = self.state.host_volume(&volume.namespace, &volume.id).cloned();
+        let found = old.as_ref().map_or(0, |old| old.volume.modify_index);
+        if let Some(wanted) = check_index.filter(|wanted| *wanted != found) {
+            return Err(Refused::Changed { kind: "host volume".into(), wanted, found });
+        }
+        let now = self.now.unix_nanos();
+        let volume = HostVolume {
+            allocations: Vec::new(),
+            state: String::new(),
+            create_index: old.as_ref().map_or(self.index, |old| old.volume.create_index),
+            create_time: old.as_ref().map_or(now, |old| old.volume.create_time),
+            modify_index: self.index,
+            modify_time: now,
+            ..volume
+        };
+        let stored = StoredHostVolume { volume, deleting: false };
+        match &old {
+            Some(old) => self.check_host_volume_update(old, &stored)?,
+            None => self.check_new_host_volume(&stored)?,
+        }
+        // An allocation with a `create` block is placed before its volume exists.
+        let users: Vec<_> = self.state.host_volume_users(&stored).cloned().collect();
+        self.host_volume_changed(&stored, EventKind::HostVolumeRegistered);
+        self.state.insert_host_volume(stored);
+        users.iter().for_each(|user| self.record_sticky_claims(user));
+        Ok(self.ok())
+    }
+
+    fn check_new_host_volume(&self, new: &StoredHostVolume) -> Result<(), Refused> {
+        let HostVolume { id, name, node_id, .. } = &new.volume;
+        if id.is_empty() || name.is_empty() {
+            return Err(Refused::State("a host volume needs an ID and a name".into()));
+        }
+        let node = self.state.node(new.node_id()).ok_or_else(|| jobs::missing("node", node_id))?;
+        let is_static = node.host_volumes.get(name).is_some_and(|advertised| advertised.id.is_empty());
+        if is_static || self.state.host_volume_on(node.id, name).is_some() {
+            return Err(Refused::State(format!("node {} already has a host volume named {name:?}", node.name).into()));
+        }
+        Ok(())
+    }
+
+    fn check_host_volume_update(&self, old: &StoredHostVolume, new: &StoredHostVolume) -> Result<(), Refused> {
+        let (before, after, id) = (&old.volume, &new.volume, &old.volume.id);
+        if old.deleting {
+            return Err(Refused::State(format!("host volume {id} is being deleted").into()));
+        }
+        if old.location() != new.location() || before.plugin_id != after.plugin_id {
+            return Err(Refused::State(format!("the name, node and plugin of host volume {id} cannot change").into()));
+        }
+        // A volume without a path is still being created, possibly for an allocation that waits for it.
+        let unchanged =
+            HostVolume { modify_index: after.modify_index, modify_time: after.modify_time, ..before.clone() };
+        if before.host_path.is_empty() || unchanged == *after { Ok(()) } else { self.check_host_volume_unused(old) }
+    }
+
+    fn check_host_volume_unused(&self, stored: &StoredHostVolume) -> Result<(), Refused> {
+        match self.state.host_volume_users(stored).next() {
+            None => Ok(()),
+            Some(user) => Err(Refused::State(
+                format!(
+                    "host volume {} is in use by allocation {} of job {:?}; stop the job first",
+                    stored.volume.id,
+                    user.id.short(),
+                    user.job_id
+                )
+                .into(),
+            )),
+        }
+    }
+
+    pub(crate) fn host_volume_deleting(&mut self, command: &HostVolumeDeleting) -> Result<Response, Refused> {
+        let mut stored = self.host_volume(&command.namespace, &command.id)?;
+        if command.deleting {
+            self.check_host_volume_unused(&stored)?;
+        }
+        stored.deleting = command.deleting;
+        stored.volume.modify_index = self.index;
+        self.host_volume_changed(&stored, EventKind::HostVolumeRegistered);
+        self.state.insert_host_volume(stored);
+        Ok(self.ok())
+    }
+
+    pub(crate) fn host_volume_delete(&mut self, command: &HostVolumeDelete) -> Result<Response, Refused> {
+        let stored = self.host_volume(&command.namespace, &command.id)?;
+        // A volume that was never created has no data, and its reservation must not outlive a failed create.
+        if !stored.volume.host_path.is_empty() {
+            self.check_host_volume_unused(&stored)?;
+        }
+        self.state.host_volumes.remove(&stored.key());
+        self.state.host_volumes_by_name.remove(&stored.location());
+        let is_on_it = |claim: &&Arc<TaskGroupHostVolumeClaim>| {
+            claim.volume_id == stored.volume.id && claim.namespace == stored.volume.namespace
+        };
+        self.remove_sticky_claims(self.state.sticky_claims().filter(is_on_it).cloned().collect());
+        self.host_volume_changed(&stored, EventKind::HostVolumeDeleted);
+        Ok(self.ok())
+    }
+
+    pub(crate) fn sticky_claim_delete(&mut self, command: &StickyClaimDelete) -> Result<Response, Refused> {
+        let StickyClaimDelete { namespace, id } = command;
+        let claim = self.state.sticky_claims().find(|claim| *claim.id == **id && *claim.namespace == **namespace);
+        let claim = claim.cloned().ok_or_else(|| jobs::missing("host volume claim", id))?;
+        // The event unblocks the evaluations that waited for the claim's node.
+        let stored = self.host_volume(namespace, &claim.volume_id)?;
+        self.remove_sticky_claims(vec![claim]);
+        self.host_volume_changed(&stored, EventKind::HostVolumeClaimDeleted);
+        Ok(self.ok())
+    }
+
+    /// Ends the sticky claims of a job that is removed.
+    pub(crate) fn drop_sticky_claims(&mut self, job: &JobKey) {
+        self.remove_sticky_claims(self.state.sticky_claims_of(&job.namespace, &job.id).cloned().collect());
+    }
+
+    fn remove_sticky_claims(&mut self, claims: Vec<Arc<TaskGroupHostVolumeClaim>>) {
+        for claim in claims {
+            self.state.sticky_claims.remove(&sticky_key(&claim));
+            self.table(Table::StickyClaims);
+        }
+    }
+
+    /// Binds an allocation's group to the sticky volumes that it uses on its node.
+    pub(crate) fn record_sticky_claims(&mut self, allocation: &Allocation) {
+        if self.state.host_volumes.is_empty() {
+            return;
+        }
+        let job = self.state.job(&allocation.namespace, &allocation.job_id);
+        let Some(job) = job.filter(|job| job.create_index == allocation.job_create_index).cloned() else { return };
+        let requests = job.group(&allocation.task_group).into_iter().flat_map(|group| group.volumes.values());
+        for request in requests.filter(|request| request.sticky && !request.is_csi()) {
+            let name = request.source_for(allocation_index(allocation));
+            let found = self.state.host_volume_on(allocation.node_id, &name);
+            let Some(stored) = found.filter(|stored| *stored.volume.namespace == *job.namespace) else { continue };
+            let mut claim = TaskGroupHostVolumeClaim {
+                alloc_id: allocation.id.to_string(),
+                create_index: self.index,
+                id: claim_id(allocation.id, &stored.volume.id).to_string(),
+                job_id: job.id.to_string(),
+                modify_index: self.index,
+                namespace: job.namespace.to_string(),
+                task_group_name: allocation.task_group.to_string(),
+                volume_id: stored.volume.id.clone(),
+                volume_name: name,
+            };
+            let key = sticky_key(&claim);
+            if let Some(old) = self.state.sticky_claims.get(&key) {
+                (claim.id, claim.create_index) = (old.id.clone(), old.create_index);
+            }
+            self.state.sticky_claims.insert(key, Arc::new(claim));
+            self.table(Table::StickyClaims);
+        }
+    }
+
+    /// Whether placements on one node find their host volumes undeleted, and add no second writer to an exclusive one.
+    pub(crate) fn host_volumes_admit<'w>(
+        &self,
+        job: &Job,
+        node: NodeId,
+        placements: impl Iterator<Item = &'w Wanted<'w>>,
+        stopping: &BTreeSet<AllocationId>,
+    ) -> bool {
+        let mut planned: Vec<(AllocationId, String, &VolumeRequest)> = Vec::new();
+        for wanted in placements {
+            let (id, index) = (wanted.placement.id, wanted.placement.index);
+            let requests = job.group(&wanted.group).into_iter().flat_map(|group| group.volumes.values());
+            for request in requests.filter(|request| !request.is_csi()) {
+                let name = request.source_for(index);
+                let stored = self.state.host_volume_on(node, &name);
+                if stored.is_some_and(|stored| stored.deleting) {
+                    return false;
+                }
+                if stored.is_none() && request.create.is_none() {
+                    continue;
+                }
+                // A client starts an allocation only after its predecessor of the same name has ended.
+                let is_replaced = |other: &Allocation| {
+                    (other.desired_status.is_terminal() || stopping.contains(&other.id))
+                        && (&other.job_id, &other.task_group, allocation_index(other))
+                            == (&job.id, &wanted.group, index)
+                };
+                let excludes = |other: &VolumeRequest| host_requests_conflict(request, other);
+                let in_plan = planned.iter().any(|(by, taken, other)| *by != id && *taken == name && excludes(other));
+                let mut uses = self.state.host_volume_uses(node, &job.namespace, &name);
+                if in_plan || uses.any(|(user, other)| excludes(other) && !is_replaced(user)) {
+                    return false;
+                }
+                drop(uses);
+                planned.push((id, name, request));
+            }
+        }
+        true
+    }
+
+    fn host_volume(&self, namespace: &str, id: &str) -> Result<StoredHostVolume, Refused> {
+        let found = self.state.host_volume(namespace, id);
+        found.map(|found| (**found).clone()).ok_or_else(|| jobs::missing("host volume", id))
+    }
+
+    fn host_volume_changed(&mut self, stored: &StoredHostVolume, kind: EventKind) {
+        let volume = HostVolume { state: self.state.host_volume_state(stored).to_owned(), ..stored.volume.clone() };
+        self.table(Table::HostVolumes);
+        self.event_with(kind, Subject::HostVolume(stored.key()), Payload::HostVolume(Arc::new(volume)));
+    }
+}
+
+/// Every server must arrive at the same ID, so it is derived from the random IDs of the first allocation and the volume.
+fn claim_id(allocation: AllocationId, volume_id: &str) -> ObjectId {
+    let mixed = volume_id.bytes().fold(u128::from_be_bytes(allocation.0), |sum, byte| {
+        (sum ^ u128::from(byte)).wrapping_mul(0x0000_0000_0100_0000_0000_0000_0000_013b)
+    });
+    ObjectId::from_random(mixed.to_be_bytes())
+}

@@ -1,0 +1,97 @@
+//! Service instances are replaced per allocation, and removed when the allocation ends.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use nomadd_model::{Allocation, AllocationId, Node, NodeId, ServiceInstance};
+
+use super::{Applier, jobs};
+use crate::command::ServiceDelete;
+use crate::data::catalog_node;
+use crate::event::{EventKind, Payload, Subject};
+use crate::response::Response;
+use crate::table::services::{ServiceKey, ServiceRow};
+use crate::watch::{Table, WatchKey};
+
+impl Applier<'_> {
+    /// Makes these the instances of an allocation. Those that are unchanged keep their indexes and wake no watcher.
+    pub(crate) fn replace_services(&mut self, allocation: &Allocation, instances: Vec<ServiceInstance>) {
+        let datacenter = self.state.node(allocation.node_id).map(|node| node.datacenter.clone());
+        let mut wanted = BTreeMap::new();
+        for mut instance in instances {
+            // The owner of an instance is what the servers know, whatever the client sent.
+            instance.alloc_id = allocation.id;
+            instance.node_id = allocation.node_id;
+            instance.namespace = allocation.namespace.clone();
+            instance.job_id = allocation.job_id.clone();
+            instance.datacenter = datacenter.clone().unwrap_or(instance.datacenter);
+            (instance.create_index, instance.modify_index) = (self.index, self.index);
+            wanted.insert((ServiceKey::of(&instance), instance.id.clone()), instance);
+        }
+        let old = self.state.services.of_allocation(allocation.id).to_vec();
+        for row in old {
+            let position = ((*row.key).clone(), row.id.clone());
+            let Some(instance) = wanted.get_mut(&position) else {
+                self.deregister_service(&row);
+                continue;
+            };
+            let before = ServiceInstance { modify_index: self.index, ..row.instance() };
+            instance.create_index = before.create_index;
+            if *instance == before {
+                wanted.remove(&position);
+            }
+        }
+        for instance in wanted.into_values() {
+            let key = self.state.services.insert(instance.clone());
+            self.service_changed(&key);
+            self.service_event(EventKind::ServiceRegistration, instance);
+        }
+    }
+
+    /// Removes all instances of an allocation.
+    pub(crate) fn drop_services(&mut self, id: AllocationId) {
+        let Some(rows) = self.state.services.by_allocation.get(&id).cloned() else { return };
+        rows.iter().for_each(|row| self.deregister_service(row));
+    }
+
+    pub(crate) fn service_delete(&mut self, command: &ServiceDelete) -> Response {
+        let ServiceDelete { namespace, name, id } = command;
+        let keys = [ServiceKey::nomad(namespace, name), ServiceKey::consul(name)];
+        let found = keys
+            .iter()
+            .flat_map(|key| self.state.services.named(key))
+            .find(|row| row.id == *id && row.common.namespace == *namespace)
+            .cloned();
+        let Some(row) = found else { return jobs::not_found("service registration", id) };
+        self.deregister_service(&row);
+        self.ok()
+    }
+
+    /// The node and its liveness are part of a service's value, so its services change when the catalog's view of it does.
+    pub(crate) fn update_catalog_node(&mut self, id: NodeId, before: Option<&Node>) {
+        if self.state.services.rows.is_empty()
+            || before.map(catalog_node) == self.state.node(id).map(|node| catalog_node(node))
+        {
+            return;
+        }
+        let state = &*self.state;
+        let rows = state.allocations_by_node(id).flat_map(|allocation| state.services.of_allocation(allocation.id));
+        let keys: BTreeSet<_> = rows.map(|row| row.key.clone()).collect();
+        keys.iter().for_each(|key| self.service_changed(key));
+    }
+
+    fn deregister_service(&mut self, row: &Arc<ServiceRow>) {
+        self.state.services.remove(row);
+        self.service_changed(&row.key);
+        self.service_event(EventKind::ServiceDeregistration, row.instance());
+    }
+
+    fn service_changed(&mut self, key: &ServiceKey) {
+        self.state.services.mark_changed(key, self.index);
+        self.changed_in(Table::Services, WatchKey::Service(key.clone()));
+    }
+
+    fn service_event(&mut self, kind: EventKind, instance: ServiceInstance) {
+        self.event_with(kind, Subject::Service(instance.id.clone()), Payload::Service(Arc::new(instance)));
+    }
+}

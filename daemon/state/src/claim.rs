@@ -1,0 +1,174 @@
+//! The rules of CSI claims: who may share a volume, and when a claim may be released.
+//!
+//! `apply` enforces them. The scheduler and the leader's release loop ask the same functions.
+
+use nomadd_model::{AllocationId, CSIVolumeCapability, Duration, NodeId, NodeStatus, Text, Time, noun, words};
+
+use crate::command::ReleaseStep;
+use crate::state::State;
+use crate::table::csi::StoredCsiVolume;
+
+/// How long a node must be unreachable before a controller detaches a volume from it.
+pub const FENCE_GRACE: Duration = Duration::from_secs(120);
+
+const MULTI_WRITER: &str = "multi-node-multi-writer";
+
+words! {
+    /// How far the release of a claim has come. A claim excludes others in every phase.
+    pub enum ClaimPhase {
+        #[default] Taken = "taken",
+        /// The allocation has ended, and the volume may still be mounted.
+        Unpublishing = "unpublishing",
+        /// The node has unmounted the volume, and the controller has yet to detach it.
+        NodeDetached = "node-detached",
+    }
+}
+
+noun! {
+    /// An allocation's claim on a CSI volume. It holds all that its release needs, since allocation and node may go first.
+    pub struct StoredClaim {
+        pub alloc_id: AllocationId = "AllocID",
+        pub job_id: Text = "JobID",
+        pub node_id: NodeId = "NodeID",
+        /// The plugin's name for the node.
+        pub external_node_id: String = "ExternalNodeID",
+        pub access_mode: String = "AccessMode",
+        pub attachment_mode: String = "AttachmentMode",
+        pub read_only: bool = "ReadOnly",
+        /// Whether the plugin's controller attaches and detaches volumes.
+        pub controller_publish: bool = "ControllerPublish",
+        pub state: ClaimPhase = "State",
+        /// Why the last step of the release failed.
+        pub error: Text = "Error",
+        pub create_index: u64 = "CreateIndex",
+        /// When the release started.
+        pub release_time: Time = "ReleaseTime",
+    }
+}
+
+/// What the leader does next about a claim.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReleaseAction {
+    /// Nothing: the claim is in use.
+    Keep,
+    /// Commit this step.
+    Commit(ReleaseStep),
+    /// Have the node unpublish, then commit [`ReleaseStep::NodeUnpublished`].
+    UnpublishNode,
+    /// Have the controller detach, then commit [`ReleaseStep::ControllerDetached`].
+    DetachController,
+    /// The node is unreachable; decide again at this time.
+    WaitUntil(Time),
+    /// The node is unreachable and cannot be fenced, so only its return or an operator frees the claim.
+    WaitForOperator,
+}
+
+impl StoredCsiVolume {
+    /// The claim of an allocation.
+    pub fn claim(&self, id: AllocationId) -> Option<&StoredClaim> {
+        self.claims.iter().find(|claim| claim.alloc_id == id)
+    }
+
+    /// The modes for a request. Empty ones default to the first capability that fits. The error says what is offered.
+    pub fn modes(&self, access: &str, attachment: &str, read_only: bool) -> Result<CSIVolumeCapability, String> {
+        let offered = &self.volume.requested_capabilities;
+        // Any volume can be read, so a reader may name a mode for reading that the volume does not list.
+        let any_access = access.is_empty() || read_only && is_reader_only(access);
+        let fits = |capability: &&CSIVolumeCapability| {
+            (any_access || capability.access_mode == access)
+                && (attachment.is_empty() || capability.attachment_mode == attachment)
+                && (read_only || !is_reader_only(&capability.access_mode))
+        };
+        let Some(mut found) = offered.iter().find(fits).cloned() else {
+            let offered: Vec<_> =
+                offered.iter().map(|found| format!("{} {}", found.access_mode, found.attachment_mode)).collect();
+            let purpose = if read_only { "reading" } else { "writing" };
+            let asked = [access, attachment].into_iter().filter(|mode| !mode.is_empty()).collect::<Vec<_>>().join(" ");
+            let asked = if asked.is_empty() { asked } else { format!(" as {asked}") };
+            let id = &self.volume.id;
+            return Err(format!(
+                "CSI volume {id} has no capability for {purpose}{asked} (it has {})",
+                offered.join(", ")
+            ));
+        };
+        if !access.is_empty() {
+            access.clone_into(&mut found.access_mode);
+        }
+        Ok(found)
+    }
+
+    /// The claims that exclude a further one of this mode.
+    pub fn conflicts<'a>(&'a self, access: &'a str, read_only: bool) -> impl Iterator<Item = &'a StoredClaim> {
+        self.claims.iter().filter(move |held| !admits(held, access, read_only))
+    }
+}
+
+fn is_reader_only(access: &str) -> bool {
+    access.ends_with("-reader-only")
+}
+
+/// Whether a claim tolerates a further one.
+fn admits(held: &StoredClaim, access: &str, read_only: bool) -> bool {
+    match (held.read_only, read_only) {
+        (_, true) => held.access_mode.starts_with("multi-node-") && access.starts_with("multi-node-"),
+        (true, false) => !is_reader_only(&held.access_mode),
+        (false, false) => held.access_mode == MULTI_WRITER && access == MULTI_WRITER,
+    }
+}
+
+impl State {
+    /// Whether a claim's allocation has ended on its client, was lost, or was collected.
+    pub fn claim_has_ended(&self, claim: &StoredClaim) -> bool {
+        self.allocation(claim.alloc_id).is_none_or(|allocation| allocation.client_status.is_terminal())
+    }
+
+    /// The next step in the release of a claim.
+    pub fn next_release(&self, volume: &StoredCsiVolume, claim: &StoredClaim, now: Time) -> ReleaseAction {
+        // A detach takes the volume from the whole node, so the last claim there does it.
+        let others =
+            || volume.claims.iter().filter(|other| other.node_id == claim.node_id && other.alloc_id != claim.alloc_id);
+        match claim.state {
+            ClaimPhase::NodeDetached if claim.controller_publish && others().next().is_none() => {
+                ReleaseAction::DetachController
+            }
+            ClaimPhase::NodeDetached => ReleaseAction::Commit(ReleaseStep::Free),
+            _ if !self.claim_has_ended(claim) => ReleaseAction::Keep,
+            ClaimPhase::Taken => ReleaseAction::Commit(ReleaseStep::Begin),
+            ClaimPhase::Unpublishing => match self.node(claim.node_id) {
+                Some(node) if node.status == NodeStatus::Ready => ReleaseAction::UnpublishNode,
+                node => {
+                    let changed = Time(node.map_or(0, |node| node.status_updated_at.saturating_mul(1_000_000_000)));
+                    let can_detach = claim.controller_publish && others().all(|other| self.claim_has_ended(other));
+                    fence(volume, claim, can_detach, Time(claim.release_time.0.max(changed.0)), now)
+                }
+            },
+        }
+    }
+}
+
+/// Decides about a claim whose node has been unreachable `since`. The node may only be cut off, and its tasks may still write.
+fn fence(volume: &StoredCsiVolume, claim: &StoredClaim, can_detach: bool, since: Time, now: Time) -> ReleaseAction {
+    let mut modes = volume.volume.requested_capabilities.iter().map(|capability| capability.access_mode.as_str());
+    let is_harmless = claim.read_only || modes.all(|mode| mode == MULTI_WRITER || is_reader_only(mode));
+    let free = ReleaseAction::Commit(ReleaseStep::Free);
+    let forced = Some(volume.volume.force_detach_after).filter(|after| after.as_nanos() > 0);
+    let fenced = match (can_detach, is_harmless) {
+        (true, _) => Some((FENCE_GRACE, ReleaseAction::DetachController)),
+        (false, true) => Some((FENCE_GRACE, free)),
+        (false, false) => None,
+    };
+    let (after, action) = match (forced, fenced) {
+        // A volume that opted in is detached first where possible, and freed regardless once that has failed.
+        (Some(after), _) if can_detach && claim.error.is_empty() => {
+            (Duration(after.as_nanos().min(FENCE_GRACE.as_nanos())), ReleaseAction::DetachController)
+        }
+        (Some(after), Some(fenced)) if now.since(since).as_nanos() < after.as_nanos() => {
+            if fenced.0.as_nanos() < after.as_nanos() { fenced } else { (after, free) }
+        }
+        (Some(after), _) => (after, free),
+        (None, Some(fenced)) => fenced,
+        (None, None) => return ReleaseAction::WaitForOperator,
+    };
+    let due = since.plus(after);
+    if now.0 >= due.0 { action } else { ReleaseAction::WaitUntil(due) }
+}

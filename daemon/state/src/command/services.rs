@@ -1,0 +1,12 @@
+//! Commands about service instances. Registrations arrive with the allocation updates of clients.
+
+use nomadd_model::{Text, noun};
+
+noun! {
+    /// Removes one instance of either provider. It returns when its client next reports the allocation's services.
+    pub struct ServiceDelete {
+        pub namespace: Text = "Namespace",
+        pub name: Text = "Name",
+        pub id: Text = "ID",
+    }
+}

@@ -1,0 +1,129 @@
+//! The values that nodes subscribe to, and the watch keys that announce their changes.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use nomadd_model::{
+    CatalogNode, DataKey, DataValue, Node, NodeId, NodeStatus, Provider, ServiceInstance, ServiceRegistrationStub, Text,
+};
+
+use crate::key::JobKey;
+use crate::state::State;
+use crate::table::services::ServiceKey;
+use crate::watch::{Table, WatchKey};
+
+impl WatchKey {
+    /// The keys of which at least one changes whenever the value of a data key does.
+    pub fn of_data(key: &DataKey) -> Vec<Self> {
+        match key {
+            DataKey::ConsulService { name } => vec![Self::Service(ServiceKey::consul(name))],
+            DataKey::NomadService { namespace, name } => vec![Self::Service(ServiceKey::nomad(namespace, name))],
+            DataKey::ConsulServices | DataKey::NomadServices { .. } => vec![Self::Table(Table::Services)],
+            DataKey::ConsulCatalog | DataKey::Node { .. } => {
+                vec![Self::Table(Table::Services), Self::Table(Table::Nodes)]
+            }
+            DataKey::Nodes => vec![Self::Table(Table::Nodes)],
+            DataKey::Variable { namespace, path } => vec![Self::Variable(JobKey::new(namespace, path))],
+            DataKey::Variables { .. } => vec![Self::Table(Table::Variables)],
+        }
+    }
+}
+
+impl State {
+    /// The index of a data key's value. It is at least 1, as Consul's clients require.
+    pub fn data_index(&self, key: &DataKey) -> u64 {
+        let index = match key {
+            DataKey::ConsulService { name } => self.service_index(&ServiceKey::consul(name)),
+            DataKey::NomadService { namespace, name } => self.service_index(&ServiceKey::nomad(namespace, name)),
+            DataKey::ConsulServices | DataKey::NomadServices { .. } => self.table_index(Table::Services),
+            DataKey::ConsulCatalog | DataKey::Node { .. } => {
+                self.table_index(Table::Services).max(self.table_index(Table::Nodes))
+            }
+            DataKey::Nodes => self.table_index(Table::Nodes),
+            DataKey::Variable { namespace, path } => self
+                .variable(namespace, path)
+                .map_or(self.table_index(Table::Variables), |variable| variable.meta.modify_index),
+            DataKey::Variables { .. } => self.table_index(Table::Variables),
+        };
+        index.max(self.oldest_table_index()).max(1)
+    }
+
+    /// The value of a data key, or `None` for the keys of variables, which the server reads through its keyring.
+    pub fn data(&self, key: &DataKey) -> Option<DataValue> {
+        let is_consul = |instance: &ServiceInstance| instance.provider == Provider::Consul;
+        let all_nodes = || self.nodes().map(|node| catalog_node(node)).collect();
+        let mut value = DataValue { index: self.data_index(key), ..DataValue::default() };
+        match key {
+            DataKey::ConsulService { name } => self.fill_service(&ServiceKey::consul(name), &mut value),
+            DataKey::NomadService { namespace, name } => {
+                self.fill_service(&ServiceKey::nomad(namespace, name), &mut value);
+            }
+            DataKey::ConsulServices => value.services = self.service_stubs(Provider::Consul, ""),
+            DataKey::NomadServices { namespace } => value.services = self.service_stubs(Provider::Nomad, namespace),
+            DataKey::ConsulCatalog => {
+                // Provider consul sorts first.
+                value.instances = self.services().take_while(is_consul).map(Arc::new).collect();
+                value.nodes = all_nodes();
+            }
+            DataKey::Nodes => value.nodes = all_nodes(),
+            DataKey::Node { name } => {
+                if let Some(node) = self.node_named(name) {
+                    value.instances = self.services_of_node(node.id).filter(is_consul).map(Arc::new).collect();
+                    value.nodes = vec![catalog_node(node)];
+                }
+            }
+            DataKey::Variable { .. } | DataKey::Variables { .. } => return None,
+        }
+        Some(value)
+    }
+
+    /// The services of a provider with the union of their instances' tags. The namespace is empty for provider consul.
+    pub fn service_stubs(&self, provider: Provider, namespace: &str) -> Vec<ServiceRegistrationStub> {
+        let keys = self.service_keys().filter(|key| key.provider == provider && key.namespace == *namespace);
+        keys.map(|key| {
+            let tags: BTreeSet<&Text> = self.services.named(key).flat_map(|row| &row.common.tags).collect();
+            let name = self.services.named(key).next().map_or(&key.name, |row| &row.common.name);
+            ServiceRegistrationStub {
+                service_name: name.to_string(),
+                tags: tags.into_iter().map(ToString::to_string).collect(),
+            }
+        })
+        .collect()
+    }
+
+    fn fill_service(&self, key: &ServiceKey, value: &mut DataValue) {
+        value.instances = self.service_instances(key).map(Arc::new).collect();
+        let nodes: BTreeSet<NodeId> = value.instances.iter().map(|instance| instance.node_id).collect();
+        value.nodes = nodes.into_iter().filter_map(|id| self.node(id)).map(|node| catalog_node(node)).collect();
+    }
+
+    /// A host that was set up again has the name of its dead predecessor, so a live node is preferred.
+    fn node_named(&self, name: &str) -> Option<&Arc<Node>> {
+        name.parse().ok().and_then(|id| self.node(id)).or_else(|| {
+            let named = self.nodes().filter(|node| node.name.eq_ignore_ascii_case(name));
+            named.max_by_key(|node| (is_alive(node), node.create_index))
+        })
+    }
+}
+
+fn is_alive(node: &Node) -> bool {
+    !matches!(node.status, NodeStatus::Down | NodeStatus::Disconnected)
+}
+
+/// A node as the catalog shows it.
+pub fn catalog_node(node: &Node) -> CatalogNode {
+    let advertised = node.http_addr.parse::<SocketAddr>().ok().map(|address| address.ip());
+    let address = match advertised.filter(|address| !address.is_unspecified()) {
+        Some(address) => address.to_string().into(),
+        None => node.attributes.get("unique.network.ip-address").cloned().unwrap_or_default(),
+    };
+    CatalogNode {
+        id: node.id,
+        name: node.name.clone(),
+        address,
+        datacenter: node.datacenter.clone(),
+        meta: node.meta.clone(),
+        alive: is_alive(node),
+    }
+}

@@ -1,0 +1,100 @@
+//! CSI volumes with their claims. Plugins are not stored: `view` computes them from nodes and jobs.
+
+use std::sync::Arc;
+
+use nomadd_model::{CSIInfo, CSIVolume, Node, NodeId, NodeStatus, noun};
+
+use super::by_prefix;
+use crate::claim::StoredClaim;
+use crate::key::{JobKey, Pair};
+use crate::response::Refused;
+use crate::sealed::Sealed;
+use crate::state::State;
+
+noun! {
+    /// A CSI volume as it is stored.
+    pub struct StoredCsiVolume {
+        /// The specification, without secrets and without anything that is computed.
+        pub volume: CSIVolume = "Volume",
+        pub secrets: Option<Sealed> = "Secrets",
+        /// Its plugin was asked to delete it, so it takes no claim.
+        pub deleting: bool = "Deleting",
+        /// The oldest comes first.
+        pub claims: Vec<StoredClaim> = "Claims",
+    }
+}
+
+impl StoredCsiVolume {
+    pub(crate) fn key(&self) -> JobKey {
+        JobKey { namespace: (&self.volume.namespace).into(), id: (&self.volume.id).into() }
+    }
+}
+
+impl State {
+    /// A CSI volume.
+    pub fn csi_volume(&self, namespace: &str, id: &str) -> Option<&Arc<StoredCsiVolume>> {
+        self.csi_volumes.get(&Pair(namespace, id))
+    }
+    /// All CSI volumes by namespace and ID.
+    pub fn csi_volumes(&self) -> impl DoubleEndedIterator<Item = &Arc<StoredCsiVolume>> {
+        self.csi_volumes.values()
+    }
+    /// The CSI volumes of a namespace whose ID starts with a prefix.
+    pub fn csi_volumes_by_prefix(&self, namespace: &str, prefix: &str) -> impl Iterator<Item = &Arc<StoredCsiVolume>> {
+        by_prefix(&self.csi_volumes, namespace, prefix)
+    }
+    /// All claims with their volumes.
+    pub fn csi_claims(&self) -> impl Iterator<Item = (&Arc<StoredCsiVolume>, &StoredClaim)> {
+        self.csi_volumes().flat_map(|volume| volume.claims.iter().map(move |claim| (volume, claim)))
+    }
+    /// The CSI volumes that are claimed from a node.
+    pub fn csi_volumes_on(&self, node: NodeId) -> impl Iterator<Item = &Arc<StoredCsiVolume>> {
+        let from_node = self.csi_volumes_by_node.range((node, JobKey::default())..);
+        from_node.take_while(move |(other, _)| *other == node).filter_map(|(_, key)| self.csi_volumes.get(key))
+    }
+    /// The healthy controllers of a plugin on ready nodes, by node ID.
+    pub fn csi_controllers(&self, plugin: &str) -> impl Iterator<Item = (&Arc<Node>, &CSIInfo)> {
+        let ready = self.nodes().filter(|node| node.status == NodeStatus::Ready);
+        ready.filter_map(move |node| Some((node, node.csi_controller_plugins.get(plugin).filter(|info| info.healthy)?)))
+    }
+
+    pub(crate) fn insert_csi_volume(&mut self, stored: StoredCsiVolume) {
+        let key = stored.key();
+        self.csi_volumes_by_node.extend(stored.claims.iter().map(|claim| (claim.node_id, key.clone())));
+        self.csi_volumes.insert(key, Arc::new(stored));
+    }
+
+    /// Whether a specification may be registered. What the plugin derived from a volume's first one cannot change.
+    pub fn check_csi_volume(&self, new: &CSIVolume) -> Result<(), Refused> {
+        let id = &new.id;
+        let refuse = |text: String| Err(Refused::State(text.into()));
+        if id.is_empty() || new.plugin_id.is_empty() || new.requested_capabilities.is_empty() {
+            return refuse(format!("CSI volume {id:?} needs an ID, a plugin ID and at least one capability"));
+        }
+        let Some(stored) = self.csi_volume(&new.namespace, id) else { return Ok(()) };
+        if stored.deleting {
+            return refuse(format!("CSI volume {id:?} is being deleted; finish with `nomadctl volume delete {id}`"));
+        }
+        let old = &stored.volume;
+        let fixed = [
+            ("name", !new.name.is_empty() && new.name != old.name),
+            ("external ID", !new.external_id.is_empty() && new.external_id != old.external_id),
+            ("plugin ID", new.plugin_id != old.plugin_id),
+            ("parameters", new.parameters != old.parameters),
+            ("topology request", new.requested_topologies != old.requested_topologies),
+            ("snapshot ID", new.snapshot_id != old.snapshot_id),
+            ("clone ID", new.clone_id != old.clone_id),
+        ];
+        if let Some((field, _)) = fixed.into_iter().find(|(_, differs)| *differs) {
+            return refuse(format!("the {field} of CSI volume {id:?} cannot be updated"));
+        }
+        let changes_use = new.mount_options != old.mount_options
+            || old.requested_capabilities.iter().any(|capability| !new.requested_capabilities.contains(capability));
+        if changes_use && !stored.claims.is_empty() {
+            return refuse(format!(
+                "CSI volume {id:?} is in use, so its mount options cannot change and no capability can be removed"
+            ));
+        }
+        Ok(())
+    }
+}

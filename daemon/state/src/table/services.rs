@@ -1,0 +1,221 @@
+//! Service instances of both providers, by name and by allocation.
+//!
+//! The instances of a service differ in little more than their ID and address, so rows share everything else.
+
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use nomadd_model::{AllocationId, InstanceCheck, NodeId, Provider, ServiceInstance, Text, noun};
+
+use crate::state::State;
+
+/// How many neighbouring rows are searched for parts to share.
+const NEIGHBOURS: usize = 8;
+
+noun! {
+    /// Names a service. Provider consul has one catalog for all namespaces and ignores case.
+    #[derive(Eq, PartialOrd, Ord, Hash)]
+    pub struct ServiceKey {
+        pub provider: Provider = "Provider",
+        /// Empty for provider consul.
+        pub namespace: Text = "Namespace",
+        pub name: Text = "Name",
+    }
+}
+
+impl ServiceKey {
+    /// A service of provider nomad.
+    pub fn nomad(namespace: &str, name: &str) -> Self {
+        Self { provider: Provider::Nomad, namespace: namespace.into(), name: name.into() }
+    }
+
+    /// A service of provider consul.
+    pub fn consul(name: &str) -> Self {
+        Self { provider: Provider::Consul, namespace: Text::default(), name: name.to_ascii_lowercase().into() }
+    }
+
+    /// The service that an instance belongs to.
+    pub fn of(instance: &ServiceInstance) -> Self {
+        match instance.provider {
+            Provider::Nomad => Self::nomad(&instance.namespace, &instance.name),
+            Provider::Consul => Self::consul(&instance.name),
+        }
+    }
+}
+
+/// One stored instance.
+#[derive(Debug, PartialEq)]
+pub(crate) struct ServiceRow {
+    pub(crate) key: Arc<ServiceKey>,
+    /// The fields that have no place of their own below; the others are zero in it.
+    pub(crate) common: Arc<ServiceInstance>,
+    pub(crate) id: Text,
+    pub(crate) alloc_id: AllocationId,
+    node_id: NodeId,
+    address: Text,
+    port: u16,
+    checks: Arc<[InstanceCheck]>,
+    create_index: u64,
+    modify_index: u64,
+}
+
+impl ServiceRow {
+    pub(crate) fn instance(&self) -> ServiceInstance {
+        ServiceInstance {
+            id: self.id.clone(),
+            alloc_id: self.alloc_id,
+            node_id: self.node_id,
+            address: self.address.clone(),
+            port: self.port,
+            checks: self.checks.to_vec(),
+            create_index: self.create_index,
+            modify_index: self.modify_index,
+            ..(*self.common).clone()
+        }
+    }
+
+    fn position(&self) -> Position {
+        (self.key.clone(), self.alloc_id, self.id.clone())
+    }
+}
+
+/// The allocation is part of it, so that no client can replace an instance of another allocation.
+type Position = (Arc<ServiceKey>, AllocationId, Text);
+
+/// The registry.
+#[derive(Clone, Default, PartialEq)]
+pub(crate) struct ServiceTable {
+    /// Every name that has instances, with the index of its last change.
+    pub(crate) names: OrdMap<Arc<ServiceKey>, u64>,
+    /// The index at which a name last lost its last instance. It stands for all names without instances.
+    pub(crate) removed_index: u64,
+    pub(crate) rows: OrdMap<Position, Arc<ServiceRow>>,
+    /// The rows of each allocation, in the order of `rows`.
+    pub(crate) by_allocation: OrdMap<AllocationId, Arc<[Arc<ServiceRow>]>>,
+}
+
+impl ServiceTable {
+    pub(crate) fn named<'a>(&'a self, key: &ServiceKey) -> impl Iterator<Item = &'a Arc<ServiceRow>> + use<'a> {
+        self.names.get_key_value(key).into_iter().flat_map(|(key, _)| {
+            let rows = self.rows.range((key.clone(), AllocationId::NONE, Text::default())..);
+            rows.map(|(_, row)| row).take_while(move |row| row.key == *key)
+        })
+    }
+
+    pub(crate) fn of_allocation(&self, id: AllocationId) -> &[Arc<ServiceRow>] {
+        self.by_allocation.get(&id).map_or(&[], |rows| rows)
+    }
+
+    /// Stores an instance in place of the one with the same name, allocation and ID. The caller sets the name's index.
+    pub(crate) fn insert(&mut self, instance: ServiceInstance) -> Arc<ServiceKey> {
+        let row = Arc::new(self.compact(instance));
+        if !self.names.contains_key(&row.key) {
+            self.names.insert(row.key.clone(), 0);
+        }
+        let others = self.of_allocation(row.alloc_id).iter().filter(|old| (&old.key, &old.id) != (&row.key, &row.id));
+        let mut rows: Vec<_> = others.chain([&row]).cloned().collect();
+        rows.sort_by(|left, right| (&left.key, &left.id).cmp(&(&right.key, &right.id)));
+        self.by_allocation.insert(row.alloc_id, rows.into());
+        self.rows.insert(row.position(), row.clone());
+        row.key.clone()
+    }
+
+    pub(crate) fn remove(&mut self, row: &Arc<ServiceRow>) {
+        self.rows.remove(&row.position());
+        let rest: Vec<_> =
+            self.of_allocation(row.alloc_id).iter().filter(|other| !Arc::ptr_eq(other, row)).cloned().collect();
+        match rest.is_empty() {
+            true => self.by_allocation.remove(&row.alloc_id),
+            false => self.by_allocation.insert(row.alloc_id, rest.into()),
+        };
+    }
+
+    /// Records a change of a name, and forgets the name once it has no instances.
+    pub(crate) fn mark_changed(&mut self, key: &ServiceKey, index: u64) {
+        if self.named(key).next().is_none() {
+            self.names.remove(key);
+            self.removed_index = index;
+        } else if let Some(changed) = self.names.get_mut(key) {
+            *changed = index;
+        }
+    }
+
+    fn compact(&self, mut instance: ServiceInstance) -> ServiceRow {
+        use std::mem::take;
+        let key = ServiceKey::of(&instance);
+        let key = self.names.get_key_value(&key).map_or_else(|| Arc::new(key), |(known, _)| known.clone());
+        let neighbours: Vec<_> = self.named(&key).take(NEIGHBOURS).collect();
+        let mut checks = take(&mut instance.checks);
+        if let Some(first) = neighbours.first() {
+            for (check, known) in checks.iter_mut().zip(first.checks.iter()) {
+                share(&mut check.name, &known.name);
+                share(&mut check.kind, &known.kind);
+                share(&mut check.output, &known.output);
+            }
+            instance.tags.iter_mut().zip(&first.common.tags).for_each(|(tag, known)| share(tag, known));
+            share(&mut instance.namespace, &first.common.namespace);
+            share(&mut instance.job_id, &first.common.job_id);
+            share(&mut instance.datacenter, &first.common.datacenter);
+        }
+        share(&mut instance.name, &key.name);
+        instance.tags.shrink_to_fit();
+        let same_checks = neighbours.iter().find(|row| *row.checks == *checks);
+        ServiceRow {
+            key,
+            id: take(&mut instance.id),
+            alloc_id: take(&mut instance.alloc_id),
+            node_id: take(&mut instance.node_id),
+            address: take(&mut instance.address),
+            port: take(&mut instance.port),
+            checks: same_checks.map_or_else(|| checks.into(), |row| row.checks.clone()),
+            create_index: take(&mut instance.create_index),
+            modify_index: take(&mut instance.modify_index),
+            common: match neighbours.iter().find(|row| *row.common == instance) {
+                Some(row) => row.common.clone(),
+                None => Arc::new(instance),
+            },
+        }
+    }
+}
+
+fn share(text: &mut Text, known: &Text) {
+    if text == known {
+        *text = known.clone();
+    }
+}
+
+impl State {
+    /// The instances of a service, by allocation and ID.
+    pub fn service_instances<'a>(&'a self, key: &ServiceKey) -> impl Iterator<Item = ServiceInstance> + use<'a> {
+        self.services.named(key).map(|row| row.instance())
+    }
+    /// An index that rises with every change of a service's instances or of their nodes, removals included.
+    pub fn service_index(&self, key: &ServiceKey) -> u64 {
+        let changed = self.services.names.get(key).copied().unwrap_or(self.services.removed_index);
+        changed.max(self.oldest_table_index())
+    }
+    /// All services that have instances, by provider, namespace and name.
+    pub fn service_keys(&self) -> impl Iterator<Item = &ServiceKey> {
+        self.services.names.keys().map(|key| &**key)
+    }
+    /// All instances, in the order of their services.
+    pub fn services(&self) -> impl Iterator<Item = ServiceInstance> {
+        self.services.rows.values().map(|row| row.instance())
+    }
+    /// The instances of both providers whose job is in a namespace.
+    pub fn services_in(&self, namespace: &str) -> impl Iterator<Item = ServiceInstance> {
+        self.services.rows.values().filter(move |row| row.common.namespace == *namespace).map(|row| row.instance())
+    }
+    /// The instances of an allocation.
+    pub fn services_of_allocation(&self, id: AllocationId) -> impl Iterator<Item = ServiceInstance> {
+        self.services.of_allocation(id).iter().map(|row| row.instance())
+    }
+    /// The instances on a node.
+    pub fn services_of_node(&self, node: NodeId) -> impl Iterator<Item = ServiceInstance> {
+        self.allocations_by_node(node).flat_map(|allocation| self.services_of_allocation(allocation.id))
+    }
+    /// How many instances there are.
+    pub fn service_count(&self) -> usize {
+        self.services.rows.len()
+    }
+}
