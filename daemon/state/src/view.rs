@@ -42,6 +42,8 @@ impl StoredCsiVolume {
     fn with_plugin(&self, plugin: Option<&CSIPlugin>) -> CSIVolume {
         let mut volume = self.public();
         if let Some(plugin) = plugin {
+            volume.provider.clone_from(&plugin.provider);
+            volume.provider_version.clone_from(&plugin.version);
             volume.controller_required = plugin.controller_required;
             volume.controllers_expected = plugin.controllers_expected;
             volume.controllers_healthy = plugin.controllers_healthy;
@@ -95,6 +97,10 @@ impl State {
                     let plugin = entry(&mut plugins, id, node.create_index, node.modify_index);
                     let healthy = info.healthy && node.status == NodeStatus::Ready;
                     plugin.controller_required |= info.requires_controller_plugin;
+                    if !info.provider.is_empty() {
+                        plugin.provider.clone_from(&info.provider);
+                        plugin.version.clone_from(&info.provider_version);
+                    }
                     let (instances, count) = match is_controller {
                         true => (&mut plugin.controllers, &mut plugin.controllers_healthy),
                         false => (&mut plugin.nodes, &mut plugin.nodes_healthy),
