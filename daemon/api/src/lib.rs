@@ -6,15 +6,23 @@
 mod address;
 mod basic;
 mod client;
+mod csi;
 mod error;
 mod exec;
+mod host_volumes;
+mod keyring;
+mod list;
+mod services;
 mod stream;
 mod tls;
+mod variables;
 
 pub use address::{Address, AddressError};
 pub use basic::BasicAuth;
 pub use client::{Answer, Client, Meta, Request, segment};
 pub use error::ApiError;
 pub use exec::{ExecData, ExecInput, ExecOutput, ExecReceiver, ExecResult, ExecSender, ExecSession, ExecSize};
+pub use list::ListOptions;
 pub use stream::{Frames, Lines};
 pub use tls::{Tls, TlsError, TlsSettings, Verification};
+pub use variables::Checked;

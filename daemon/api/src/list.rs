@@ -1,0 +1,50 @@
+//! What the typed methods share: options of lists, and answers without their headers.
+
+use serde::de::{DeserializeOwned, IgnoredAny};
+
+use crate::{Answer, ApiError, Client, Request};
+
+/// Which part of a list is wanted. Empty values select everything.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ListOptions {
+    /// Only entries whose ID or path begins with this.
+    pub prefix: String,
+    /// Only entries for which this expression is true.
+    pub filter: String,
+    /// The size of a page.
+    pub per_page: Option<u64>,
+    /// Where the page begins: `Meta::next_token` of the previous one.
+    pub next_token: String,
+}
+
+impl ListOptions {
+    pub(crate) fn apply(&self, request: Request) -> Request {
+        request
+            .query("prefix", &self.prefix)
+            .query("filter", &self.filter)
+            .query("per_page", self.per_page.map(|count| count.to_string()).unwrap_or_default())
+            .query("next_token", &self.next_token)
+    }
+}
+
+/// The value of a parameter that is sent only when it is true.
+pub(crate) fn switch(on: bool) -> &'static str {
+    if on { "true" } else { "" }
+}
+
+impl Client {
+    pub(crate) async fn value<T: DeserializeOwned>(&self, request: Request) -> Result<T, ApiError> {
+        Ok(self.call(request).await?.value)
+    }
+
+    /// Reads a list; `null` is an empty one.
+    pub(crate) async fn list<T: DeserializeOwned>(&self, request: Request) -> Result<Answer<Vec<T>>, ApiError> {
+        let Answer { value, meta } = self.call::<Option<Vec<T>>>(request).await?;
+        Ok(Answer { value: value.unwrap_or_default(), meta })
+    }
+
+    /// Sends a request whose answer says nothing but that it succeeded.
+    pub(crate) async fn execute(&self, request: Request) -> Result<(), ApiError> {
+        self.value::<IgnoredAny>(request).await.map(drop)
+    }
+}
