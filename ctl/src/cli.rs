@@ -122,7 +122,7 @@ fn is_long(flag: &str) -> bool {
     name.len() > 1 && name.starts_with(|c: char| c.is_ascii_lowercase())
 }
 
-/// Where the words begin that are another program's: after the allocation of `alloc exec` and `exec`.
+/// Where the words begin that are another program's: after the allocation of `alloc exec` and `exec`, and the path of `var lock`.
 fn command_of_exec(arguments: &[String]) -> Option<usize> {
     /// Flags that take the next word.
     const WITH_VALUE: &[&str] = &[
@@ -138,6 +138,10 @@ fn command_of_exec(arguments: &[String]) -> Option<usize> {
         "task",
         "group",
         "e",
+        "ttl",
+        "delay",
+        "backoff",
+        "max-retry",
     ];
     let word = |at: usize| arguments.get(at).map(String::as_str);
     // The first word from there on that is no flag: flags may stand before each of them.
@@ -148,11 +152,12 @@ fn command_of_exec(arguments: &[String]) -> Option<usize> {
         Some(at)
     };
     let mut at = after_flags(1)?;
-    if word(at) == Some("alloc") {
+    let command = if word(at) == Some("var") { "lock" } else { "exec" };
+    if matches!(word(at), Some("alloc" | "var")) {
         at = after_flags(at + 1)?;
     }
-    let allocation = after_flags(at + 1).filter(|_| word(at) == Some("exec"))?;
-    Some(allocation + 1)
+    let subject = after_flags(at + 1).filter(|_| word(at) == Some(command))?;
+    Some(subject + 1)
 }
 
 /// Help and version go to standard output with 0; everything else is a wrong use with 1, an unknown command 127.
@@ -208,13 +213,9 @@ fn suggest(error: &mut clap::Error, arguments: &[String]) {
 fn lacking(group: &str) -> Option<&'static str> {
     match group {
         "acl" => Some("ACLs"),
-        "plugin" => Some("CSI plugins"),
         "quota" => Some("quotas"),
         "recommendation" => Some("recommendations"),
         "sentinel" => Some("Sentinel policies"),
-        "service" => Some("service registry"),
-        "var" => Some("variables"),
-        "volume" => Some("volumes"),
         _ => None,
     }
 }
@@ -234,6 +235,14 @@ mod tests {
             let got = doubled(words.iter().map(|word| (*word).to_owned()).collect());
             assert!(got[1].starts_with("--") && got.ends_with(&["ls".to_owned(), "-la".to_owned()]), "{got:?}");
         }
+    }
+
+    #[test]
+    fn words_of_the_command_under_a_lock_stay_as_they_are() {
+        let words = ["nomad", "var", "lock", "-ttl", "20s", "-shell=false", "app/lock", "find", "-name", "-verbose"];
+        let got = doubled(words.map(str::to_owned).to_vec());
+        assert_eq!(got[3..], ["--ttl", "20s", "--shell=false", "app/lock", "find", "-name", "-verbose"]);
+        assert!(format!("{:?}", parse(got).unwrap()).contains(r#"["app/lock", "find", "-name", "-verbose"]"#));
     }
 
     #[test]

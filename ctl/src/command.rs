@@ -22,14 +22,19 @@ pub mod namespace;
 pub mod node;
 pub mod old;
 pub mod operator;
+pub mod page;
+pub mod plugin;
 pub mod scaling;
 pub mod server;
+pub mod service;
 pub mod status;
 pub mod system;
 pub mod template;
 pub mod tls;
 pub mod ui;
+pub mod var;
 pub mod version;
+pub mod volume;
 
 use clap::Subcommand;
 
@@ -74,12 +79,18 @@ pub enum Command {
     /// Run the cluster: raft, scheduler, snapshots, keys, any API call
     #[command(subcommand)]
     Operator(operator::Operator),
+    /// Show CSI plugins
+    #[command(subcommand)]
+    Plugin(plugin::Plugin),
     /// Look at what jobs allow autoscalers
     #[command(subcommand)]
     Scaling(scaling::Scaling),
     /// Look at servers and change them
     #[command(subcommand)]
     Server(server::Server),
+    /// Show registered services and their health
+    #[command(subcommand)]
+    Service(service::Service),
     /// Show all jobs, or whatever an id means
     Status(status::Args),
     /// Collect garbage and count anew
@@ -93,8 +104,14 @@ pub enum Command {
     Tls(tls::Tls),
     /// Print the address of the web UI
     Ui(ui::Args),
+    /// Store, read and lock encrypted variables
+    #[command(subcommand)]
+    Var(var::Var),
     /// Print the versions of this program and of Nomad's interface
     Version(version::Args),
+    /// Manage CSI volumes and dynamic host volumes
+    #[command(subcommand)]
+    Volume(volume::Volume),
     /// Write shell completions to standard output
     #[command(hide = true)]
     Completions(completions::Args),
@@ -133,13 +150,17 @@ impl Command {
             Self::Namespace(command) => command.run(context).await,
             Self::Node(command) => command.run(context).await,
             Self::Operator(command) => command.run(context).await,
+            Self::Plugin(command) => command.run(context).await,
             Self::Scaling(command) => command.run(context).await,
             Self::Server(command) => command.run(context).await,
+            Self::Service(command) => command.run(context).await,
             Self::Status(args) => status::run(args, context).await,
             Self::System(command) => command.run(context).await,
             Self::Template(command) => command.run(context).await,
             Self::Tls(command) => command.run(context).await,
             Self::Ui(args) => ui::run(args, context).await,
+            Self::Var(command) => command.run(context).await,
+            Self::Volume(command) => command.run(context).await,
             Self::Version(args) => version::run(args, context).await,
             Self::Completions(args) => completions::run(args),
             Self::Man(args) => man::run(args),

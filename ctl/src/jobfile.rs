@@ -117,7 +117,10 @@ fn content(path: &str) -> Result<String, String> {
         let file = std::fs::File::open(&whole).map_err(open)?;
         file.take(limit).read_to_end(&mut bytes).map_err(open)?;
     }
-    String::from_utf8(bytes).map_err(|error| format!("not UTF-8 at byte {}", error.utf8_error().valid_up_to()))
+    if bytes.len() > SIZE_LIMIT {
+        return Err(format!("the file is too large; at most {SIZE_LIMIT} bytes are read"));
+    }
+    nomadd_hcl::decode(&bytes).map_err(|error| error.to_string())
 }
 
 fn from_json(text: String) -> Result<JobFile, String> {

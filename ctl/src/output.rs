@@ -42,6 +42,17 @@ impl Output {
         self.json || self.template.is_some() || !matches!(self.format, None | Some(Format::Table))
     }
 
+    /// Prints a typed answer in the wanted form. Returns false, and prints nothing, when the text for people is wanted.
+    pub fn print(&self, answer: &impl serde::Serialize) -> Result<bool, Failure> {
+        if !self.is_raw() {
+            return Ok(false);
+        }
+        let value = serde_json::to_value(answer)
+            .map_err(|error| Failure::new(format!("Error formatting the data: {error}")))?;
+        print!("{}", self.render(&value)?.unwrap_or_default());
+        Ok(true)
+    }
+
     /// As `render`, for an answer that is a noun or a list of it: with every field that it has.
     pub fn render_noun(&self, value: &Value, complete: Complete) -> Result<Option<String>, Failure> {
         if !self.is_raw() {

@@ -1,31 +1,22 @@
-//! Small files that describe one thing (a namespace, a node pool): HCL or JSON, from a file or standard input.
+//! Small files that describe one thing (a namespace, a node pool, a volume, a variable): HCL or JSON, from a file or standard input.
 //!
-//! A key that is not known is an error with its place, and the key that may have been meant. Called by `namespace apply` and
-//! `node pool apply`; job files have `jobfile`.
+//! A key that is not known is an error with its place, and the key that may have been meant. Job files have `jobfile`.
+
+mod file;
 
 use std::collections::BTreeMap;
-use std::io::Read as _;
 
-use nomadd_config::Place;
-use nomadd_config::tree::{self, Entry, Node};
+use nomadd_hcl::data::{self, Entry, Node, Numbers, Place};
 
 use crate::failure::Failure;
-
-/// The name of standard input in errors.
-const STDIN: &str = "<stdin>";
-
-/// The text of a file, or of standard input for `-`; with the name for errors.
-pub fn read(name: &str) -> std::io::Result<(String, String)> {
-    if name != "-" {
-        return Ok((name.to_owned(), std::fs::read_to_string(name)?));
-    }
-    let mut text = String::new();
-    std::io::stdin().take(tree::MAX_FILE as u64 + 1).read_to_string(&mut text)?;
-    Ok((STDIN.to_owned(), text))
-}
+use crate::text;
+pub use file::{Syntax, read, read_spec, write_private};
 
 /// The keys of a block that are not yet taken.
 pub struct Fields {
+    /// Where the block begins.
+    place: Place,
+    numbers: Numbers,
     entries: BTreeMap<String, Entry>,
     known: Vec<&'static str>,
 }
@@ -37,12 +28,36 @@ fn wrong(place: &Place, sentence: impl std::fmt::Display) -> Failure {
 impl Fields {
     /// The keys of a file.
     pub fn parse(name: &str, text: &str) -> Result<Self, Failure> {
-        let entries = tree::parse(name, text).map_err(|problem| wrong(&problem.place, problem.sentence))?;
-        Ok(Self::of(entries))
+        Self::parse_with(name, text, Numbers::AsValues)
     }
 
-    fn of(entries: BTreeMap<String, Entry>) -> Self {
-        Self { entries, known: Vec::new() }
+    /// The same with unquoted numbers read as the text that they are written with.
+    pub fn parse_exact(name: &str, text: &str) -> Result<Self, Failure> {
+        Self::parse_with(name, text, Numbers::AsWritten)
+    }
+
+    fn parse_with(name: &str, text: &str, numbers: Numbers) -> Result<Self, Failure> {
+        let entries =
+            data::parse_with(name, text, numbers).map_err(|problem| wrong(&problem.place, problem.sentence))?;
+        Ok(Self { place: Place { file: name.to_owned(), ..Place::default() }, numbers, entries, known: Vec::new() })
+    }
+
+    /// Also accepts the API's spelling of keys, such as `ModifyIndex` for `modify_index`.
+    pub fn with_api_names(mut self) -> Self {
+        for key in self.entries.keys().cloned().collect::<Vec<_>>() {
+            let renamed = snake_case(&key);
+            // A file with both spellings keeps the second, which `finish` then refuses.
+            if !self.entries.contains_key(&renamed)
+                && let Some(entry) = self.entries.remove(&key)
+            {
+                self.entries.insert(renamed, entry);
+            }
+        }
+        self
+    }
+
+    fn inner(&self, (place, entries): (Place, BTreeMap<String, Entry>)) -> Self {
+        Self { place, numbers: self.numbers, entries, known: Vec::new() }
     }
 
     fn take(&mut self, key: &'static str) -> Option<Entry> {
@@ -57,6 +72,33 @@ impl Fields {
             Node::Text(text) => Ok(Some(text)),
             other => Err(wrong(&entry.place, format!("{key} must be a text, not {}", other.word()))),
         }
+    }
+
+    /// A text, or true or false as a text.
+    pub fn scalar(&mut self, key: &'static str) -> Result<Option<String>, Failure> {
+        match self.entries.get(key).map(|entry| &entry.node) {
+            Some(Node::Bool(_)) => Ok(self.flag(key)?.map(|flag| flag.to_string())),
+            _ => self.text(key),
+        }
+    }
+
+    /// A text that `parse` understands; `expected` describes such texts.
+    pub fn parsed<T>(
+        &mut self,
+        key: &'static str,
+        expected: &str,
+        parse: impl FnOnce(&str) -> Option<T>,
+    ) -> Result<Option<T>, Failure> {
+        let Some(entry) = self.take(key) else { return Ok(None) };
+        let value = if let Node::Text(text) = &entry.node { parse(text) } else { None };
+        value
+            .map(Some)
+            .ok_or_else(|| wrong(&entry.place, format!("{key} must be {expected}, not {}", entry.node.shown())))
+    }
+
+    /// One of a few words.
+    pub fn choice(&mut self, key: &'static str, words: &[&str]) -> Result<Option<String>, Failure> {
+        self.parsed(key, &format!("one of {}", words.join(", ")), |text| words.contains(&text).then(|| text.to_owned()))
     }
 
     /// True or false.
@@ -104,6 +146,9 @@ impl Fields {
         for (name, value) in block {
             let text = match value.node {
                 Node::Text(text) => text,
+                Node::Number(_) if self.numbers == Numbers::AsWritten => {
+                    return Err(wrong(&place, format!("{key}.{name} must be in quotes, or it may lose digits")));
+                }
                 Node::Number(number) => number.to_string(),
                 Node::Bool(flag) => flag.to_string(),
                 other => return Err(wrong(&place, format!("{key}.{name} must be a text, not {}", other.word()))),
@@ -116,7 +161,16 @@ impl Fields {
     /// A block with keys of its own.
     pub fn block(&mut self, key: &'static str) -> Result<Option<Self>, Failure> {
         let Some(entry) = self.take(key) else { return Ok(None) };
-        Ok(Some(Self::of(one_block(key, entry)?.1)))
+        Ok(Some(self.inner(one_block(key, entry)?)))
+    }
+
+    /// A block that may be repeated.
+    pub fn blocks(&mut self, key: &'static str) -> Result<Vec<Self>, Failure> {
+        let entries = match self.take(key) {
+            Some(Entry { node: Node::List(items), .. }) => items,
+            other => Vec::from_iter(other),
+        };
+        entries.into_iter().map(|entry| Ok(self.inner(one_block(key, entry)?))).collect()
     }
 
     /// A block with one label: the label and its keys.
@@ -124,22 +178,51 @@ impl Fields {
         let Some(entry) = self.take(key) else { return Ok(None) };
         let (place, mut block) = one_block(key, entry)?;
         match (block.pop_first(), block.is_empty()) {
-            (Some((label, inner)), true) => {
-                let (_, keys) = one_block(key, inner)?;
-                Ok(Some((label, Self::of(keys))))
-            }
+            (Some((label, inner)), true) => Ok(Some((label, self.inner(one_block(key, inner)?)))),
             (None, _) => Err(wrong(&place, format!("{key} needs a name: {key} \"NAME\" {{ … }}"))),
             (_, false) => Err(wrong(&place, format!("only one {key} may stand in a file"))),
+        }
+    }
+
+    /// The failure for a required key that is absent. If it is only misspelt, that is what is reported.
+    pub fn missing(&self, key: &str, hint: &str) -> Failure {
+        match self
+            .entries
+            .iter()
+            .find(|(typed, _)| text::closest(&typed.to_lowercase(), [key]).is_some() && close(key, typed))
+        {
+            Some((typed, entry)) => wrong(&entry.place, format!("{typed:?} is not known here; did you mean {key:?}?")),
+            None => wrong(&self.place, format!("{key} is missing: {hint}")),
         }
     }
 
     /// Refuses what was not taken.
     pub fn finish(self) -> Result<(), Failure> {
         let Some((key, entry)) = self.entries.first_key_value() else { return Ok(()) };
-        let near = self.known.iter().find(|known| close(known, key));
-        let hint = near.map(|known| format!("; did you mean {known:?}?")).unwrap_or_default();
+        let known = || self.known.iter().copied();
+        let near = text::closest(&snake_case(key), known())
+            .or_else(|| known().find(|known| close(known, key)))
+            .or_else(|| known().find(|known| key.len() > 3 && known.starts_with(key.as_str())));
+        let hint = match near {
+            Some(known) => format!("; did you mean {known:?}?"),
+            None => format!("; the keys are {}", self.known.join(", ")),
+        };
         Err(wrong(&entry.place, format!("{key:?} is not known here{hint}")))
     }
+}
+
+/// `ModifyIndex` as `modify_index`.
+fn snake_case(key: &str) -> String {
+    let mut out = String::new();
+    let mut after_lowercase = false;
+    for c in key.chars() {
+        if c.is_ascii_uppercase() && after_lowercase {
+            out.push('_');
+        }
+        after_lowercase = c.is_ascii_lowercase();
+        out.push(c.to_ascii_lowercase());
+    }
+    out
 }
 
 fn one_block(key: &str, entry: Entry) -> Result<(Place, BTreeMap<String, Entry>), Failure> {

@@ -3,6 +3,8 @@
 //! A list's columns are padded to their widest cell and separated by two spaces; the last is not padded. A block's keys are
 //! padded to the longest key of that block.
 
+use crate::text::printable;
+
 /// Rows with a header: `Title Case` words, two spaces between columns.
 #[derive(Clone, Debug, Default)]
 pub struct Table {
@@ -17,6 +19,12 @@ impl Table {
     /// Adds a row; an empty cell stays empty.
     pub fn row<T: ToString>(&mut self, cells: impl IntoIterator<Item = T>) {
         self.rows.push(cells.into_iter().map(|cell| cell.to_string()).collect());
+    }
+    /// Escapes the control characters of all cells, for a table that shows users' text.
+    #[must_use]
+    pub fn escaped(mut self) -> Self {
+        self.rows.iter_mut().flatten().for_each(|cell| *cell = printable(cell));
+        self
     }
     /// Whether there is only the header.
     pub fn is_empty(&self) -> bool {
@@ -65,6 +73,11 @@ impl Block {
     pub fn put(&mut self, key: &str, value: impl ToString) {
         let value = value.to_string();
         self.rows.push((key.to_owned(), if value.is_empty() { "<none>".to_owned() } else { value }));
+    }
+    /// Escapes the control characters of all keys and values, for a block that shows users' text.
+    #[must_use]
+    pub fn escaped(self) -> Self {
+        Self { rows: self.rows.iter().map(|(key, value)| (printable(key), printable(value))).collect() }
     }
     /// The text without a line end at the end.
     pub fn text(&self) -> String {

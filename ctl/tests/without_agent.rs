@@ -163,9 +163,9 @@ fn wrong_uses_have_the_exit_codes_of_the_real_program() {
     assert_eq!(code(&["job", "run", "-help"]), 0);
     let format = run(folder.path(), &["fmt", "-check", "-list=true", "web.nomad.hcl"], "");
     assert!(format.code == 1 && format.err.contains("fmt is not there yet; no file was changed"), "{}", format.err);
-    for words in [&["var", "get", "-item", "key", "app"][..], &["-namespace=a", "var", "-help"]] {
+    for words in [&["quota", "inspect", "-t", "key", "app"][..], &["-namespace=a", "quota", "-help"]] {
         let lacking = run(folder.path(), words, "");
-        let told = "nomadctl var is not there yet: this build has no variables\n";
+        let told = "nomadctl quota is not there yet: this build has no quotas\n";
         assert_eq!((lacking.err.as_str(), lacking.code), (told, 1), "{words:?}");
     }
     let check = run(folder.path(), &["check"], "");

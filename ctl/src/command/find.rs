@@ -96,6 +96,19 @@ pub async fn scaling_policy(context: &Context, prefix: &str, length: Length) -> 
     )
 }
 
+/// The exact match among what a prefix found, or else the only match.
+pub fn exact_or_only<T>(
+    mut found: Vec<T>,
+    is_exact: impl Fn(&T) -> bool,
+    none: impl FnOnce() -> String,
+    many: impl FnOnce(&[T]) -> String,
+) -> Result<T, Failure> {
+    if found.iter().any(&is_exact) {
+        found.retain(is_exact);
+    }
+    only(found, none, many)
+}
+
 fn only<T>(found: Vec<T>, none: impl FnOnce() -> String, many: impl FnOnce(&[T]) -> String) -> Result<T, Failure> {
     if found.len() > 1 {
         return Err(Failure::new(many(&found)));

@@ -1,9 +1,9 @@
-//! `status`: all jobs, or the one job, allocation, node, evaluation or deployment that an id's beginning means.
+//! `status`: all jobs, or the one job, allocation, node, volume or other object that an id's beginning means.
 
 use nomadd_api::{ApiError, Request};
 use nomadd_model::{SearchRequest, SearchResponse};
 
-use super::{alloc, arguments, deployment, eval, job, namespace, node};
+use super::{alloc, arguments, deployment, eval, job, namespace, node, plugin, volume};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::Output;
@@ -30,7 +30,13 @@ const KINDS: &[(&str, &str)] = &[
     ("deployment", "Deployments"),
     ("namespaces", "Namespaces"),
     ("node_pools", "Node Pools"),
+    ("plugins", "Plugins"),
+    ("volumes", "Volumes"),
+    ("host_volumes", "Host Volumes"),
 ];
+
+/// Kinds that are often named after their job, which then wins.
+const NAMED_AFTER_JOBS: [&str; 3] = ["plugins", "volumes", "host_volumes"];
 
 /// Shows it.
 pub async fn run(args: Args, context: Context) -> Outcome {
@@ -48,6 +54,9 @@ pub async fn run(args: Args, context: Context) -> Outcome {
         "evals" => eval::status::of(id, args.verbose, args.output, &context).await,
         "deployment" => deployment::status::of(id, args.verbose, args.output, &context).await,
         "namespaces" => namespace::status_of(id, args.output, &context).await,
+        "plugins" => plugin::status_of(id, args.verbose, args.output, &context).await,
+        "volumes" => volume::status::of(volume::Kind::Csi, id, args.verbose, args.output, &context).await,
+        "host_volumes" => volume::status::of(volume::Kind::Host, id, args.verbose, args.output, &context).await,
         _ => node::pool::info_of(id, args.output, &context).await,
     }
 }
@@ -60,6 +69,7 @@ fn choose<'a>(found: &'a SearchResponse, id: &str) -> Result<&'a str, Failure> {
     match (matched.as_slice(), exact.as_slice()) {
         ([], _) => Err(Failure::new(format!("Unable to resolve ID: {id:?}"))),
         (_, [(kind, _)]) => Ok(kind),
+        (_, [("jobs", _), others @ ..]) if others.iter().all(|(kind, _)| NAMED_AFTER_JOBS.contains(kind)) => Ok("jobs"),
         ([(kind, _)], _) if of(kind).len() == 1 => Ok(kind),
         (many, _) => {
             let mut text = format!("Multiple matches found for id {id:?}\n");
@@ -67,7 +77,7 @@ fn choose<'a>(found: &'a SearchResponse, id: &str) -> Result<&'a str, Failure> {
                 let ids: Vec<String> = of(kind)
                     .iter()
                     .map(|name| {
-                        if matches!(*kind, "jobs" | "namespaces" | "node_pools") {
+                        if matches!(*kind, "jobs" | "namespaces" | "node_pools" | "plugins" | "volumes") {
                             name.clone()
                         } else {
                             Length::Short.id(name)
@@ -103,6 +113,8 @@ mod tests {
     fn one_kind_is_shown_and_an_exact_id_wins() {
         assert_eq!(choose(&found(&[("jobs", &["web"]), ("allocs", &[])]), "we").unwrap(), "jobs");
         assert_eq!(choose(&found(&[("jobs", &["ab"]), ("allocs", &["ab12"])]), "ab").unwrap(), "jobs");
+        assert_eq!(choose(&found(&[("jobs", &["ceph"]), ("plugins", &["ceph"])]), "ceph").unwrap(), "jobs");
+        assert_eq!(choose(&found(&[("volumes", &["es-0"])]), "es").unwrap(), "volumes");
         let both = choose(&found(&[("jobs", &["abc"]), ("nodes", &["ab12cd34-5716"])]), "ab").unwrap_err();
         assert_eq!(both.message, "Multiple matches found for id \"ab\"\n\nJobs:\nabc\n\nNodes:\nab12cd34");
         let several = choose(&found(&[("jobs", &["web-a", "web-b"])]), "web").unwrap_err();

@@ -1,7 +1,7 @@
 //! Watching a deployment: a block at each change; on a terminal a line that moves, with the newest block below it.
 
 use std::io::Write as _;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use nomadd_api::{Answer, ApiError, Request};
 use nomadd_model::{AllocationListStub, Deployment, DeploymentStatus};
@@ -17,6 +17,8 @@ const FRAMES: &[char] = &['⠋', '⠙', '⠹', '⠸', '⠼', '⠴', '⠦', '⠧'
 const FRAME_TIME: Duration = Duration::from_millis(100);
 /// How long servers are given to begin a rollback.
 const ROLLBACK_TIME: Duration = Duration::from_secs(1);
+/// The same when the failed deployment says that one follows.
+const ANNOUNCED_ROLLBACK_TIME: Duration = Duration::from_secs(10);
 
 /// Watches a deployment to its end, and the rollback that follows a failed one. `indent` begins the line before each block.
 pub async fn deployment(
@@ -30,22 +32,30 @@ pub async fn deployment(
     loop {
         let last = one(context, &id, length, indent).await?;
         let first = *ended.get_or_insert(last.status);
-        let reverts =
-            last.status == DeploymentStatus::Failed && last.task_groups.values().any(|group| group.auto_revert);
-        if !reverts {
-            return Ok(first);
-        }
-        tokio::time::sleep(ROLLBACK_TIME).await;
-        let path = format!("/v1/job/{}/deployment", nomadd_api::segment(&last.job_id));
-        let failed = |error: &ApiError| Failure::request("reading deployment", error);
-        match retry::call::<Option<Deployment>>(context, Request::get(path), failed).await?.value {
-            Some(newest) if newest.id != last.id => {
-                println!();
-                id = newest.id.to_string();
-            }
-            _ => return Ok(first),
+        let Some(next) = rollback(context, &last).await? else { return Ok(first) };
+        println!();
+        id = next.id.to_string();
+    }
+}
+
+/// The deployment that rolls a failed one back. The servers create it a moment after the failure.
+async fn rollback(context: &Context, failed: &Deployment) -> Result<Option<Deployment>, Failure> {
+    if failed.status != DeploymentStatus::Failed || !failed.task_groups.values().any(|group| group.auto_revert) {
+        return Ok(None);
+    }
+    // Without a stable version there is no rollback, and the description says so.
+    let announced = failed.status_description.contains("- rolling back");
+    let deadline = Instant::now() + if announced { ANNOUNCED_ROLLBACK_TIME } else { ROLLBACK_TIME };
+    let request = Request::get(format!("/v1/job/{}/deployment", nomadd_api::segment(&failed.job_id)));
+    let unread = |error: &ApiError| Failure::request("reading deployment", error);
+    while Instant::now() < deadline {
+        tokio::time::sleep(FRAME_TIME).await;
+        let newest = retry::call::<Option<Deployment>>(context, request.clone(), unread).await?.value;
+        if let Some(newest) = newest.filter(|newest| newest.id != failed.id) {
+            return Ok(Some(newest));
         }
     }
+    Ok(None)
 }
 
 /// Watches one deployment to its end and returns its last form.

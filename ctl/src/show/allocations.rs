@@ -44,6 +44,13 @@ pub fn table(allocations: &[AllocationListStub], verbose: bool, now: Time) -> St
     table.text()
 }
 
+/// As `table` with the newest first, or a sentence if there are none.
+pub fn table_or_none(allocations: &[AllocationListStub], verbose: bool, now: Time) -> String {
+    let mut allocations = allocations.to_vec();
+    newest_first(&mut allocations);
+    if allocations.is_empty() { "No allocations placed".to_owned() } else { table(&allocations, verbose, now) }
+}
+
 /// Newest first, as Nomad's client orders them.
 pub fn newest_first(allocations: &mut [AllocationListStub]) {
     allocations.sort_by_key(|allocation| std::cmp::Reverse(allocation.create_index));

@@ -60,7 +60,7 @@ fn table(checks: &BTreeMap<String, AllocCheckStatus>) -> String {
             ("StatusCode", if check.status_code == 0 { String::new() } else { check.status_code.to_string() }),
             ("Mode", check.mode.clone()),
             ("Timestamp", text::local(Time(check.timestamp.saturating_mul(1_000_000_000)))),
-            ("Output", check.output.clone()),
+            ("Output", check.output.lines().map(text::printable).collect::<Vec<_>>().join("\n")),
         ];
         for (key, value) in rows.iter().filter(|(_, value)| !value.is_empty()) {
             out.push_str(&format!("\n{key:<11} =  {value}"));

@@ -22,7 +22,7 @@ pub struct Args {
 }
 
 /// What events are about, on nomadd's servers and Nomad's.
-const TOPICS: [&str; 14] = [
+const TOPICS: [&str; 15] = [
     "*",
     "ACLPolicy",
     "ACLRole",
@@ -37,6 +37,7 @@ const TOPICS: [&str; 14] = [
     "Node",
     "NodePool",
     "Service",
+    "Variable",
 ];
 
 /// Refuses a topic of which no event would ever come.
@@ -88,10 +89,15 @@ async fn follow(args: &Args, context: &Context) -> Outcome {
 /// `INDEX  TOPIC  TYPE  KEY  what matters`.
 fn text(event: &Value) -> String {
     let word = |name: &str| event[name].as_str().unwrap_or_default();
-    let thing = &event["Payload"][word("Topic")];
+    let thing = &event["Payload"][match word("Topic") {
+        "CSIVolume" | "HostVolume" => "Volume",
+        "CSIPlugin" => "Plugin",
+        topic => topic,
+    }];
     let field = |name: &str| thing[name].as_str().filter(|text| !text.is_empty());
     let mut told: Vec<String> = Vec::new();
     for (name, label) in [
+        ("ServiceName", "service"),
         ("JobID", "job"),
         ("TaskGroup", "group"),
         ("NodeName", "node"),
@@ -100,13 +106,15 @@ fn text(event: &Value) -> String {
         ("DesiredStatus", "desired"),
         ("ClientStatus", "client"),
         ("Status", "status"),
+        ("PluginID", "plugin"),
+        ("State", "state"),
         ("SchedulingEligibility", "eligibility"),
     ] {
         // The name of an allocation or job says nothing that the key and job do not.
-        if !(name == "Name" && word("Topic") != "Node")
+        if (name != "Name" || matches!(word("Topic"), "Node" | "HostVolume"))
             && let Some(text) = field(name)
         {
-            told.push(format!("{label}={text}"));
+            told.push(format!("{label}={}", crate::text::printable(text)));
         }
     }
     if event["Payload"]["Deleted"] == true {

@@ -68,6 +68,8 @@ pub struct Whole {
     pub stats: Option<HostStats>,
     /// What its running allocations use.
     pub usage: Vec<AllocResourceUsage>,
+    /// The CSI volumes that are in use on it.
+    pub csi_volumes: Vec<nomadd_model::CSIVolumeListStub>,
 }
 
 /// Shows it.
@@ -167,6 +169,12 @@ async fn one(args: &Args, prefix: &str, context: &Context) -> Outcome {
     let node: Node = serde_json::from_value(value).map_err(|error| failed(ApiError::Decode(error)))?;
     let allocations = allocations(&context.client, &id).await?;
     let mut whole = Whole { node, allocations, ..Whole::default() };
+    if !whole.node.csi_node_plugins.is_empty() {
+        match find::within(context, "*").client.csi_volumes("", &id).await {
+            Ok(volumes) => whole.csi_volumes = volumes,
+            Err(error) => eprintln!("error fetching the node's CSI volumes: {}", chain(&error)),
+        }
+    }
     if !args.short && whole.node.status != NodeStatus::Down {
         let request = Request::get("/v1/client/stats").query("node_id", &id);
         match context.client.call(request).await {

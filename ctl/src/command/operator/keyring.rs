@@ -1,14 +1,17 @@
-//! `operator root keyring`: the keys that the cluster signs and encrypts with; never the keys themselves.
+//! `operator root keyring`: the keys that the cluster signs and encrypts with. Only `export` reveals them.
+
+use std::path::Path;
 
 use clap::Subcommand;
 use nomadd_api::{ApiError, Request};
-use nomadd_model::{Duration, RootKeyMeta, Time};
+use nomadd_model::{Duration, ExportedRootKey, RootKeyMeta, Time};
 use serde_json::Value;
 
 use crate::command::arguments;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::Output;
+use crate::specfile;
 use crate::table::Table;
 use crate::text::{self, Length};
 
@@ -23,12 +26,23 @@ pub enum Root {
 /// A command about the keyring.
 #[derive(Debug, Subcommand)]
 pub enum Keyring {
+    /// Write the keys, in the clear, to a new file that only you can read
+    Export(KeyFile),
+    /// Give the servers exported keys, before restoring a snapshot of their cluster
+    Import(KeyFile),
     /// Show the keys
     List(List),
     /// Remove a key that is no longer in use
     Remove(Remove),
     /// Make a new key, which signs and encrypts from then on
     Rotate(Rotate),
+}
+
+/// Which file.
+#[derive(Debug, clap::Args)]
+pub struct KeyFile {
+    /// The file, or - for standard output or input
+    file: Vec<String>,
 }
 
 /// How.
@@ -79,11 +93,48 @@ impl Root {
     pub async fn run(self, context: Context) -> Outcome {
         let Self::Keyring(command) = self;
         match command {
+            Keyring::Export(args) => export(args, &context).await,
+            Keyring::Import(args) => import(args, &context).await,
             Keyring::List(args) => list(args, &context).await,
             Keyring::Remove(args) => remove(args, &context).await,
             Keyring::Rotate(args) => rotate(args, &context).await,
         }
     }
+}
+
+async fn export(args: KeyFile, context: &Context) -> Outcome {
+    let file = arguments::one(&args.file, "<file>", "operator root keyring export")?;
+    if file == "-" && context.terminal {
+        return Err(Failure::new("Root keys are not printed on a terminal; name a file, or pipe them into a program"));
+    }
+    let keys = context.client.export_root_keys().await.map_err(failed)?;
+    let text = format!("{:#}\n", serde_json::json!(keys));
+    if file == "-" {
+        print!("{text}");
+    } else {
+        specfile::write_private(Path::new(file), text.as_bytes())?;
+        println!(
+            "Exported {} root key(s) to {file}. Keep it apart from snapshots: it decrypts their secrets.",
+            keys.len()
+        );
+    }
+    Ok(0)
+}
+
+async fn import(args: KeyFile, context: &Context) -> Outcome {
+    let (name, text) = specfile::read_spec(arguments::one(&args.file, "<file>", "operator root keyring import")?)?;
+    let refused = |place: String| {
+        Failure::new(format!("Error parsing {place}: this is not what 'operator root keyring export' writes"))
+    };
+    // The parser's own message may quote a key.
+    let keys: Vec<ExportedRootKey> =
+        serde_json::from_str(&text).map_err(|error| refused(format!("{name}:{}:{}", error.line(), error.column())))?;
+    if keys.is_empty() || keys.iter().any(|key| *key.key == Default::default()) {
+        return Err(refused(name));
+    }
+    context.client.import_root_keys(&keys).await.map_err(failed)?;
+    println!("Imported {} root key(s)", keys.len());
+    Ok(0)
 }
 
 async fn list(args: List, context: &Context) -> Outcome {

@@ -21,7 +21,7 @@ pub enum Snapshot {
     /// Show what a snapshot file holds
     Inspect(File),
     /// Replace the cluster's state by that of a file
-    Restore(File),
+    Restore(Restore),
     /// Write the cluster's state into a file
     Save(Save),
 }
@@ -31,6 +31,16 @@ pub enum Snapshot {
 pub struct File {
     /// The file
     file: Vec<String>,
+}
+
+/// Which file, and whether its root keys may be missing.
+#[derive(Debug, clap::Args)]
+pub struct Restore {
+    /// The file
+    file: Vec<String>,
+    /// Restore although the servers lack root keys of the snapshot; what those keys encrypted stays unreadable
+    #[arg(long)]
+    force: bool,
 }
 
 /// Which file, and who answers.
@@ -107,11 +117,12 @@ async fn fetch(context: &Context, request: Request, file: &Path) -> Result<(), F
     out.sync_all().await.map_err(|error| writing(file, &error))
 }
 
-async fn restore(args: File, context: &Context) -> Outcome {
+async fn restore(args: Restore, context: &Context) -> Outcome {
     let file = arguments::one(&args.file, "<file>", "operator snapshot restore")?;
     let bytes = tokio::fs::read(file).await;
     let bytes = bytes.map_err(|error| Failure::new(format!("Error opening snapshot file {file}: {error}")))?;
-    let answer = context.client.call::<Value>(Request::put(PATH).bytes(bytes)).await;
+    let request = Request::put(PATH).query("force", if args.force { "true" } else { "" });
+    let answer = context.client.call::<Value>(request.bytes(bytes)).await;
     let answer = answer.map_err(|error| Failure::new(format!("Failed to get restore snapshot: {}", chain(&error))))?;
     for warning in answer.value["Warnings"].as_array().into_iter().flatten() {
         eprintln!("Warning: {}", warning.as_str().unwrap_or_default());

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use nomadd_model::spec::VolumeRequest;
 use nomadd_model::{AllocationMetric, MemoryStats, ResourceUsage, TaskState, Time};
+use serde::Deserialize as _;
+use serde_json::Value;
 
 use super::{Whole, block};
 use crate::context::Context;
@@ -71,7 +74,7 @@ fn checks(whole: &Whole, context: &Context) -> Option<String> {
         let task = if check.task.is_empty() { "(group)" } else { &check.task };
         table.row([&check.service, task, &check.check, &check.mode, &check.status]);
     }
-    (!table.is_empty()).then(|| format!("{}\n{}", context.bold("Nomad Service Checks:"), table.text()))
+    (!table.is_empty()).then(|| format!("{}\n{}", context.bold("Nomad Service Checks:"), table.escaped().text()))
 }
 
 /// The parts about one task.
@@ -85,6 +88,7 @@ fn task(whole: &Whole, name: &str, state: &TaskState, options: Options, context:
         parts.extend(memory(usage).map(|table| format!("Memory Stats\n{table}")));
         parts.extend(cpu(usage).map(|table| format!("CPU Stats\n{table}")));
     }
+    parts.extend(volumes(whole, name));
     let times = Block::new()
         .with("Started At", text::utc(state.started_at))
         .with("Finished At", text::utc(state.finished_at))
@@ -99,6 +103,27 @@ fn task(whole: &Whole, name: &str, state: &TaskState, options: Options, context:
     }
     parts.push(format!("Recent Events:\n{}", events.text()));
     parts
+}
+
+/// The tables of the host volumes and the CSI volumes that a task mounts.
+fn volumes(whole: &Whole, task: &str) -> Vec<String> {
+    fn named<'a>(list: &'a Value, name: &str) -> &'a Value {
+        list.as_array().and_then(|items| items.iter().find(|item| item["Name"] == name)).unwrap_or(&Value::Null)
+    }
+    let group = named(&whole.job["TaskGroups"], &whole.allocation.task_group);
+    let index = whole.allocation.name.rsplit_once('[').and_then(|(_, rest)| rest.strip_suffix(']')?.parse().ok());
+    let (mut host, mut csi) = (Table::new(&["ID", "Read Only"]), Table::new(&["ID", "Read Only"]));
+    for mount in named(&group["Tasks"], task)["VolumeMounts"].as_array().into_iter().flatten() {
+        let name = mount["Volume"].as_str().unwrap_or_default();
+        let Ok(request) = VolumeRequest::deserialize(&group["Volumes"][name]) else { continue };
+        let read_only = (request.read_only || mount["ReadOnly"] == true).to_string();
+        match request.is_csi() {
+            true => csi.row([request.source_for(index.unwrap_or_default()), read_only]),
+            false => host.row([name.to_owned(), read_only]),
+        }
+    }
+    let tables = [("Host Volumes", host), ("CSI Volumes", csi)].into_iter().filter(|(_, table)| !table.is_empty());
+    tables.map(|(title, table)| format!("{title}:\n{}", table.escaped().text())).collect()
 }
 
 /// What a task may use, with what it does use before the slash.

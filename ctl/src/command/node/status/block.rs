@@ -25,7 +25,7 @@ pub fn node(whole: &Whole, short: bool, verbose: bool) -> String {
     if short || !verbose {
         block.put("Host Volumes", names(node.host_volumes.keys()));
         block.put("Host Networks", names(node.host_networks.keys()));
-        block.put("CSI Volumes", "");
+        block.put("CSI Volumes", names(whole.csi_volumes.iter().map(|volume| &volume.id)));
         block.put(if short { "Drivers" } else { "Driver Status" }, drivers(node));
     }
     block.text()

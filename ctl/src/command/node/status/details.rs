@@ -32,6 +32,7 @@ pub fn text(whole: &Whole, options: Options, context: &Context, now: Time) -> St
     if !options.short {
         if options.verbose {
             parts.extend(volumes(whole).map(|table| titled("Host Volumes", table)));
+            parts.extend(csi_volumes(whole).map(|table| titled("CSI Volumes", table)));
             parts.push(titled("Drivers", drivers(whole)));
         }
         parts.push(titled("Node Events", events(whole, options.verbose)));
@@ -68,6 +69,24 @@ fn volumes(whole: &Whole) -> Option<String> {
         table.row([name.clone(), volume.read_only.to_string(), volume.path.clone()]);
     }
     (!table.is_empty()).then(|| table.text())
+}
+
+fn csi_volumes(whole: &Whole) -> Option<String> {
+    let mut table = Table::new(&["ID", "Name", "Namespace", "Plugin ID", "Schedulable", "Provider", "Access Mode"]);
+    for volume in &whole.csi_volumes {
+        let schedulable = volume.schedulable.to_string();
+        let cells = [
+            &volume.id,
+            &volume.name,
+            &volume.namespace,
+            &volume.plugin_id,
+            &schedulable,
+            &volume.provider,
+            &volume.access_mode,
+        ];
+        table.row(cells.map(|cell| or_none(cell)));
+    }
+    (!table.is_empty()).then(|| table.escaped().text())
 }
 
 fn drivers(whole: &Whole) -> String {

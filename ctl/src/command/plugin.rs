@@ -1,0 +1,136 @@
+//! `plugin status`: the CSI plugins and the health of their instances.
+
+use clap::Subcommand;
+use nomadd_api::ApiError;
+use nomadd_model::{CSIPlugin, CSIPluginListStub};
+use serde_json::json;
+
+use crate::command::{arguments, find};
+use crate::context::Context;
+use crate::failure::{Failure, Outcome};
+use crate::output::Output;
+use crate::show::allocations;
+use crate::table::{Block, Table};
+use crate::text::{self, Length, or_none};
+
+/// A command about plugins.
+#[derive(Debug, Subcommand)]
+pub enum Plugin {
+    /// List the CSI plugins, or show one
+    Status(Args),
+}
+
+/// Which plugin.
+#[derive(Debug, Default, clap::Args)]
+pub struct Args {
+    /// The plugin's ID or the beginning of it
+    id: Vec<String>,
+    /// The kind of plugin
+    #[arg(long = "type", value_name = "TYPE", value_parser = ["csi"])]
+    _kind: Option<String>,
+    /// Leave out instances and allocations
+    #[arg(long)]
+    short: bool,
+    /// Show whole IDs and capabilities
+    #[arg(long)]
+    verbose: bool,
+    #[command(flatten)]
+    output: Output,
+}
+
+impl Plugin {
+    /// Runs the command.
+    pub async fn run(self, context: Context) -> Outcome {
+        let Self::Status(args) = self;
+        status(args, &context).await
+    }
+}
+
+/// The same for `status`, which knows only the ID.
+pub async fn status_of(id: &str, verbose: bool, output: Output, context: &Context) -> Outcome {
+    status(Args { id: vec![id.to_owned()], verbose, output, ..Args::default() }, context).await
+}
+
+/// The plugin that an ID or its beginning means.
+pub async fn resolve(prefix: &str, context: &Context) -> Result<CSIPluginListStub, Failure> {
+    let mut found = context.client.csi_plugins().await.map_err(failed)?;
+    found.retain(|plugin| plugin.id.starts_with(prefix));
+    find::exact_or_only(
+        found,
+        |plugin| plugin.id == prefix,
+        || format!("No plugins(s) with prefix or ID {prefix:?} found"),
+        |many| format!("Prefix matched multiple plugins\n\n{}", table(many)),
+    )
+}
+
+fn failed(error: ApiError) -> Failure {
+    Failure::request("querying CSI plugins", &error)
+}
+
+async fn status(args: Args, context: &Context) -> Outcome {
+    let Some(prefix) = arguments::optional(&args.id, "<plugin>", "plugin status")? else {
+        let plugins = context.client.csi_plugins().await.map_err(failed)?;
+        if !args.output.print(&plugins)? {
+            println!("{}", context.bold("Container Storage Interface"));
+            if plugins.is_empty() { eprintln!("No CSI plugins") } else { println!("{}", table(&plugins)) }
+        }
+        return Ok(0);
+    };
+    let plugin = context.client.csi_plugin(&resolve(prefix, context).await?.id).await.map_err(failed)?;
+    if !args.output.print(&plugin)? {
+        println!("{}", details(&plugin, &args, context));
+    }
+    Ok(0)
+}
+
+fn table(plugins: &[CSIPluginListStub]) -> String {
+    let mut table = Table::new(&["ID", "Provider", "Controllers Healthy/Expected", "Nodes Healthy/Expected"]);
+    for plugin in plugins {
+        let controllers = format!("{}/{}", plugin.controllers_healthy, plugin.controllers_expected);
+        let nodes = format!("{}/{}", plugin.nodes_healthy, plugin.nodes_expected);
+        table.row([&plugin.id, or_none(&plugin.provider), &controllers, &nodes]);
+    }
+    table.escaped().text()
+}
+
+fn details(plugin: &CSIPlugin, args: &Args, context: &Context) -> String {
+    let head = Block::new()
+        .with("ID", &plugin.id)
+        .with("Provider", &plugin.provider)
+        .with("Version", &plugin.version)
+        .with("Controllers Healthy", plugin.controllers_healthy)
+        .with("Controllers Expected", plugin.controllers_expected)
+        .with("Nodes Healthy", plugin.nodes_healthy)
+        .with("Nodes Expected", plugin.nodes_expected);
+    let mut parts = vec![head.escaped().text()];
+    if args.short {
+        return parts.concat();
+    }
+    let mut section = |title: &str, text: String| parts.push(format!("{}\n{text}", context.bold(title)));
+    let mut unhealthy = Table::new(&["Node ID", "Type", "Description"]);
+    for (kind, instances) in [("controller", &plugin.controllers), ("node", &plugin.nodes)] {
+        for (node_id, info) in instances.iter().filter(|(_, info)| !info.healthy) {
+            unhealthy.row([&Length::of(args.verbose).id(node_id), kind, or_none(&info.health_description)]);
+        }
+    }
+    if !unhealthy.is_empty() {
+        section("Unhealthy Instances", unhealthy.escaped().text());
+    }
+    if args.verbose {
+        if let Some(info) = plugin.controllers.values().find_map(|info| info.controller_info.as_ref()) {
+            section("Controller Capabilities", capabilities(&json!(info)));
+        }
+        if let Some(info) = plugin.nodes.values().find_map(|info| info.node_info.as_ref()) {
+            section("Node Capabilities", capabilities(&json!(info)));
+        }
+    }
+    section("Allocations", allocations::table_or_none(&plugin.allocations, args.verbose, text::now()));
+    parts.join("\n\n")
+}
+
+/// The names of the fields that are true, one a line.
+fn capabilities(info: &serde_json::Value) -> String {
+    let set = info.as_object().into_iter().flatten().filter(|(_, value)| value.as_bool() == Some(true));
+    let names: Vec<String> = set.map(|(name, _)| format!("  {}", name.trim_start_matches("Supports"))).collect();
+    or_none(&names.join("\n")).to_owned()
+}

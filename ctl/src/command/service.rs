@@ -1,0 +1,52 @@
+//! The group `service`: the registered instances of both providers.
+
+mod info;
+mod list;
+
+use clap::Subcommand;
+
+use crate::context::Context;
+use crate::failure::{Failure, Outcome};
+
+/// A command about services.
+#[derive(Debug, Subcommand)]
+pub enum Service {
+    /// Remove one instance from the registry
+    Delete(Delete),
+    /// Show the instances of a service and their health
+    Info(info::Args),
+    /// List the registered services
+    List(list::Args),
+}
+
+/// Which instance.
+#[derive(Debug, clap::Args)]
+pub struct Delete {
+    /// The service's name and the instance's ID
+    #[arg(value_name = "NAME ID")]
+    words: Vec<String>,
+}
+
+impl Service {
+    /// Runs the command.
+    pub async fn run(self, context: Context) -> Outcome {
+        match self {
+            Self::Delete(args) => delete(args, &context).await,
+            Self::Info(args) => info::run(args, &context).await,
+            Self::List(args) => list::run(args, &context).await,
+        }
+    }
+}
+
+async fn delete(args: Delete, context: &Context) -> Outcome {
+    let [name, id] = args.words.as_slice() else {
+        return Err(Failure::usage(
+            "This command takes two arguments: <service_name> and <service_id>",
+            "service delete",
+        ));
+    };
+    let deleted = context.client.delete_service(name, id).await;
+    deleted.map_err(|error| Failure::request("deleting service registration", &error))?;
+    println!("Successfully deleted service registration");
+    Ok(0)
+}

@@ -1,0 +1,138 @@
+//! `service info`: the instances of one service, and the checks that they fail.
+
+use std::collections::BTreeSet;
+
+use nomadd_api::{ApiError, ListOptions};
+use nomadd_model::{CheckState, Provider, ServiceDetail};
+
+use crate::command::page::{self, Page};
+use crate::command::{arguments, find};
+use crate::context::Context;
+use crate::failure::{Failure, Outcome};
+use crate::output::Output;
+use crate::table::{Block, Table};
+use crate::text::Length;
+
+/// Which service.
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// The service's name
+    name: Vec<String>,
+    /// Only instances of this provider: nomad or consul
+    #[arg(long, value_name = "PROVIDER")]
+    provider: Option<Provider>,
+    /// Only those that an expression is true for
+    #[arg(long, value_name = "EXPRESSION", default_value = "", hide_default_value = true)]
+    filter: String,
+    #[command(flatten)]
+    page: Page,
+    /// Show everything about each instance
+    #[arg(long)]
+    verbose: bool,
+    #[command(flatten)]
+    output: Output,
+}
+
+fn failed(error: ApiError) -> Failure {
+    Failure::request("listing service registrations", &error)
+}
+
+pub async fn run(args: Args, context: &Context) -> Outcome {
+    let name = arguments::one(&args.name, "<service_name>", "service info")?;
+    let context = &namespace_of(name, args.provider, context).await?;
+    let options = ListOptions { filter: args.filter.clone(), ..args.page.options() };
+    let answer = context.client.service(name, args.provider, &options).await.map_err(failed)?;
+    let mut instances = answer.value;
+    instances.sort_by(|a, b| a.job_id.cmp(&b.job_id));
+    if !args.output.print(&instances)? {
+        if instances.is_empty() {
+            println!("No service registrations found");
+        } else if args.verbose {
+            println!("{}", instances.iter().map(block).collect::<Vec<_>>().join("\n\n"));
+        } else {
+            println!("{}", table(&instances));
+        }
+        let failing = failing_checks(&instances, Length::of(args.verbose));
+        if !failing.is_empty() {
+            println!("\n{}\n{}", context.bold("Failing Checks"), failing.text());
+        }
+    }
+    page::announce_next("service info", &answer.meta.next_token);
+    Ok(0)
+}
+
+/// Resolves the namespace `*` to the one namespace that has the service.
+async fn namespace_of(name: &str, provider: Option<Provider>, context: &Context) -> Result<Context, Failure> {
+    if context.namespace() != "*" {
+        return Ok(context.clone());
+    }
+    let stubs = context.client.services(provider).await.map_err(failed)?;
+    let having = stubs.iter().filter(|stub| stub.services.iter().any(|service| service.service_name == name));
+    let namespaces: BTreeSet<&str> = having.map(|stub| stub.namespace.as_str()).collect();
+    match Vec::from_iter(namespaces).as_slice() {
+        [] => Ok(find::within(context, "default")),
+        [namespace] => Ok(find::within(context, namespace)),
+        many => Err(Failure::new(format!(
+            "Service {name:?} is in several namespaces: {}. Choose one with -namespace",
+            many.join(", ")
+        ))),
+    }
+}
+
+fn address(instance: &ServiceDetail) -> String {
+    match (instance.address.as_str(), instance.port) {
+        (host, 0) => host.to_owned(),
+        (host, port) if host.contains(':') => format!("[{host}]:{port}"),
+        (host, port) => format!("{host}:{port}"),
+    }
+}
+
+fn tags(instance: &ServiceDetail) -> String {
+    format!("[{}]", instance.tags.iter().map(|tag| tag.as_str()).collect::<Vec<_>>().join(","))
+}
+
+fn table(instances: &[ServiceDetail]) -> String {
+    let mut table = Table::new(&["Job ID", "Address", "Tags", "Node ID", "Alloc ID", "Provider", "Status"]);
+    for instance in instances {
+        table.row([
+            instance.job_id.to_string(),
+            address(instance),
+            tags(instance),
+            Length::Short.id(instance.node_id),
+            Length::Short.id(instance.alloc_id),
+            instance.provider.to_string(),
+            instance.status.to_string(),
+        ]);
+    }
+    table.escaped().text()
+}
+
+fn block(instance: &ServiceDetail) -> String {
+    let mut block = Block::new()
+        .with("ID", &instance.id)
+        .with("Service Name", &instance.name)
+        .with("Namespace", &instance.namespace)
+        .with("Job ID", &instance.job_id)
+        .with("Alloc ID", instance.alloc_id)
+        .with("Node ID", instance.node_id)
+        .with("Datacenter", &instance.datacenter)
+        .with("Address", address(instance))
+        .with("Tags", tags(instance))
+        .with("Provider", instance.provider)
+        .with("Status", instance.status);
+    for (key, value) in &instance.meta {
+        block.put(&format!("Meta {key}"), value);
+    }
+    block.escaped().text()
+}
+
+fn failing_checks(instances: &[ServiceDetail], length: Length) -> Table {
+    let mut table = Table::new(&["Alloc ID", "Check", "Status", "Output"]);
+    for instance in instances {
+        for check in instance.checks.iter().filter(|check| check.state != CheckState::Passing) {
+            let output = check.output.trim().to_owned();
+            table.row([length.id(instance.alloc_id), check.name.to_string(), check.state.to_string(), output]);
+        }
+    }
+    table.escaped()
+}

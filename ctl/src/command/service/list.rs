@@ -1,0 +1,95 @@
+//! `service list`: every service with its tags, its provider and how many instances are healthy.
+
+use std::collections::BTreeSet;
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use nomadd_api::{ApiError, ListOptions};
+use nomadd_model::{CheckState, Provider, ServiceDetail};
+
+use crate::command::find;
+use crate::context::Context;
+use crate::failure::{Failure, Outcome};
+use crate::output::Output;
+use crate::table::Table;
+
+/// How many services are asked for their instances at once.
+const CONCURRENCY: usize = 8;
+
+/// Which services.
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// Only those of this provider: nomad or consul
+    #[arg(long, value_name = "PROVIDER")]
+    provider: Option<Provider>,
+    #[command(flatten)]
+    output: Output,
+}
+
+pub async fn run(args: Args, context: &Context) -> Outcome {
+    let failed = |error: ApiError| Failure::request("listing service registrations", &error);
+    let namespaces = context.client.services(args.provider).await.map_err(failed)?;
+    if args.output.print(&namespaces)? {
+        return Ok(0);
+    }
+    let names: BTreeSet<(&str, &str)> = namespaces
+        .iter()
+        .flat_map(|stub| stub.services.iter().map(|service| (service.service_name.as_str(), stub.namespace.as_str())))
+        .collect();
+    let queries = stream::iter(names).map(|(name, namespace)| async move {
+        let client = find::within(context, namespace).client;
+        client.service(name, args.provider, &ListOptions::default()).await.map(|answer| answer.value)
+    });
+    let services: Vec<_> = queries.buffered(CONCURRENCY).try_collect().await.map_err(failed)?;
+    let table = table(&services, context.namespace() == "*");
+    println!("{}", if table.is_empty() { "No service registrations found".to_owned() } else { table.text() });
+    Ok(0)
+}
+
+/// One row for each service and provider.
+fn table(services: &[Vec<ServiceDetail>], with_namespace: bool) -> Table {
+    let mut header = vec!["Service Name"];
+    header.extend(with_namespace.then_some("Namespace"));
+    header.extend(["Tags", "Provider", "Healthy"]);
+    let mut table = Table::new(&header);
+    for instances in services {
+        for provider in Provider::ALL {
+            let instances: Vec<_> = instances.iter().filter(|instance| instance.provider == *provider).collect();
+            let Some(first) = instances.first() else { continue };
+            let tags: BTreeSet<&str> = instances.iter().flat_map(|one| &one.tags).map(|tag| tag.as_str()).collect();
+            let healthy = instances.iter().filter(|instance| instance.status != CheckState::Critical).count();
+            let mut row = vec![first.name.to_string()];
+            row.extend(with_namespace.then(|| first.namespace.to_string()));
+            row.push(format!("[{}]", Vec::from_iter(tags).join(",")));
+            row.extend([provider.to_string(), format!("{healthy}/{}", instances.len())]);
+            table.row(row);
+        }
+    }
+    table.escaped()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_provider_has_a_row_that_counts_its_healthy_instances() {
+        let instance = |provider, status, tag: &str| ServiceDetail {
+            name: "web".into(),
+            provider,
+            status,
+            tags: vec![tag.into()],
+            ..ServiceDetail::default()
+        };
+        let web = vec![
+            instance(Provider::Consul, CheckState::Passing, "v1"),
+            instance(Provider::Consul, CheckState::Critical, "blue"),
+            instance(Provider::Nomad, CheckState::Passing, "a\nb"),
+        ];
+        assert_eq!(
+            table(&[web], false).text(),
+            "Service Name  Tags       Provider  Healthy\n\
+             web           [blue,v1]  consul    1/2\n\
+             web           [a\\nb]     nomad     1/1"
+        );
+    }
+}

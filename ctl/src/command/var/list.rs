@@ -1,0 +1,80 @@
+//! `var list`: the paths of variables, never their items.
+
+use clap::ValueEnum;
+use nomadd_api::ListOptions;
+use nomadd_model::{Time, VariableMetadata};
+use serde_json::json;
+
+use super::render;
+use crate::command::arguments;
+use crate::command::page::{self, Page};
+use crate::context::Context;
+use crate::failure::{Failure, Outcome};
+use crate::output::Output;
+use crate::table::Table;
+use crate::text;
+
+/// Which variables, and in which form.
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// Only paths that begin with this
+    prefix: Vec<String>,
+    /// Only those that an expression is true for
+    #[arg(long, value_name = "EXPRESSION", default_value = "", hide_default_value = true)]
+    filter: String,
+    #[command(flatten)]
+    page: Page,
+    /// The form [default: table on a terminal, else json]
+    #[arg(long, value_name = "FORMAT")]
+    out: Option<ListFormat>,
+    /// The template for -out go-template
+    #[arg(long)]
+    template: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum ListFormat {
+    /// What -template makes of the list
+    GoTemplate,
+    /// JSON
+    Json,
+    /// Text for people
+    Table,
+    /// One path a line
+    Terse,
+}
+
+pub async fn run(args: Args, context: &Context) -> Outcome {
+    let prefix = arguments::optional(&args.prefix, "<prefix>", "var list")?.unwrap_or_default().to_owned();
+    let format = args.out.unwrap_or(if context.terminal { ListFormat::Table } else { ListFormat::Json });
+    render::check_template(format == ListFormat::GoTemplate, args.template.as_deref())?;
+    let options = ListOptions { prefix, filter: args.filter, ..args.page.options() };
+    let answer =
+        context.client.variables(&options).await.map_err(|error| Failure::request("retrieving vars", &error))?;
+    let (variables, next_token) = (answer.value, answer.meta.next_token);
+    let json = Output { json: true, ..Output::default() };
+    match format {
+        ListFormat::GoTemplate => drop(Output { template: args.template, ..Output::default() }.print(&variables)?),
+        // A program that asks for pages needs the token in the answer.
+        ListFormat::Json if options.per_page.is_some() => {
+            json.print(&json!({ "Data": variables, "QueryMeta": { "NextToken": next_token } }))?;
+        }
+        ListFormat::Json => drop(json.print(&variables)?),
+        ListFormat::Table if variables.is_empty() => println!("No variables found"),
+        ListFormat::Table => println!("{}", table(&variables)),
+        ListFormat::Terse if context.namespace() == "*" => {
+            variables.iter().for_each(|variable| println!("{}|{}", variable.namespace, variable.path));
+        }
+        ListFormat::Terse => variables.iter().for_each(|variable| println!("{}", variable.path)),
+    }
+    page::announce_next("var list", &next_token);
+    Ok(0)
+}
+
+fn table(variables: &[VariableMetadata]) -> String {
+    let mut table = Table::new(&["Namespace", "Path", "Last Updated"]);
+    for variable in variables {
+        table.row([variable.namespace.as_str(), &variable.path, &text::local(Time(variable.modify_time))]);
+    }
+    table.text()
+}

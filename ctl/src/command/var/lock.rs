@@ -1,0 +1,186 @@
+//! `var lock`: run a command while holding a variable's lock, and stop it if the lock is lost.
+
+use std::io::IsTerminal as _;
+use std::os::unix::process::ExitStatusExt as _;
+use std::time::Duration;
+
+use nomadd_api::{ApiError, Checked, Client};
+use nomadd_model::{Variable, VariableLock};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use tokio::process::{Child, Command};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+
+use crate::context::Context;
+use crate::failure::{Failure, Outcome, chain};
+
+/// How long a command has between SIGTERM and SIGKILL. Servers keep a lock for twice its TTL, and a TTL is at least 10 s.
+const KILL_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause after a renewal that failed.
+const RENEW_RETRY: Duration = Duration::from_secs(1);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Which lock and which command.
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// The variable's path, then the command and its arguments
+    #[arg(value_name = "PATH COMMAND", trailing_var_arg = true)]
+    words: Vec<String>,
+    /// How long the lock lasts without renewal, from 10s to 24h
+    #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = duration)]
+    ttl: Duration,
+    /// How long nobody gets the lock after it has expired
+    #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = duration)]
+    delay: Duration,
+    /// The pause between attempts to get the lock
+    #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = duration)]
+    backoff: Duration,
+    /// How often a request for the lock is repeated after an error
+    #[arg(long, value_name = "COUNT", default_value_t = 5)]
+    max_retry: u32,
+    /// Exit with 0 and without running the command if the lock is held
+    #[arg(long)]
+    early_return: bool,
+    /// Join the words and run them with $SHELL -c
+    #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = true, default_missing_value = "true", value_name = "BOOL", action = clap::ArgAction::Set)]
+    shell: bool,
+    /// Say on standard error what happens to the lock
+    #[arg(long)]
+    verbose: bool,
+}
+
+fn duration(text: &str) -> Result<Duration, &'static str> {
+    let nanoseconds = nomadd_model::Duration::parse(text).ok().and_then(|span| u64::try_from(span.0).ok());
+    nanoseconds.filter(|count| *count > 0).map(Duration::from_nanos).ok_or("a duration such as 15s is expected")
+}
+
+/// A lock that this process holds.
+struct Lease<'a> {
+    client: &'a Client,
+    path: &'a str,
+    id: String,
+    /// When the last successful request was sent; the servers' timer began no earlier.
+    since: Instant,
+}
+
+pub async fn run(args: Args, context: &Context) -> Outcome {
+    let words: Vec<&str> = args.words.iter().map(String::as_str).collect();
+    let ([path, "--", command @ ..] | [path, command @ ..]) = words.as_slice() else { return Err(usage()) };
+    let [program, arguments @ ..] = command else { return Err(usage()) };
+    let path = super::checked_path(path, context)?;
+    let mut child = if args.shell {
+        let mut shell =
+            Command::new(std::env::var_os("SHELL").filter(|name| !name.is_empty()).unwrap_or("/bin/sh".into()));
+        shell.arg("-c").arg(command.join(" "));
+        shell
+    } else {
+        let mut direct = Command::new(program);
+        direct.args(arguments);
+        direct
+    };
+    let Some(lease) = acquire(&args, path, context).await? else {
+        eprintln!("The lock on {path:?} is held by somebody else; the command was not run");
+        return Ok(0);
+    };
+    if args.verbose {
+        eprintln!("Acquired the lock on {path:?}");
+    }
+    let outcome = supervise(&mut child, &lease, args.ttl).await;
+    match timeout(RELEASE_TIMEOUT, context.client.release_lock(path, &lease.id)).await {
+        Ok(Ok(Checked::Applied(()))) if args.verbose => eprintln!("Released the lock on {path:?}"),
+        Ok(Ok(_)) => {}
+        Ok(Err(error)) => eprintln!("Warning: the lock was not released and will expire: {}", chain(&error)),
+        Err(_) => eprintln!("Warning: the lock was not released and will expire: the agent does not answer"),
+    }
+    outcome
+}
+
+fn usage() -> Failure {
+    Failure::usage("This command takes at least two arguments: <path> <command>", "var lock")
+}
+
+/// Waits for the lock. `None` means that it is held and `-early-return` was given.
+async fn acquire<'a>(args: &Args, path: &'a str, context: &'a Context) -> Result<Option<Lease<'a>>, Failure> {
+    let client = &context.client;
+    let text = |span: Duration| nomadd_model::Duration(i64::try_from(span.as_nanos()).unwrap_or(i64::MAX)).to_string();
+    let lock = VariableLock { ttl: text(args.ttl), lock_delay: text(args.delay), id: String::new() };
+    // Without items in the request, the variable keeps those that it has.
+    let request =
+        Variable { namespace: context.namespace().into(), path: path.into(), lock: Some(lock), ..Variable::default() };
+    let mut errors = 0;
+    loop {
+        let since = Instant::now();
+        match client.acquire_lock(&request).await {
+            Ok(Checked::Applied(variable)) => {
+                return Ok(Some(Lease { client, path, id: variable.lock.unwrap_or_default().id, since }));
+            }
+            Ok(Checked::Conflict(_)) if args.early_return => return Ok(None),
+            Ok(Checked::Conflict(_)) => errors = 0,
+            Err(error) if errors < args.max_retry && is_transient(&error) => errors += 1,
+            Err(error) => return Err(Failure::request("acquiring the lock", &error)),
+        }
+        sleep(args.backoff).await;
+    }
+}
+
+fn is_transient(error: &ApiError) -> bool {
+    error.status().is_none_or(|status| status >= 500 || status == 429)
+}
+
+/// Renews the lock for as long as that works, and returns why it no longer does.
+async fn keep(lease: &Lease<'_>, ttl: Duration) -> String {
+    let mut since = lease.since;
+    let mut next = since + ttl / 3;
+    loop {
+        sleep_until(next).await;
+        let sent = Instant::now();
+        match timeout_at(since + ttl, lease.client.renew_lock(lease.path, &lease.id)).await {
+            Ok(Ok(Checked::Applied(()))) => (since, next) = (sent, sent + ttl / 3),
+            Ok(Ok(Checked::Conflict(_))) => return "it has expired or was released".to_owned(),
+            Ok(Err(error)) if is_transient(&error) && sent + RENEW_RETRY < since + ttl => next = sent + RENEW_RETRY,
+            Ok(Err(error)) => return chain(&error),
+            Err(_) => return "the agent did not answer within the TTL".to_owned(),
+        }
+    }
+}
+
+/// Runs the command to its end, passes signals on to it, and returns its exit code.
+async fn supervise(command: &mut Command, lease: &Lease<'_>, ttl: Duration) -> Outcome {
+    let failed = |error: std::io::Error| Failure::new(format!("Error running the command: {error}"));
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
+    let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
+    let mut hangup = signal(SignalKind::hangup()).map_err(failed)?;
+    // A process group lets signals reach the command's children, but a background group cannot read from the terminal.
+    let own_group = !std::io::stdin().is_terminal();
+    if own_group {
+        command.process_group(0);
+    }
+    let mut child: Child = command.spawn().map_err(failed)?;
+    let pid = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
+    let send = |signal| {
+        // This fails only if the command has already ended.
+        let _ = pid.map(|pid| if own_group { kill_process_group(pid, signal) } else { kill_process(pid, signal) });
+    };
+    let mut lost = std::pin::pin!(keep(lease, ttl));
+    let why = loop {
+        tokio::select! {
+            status = child.wait() => {
+                let status = status.map_err(failed)?;
+                let code = status.code().or(status.signal().map(|signal| 128 + signal));
+                return Ok(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1));
+            }
+            why = &mut lost => break why,
+            // On a terminal, Ctrl-C reaches the command by itself.
+            _ = interrupt.recv() => if own_group { send(Signal::INT) },
+            _ = terminate.recv() => send(Signal::TERM),
+            _ = hangup.recv() => send(Signal::HUP),
+        }
+    };
+    send(Signal::TERM);
+    let ended = timeout(KILL_TIMEOUT, child.wait()).await.is_ok();
+    if own_group || !ended {
+        send(Signal::KILL);
+    }
+    child.wait().await.map_err(failed)?;
+    Err(Failure::new(format!("Lost the lock on {:?}, so the command was stopped: {why}", lease.path)))
+}

@@ -1,0 +1,27 @@
+//! `var purge`: delete a variable.
+
+use nomadd_api::Checked;
+
+use crate::command::arguments;
+use crate::context::Context;
+use crate::failure::{Failure, Outcome};
+
+/// Which variable.
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// The variable's path
+    path: Vec<String>,
+    /// Only if its modify index is this one
+    #[arg(long, value_name = "INDEX")]
+    check_index: Option<u64>,
+}
+
+pub async fn run(args: Args, context: &Context) -> Outcome {
+    let path = super::checked_path(arguments::one(&args.path, "<path>", "var purge")?, context)?;
+    let deleted = context.client.delete_variable(path, args.check_index).await;
+    if let Checked::Conflict(current) = deleted.map_err(|error| Failure::request("purging variable", &error))? {
+        return Err(super::conflict(args.check_index, &current, ""));
+    }
+    println!("Successfully purged variable {path:?}!");
+    Ok(0)
+}

@@ -1,0 +1,44 @@
+//! A variable's file, in HCL or in the API's JSON.
+
+use nomadd_model::{Redacted, Variable};
+
+use crate::failure::Failure;
+use crate::specfile::Fields;
+
+/// Parses a file. Of the fields that servers set, only the modify index is kept, for check-and-set.
+pub fn parse(name: &str, text: &str) -> Result<Variable, Failure> {
+    let mut fields = Fields::parse_exact(name, text)?.with_api_names();
+    let variable = Variable {
+        namespace: fields.text("namespace")?.unwrap_or_default().into(),
+        path: fields.text("path")?.unwrap_or_default().into(),
+        modify_index: fields.parsed("modify_index", "a whole number", |text| text.parse().ok())?.unwrap_or_default(),
+        items: Redacted(fields.map("items")?.unwrap_or_default()),
+        ..Variable::default()
+    };
+    // `var get` prints these, and its output must be usable as a file.
+    for key in ["create_index", "create_time", "modify_time"] {
+        fields.text(key)?;
+    }
+    fields.block("lock")?;
+    fields.finish()?;
+    Ok(variable)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unquoted_numbers_keep_their_digits() {
+        let variable = parse("v.hcl", "items {\n  pin = 0123\n  version = 1.10\n  on = true\n}").unwrap();
+        assert_eq!(Vec::from_iter(variable.items.values()), ["true", "0123", "1.10"]);
+        let refused = parse("v.json", r#"{"Items": {"version": 1.10}}"#).unwrap_err().message;
+        assert!(refused.contains("items.version") && refused.contains("quotes"), "{refused}");
+    }
+
+    #[test]
+    fn a_wrong_key_is_named_with_its_position_and_the_right_one() {
+        let refused = parse("v.hcl", "path = \"a\"\nitem {\n  a = \"secret\"\n}").unwrap_err().message;
+        assert_eq!(refused, "Error parsing v.hcl:2:1: \"item\" is not known here; did you mean \"items\"?");
+    }
+}

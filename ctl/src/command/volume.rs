@@ -1,0 +1,84 @@
+//! The group `volume`: CSI volumes and dynamic host volumes.
+
+mod claim;
+mod create;
+mod delete;
+mod init;
+mod lookup;
+mod snapshot;
+mod spec;
+pub mod status;
+
+use clap::{Subcommand, ValueEnum};
+use nomadd_model::{Redacted, SecretMap};
+
+use crate::context::Context;
+use crate::failure::{Failure, Outcome};
+
+/// A command about volumes.
+#[derive(Debug, Subcommand)]
+pub enum Volume {
+    /// List and delete the claims that bind groups to sticky host volumes
+    #[command(subcommand)]
+    Claim(claim::Claim),
+    /// Have a plugin create or expand the volume that a file describes
+    Create(create::Create),
+    /// Delete a volume and its data
+    Delete(delete::Delete),
+    /// Remove a CSI volume from the cluster and keep its data
+    Deregister(delete::Deregister),
+    /// Release the claims that a node's ended allocations have on a CSI volume
+    Detach(delete::Detach),
+    /// Write an example of a volume's file
+    Init(init::Args),
+    /// Add the existing volume that a file describes
+    Register(create::Register),
+    /// Create, list and delete snapshots of CSI volumes
+    #[command(subcommand)]
+    Snapshot(snapshot::Snapshot),
+    /// List volumes, or show one with its claims
+    Status(status::Args),
+}
+
+/// The kind of a volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Kind {
+    /// A volume of a CSI plugin
+    Csi,
+    /// A dynamic host volume
+    Host,
+}
+
+impl Volume {
+    /// Runs the command.
+    pub async fn run(self, context: Context) -> Outcome {
+        match self {
+            Self::Claim(command) => command.run(&context).await,
+            Self::Create(args) => create::create(args, &context).await,
+            Self::Delete(args) => delete::delete(args, &context).await,
+            Self::Deregister(args) => delete::deregister(args, &context).await,
+            Self::Detach(args) => delete::detach(args, &context).await,
+            Self::Init(args) => init::run(&args),
+            Self::Register(args) => create::register(args, &context).await,
+            Self::Snapshot(command) => command.run(&context).await,
+            Self::Status(args) => status::run(args, &context).await,
+        }
+    }
+}
+
+/// Parses the values of a repeated flag of the form `KEY=VALUE`. Errors do not quote them, since they may be secrets.
+fn key_values(flag: &str, pairs: &[String]) -> Result<SecretMap, Failure> {
+    let parsed = pairs.iter().map(|pair| match pair.split_once('=') {
+        Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
+        _ => Err(Failure::new(format!("Each -{flag} must be in the format KEY=VALUE"))),
+    });
+    parsed.collect::<Result<_, _>>().map(Redacted)
+}
+
+/// Parses `-secret` for a request that carries secrets in a header, where commas separate them.
+fn header_secrets(pairs: &[String]) -> Result<SecretMap, Failure> {
+    if pairs.iter().any(|pair| pair.contains(|c: char| c == ',' || c.is_control())) {
+        return Err(Failure::new("A -secret of this command cannot contain a comma or a control character"));
+    }
+    key_values("secret", pairs)
+}

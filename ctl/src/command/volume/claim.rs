@@ -1,0 +1,124 @@
+//! `volume claim`: the claims that bind groups to sticky host volumes.
+
+use clap::Subcommand;
+use nomadd_model::TaskGroupHostVolumeClaim;
+
+use crate::command::{arguments, confirm, find};
+use crate::context::Context;
+use crate::failure::{Failure, Outcome};
+use crate::output::Output;
+use crate::table::Table;
+use crate::text::Length;
+
+/// A command about claims.
+#[derive(Debug, Subcommand)]
+pub enum Claim {
+    /// Delete a claim, so that its group may be placed on another volume
+    Delete(Delete),
+    /// List the claims
+    List(List),
+}
+
+/// Which claim.
+#[derive(Debug, clap::Args)]
+pub struct Delete {
+    /// The claim's ID or the beginning of it
+    id: Vec<String>,
+    /// Do not ask
+    #[arg(short = 'y')]
+    yes: bool,
+}
+
+/// Which claims.
+#[derive(Debug, clap::Args)]
+pub struct List {
+    /// Only of this job
+    #[arg(long)]
+    job: Option<String>,
+    /// Only of this group
+    #[arg(long)]
+    group: Option<String>,
+    /// Only on volumes of this name
+    #[arg(long, value_name = "NAME")]
+    volume_name: Option<String>,
+    /// Show whole IDs
+    #[arg(long)]
+    verbose: bool,
+    #[command(flatten)]
+    output: Output,
+}
+
+impl Claim {
+    pub async fn run(self, context: &Context) -> Outcome {
+        match self {
+            Self::Delete(args) => delete(args, context).await,
+            Self::List(args) => list(args, context).await,
+        }
+    }
+}
+
+async fn all(context: &Context) -> Result<Vec<TaskGroupHostVolumeClaim>, Failure> {
+    context
+        .client
+        .host_volume_claims()
+        .await
+        .map_err(|error| Failure::request("listing task group host volume claims", &error))
+}
+
+async fn list(args: List, context: &Context) -> Outcome {
+    let selects = |wanted: &Option<String>, value: &str| wanted.as_ref().is_none_or(|wanted| wanted == value);
+    let mut claims = all(context).await?;
+    claims.retain(|claim| {
+        selects(&args.job, &claim.job_id)
+            && selects(&args.group, &claim.task_group_name)
+            && selects(&args.volume_name, &claim.volume_name)
+    });
+    if !args.output.print(&claims)? {
+        match claims.is_empty() {
+            true => println!("No task group host volume claims found"),
+            false => println!("{}", table(&claims, Length::of(args.verbose))),
+        }
+    }
+    Ok(0)
+}
+
+async fn delete(args: Delete, context: &Context) -> Outcome {
+    let prefix = arguments::one(&args.id, "<claim_id>", "volume claim delete")?;
+    if prefix.len() < 2 {
+        return Err(Failure::new("Identifier must contain at least two characters."));
+    }
+    let mut found = all(context).await?;
+    found.retain(|claim| claim.id.starts_with(prefix));
+    let claim = find::exact_or_only(
+        found,
+        |claim| claim.id == prefix,
+        || format!("No claim(s) with prefix or ID {prefix:?} found"),
+        |many| format!("Prefix matched multiple claims\n\n{}", table(many, Length::Full)),
+    )?;
+    let question = format!(
+        "Without this claim, group {:?} of job {:?} may be placed on a volume that does not have its data. Delete it?",
+        claim.task_group_name, claim.job_id
+    );
+    if !args.yes && !confirm::ask(&question)? {
+        println!("Cancelling claim deletion");
+        return Ok(0);
+    }
+    let deleted = find::within(context, &claim.namespace).client.delete_host_volume_claim(&claim.id).await;
+    deleted.map_err(|error| Failure::request("deleting claim", &error))?;
+    println!("Task group host volume claim {} successfully deleted", claim.id);
+    Ok(0)
+}
+
+fn table(claims: &[TaskGroupHostVolumeClaim], length: Length) -> String {
+    let mut table = Table::new(&["ID", "Namespace", "Job ID", "Volume ID", "Volume Name"]);
+    for claim in claims {
+        table.row([
+            &length.id(&claim.id),
+            &claim.namespace,
+            &claim.job_id,
+            &length.id(&claim.volume_id),
+            &claim.volume_name,
+        ]);
+    }
+    table.escaped().text()
+}

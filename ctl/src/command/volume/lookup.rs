@@ -1,0 +1,73 @@
+//! From what a user types to one volume.
+
+use nomadd_model::{CSIVolumeListStub, HostVolumeStub};
+
+use crate::command::find;
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::table::Table;
+use crate::text::{Length, or_none};
+
+/// The CSI volumes whose ID begins with a prefix.
+pub async fn csi_matches(prefix: &str, context: &Context) -> Result<Vec<CSIVolumeListStub>, Failure> {
+    context.client.csi_volumes(prefix, "").await.map_err(|error| Failure::request("querying CSI volumes", &error))
+}
+
+/// The host volumes whose ID or name begins with a prefix.
+pub async fn host_matches(prefix: &str, context: &Context) -> Result<Vec<HostVolumeStub>, Failure> {
+    let listed = context.client.host_volumes("", "").await;
+    let mut found = listed.map_err(|error| Failure::request("listing host volumes", &error))?;
+    found.retain(|volume| volume.id.starts_with(prefix) || volume.name.starts_with(prefix));
+    Ok(found)
+}
+
+/// The one CSI volume among the matches of a prefix.
+pub fn one_csi(found: Vec<CSIVolumeListStub>, prefix: &str) -> Result<CSIVolumeListStub, Failure> {
+    find::exact_or_only(
+        found,
+        |volume| volume.id == prefix,
+        || format!("No volumes(s) with prefix or ID {prefix:?} found"),
+        |many| format!("Prefix matched multiple volumes\n\n{}", csi_table(many)),
+    )
+}
+
+/// The one host volume among the matches of a prefix.
+pub fn one_host(found: Vec<HostVolumeStub>, prefix: &str) -> Result<HostVolumeStub, Failure> {
+    find::exact_or_only(
+        found,
+        |volume| volume.id == prefix || volume.name == prefix,
+        || format!("Error listing host volumes: no volumes with prefix or ID {prefix:?} found"),
+        |many| format!("Prefix matched multiple volumes\n\n{}", host_table(many, Length::Short)),
+    )
+}
+
+pub fn csi_table(volumes: &[CSIVolumeListStub]) -> String {
+    let mut table = Table::new(&["ID", "Name", "Namespace", "Plugin ID", "Schedulable", "Access Mode"]);
+    for volume in volumes {
+        table.row([
+            &volume.id,
+            or_none(&volume.name),
+            &volume.namespace,
+            &volume.plugin_id,
+            &volume.schedulable.to_string(),
+            or_none(&volume.access_mode),
+        ]);
+    }
+    table.escaped().text()
+}
+
+pub fn host_table(volumes: &[HostVolumeStub], length: Length) -> String {
+    let mut table = Table::new(&["ID", "Name", "Namespace", "Plugin ID", "Node ID", "Node Pool", "State"]);
+    for volume in volumes {
+        table.row([
+            &length.id(&volume.id),
+            &volume.name,
+            &volume.namespace,
+            or_none(&volume.plugin_id),
+            &length.id(&volume.node_id),
+            or_none(&volume.node_pool),
+            &volume.state,
+        ]);
+    }
+    table.escaped().text()
+}

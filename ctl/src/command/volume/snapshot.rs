@@ -1,0 +1,139 @@
+//! `volume snapshot`: snapshots of CSI volumes, which only their storage provider keeps.
+
+use clap::Subcommand;
+use nomadd_model::{CSISnapshot, Time};
+
+use crate::command::page::{self, Page};
+use crate::command::plugin;
+use crate::context::Context;
+use crate::failure::{Failure, Outcome};
+use crate::table::Table;
+use crate::text::{self, or_none};
+
+/// A command about snapshots.
+#[derive(Debug, Subcommand)]
+pub enum Snapshot {
+    /// Take a snapshot of a volume
+    Create(Create),
+    /// Delete a snapshot
+    Delete(Delete),
+    /// List the snapshots of a plugin
+    List(List),
+}
+
+/// Of which volume.
+#[derive(Debug, clap::Args)]
+pub struct Create {
+    /// The volume's ID, and a name for the snapshot [default: the ID and the time]
+    #[arg(value_name = "VOLUME NAME")]
+    words: Vec<String>,
+    /// A parameter for the plugin (may be given again)
+    #[arg(long, value_name = "KEY=VALUE")]
+    parameter: Vec<String>,
+    /// A secret for the plugin (may be given again)
+    #[arg(long, value_name = "KEY=VALUE")]
+    secret: Vec<String>,
+    /// IDs are always shown whole
+    #[arg(long = "verbose", hide = true)]
+    _verbose: bool,
+}
+
+/// Which snapshot.
+#[derive(Debug, clap::Args)]
+pub struct Delete {
+    /// The plugin's ID and the snapshot's ID
+    #[arg(value_name = "PLUGIN SNAPSHOT")]
+    words: Vec<String>,
+    /// A secret for the plugin (may be given again)
+    #[arg(long, value_name = "KEY=VALUE")]
+    secret: Vec<String>,
+}
+
+/// Of which plugin.
+#[derive(Debug, clap::Args)]
+pub struct List {
+    /// The plugin's ID or the beginning of it [default: the only one]
+    #[arg(long, value_name = "PLUGIN", default_value = "", hide_default_value = true)]
+    plugin: String,
+    /// A secret for the plugin (may be given again)
+    #[arg(long, value_name = "KEY=VALUE")]
+    secret: Vec<String>,
+    #[command(flatten)]
+    page: Page,
+    /// IDs are always shown whole
+    #[arg(long = "verbose", hide = true)]
+    _verbose: bool,
+}
+
+impl Snapshot {
+    pub async fn run(self, context: &Context) -> Outcome {
+        match self {
+            Self::Create(args) => create(args, context).await,
+            Self::Delete(args) => delete(args, context).await,
+            Self::List(args) => list(args, context).await,
+        }
+    }
+}
+
+async fn create(args: Create, context: &Context) -> Outcome {
+    let (volume_id, name) = match args.words.as_slice() {
+        // CSI requires a name, and takes a repeated one for the same snapshot.
+        [volume_id] => (volume_id, format!("{volume_id}-{}", text::now().0 / 1_000_000)),
+        [volume_id, name] => (volume_id, name.clone()),
+        _ => {
+            return Err(Failure::usage(
+                "This command takes one or two arguments: <vol id> [<name>]",
+                "volume snapshot create",
+            ));
+        }
+    };
+    let snapshot = CSISnapshot {
+        source_volume_id: volume_id.clone(),
+        name,
+        parameters: super::key_values("parameter", &args.parameter)?.0,
+        secrets: super::key_values("secret", &args.secret)?,
+        ..CSISnapshot::default()
+    };
+    let created = context.client.create_csi_snapshot(snapshot).await;
+    println!("{}", table(&created.map_err(|error| Failure::request("snapshotting volume", &error))?.snapshots));
+    Ok(0)
+}
+
+async fn delete(args: Delete, context: &Context) -> Outcome {
+    let [plugin_id, id] = args.words.as_slice() else {
+        return Err(Failure::usage(
+            "This command takes two arguments: <plugin id> <snapshot id>",
+            "volume snapshot delete",
+        ));
+    };
+    let deleted = context.client.delete_csi_snapshot(plugin_id, id, &super::header_secrets(&args.secret)?).await;
+    deleted.map_err(|error| Failure::request("deleting snapshot", &error))?;
+    Ok(0)
+}
+
+async fn list(args: List, context: &Context) -> Outcome {
+    let secrets = super::header_secrets(&args.secret)?;
+    let plugin = plugin::resolve(&args.plugin, context).await?;
+    let listed = context.client.csi_snapshots(&plugin.id, &secrets, &args.page.options()).await;
+    let listed = listed.map_err(|error| Failure::request("querying CSI snapshots", &error))?;
+    println!(
+        "{}",
+        if listed.snapshots.is_empty() { "No snapshots found".to_owned() } else { table(&listed.snapshots) }
+    );
+    page::announce_next("volume snapshot list", &listed.next_token);
+    Ok(0)
+}
+
+fn table(snapshots: &[CSISnapshot]) -> String {
+    let mut table = Table::new(&["Snapshot ID", "Volume ID", "Size", "Create Time", "Ready?"]);
+    for snapshot in snapshots {
+        table.row([
+            &snapshot.id,
+            or_none(&snapshot.external_source_volume_id),
+            &text::bytes(snapshot.size_bytes.unsigned_abs()),
+            &text::local(Time(snapshot.create_time.saturating_mul(1_000_000_000))),
+            &snapshot.is_ready.to_string(),
+        ]);
+    }
+    table.escaped().text()
+}

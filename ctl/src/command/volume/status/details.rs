@@ -1,0 +1,143 @@
+//! The text about one volume.
+
+use nomadd_model::{CSIClaimStatus, CSIVolume, HostVolume};
+
+use crate::context::Context;
+use crate::failure::command;
+use crate::show::allocations;
+use crate::table::{Block, Table};
+use crate::text::{self, Length, or_none, shell_word};
+
+/// What is shown.
+#[derive(Clone, Copy, Debug)]
+pub struct Options {
+    pub short: bool,
+    pub verbose: bool,
+}
+
+fn sections(head: Block, sections: Vec<(&str, String)>, options: Options, context: &Context) -> String {
+    let shown = sections.into_iter().filter(|_| !options.short);
+    let titled = shown.map(|(title, text)| format!("{}\n{text}", context.bold(title)));
+    [head.escaped().text()].into_iter().chain(titled).collect::<Vec<_>>().join("\n\n")
+}
+
+fn capabilities<'a>(modes: impl Iterator<Item = [&'a String; 2]>) -> String {
+    let mut table = Table::new(&["Access Mode", "Attachment Mode"]);
+    modes.for_each(|pair| table.row(pair));
+    table.escaped().text()
+}
+
+pub fn host(volume: &HostVolume, options: Options, context: &Context) -> String {
+    let head = Block::new()
+        .with("ID", &volume.id)
+        .with("Name", &volume.name)
+        .with("Namespace", &volume.namespace)
+        .with("Plugin ID", &volume.plugin_id)
+        .with("Node ID", &volume.node_id)
+        .with("Node Pool", &volume.node_pool)
+        .with("Capacity", text::bytes(volume.capacity_bytes.unsigned_abs()))
+        .with("State", &volume.state)
+        .with("Host Path", &volume.host_path);
+    let modes = volume.requested_capabilities.iter().map(|one| [&one.access_mode, &one.attachment_mode]);
+    let parts = vec![
+        ("Capabilities", capabilities(modes)),
+        ("Allocations", allocations::table_or_none(&volume.allocations, options.verbose, text::now())),
+    ];
+    sections(head, parts, options, context)
+}
+
+pub fn csi(volume: &CSIVolume, options: Options, context: &Context) -> String {
+    let mut head = Block::new()
+        .with("ID", &volume.id)
+        .with("Name", &volume.name)
+        .with("Namespace", &volume.namespace)
+        .with("External ID", &volume.external_id)
+        .with("Plugin ID", &volume.plugin_id)
+        .with("Provider", &volume.provider)
+        .with("Version", &volume.provider_version)
+        .with("Capacity", text::bytes(volume.capacity.unsigned_abs()))
+        .with("Schedulable", volume.schedulable)
+        .with("Controllers Healthy", volume.controllers_healthy)
+        .with("Controllers Expected", volume.controllers_expected)
+        .with("Nodes Healthy", volume.nodes_healthy)
+        .with("Nodes Expected", volume.nodes_expected)
+        .with("Access Mode", &volume.access_mode)
+        .with("Attachment Mode", &volume.attachment_mode)
+        .with("Mount Options", mount_options(volume));
+    if volume.force_detach_after.0 > 0 {
+        head.put("Force Detach After", volume.force_detach_after);
+    }
+    let mut parts = Vec::new();
+    if !volume.topologies.is_empty() {
+        parts.push(("Topologies", topologies(volume)));
+    }
+    let modes = volume.requested_capabilities.iter().map(|one| [&one.access_mode, &one.attachment_mode]);
+    parts.push(("Capabilities", capabilities(modes)));
+    if !volume.claims.is_empty() {
+        parts.push(("Claims", claims(volume, Length::of(options.verbose))));
+    }
+    parts.push(("Allocations", allocations::table_or_none(&volume.allocations, options.verbose, text::now())));
+    sections(head, parts, options, context)
+}
+
+fn mount_options(volume: &CSIVolume) -> String {
+    let Some(options) = &volume.mount_options else { return String::new() };
+    let fs_type = (!options.fs_type.is_empty()).then(|| format!("fs_type: {}", options.fs_type));
+    let flags = options.mount_flags.as_ref().filter(|flags| !flags.is_empty());
+    fs_type.into_iter().chain(flags.map(|flags| format!("flags: {}", flags.join(", ")))).collect::<Vec<_>>().join(" ")
+}
+
+fn topologies(volume: &CSIVolume) -> String {
+    let mut table = Table::new(&["Topology", "Segments"]);
+    for (at, topology) in volume.topologies.iter().enumerate() {
+        let segments: Vec<String> = topology.segments.iter().map(|(key, value)| format!("{key}={value}")).collect();
+        table.row([format!("{at:02}"), segments.join(", ")]);
+    }
+    table.escaped().text()
+}
+
+/// Each claim with its holder, and below them how each is freed.
+fn claims(volume: &CSIVolume, length: Length) -> String {
+    let mut table = Table::new(&["Alloc ID", "Job ID", "Node ID", "Mode", "Step", "Last Error"]);
+    let mut advice = String::new();
+    for claim in &volume.claims {
+        let (alloc_id, node_id) = (length.id(&claim.alloc_id), length.id(&claim.node_id));
+        table.row([&alloc_id, &claim.job_id, &node_id, &claim.mode, &claim.step, or_none(&claim.last_error)]);
+        advice.push_str(&format!("\nTo free the claim of {alloc_id}{}", how_to_free(volume, claim)));
+    }
+    format!("{}\n{advice}", table.escaped().text())
+}
+
+fn how_to_free(volume: &CSIVolume, claim: &CSIClaimStatus) -> String {
+    let holder = volume.allocations.iter().find(|allocation| allocation.id.to_string() == claim.alloc_id);
+    if holder.is_some_and(|allocation| !allocation.client_status.is_terminal()) {
+        return format!(", stop its job: {}", command("job stop", &volume.namespace, &shell_word(&claim.job_id)));
+    }
+    let arguments = format!("{} {}", shell_word(&volume.id), claim.node_id);
+    format!(
+        ", once nothing on its node writes to the volume: {}",
+        command("volume detach -force", &volume.namespace, &arguments)
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stuck_claim_names_its_holder_its_error_and_the_command_that_frees_it() {
+        let claim = CSIClaimStatus {
+            alloc_id: "aaaaaaaa-1".into(),
+            node_id: "bbbbbbbb-2".into(),
+            job_id: "es".into(),
+            mode: "write".into(),
+            step: "unpublishing".into(),
+            last_error: "target is busy\n".into(),
+        };
+        let volume =
+            CSIVolume { id: "data[0]".into(), namespace: "logs".into(), claims: vec![claim], ..CSIVolume::default() };
+        let text = claims(&volume, Length::Short);
+        assert!(text.contains("aaaaaaaa  es      bbbbbbbb  write  unpublishing  target is busy\\n\n"), "{text}");
+        assert!(text.ends_with("nomadctl volume detach -force -namespace logs 'data[0]' bbbbbbbb-2"), "{text}");
+    }
+}

@@ -1,0 +1,81 @@
+//! Reading and writing the files themselves.
+
+use std::io::{self, Read, Write as _};
+use std::path::Path;
+
+use nomadd_hcl::data::MAX_FILE;
+
+use crate::failure::Failure;
+
+/// The name of standard input in errors.
+const STDIN: &str = "<stdin>";
+
+/// The syntax of a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Syntax {
+    /// HCL
+    Hcl,
+    /// JSON
+    Json,
+}
+
+impl Syntax {
+    /// Refuses a text that is not JSON although JSON was promised. As in Nomad, HCL includes its JSON form.
+    pub fn check(self, name: &str, text: &str) -> Result<(), Failure> {
+        if self == Self::Json && !text.trim_start().starts_with('{') {
+            return Err(Failure::new(format!("Error parsing {name}: this is not a JSON object; for HCL, use -in hcl")));
+        }
+        Ok(())
+    }
+}
+
+/// The name for errors and the decoded text of a file, or of standard input for `-`.
+pub fn read(name: &str) -> io::Result<(String, String)> {
+    let (name, reader): (&str, Box<dyn Read>) = match name {
+        "-" => (STDIN, Box::new(io::stdin())),
+        _ => (name, Box::new(std::fs::File::open(name)?)),
+    };
+    let mut bytes = Vec::new();
+    reader.take(MAX_FILE as u64 + 1).read_to_end(&mut bytes)?;
+    if bytes.len() > MAX_FILE {
+        return Err(io::Error::other(format!("the file is too large; at most {MAX_FILE} bytes are read")));
+    }
+    Ok((name.to_owned(), nomadd_hcl::decode(&bytes).map_err(io::Error::other)?))
+}
+
+/// As `read`, with a failure that names the file.
+pub fn read_spec(name: &str) -> Result<(String, String), Failure> {
+    read(name)
+        .map_err(|error| Failure::new(format!("Error reading {}: {error}", if name == "-" { STDIN } else { name })))
+}
+
+/// Writes a new file that only its owner can read. It appears whole or not at all, and never replaces another.
+pub fn write_private(path: &Path, content: &[u8]) -> Result<(), Failure> {
+    let failed = |error: io::Error| match error.kind() {
+        io::ErrorKind::AlreadyExists => Failure::new(format!("File {path:?} already exists")),
+        _ => Failure::new(format!("Failed to write file {path:?}: {error}")),
+    };
+    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    // Temporary files are created with mode 0600.
+    let mut file = tempfile::NamedTempFile::new_in(directory).map_err(failed)?;
+    file.write_all(content).and_then(|()| file.as_file().sync_all()).map_err(failed)?;
+    file.persist_noclobber(path).map(drop).map_err(|error| failed(error.error))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use super::*;
+
+    #[test]
+    fn a_private_file_is_for_its_owner_and_replaces_nothing() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("keys.json");
+        write_private(&path, b"first").unwrap();
+        assert!(write_private(&path, b"second").unwrap_err().message.ends_with("already exists"));
+        assert_eq!(std::fs::read(&path).unwrap(), b"first");
+        assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+        assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1);
+    }
+}
