@@ -1,0 +1,186 @@
+//! `service`, `services`, `node`, `nodes` and `datacenters`: the catalog of provider consul.
+//!
+//! The catalog is one for the region. `@dc` narrows a query to the nodes of that datacenter.
+
+use std::collections::{BTreeSet, HashMap};
+
+use nomadd_model::{CatalogNode, CheckState, DataKey, ServiceInstance, Text};
+
+use super::{cut, service_names, sorted_tags, tag_and_name};
+use crate::error::{CallResult, fail};
+use crate::functions::Call;
+use crate::value::{MapKind, Value};
+
+const STATES: [&str; 5] = ["passing", "warning", "critical", "maintenance", "any"];
+
+/// `service "[tag.]name[?ns=x][@dc][~near][|states]" ["states"]`. There are no round-trip times, so `~near` keeps the order.
+pub(super) fn service(call: &Call<'_>) -> CallResult {
+    let (query, inline_states) = cut(call.str(0)?, '|');
+    let listed = inline_states.split(',').chain(call.str_or(1, "")?.split(','));
+    let mut states: BTreeSet<&str> = listed.map(str::trim).filter(|state| !state.is_empty()).collect();
+    if let Some(unknown) = states.iter().find(|state| !STATES.contains(state)) {
+        fail!("invalid filter {unknown:?}: use {}", STATES.join(", "));
+    }
+    if states.is_empty() {
+        states.insert("passing");
+    }
+    let (service, datacenter) = cut(cut(query, '~').0, '@');
+    let (service, parameters) = cut(service, '?');
+    check_parameters(parameters)?;
+    let (tag, name) = tag_and_name(service)?;
+
+    let label = format!("health.service({query}|{})", Vec::from_iter(states.iter().copied()).join(","));
+    let key = DataKey::ConsulService { name: name.to_ascii_lowercase().as_str().into() };
+    let Some(value) = call.pass.read(key, &label) else { return Ok(Value::list::<Value>([])) };
+    let nodes: HashMap<_, _> = value.nodes.iter().map(|node| (node.id, node)).collect();
+    let mut found: Vec<_> = value
+        .instances
+        .iter()
+        .filter_map(|instance| Some((&**instance, *nodes.get(&instance.node_id)?)))
+        .filter(|(instance, node)| {
+            (states.contains("any") || states.contains(status(instance, node)))
+                && tag.is_none_or(|tag| instance.tags.iter().any(|own| own.eq_ignore_ascii_case(tag)))
+                && is_in(call, datacenter, node)
+        })
+        .collect();
+    found.sort_by_key(|(instance, node)| (&node.name, &instance.id));
+    Ok(Value::list(found.into_iter().map(|(instance, node)| health_service(instance, node))))
+}
+
+pub(super) fn services(call: &Call<'_>) -> CallResult {
+    check_parameters(cut(cut(call.str_or(0, "")?, '@').0, '?').1)?;
+    Ok(service_names(call.pass.read(DataKey::ConsulServices, "catalog.services")))
+}
+
+pub(super) fn nodes(call: &Call<'_>) -> CallResult {
+    let datacenter = cut(cut(call.str_or(0, "")?, '~').0, '@').1;
+    let all = call.pass.read(DataKey::Nodes, "catalog.nodes").into_iter().flat_map(|value| &value.nodes);
+    let mut nodes: Vec<_> = all.filter(|node| is_in(call, datacenter, node)).collect();
+    nodes.sort_by_key(|node| (&node.name, &node.address));
+    Ok(Value::list(nodes.into_iter().map(node_record)))
+}
+
+pub(super) fn node(call: &Call<'_>) -> CallResult {
+    let given = cut(call.str_or(0, "")?, '@').0;
+    let name = if given.is_empty() { &call.pass.request.node } else { given };
+    if name.is_empty() {
+        fail!("there is no local node outside of a task: give the name of a node");
+    }
+    let value = call.pass.read(DataKey::Node { name: name.into() }, &format!("catalog.node({given})"));
+    let mut instances: Vec<_> = value.iter().flat_map(|value| &value.instances).collect();
+    instances.sort_by_key(|instance| (&instance.name, &instance.id));
+    let services = instances.into_iter().map(|instance| {
+        let fields = vec![
+            ("ID", instance.id.as_str().into()),
+            ("Service", instance.name.as_str().into()),
+            ("Tags", sorted_tags(instance.tags.iter().map(Text::as_str))),
+            ("Meta", service_meta(instance)),
+            ("Port", instance.port.into()),
+            ("Address", instance.address.as_str().into()),
+            ("EnableTagOverride", false.into()),
+        ];
+        Value::record("CatalogNodeService", fields)
+    });
+    let node = value.and_then(|value| value.nodes.first()).map_or(Value::Nil, node_record);
+    Ok(Value::record("CatalogNode", vec![("Node", node), ("Services", Value::list(services))]))
+}
+
+pub(super) fn datacenters(call: &Call<'_>) -> CallResult {
+    let nodes = call.pass.read(DataKey::Nodes, "catalog.datacenters").into_iter().flat_map(|value| &value.nodes);
+    Ok(Value::list(nodes.map(|node| node.datacenter.as_str()).collect::<BTreeSet<_>>()))
+}
+
+fn check_parameters(parameters: &str) -> CallResult<()> {
+    match parameters.split('&').find(|parameter| !matches!(*parameter, "" | "ns=default" | "partition=default")) {
+        Some(parameter) => {
+            fail!("{parameter:?} needs a real Consul: the catalog has no namespaces, partitions or peers")
+        }
+        None => Ok(()),
+    }
+}
+
+fn is_in(call: &Call<'_>, datacenter: &str, node: &CatalogNode) -> bool {
+    ["", node.datacenter.as_str(), &call.pass.request.region].contains(&datacenter)
+}
+
+fn status(instance: &ServiceInstance, node: &CatalogNode) -> &'static str {
+    state_name(if node.alive { instance.state() } else { CheckState::Critical })
+}
+
+fn state_name(state: CheckState) -> &'static str {
+    match state {
+        CheckState::Passing => "passing",
+        CheckState::Warning => "warning",
+        CheckState::Critical => "critical",
+    }
+}
+
+fn service_meta(instance: &ServiceInstance) -> Value {
+    Value::map(MapKind::Strings, instance.extras.iter().flat_map(|extras| &extras.meta))
+}
+
+fn node_meta(node: &CatalogNode) -> Value {
+    Value::map(MapKind::Strings, node.meta.iter().map(|(key, value)| (key.as_str(), value.as_str())))
+}
+
+fn node_addresses(node: &CatalogNode) -> Value {
+    let by_family = if node.address.contains(':') { ["lan_ipv6", "wan_ipv6"] } else { ["lan_ipv4", "wan_ipv4"] };
+    Value::map(MapKind::Strings, ["lan", "wan"].into_iter().chain(by_family).map(|tag| (tag, node.address.as_str())))
+}
+
+fn node_record(node: &CatalogNode) -> Value {
+    let fields = vec![
+        ("ID", node.id.to_string().into()),
+        ("Node", node.name.as_str().into()),
+        ("Address", node.address.as_str().into()),
+        ("Datacenter", node.datacenter.as_str().into()),
+        ("TaggedAddresses", node_addresses(node)),
+        ("Meta", node_meta(node)),
+    ];
+    Value::record("Node", fields)
+}
+
+fn tagged_address(address: &str) -> Value {
+    let socket = address.parse::<std::net::SocketAddr>();
+    let (host, port) = socket.map_or((address.to_owned(), 0), |socket| (socket.ip().to_string(), socket.port()));
+    Value::record("ServiceAddress", vec![("Address", host.into()), ("Port", port.into())])
+}
+
+fn health_service(instance: &ServiceInstance, node: &CatalogNode) -> Value {
+    let extras = instance.extras.as_deref();
+    let tagged =
+        extras.iter().flat_map(|extras| &extras.tagged_addresses).map(|(tag, text)| (tag, tagged_address(text)));
+    let (passing, warning) =
+        extras.and_then(|extras| extras.weights.as_ref()).map_or((1, 1), |w| (w.passing, w.warning));
+    let checks = instance.checks.iter().map(|check| {
+        let fields = vec![
+            ("Node", node.name.as_str().into()),
+            ("Name", check.name.as_str().into()),
+            ("Status", state_name(check.state).into()),
+            ("Output", check.output.as_str().into()),
+            ("ServiceID", instance.id.as_str().into()),
+            ("ServiceName", instance.name.as_str().into()),
+            ("Type", check.kind.as_str().into()),
+        ];
+        Value::record("HealthCheck", fields)
+    });
+    let address = if instance.address.is_empty() { &node.address } else { &instance.address };
+    let fields = vec![
+        ("Node", node.name.as_str().into()),
+        ("NodeID", node.id.to_string().into()),
+        ("NodeAddress", node.address.as_str().into()),
+        ("NodeTaggedAddresses", node_addresses(node)),
+        ("NodeMeta", node_meta(node)),
+        ("ServiceMeta", service_meta(instance)),
+        ("Address", address.as_str().into()),
+        ("ServiceTaggedAddresses", Value::map(MapKind::Any, tagged)),
+        ("ID", instance.id.as_str().into()),
+        ("Name", instance.name.as_str().into()),
+        ("Tags", sorted_tags(instance.tags.iter().map(Text::as_str))),
+        ("Checks", Value::list(checks)),
+        ("Status", status(instance, node).into()),
+        ("Port", instance.port.into()),
+        ("Weights", Value::record("AgentWeights", vec![("Passing", passing.into()), ("Warning", warning.into())])),
+    ];
+    Value::record("HealthService", fields)
+}

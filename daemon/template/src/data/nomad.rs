@@ -1,0 +1,52 @@
+//! `nomadService` and `nomadServices`: the services of provider nomad in the job's namespace, whatever their health.
+
+use nomadd_model::{DataKey, ServiceInstance, Text};
+use sha2::{Digest as _, Sha256};
+
+use super::{check_region, cut, service_names, sorted_tags, tag_and_name};
+use crate::error::{CallResult, fail};
+use crate::functions::Call;
+use crate::value::Value;
+
+/// `nomadService [count "key"] "[tag.]name[@region]"`.
+pub(super) fn service(call: &Call<'_>) -> CallResult {
+    let (choice, query) = match call.arguments.len() {
+        1 => (None, call.str(0)?),
+        3 => (Some((call.count(0)?, call.str(1)?)), call.str(2)?),
+        _ => fail!("want a service, or a count, a key and a service"),
+    };
+    let (service, region) = cut(query, '@');
+    check_region(call, region)?;
+    let (tag, name) = tag_and_name(service)?;
+    let key = DataKey::NomadService { namespace: call.pass.request.namespace.as_str().into(), name: name.into() };
+    let value = call.pass.read(key, &format!("nomad.service({query})"));
+    let mut instances: Vec<&ServiceInstance> = value.iter().flat_map(|value| &value.instances).map(|i| &**i).collect();
+    instances.sort_by_key(|instance| &instance.id);
+    if let Some((count, key)) = choice {
+        instances.sort_by_cached_key(|instance| Sha256::digest(instance.choose_input(key)));
+        instances.truncate(count);
+    }
+    instances.retain(|instance| tag.is_none_or(|tag| instance.tags.iter().any(|own| own.as_str() == tag)));
+    Ok(Value::list(instances.into_iter().map(record)))
+}
+
+pub(super) fn services(call: &Call<'_>) -> CallResult {
+    check_region(call, call.str_or(0, "")?.trim_start_matches('@'))?;
+    let key = DataKey::NomadServices { namespace: call.pass.request.namespace.as_str().into() };
+    Ok(service_names(call.pass.read(key, "nomad.services")))
+}
+
+fn record(instance: &ServiceInstance) -> Value {
+    let fields = vec![
+        ("ID", instance.id.as_str().into()),
+        ("Name", instance.name.as_str().into()),
+        ("Node", instance.node_id.to_string().into()),
+        ("Address", instance.address.as_str().into()),
+        ("Port", instance.port.into()),
+        ("Datacenter", instance.datacenter.as_str().into()),
+        ("Tags", sorted_tags(instance.tags.iter().map(Text::as_str))),
+        ("JobID", instance.job_id.as_str().into()),
+        ("AllocID", instance.alloc_id.to_string().into()),
+    ];
+    Value::record("NomadService", fields)
+}

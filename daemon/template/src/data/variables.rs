@@ -1,0 +1,92 @@
+//! `nomadVar`, `nomadVarExists`, `nomadVarList` and `nomadVarListSafe`.
+
+use nomadd_model::{DataKey, Text, VariableMetadata};
+
+use super::{check_region, cut};
+use crate::error::{CallResult, fail};
+use crate::functions::{Call, time_record};
+use crate::value::{MapKind, Value};
+
+/// What a listing does while no variable matches.
+#[derive(PartialEq)]
+pub(super) enum WhenEmpty {
+    Return,
+    Wait,
+}
+
+/// A parsed `path[@namespace[.region]]`.
+struct Query {
+    path: Text,
+    namespace: Text,
+    /// The query with its defaults, as Nomad shows it.
+    full: String,
+}
+
+fn query(call: &Call<'_>) -> CallResult<Query> {
+    let (path, scope) = cut(call.str_or(0, "")?.trim(), '@');
+    let (namespace, region) = cut(scope, '.');
+    check_region(call, region)?;
+    let path = path.trim_matches('/');
+    if path.len() > 128 || !path.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '~' | '/')) {
+        fail!("invalid path {path:?}: a path has at most 128 letters, digits and characters of -_~/");
+    }
+    let namespace = if namespace.is_empty() { &call.pass.request.namespace } else { namespace };
+    let full = format!("{path}@{namespace}.{}", call.pass.request.region);
+    Ok(Query { path: path.into(), namespace: namespace.into(), full })
+}
+
+fn variable_key(call: &Call<'_>) -> CallResult<(DataKey, String)> {
+    let Query { path, namespace, full } = query(call)?;
+    if path.is_empty() {
+        fail!("the path of the variable is empty");
+    }
+    Ok((DataKey::Variable { namespace, path }, full))
+}
+
+pub(super) fn items(call: &Call<'_>) -> CallResult {
+    let (key, full) = variable_key(call)?;
+    let label = format!("nomad.var.block({full})");
+    let Some(variable) = call.pass.read(key, &label).and_then(|value| value.variable.as_ref()) else {
+        call.pass.wait_for(&label);
+        return Ok(Value::empty_map(MapKind::Items(Value::Nil)));
+    };
+    let mut fields = metadata_fields(&variable.metadata());
+    fields.push(("Metadata", metadata(&variable.metadata())));
+    fields.push(("Items", Value::map(MapKind::Strings, variable.items.iter())));
+    let parent = Value::record("NomadVariable", fields);
+    let items = variable.items.iter().map(|(key, value)| (key, Value::item(key, value, &parent)));
+    Ok(Value::map(MapKind::Items(parent.clone()), items))
+}
+
+pub(super) fn exists(call: &Call<'_>) -> CallResult {
+    let (key, full) = variable_key(call)?;
+    Ok(call.pass.read(key, &format!("nomad.var.get({full})")).is_some_and(|value| value.variable.is_some()).into())
+}
+
+pub(super) fn list(call: &Call<'_>, when_empty: WhenEmpty) -> CallResult {
+    let Query { path, namespace, full } = query(call)?;
+    let label = format!("nomad.var.list({full})");
+    let value = call.pass.read(DataKey::Variables { namespace, prefix: path }, &label);
+    let mut variables: Vec<_> = value.iter().flat_map(|value| &value.variables).collect();
+    if variables.is_empty() && when_empty == WhenEmpty::Wait {
+        call.pass.wait_for(&label);
+    }
+    variables.sort_by_key(|variable| (&variable.namespace, &variable.path));
+    Ok(Value::list(variables.into_iter().map(metadata)))
+}
+
+fn metadata(variable: &VariableMetadata) -> Value {
+    Value::stringer("NomadVarMeta", &variable.path, metadata_fields(variable))
+}
+
+fn metadata_fields(variable: &VariableMetadata) -> Vec<(&'static str, Value)> {
+    let time = |nanos: i64| time_record(jiff::Timestamp::from_nanosecond(nanos.into()).unwrap_or_default());
+    vec![
+        ("Namespace", variable.namespace.as_str().into()),
+        ("Path", variable.path.as_str().into()),
+        ("CreateIndex", variable.create_index.into()),
+        ("ModifyIndex", variable.modify_index.into()),
+        ("CreateTime", time(variable.create_time)),
+        ("ModifyTime", time(variable.modify_time)),
+    ]
+}

@@ -1,0 +1,133 @@
+//! Parses the output of a template with `env = true`.
+//!
+//! Errors name the line and never quote it, because these files hold secrets.
+
+const MAX_LINE_BYTES: usize = 64 << 10;
+
+/// A line of an environment file that cannot be read.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("line {line}: {problem}")]
+pub struct EnvFileError {
+    /// The number of the line, from 1.
+    pub line: usize,
+    /// What is wrong with it.
+    pub problem: EnvProblem,
+}
+
+/// What is wrong with a line of an environment file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum EnvProblem {
+    /// The line is too long.
+    #[error("longer than 64 KiB")]
+    TooLong,
+    /// The line is not text.
+    #[error("not UTF-8")]
+    NotUtf8,
+    /// The line is no assignment.
+    #[error("missing =; write a value that may contain a newline as KEY={{{{ .value | toJSON }}}}")]
+    MissingEquals,
+    /// The name is not valid.
+    #[error("a name must start with a letter or _ and contain only letters, digits, _, . and /")]
+    InvalidName,
+    /// A quote is not closed on its line.
+    #[error("unclosed quote; write a value that may contain a quote or a newline as KEY={{{{ .value | toJSON }}}}")]
+    UnclosedQuote,
+    /// A backslash inside double quotes starts no escape of JSON.
+    #[error("invalid escape inside double quotes")]
+    InvalidEscape,
+    /// The value has a raw control character, or a NUL in any form.
+    #[error("control character in the value; write it as KEY={{{{ .value | toJSON }}}}")]
+    ControlCharacter,
+}
+
+/// The variables of an environment file, in the order of its lines.
+pub fn parse_env_file(content: &[u8]) -> Result<Vec<(String, String)>, EnvFileError> {
+    let content = content.strip_prefix("\u{feff}".as_bytes()).unwrap_or(content);
+    let lines = content.split(|byte| *byte == b'\n').zip(1..);
+    lines
+        .filter_map(|(text, line)| parse_line(text).map_err(|problem| EnvFileError { line, problem }).transpose())
+        .collect()
+}
+
+fn parse_line(line: &[u8]) -> Result<Option<(String, String)>, EnvProblem> {
+    if line.len() > MAX_LINE_BYTES {
+        return Err(EnvProblem::TooLong);
+    }
+    let line = std::str::from_utf8(line).map_err(|_| EnvProblem::NotUtf8)?.trim();
+    if line.is_empty() || line.starts_with('#') {
+        return Ok(None);
+    }
+    let (name, value) = line.split_once('=').ok_or(EnvProblem::MissingEquals)?;
+    let name = name.trim_end();
+    let name = name.strip_prefix("export ").unwrap_or(name).trim_start();
+    let is_valid = name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '/'));
+    if !is_valid {
+        return Err(EnvProblem::InvalidName);
+    }
+    Ok(Some((name.to_owned(), parse_value(value.trim_start())?)))
+}
+
+/// Joins the bare, single-quoted and double-quoted parts of a value.
+fn parse_value(mut rest: &str) -> Result<String, EnvProblem> {
+    let mut value = String::new();
+    while let Some(first) = rest.chars().next().filter(|first| *first != '#') {
+        let length = match first {
+            '\'' => rest[1..].find('\'').ok_or(EnvProblem::UnclosedQuote)? + 2,
+            '"' => quoted_length(rest)?,
+            _ => rest.find(['\'', '"', '#']).unwrap_or(rest.len()),
+        };
+        let (part, after) = rest.split_at(length);
+        let part = if after.starts_with('#') { part.trim_end() } else { part };
+        if part.contains(|c: char| c < ' ') {
+            return Err(EnvProblem::ControlCharacter);
+        }
+        match first {
+            '\'' => value.push_str(&part[1..length - 1]),
+            '"' => value.push_str(&serde_json::from_str::<String>(part).map_err(|_| EnvProblem::InvalidEscape)?),
+            _ => value.push_str(part),
+        }
+        rest = after;
+    }
+    if value.contains('\0') { Err(EnvProblem::ControlCharacter) } else { Ok(value) }
+}
+
+fn quoted_length(text: &str) -> Result<usize, EnvProblem> {
+    let mut bytes = text.bytes().enumerate().skip(1);
+    while let Some((index, byte)) = bytes.next() {
+        match byte {
+            b'"' => return Ok(index + 1),
+            b'\\' => _ = bytes.next(),
+            _ => {}
+        }
+    }
+    Err(EnvProblem::UnclosedQuote)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_join_bare_and_quoted_parts() {
+        let text = "\u{feff}# note\r\n\r\nexport A = b c # note\r\nB=x'#\\'\"\\n\\u00e4\"\\y\nc.d/e=\nD=a#b";
+        let expected = [("A", "b c"), ("B", "x#\\\nä\\y"), ("c.d/e", ""), ("D", "a")];
+        assert_eq!(parse_env_file(text.as_bytes()).unwrap(), expected.map(|(k, v)| (k.to_owned(), v.to_owned())));
+    }
+
+    #[test]
+    fn a_bad_line_is_named_and_not_quoted() {
+        for (line, problem) in [
+            ("hunter2", EnvProblem::MissingEquals),
+            ("a-b=hunter2", EnvProblem::InvalidName),
+            ("A=\"hunter2", EnvProblem::UnclosedQuote),
+            ("A=\"hunter2\\q\"", EnvProblem::InvalidEscape),
+            ("A=hunter2\tb", EnvProblem::ControlCharacter),
+            ("A=\"hunter2\\u0000\"", EnvProblem::ControlCharacter),
+        ] {
+            let error = parse_env_file(format!("OK=1\n{line}\n").as_bytes()).unwrap_err();
+            assert_eq!(error, EnvFileError { line: 2, problem });
+            assert!(!error.to_string().contains("hunter2"));
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! The table of all functions, and the access to their arguments.
+
+mod builtin;
+mod collections;
+mod encoding;
+mod numbers;
+mod printf;
+mod sprig;
+mod text;
+mod time;
+mod toml;
+
+use std::collections::HashMap;
+use std::rc::Rc;
+use std::sync::LazyLock;
+
+pub(crate) use time::time_record;
+
+use crate::error::{CallError, CallResult, fail};
+use crate::limits::MAX_GENERATED_ITEMS;
+use crate::pass::Pass;
+use crate::value::{Map, Value};
+
+/// A function of templates. A piped value is its last argument.
+pub(crate) struct Function {
+    name: &'static str,
+    min_arguments: usize,
+    max_arguments: usize,
+    run: Run,
+}
+
+type Run = fn(&Call<'_>) -> CallResult;
+
+pub(crate) const fn between(name: &'static str, min_arguments: usize, max_arguments: usize, run: Run) -> Function {
+    Function { name, min_arguments, max_arguments, run }
+}
+
+pub(crate) const fn exact(name: &'static str, arguments: usize, run: Run) -> Function {
+    between(name, arguments, arguments, run)
+}
+
+const fn variadic(name: &'static str, min_arguments: usize, run: Run) -> Function {
+    between(name, min_arguments, usize::MAX, run)
+}
+
+static ALL: LazyLock<HashMap<&'static str, &'static Function>> = LazyLock::new(|| {
+    let tables = [
+        crate::data::FUNCTIONS,
+        builtin::FUNCTIONS,
+        collections::FUNCTIONS,
+        encoding::FUNCTIONS,
+        numbers::FUNCTIONS,
+        text::FUNCTIONS,
+        time::FUNCTIONS,
+    ];
+    tables.into_iter().chain(sprig::TABLES).flatten().map(|function| (function.name, function)).collect()
+});
+
+pub(crate) fn find(name: &str) -> Option<&'static Function> {
+    ALL.get(name).copied()
+}
+
+/// Why a function of consul-template does not exist here, as the rest of a sentence that starts with its name.
+pub(crate) fn why_unavailable(name: &str) -> Option<&'static str> {
+    Some(match name {
+        "secret" | "secrets" | "pkiCert" => {
+            "needs Vault, which nomadd does not support; keep the values in a variable and use nomadVar"
+        }
+        "key" | "keyExists" | "keyOrDefault" | "ls" | "safeLs" | "tree" | "safeTree" => {
+            "needs Consul's key/value store, which nomadd does not have; keep the values in a variable and use nomadVar"
+        }
+        "connect" | "caRoots" | "caLeaf" | "peerings" | "partitions" | "exportedServices" | "importedServices" => {
+            "needs Consul's service mesh, which nomadd does not have"
+        }
+        "plugin" | "writeToFile" => {
+            "is not available: a template may not run programs or write other files on the node"
+        }
+        "spew_dump" | "spew_printf" => {
+            "is not available: it prints to the agent's output; use spew_sdump or spew_sprintf"
+        }
+        "sprig_derivePassword" => "is not available: nomadd has no scrypt",
+        "sprig_encryptAES" | "sprig_decryptAES" => "is not available: nomadd has no AES in CBC mode",
+        "sprig_genCA" | "sprig_genSelfSignedCert" | "sprig_genSignedCert" => {
+            "is not available: nomadd cannot generate RSA keys; use its WithKey form with (sprig_genPrivateKey \"ecdsa\")"
+        }
+        _ => return None,
+    })
+}
+
+/// The function that was probably meant.
+pub(crate) fn similar(name: &str) -> Option<&'static str> {
+    if name.len() > 40 {
+        return None;
+    }
+    let prefixed = find(&format!("sprig_{name}")).map(|function| function.name);
+    let distances = ALL.keys().map(|known| (strsim::levenshtein(&known.to_lowercase(), &name.to_lowercase()), *known));
+    prefixed.or(distances.min().filter(|(distance, _)| *distance <= 2.min(name.len() / 3)).map(|(_, known)| known))
+}
+
+/// Calls a method of a record, if it has one of that name.
+pub(crate) fn method(receiver: &Value, name: &str, call: &Call<'_>) -> Option<CallResult> {
+    time::method(receiver, name, call).or_else(|| sprig::method(receiver, name, call))
+}
+
+/// Sets a key of a map, unless the map would then contain itself.
+pub(crate) fn store(map: &Rc<Map>, key: &str, value: &Value) -> CallResult<()> {
+    if value.reaches(map) {
+        fail!("a map cannot contain itself");
+    }
+    map.insert(key, value.clone());
+    Ok(())
+}
+
+impl Function {
+    pub fn call(&self, pass: &Pass, arguments: &[Value]) -> CallResult {
+        let Self { min_arguments: min, max_arguments: max, .. } = *self;
+        match arguments.len() {
+            got if got < min && min < max => fail!("wrong number of arguments: want at least {min}, got {got}"),
+            got if got < min || got > max => fail!("wrong number of arguments: want {max}, got {got}"),
+            _ => (self.run)(&Call { pass, arguments }),
+        }
+    }
+}
+
+/// One call of a function. Errors about an argument name its type and never its value.
+pub(crate) struct Call<'a> {
+    pub pass: &'a Pass,
+    pub arguments: &'a [Value],
+}
+
+impl<'a> Call<'a> {
+    pub fn value(&self, index: usize) -> &'a Value {
+        self.arguments.get(index).unwrap_or(&Value::Nil)
+    }
+
+    pub fn rest(&self, index: usize) -> &'a [Value] {
+        self.arguments.get(index..).unwrap_or_default()
+    }
+
+    fn wrong_type(&self, index: usize, expected: &str) -> CallError {
+        CallError(format!(
+            "wrong type for argument {}: expected {expected}, got {}",
+            index + 1,
+            self.value(index).type_name()
+        ))
+    }
+
+    pub fn str(&self, index: usize) -> CallResult<&'a str> {
+        match self.value(index) {
+            Value::Bytes(_) => fail!("argument {} is not UTF-8", index + 1),
+            value => value.as_str().ok_or_else(|| self.wrong_type(index, "string")),
+        }
+    }
+
+    pub fn str_or(&self, index: usize, default: &'a str) -> CallResult<&'a str> {
+        if index < self.arguments.len() { self.str(index) } else { Ok(default) }
+    }
+
+    pub fn bytes(&self, index: usize) -> CallResult<&'a [u8]> {
+        self.value(index).as_bytes().ok_or_else(|| self.wrong_type(index, "string"))
+    }
+
+    pub fn int(&self, index: usize) -> CallResult<i64> {
+        match self.value(index) {
+            Value::Int(number) => Ok(*number),
+            _ => Err(self.wrong_type(index, "int")),
+        }
+    }
+
+    /// An integer that says how many of something to take or to make.
+    pub fn count(&self, index: usize) -> CallResult<usize> {
+        let count = usize::try_from(self.int(index)?).ok().filter(|count| *count <= MAX_GENERATED_ITEMS);
+        count.ok_or_else(|| CallError(format!("argument {} must be between 0 and {MAX_GENERATED_ITEMS}", index + 1)))
+    }
+
+    pub fn list(&self, index: usize) -> CallResult<&'a [Value]> {
+        match self.value(index) {
+            Value::List(items) => Ok(items),
+            Value::Nil => Ok(&[]),
+            _ => Err(self.wrong_type(index, "list")),
+        }
+    }
+
+    pub fn map(&self, index: usize) -> CallResult<&'a Rc<Map>> {
+        match self.value(index) {
+            Value::Map(map) => Ok(map),
+            _ => Err(self.wrong_type(index, "map")),
+        }
+    }
+}

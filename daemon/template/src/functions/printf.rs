@@ -1,0 +1,68 @@
+//! `printf`. gotmpl formats each scalar; lists, records and `%v` are resolved here first.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::sync::Arc;
+
+use crate::error::{CallError, CallResult};
+use crate::value::Value;
+
+pub(super) fn format(layout: &str, arguments: &[Value]) -> CallResult {
+    let mut text = String::new();
+    let mut unused = arguments.iter();
+    let mut rest = layout;
+    while let Some(start) = rest.find('%') {
+        let flags = rest[start + 1..].find(|c: char| !"+-# .".contains(c) && !c.is_ascii_digit());
+        let verb_at = flags.map(|length| start + 1 + length).filter(|at| rest.as_bytes()[*at].is_ascii());
+        // Argument indexes, widths from arguments and malformed layouts need the whole layout.
+        let Some(verb_at) = verb_at.filter(|at| !matches!(rest.as_bytes()[*at], b'[' | b'*')) else {
+            return Ok(delegate(layout, arguments)?.into());
+        };
+        let directive = &rest[start..=verb_at];
+        text += &rest[..start];
+        if directive.ends_with('%') {
+            text.push('%');
+        } else if let Some(argument) = unused.next() {
+            text += &format_one(directive, argument)?;
+        } else {
+            text += &delegate(directive, &[])?;
+        }
+        rest = &rest[verb_at + 1..];
+    }
+    text += rest;
+    if unused.len() > 0 {
+        let extra: Vec<String> = unused.map(|value| format!("{}={value}", value.type_name())).collect();
+        write!(text, "%!(EXTRA {})", extra.join(", ")).map_err(CallError::new)?;
+    }
+    Ok(text.into())
+}
+
+fn format_one(directive: &str, value: &Value) -> CallResult<String> {
+    match (directive, value) {
+        ("%v", _) | ("%s", Value::Str(_)) | ("%d", Value::Int(_)) => Ok(value.to_string()),
+        ("%T", _) => Ok(value.type_name().to_owned()),
+        (_, Value::List(items)) => {
+            let items: CallResult<Vec<String>> = items.iter().map(|item| format_one(directive, item)).collect();
+            Ok(format!("[{}]", items?.join(" ")))
+        }
+        _ => delegate(directive, std::slice::from_ref(value)),
+    }
+}
+
+/// gotmpl exposes its formatter only as a function of templates.
+fn delegate(layout: &str, arguments: &[Value]) -> CallResult<String> {
+    let mut data = BTreeMap::from([(Arc::from("layout"), gotmpl::Value::String(layout.into()))]);
+    let mut action = "{{printf .layout".to_owned();
+    for (index, argument) in arguments.iter().enumerate() {
+        let scalar = match argument {
+            Value::Nil => gotmpl::Value::Nil,
+            Value::Bool(value) => gotmpl::Value::Bool(*value),
+            Value::Int(value) => gotmpl::Value::Int(*value),
+            Value::Float(value) => gotmpl::Value::Float(*value),
+            other => gotmpl::Value::String(other.to_string().into()),
+        };
+        data.insert(format!("a{index}").into(), scalar);
+        action += &format!(" .a{index}");
+    }
+    gotmpl::execute(&(action + "}}"), &gotmpl::Value::Map(data.into())).map_err(CallError::new)
+}

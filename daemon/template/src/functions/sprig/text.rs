@@ -1,0 +1,210 @@
+//! sprig's functions on strings, and its regular expressions.
+
+use super::random_below;
+use crate::error::{CallResult, fail};
+use crate::functions::text::{self, map_first, regex, split};
+use crate::functions::{Call, Function, exact, printf, variadic};
+use crate::limits::MAX_OUTPUT_BYTES;
+use crate::value::{MapKind, Value};
+
+pub(super) static FUNCTIONS: &[Function] = &[
+    exact("sprig_hello", 0, |_| Ok("Hello!".into())),
+    exact("sprig_abbrev", 2, |c| Ok(abbreviate(c.str(1)?, 0, c.int(0)?).into())),
+    exact("sprig_abbrevboth", 3, |c| Ok(abbreviate(c.str(2)?, c.int(0)?, c.int(1)?).into())),
+    exact("sprig_trunc", 2, |c| match (c.int(0)?, c.bytes(1)?) {
+        (length @ 0.., text) => Ok(substring(text, 0, length)),
+        (length, text) => Ok(substring(text, text.len() as i64 + length, -1)),
+    }),
+    exact("sprig_substr", 3, |c| Ok(substring(c.bytes(2)?, c.int(0)?, c.int(1)?))),
+    exact("sprig_trim", 1, |c| Ok(c.str(0)?.trim().into())),
+    exact("sprig_trimAll", 2, text::trim),
+    exact("sprig_trimall", 2, text::trim),
+    exact("sprig_trimPrefix", 2, text::trim_prefix),
+    exact("sprig_trimSuffix", 2, text::trim_suffix),
+    exact("sprig_upper", 1, |c| Ok(c.str(0)?.to_uppercase().into())),
+    exact("sprig_lower", 1, |c| Ok(c.str(0)?.to_lowercase().into())),
+    exact("sprig_title", 1, text::title),
+    exact("sprig_untitle", 1, |c| {
+        Ok(concat(c.str(0)?.split_inclusive(char::is_whitespace).map(|word| map_first(word, str::to_lowercase))))
+    }),
+    exact("sprig_repeat", 2, |c| match (c.count(0)?, c.str(1)?) {
+        (count, text) if count.saturating_mul(text.len()) > MAX_OUTPUT_BYTES => fail!("the result is too large"),
+        (count, text) => Ok(text.repeat(count).into()),
+    }),
+    exact("sprig_nospace", 1, |c| Ok(concat(c.str(0)?.split_whitespace()))),
+    exact("sprig_initials", 1, |c| Ok(concat(c.str(0)?.split_whitespace().filter_map(|word| word.chars().next())))),
+    exact("sprig_swapcase", 1, |c| {
+        let swap = |c: char| if c.is_uppercase() { c.to_lowercase().to_string() } else { c.to_uppercase().to_string() };
+        Ok(concat(c.str(0)?.chars().map(swap)))
+    }),
+    exact("sprig_shuffle", 1, |c| {
+        let mut characters: Vec<char> = c.str(0)?.chars().collect();
+        for index in 1..characters.len() {
+            characters.swap(index, random_below(index as u64 + 1)? as usize);
+        }
+        Ok(concat(characters))
+    }),
+    exact("sprig_snakecase", 1, |c| Ok(separate_words(c.str(0)?, '_'))),
+    exact("sprig_kebabcase", 1, |c| Ok(separate_words(c.str(0)?, '-'))),
+    exact("sprig_camelcase", 1, |c| Ok(concat(c.str(0)?.split(is_connector).map(|w| map_first(w, str::to_uppercase))))),
+    exact("sprig_wrap", 2, |c| Ok(wrap(c.str(1)?, c.count(0)?, "\n", LongWords::Keep))),
+    exact("sprig_wrapWith", 3, |c| Ok(wrap(c.str(2)?, c.count(0)?, c.str(1)?, LongWords::Break))),
+    exact("sprig_contains", 2, |c| Ok(c.str(1)?.contains(c.str(0)?).into())),
+    exact("sprig_hasPrefix", 2, |c| Ok(c.str(1)?.starts_with(c.str(0)?).into())),
+    exact("sprig_hasSuffix", 2, |c| Ok(c.str(1)?.ends_with(c.str(0)?).into())),
+    variadic("sprig_quote", 0, |c| format_each(c, "%q")),
+    variadic("sprig_squote", 0, |c| format_each(c, "'%s'")),
+    variadic("sprig_cat", 0, |c| format_each(c, "%s")),
+    exact("sprig_indent", 2, |c| Ok(indent(c)?.into())),
+    exact("sprig_nindent", 2, |c| Ok(format!("\n{}", indent(c)?).into())),
+    exact("sprig_replace", 3, text::replace),
+    exact("sprig_plural", 3, |c| Ok(c.str(usize::from(c.int(2)? != 1))?.into())),
+    exact("sprig_split", 2, |c| Ok(numbered(split(c.str(1)?, c.str(0)?)))),
+    exact("sprig_splitn", 3, |c| Ok(numbered(c.str(2)?.splitn(limit(c.int(1)?), c.str(0)?).collect()))),
+    exact("sprig_splitList", 2, |c| Ok(Value::list(split(c.str(1)?, c.str(0)?)))),
+    exact("sprig_join", 2, |c| Ok(strings(c.value(1)).join(c.str(0)?).into())),
+    exact("sprig_sortAlpha", 1, |c| {
+        let mut strings = strings(c.value(0));
+        strings.sort();
+        Ok(Value::list(strings))
+    }),
+    exact("sprig_toString", 1, |c| Ok(c.value(0).to_string().into())),
+    exact("sprig_toStrings", 1, |c| Ok(Value::list(strings(c.value(0))))),
+    exact("sprig_regexMatch", 2, |c| Ok(text::regex_match(c).unwrap_or(false.into()))),
+    exact("sprig_mustRegexMatch", 2, text::regex_match),
+    exact("sprig_regexFind", 2, find),
+    exact("sprig_mustRegexFind", 2, find),
+    exact("sprig_regexFindAll", 3, find_all),
+    exact("sprig_mustRegexFindAll", 3, find_all),
+    exact("sprig_regexReplaceAll", 3, replace_all),
+    exact("sprig_mustRegexReplaceAll", 3, replace_all),
+    exact("sprig_regexReplaceAllLiteral", 3, replace_literal),
+    exact("sprig_mustRegexReplaceAllLiteral", 3, replace_literal),
+    exact("sprig_regexSplit", 3, split_at_matches),
+    exact("sprig_mustRegexSplit", 3, split_at_matches),
+    exact("sprig_regexQuoteMeta", 1, |c| {
+        let escape = |c: char| r"\.+*?()|[]{}^$".contains(c).then_some('\\').into_iter().chain([c]);
+        Ok(concat(c.str(0)?.chars().flat_map(escape)))
+    }),
+];
+
+#[derive(PartialEq)]
+enum LongWords {
+    Keep,
+    Break,
+}
+
+fn concat<T>(parts: impl IntoIterator<Item = T>) -> Value
+where
+    String: FromIterator<T>,
+{
+    String::from_iter(parts).into()
+}
+
+/// A negative limit is none.
+fn limit(count: i64) -> usize {
+    usize::try_from(count).unwrap_or(usize::MAX)
+}
+
+fn substring(text: &[u8], start: i64, end: i64) -> Value {
+    let end = limit(end).min(text.len());
+    Value::from_bytes(text[limit(start.max(0)).min(end)..end].to_vec())
+}
+
+fn abbreviate(text: &str, offset: i64, width: i64) -> String {
+    let characters: Vec<char> = text.chars().collect();
+    if width < 4 || (offset > 0 && width < 7) || characters.len() <= limit(width) {
+        return text.to_owned();
+    }
+    let (length, kept) = (characters.len(), limit(width) - 3);
+    let part = |start: usize, end: usize| String::from_iter(&characters[start..end]);
+    match limit(offset.max(0)).min(length - kept) {
+        0..=4 => format!("{}...", part(0, kept)),
+        offset if offset + kept < length => format!("...{}", abbreviate(&part(offset, length), 0, width - 3)),
+        _ => format!("...{}", part(length - kept, length)),
+    }
+}
+
+fn is_connector(character: char) -> bool {
+    matches!(character, '-' | '_') || character.is_whitespace()
+}
+
+/// `HTTPServer` and `httpServer` both become `http_server`.
+fn separate_words(text: &str, connector: char) -> Value {
+    let characters: Vec<char> = text.chars().collect();
+    let mut result = String::new();
+    for (index, character) in characters.iter().copied().enumerate() {
+        let previous = index.checked_sub(1).map(|previous| characters[previous]).filter(|c| c.is_alphanumeric());
+        let next_is_lower = characters.get(index + 1).is_some_and(|next| next.is_lowercase());
+        if character.is_uppercase() && previous.is_some_and(|previous| !previous.is_uppercase() || next_is_lower) {
+            result.push(connector);
+        }
+        result.extend(if is_connector(character) { connector } else { character }.to_lowercase());
+    }
+    result.into()
+}
+
+fn wrap(text: &str, width: usize, newline: &str, long_words: LongWords) -> Value {
+    let characters: Vec<char> = text.chars().collect();
+    let (width, mut rest) = (width.max(1), characters.as_slice());
+    let mut result = String::new();
+    while rest.len() > width {
+        let (end, next) = match rest[..=width].iter().rposition(|c| *c == ' ') {
+            _ if rest[0] == ' ' => {
+                rest = &rest[1..];
+                continue;
+            }
+            Some(space) => (space, space + 1),
+            None if long_words == LongWords::Break => (width, width),
+            None => match rest.iter().position(|c| *c == ' ') {
+                Some(space) => (space, space + 1),
+                None => break,
+            },
+        };
+        result.extend(&rest[..end]);
+        result += if newline.is_empty() { "\n" } else { newline };
+        rest = &rest[next..];
+    }
+    result.extend(rest);
+    result.into()
+}
+
+fn strings(value: &Value) -> Vec<String> {
+    let items = if let Value::List(items) = value { &**items } else { std::slice::from_ref(value) };
+    items.iter().filter(|item| **item != Value::Nil).map(Value::to_string).collect()
+}
+
+fn format_each(call: &Call<'_>, layout: &str) -> CallResult {
+    let texts = strings(&Value::list(call.arguments)).into_iter();
+    let formatted = texts.map(|text| Ok(printf::format(layout, &[text.into()])?.to_string()));
+    Ok(formatted.collect::<CallResult<Vec<_>>>()?.join(" ").into())
+}
+
+fn indent(call: &Call<'_>) -> CallResult<String> {
+    let padding = " ".repeat(call.count(0)?);
+    Ok(format!("{padding}{}", call.str(1)?.replace('\n', &format!("\n{padding}"))))
+}
+
+fn numbered(parts: Vec<&str>) -> Value {
+    Value::map(MapKind::Strings, parts.into_iter().enumerate().map(|(index, part)| (format!("_{index}"), part)))
+}
+
+fn find(call: &Call<'_>) -> CallResult {
+    Ok(regex(call.str(0)?)?.find(call.str(1)?).map_or("", |found| found.as_str()).into())
+}
+
+fn find_all(call: &Call<'_>) -> CallResult {
+    Ok(Value::list(regex(call.str(0)?)?.find_iter(call.str(1)?).take(limit(call.int(2)?)).map(|found| found.as_str())))
+}
+
+fn replace_all(call: &Call<'_>) -> CallResult {
+    Ok((*regex(call.str(0)?)?.replace_all(call.str(1)?, call.str(2)?)).into())
+}
+
+fn replace_literal(call: &Call<'_>) -> CallResult {
+    Ok((*regex(call.str(0)?)?.replace_all(call.str(1)?, regex::NoExpand(call.str(2)?))).into())
+}
+
+fn split_at_matches(call: &Call<'_>) -> CallResult {
+    Ok(Value::list(regex(call.str(0)?)?.splitn(call.str(1)?, limit(call.int(2)?))))
+}

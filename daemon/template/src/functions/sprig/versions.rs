@@ -1,0 +1,94 @@
+//! sprig's semantic versions. Its constraints differ from Cargo's, so each term is translated.
+
+use semver::{Version, VersionReq};
+
+use crate::error::{CallError, CallResult};
+use crate::functions::{Call, Function, exact};
+use crate::value::Value;
+
+const VERSION: &str = "semver.Version";
+
+pub(super) static FUNCTIONS: &[Function] = &[
+    exact("sprig_semver", 1, |c| {
+        let version = parse(c.str(0)?)?;
+        let fields = vec![
+            ("Major", version.major.into()),
+            ("Minor", version.minor.into()),
+            ("Patch", version.patch.into()),
+            ("Prerelease", version.pre.as_str().into()),
+            ("Metadata", version.build.as_str().into()),
+            ("Original", c.value(0).clone()),
+        ];
+        Ok(Value::stringer(VERSION, &version.to_string(), fields))
+    }),
+    exact("sprig_semverCompare", 2, |c| {
+        let version = parse(c.str(1)?)?;
+        let results: CallResult<Vec<bool>> = c.str(0)?.split("||").map(|terms| matches_all(terms, &version)).collect();
+        Ok(results?.contains(&true).into())
+    }),
+];
+
+/// The comparisons that are methods of a version.
+pub(in crate::functions) fn method(receiver: &Value, name: &str, call: &Call<'_>) -> Option<CallResult> {
+    let result: fn(i64) -> Value = match name {
+        _ if receiver.type_name() != VERSION => return None,
+        "Compare" => Value::Int,
+        "Equal" => |order| (order == 0).into(),
+        "LessThan" => |order| (order < 0).into(),
+        "GreaterThan" => |order| (order > 0).into(),
+        _ => return None,
+    };
+    let other = parse(&call.value(0).to_string());
+    Some(parse(&receiver.to_string()).and_then(|own| Ok(result(own.cmp_precedence(&other?) as i64))))
+}
+
+/// Accepts a leading `v`, and fills in a missing minor or patch number.
+fn parse(text: &str) -> CallResult<Version> {
+    let bare = text.trim_start_matches('v');
+    let (numbers, suffix) = bare.split_at(bare.find(['-', '+']).unwrap_or(bare.len()));
+    let padding = ".0".repeat(2_usize.saturating_sub(numbers.matches('.').count()));
+    Version::parse(&format!("{numbers}{padding}{suffix}")).map_err(|_| CallError(format!("invalid version {text:?}")))
+}
+
+fn matches_all(terms: &str, version: &Version) -> CallResult<bool> {
+    let is_operator = |c: char| "<>=!~^".contains(c);
+    let words: Vec<&str> = terms.split([' ', ',']).filter(|word| !word.is_empty()).collect();
+    let mut rest = words.as_slice();
+    let mut all = true;
+    while !rest.is_empty() {
+        let (matches, after) = match rest {
+            [low, "-", high, after @ ..] => (matches(">=", low, version)? && matches("<=", high, version)?, after),
+            [operator, bound, after @ ..] if operator.chars().all(is_operator) => {
+                (matches(operator, bound, version)?, after)
+            }
+            [term, after @ ..] => {
+                let (operator, bound) = term.split_at(term.find(|c| !is_operator(c)).unwrap_or(term.len()));
+                (matches(operator, bound, version)?, after)
+            }
+            [] => break,
+        };
+        all &= matches;
+        rest = after;
+    }
+    Ok(all)
+}
+
+fn matches(operator: &str, bound: &str, version: &Version) -> CallResult<bool> {
+    let bound = bound.trim_start_matches('v');
+    // A bound with a pre-release admits the pre-releases of every version, not only of its own.
+    if bound.contains('-') && operator.starts_with(['<', '>']) {
+        let order = version.cmp_precedence(&parse(bound)?);
+        return Ok(if order.is_eq() { operator.ends_with('=') } else { order.is_lt() == operator.starts_with('<') });
+    }
+    let translated = match operator {
+        _ if matches!(bound, "*" | "x" | "X") => "",
+        "" | "!=" => "=",
+        "~>" => "~",
+        "=>" => ">=",
+        "=<" => "<=",
+        other => other,
+    };
+    let requirement = VersionReq::parse(&format!("{translated}{bound}"));
+    let requirement = requirement.map_err(|_| CallError(format!("invalid constraint \"{operator}{bound}\"")))?;
+    Ok(requirement.matches(version) != (operator == "!="))
+}

@@ -1,0 +1,97 @@
+//! consul-template's functions on strings.
+
+use std::cell::RefCell;
+
+use regex::{Regex, RegexBuilder};
+
+use super::{Call, Function, exact, printf, variadic};
+use crate::error::{CallError, CallResult};
+use crate::value::{MapKind, Value};
+
+pub(super) static FUNCTIONS: &[Function] = &[
+    exact("split", 2, |c| Ok(Value::list(split(c.str(1)?.trim(), c.str(0)?).into_iter().filter(|_| !is_blank(c, 1))))),
+    exact("splitToMap", 3, |c| {
+        let (pairs, separator) = (split(c.str(2)?.trim(), c.str(0)?), c.str(1)?);
+        Ok(Value::map(MapKind::Strings, pairs.into_iter().filter_map(|pair| pair.split_once(separator))))
+    }),
+    exact("join", 2, |c| Ok(c.list(1)?.iter().map(Value::to_string).collect::<Vec<_>>().join(c.str(0)?).into())),
+    exact("trim", 2, trim),
+    exact("trimPrefix", 2, trim_prefix),
+    exact("trimSuffix", 2, trim_suffix),
+    exact("trimSpace", 1, |c| Ok(c.str(0)?.trim().into())),
+    exact("toLower", 1, |c| Ok(c.str(0)?.to_lowercase().into())),
+    exact("toUpper", 1, |c| Ok(c.str(0)?.to_uppercase().into())),
+    exact("toTitle", 1, title),
+    exact("indent", 2, |c| {
+        let padding = " ".repeat(c.count(0)?);
+        let lines = c.str(1)?.split_inclusive('\n');
+        Ok(lines.flat_map(|line| [if line == "\n" { "" } else { &padding }, line]).collect::<String>().into())
+    }),
+    exact("replaceAll", 3, replace),
+    exact("regexReplaceAll", 3, |c| Ok((*regex(c.str(0)?)?.replace_all(c.str(2)?, c.str(1)?)).into())),
+    exact("regexMatch", 2, regex_match),
+    variadic("spew_sdump", 0, |c| {
+        Ok(c.arguments.iter().map(|v| format!("({}) {v}\n", v.type_name())).collect::<String>().into())
+    }),
+    variadic("spew_sprintf", 1, |c| printf::format(c.str(0)?, c.rest(1))),
+];
+
+fn is_blank(call: &Call<'_>, index: usize) -> bool {
+    call.str(index).is_ok_and(|text| text.trim_start().is_empty())
+}
+
+/// Go's `strings.Split`, in which an empty separator splits into characters.
+pub(super) fn split<'a>(text: &'a str, separator: &str) -> Vec<&'a str> {
+    text.split(separator).filter(|part| !separator.is_empty() || !part.is_empty()).collect()
+}
+
+pub(super) fn trim(call: &Call<'_>) -> CallResult {
+    let cutset = call.str(0)?;
+    Ok(call.str(1)?.trim_matches(|c| cutset.contains(c)).into())
+}
+
+pub(super) fn trim_prefix(call: &Call<'_>) -> CallResult {
+    Ok(call.str(1)?.strip_prefix(call.str(0)?).unwrap_or(call.str(1)?).into())
+}
+
+pub(super) fn trim_suffix(call: &Call<'_>) -> CallResult {
+    Ok(call.str(1)?.strip_suffix(call.str(0)?).unwrap_or(call.str(1)?).into())
+}
+
+pub(super) fn replace(call: &Call<'_>) -> CallResult {
+    Ok(call.str(2)?.replace(call.str(0)?, call.str(1)?).into())
+}
+
+pub(super) fn title(call: &Call<'_>) -> CallResult {
+    let is_separator = |c: char| if c.is_ascii() { !c.is_ascii_alphanumeric() && c != '_' } else { c.is_whitespace() };
+    let words = call.str(0)?.split_inclusive(is_separator);
+    Ok(words.map(|word| map_first(word, str::to_uppercase)).collect::<String>().into())
+}
+
+/// Converts the first character of a word.
+pub(super) fn map_first(word: &str, convert: fn(&str) -> String) -> String {
+    let (first, rest) = word.split_at(word.chars().next().map_or(0, char::len_utf8));
+    convert(first) + rest
+}
+
+pub(super) fn regex_match(call: &Call<'_>) -> CallResult {
+    Ok(regex(call.str(0)?)?.is_match(call.str(1)?).into())
+}
+
+/// Compiles a pattern. The last few are kept, because templates match inside loops.
+pub(super) fn regex(pattern: &str) -> CallResult<Regex> {
+    thread_local!(static RECENT: RefCell<Vec<Regex>> = const { RefCell::new(Vec::new()) });
+    RECENT.with_borrow_mut(|recent| {
+        if let Some(known) = recent.iter().find(|known| known.as_str() == pattern) {
+            return Ok(known.clone());
+        }
+        let built = RegexBuilder::new(pattern).octal(true).build();
+        let regex = built.map_err(|error| {
+            let reason = error.to_string();
+            CallError(format!("invalid regular expression {pattern:?}: {}", reason.lines().last().unwrap_or_default()))
+        })?;
+        recent.insert(0, regex.clone());
+        recent.truncate(8);
+        Ok(regex)
+    })
+}

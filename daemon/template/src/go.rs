@@ -1,0 +1,44 @@
+//! Go's template syntax.
+//!
+//! gotmpl parses the text and formats numbers. Its own values have no records, methods, typed maps or binary strings, all of
+//! which templates for Nomad rely on, so its syntax tree is evaluated here.
+
+mod blocks;
+mod eval;
+mod fields;
+mod lint;
+
+use std::collections::HashMap;
+
+use gotmpl::parse::{ListNode, Parser};
+
+pub(crate) use eval::render;
+
+use crate::error::{ErrorKind, Position, TemplateError};
+
+/// A template that parses and names only functions, variables and templates that exist.
+pub(crate) struct Parsed<'a> {
+    text: &'a str,
+    root: ListNode,
+    defines: HashMap<String, ListNode>,
+}
+
+pub(crate) fn parse<'a>(text: &'a str, left: &str, right: &str) -> Result<Parsed<'a>, TemplateError> {
+    blocks::check(text, left, right)?;
+    let (root, defines) = Parser::new(text, left, right).and_then(Parser::parse).map_err(syntax_error)?;
+    let defines = defines.into_iter().map(|define| (define.name.to_string(), define.body)).collect();
+    let parsed = Parsed { text, root, defines };
+    lint::check(&parsed)?;
+    Ok(parsed)
+}
+
+fn syntax_error(error: gotmpl::TemplateError) -> TemplateError {
+    match error {
+        gotmpl::TemplateError::Parse { line, col, message, .. }
+        | gotmpl::TemplateError::Lex { line, col, message, .. } => {
+            let position = (line > 0).then_some(Position { line, column: col });
+            TemplateError { kind: ErrorKind::Syntax, position, message }
+        }
+        other => TemplateError::new(ErrorKind::Syntax, other.to_string()),
+    }
+}

@@ -1,0 +1,260 @@
+//! Evaluates the syntax tree of a Go template.
+
+use std::collections::BTreeMap;
+
+use gotmpl::parse::{BranchNode, Expr, ListNode, Node, Number, PipeNode, Pos, SmolStr};
+
+use super::{Parsed, fields};
+use crate::error::{CallError, ErrorKind, TemplateError};
+use crate::functions;
+use crate::limits::{MAX_CALL_DEPTH, MAX_OUTPUT_BYTES, MAX_STEPS, output_too_large};
+use crate::pass::Pass;
+use crate::value::Value;
+
+/// Functions that need the evaluator: the first two do not evaluate all of their arguments.
+pub(super) const SPECIAL_FORMS: [&str; 3] = ["and", "or", "executeTemplate"];
+
+type Evaluated<T = Value> = Result<T, TemplateError>;
+
+pub(crate) fn render(parsed: &Parsed<'_>, pass: &Pass) -> Evaluated<Vec<u8>> {
+    let mut evaluator = Evaluator {
+        parsed,
+        pass,
+        output: Vec::new(),
+        variables: Vec::new(),
+        scratch: BTreeMap::new(),
+        steps: 0,
+        depth: 0,
+    };
+    evaluator.template(&parsed.root, Value::Nil)?;
+    Ok(evaluator.output)
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Flow {
+    Next,
+    Break,
+    Continue,
+}
+
+struct Evaluator<'a> {
+    parsed: &'a Parsed<'a>,
+    pass: &'a Pass,
+    output: Vec<u8>,
+    variables: Vec<(&'a str, Value)>,
+    scratch: BTreeMap<String, Value>,
+    steps: u64,
+    depth: usize,
+}
+
+impl<'a> Evaluator<'a> {
+    fn error(&self, pos: Pos, message: impl Into<String>) -> TemplateError {
+        TemplateError::at(ErrorKind::Execution, self.parsed.text, pos.offset, message)
+    }
+
+    fn limit(&self, pos: Pos, message: String) -> TemplateError {
+        TemplateError::at(ErrorKind::Limit, self.parsed.text, pos.offset, message)
+    }
+
+    fn template(&mut self, body: &'a ListNode, dot: Value) -> Evaluated<()> {
+        let outer = std::mem::replace(&mut self.variables, vec![("$", dot.clone())]);
+        self.list(body, &dot)?;
+        self.variables = outer;
+        Ok(())
+    }
+
+    fn named_template(&mut self, pos: Pos, name: &str, dot: Value) -> Evaluated<()> {
+        let body =
+            self.parsed.defines.get(name).ok_or_else(|| self.error(pos, format!("template {name:?} not defined")))?;
+        self.template(body, dot)
+    }
+
+    fn list(&mut self, list: &'a ListNode, dot: &Value) -> Evaluated<Flow> {
+        self.steps += 1 + list.nodes.len() as u64;
+        if self.steps > MAX_STEPS {
+            return Err(self.limit(list.pos, format!("the template takes more than {MAX_STEPS} steps")));
+        }
+        if self.depth >= MAX_CALL_DEPTH {
+            return Err(self.limit(list.pos, format!("blocks and templates nest more than {MAX_CALL_DEPTH} deep")));
+        }
+        self.depth += 1;
+        let mut flow = Flow::Next;
+        for node in &list.nodes {
+            flow = self.node(node, dot)?;
+            if flow != Flow::Next {
+                break;
+            }
+        }
+        self.depth -= 1;
+        Ok(flow)
+    }
+
+    fn node(&mut self, node: &'a Node, dot: &Value) -> Evaluated<Flow> {
+        match node {
+            Node::Text(text) => self.write(text.text.as_bytes())?,
+            Node::Action(action) => match self.pipe(&action.pipe, dot)? {
+                value if !action.pipe.decl.is_empty() => self.bind(&action.pipe, [value]),
+                Value::Nil => self.write(b"<no value>")?,
+                Value::Bytes(bytes) => self.write(&bytes)?,
+                value => self.write(value.to_string().as_bytes())?,
+            },
+            Node::List(list) => return self.list(list, dot),
+            Node::If(branch) => return self.conditional(branch, dot, |_| dot.clone()),
+            Node::With(branch) => return self.conditional(branch, dot, |value| value),
+            Node::Range(branch) => return self.range(branch, dot),
+            Node::Template(call) => {
+                let argument = call.pipe.as_ref().map_or(Ok(Value::Nil), |pipe| self.pipe(pipe, dot))?;
+                self.named_template(call.pos, &call.name, argument)?;
+            }
+            Node::Define(_) => {}
+            Node::Break(_) => return Ok(Flow::Break),
+            Node::Continue(_) => return Ok(Flow::Continue),
+        }
+        Ok(Flow::Next)
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> Evaluated<()> {
+        if self.output.len() + bytes.len() > MAX_OUTPUT_BYTES {
+            return Err(output_too_large());
+        }
+        self.output.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    /// Declares or assigns the variables of a pipeline.
+    fn bind(&mut self, pipe: &'a PipeNode, values: impl IntoIterator<Item = Value>) {
+        for (name, value) in pipe.decl.iter().zip(values) {
+            if !pipe.is_assign {
+                self.variables.push((name, value));
+            } else if let Some((_, slot)) = self.variables.iter_mut().rfind(|(known, _)| name == known) {
+                *slot = value;
+            }
+        }
+    }
+
+    fn conditional(
+        &mut self,
+        branch: &'a BranchNode,
+        dot: &Value,
+        inner: impl FnOnce(Value) -> Value,
+    ) -> Evaluated<Flow> {
+        let outer = self.variables.len();
+        let value = self.pipe(&branch.pipe, dot)?;
+        self.bind(&branch.pipe, [value.clone()]);
+        let flow = match &branch.else_body {
+            _ if value.is_true() => self.list(&branch.body, &inner(value))?,
+            Some(body) => self.list(body, dot)?,
+            None => Flow::Next,
+        };
+        self.variables.truncate(outer);
+        Ok(flow)
+    }
+
+    fn range(&mut self, branch: &'a BranchNode, dot: &Value) -> Evaluated<Flow> {
+        let outer = self.variables.len();
+        let value = self.pipe(&branch.pipe, dot)?;
+        let pairs: Box<dyn Iterator<Item = (Value, Value)>> = match &value {
+            Value::Nil => Box::new(std::iter::empty()),
+            Value::Int(count) => Box::new((0..*count).map(|index| (index.into(), index.into()))),
+            Value::List(items) => Box::new(items.iter().enumerate().map(|(index, item)| (index.into(), item.clone()))),
+            Value::Map(map) => Box::new(map.pairs().into_iter()),
+            other => return Err(self.error(branch.pos, format!("range can't iterate over a {}", other.type_name()))),
+        };
+        let mut is_empty = true;
+        for (key, item) in pairs {
+            is_empty = false;
+            self.bind(&branch.pipe, [key, item.clone()].into_iter().skip(usize::from(branch.pipe.decl.len() == 1)));
+            let flow = self.list(&branch.body, &item)?;
+            self.variables.truncate(outer);
+            if flow == Flow::Break {
+                break;
+            }
+        }
+        let Some(body) = branch.else_body.as_ref().filter(|_| is_empty) else { return Ok(Flow::Next) };
+        self.bind(&branch.pipe, [value.clone(), value]);
+        let flow = self.list(body, dot)?;
+        self.variables.truncate(outer);
+        Ok(flow)
+    }
+
+    fn pipe(&mut self, pipe: &'a PipeNode, dot: &Value) -> Evaluated {
+        let mut piped = None;
+        for command in &pipe.commands {
+            if let Some((head, arguments)) = command.args.split_first() {
+                piped = Some(self.expr(head, arguments, piped, dot)?);
+            }
+        }
+        Ok(piped.unwrap_or(Value::Nil))
+    }
+
+    fn arguments(&mut self, exprs: &'a [Expr], piped: Option<Value>, dot: &Value) -> Evaluated<Vec<Value>> {
+        exprs.iter().map(|expr| self.expr(expr, &[], None, dot)).chain(piped.map(Ok)).collect()
+    }
+
+    fn expr(&mut self, expr: &'a Expr, arguments: &'a [Expr], piped: Option<Value>, dot: &Value) -> Evaluated {
+        let (base, path): (Value, &[SmolStr]) = match expr {
+            Expr::Identifier(pos, name) => return self.call(*pos, name, arguments, piped, dot),
+            Expr::Dot(_) => (dot.clone(), &[]),
+            Expr::Field(_, path) => (dot.clone(), path),
+            Expr::Variable(pos, name, path) => match self.variables.iter().rfind(|(known, _)| name == known) {
+                Some((_, value)) => (value.clone(), path),
+                None => return Err(self.error(*pos, format!("undefined variable {name:?}"))),
+            },
+            Expr::Chain(_, base, path) => (self.expr(base, &[], None, dot)?, path),
+            Expr::Pipe(_, pipe) => (self.pipe(pipe, dot)?, &[]),
+            Expr::String(_, text) => (Value::from(&**text), &[]),
+            Expr::Number(_, Number::Int(number)) => (Value::Int(*number), &[]),
+            Expr::Number(_, Number::Float(number)) => (Value::Float(*number), &[]),
+            Expr::Number(pos, Number::Uint(number)) => return Err(self.error(*pos, format!("{number} overflows int"))),
+            Expr::Bool(_, value) => (Value::Bool(*value), &[]),
+            Expr::Nil(_) => (Value::Nil, &[]),
+        };
+        let arguments = self.arguments(arguments, piped, dot)?;
+        if path.is_empty() && !arguments.is_empty() {
+            return Err(self.error(expr.pos(), "can't give an argument to something that is not a function"));
+        }
+        path.iter().enumerate().try_fold(base, |receiver, (index, name)| {
+            let arguments = if index + 1 == path.len() { arguments.as_slice() } else { &[] };
+            let result = match receiver {
+                Value::Scratch => fields::scratch_method(&mut self.scratch, name, self.pass, arguments),
+                _ => fields::select(&receiver, name, self.pass, arguments),
+            };
+            result.map_err(|CallError(message)| self.error(expr.pos(), message))
+        })
+    }
+
+    fn call(&mut self, pos: Pos, name: &str, arguments: &'a [Expr], piped: Option<Value>, dot: &Value) -> Evaluated {
+        let failed = |this: &Self, error: CallError| this.error(pos, format!("error calling {name}: {error}"));
+        if matches!(name, "and" | "or") {
+            let mut last = None;
+            for argument in arguments {
+                let value = self.expr(argument, &[], None, dot)?;
+                if value.is_true() == (name == "or") {
+                    return Ok(value);
+                }
+                last = Some(value);
+            }
+            return piped.or(last).ok_or_else(|| failed(self, CallError::new("want at least 1 argument, got 0")));
+        }
+        let arguments = self.arguments(arguments, piped, dot)?;
+        self.pass.check_enabled(name).map_err(|error| failed(self, error))?;
+        let Some(function) = functions::find(name) else { return self.execute_template(pos, &arguments) };
+        let value = function.call(self.pass, &arguments).map_err(|error| failed(self, error))?;
+        // A string can double in a variable without ever being written.
+        if value.as_bytes().is_some_and(|bytes| bytes.len() > MAX_OUTPUT_BYTES) {
+            return Err(self.limit(pos, format!("the result of {name} is larger than {} MiB", MAX_OUTPUT_BYTES >> 20)));
+        }
+        Ok(value)
+    }
+
+    fn execute_template(&mut self, pos: Pos, arguments: &[Value]) -> Evaluated {
+        let (name, dot) = match arguments {
+            [Value::Str(name)] => (name, Value::Nil),
+            [Value::Str(name), dot] => (name, dot.clone()),
+            _ => return Err(self.error(pos, "executeTemplate takes the name of a template and at most one value")),
+        };
+        let outer = std::mem::take(&mut self.output);
+        self.named_template(pos, name, dot)?;
+        Ok(Value::from_bytes(std::mem::replace(&mut self.output, outer)))
+    }
+}

@@ -1,0 +1,23 @@
+//! The limits on a template. The manual lists them.
+
+use crate::error::{ErrorKind, TemplateError};
+
+/// The largest template.
+pub const MAX_TEMPLATE_BYTES: usize = 4 << 20;
+/// The largest output, and the largest string that a function may return.
+pub const MAX_OUTPUT_BYTES: usize = 16 << 20;
+/// The most services, variables and files that one template may read.
+pub const MAX_DEPENDENCIES: usize = 2048;
+/// The most actions in one template: its syntax tree is about a hundred times the size of the text inside them.
+pub(crate) const MAX_ACTION_BYTES: usize = 512 << 10;
+pub(crate) const MAX_DELIMITER_BYTES: usize = 32;
+/// The longest list that a function may generate from a number.
+pub(crate) const MAX_GENERATED_ITEMS: usize = 1_000_000;
+pub(crate) const MAX_STEPS: u64 = 20_000_000;
+pub(crate) const MAX_CALL_DEPTH: usize = 1000;
+/// Both parsers and the evaluator recurse. Only the part that is touched takes memory.
+pub(crate) const STACK_BYTES: usize = 64 << 20;
+
+pub(crate) fn output_too_large() -> TemplateError {
+    TemplateError::new(ErrorKind::Limit, format!("the output is larger than {} MiB", MAX_OUTPUT_BYTES >> 20))
+}

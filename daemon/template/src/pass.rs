@@ -1,0 +1,115 @@
+//! The state of one pass: its inputs, and the record of what the template asked for.
+
+use std::collections::BTreeSet;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use nomadd_model::{Bytes, DataKey, DataValue, Redacted};
+
+use crate::error::{CallResult, ErrorKind, TemplateError, fail};
+use crate::limits::MAX_DEPENDENCIES;
+use crate::redact::redact;
+use crate::request::{Inputs, Rendered, Request, Sockaddr};
+
+pub(crate) struct Pass {
+    pub request: Request,
+    pub sockaddr: Option<Sockaddr>,
+    inputs: Inputs,
+    /// tera requires its functions to be `Sync`.
+    reads: Mutex<Reads>,
+}
+
+#[derive(Default)]
+struct Reads {
+    used: BTreeSet<DataKey>,
+    files: BTreeSet<String>,
+    missing: BTreeSet<String>,
+}
+
+impl Reads {
+    fn is_over_limit(&self) -> bool {
+        self.used.len() + self.files.len() > MAX_DEPENDENCIES
+    }
+}
+
+impl Pass {
+    pub fn new(request: Request, inputs: Inputs, sockaddr: Option<Sockaddr>) -> Self {
+        Self { request, sockaddr, inputs, reads: Mutex::default() }
+    }
+
+    fn reads(&self) -> MutexGuard<'_, Reads> {
+        self.reads.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The value of a key. If it has not arrived, the pass waits for `name`.
+    pub fn read(&self, key: DataKey, name: &str) -> Option<&DataValue> {
+        let value = self.inputs.data.get(&key);
+        let mut reads = self.reads();
+        if reads.is_over_limit() {
+            return None;
+        }
+        reads.used.insert(key);
+        if value.is_none() {
+            reads.missing.insert(name.to_owned());
+        }
+        value.map(|value| &**value)
+    }
+
+    /// Discards the pass, because the data that has arrived lacks `name`.
+    pub fn wait_for(&self, name: &str) {
+        self.reads().missing.insert(name.to_owned());
+    }
+
+    pub fn read_file(&self, path: &str) -> CallResult<&[u8]> {
+        self.reads().files.insert(path.to_owned());
+        match self.inputs.files.get(path) {
+            Some(Ok(content)) => Ok(&content.0),
+            Some(Err(reason)) => fail!("{reason}"),
+            None => {
+                self.wait_for(&format!("file({path})"));
+                Ok(&[])
+            }
+        }
+    }
+
+    pub fn check_enabled(&self, function: &str) -> CallResult<()> {
+        if self.request.function_denylist.iter().any(|glob| matches_glob(glob, function)) {
+            fail!("function is disabled by the client's template.function_denylist");
+        }
+        Ok(())
+    }
+
+    pub fn finish(&self, output: Result<Vec<u8>, TemplateError>) -> Rendered {
+        let reads = std::mem::take(&mut *self.reads());
+        if reads.is_over_limit() {
+            let message = format!("the template reads more than {MAX_DEPENDENCIES} services, variables and files");
+            return Rendered::failed(TemplateError::new(ErrorKind::Limit, message));
+        }
+        let Reads { used, files, missing } = reads;
+        let output = match output {
+            // Missing data reads as empty, so an error of such a pass may disappear when the data arrives.
+            Ok(_) | Err(TemplateError { kind: ErrorKind::Execution, .. }) if !missing.is_empty() => Ok(None),
+            Ok(bytes) => Ok(Some(Redacted(Bytes(bytes)))),
+            Err(error) => Err(self.without_secrets(error).truncated()),
+        };
+        Rendered { output, used, files, missing }
+    }
+
+    fn without_secrets(&self, error: TemplateError) -> TemplateError {
+        let variables = self.inputs.data.values().filter_map(|value| value.variable.as_ref());
+        let secrets: Vec<&str> = variables.flat_map(|variable| variable.items.values()).map(String::as_str).collect();
+        if secrets.is_empty() && self.inputs.files.is_empty() {
+            return error;
+        }
+        TemplateError { message: redact(&error.message, &self.request.text, secrets), ..error }
+    }
+}
+
+/// Matches a name against a pattern in which `*` stands for any text.
+fn matches_glob(glob: &str, name: &str) -> bool {
+    match glob.split_once('*') {
+        None => glob == name,
+        Some((prefix, rest)) => name.strip_prefix(prefix).is_some_and(|tail| {
+            (0..=tail.len()).any(|start| tail.get(start..).is_some_and(|end| matches_glob(rest, end)))
+        }),
+    }
+}

@@ -1,0 +1,105 @@
+//! What goes into a pass and what comes out of it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use nomadd_model::{Bytes, DataKey, DataValue, Redacted};
+use serde::{Deserialize, Serialize};
+
+use crate::error::TemplateError;
+
+/// Expands a go-sockaddr template, such as `{{ GetPrivateIP }}`, against the interfaces of the host.
+pub type Sockaddr = fn(&str) -> Result<String, String>;
+
+/// The syntax of a template.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Engine {
+    /// Go's `text/template` with the functions of consul-template.
+    #[default]
+    Go,
+    /// tera.
+    Tera,
+}
+
+/// The name of an engine that does not exist.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("unknown template engine {0:?}: use \"go\" or \"tera\"")]
+pub struct UnknownEngine(pub String);
+
+impl Engine {
+    /// The engine of a `template` block: the one that it names, or else tera for a source that ends in `.tera`.
+    pub fn select(engine: &str, source_path: &str) -> Result<Self, UnknownEngine> {
+        match engine {
+            "tera" => Ok(Self::Tera),
+            "" if source_path.ends_with(".tera") => Ok(Self::Tera),
+            "" | "go" => Ok(Self::Go),
+            other => Err(UnknownEngine(other.to_owned())),
+        }
+    }
+
+    /// Whether a template has no actions, so that it is its own output.
+    pub fn is_plain_text(self, text: &str, left_delim: &str) -> bool {
+        let has_tags = self == Self::Tera && (text.contains("{%") || text.contains("{#"));
+        !has_tags && !text.contains(if left_delim.is_empty() { "{{" } else { left_delim })
+    }
+}
+
+/// A template and the task that it is rendered for.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Request {
+    /// The template.
+    pub text: String,
+    /// Its syntax.
+    pub engine: Engine,
+    /// What opens an action; empty for `{{`.
+    pub left_delim: String,
+    /// What closes an action; empty for `}}`.
+    pub right_delim: String,
+    /// Whether a key that a map lacks is an error.
+    pub error_on_missing_key: bool,
+    /// Globs of the functions that fail when they are called.
+    pub function_denylist: Vec<String>,
+    /// What `env` reads.
+    pub env: Redacted<BTreeMap<String, String>>,
+    /// The namespace of Nomad services, and the default one of variables.
+    pub namespace: String,
+    /// The region of the cluster.
+    pub region: String,
+    /// The ID of the node that `node` describes by default.
+    pub node: String,
+}
+
+/// The data that has arrived so far.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Inputs {
+    /// Services, nodes and variables.
+    pub data: BTreeMap<DataKey, Arc<DataValue>>,
+    /// What `file` reads, by its argument: the content, or why it cannot be read.
+    pub files: Redacted<BTreeMap<String, Result<Bytes, String>>>,
+}
+
+/// The result of one pass.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Rendered {
+    /// The output, or `None` while something is missing.
+    pub output: Result<Option<Redacted<Bytes>>, TemplateError>,
+    /// The data that the pass read or tried to read.
+    pub used: BTreeSet<DataKey>,
+    /// The files that the pass read or tried to read.
+    pub files: BTreeSet<String>,
+    /// What the template waits for, named as Nomad names it: `nomad.var.block(PATH@NS.REGION)`.
+    pub missing: BTreeSet<String>,
+}
+
+impl Rendered {
+    /// A pass that failed before it read anything.
+    pub fn failed(error: TemplateError) -> Self {
+        Self { output: Err(error), used: BTreeSet::new(), files: BTreeSet::new(), missing: BTreeSet::new() }
+    }
+
+    /// The result of a template that has no actions.
+    pub fn plain(text: &str) -> Self {
+        let output = Ok(Some(Redacted(Bytes(text.into()))));
+        Self { output, used: BTreeSet::new(), files: BTreeSet::new(), missing: BTreeSet::new() }
+    }
+}

@@ -1,0 +1,125 @@
+//! tera's syntax over the same data functions as Go's.
+
+mod bindings;
+
+use std::io;
+use std::sync::Arc;
+
+use tera::{Context, Delimiters, Tera};
+
+use crate::error::{ErrorKind, Position, TemplateError};
+use crate::limits::{MAX_OUTPUT_BYTES, output_too_large};
+use crate::pass::Pass;
+use crate::request::{Inputs, Request};
+
+/// The name has no suffix, so tera escapes nothing.
+const NAME: &str = "template";
+const MAX_TEMPLATE_BYTES: usize = 256 << 10;
+/// tera's parser recurses once for each `elif`.
+const MAX_ELIFS: usize = 500;
+/// For each unknown name tera copies the template and keeps a report with its line. These bound the two products.
+const MAX_COPIED_BYTES: usize = 1 << 28;
+const MAX_REPORTED_BYTES: usize = 1 << 24;
+
+pub(crate) fn check(text: &str, left: &str, right: &str) -> Result<(), TemplateError> {
+    compile(text, left, right, &Arc::new(Pass::new(Request::default(), Inputs::default(), None))).map(drop)
+}
+
+pub(crate) fn render(pass: &Arc<Pass>, left: &str, right: &str) -> Result<Vec<u8>, TemplateError> {
+    let tera = compile(&pass.request.text, left, right, pass)?;
+    let mut output = BoundedOutput(Vec::new());
+    tera.render_to(NAME, &Context::new(), &mut output).map_err(|error| convert(&error, ErrorKind::Execution))?;
+    Ok(output.0)
+}
+
+fn compile(text: &str, left: &str, right: &str, pass: &Arc<Pass>) -> Result<Tera, TemplateError> {
+    check_cost(text)?;
+    let mut tera = Tera::default();
+    let delimiters = Delimiters {
+        variable_start: left.to_owned().into(),
+        variable_end: right.to_owned().into(),
+        ..Delimiters::default()
+    };
+    tera.set_delimiters(delimiters).map_err(|_| {
+        TemplateError::new(ErrorKind::Syntax, "tera's delimiters have two bytes each and differ from {% and {#")
+    })?;
+    bindings::register(&mut tera, pass);
+    tera.add_raw_template(NAME, text).map_err(|error| explain_unknown(convert(&error, ErrorKind::Syntax)))?;
+    Ok(tera)
+}
+
+fn check_cost(text: &str) -> Result<(), TemplateError> {
+    // Whatever can precede a name that tera resolves, inside a tag or not.
+    let references = |text: &str| {
+        text.matches(['(', '|', '<']).count()
+            + text
+                .split(|c: char| !c.is_ascii_alphabetic())
+                .filter(|word| matches!(*word, "is" | "include" | "filter"))
+                .count()
+    };
+    let message = if text.len() > MAX_TEMPLATE_BYTES {
+        format!("a tera template has at most {} KiB", MAX_TEMPLATE_BYTES >> 10)
+    } else if text.matches("elif").count() > MAX_ELIFS {
+        format!("a tera template has at most {MAX_ELIFS} elif branches")
+    } else if references(text).saturating_mul(text.len()) > MAX_COPIED_BYTES
+        || text.lines().map(|line| references(line) as u64 * line.len() as u64).sum::<u64>() > MAX_REPORTED_BYTES as u64
+    {
+        "the tera template has too many calls, filters and < signs for its size; split it, or its longest lines"
+            .to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(TemplateError::new(ErrorKind::Limit, message))
+}
+
+fn convert(error: &tera::Error, kind: ErrorKind) -> TemplateError {
+    match error.kind() {
+        tera::ErrorKind::SyntaxError(report) | tera::ErrorKind::RenderingError(report) => {
+            let position = Position { line: report.span().start_line, column: report.span().start_col + 1 };
+            TemplateError { kind, position: Some(position), message: report.message().to_owned() }
+        }
+        tera::ErrorKind::Io(_) => output_too_large(),
+        other => {
+            // Unknown names arrive as finished reports: `error: MESSAGE`, then ` --> NAME:LINE:COLUMN`.
+            let report = other.to_string();
+            let mut lines = report.lines();
+            let message = lines.next().unwrap_or_default().trim_start_matches("error: ").to_owned();
+            let position = lines.next().and_then(|line| {
+                let mut numbers = line.rsplit(':').map(str::parse);
+                Some(Position { column: numbers.next()?.ok()?, line: numbers.next()?.ok()? })
+            });
+            TemplateError { kind, position, message }
+        }
+    }
+}
+
+/// Says what is missing if the unknown function is one of consul-template's.
+fn explain_unknown(error: TemplateError) -> TemplateError {
+    let Some(name) = error.message.strip_prefix("Unknown function `").and_then(|rest| rest.strip_suffix('`')) else {
+        return error;
+    };
+    match crate::functions::why_unavailable(name) {
+        Some(reason) => {
+            TemplateError { kind: ErrorKind::Unsupported, message: format!("function {name:?} {reason}"), ..error }
+        }
+        None => TemplateError {
+            message: format!("function {name:?} not defined; there are {}", bindings::names()),
+            ..error
+        },
+    }
+}
+
+struct BoundedOutput(Vec<u8>);
+
+impl io::Write for BoundedOutput {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.0.len() + bytes.len() > MAX_OUTPUT_BYTES {
+            return Err(io::ErrorKind::FileTooLarge.into());
+        }
+        self.0.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

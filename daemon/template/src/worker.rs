@@ -1,0 +1,117 @@
+//! The worker process that renders for the agent, and the messages between the two.
+//!
+//! The worker is the agent's own program, started under the name [`PROGRAM_NAME`]. It reads one request at a time from its standard
+//! input and ends when that is closed. The kernel enforces its limits by ending it, which affects only the template in progress.
+
+use std::io::{self, Read, Write};
+use std::os::unix::process::ExitStatusExt as _;
+use std::process::{ExitCode, ExitStatus};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
+use rustix::time::{ClockId, clock_gettime};
+use serde::Serialize;
+
+use crate::error::{ErrorKind, TemplateError};
+use crate::limits::{MAX_OUTPUT_BYTES, STACK_BYTES};
+use crate::request::{Inputs, Rendered, Request, Sockaddr};
+
+/// The `argv[0]` that makes the agent's program a worker.
+pub const PROGRAM_NAME: &str = "nomadd-template";
+/// The largest answer of a worker.
+pub const MAX_ANSWER_BYTES: usize = 2 * MAX_OUTPUT_BYTES;
+const MAX_CPU_SECONDS: u64 = 5;
+const MAX_MEMORY_BYTES: u64 = 512 << 20;
+
+static IS_AVAILABLE: AtomicBool = AtomicBool::new(false);
+
+/// Declares that the running program calls [`main`] when it is started as [`PROGRAM_NAME`].
+pub fn declare_available() {
+    IS_AVAILABLE.store(true, Ordering::Relaxed);
+}
+
+/// Whether the running program can be started as a worker. A program that only links the client, such as a test, cannot.
+pub fn is_available() -> bool {
+    IS_AVAILABLE.load(Ordering::Relaxed)
+}
+
+/// A request as the worker reads it: a length of four bytes, big-endian, and that many bytes. Answers have the same form.
+pub fn encode_request(request: &Request, inputs: &Inputs) -> io::Result<Vec<u8>> {
+    encode(&(request, inputs))
+}
+
+/// Decodes the bytes that follow the length of an answer.
+pub fn decode_answer(bytes: &[u8]) -> io::Result<Rendered> {
+    rmp_serde::from_slice(bytes).map_err(io::Error::other)
+}
+
+/// The limit that a worker was ended for, or `None` if it ended for a reason that is not the template's fault.
+pub fn exceeded_limit(status: ExitStatus) -> Option<TemplateError> {
+    let message = match Signal::from_named_raw(status.signal()?)? {
+        Signal::XCPU => format!("the template takes more than {MAX_CPU_SECONDS} seconds of CPU time"),
+        // Rust aborts when an allocation fails or the stack overflows.
+        Signal::ABORT | Signal::SEGV => {
+            format!("the template needs more than {} MiB of memory", MAX_MEMORY_BYTES >> 20)
+        }
+        _ => return None,
+    };
+    Some(TemplateError::new(ErrorKind::Limit, message))
+}
+
+/// Runs the worker.
+pub fn main(sockaddr: Sockaddr) -> ExitCode {
+    let served = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(move || serve(sockaddr));
+    match served.map(std::thread::JoinHandle::join) {
+        Ok(Ok(Ok(()))) => ExitCode::SUCCESS,
+        _ => ExitCode::FAILURE,
+    }
+}
+
+fn serve(sockaddr: Sockaddr) -> io::Result<()> {
+    // A core dump would hold the values of variables.
+    rustix::process::set_dumpable_behavior(rustix::process::DumpableBehavior::NotDumpable)?;
+    set_soft_limit(Resource::Core, 0)?;
+    set_soft_limit(Resource::Data, MAX_MEMORY_BYTES + STACK_BYTES as u64)?;
+    // The agent is protected from the OOM killer, and the worker must not inherit that. Without /proc it keeps what it has.
+    drop(std::fs::write("/proc/self/oom_score_adj", "1000"));
+    let (mut input, mut output) = (io::stdin().lock(), io::stdout().lock());
+    while let Some(frame) = read_frame(&mut input)? {
+        let used = clock_gettime(ClockId::ProcessCPUTime).tv_sec.unsigned_abs();
+        set_soft_limit(Resource::Cpu, used + 1 + MAX_CPU_SECONDS)?;
+        let (request, inputs) = rmp_serde::from_slice(&frame).map_err(io::Error::other)?;
+        let rendered = std::panic::catch_unwind(|| crate::render_here(request, inputs, Some(sockaddr)));
+        let failed = |kind, message| Rendered::failed(TemplateError::new(kind, message));
+        let mut answer =
+            encode(&rendered.unwrap_or_else(|_| failed(ErrorKind::Execution, "the template engine failed")))?;
+        if answer.len() > MAX_ANSWER_BYTES {
+            answer = encode(&failed(ErrorKind::Limit, "the names of the data that the template reads are too long"))?;
+        }
+        output.write_all(&answer)?;
+        output.flush()?;
+    }
+    Ok(())
+}
+
+fn set_soft_limit(resource: Resource, limit: u64) -> io::Result<()> {
+    let maximum = getrlimit(resource).maximum;
+    Ok(setrlimit(resource, Rlimit { current: Some(limit.min(maximum.unwrap_or(u64::MAX))), maximum })?)
+}
+
+fn encode(message: &impl Serialize) -> io::Result<Vec<u8>> {
+    let mut frame = vec![0; 4];
+    rmp_serde::encode::write_named(&mut frame, message).map_err(io::Error::other)?;
+    let length = u32::try_from(frame.len() - 4).map_err(io::Error::other)?;
+    frame[..4].copy_from_slice(&length.to_be_bytes());
+    Ok(frame)
+}
+
+fn read_frame(input: &mut impl Read) -> io::Result<Option<Vec<u8>>> {
+    let mut length = [0; 4];
+    match input.read_exact(&mut length) {
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
+        other => other?,
+    }
+    let mut frame = vec![0; u32::from_be_bytes(length) as usize];
+    input.read_exact(&mut frame)?;
+    Ok(Some(frame))
+}

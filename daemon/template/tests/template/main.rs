@@ -1,0 +1,33 @@
+//! Tests of both engines through the crate's public interface.
+
+#![expect(clippy::unwrap_used, reason = "the helpers of tests may panic")]
+
+mod data;
+mod errors;
+mod functions;
+
+use nomadd_model::Redacted;
+use nomadd_template::{Engine, Inputs, Rendered, Request};
+
+fn request(engine: Engine, text: &str) -> Request {
+    Request {
+        text: text.to_owned(),
+        engine,
+        namespace: "default".to_owned(),
+        region: "global".to_owned(),
+        env: Redacted([("NOMAD_PORT_http".to_owned(), "8080".to_owned())].into()),
+        ..Request::default()
+    }
+}
+
+fn render(engine: Engine, text: &str, inputs: &Inputs) -> Rendered {
+    nomadd_template::render(request(engine, text), inputs.clone(), None)
+}
+
+#[track_caller]
+fn output(engine: Engine, text: &str, inputs: &Inputs) -> String {
+    match render(engine, text, inputs) {
+        Rendered { output: Ok(Some(bytes)), .. } => String::from_utf8(bytes.0.0).unwrap(),
+        other => panic!("{text}: {other:?}"),
+    }
+}
