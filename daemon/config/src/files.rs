@@ -54,10 +54,12 @@ fn read_one(path: &Path) -> Result<Source, Problem> {
         return Err(problem(path, format!("the file has {size} bytes; at most {MAX_FILE} are read")));
     }
     // Pipes and devices have no size.
-    let text = io::read_to_string(file.take(MAX_FILE as u64 + 1)).map_err(unreadable)?;
-    if text.len() > MAX_FILE {
+    let mut bytes = Vec::new();
+    file.take(MAX_FILE as u64 + 1).read_to_end(&mut bytes).map_err(unreadable)?;
+    if bytes.len() > MAX_FILE {
         return Err(problem(path, format!("the file has more than {MAX_FILE} bytes, and no more are read")));
     }
+    let text = nomadd_hcl::decode(&bytes).map_err(|error| problem(path, format!("cannot be read: {error}")))?;
     Ok(Source { name: path.display().to_string(), text })
 }
 

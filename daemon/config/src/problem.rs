@@ -2,32 +2,7 @@
 
 use std::fmt;
 
-/// Where something stands.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
-    /// The file, or `command line`.
-    pub file: String,
-    /// Line and column, from 1; 0 where there is none (flags, JSON values).
-    pub line: usize,
-    /// The column.
-    pub column: usize,
-}
-
-impl fmt::Display for Place {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.line == 0 { f.write_str(&self.file) } else { write!(f, "{}:{}:{}", self.file, self.line, self.column) }
-    }
-}
-
-/// Something that stops the agent.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{place}: {sentence}")]
-pub struct Problem {
-    /// Where.
-    pub place: Place,
-    /// What, with the key, the value and the next step.
-    pub sentence: String,
-}
+pub use nomadd_hcl::data::{Place, Problem};
 
 /// All problems that were found at once.
 #[derive(Clone, Debug, PartialEq, Eq)]
