@@ -1,10 +1,10 @@
 //! Allocations on this node: the decisions about them (pure state machines) and the loop that performs those.
 //!
-//! `machine` decides for an allocation, `task` for one task, both by `rules`; `restart` and `health` judge; `runner` performs.
+//! `machine` decides for an allocation, `task` for one task, both by `rules`; `restart` and `health` judge; `runner` and `task_runner` perform.
 
 pub mod archive;
 pub mod health;
-pub mod launch;
+pub mod limits;
 pub mod machine;
 pub mod network;
 pub mod previous;
@@ -14,4 +14,5 @@ pub mod rules;
 pub mod runner;
 pub mod shared;
 pub mod task;
-pub mod volumes;
+pub mod task_env;
+pub mod task_runner;

@@ -2,33 +2,24 @@
 
 mod assigned;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use nomadd_driver::Registry;
-use nomadd_model::{AllocationId, ClientStatus, Node, NodeId, Time};
-use nomadd_network::Networks;
-use nomadd_rpc::{AssignedAllocation, Connection};
-use nomadd_runtime::{Runtime, TaskKind};
-use nomadd_supervisor::{Supervisor, TaskHandleId};
+use nomadd_model::{AllocCheckStatus, AllocationId, ClientStatus, Node, NodeId, Time};
+use nomadd_rpc::AssignedAllocation;
+use nomadd_runtime::TaskKind;
 use tokio::sync::{oneshot, watch};
 
 pub(crate) use self::assigned::line;
-use crate::allocation::network;
-use crate::allocation::runner::{self, Origin};
+use crate::allocation::runner;
 use crate::allocation::shared::{Message, RequestError, Restart, Shared};
-use crate::config::{ClientConfig, images};
 use crate::contact::Contact;
-use crate::context::{Context, Parts};
-use crate::fingerprint::{self, Volumes};
-use crate::gc;
-use crate::identity::{self, IdentityError, StateLock};
-use crate::metadata::{self, Changes, Dynamic, Metadata, MetadataError};
-use crate::server;
-use crate::stats;
-use crate::store::{Kept, Store, StoreError};
+use crate::context::Context;
+use crate::host_usage::HostUsage;
+use crate::identity::StateLock;
+use crate::metadata::{Changes, Metadata, MetadataError};
 
 /// How long a change of metadata waits for servers to know it.
 const REGISTERED_WITHIN: Duration = Duration::from_secs(3);
@@ -42,8 +33,8 @@ pub struct Client(pub(crate) Arc<Inner>);
 pub struct Inner {
     /// What all parts share.
     pub context: Arc<Context>,
-    /// How often servers have taken the node's registration.
-    pub registered: server::Registered,
+    /// Counts the node's registrations: 0 before the first, and while servers take another agent for this node.
+    pub registered: watch::Sender<u64>,
     /// When a server last answered, in nanoseconds.
     pub last_contact: AtomicI64,
     /// The same on a clock that nobody sets, and over restarts of the agent.
@@ -53,7 +44,7 @@ pub struct Inner {
     /// Asks for a heartbeat now.
     pub beat: tokio::sync::Notify,
     /// What the host used when it was last asked.
-    pub host_usage: stats::HostUsage,
+    pub host_usage: HostUsage,
     /// Whether the host shuts down, or all tasks end with the agent: what servers assign now begins when it is back, if at all.
     pub(crate) host_stops: AtomicBool,
     /// How often the configuration of volumes was read again.
@@ -66,140 +57,7 @@ pub struct Inner {
     _lock: StateLock,
 }
 
-/// Why a client does not start.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// The node's identity.
-    #[error(transparent)]
-    Identity(#[from] IdentityError),
-    /// The local state.
-    #[error(transparent)]
-    Store(#[from] StoreError),
-    /// The directory of allocations.
-    #[error("cannot make the directory of allocations {}", path.display())]
-    AllocDir {
-        /// The directory.
-        path: std::path::PathBuf,
-        /// The system's reason.
-        #[source]
-        source: std::io::Error,
-    },
-    /// Processes cannot be run here.
-    #[error("cannot run processes on this host")]
-    Supervisor(#[from] nomadd_supervisor::ChooseError),
-    /// The drivers' configuration.
-    #[error("cannot set up the task drivers")]
-    Drivers(#[from] nomadd_driver::ConfigError),
-    /// What the host has cannot be told.
-    #[error(transparent)]
-    Fingerprint(#[from] fingerprint::FingerprintError),
-}
-
 impl Client {
-    /// Starts a client: identity, fingerprints, the allocations that an earlier one left, then the connection.
-    pub async fn start(
-        config: ClientConfig,
-        connection: Arc<dyn Connection>,
-        runtime: Runtime,
-    ) -> Result<Self, StartError> {
-        let setup = nomadd_supervisor::Config {
-            cgroup_parent: config.cgroup_parent.clone(),
-            executor: config.executor.clone(),
-            rlimits: config.task_rlimits.clone(),
-            journal: config.journal,
-        };
-        let supervisor = nomadd_supervisor::choose(config.supervisor, &setup, runtime.clone()).await?;
-        Self::start_with(config, connection, runtime, supervisor).await
-    }
-
-    /// Starts a client over a given supervisor.
-    pub async fn start_with(
-        config: ClientConfig,
-        connection: Arc<dyn Connection>,
-        runtime: Runtime,
-        supervisor: Arc<dyn Supervisor>,
-    ) -> Result<Self, StartError> {
-        let (identity, lock) = identity::open(&config.state_dir)?;
-        let store = Store::open(&config.state_dir)?;
-        make_passable(&config.alloc_dir)
-            .map_err(|source| StartError::AllocDir { path: config.alloc_dir.clone(), source })?;
-        let mut setup = config.drivers.clone();
-        setup.images.get_or_insert_with(|| images(&config.alloc_dir));
-        let drivers = Registry::new(&setup)?;
-        let mut node = fingerprint::node(&config, &drivers, identity.id, runtime.clock.now())?;
-        fingerprint::supervision(&mut node, supervisor.enforcement());
-        let Volumes { offered, silent } = fingerprint::volumes(&config.host_volumes, &BTreeMap::new()).await?;
-        node.host_volumes = offered;
-        let kept = store.restore()?;
-        let metadata = Dynamic::restore(&store)?;
-        let networks = networks(&config, &runtime);
-        let now = runtime.clock.now();
-        let context = Arc::new(Context::new(Parts {
-            config,
-            identity,
-            runtime,
-            connection: Arc::clone(&connection),
-            supervisor,
-            drivers,
-            networks,
-            store,
-            metadata,
-            node,
-        }));
-        let tasks = kept.iter().flat_map(|kept| {
-            let tasks = context.store.executors(kept.id()).into_iter();
-            tasks.map(|task| TaskHandleId::new(kept.id().to_string(), task))
-        });
-        let tasks: Vec<TaskHandleId> = tasks.collect();
-        let sweeping = Arc::clone(&context);
-        // Before the first task begins, whose root would not be on the list. The pool ends with the agent: the next one finds
-        // what is left.
-        let sweep = move || {
-            sweeping.drivers.sweep(&tasks, |allocation| is_neighbours(&sweeping.config.alloc_dir, allocation));
-        };
-        drop(context.transfers.run(sweep).await);
-        let contact = Contact::resume(context.store.contact()?);
-        let inner = Arc::new(Inner {
-            context,
-            registered: watch::Sender::new(0),
-            last_contact: AtomicI64::new(now.0),
-            contact,
-            heartbeat_ttl: AtomicI64::new(0),
-            beat: tokio::sync::Notify::new(),
-            host_usage: stats::HostUsage::begin(),
-            host_stops: AtomicBool::new(false),
-            volumes_read: watch::Sender::new(0),
-            allocations: Mutex::default(),
-            forgotten: Mutex::default(),
-            unbegun: Mutex::default(),
-            _lock: lock,
-        });
-        let known: BTreeSet<String> = kept.iter().map(|kept| kept.id().to_string()).collect();
-        for kept in kept {
-            inner.restore(kept).await;
-        }
-        inner.context.supervisor.remove_strangers(&inner.context.identity.id.to_string(), &known).await;
-        let tasks = &inner.context.runtime.tasks;
-        // Listed before there are new ones; plugins that hang keep nobody waiting.
-        let mut unused = inner.context.networks.beginning_with("");
-        unused.retain(|id| !known.contains(network::owner(id)));
-        let sweeping = Arc::clone(&inner.context);
-        tasks.spawn(TaskKind::Background, async move {
-            sweeping.networks.admit_kept().await;
-            sweeping.networks.sweep(unused).await;
-        });
-        tasks.spawn(TaskKind::Background, fingerprint::plugins(Arc::clone(&inner.context)));
-        tasks.spawn(TaskKind::Background, fingerprint::follow(Arc::clone(&inner)));
-        inner.expect_volumes(silent, 0);
-        tasks.spawn(TaskKind::ClientLoop, server::keep_registered(Arc::clone(&inner), Arc::clone(&connection)));
-        tasks.spawn(TaskKind::ClientStream, server::keep_subscribed(Arc::clone(&inner), Arc::clone(&connection)));
-        tasks.spawn(TaskKind::ClientStream, server::keep_telling(Arc::clone(&inner), connection));
-        tasks.spawn(TaskKind::ClientLoop, server::keep_checking_contact(Arc::clone(&inner)));
-        tasks.spawn(TaskKind::Background, server::keep_noting_contact(Arc::clone(&inner)));
-        tasks.spawn(TaskKind::Background, gc::keep_collecting(Arc::clone(&inner)));
-        Ok(Self(inner))
-    }
-
     /// Who the node is.
     pub fn node_id(&self) -> NodeId {
         self.0.context.identity.id
@@ -208,16 +66,21 @@ impl Client {
     pub fn node(&self) -> Arc<Node> {
         self.0.context.node()
     }
+    /// The cache of services and variables that templates, DNS and the catalog API share.
+    pub fn catalog(&self) -> nomadd_discovery::Cache {
+        self.0.context.catalog.clone()
+    }
     /// The node's metadata, and where it comes from.
     pub fn metadata(&self) -> Metadata {
-        metadata::read(&self.0.context)
+        self.0.context.metadata.read(&self.0.context.config)
     }
     /// Changes the node's metadata. Returns when that is on disk and, unless servers are out of reach, known to them.
     pub async fn change_metadata(&self, changes: Changes) -> Result<Metadata, MetadataError> {
         let mut registered = self.0.registered.subscribe();
         let before = *registered.borrow_and_update();
         let context = Arc::clone(&self.0.context);
-        let changed = self.0.context.pool.run(move || metadata::change(&context, changes)).await;
+        let change = move || context.metadata.change(&context.config, &context.store, &context.node, changes);
+        let changed = self.0.context.pool.run(change).await;
         let changed = changed.unwrap_or(Err(MetadataError::Stopping))?;
         // A server that is out of reach learns it with the next registration.
         drop(tokio::time::timeout(REGISTERED_WITHIN, registered.wait_for(|count| *count > before)).await);
@@ -248,6 +111,14 @@ impl Client {
     /// How an allocation is.
     pub fn allocation_status(&self, id: AllocationId) -> Result<ClientStatus, RequestError> {
         Ok(self.0.shared(id)?.lock().said.client_status)
+    }
+
+    /// The latest result of each check of an allocation that is registered now, by the check's ID.
+    pub fn allocation_checks(&self, id: AllocationId) -> Result<BTreeMap<String, AllocCheckStatus>, RequestError> {
+        let shared = self.0.shared(id)?;
+        let assigned = shared.assigned();
+        let statuses = shared.services().statuses(&assigned.allocation.name);
+        Ok(statuses)
     }
 
     /// Restarts the running tasks of an allocation, or one task. Returns when the old processes have ended, as `restart_all` does.
@@ -328,40 +199,26 @@ impl Client {
     }
 }
 
-/// The networks of allocations, kept beside their state. Without the executor's binary none can be made, and making one says so.
-fn networks(config: &ClientConfig, runtime: &Runtime) -> Networks {
-    let helper = nomadd_supervisor::executor_program(config.executor.as_deref());
-    let helper = helper.unwrap_or_else(|_| "nomadd-executor".into());
-    let mut setup = nomadd_network::Config::new(config.state_dir.join("networks"), helper);
-    setup.plugins.clone_from(&config.network.plugins);
-    setup.configurations.clone_from(&config.network.configurations);
-    setup.bridge.clone_from(&config.network.bridge);
-    Networks::new(setup, runtime.clone())
-}
-
-/// Makes the directory of allocations, through which tasks of any user reach their own, and warns where they cannot.
-fn make_passable(alloc_dir: &std::path::Path) -> std::io::Result<()> {
-    use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
-    std::fs::DirBuilder::new().recursive(true).mode(0o711).create(alloc_dir)?;
-    for above in std::path::absolute(alloc_dir)?.ancestors() {
-        let mode = std::fs::metadata(above)?.permissions().mode();
-        if mode & 0o001 == 0 {
-            let mode = format!("{:o}", mode & 0o7777);
-            tracing::warn!(path = %above.display(), mode, "tasks of other users cannot pass through this directory");
+impl Inner {
+    pub(crate) fn new(context: Arc<Context>, contact: Contact, lock: StateLock) -> Self {
+        let now = context.runtime.clock.now();
+        Self {
+            context,
+            registered: watch::Sender::new(0),
+            last_contact: AtomicI64::new(now.0),
+            contact,
+            heartbeat_ttl: AtomicI64::new(0),
+            beat: tokio::sync::Notify::new(),
+            host_usage: HostUsage::begin(),
+            host_stops: AtomicBool::new(false),
+            volumes_read: watch::Sender::new(0),
+            allocations: Mutex::default(),
+            forgotten: Mutex::default(),
+            unbegun: Mutex::default(),
+            _lock: lock,
         }
     }
-    Ok(())
-}
 
-/// Whether an allocation is another agent's, which keeps its images in the same folder as this one: so it has its allocations beside
-/// those of this one.
-fn is_neighbours(alloc_dir: &std::path::Path, allocation: &str) -> bool {
-    let beside = alloc_dir.parent().and_then(|parent| std::fs::read_dir(parent).ok());
-    let mut folders = beside.into_iter().flatten().flatten().map(|entry| entry.path());
-    folders.any(|folder| folder != alloc_dir && folder.join(allocation).exists())
-}
-
-impl Inner {
     pub(crate) fn lock(&self) -> MutexGuard<'_, BTreeMap<AllocationId, Arc<Shared>>> {
         self.allocations.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -377,27 +234,6 @@ impl Inner {
     /// An allocation of this node.
     pub fn shared(&self, id: AllocationId) -> Result<Arc<Shared>, RequestError> {
         self.lock().get(&id).cloned().ok_or(RequestError::UnknownAllocation(id))
-    }
-
-    async fn restore(self: &Arc<Self>, kept: Kept) {
-        match kept {
-            Kept::Whole(assigned, progress) => self.run(*assigned, Origin::Kept(progress)),
-            Kept::Torn(id) => {
-                tracing::warn!(%id, "the state of an allocation is unreadable; removing what is left of it");
-                network::take_down(&self.context, &id.to_string()).await;
-                for task in self.context.store.executors(id) {
-                    let directory = self.context.store.executor(id, &task);
-                    let task = TaskHandleId::new(id.to_string(), task);
-                    self.context.supervisor.remove_leftovers(&task, &directory).await;
-                    let ending = Arc::clone(&self.context);
-                    // The pool ends with the agent: the next one finds what is left.
-                    drop(self.context.ends.run(move || ending.drivers.ended(&task)).await);
-                }
-                if let Err(error) = self.context.store.remove(id) {
-                    tracing::error!(%id, %error, "cannot remove the state of an allocation");
-                }
-            }
-        }
     }
 
     /// The allocations whose job does not want them to run without contact for longer than a time, and that time.

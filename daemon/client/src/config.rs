@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use nomadd_driver::DriverConfig;
 use nomadd_driver::registry::Switch;
-use nomadd_model::Duration;
-use nomadd_network::Bridge;
+use nomadd_model::{Duration, TemplateSettings};
+use nomadd_network::{Bridge, Discovery};
 
 /// The setup of a client.
 #[derive(Clone, Debug)]
@@ -53,6 +53,14 @@ pub struct ClientConfig {
     pub reserved: Reserved,
     /// Folders that jobs may mount, by name.
     pub host_volumes: BTreeMap<String, HostVolume>,
+    /// Below which dynamic host volumes are created.
+    pub host_volumes_dir: PathBuf,
+    /// Where the plugins for dynamic host volumes are.
+    pub host_volume_plugin_dir: PathBuf,
+    /// The agent's DNS and catalog listeners, as far as tasks use them or need their ports.
+    pub discovery: Discovery,
+    /// How templates are rendered.
+    pub template: TemplateSettings,
     /// Named networks, by name.
     pub host_networks: BTreeMap<String, HostNetwork>,
     /// The family of addresses that ports are given out on first; `None` is IPv4.
@@ -252,6 +260,10 @@ impl ClientConfig {
             reservable_cores: None,
             reserved: Reserved::default(),
             host_volumes: BTreeMap::new(),
+            host_volumes_dir: data_dir.join("host_volumes"),
+            host_volume_plugin_dir: data_dir.join("host_volume_plugins"),
+            discovery: Discovery::default(),
+            template: TemplateSettings::default(),
             host_networks: BTreeMap::new(),
             preferred_family: None,
             network: NetworkConfig::default(),

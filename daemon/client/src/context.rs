@@ -1,8 +1,9 @@
 //! What every part of a running client shares.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
+use nomadd_discovery::Cache;
 use nomadd_driver::Registry;
 use nomadd_model::Node;
 use nomadd_network::Networks;
@@ -11,11 +12,13 @@ use nomadd_runtime::{Pool, Runtime};
 use nomadd_supervisor::Supervisor;
 
 use crate::config::ClientConfig;
-use crate::fingerprint::Uplink;
 use crate::identity::Identity;
 use crate::metadata::Dynamic;
+use crate::node::NodeHandle;
+use crate::storage::Storage;
 use crate::store::Store;
 use crate::updates::Updates;
+use crate::uplink::Uplink;
 
 /// What every part of a running client shares.
 pub struct Context {
@@ -58,7 +61,12 @@ pub struct Context {
     pub host_environment: BTreeMap<String, String>,
     /// The device of the default route.
     pub uplink: Uplink,
-    node: RwLock<Arc<Node>>,
+    /// The node's volumes and storage plugins.
+    pub storage: Arc<Storage>,
+    /// Services and variables, as far as this node reads them.
+    pub catalog: Cache,
+    /// The node, as hooks and storage change it.
+    pub node: NodeHandle,
 }
 
 impl std::fmt::Debug for Context {
@@ -88,7 +96,9 @@ pub struct Parts {
     /// What operators changed of the node's metadata.
     pub metadata: Dynamic,
     /// What the host has.
-    pub node: Node,
+    pub node: NodeHandle,
+    /// The node's volumes and storage plugins.
+    pub storage: Arc<Storage>,
 }
 
 /// How many files are worked on at a time.
@@ -101,15 +111,25 @@ const TRANSFERS: usize = 4;
 impl Context {
     /// Puts the parts together.
     pub fn new(parts: Parts) -> Self {
-        let Parts { config, identity, runtime, connection, supervisor, drivers, networks, store, metadata, mut node } =
-            parts;
-        metadata.lay_over(&mut node);
+        let Parts {
+            config,
+            identity,
+            runtime,
+            connection,
+            supervisor,
+            drivers,
+            networks,
+            store,
+            metadata,
+            node,
+            storage,
+        } = parts;
         let host_environment = host_environment(&config, std::env::vars_os());
         let (pool, transfers) = (Pool::threads(FILE_WORK), Pool::threads(TRANSFERS));
         let (starts, ends, looks) = (Pool::threads(STARTS), Pool::threads(STARTS), Pool::threads(FILE_WORK));
         let (removals, departures) = (Pool::threads(TRANSFERS), Pool::threads(TRANSFERS));
         let updates = Updates::default();
-        let node = RwLock::new(Arc::new(node));
+        let catalog = crate::catalog::cache(node.clone(), runtime.clone());
         Self {
             config,
             identity,
@@ -130,16 +150,18 @@ impl Context {
             updates,
             host_environment,
             uplink: Uplink::default(),
+            storage,
+            catalog,
             node,
         }
     }
     /// What the host has.
     pub fn node(&self) -> Arc<Node> {
-        Arc::clone(&self.node.read().unwrap_or_else(PoisonError::into_inner))
+        self.node.get()
     }
     /// Changes what the node tells of itself; servers learn it with its next registration.
     pub fn change_node(&self, change: impl FnOnce(&mut Node)) {
-        change(Arc::make_mut(&mut self.node.write().unwrap_or_else(PoisonError::into_inner)));
+        self.node.change(change);
     }
 }
 

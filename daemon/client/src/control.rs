@@ -6,16 +6,24 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nomadd_rpc::{Connection, Method, NodeControlRequest, NodeOrder, Tunnel, TunnelHello, encode};
+use nomadd_model::{Bytes, VolumeOperation, VolumeOutcome};
+use nomadd_rpc::connection::call;
+use nomadd_rpc::{
+    Acknowledged, Connection, Method, NodeControlRequest, NodeOrder, NodeVolumeResult, Tunnel, TunnelHello, encode,
+};
 use nomadd_runtime::TaskKind;
 
 use crate::client::{Client, Inner};
+use crate::context::Context;
 
 /// Serves the agent's HTTP API over a byte stream.
 pub type ServeTunnel = Arc<dyn Fn(Tunnel) -> Pin<Box<dyn Future<Output = ()> + Send>> + Send + Sync>;
 
 /// The pause before the stream is opened again.
 const PAUSE: Duration = Duration::from_millis(100);
+
+/// How long the server may take to acknowledge the result of a volume operation.
+const RESULT_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Client {
     /// Tells servers that this agent stops in order and is expected back. Takes no longer than a stop may.
@@ -45,7 +53,15 @@ async fn keep_offering(inner: Arc<Inner>, connection: Arc<dyn Connection>, serve
                 inner.beat.notify_one();
                 let serving = async {
                     while let Some(Ok(order)) = orders.next::<NodeOrder>().await {
-                        let NodeOrder::OpenTunnel { id } = order else { continue };
+                        let id = match order {
+                            NodeOrder::OpenTunnel { id } => id,
+                            NodeOrder::Volume { id, operation } => {
+                                let run = run_volume_order(Arc::clone(&inner.context), id, operation);
+                                inner.context.runtime.tasks.spawn(TaskKind::Background, run);
+                                continue;
+                            }
+                            NodeOrder::Ping => continue,
+                        };
                         let (connection, serve) = (Arc::clone(&connection), Arc::clone(&serve));
                         inner.context.runtime.tasks.spawn(TaskKind::HttpConnection, async move {
                             match connection.tunnel(TunnelHello::Reverse { id, node_id, secret }).await {
@@ -64,5 +80,20 @@ async fn keep_offering(inner: Arc<Inner>, connection: Arc<dyn Connection>, serve
             Err(error) => tracing::debug!(%error, "cannot open this node's control stream; trying again"),
         }
         tokio::time::sleep(PAUSE + inner.context.runtime.seeds.jitter(PAUSE)).await;
+    }
+}
+
+/// Runs a volume operation for a server, and sends it the result. A server that gets none orders the operation again.
+async fn run_volume_order(context: Arc<Context>, id: [u8; 16], operation: Box<VolumeOperation>) {
+    let (outcome, error) = match context.storage.operation(*operation).await {
+        Ok(outcome) => (outcome, None),
+        Err(error) => (VolumeOutcome::default(), Some(error.into())),
+    };
+    let order = Bytes(id.to_vec());
+    let result =
+        NodeVolumeResult { node_id: context.identity.id, secret: context.identity.secret, order, outcome, error };
+    let sent = call::<_, Acknowledged>(&*context.connection, Method::NodeVolumeResult, &result);
+    if !matches!(tokio::time::timeout(RESULT_TIMEOUT, sent).await, Ok(Ok(_))) {
+        tracing::warn!("the result of a volume operation did not reach the server");
     }
 }

@@ -10,8 +10,6 @@ use nomadd_model::{
 };
 use serde_json::Value;
 
-use crate::allocation::network::is_own;
-
 /// What the environment of a task is made of.
 #[derive(Clone, Copy)]
 pub struct Source<'a> {
@@ -82,6 +80,16 @@ impl Environment {
         }
     }
 
+    /// Adds variables, which override those that are there.
+    pub fn extend(&mut self, variables: &BTreeMap<String, String>) {
+        self.variables.extend(variables.clone());
+    }
+
+    /// What `${attr.…}`, `${node.…}` and `${meta.…}` refer to.
+    pub fn references(&self) -> &BTreeMap<String, String> {
+        &self.references
+    }
+
     /// The variables of the process.
     pub fn variables(&self) -> &BTreeMap<String, String> {
         &self.variables
@@ -109,7 +117,8 @@ impl Environment {
         out
     }
 
-    fn look_up(&self, reference: &str) -> Option<&str> {
+    /// The value of a variable, or of a reference such as `attr.cpu.arch`.
+    pub fn look_up(&self, reference: &str) -> Option<&str> {
         if let Some(name) = reference.strip_prefix("env[").and_then(|rest| rest.strip_suffix(']')) {
             let name = name.trim().trim_matches('"');
             return self.variables.get(name).map(String::as_str);
@@ -141,6 +150,11 @@ impl Environment {
             other => other.clone(),
         }
     }
+}
+
+/// Whether the tasks of a group share a network that is not the host's.
+pub fn has_own_network(group: &TaskGroup) -> bool {
+    group.networks.first().is_some_and(|network| !matches!(network.mode.as_str(), "" | "host"))
 }
 
 /// What `${node.…}`, `${attr.…}` and `${meta.…}` mean on a node.
@@ -203,7 +217,7 @@ fn builtin(source: &Source<'_>) -> BTreeMap<String, String> {
         }
     }
     // A network of the group's own maps its ports itself.
-    let inside = if is_own(group) { BTreeMap::new() } else { mapped };
+    let inside = if has_own_network(group) { BTreeMap::new() } else { mapped };
     for port in &resources.shared.ports {
         let mut port = port.clone();
         port.to = inside.get(port.label.as_str()).copied().unwrap_or(port.to);

@@ -1,9 +1,9 @@
 //! `alloc exec`: a command beside a running task, in its environment, directory and cgroups, as its user.
 
 use nomadd_model::AllocationId;
-use nomadd_supervisor::{ExecError as StartError, ExecRequest};
+use nomadd_supervisor::ExecError as StartError;
 
-use crate::allocation::launch;
+use crate::allocation::task_env;
 use crate::client::Client;
 
 pub use nomadd_supervisor::exec::{ExecControl, ExecExit, ExecSession, Input, Output, TerminalSize};
@@ -39,30 +39,20 @@ impl Client {
     ) -> Result<ExecSession, ExecError> {
         let shared = self.0.shared(id).map_err(|_| ExecError::UnknownAllocation(id))?;
         shared.settled().await;
-        let (assigned, handle, user) = {
+        let handle = {
             let view = shared.lock();
-            let Some(definition) = view.task(task) else { return Err(ExecError::UnknownTask(task.to_owned())) };
-            let user = definition.user.clone();
-            let Some(running) = view.running.get(task) else { return Err(ExecError::NotRunning(task.to_owned())) };
-            (view.assigned.clone(), running.handle.clone(), user)
+            view.task(task).ok_or_else(|| ExecError::UnknownTask(task.to_owned()))?;
+            view.running.get(task).ok_or_else(|| ExecError::NotRunning(task.to_owned()))?.handle.clone()
         };
         if argv.first().is_none_or(String::is_empty) {
             return Err(ExecError::NoCommand);
         }
-        let environment = launch::environment(&self.0.context, &shared.directory, &assigned, task);
-        let environment = environment.ok_or_else(|| ExecError::UnknownTask(task.to_owned()))?;
-        let user = environment.interpolate(&user);
-        let mut env = environment.variables().clone();
+        let request = task_env::exec_request(&self.0.context, &shared, task, argv);
+        let mut request = request.ok_or_else(|| ExecError::UnknownTask(task.to_owned()))?;
         if terminal.is_some() {
-            env.entry("TERM".to_owned()).or_insert_with(|| "xterm".to_owned());
+            request.env.entry("TERM".to_owned()).or_insert_with(|| "xterm".to_owned());
         }
-        let request = ExecRequest {
-            argv,
-            terminal,
-            env,
-            working_directory: shared.directory.task(task).root,
-            user: (!user.is_empty()).then_some(user),
-        };
+        request.terminal = terminal;
         Ok(handle.exec(request).await?)
     }
 }

@@ -17,13 +17,13 @@ mod supervision;
 mod volumes;
 
 use nomadd_driver::Registry;
-use nomadd_model::{Node, NodeId, NodeStatus, Text, Time};
+use nomadd_model::{FEATURES_ATTRIBUTE, Feature, Node, NodeId, NodeStatus, Text, Time};
 
 use crate::config::ClientConfig;
 
 pub use cloud::follow as cloud;
 pub(crate) use cpu::parse_list;
-pub use network::{Interface, Uplink, follow, look_again};
+pub use network::{Interface, follow, look_again};
 pub use plugins::follow as plugins;
 pub use supervision::fingerprint as supervision;
 pub use volumes::{Silent, Volumes, fingerprint as volumes};
@@ -72,7 +72,7 @@ pub fn node(config: &ClientConfig, drivers: &Registry, id: NodeId, now: Time) ->
         ..Node::default()
     };
     node.meta = config.meta.iter().map(|(key, value)| (Text::from(key), Text::from(value))).collect();
-    // Job files of our time ask for it; the catalog itself is a room to come, which the job's warnings say.
+    set(&mut node, FEATURES_ATTRIBUTE, Feature::advertised());
     set(&mut node, "nomad.service_discovery", true);
     for (name, value) in &config.attributes {
         set(&mut node, name, value);
@@ -81,6 +81,10 @@ pub fn node(config: &ClientConfig, drivers: &Registry, id: NodeId, now: Time) ->
         set(&mut node, "unique.advertise.address", &config.http_address);
     }
     host::fingerprint(&mut node, config);
+    // The built-in catalog stands in for Consul, whose attributes job files read.
+    let name = node.name.clone();
+    set(&mut node, "consul.datacenter", &config.datacenter);
+    set(&mut node, "unique.consul.name", name);
     cpu::fingerprint(&mut node, config)?;
     memory::fingerprint(&mut node, config);
     storage::fingerprint(&mut node, config);

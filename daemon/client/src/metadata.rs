@@ -9,11 +9,10 @@ use std::sync::{Mutex, PoisonError};
 use nomadd_model::{Node, Text};
 use tokio::sync::watch;
 
-use crate::context::Context;
+use crate::config::ClientConfig;
+use crate::node::NodeHandle;
+pub use crate::store::Changes;
 use crate::store::{Store, StoreError};
-
-/// What operators changed: a value, or `None` for a key of the configuration that is taken away.
-pub type Changes = BTreeMap<Text, Option<Text>>;
 
 /// How much the changes of a node may hold, keys and values, in bytes.
 const MOST: usize = 65_536;
@@ -83,43 +82,52 @@ impl Dynamic {
         self.changed.send_modify(|count| *count += 1);
     }
 
+    /// The counter that makes the node register again when it is incremented.
+    pub fn registration_due(&self) -> watch::Sender<u64> {
+        self.changed.clone()
+    }
+
     /// Changes whenever the node has to be registered anew.
     pub fn changed(&self) -> watch::Receiver<u64> {
         self.changed.subscribe()
     }
-}
 
-/// The metadata that holds.
-pub fn read(context: &Context) -> Metadata {
-    let changes = context.metadata.changes.lock().unwrap_or_else(PoisonError::into_inner);
-    view(context, &changes)
-}
-
-/// Sets values and takes keys away (`None`). Blocking: returns when it is on disk.
-pub fn change(context: &Context, wanted: Changes) -> Result<Metadata, MetadataError> {
-    check(&wanted)?;
-    let fixed = fixed(context);
-    let mut changes = context.metadata.changes.lock().unwrap_or_else(PoisonError::into_inner);
-    let next = merged(&changes, wanted, &fixed);
-    let size = next.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, |value| value.len())).sum();
-    if size > MOST {
-        return Err(MetadataError::TooMuch(size));
+    /// The metadata that holds.
+    pub fn read(&self, config: &ClientConfig) -> Metadata {
+        view(config, &self.changes.lock().unwrap_or_else(PoisonError::into_inner))
     }
-    context.store.put_metadata(&next)?;
-    *changes = next;
-    let view = view(context, &changes);
-    context.change_node(|node| node.meta.clone_from(&view.all));
-    context.metadata.register_anew();
-    Ok(view)
+
+    /// Sets values and takes keys away (`None`). Blocking: returns when it is on disk.
+    pub fn change(
+        &self,
+        config: &ClientConfig,
+        store: &Store,
+        node: &NodeHandle,
+        wanted: Changes,
+    ) -> Result<Metadata, MetadataError> {
+        check(&wanted)?;
+        let mut changes = self.changes.lock().unwrap_or_else(PoisonError::into_inner);
+        let next = merged(&changes, wanted, &fixed(config));
+        let size = next.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, |value| value.len())).sum();
+        if size > MOST {
+            return Err(MetadataError::TooMuch(size));
+        }
+        store.put_metadata(&next)?;
+        *changes = next;
+        let view = view(config, &changes);
+        node.change(|node| node.meta.clone_from(&view.all));
+        self.register_anew();
+        Ok(view)
+    }
 }
 
-fn view(context: &Context, changes: &Changes) -> Metadata {
-    let fixed = fixed(context);
+fn view(config: &ClientConfig, changes: &Changes) -> Metadata {
+    let fixed = fixed(config);
     Metadata { all: laid_over(fixed.clone(), changes), dynamic: changes.clone(), fixed }
 }
 
-fn fixed(context: &Context) -> BTreeMap<Text, Text> {
-    context.config.meta.iter().map(|(key, value)| (Text::from(key), Text::from(value))).collect()
+fn fixed(config: &ClientConfig) -> BTreeMap<Text, Text> {
+    config.meta.iter().map(|(key, value)| (Text::from(key), Text::from(value))).collect()
 }
 
 fn laid_over(mut meta: BTreeMap<Text, Text>, changes: &Changes) -> BTreeMap<Text, Text> {

@@ -8,15 +8,15 @@ use std::time::Duration;
 use nomadd_model::{Node, NodeEvent, NodeStatus};
 use nomadd_rpc::connection::call;
 use nomadd_rpc::{
-    AGENT_STOPS, Acknowledged, Connection, Method, NodeAllocationUpdateRequest, NodeAllocationUpdateResponse,
-    NodeAllocations, NodeAllocationsRequest, NodeEventsRequest, NodeHeartbeatRequest, NodeHeartbeatResponse,
-    NodeRegisterRequest, NodeRegisterResponse, RpcError,
+    AGENT_STOPS, Acknowledged, AllocationUpdate, Connection, Method, NodeAllocationUpdateRequest,
+    NodeAllocationUpdateResponse, NodeAllocations, NodeAllocationsRequest, NodeEventsRequest, NodeHeartbeatRequest,
+    NodeHeartbeatResponse, NodeRegisterRequest, NodeRegisterResponse, RpcError,
 };
 use nomadd_runtime::TaskKind;
-use tokio::sync::watch;
 
-use crate::allocation::launch;
+use crate::allocation::shared::Message;
 use crate::client::Inner;
+use crate::error_chain::chain;
 use crate::fingerprint;
 
 /// The pauses between tries: short at first (the server may just be starting), with jitter.
@@ -42,15 +42,15 @@ const LONGEST_SUBSCRIBE: Duration = Duration::from_secs(5);
 /// How long a call may take before it counts as lost.
 const CALL_LIMIT: Duration = Duration::from_secs(30);
 
+/// How long services that servers could not store wait before they are sent again.
+const RESEND_SERVICES: Duration = Duration::from_secs(10);
+
 /// How often the time without contact is looked at.
 const CONTACT_LOOK: Duration = Duration::from_secs(1);
 /// How long the first registration waits for what a cloud platform says of the host.
 const PLATFORM: Duration = Duration::from_secs(1);
 /// How long a stop waits until servers know of it.
 const TELLING: Duration = Duration::from_millis(500);
-
-/// Whether servers know the node: counts its registrations, 0 before the first and while they take another agent for it.
-pub type Registered = watch::Sender<u64>;
 
 async fn limited<T>(future: impl Future<Output = Result<T, RpcError>>) -> Result<T, RpcError> {
     tokio::time::timeout(CALL_LIMIT, future).await.unwrap_or(Err(RpcError::Unreachable))
@@ -215,7 +215,7 @@ pub async fn keep_noting_contact(inner: Arc<Inner>) {
         }
         let store = inner.context.store.clone();
         if let Ok(Err(error)) = inner.context.pool.run(move || store.put_contact(heard)).await {
-            tracing::warn!(error = launch::chain(&error), "the next agent will not know how long servers were silent");
+            tracing::warn!(error = chain(&error), "the next agent will not know how long servers were silent");
         }
         noted = heard;
     }
@@ -269,6 +269,9 @@ pub async fn keep_telling(inner: Arc<Inner>, connection: Arc<dyn Connection>) {
                 tracing::trace!(index = answer.index, count = batch.updates.len(), "told what became of allocations");
                 backoff = Backoff::new(LONGEST_UPDATE);
                 inner.context.updates.acknowledge(&batch);
+                if answer.services_deferred {
+                    resend_services_later(&inner, &batch.updates);
+                }
                 inner.contact();
             }
             Err(error) => {
@@ -280,6 +283,19 @@ pub async fn keep_telling(inner: Arc<Inner>, connection: Arc<dyn Connection>) {
             }
         }
     }
+}
+
+/// Servers store services only once all of them are upgraded. Until then the runners offer theirs again at intervals.
+fn resend_services_later(inner: &Inner, updates: &[AllocationUpdate]) {
+    let dropped = updates.iter().filter(|update| update.services.as_ref().is_some_and(|all| !all.is_empty()));
+    let runners: Vec<_> = dropped.filter_map(|update| Some(inner.shared(update.id).ok()?.runner.clone())).collect();
+    inner.context.runtime.tasks.spawn(TaskKind::Background, async move {
+        tokio::time::sleep(RESEND_SERVICES).await;
+        for runner in runners {
+            // An allocation whose runner is gone has no services.
+            drop(runner.send(Message::ResendServices).await);
+        }
+    });
 }
 
 impl Inner {

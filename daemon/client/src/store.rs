@@ -13,19 +13,19 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use nomadd_model::{AllocationId, Duration, Job, noun};
+use nomadd_model::{AllocationId, Duration, Job, Text, noun};
 use nomadd_rpc::AssignedAllocation;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::allocation::machine::StoredProgress;
-use crate::metadata::Changes;
 
 /// The first byte of every file.
 const FORMAT: u8 = 1;
 const ASSIGNED: &str = "allocation";
 const PROGRESS: &str = "progress";
 const METADATA: &str = "metadata";
+const HOOKS: &str = "hooks";
 const BOOT: &str = "boot";
 const CONTACT: &str = "contact";
 
@@ -36,6 +36,20 @@ noun! {
         /// Since that boot of the host.
         pub heard: Duration = "Heard",
     }
+}
+
+/// What operators changed of the node's metadata: a value, or `None` for a key of the configuration that is removed.
+pub type Changes = BTreeMap<Text, Option<Text>>;
+
+/// Identifies the state of one hook.
+#[derive(Clone, Debug)]
+pub struct HookKey {
+    /// The allocation.
+    pub allocation: AllocationId,
+    /// The task, or `None` for a hook of the allocation.
+    pub task: Option<Text>,
+    /// The hook's name.
+    pub hook: &'static str,
 }
 
 /// The local state; a clone is the same.
@@ -70,6 +84,9 @@ pub enum StoreError {
         /// Its first byte.
         found: u8,
     },
+    /// The agent is exiting.
+    #[error("the agent is shutting down")]
+    ShuttingDown,
     /// Not to be written.
     #[error("cannot encode the state of an allocation")]
     Encode(#[from] rmp_serde::encode::Error),
@@ -128,10 +145,7 @@ impl Store {
 
     fn make(&self, id: AllocationId) -> Result<PathBuf, StoreError> {
         let directory = self.allocation(id);
-        match DirBuilder::new().mode(0o700).create(&directory) {
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(system("make", &directory)(error)),
-            _ => Ok(directory),
-        }
+        create_directory(&directory).map(|()| directory)
     }
 
     /// Keeps what servers assigned.
@@ -142,6 +156,26 @@ impl Store {
     /// Keeps how far an allocation is.
     pub fn put_progress(&self, id: AllocationId, progress: &StoredProgress) -> Result<(), StoreError> {
         write(&self.allocation(id), PROGRESS, progress, Lasting::Process)
+    }
+
+    /// Saves the state of a hook.
+    pub fn put_hook_state<T: Serialize>(&self, key: &HookKey, state: &T) -> Result<(), StoreError> {
+        let directory = self.hook_directory(key);
+        // The allocation's directory is not created here, so a late write cannot bring back a removed allocation.
+        for path in [&self.allocation(key.allocation).join(HOOKS), &directory] {
+            create_directory(path)?;
+        }
+        write(&directory, key.hook, state, Lasting::Process)
+    }
+
+    /// The saved state of a hook.
+    pub fn hook_state<T: DeserializeOwned>(&self, key: &HookKey) -> Result<Option<T>, StoreError> {
+        read(&self.hook_directory(key), key.hook)
+    }
+
+    /// No task can be named `alloc`, because the shared directory has that name.
+    fn hook_directory(&self, key: &HookKey) -> PathBuf {
+        self.allocation(key.allocation).join(HOOKS).join(key.task.as_deref().unwrap_or("alloc"))
     }
 
     /// Keeps what operators changed of the node's metadata; nobody else knows it, so it outlasts a power loss.
@@ -247,6 +281,13 @@ fn share(jobs: &mut BTreeMap<(u64, u64), Arc<Job>>, job: &mut Arc<Job>) {
 /// The kernel's name for the time since the host was booted.
 fn boot() -> String {
     fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default()
+}
+
+fn create_directory(path: &Path) -> Result<(), StoreError> {
+    match DirBuilder::new().mode(0o700).create(path) {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(system("make", path)(error)),
+        _ => Ok(()),
+    }
 }
 
 fn system(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StoreError + use<> {

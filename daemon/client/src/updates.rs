@@ -54,10 +54,12 @@ pub struct Batch {
     numbers: Vec<(u64, AllocationId)>,
 }
 
-/// How long the task events of an update are, in bytes.
+/// How long the task events and services of an update are, in bytes.
 fn size(update: &AllocationUpdate) -> usize {
     let length = |event: &TaskEvent| event.details().map(|(key, text)| key.len() + text.len()).sum::<usize>();
-    update.task_states.values().flat_map(|task| &task.events).map(length).sum()
+    let events: usize = update.task_states.values().flat_map(|task| &task.events).map(length).sum();
+    let services = update.services.as_ref().and_then(|services| nomadd_rpc::encode(services).ok());
+    events + services.map_or(0, |encoded| encoded.len())
 }
 
 impl Updates {
@@ -66,13 +68,16 @@ impl Updates {
     }
 
     /// Notes the newest state of an allocation.
-    pub fn put(&self, update: AllocationUpdate, urgency: Urgency) {
+    pub fn put(&self, mut update: AllocationUpdate, urgency: Urgency) {
         let mut waiting = self.lock();
         let (id, number) = (update.id, waiting.next);
         waiting.next += 1;
-        if let Some((earlier, _)) = waiting.updates.insert(id, (number, update)) {
+        if let Some((earlier, replaced)) = waiting.updates.remove(&id) {
             waiting.order.remove(&(earlier, id));
+            // Services are sent only when they change, so a change that is not acknowledged yet has to stay.
+            update.services = update.services.or(replaced.services);
         }
+        waiting.updates.insert(id, (number, update));
         waiting.order.insert((number, id));
         waiting.urgent |= urgency == Urgency::Now;
         drop(waiting);

@@ -37,9 +37,13 @@ impl Client {
         volumes: BTreeMap<String, HostVolume>,
     ) -> Result<VolumeNews, FingerprintError> {
         let before = self.0.context.node();
-        let Volumes { offered, silent } = fingerprint::volumes(&volumes, &before.host_volumes).await?;
+        let Volumes { mut offered, silent } = fingerprint::volumes(&volumes, &before.host_volumes).await?;
         let (mut news, mut reading) = (VolumeNews::default(), 0);
         self.0.context.change_node(|node| {
+            // Dynamic host volumes have an ID, and are not part of the configuration.
+            for (name, volume) in node.host_volumes.iter().filter(|(_, volume)| !volume.id.is_empty()) {
+                offered.entry(name.clone()).or_insert_with(|| volume.clone());
+            }
             news = VolumeNews::between(&node.host_volumes, &offered);
             node.host_volumes = offered;
             reading = *self.0.volumes_read.borrow() + 1;

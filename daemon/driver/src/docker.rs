@@ -4,6 +4,7 @@
 //! `image` brings the image of a task (asynchronously, with what is to be told of it), `prepare` makes its root and says
 //! what runs in it. What a key of Nomad's driver asks for and this one cannot do is refused in words (`keys`).
 
+mod binds;
 mod capability;
 mod care;
 mod devices;
@@ -32,6 +33,7 @@ use rustix::fs::{CWD, Mode, OFlags, ResolveFlags};
 use rustix::io::Errno;
 use serde_json::Value;
 
+pub use self::binds::bind_sources;
 use crate::registry::PrepareError;
 use crate::schema::{ConfigError, Reader};
 use crate::task::TaskContext;

@@ -21,6 +21,7 @@ mod testing;
 pub use docker::DockerConfig;
 pub use isolation::IsolationConfig;
 pub use mock::MockSpec;
+pub use nomadd_oci::Digest as ImageDigest;
 pub use nomadd_oci::store::remove_tree;
 pub use qemu::QemuConfig;
 pub use raw_exec::RawExecConfig;

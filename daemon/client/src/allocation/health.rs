@@ -1,12 +1,12 @@
-//! The health of an allocation in its deployment: all tasks ran for long enough, or one failed, or time is over.
+//! The health of an allocation in its deployment: all tasks ran and all checks passed for long enough, or a task failed, or
+//! the deadline has passed.
 //!
-//! Pure. `health_check = "checks"` is judged like `task_states` here, because checks are not run yet (the job's warnings
-//! say so); `manual` is judged by nobody.
+//! Pure. With `health_check = "task_states"` checks do not count, and with `manual` an operator decides.
 
 use nomadd_model::{Duration, TaskStatus, Time, UpdateStrategy};
 
 use crate::allocation::rules::Role;
-use crate::allocation::task::TaskMachine;
+use crate::allocation::task::{TaskMachine, shift};
 
 /// By what an allocation is judged.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,6 +17,8 @@ pub struct HealthRules {
     pub deadline: Time,
     /// The span that `deadline` was made of, for the words.
     pub patience: Duration,
+    /// Since when all checks have passed; `None` while one does not.
+    pub checks_since: Option<Time>,
 }
 
 impl HealthRules {
@@ -26,7 +28,47 @@ impl HealthRules {
             min_healthy: update.min_healthy_time,
             deadline: begun.plus(update.healthy_deadline),
             patience: update.healthy_deadline,
+            checks_since: Some(Time(0)),
         })
+    }
+}
+
+/// The state of an allocation's checks as far as its health depends on them.
+#[derive(Clone, Debug, Default)]
+pub struct ChecksHealth {
+    /// The services that have a check which does not pass.
+    unhealthy: Vec<String>,
+    /// The same for the last time that there were any.
+    last_unhealthy: Vec<String>,
+    /// When they last began to pass.
+    since: Time,
+}
+
+impl ChecksHealth {
+    /// Takes the services that are unhealthy now.
+    pub fn observe(&mut self, unhealthy: Vec<String>, now: Time) {
+        let before = std::mem::replace(&mut self.unhealthy, unhealthy);
+        if !before.is_empty() {
+            (self.last_unhealthy, self.since) = (before, now);
+        }
+    }
+
+    /// Since when all checks have passed.
+    pub fn passing_since(&self) -> Option<Time> {
+        self.unhealthy.is_empty().then_some(self.since)
+    }
+
+    /// The wall clock was set.
+    pub fn clock_was_set(&mut self, by: Duration) {
+        shift(&mut self.since, by);
+    }
+
+    /// The message for checks that have not passed for long enough by the deadline.
+    pub fn complaint(&self, rules: &HealthRules, now: Time) -> Option<String> {
+        let services = if self.unhealthy.is_empty() { &self.last_unhealthy } else { &self.unhealthy };
+        let is_late = rules.checks_since.is_none_or(|since| since.plus(rules.min_healthy) > rules.deadline);
+        (is_late && now >= rules.deadline && !services.is_empty())
+            .then(|| format!("Services not healthy by deadline: {}", services.join(", ")))
     }
 }
 
@@ -46,7 +88,7 @@ pub enum Health {
 
 /// Judges the tasks of an allocation.
 pub fn judge<'a>(rules: &HealthRules, tasks: impl Iterator<Item = &'a TaskMachine>, now: Time) -> Health {
-    let mut since = Some(Time(0));
+    let mut since = rules.checks_since;
     for task in tasks {
         let state = task.state();
         match (task.rules().role, state.state) {

@@ -9,7 +9,7 @@ use nomadd_model::{
     TaskStatus, Text, Time, detail, noun, words,
 };
 
-use crate::allocation::health::{self, Health, HealthRules};
+use crate::allocation::health::{self, ChecksHealth, Health, HealthRules};
 use crate::allocation::rules::{GroupRules, Judge, Role, Rules};
 use crate::allocation::task::{Action, Input, KillWish, Phase, RestartWish, StoredTask, TaskMachine, shift};
 
@@ -96,6 +96,12 @@ pub enum AllocationInput {
     Signaled(Text, String),
     /// What a driver tells of a task that starts, and of which image; for the record.
     Told(Text, String, String),
+    /// A hook records an event on one task, or on all that are not dead.
+    Event(Option<Text>, TaskEvent),
+    /// A hook restarts one running task, or all of them, for a reason.
+    HookRestart(Option<Text>, String, RestartWish),
+    /// A hook fails a task for a reason.
+    HookKill(Text, String),
     /// Servers had lost sight of the node and see it again; for the record.
     Reconnected,
     /// Something happened before the tasks began; for the record.
@@ -126,6 +132,7 @@ pub struct AllocationMachine {
     until: Time,
     wish: KillWish,
     health: Option<AllocDeploymentStatus>,
+    checks: ChecksHealth,
     put_off: bool,
 }
 
@@ -134,7 +141,18 @@ impl AllocationMachine {
     pub fn new(group: GroupRules, tasks: BTreeMap<Text, Rules>, now: Time) -> Self {
         let tasks = tasks.into_iter().map(|(name, rules)| (name, TaskMachine::new(rules, now))).collect();
         let (cause, stage, wish) = (Cause::None, Stage::None, KillWish::None);
-        Self { group, tasks, begun: now, cause, stage, until: Time(0), wish, health: None, put_off: false }
+        Self {
+            group,
+            tasks,
+            begun: now,
+            cause,
+            stage,
+            until: Time(0),
+            wish,
+            health: None,
+            checks: ChecksHealth::default(),
+            put_off: false,
+        }
     }
 
     /// An allocation as it was kept; a task that was not kept is new.
@@ -152,12 +170,23 @@ impl AllocationMachine {
             (_, true) => KillWish::AtOnce,
             (_, false) => KillWish::Delayed,
         };
-        Self { group, tasks: restored.collect(), begun, cause, stage, until, wish, health, put_off }
+        Self {
+            group,
+            tasks: restored.collect(),
+            begun,
+            cause,
+            stage,
+            until,
+            wish,
+            health,
+            checks: ChecksHealth::default(),
+            put_off,
+        }
     }
 
     /// What is kept of it.
     pub fn stored(&self) -> StoredProgress {
-        let Self { group: _, tasks, begun, cause, stage, until, wish, health, put_off } = self;
+        let Self { group: _, tasks, begun, cause, stage, until, wish, health, checks: _, put_off } = self;
         StoredProgress {
             tasks: tasks.iter().map(|(name, task)| (name.clone(), task.stored().clone())).collect(),
             begun: *begun,
@@ -183,6 +212,17 @@ impl AllocationMachine {
         if self.group.health.is_some() {
             self.begun = now;
         }
+    }
+
+    /// Whether its health is undecided and depends on its checks.
+    pub fn waits_for_checks(&self) -> bool {
+        let is_undecided = self.health.as_ref().is_none_or(|health| health.healthy.is_none());
+        is_undecided && self.group.health.as_ref().is_some_and(|update| update.health_check == "checks")
+    }
+
+    /// Takes the services whose checks do not pass now. The next input judges by them.
+    pub fn set_unhealthy_services(&mut self, services: Vec<String>, now: Time) {
+        self.checks.observe(services, now);
     }
 
     /// The tasks by name.
@@ -261,6 +301,7 @@ impl AllocationMachine {
     pub fn clock_was_set(&mut self, by: Duration) {
         shift(&mut self.begun, by);
         shift(&mut self.until, by);
+        self.checks.clock_was_set(by);
         self.tasks.values_mut().for_each(|task| task.clock_was_set(by));
     }
 
@@ -297,10 +338,16 @@ impl AllocationMachine {
             }
             AllocationInput::Restart(which) => {
                 let reason = "User requested task to restart";
-                for name in self.names(|name, _| which.as_ref().is_none_or(|which| which == name)) {
-                    let input = Input::Restart { reason: reason.to_owned(), wish: RestartWish::Requested };
-                    self.task(&name, input, now, seed, &mut actions);
-                }
+                self.restart(which.as_ref(), reason, RestartWish::Requested, now, seed, &mut actions);
+            }
+            AllocationInput::HookRestart(which, reason, wish) if !self.is_ending() => {
+                self.restart(which.as_ref(), &reason, wish, now, seed, &mut actions);
+            }
+            AllocationInput::HookRestart(..) => {}
+            AllocationInput::HookKill(name, reason) => self.fail_task(&name, reason, now, seed, &mut actions),
+            AllocationInput::Event(name, event) => {
+                self.record(name.as_ref(), &event);
+                return actions;
             }
             AllocationInput::RestartAll => {
                 let reason = "User requested all tasks to restart";
@@ -347,6 +394,37 @@ impl AllocationMachine {
         }
         self.watch_health(now);
         actions
+    }
+
+    fn restart(
+        &mut self,
+        which: Option<&Text>,
+        reason: &str,
+        wish: RestartWish,
+        now: Time,
+        seed: u64,
+        actions: &mut Vec<TaskAction>,
+    ) {
+        for name in self.names(|name, _| which.is_none_or(|which| which == name)) {
+            self.task(&name, Input::Restart { reason: reason.to_owned(), wish }, now, seed, actions);
+        }
+    }
+
+    fn fail_task(&mut self, name: &Text, reason: String, now: Time, seed: u64, actions: &mut Vec<TaskAction>) {
+        let Some(task) = self.tasks.get_mut(name).filter(|task| !task.is_dead() && !task.is_being_killed()) else {
+            return;
+        };
+        task.event(TaskEvent::new(Kind::HookFailed, now).with(detail::MESSAGE, &reason).with(detail::FAILS_TASK, true));
+        self.task(name, Input::Kill { reason, wish: KillWish::Delayed }, now, seed, actions);
+    }
+
+    /// An event for no particular task goes to those that are not dead, or to all once the allocation is terminal.
+    fn record(&mut self, name: Option<&Text>, event: &TaskEvent) {
+        match name {
+            Some(name) => self.tasks.get_mut(name).into_iter().for_each(|task| task.event(event.clone())),
+            None if self.is_done() => self.tasks.values_mut().for_each(|task| task.event(event.clone())),
+            None => self.tell_living(event),
+        }
     }
 
     /// Nobody wants it any more, and nothing of it runs.
@@ -537,7 +615,10 @@ impl AllocationMachine {
         if away || self.health.as_ref().is_some_and(|health| health.healthy.is_some()) {
             return None;
         }
-        let rules = HealthRules::of(self.group.health.as_ref()?, self.begun)?;
+        let mut rules = HealthRules::of(self.group.health.as_ref()?, self.begun)?;
+        if self.waits_for_checks() {
+            rules.checks_since = self.checks.passing_since();
+        }
         let health = health::judge(&rules, self.tasks.values(), now);
         Some((rules, health))
     }
@@ -554,8 +635,10 @@ impl AllocationMachine {
         if healthy || self.cause == Cause::Unwanted || self.group.judge == Judge::Migration {
             return;
         }
+        let of_checks = self.checks.complaint(&rules, now);
         for task in self.tasks.values_mut() {
-            if let Some(complaint) = health::complaint(&rules, task) {
+            let is_running = task.state().state == TaskStatus::Running;
+            if let Some(complaint) = health::complaint(&rules, task).or(of_checks.clone().filter(|_| is_running)) {
                 task.event(TaskEvent::new(Kind::AllocUnhealthy, now).with(detail::MESSAGE, complaint));
             }
         }

@@ -19,12 +19,11 @@ use nomadd_supervisor::cgroup;
 use serde_json::Value;
 
 pub use self::addresses::present;
-use crate::allocation::launch;
 use crate::allocation::shared::group_of;
 use crate::config::Reach;
 use crate::context::Context;
-use crate::directory::AllocationDirectory;
-use crate::environment::{Environment, port_map};
+use crate::environment::{Environment, has_own_network, port_map};
+use crate::error_chain;
 
 /// The drivers whose tasks may have a network of their own in a group that uses the host's.
 const CONTAINERS: [&str; 3] = nomadd_driver::docker::NAMES;
@@ -33,18 +32,13 @@ const ID_LENGTH: usize = 36;
 /// The alias of the addresses that a port gets when the job names no host network.
 const DEFAULT_ALIAS: &str = "default";
 
-/// Whether the tasks of a group share a network that is not the host's.
-pub fn is_own(group: &TaskGroup) -> bool {
-    group.networks.first().is_some_and(|network| !matches!(network.mode.as_str(), "" | "host"))
-}
-
 /// The network of a group that has to be set up, or for which files have to be written.
-fn network_of(group: &TaskGroup) -> Option<&NetworkResource> {
-    group.networks.first().filter(|network| is_own(group) || network.dns.is_some())
+pub fn network_of(group: &TaskGroup) -> Option<&NetworkResource> {
+    group.networks.first().filter(|network| has_own_network(group) || network.dns.is_some())
 }
 
 /// What the network room is asked for; `None` when the group uses the host's network as it is.
-fn request(context: &Context, directory: &AllocationDirectory, assigned: &AssignedAllocation) -> Option<Request> {
+fn request(context: &Context, assigned: &AssignedAllocation, environment: &Environment) -> Option<Request> {
     let (job, group) = group_of(assigned)?;
     let network = network_of(group)?;
     let allocation = &assigned.allocation;
@@ -54,18 +48,15 @@ fn request(context: &Context, directory: &AllocationDirectory, assigned: &Assign
         "bridge" => Mode::Bridge,
         other => Mode::Cni(other.strip_prefix("cni/").unwrap_or(other).to_owned()),
     };
-    // Names may refer to the allocation; what is about a task only is the first one's.
-    let first = group.tasks.first()?;
-    let environment = launch::environment(context, directory, assigned, &first.name)?;
     let hostname = match environment.interpolate(&network.hostname) {
         name if name.is_empty() && mode != Mode::Host => allocation.id.short(),
         name => name,
     };
     let id = allocation.id.to_string();
-    let arguments = arguments(context, job, group, network, &environment, &id);
+    let arguments = arguments(context, job, group, network, environment, &id);
     Some(Request {
         ports: mappings(&present(context, assigned), context.config.network.reach),
-        dns: network.dns.as_ref().map(|dns| interpolated(dns, &environment)),
+        dns: network.dns.as_ref().map(|dns| interpolated(dns, environment)),
         id,
         mode,
         arguments,
@@ -128,12 +119,8 @@ fn mappings(resources: &AllocatedResources, reach: Reach) -> Vec<PortMapping> {
 }
 
 /// Sets the network of an allocation up, or finds again what an earlier agent set up; in a clause why it could not be.
-pub async fn set_up(
-    context: &Context,
-    directory: &AllocationDirectory,
-    assigned: &AssignedAllocation,
-) -> Result<(), String> {
-    let Some(request) = request(context, directory, assigned) else { return Ok(()) };
+pub async fn set_up(context: &Context, assigned: &AssignedAllocation, environment: &Environment) -> Result<(), String> {
+    let Some(request) = request(context, assigned, environment) else { return Ok(()) };
     attach(context, assigned, &request, Scope::Group).await.map(drop)
 }
 
@@ -165,6 +152,7 @@ async fn attach(
         Kept::Whole(_) | Kept::Broken => networks.detach(&request.id).await?,
     }
     let resources = present(context, assigned);
+    release_agent_ports(context, &resources).await;
     let (held, pool) = match scope {
         Scope::Group => (resources, &context.pool),
         Scope::Container => (Arc::new(led(&resources, &request.ports)?), &context.starts),
@@ -179,7 +167,7 @@ async fn attach(
     }
     clear(context, &request.ports).await?;
     let attached = networks.attach(request).await.map_err(|error| {
-        let reason = launch::chain(&error);
+        let reason = error_chain::chain(&error);
         match scope {
             Scope::Group => reason,
             Scope::Container => {
@@ -189,6 +177,17 @@ async fn attach(
     })?;
     tracing::debug!(id = request.id, address = attached.address, "the network of an allocation is set up");
     Ok(attached)
+}
+
+/// Has the agent close its DNS or catalog listener if the allocation holds that port.
+pub async fn release_agent_ports(context: &Context, resources: &AllocatedResources) {
+    let networks = resources.shared.networks.iter().chain(resources.tasks.values().flat_map(|task| &task.networks));
+    let of_networks = networks.flat_map(|network| network.reserved_ports.iter().chain(&network.dynamic_ports));
+    let numbers = of_networks.map(|port| port.value).chain(resources.shared.ports.iter().map(|port| port.value));
+    let ports: Vec<u16> = numbers.filter_map(|number| u16::try_from(number).ok()).collect();
+    if !ports.is_empty() {
+        context.networks.release_ports(&ports).await;
+    }
 }
 
 /// Takes down what is left of networks that lead these ports elsewhere; in a clause why it stays.
@@ -239,11 +238,23 @@ pub async fn of_container(
 ) -> Result<Option<Arc<Attachment>>, String> {
     let Some((_, group)) = group_of(assigned) else { return Ok(None) };
     let Some(ports) = container_ports(group, task, config, &present(context, assigned)) else { return Ok(None) };
-    let place = group.tasks.iter().position(|one| one.name == task.name).unwrap_or_default();
-    // Task names hold what CNI does not take.
-    let id = format!("{}-{place}", assigned.allocation.id);
+    let id = container_network_id(assigned, group, &task.name);
     let request = Request { id, mode: Mode::Bridge, ports, dns, ..Request::default() };
     attach(context, assigned, &request, Scope::Container).await.map(Some)
+}
+
+/// The network that a task's container has for itself, if it is set up.
+pub fn current_of_container(context: &Context, assigned: &AssignedAllocation, task: &str) -> Option<Arc<Attachment>> {
+    match context.networks.kept(&container_network_id(assigned, group_of(assigned)?.1, task)) {
+        Kept::Whole(attached) => Some(attached),
+        Kept::Nothing | Kept::Broken => None,
+    }
+}
+
+/// The task is named by its position, because task names may hold characters that CNI rejects.
+fn container_network_id(assigned: &AssignedAllocation, group: &TaskGroup, task: &str) -> String {
+    let position = group.tasks.iter().position(|one| one.name.as_str() == task).unwrap_or_default();
+    format!("{}-{position}", assigned.allocation.id)
 }
 
 /// The ports that lead into a container's own network; `None` when it can do with the host's.
@@ -254,7 +265,10 @@ fn container_ports(
     resources: &AllocatedResources,
 ) -> Option<Vec<PortMapping>> {
     let mode = config["network_mode"].as_str().unwrap_or_default();
-    if is_own(group) || !CONTAINERS.contains(&task.driver.as_str()) || !matches!(mode, "" | "default" | "bridge") {
+    if has_own_network(group)
+        || !CONTAINERS.contains(&task.driver.as_str())
+        || !matches!(mode, "" | "default" | "bridge")
+    {
         return None;
     }
     let map = port_map(config);

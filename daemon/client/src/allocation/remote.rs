@@ -26,10 +26,10 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 use crate::allocation::archive::{self, ArchiveError};
-use crate::allocation::launch::chain;
 use crate::allocation::shared::Hold;
 use crate::context::Context;
 use crate::directory::AllocationDirectory;
+use crate::error_chain::chain;
 use crate::fs::CHUNK;
 
 /// How long a server may wait for a change before it answers, in the words of the API.

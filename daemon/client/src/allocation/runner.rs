@@ -1,38 +1,44 @@
 //! The loop of one allocation: takes what happens, asks the machine, performs what it says, tells servers and the disk.
 //!
-//! One tokio task per allocation, and one per task of it while that starts or runs. Decides nothing by itself.
-//! What comes before the beginning is `inherit`, and `adopt` after a restart of the agent; what people ask for is `request`, what
-//! servers are told `report`.
+//! One tokio task per allocation, which gives orders to one `TaskRunner` per task (`tasks`) and calls the allocation's hooks (`hooks`).
+//! `prev_alloc` and `memory_gate` precede a fresh start, `adopt` follows a restart of the agent, `request` serves restarts and
+//! signals, and `report` updates servers.
 
 mod adopt;
-mod crowd;
+mod hooks;
 mod host;
-mod inherit;
+mod memory_gate;
+mod prev_alloc;
 mod report;
 mod request;
+mod services;
+mod tasks;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use nomadd_model::{Allocation, ClientStatus, Duration, JobType, MigrateStrategy, Text, Time, UpdateStrategy};
 use nomadd_rpc::{AllocationUpdate, AssignedAllocation};
-use nomadd_runtime::{Clock, TaskKind, Tasks};
-use nomadd_supervisor::{Handle, TaskHandleId, signals};
-use tokio::sync::{Notify, mpsc};
+use nomadd_runtime::{Clock, Tasks};
+use nomadd_supervisor::TaskHandleId;
+use tokio::sync::mpsc;
 
-use crate::allocation::launch::{self, Start};
-use crate::allocation::machine::{AllocationInput, AllocationMachine, StoredProgress, TaskAction};
-use crate::allocation::network;
+use crate::allocation::machine::{AllocationInput, AllocationMachine, StoredProgress};
 use crate::allocation::rules::{GroupRules, Judge, rules_of};
-use crate::allocation::shared::{Message, Occasion, RequestError, Running, Shared, group_of};
-use crate::allocation::task::{Action, Input, KillWish, Phase};
+use crate::allocation::shared::{Message, Occasion, RequestError, Running, Shared, group_of, is_canary};
+use crate::allocation::task::{Input, KillWish};
+use crate::allocation::task_runner::{TaskControl, driver};
 use crate::context::Context;
 use crate::directory::AllocationDirectory;
+use crate::error_chain::chain;
+use crate::hooks::{AllocEnd, AllocOrigin};
 use crate::updates::Urgency;
-pub use crowd::Crowd;
+use hooks::Hooks;
 use host::Host;
-pub use inherit::{Before, Previous, has_volumes, is_in_the_way};
+pub use memory_gate::Crowd;
+pub use prev_alloc::{Before, Previous, has_volumes, is_in_the_way};
 pub use report::refusal;
+use services::ServicesSync;
 
 /// How many messages may wait for a runner.
 const INBOX: usize = 64;
@@ -73,11 +79,15 @@ pub struct Runner {
     /// What is not to happen before a server says that the allocation is still wanted.
     held: Vec<(Text, Input)>,
     removal: Removal,
-    /// Starts that are under way, which end early when told that nobody wants them any more.
-    starting: BTreeMap<Text, Arc<Notify>>,
+    /// The runners of the tasks that were started or adopted.
+    task_runners: BTreeMap<Text, TaskControl>,
+    hooks: Hooks,
+    services: ServicesSync,
     /// What came before it began.
     early: Vec<Message>,
     host: Host,
+    /// Whether the agent exits and takes all tasks with it.
+    agent_exits: bool,
     /// What the wall clock showed when the steady one began.
     epoch: Time,
 }
@@ -127,6 +137,7 @@ impl Runner {
         let assigned = Arc::new(assigned);
         let shared = Arc::new(Shared::new(directory, Arc::clone(&assigned), sender));
         let tasks = context.runtime.tasks.child();
+        let hooks = Hooks::new(&context, &shared);
         let (reported, held, removal) = (None, Vec::new(), Removal::No);
         let mut runner = Self {
             context,
@@ -140,11 +151,15 @@ impl Runner {
             is_unkept: false,
             held,
             removal,
-            starting: BTreeMap::new(),
+            task_runners: BTreeMap::new(),
+            hooks,
+            services: ServicesSync::default(),
             early: Vec::new(),
             host,
+            agent_exits: false,
             epoch,
         };
+        runner.context.node.set_active(shared.id, !runner.machine.is_done());
         runner.show();
         Ok((runner, shared))
     }
@@ -169,35 +184,41 @@ impl Runner {
                     Box::pin(self.finish()).await;
                     return;
                 }
-                if self.is_given_up() {
-                    self.give_up();
-                } else {
-                    self.set_up_network().await;
+                if !self.is_given_up() && self.prerun(AllocOrigin::Fresh).await.is_continue() {
                     self.input(AllocationInput::Begin);
+                } else {
+                    self.give_up();
                 }
             }
             Origin::Kept(progress) => {
+                if !self.machine.is_done() {
+                    Box::pin(self.restore_services()).await;
+                }
                 if !self.machine.is_done() && !self.machine.is_put_off() {
-                    self.set_up_network().await;
+                    // Tasks that are running have to be adopted even in order to stop them.
+                    let _cancelled = self.prerun(AllocOrigin::Restored).await;
                 }
                 Box::pin(self.adopt(&progress)).await;
+                self.finish_restoring_services();
                 self.shared.settle();
                 self.input(AllocationInput::Tick);
             }
         }
-        for message in std::mem::take(&mut self.early) {
-            self.message(message);
-        }
+        self.handle_deferred();
         loop {
             self.resume().await;
             let put_off = self.is_put_off();
             if put_off || self.machine.is_done() && self.held.is_empty() {
-                // Before servers know that it is over: then its ports are free.
-                Box::pin(network::take_down(&self.context, &self.shared.id.to_string())).await;
+                self.persist().await;
+                // This precedes the report, so that the ports are free when servers learn that the allocation is terminal.
+                Box::pin(self.postrun(if put_off { AllocEnd::HostShutdown } else { AllocEnd::Finished })).await;
+            } else {
+                self.run_due_hooks().await;
             }
             self.show();
             self.report();
             self.persist().await;
+            Box::pin(self.persist_checks()).await;
             if put_off {
                 return;
             }
@@ -209,12 +230,14 @@ impl Runner {
         Box::pin(self.finish()).await;
     }
 
-    /// The network that the tasks share, before any of them. Tasks that run already go on without.
-    async fn set_up_network(&mut self) {
-        let made = Box::pin(network::set_up(&self.context, &self.shared.directory, &self.assigned)).await;
-        if let Err(error) = made {
-            tracing::error!(id = %self.shared.id, error, "cannot set up the network of an allocation");
-            self.input(AllocationInput::NotSetUp(format!("failed to setup alloc: {error}")));
+    /// Handles the messages that arrived while the runner was waiting for something else.
+    fn handle_deferred(&mut self) {
+        for message in std::mem::take(&mut self.early) {
+            self.message(message);
+        }
+        if !Arc::ptr_eq(&self.assigned, &self.shared.assigned()) {
+            // The inbox was too full for the message that announces it.
+            self.assign(Occasion::Resync);
         }
     }
 
@@ -243,6 +266,7 @@ impl Runner {
     /// Waits for what happens next, and takes everything that is there.
     async fn wait(&mut self) {
         let now = self.now();
+        self.observe_checks(now);
         let due = self.machine.deadline(now).map(|deadline| deadline.since(now).to_std().min(LONGEST_WAIT));
         let first = match due.into_iter().chain(self.is_unkept.then_some(KEEP_AGAIN)).min() {
             Some(span) => tokio::time::timeout(span, self.inbox.recv()).await.unwrap_or(None),
@@ -255,10 +279,7 @@ impl Runner {
         while let Ok(message) = self.inbox.try_recv() {
             self.message(message);
         }
-        if !Arc::ptr_eq(&self.assigned, &self.shared.lock().assigned) {
-            // There was no room for the message that says so.
-            self.assign(Occasion::Resync);
-        }
+        self.handle_deferred();
         let now = self.now();
         if self.machine.deadline(now).is_some_and(|deadline| deadline <= now) {
             self.input(AllocationInput::Tick);
@@ -281,12 +302,19 @@ impl Runner {
                 self.input(AllocationInput::Task(task, Input::Exited(exit)));
             }
             Message::Told(task, notice) => self.input(AllocationInput::Told(task, notice.message, notice.image)),
+            Message::ServicesChanged => {}
+            Message::ResendServices => self.services.resend(),
+            Message::Cancelled(task) => self.input(AllocationInput::Task(task, Input::StartCancelled)),
+            Message::Event(task, event) => self.input(AllocationInput::Event(task, event)),
+            Message::HookRestart(task, reason, wish) => self.input(AllocationInput::HookRestart(task, reason, wish)),
+            Message::HookKill(task, reason) => self.input(AllocationInput::HookKill(task, reason)),
             Message::Restart(which, reply) => self.restart(which, reply),
             Message::Signal(task, signal, reply) => self.signal(task.as_ref(), &signal, reply),
             // Nothing of it runs, and nothing begins before servers have spoken.
             Message::OutOfContact if self.machine.is_put_off() => {}
             Message::OutOfContact => self.input(AllocationInput::Stop(KillWish::Delayed)),
             Message::End => {
+                self.agent_exits = true;
                 self.input(AllocationInput::Stop(KillWish::AtOnce));
                 self.give_up_held();
             }
@@ -309,83 +337,15 @@ impl Runner {
     /// Feeds the machine and performs what it says.
     fn input(&mut self, input: AllocationInput) {
         let (now, seed) = (self.now(), self.context.runtime.seeds.seed());
-        for TaskAction { task, action } in self.machine.handle(input, now, seed) {
-            match action {
-                Action::Start => self.start(task),
-                Action::Stop => self.stop_task(&task),
-            }
+        self.observe_checks(now);
+        let actions = self.machine.handle(input, now, seed);
+        self.order_tasks(&actions);
+    }
+
+    fn observe_checks(&mut self, now: Time) {
+        if self.machine.waits_for_checks() {
+            self.machine.set_unhealthy_services(self.unhealthy_services(), now);
         }
-        let tasks = self.machine.tasks();
-        self.starting.retain(|name, unwanted| match tasks.get(name) {
-            Some(task) if task.phase() == Phase::Starting => {
-                if task.is_being_killed() {
-                    unwanted.notify_one();
-                }
-                true
-            }
-            _ => false,
-        });
-    }
-
-    fn start(&mut self, task: Text) {
-        let unwanted = Arc::new(Notify::new());
-        self.starting.insert(task.clone(), Arc::clone(&unwanted));
-        let (context, assigned) = (Arc::clone(&self.context), Arc::clone(&self.assigned));
-        let (directory, runner) = (self.shared.directory.clone(), self.shared.runner.clone());
-        let (restarts, shared) = (self.restarts(&task), Arc::clone(&self.shared));
-        self.tasks.spawn(TaskKind::TaskRunner, async move {
-            // What there is no room for is not worth waiting for.
-            let tell = |notice| drop(runner.try_send(Message::Told(task.clone(), notice)));
-            let start = Start { restarts, since: None, tell: &tell, unwanted: &unwanted, shared: &shared };
-            // A task that runs keeps no room for its start.
-            let launched = Box::pin(launch::launch(&context, &directory, &assigned, &task, start)).await;
-            let message = match launched {
-                Ok((handle, notes)) => {
-                    let started = Message::Started(task.clone(), handle.clone(), notes);
-                    if runner.send(started).await.is_err() {
-                        return;
-                    }
-                    let exit = launch::until_end(&context, &directory, &assigned, &task, &handle, &tell).await;
-                    Message::Exited(task.clone(), exit)
-                }
-                Err(failure) => Message::Failed(task.clone(), failure),
-            };
-            drop(runner.send(message).await);
-        });
-    }
-
-    /// How often a task was restarted.
-    fn restarts(&self, task: &Text) -> u64 {
-        self.machine.tasks().get(task).map_or(0, |task| task.state().restarts)
-    }
-
-    fn watch(&self, task: Text, handle: Handle) {
-        let runner = self.shared.runner.clone();
-        let (context, assigned) = (Arc::clone(&self.context), Arc::clone(&self.assigned));
-        let directory = self.shared.directory.clone();
-        self.tasks.spawn(TaskKind::TaskRunner, async move {
-            let tell = |notice| drop(runner.try_send(Message::Told(task.clone(), notice)));
-            let exit = launch::until_end(&context, &directory, &assigned, &task, &handle, tell).await;
-            drop(runner.send(Message::Exited(task, exit)).await);
-        });
-    }
-
-    fn stop_task(&self, name: &Text) {
-        let Some(handle) = self.shared.lock().running.get(name).map(|running| running.handle.clone()) else { return };
-        let (signal, timeout) = self.way_to_end(name);
-        let (task, runner) = (name.clone(), self.shared.runner.clone());
-        self.tasks.spawn(TaskKind::TaskRunner, async move {
-            let tell = |notice| drop(runner.try_send(Message::Told(task.clone(), notice)));
-            launch::stop(&handle, signal, timeout, tell).await;
-        });
-    }
-
-    /// The signal that ends a task, and how long it may take then.
-    fn way_to_end(&self, name: &Text) -> (i32, std::time::Duration) {
-        let task = group_of(&self.assigned).and_then(|(_, group)| group.tasks.iter().find(|task| task.name == *name));
-        let signal = task.and_then(|task| signals::number(launch::kill_signal(task))).unwrap_or(2);
-        let timeout = self.machine.tasks().get(name).map_or(Duration(0), |task| task.rules().kill_timeout);
-        (signal, timeout.to_std())
     }
 
     /// Nothing of it runs, and nothing will.
@@ -405,6 +365,14 @@ impl Runner {
         let before = std::mem::replace(&mut self.assigned, Arc::clone(&self.shared.lock().assigned));
         let of = |assigned: &AssignedAllocation| (assigned.allocation.job_version, assigned.allocation.deployment_id);
         let changed = of(&before) != of(&self.assigned);
+        if changed || is_canary(&before) != is_canary(&self.assigned) {
+            self.hooks.schedule_update();
+            self.task_runners.values().for_each(TaskControl::update);
+        }
+        if occasion == Occasion::Resync {
+            // Servers may have been restored from a snapshot, and nothing else would correct their registry.
+            self.services.resend();
+        }
         let believed = self.believed();
         // Where they know of its health, people may have judged it otherwise: that stays.
         let health = self.assigned.allocation.deployment_status.as_ref().and_then(|status| status.healthy);
@@ -462,7 +430,7 @@ impl Runner {
         if let Ok(Err(error)) = written.await {
             // The tasks go on, and it is tried again; one complaint is enough.
             if !before {
-                let (id, error) = (self.shared.id, launch::chain(&error));
+                let (id, error) = (self.shared.id, chain(&error));
                 tracing::error!(%id, error, "cannot keep the state of an allocation");
             }
             (self.kept, self.is_unkept) = (None, true);
@@ -472,6 +440,7 @@ impl Runner {
     /// Everything is over; when servers no longer have it, its files go as well.
     async fn finish(mut self) {
         self.inbox.close();
+        self.context.node.set_active(self.shared.id, false);
         // Servers may have forgotten it while it still waited to begin.
         let forgotten = self.early.iter().any(|message| matches!(message, Message::Remove));
         let mut removed = forgotten || self.removal == Removal::WhenOver;
@@ -494,24 +463,24 @@ impl Runner {
 
 /// Removes the files of an allocation that is over, and what is left of its executors (they clean up after themselves, unless
 /// they were killed).
-pub async fn remove(context: &Arc<Context>, shared: &Shared) {
+pub async fn remove(context: &Arc<Context>, shared: &Arc<Shared>) {
     let _alone = shared.alone().await;
     let (directory, store, id) = (shared.directory.clone(), context.store.clone(), shared.id);
     let kept = context.store.clone();
     for task in context.pool.run(move || kept.executors(id)).await.unwrap_or_default() {
         let files = context.store.executor(id, &task);
         let assigned = Arc::clone(&shared.lock().assigned);
-        launch::ended(context, &assigned, &task).await;
+        driver::destroy_task(context, &assigned, &task).await;
         context.supervisor.remove_leftovers(&TaskHandleId::new(id.to_string(), task), &files).await;
     }
-    network::take_down(context, &id.to_string()).await;
+    Hooks::new(context, shared).destroy().await;
     let removed = context.removals.run(move || {
-        let destroyed = directory.destroy().map_err(|error| launch::chain(&error));
+        let destroyed = directory.destroy().map_err(|error| chain(&error));
         if destroyed.is_err() {
             // There it is tried again at intervals, and no later allocation takes what is left for all that there was.
             drop(directory.set_aside());
         }
-        store.remove(id).map_err(|error| launch::chain(&error)).and(destroyed)
+        store.remove(id).map_err(|error| chain(&error)).and(destroyed)
     });
     if let Ok(Err(error)) = removed.await {
         tracing::error!(%id, error, "cannot remove an allocation's files");
@@ -522,7 +491,9 @@ pub async fn remove(context: &Arc<Context>, shared: &Shared) {
 /// each time.
 fn is_outdated(kept: &AssignedAllocation, now: &AssignedAllocation) -> bool {
     let (client_status, deployment_status) = (now.allocation.client_status, now.allocation.deployment_status.clone());
-    kept.job != now.job || Allocation { client_status, deployment_status, ..kept.allocation.clone() } != now.allocation
+    kept.job != now.job
+        || is_canary(kept) != is_canary(now)
+        || Allocation { client_status, deployment_status, ..kept.allocation.clone() } != now.allocation
 }
 
 fn group_rules(assigned: &AssignedAllocation) -> GroupRules {

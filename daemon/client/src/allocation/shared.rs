@@ -1,18 +1,21 @@
 //! What others may see of an allocation while its runner works, and how they speak to the runner.
 
+use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use nomadd_driver::docker::Notice;
 use nomadd_model::{
-    AllocationId, DesiredStatus, Duration, EphemeralDisk, Job, SmallMap, Task, TaskEventKind, TaskGroup, TaskStatus,
-    Text, Time, detail,
+    AllocationId, DesiredStatus, Duration, EphemeralDisk, Job, SmallMap, Task, TaskEvent, TaskEventKind, TaskGroup,
+    TaskStatus, Text, Time, detail,
 };
 use nomadd_rpc::{AllocationUpdate, AssignedAllocation};
 use nomadd_supervisor::{Handle, Usage};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, mpsc, oneshot, watch};
 
-use crate::allocation::task::{Exit, StartFailure};
+use crate::allocation::task::{Exit, RestartWish, StartFailure};
 use crate::directory::AllocationDirectory;
+use crate::services::registry::Registry;
 
 /// How many may need an allocation's files at a time.
 const MOST_HOLDS: u32 = 1024;
@@ -30,9 +33,36 @@ pub struct Shared {
     /// The way to its runner; closed when it is over.
     pub runner: mpsc::Sender<Message>,
     view: Mutex<View>,
+    hook_data: Mutex<HookData>,
+    services: Mutex<Registry>,
     settled: watch::Sender<bool>,
     /// One for each who needs the files, and all for who removes them.
     holds: Arc<Semaphore>,
+}
+
+/// What hooks have added to an allocation. It is not persisted.
+#[derive(Default)]
+pub struct HookData {
+    /// Environment variables by task and hook.
+    pub environment: BTreeMap<Text, BTreeMap<&'static str, BTreeMap<String, String>>>,
+    /// Volumes by their name in the job.
+    pub volumes: BTreeMap<String, MountedVolume>,
+}
+
+/// The environment may hold secrets, so it is not shown.
+impl std::fmt::Debug for HookData {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("HookData").field("volumes", &self.volumes).finish_non_exhaustive()
+    }
+}
+
+/// A volume that is ready on the host for the tasks of an allocation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MountedVolume {
+    /// Where it is on the host.
+    pub path: PathBuf,
+    /// Whether it may only be read.
+    pub read_only: bool,
 }
 
 /// How an allocation is.
@@ -72,6 +102,18 @@ pub enum Message {
     Exited(Text, Exit),
     /// Something is to be told of a task that starts.
     Told(Text, Notice),
+    /// The start of a task was cancelled.
+    Cancelled(Text),
+    /// A hook records an event on one task, or on all.
+    Event(Option<Text>, TaskEvent),
+    /// A hook restarts one task, or all, for a reason.
+    HookRestart(Option<Text>, String, RestartWish),
+    /// A hook fails a task for a reason.
+    HookKill(Text, String),
+    /// The registry of services has changed.
+    ServicesChanged,
+    /// Servers did not store the services.
+    ResendServices,
     /// Restart tasks.
     Restart(Restart, Reply),
     /// Send a signal to the running tasks, or to one.
@@ -159,7 +201,16 @@ impl Shared {
         let (id, built) = (assigned.allocation.id, directory.shared().is_dir());
         let view = Mutex::new(View { assigned, said, running, over: None, built });
         let holds = Arc::new(Semaphore::new(MOST_HOLDS as usize));
-        Self { id, directory, runner, view, settled: watch::Sender::new(false), holds }
+        Self {
+            id,
+            directory,
+            runner,
+            view,
+            hook_data: Mutex::default(),
+            services: Mutex::default(),
+            settled: watch::Sender::new(false),
+            holds,
+        }
     }
     /// Keeps the files where they are; `None` when they are being removed.
     pub fn hold(&self) -> Option<Hold> {
@@ -197,6 +248,8 @@ impl Shared {
         let mut view = self.lock();
         view.over = Some(over);
         view.slim();
+        drop(view);
+        *self.hook_data() = HookData::default();
     }
     /// Says that processes of an earlier agent were looked for.
     pub fn settle(&self) {
@@ -210,6 +263,18 @@ impl Shared {
     pub async fn settled(&self) {
         let mut settled = self.settled.subscribe();
         drop(settled.wait_for(|settled| *settled).await);
+    }
+    /// The allocation as servers last sent it.
+    pub fn assigned(&self) -> Arc<AssignedAllocation> {
+        Arc::clone(&self.lock().assigned)
+    }
+    /// The registered services and their checks, locked.
+    pub(crate) fn services(&self) -> MutexGuard<'_, Registry> {
+        self.services.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+    /// What hooks have added, locked.
+    pub fn hook_data(&self) -> MutexGuard<'_, HookData> {
+        self.hook_data.lock().unwrap_or_else(PoisonError::into_inner)
     }
     /// How it is, locked.
     pub fn lock(&self) -> MutexGuard<'_, View> {
@@ -254,7 +319,7 @@ impl View {
     }
     /// A task of its group.
     pub fn task(&self, name: &str) -> Option<&Task> {
-        self.group()?.1.tasks.iter().find(|task| &*task.name == name)
+        task_of(&self.assigned, name)
     }
     /// Of what servers say of one that is over, nobody asks for its tasks and their resources any more.
     fn slim(&mut self) {
@@ -262,6 +327,16 @@ impl View {
         allocation.task_states = SmallMap::new();
         allocation.allocated_resources = Arc::default();
     }
+}
+
+/// Whether servers hold an allocation as a canary that is not promoted.
+pub fn is_canary(assigned: &AssignedAllocation) -> bool {
+    assigned.allocation.deployment_status.as_ref().is_some_and(|status| status.canary)
+}
+
+/// A task of an allocation's group.
+pub fn task_of<'a>(assigned: &'a AssignedAllocation, name: &str) -> Option<&'a Task> {
+    group_of(assigned)?.1.tasks.iter().find(|task| &*task.name == name)
 }
 
 /// The job and group of an allocation.

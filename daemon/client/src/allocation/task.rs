@@ -3,6 +3,7 @@
 //! Owns the task's state, events and phase. Does nothing itself: `runner.rs` performs the actions, and
 //! `allocation/machine.rs` decides when a task may begin and when it must end.
 
+use nomadd_driver::PrepareError;
 use nomadd_model::{Duration, TaskEvent, TaskEventKind as Kind, TaskState, TaskStatus, Time, detail, noun, words};
 
 use crate::allocation::restart::{Ending, RestartTracker, Verdict};
@@ -87,6 +88,25 @@ pub struct StartFailure {
     pub retry: Retry,
 }
 
+impl StartFailure {
+    /// A failure of the given step.
+    pub fn new(step: Step, message: impl ToString, retry: Retry) -> Self {
+        Self { step, message: message.to_string(), retry }
+    }
+    /// A setup failure after which the restart policy applies.
+    pub fn recoverable(message: impl ToString) -> Self {
+        Self::new(Step::Setup, message, Retry::Useful)
+    }
+    /// A setup failure that fails the task at once.
+    pub fn fatal(message: impl ToString) -> Self {
+        Self::new(Step::Setup, message, Retry::Useless)
+    }
+    /// A failure of the driver to prepare the task.
+    pub fn of_driver(error: &PrepareError) -> Self {
+        Self::new(Step::Driver, error, if error.is_passing() { Retry::Useful } else { Retry::Useless })
+    }
+}
+
 /// The steps of a start that can fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
@@ -121,6 +141,8 @@ pub enum Input {
     },
     /// It could not be started.
     StartFailed(StartFailure),
+    /// Its start was cancelled because it is being killed.
+    StartCancelled,
     /// Its process ended.
     Exited(Exit),
     /// Time has passed.
@@ -323,6 +345,7 @@ impl TaskMachine {
             }
             (Input::Started { at, notes }, Phase::Starting) => self.started(at, &notes, now),
             (Input::StartFailed(failure), Phase::Starting) => self.start_failed(failure, now, seed),
+            (Input::StartCancelled, Phase::Starting) => self.after(Ending::NotStarted, now, seed),
             (
                 Input::Exited(exit),
                 Phase::Running | Phase::ShuttingDown | Phase::Stopping | Phase::Starting | Phase::Delaying,

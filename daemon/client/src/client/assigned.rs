@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use nomadd_model::{Allocation, AllocationId, Bytes, ClientStatus, Job, Time};
+use nomadd_model::{AllocDeploymentStatus, Allocation, AllocationId, Bytes, ClientStatus, Job, Time};
 use nomadd_rpc::{AllocationUpdate, AssignedAllocation, KnownAllocation, NodeAllocations};
 use nomadd_runtime::TaskKind;
 
 use super::Inner;
 use crate::allocation::remote::LONGEST_LINE;
 use crate::allocation::runner::{self, Before, Crowd, Origin, Previous, Runner};
-use crate::allocation::shared::{Hold, Message, Occasion, Shared, group_of};
+use crate::allocation::shared::{Hold, Message, Occasion, Shared, group_of, is_canary};
 use crate::updates::Urgency;
 
 /// Of so many allocations servers are told that they are here: a request has room for twice as many. They send the others again.
@@ -35,7 +35,8 @@ impl Inner {
         let mut assigned = AssignedAllocation::clone(&view.assigned);
         assigned.allocation.client_status = view.said.client_status;
         if let Some(health) = &view.said.deployment_status {
-            assigned.allocation.deployment_status = Some(health.clone());
+            let canary = is_canary(&assigned);
+            assigned.allocation.deployment_status = Some(AllocDeploymentStatus { canary, ..health.clone() });
         }
         Some(assigned)
     }
@@ -159,7 +160,7 @@ impl Inner {
     }
 
     /// Begins (or goes on) to run an allocation.
-    pub(super) fn run(self: &Arc<Self>, assigned: AssignedAllocation, origin: Origin) {
+    pub(crate) fn run(self: &Arc<Self>, assigned: AssignedAllocation, origin: Origin) {
         let id = assigned.allocation.id;
         match Runner::new(Arc::clone(&self.context), assigned, &origin) {
             Ok((runner, shared)) => {

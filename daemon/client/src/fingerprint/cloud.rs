@@ -12,8 +12,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::allocation::launch::chain;
 use crate::context::Context;
+use crate::error_chain::chain;
 use crate::fingerprint::{read, set};
 
 /// Where all of these platforms answer their machines, and nobody else.

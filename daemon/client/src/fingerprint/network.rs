@@ -3,15 +3,16 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use nomadd_model::{HostNetworkInfo, NetworkResource, Node, NodeNetworkAddress, NodeNetworkResource};
+use tokio::sync::watch;
 
-use crate::client::Inner;
 use crate::config::{ClientConfig, Family, HostNetwork, Loopback};
 use crate::context::Context;
 use crate::fingerprint::{FingerprintError, read, set};
+use crate::uplink::Uplink;
 
 /// The alias of the addresses that a port gets when the job names no host network.
 const DEFAULT_ALIAS: &str = "default";
@@ -32,12 +33,6 @@ pub struct Interface {
     /// Its addresses, those of the preferred family first.
     pub addresses: Vec<IpAddr>,
 }
-
-/// The device that the default route leads through. A VPN may take that route for a while, and its addresses go with
-/// it: so the device that had the route first is the one whenever it has an address. A backup line takes its place only
-/// meanwhile.
-#[derive(Debug, Default)]
-pub struct Uplink(Mutex<Option<String>>);
 
 impl Uplink {
     /// It among the host's devices; `None` where no way leads out.
@@ -69,14 +64,14 @@ pub fn fingerprint(node: &mut Node, config: &ClientConfig) -> Result<(), Fingerp
 
 /// Follows the host's addresses, for ever: after a boot DHCP may be slower than the agent, and later it may give another one. New
 /// allocations get what the host has then.
-pub async fn follow(inner: Arc<Inner>) {
+pub async fn follow(context: Arc<Context>, registered: watch::Sender<u64>) {
     loop {
-        let context = Arc::clone(&inner.context);
-        if let Ok(true) = inner.context.pool.run(move || renew(&context)).await {
+        let renewing = Arc::clone(&context);
+        if let Ok(true) = context.pool.run(move || renew(&renewing)).await {
             tracing::info!("this host has other addresses than before");
             // First this: on another network card servers would take this agent's own stream for that of a copy.
-            inner.registered.send_replace(0);
-            inner.context.metadata.register_anew();
+            registered.send_replace(0);
+            context.metadata.register_anew();
         }
         tokio::time::sleep(LOOK).await;
     }
@@ -184,10 +179,10 @@ fn bridges(node: &mut Node, config: &ClientConfig) {
         Ok((found, problems)) => {
             modes.extend(found.into_iter().map(|configuration| format!("cni/{}", configuration.name)));
             for problem in problems {
-                tracing::warn!(error = crate::allocation::launch::chain(&problem), "a CNI network is left out");
+                tracing::warn!(error = crate::error_chain::chain(&problem), "a CNI network is left out");
             }
         }
-        Err(error) => tracing::warn!(error = crate::allocation::launch::chain(&error), "no CNI networks"),
+        Err(error) => tracing::warn!(error = crate::error_chain::chain(&error), "no CNI networks"),
     }
     for mode in modes {
         node.node_resources.networks.push(NetworkResource { mode: mode.clone(), ..NetworkResource::default() });

@@ -5,4 +5,5 @@ mod files;
 mod measure;
 mod run;
 mod servers;
+mod services;
 mod support;

@@ -237,7 +237,7 @@ impl Service for Server {
             Method::NodeUpdateAllocations => {
                 let request: NodeAllocationUpdateRequest = decode(request)?;
                 state.updates.extend(request.updates);
-                encode(&NodeAllocationUpdateResponse { index: 1, reported: request.number })?
+                encode(&NodeAllocationUpdateResponse { index: 1, reported: request.number, services_deferred: false })?
             }
             other => return Err(RpcError::Refused(format!("{other:?}"))),
         };

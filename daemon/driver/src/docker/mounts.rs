@@ -212,7 +212,7 @@ impl Places<'_> {
         // What is absolute stays so.
         let path = self.task_directory.join(text);
         let make = *missing == Missing::Make;
-        let plain = without_parents(&path);
+        let plain = super::binds::normalize(&path);
         // What is within its directories is found there, whatever links its tasks have put in the way.
         if self.is_own(&plain) {
             let refuse =
@@ -250,19 +250,6 @@ impl Places<'_> {
             )),
         }
     }
-}
-
-/// A path as its text means it: `web/../alloc` is `alloc`, whatever `web` is.
-fn without_parents(path: &Path) -> PathBuf {
-    let mut plain = PathBuf::new();
-    for part in path.components() {
-        if part == Component::ParentDir {
-            plain.pop();
-        } else {
-            plain.push(part);
-        }
-    }
-    plain
 }
 
 /// Where something beneath a root really is, without links and relative to that root; what is missing may be made.

@@ -6,13 +6,15 @@ use std::time::Duration;
 
 use nomadd_model::Text;
 use nomadd_supervisor::{Adopted, LossReason, TaskHandleId};
-use tokio::sync::Notify;
 
 use super::Runner;
-use crate::allocation::launch::{self, Start};
 use crate::allocation::machine::{AllocationInput, StoredProgress};
 use crate::allocation::shared::Running;
 use crate::allocation::task::{Input, Phase, StoredTask};
+use crate::allocation::task_runner::driver::{self, Attempt};
+use crate::allocation::task_runner::process;
+use crate::error_chain::chain;
+use crate::hooks::{AllocOrigin, TaskOrigin, TaskStart};
 
 /// How long an executor may take to answer when its task is to end: longer than one that works ever does.
 const LAST_PATIENCE: Duration = Duration::from_secs(15);
@@ -28,7 +30,7 @@ impl Runner {
         if self.machine.is_put_off() && found.iter().any(|(.., adopted)| matches!(adopted, Adopted::Running(_))) {
             // It has begun since the boot, which could not be noted: nothing of it ended with the host.
             self.machine.goes_on();
-            self.set_up_network().await;
+            let _cancelled = self.prerun(AllocOrigin::Restored).await;
         }
         let mut told = Vec::new();
         for (name, stored, adopted) in found {
@@ -47,7 +49,7 @@ impl Runner {
             if !may_run(stored.phase, has_executor) || !self.machine.tasks().contains_key(name) {
                 continue;
             }
-            let adopted = if launch::lives_here(&self.assigned, name) {
+            let adopted = if driver::is_in_process(&self.assigned, name) {
                 Some(self.revive(name, stored).await)
             } else {
                 self.find_or_end(name, stored).await
@@ -62,14 +64,8 @@ impl Runner {
         if self.machine.is_put_off() || matches!(stored.phase, Phase::Starting | Phase::Delaying) {
             return Adopted::Lost(LossReason::NeverStarted);
         }
-        let start = Start {
-            restarts: self.restarts(name),
-            since: Some(stored.state.started_at),
-            tell: drop,
-            unwanted: &Notify::new(),
-            shared: &self.shared,
-        };
-        match launch::launch(&self.context, &self.shared.directory, &self.assigned, name, start).await {
+        let attempt = Attempt { restarts: self.restarts(name), resumed_from: Some(stored.state.started_at) };
+        match driver::start(&self.context, &self.shared, name, TaskStart::new(TaskOrigin::Adopted), attempt).await {
             Ok((handle, _)) => Adopted::Running(handle),
             Err(_) => Adopted::Lost(LossReason::NeverStarted),
         }
@@ -81,11 +77,10 @@ impl Runner {
         let directory = self.context.store.executor(self.shared.id, name);
         match self.find(name, stored, &id, &directory).await {
             Ok(Adopted::Running(handle)) => {
-                let directory = &self.shared.directory;
-                Some(Adopted::Running(launch::again(&self.context, directory, &self.assigned, name, handle)))
+                Some(Adopted::Running(driver::recover_task(&self.context, &self.shared, name, handle)))
             }
             Ok(ended) => {
-                launch::ended(&self.context, &self.assigned, name).await;
+                driver::destroy_task(&self.context, &self.assigned, name).await;
                 Some(ended)
             }
             Err(message) => {
@@ -116,9 +111,9 @@ impl Runner {
             None => tokio::time::timeout(LAST_PATIENCE, found).await,
         };
         if let Ok(found) = found {
-            return found.map_err(|error| launch::chain(&error));
+            return found.map_err(|error| chain(&error));
         }
-        let (signal, timeout) = self.way_to_end(name);
+        let (signal, timeout) = self.kill_config(name);
         // One that was stopping has its signal from the earlier agent, unless the executor hung even then. To some, as
         // redis, a second one means to end without saving anything.
         let signal = (stored.phase != Phase::Stopping).then_some(signal);
@@ -133,14 +128,14 @@ impl Runner {
                 let at = handle.started_at();
                 let running = Running { handle: handle.clone(), usage: None };
                 self.shared.lock().running.insert(name.clone(), running);
-                self.watch(name.clone(), handle);
+                self.spawn_task_runner(&name, Some(handle));
                 told.push((name, Input::Adopted { at }));
             }
             // The exit that was handled before: the run after it has not begun.
             Adopted::Exited(status) if status.finished_at == stored.last_exit => match stored.phase {
                 Phase::Starting => self.held.push((name, Input::NotStarted)),
                 Phase::Waiting | Phase::Delaying => {}
-                _ => told.push((name, Input::Exited(launch::exit(status)))),
+                _ => told.push((name, Input::Exited(process::exit(status)))),
             },
             // It may have ended with the host, and has its turn again.
             Adopted::Exited(_) if stored.phase == Phase::Waiting && self.machine.is_put_off() => {}
@@ -148,7 +143,7 @@ impl Runner {
                 if matches!(stored.phase, Phase::Waiting | Phase::Starting | Phase::Delaying) {
                     told.push((name.clone(), Input::Adopted { at: status.finished_at }));
                 }
-                told.push((name, Input::Exited(launch::exit(status))));
+                told.push((name, Input::Exited(process::exit(status))));
             }
             Adopted::Lost(LossReason::NeverStarted) if stored.phase == Phase::Starting => {
                 self.held.push((name, Input::NotStarted));

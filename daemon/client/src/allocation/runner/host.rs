@@ -4,9 +4,11 @@
 use std::sync::Arc;
 
 use super::Runner;
-use crate::allocation::launch::{chain, reach};
+use super::prev_alloc::reach;
 use crate::allocation::machine::AllocationInput;
 use crate::directory::DirectoryError;
+use crate::error_chain::chain;
+use crate::hooks::AllocOrigin;
 
 /// How the host is to the allocation.
 #[derive(Debug, PartialEq, Eq)]
@@ -45,9 +47,11 @@ impl Runner {
         // Again where the host went while its tasks were being ended: that is finished first.
         while self.host == Host::Up && self.machine.is_put_off() {
             self.find_directories().await;
-            self.set_up_network().await;
-            self.release_held();
-            self.input(AllocationInput::Resume);
+            if self.prerun(AllocOrigin::Rebooted).await.is_continue() {
+                self.release_held();
+                self.input(AllocationInput::Resume);
+            }
+            self.handle_deferred();
         }
     }
 

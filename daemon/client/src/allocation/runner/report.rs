@@ -18,6 +18,7 @@ impl Runner {
             task_states: self.machine.states(),
             deployment_status: self.machine.health().cloned(),
             network_status: self.network_status(),
+            services: None,
             time: Time(0),
         };
         self.shared.lock().said = said;
@@ -30,14 +31,16 @@ impl Runner {
         }
         let update = self.shared.lock().said.clone();
         let status = update.client_status;
+        let services = self.changed_services();
         let urgency = match &self.reported {
+            _ if services.is_some() => Urgency::Now,
             Some(reported) if *reported == update => return,
             Some(reported) if same_for_servers(reported, &update) => Urgency::Soon,
             None if status == ClientStatus::Pending && self.believed() == status => Urgency::Soon,
             _ => Urgency::Now,
         };
         let time = self.context.runtime.clock.now();
-        self.context.updates.put(AllocationUpdate { time, ..update.clone() }, urgency);
+        self.context.updates.put(AllocationUpdate { time, services, ..update.clone() }, urgency);
         self.reported = Some(update);
     }
 

@@ -1,16 +1,42 @@
-//! From a job's `volume` and `volume_mount` blocks and the operator's `host_volume` to what a task mounts. Pure.
+//! Turns the `volume_mount` blocks of a task into mounts.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use async_trait::async_trait;
 use nomadd_driver::TaskVolume;
 use nomadd_model::{HostVolumeInfo, Task, TaskGroup, VolumeMount};
 use nomadd_supervisor::container::{Access, Propagation};
 
+use crate::allocation::shared::group_of;
 use crate::allocation::task::{Retry, StartFailure, Step};
 use crate::environment::Environment;
+use crate::hooks::{TaskHandle, TaskHook, TaskOrigin, TaskStart};
+use crate::storage::Storage;
+
+struct VolumesHook;
+
+pub(super) fn hook(task: &Task, _storage: &Arc<Storage>) -> Option<Box<dyn TaskHook>> {
+    (!task.volume_mounts.is_empty()).then(|| Box::new(VolumesHook) as _)
+}
+
+#[async_trait]
+impl TaskHook for VolumesHook {
+    fn name(&self) -> &'static str {
+        "volumes"
+    }
+
+    async fn prestart(&mut self, task: &TaskHandle, start: &mut TaskStart) -> Result<(), StartFailure> {
+        let assigned = task.alloc().assigned();
+        let Some((_, group)) = group_of(&assigned).filter(|_| start.origin == TaskOrigin::Start) else { return Ok(()) };
+        let (node, name) = (task.alloc().node(), &assigned.allocation.name);
+        start.mounts.extend(of_task(&task.definition(), group, name, &node.host_volumes, &task.environment())?);
+        Ok(())
+    }
+}
 
 /// The volumes of a task, or which one cannot be had.
-pub fn of_task(
+fn of_task(
     task: &Task,
     group: &TaskGroup,
     allocation: &str,

@@ -7,17 +7,19 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
 
+use nomadd_driver::Registry;
 use nomadd_model::{AllocatedResources, Allocation, AllocationId, Task, TaskGroup};
+use nomadd_rpc::AssignedAllocation;
 
 use super::Runner;
-use super::crowd::{self, Crowd};
-use crate::allocation::launch::{chain, reach};
+use super::memory_gate::{self, Crowd};
 use crate::allocation::machine::AllocationInput;
 use crate::allocation::previous;
 use crate::allocation::remote::{self, Fetch, RemoteError};
 use crate::allocation::shared::{Hold, Message, RequestError, Shared, group_of};
 use crate::context::Context;
-use crate::directory::AllocationDirectory;
+use crate::directory::{AllocationDirectory, Reach};
+use crate::error_chain::chain;
 
 const MIB: u64 = 1 << 20;
 /// How long an allocation that waits for room on the disk waits before it tries again.
@@ -91,6 +93,17 @@ pub fn has_volumes(group: &TaskGroup) -> bool {
     group.volumes.values().any(|volume| !volume.read_only) || group.tasks.iter().any(of_driver)
 }
 
+/// How the tasks of an allocation reach their files.
+pub(super) fn reach(assigned: &AssignedAllocation) -> Reach {
+    let tasks = group_of(assigned).map(|(_, group)| group.tasks.as_slice()).unwrap_or_default();
+    let on_host = |task: &&Task| Registry::runs_on_host(&task.driver);
+    match tasks.iter().find(on_host) {
+        None => Reach::Mounts,
+        Some(first) if tasks.iter().all(|task| on_host(&task) && task.user == first.user) => Reach::Host,
+        Some(_) => Reach::SeveralUsers,
+    }
+}
+
 impl Runner {
     /// Waits until the allocation may begin; the directory whose files are to be taken over.
     pub(super) async fn inherit(&mut self, before: &mut Before) -> Option<AllocationDirectory> {
@@ -139,7 +152,7 @@ impl Runner {
                 return;
             }
             // Others may begin to end meanwhile.
-            let soon = tokio::time::timeout(LONG, crowd::one_is_over(&ending));
+            let soon = tokio::time::timeout(LONG, memory_gate::one_is_over(&ending));
             let Some(over) = self.unless(Self::is_given_up, soon).await else { return };
             if over.is_err() && !std::mem::replace(&mut is_told, true) {
                 let ids: Vec<String> = ending.iter().take(MOST_NAMED).map(|one| one.id.to_string()).collect();
@@ -247,6 +260,7 @@ impl Runner {
         tokio::pin!(awaited);
         while !useless(self) {
             tokio::select! {
+                biased;
                 done = &mut awaited => return Some(done),
                 message = self.inbox.recv() => self.put_off(message?),
             }
@@ -256,6 +270,12 @@ impl Runner {
 
     fn put_off(&mut self, message: Message) {
         match message {
+            Message::Event(..) | Message::ServicesChanged => {
+                self.message(message);
+                self.show();
+                self.report();
+            }
+            Message::Restart(_, reply) if self.machine.is_done() => drop(reply.send(Err(RequestError::ShouldNotRun))),
             // Nothing of it runs; who asked may have gone.
             Message::Restart(_, reply) | Message::Signal(_, _, reply) if self.shared.is_settled() => {
                 drop(reply.send(Err(RequestError::NotRunning)));
@@ -275,7 +295,7 @@ impl Runner {
     }
 
     /// Whether the agent goes with all that it runs, and waits for no other node.
-    fn goes_with_agent(&self) -> bool {
+    pub(super) fn goes_with_agent(&self) -> bool {
         self.goes_with_host() || self.early.iter().any(|message| matches!(message, Message::End))
     }
 

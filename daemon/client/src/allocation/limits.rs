@@ -1,0 +1,99 @@
+//! The resource limits, cores and kill signal of a task, from the job and what the node has. Pure.
+
+use nomadd_driver::Registry;
+use nomadd_model::{AllocatedTaskResources, Node, Task};
+use nomadd_supervisor::{Limits, signals};
+
+use crate::allocation::task::{Retry, StartFailure, Step};
+use crate::environment::core_list;
+use crate::fingerprint::parse_list;
+
+/// The signal that stops a task: the job's, or its driver's default.
+pub fn kill_signal(task: &Task) -> Result<i32, StartFailure> {
+    let name = if task.kill_signal.is_empty() { Registry::usual_signal(&task.driver) } else { &task.kill_signal };
+    signals::number(name).ok_or_else(|| {
+        let message = format!("unknown kill_signal {name:?}; a name such as SIGTERM is expected");
+        StartFailure::new(Step::Validation, message, Retry::Useless)
+    })
+}
+
+/// The CPU shares of a task.
+pub fn cpu_shares(resources: &AllocatedTaskResources) -> u64 {
+    resources.cpu.cpu_shares.max(0).unsigned_abs()
+}
+
+/// The limits of a task whose allocation has `allocation_shares` in all.
+pub fn limits(resources: &AllocatedTaskResources, allocation_shares: u64, node: &Node) -> Limits {
+    let bytes = |megabytes: i64| u64::try_from(megabytes).ok().filter(|mb| *mb > 0).map(|mb| mb << 20);
+    let AllocatedTaskResources { cpu, memory, devices: _, networks: _ } = resources;
+    Limits {
+        memory_bytes: bytes(memory.memory_mb),
+        memory_max_bytes: if memory.memory_max_mb < 0 { Some(0) } else { bytes(memory.memory_max_mb) },
+        cpu_shares: cpu_shares(resources),
+        allocation_shares,
+        cores: Some(core_list(&cpu.reserved_cores)).filter(|cores| !cores.is_empty()),
+        core_mhz: core_mhz(node),
+        // The driver's configuration says the rest.
+        ..Limits::default()
+    }
+}
+
+/// Why a task cannot have the cores that are reserved for it. Where some are missing the kernel lets it run on any.
+pub fn lost_cores(resources: &AllocatedTaskResources, node: &Node) -> Option<String> {
+    let usable = &node.node_resources.cpu.reservable_cpu_cores;
+    let lost: Vec<u16> = resources.cpu.reserved_cores.iter().copied().filter(|core| !usable.contains(core)).collect();
+    let (lost, usable) = (core_list(&lost), core_list(usable));
+    (!lost.is_empty()).then(|| {
+        format!(
+            "cores {lost} are reserved for the task, and of this node tasks may reserve {usable:?} only: the host has lost \
+             cores, or its agent's client.reserved.cores or client.reservable_cores has changed; a new allocation gets others"
+        )
+    })
+}
+
+/// The cores that a process may run on; `None`: all. Those that the agent reserves are never among them.
+pub fn allowed_cores(asked: Option<String>, node: &Node) -> Option<String> {
+    let usable = &node.node_resources.cpu.reservable_cpu_cores;
+    if node.reserved_resources.cpu.reserved_cpu_cores.is_empty() || usable.is_empty() {
+        return asked;
+    }
+    let asked = asked.as_deref().and_then(parse_list).unwrap_or_default();
+    let both: Vec<u16> = usable.iter().copied().filter(|core| asked.contains(core)).collect();
+    Some(core_list(if both.is_empty() { usable } else { &both }))
+}
+
+/// What a processor of the node counts as when resources are promised.
+fn core_mhz(node: &Node) -> u64 {
+    let cpu = &node.node_resources.cpu;
+    cpu.cpu_shares.max(0).unsigned_abs().checked_div(cpu.total_cpu_cores).unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn node(usable: &[u16], reserved: &[u16]) -> Node {
+        let mut node = Node::default();
+        node.node_resources.cpu.reservable_cpu_cores = usable.to_vec();
+        node.reserved_resources.cpu.reserved_cpu_cores = reserved.to_vec();
+        node
+    }
+
+    #[test]
+    fn no_process_runs_on_cores_that_the_agent_reserves() {
+        let keeps = node(&[1, 2, 3], &[0]);
+        for (asked, expected) in [(None, "1-3"), (Some("2"), "2"), (Some("0-1"), "1"), (Some("0"), "1-3")] {
+            assert_eq!(allowed_cores(asked.map(str::to_owned), &keeps).as_deref(), Some(expected), "{asked:?}");
+        }
+        assert_eq!(allowed_cores(None, &node(&[0, 1], &[])), None, "it reserves none");
+    }
+
+    #[test]
+    fn a_task_does_not_start_where_a_core_is_missing_that_is_reserved_for_it() {
+        let mut own = AllocatedTaskResources::default();
+        own.cpu.reserved_cores = vec![1, 2, 3];
+        assert_eq!(lost_cores(&own, &node(&[0, 1, 2, 3], &[])), None);
+        let lost = lost_cores(&own, &node(&[0, 1], &[])).unwrap();
+        assert!(lost.starts_with("cores 2-3 are reserved for the task"), "{lost}");
+    }
+}

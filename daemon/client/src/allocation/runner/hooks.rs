@@ -1,0 +1,129 @@
+//! Calls the hooks of an allocation, and keeps reading the inbox while one of them waits.
+
+use std::future::Future;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Runner;
+use super::host::Host;
+use crate::allocation::machine::AllocationInput;
+use crate::allocation::shared::{Shared, group_of};
+use crate::context::Context;
+use crate::error_chain::chain;
+use crate::hooks::{self, AllocEnd, AllocHandle, AllocHook, AllocOrigin};
+
+/// How long clean-up may delay the report that an allocation is terminal.
+const REPORT_DELAY: Duration = Duration::from_secs(2);
+/// How much longer clean-up may take when the host or a `-dev` agent shuts down.
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
+
+/// The hooks of an allocation, and which of their calls are due.
+#[derive(Default)]
+pub(super) struct Hooks {
+    list: Vec<(Box<dyn AllocHook>, AllocHandle)>,
+    update_due: bool,
+    pre_killed: bool,
+}
+
+impl std::fmt::Debug for Hooks {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_list().entries(self.list.iter().map(|(hook, _)| hook.name())).finish()
+    }
+}
+
+impl Hooks {
+    pub(super) fn new(context: &Arc<Context>, shared: &Arc<Shared>) -> Self {
+        let assigned = shared.assigned();
+        let built = group_of(&assigned).map(|(_, group)| hooks::alloc::build(context, group)).unwrap_or_default();
+        let list = built.into_iter().map(|hook| {
+            let handle = AllocHandle::new(context, shared, hook.name());
+            (hook, handle)
+        });
+        Self { list: list.collect(), ..Self::default() }
+    }
+
+    pub(super) fn schedule_update(&mut self) {
+        self.update_due = true;
+    }
+
+    pub(super) async fn destroy(self) {
+        for (mut hook, alloc) in self.list.into_iter().rev() {
+            hook.destroy(&alloc).await;
+        }
+    }
+}
+
+impl Runner {
+    /// Runs the `prerun` hooks, and breaks if the allocation is stopped meanwhile. After an error the tasks that have not started
+    /// fail, and those that are running go on.
+    pub(super) async fn prerun(&mut self, origin: AllocOrigin) -> ControlFlow<()> {
+        let mut list = std::mem::take(&mut self.hooks.list);
+        self.hooks.pre_killed = false;
+        let mut flow = ControlFlow::Continue(());
+        for (hook, alloc) in &mut list {
+            let (name, is_cancellable) = (hook.name(), hook.is_cancellable());
+            let call = hook.prerun(alloc, origin);
+            let outcome = if is_cancellable { self.unless(Self::is_given_up, call).await } else { Some(call.await) };
+            let Some(outcome) = outcome else {
+                flow = ControlFlow::Break(());
+                break;
+            };
+            if let Err(error) = outcome {
+                let error = chain(&*error);
+                tracing::error!(id = %self.shared.id, hook = name, error, "cannot set up an allocation");
+                self.input(AllocationInput::NotSetUp(format!("failed to setup alloc: {error}")));
+                // Tasks that are already running still need what the later hooks restore.
+                if origin != AllocOrigin::Restored {
+                    break;
+                }
+            }
+        }
+        self.hooks.list = list;
+        flow
+    }
+
+    /// Runs `pre_kill` once when the allocation begins to stop, and until then `update` after each change.
+    pub(super) async fn run_due_hooks(&mut self) {
+        let hooks = &mut self.hooks;
+        if self.machine.is_ending() {
+            if !std::mem::replace(&mut hooks.pre_killed, true) {
+                for (hook, alloc) in hooks.list.iter_mut().rev() {
+                    hook.pre_kill(alloc).await;
+                }
+            }
+        } else if std::mem::take(&mut hooks.update_due) {
+            for (hook, alloc) in &mut hooks.list {
+                hook.update(alloc).await;
+            }
+        }
+    }
+
+    /// Ends the task runners, then runs the `postrun` hooks in reverse order.
+    pub(super) async fn postrun(&mut self, end: AllocEnd) {
+        for control in std::mem::take(&mut self.task_runners).into_values() {
+            self.clean_up(control.shut_down()).await;
+        }
+        self.context.node.set_active(self.shared.id, false);
+        for (mut hook, alloc) in std::mem::take(&mut self.hooks.list).into_iter().rev() {
+            let is_cancellable = hook.is_cancellable();
+            let call = hook.postrun(&alloc, end);
+            if is_cancellable { self.clean_up(call).await } else { call.await }
+        }
+    }
+
+    /// Waits for a step of clean-up. A slow one holds back neither the report to servers nor a shutdown.
+    async fn clean_up(&mut self, step: impl Future<Output = ()>) {
+        tokio::pin!(step);
+        if matches!(self.unless(|_| false, tokio::time::timeout(REPORT_DELAY, &mut step)).await, Some(Ok(()))) {
+            return;
+        }
+        self.show();
+        self.report();
+        let is_shutting_down =
+            |runner: &Self| runner.host == Host::Stops || runner.agent_exits || runner.goes_with_agent();
+        if self.unless(is_shutting_down, &mut step).await.is_none() {
+            self.unless(|_| false, tokio::time::timeout(SHUTDOWN_GRACE, step)).await;
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! Connects the allocation's service registry to the health machine, to servers and to the disk.
+
+use nomadd_model::ServiceInstance;
+
+use super::Runner;
+use crate::allocation::rules::Role;
+use crate::error_chain::chain;
+use crate::services::registry::SavedChecks;
+use crate::services::spec::{self, Owner};
+use crate::store::HookKey;
+
+/// What servers and the disk have of the registry.
+#[derive(Debug, Default)]
+pub(super) struct ServicesSync {
+    reported_revision: u64,
+    /// `None` if servers may have anything.
+    reported: Option<Vec<ServiceInstance>>,
+    saved_revision: u64,
+    saved: SavedChecks,
+}
+
+impl ServicesSync {
+    /// Has the services sent with the next report, if there ever were any.
+    pub(super) fn resend(&mut self) {
+        (self.reported_revision, self.reported) = (0, None);
+    }
+}
+
+impl Runner {
+    fn checks_key(&self) -> HookKey {
+        HookKey { allocation: self.shared.id, task: None, hook: "checks" }
+    }
+
+    /// Loads the saved checks. Servers keep the services they have until those that are still running have registered again.
+    pub(super) async fn restore_services(&mut self) {
+        let owners = spec::owners(&self.assigned);
+        if owners.is_empty() {
+            return;
+        }
+        let (store, key) = (self.context.store.clone(), self.checks_key());
+        match self.context.pool.run(move || store.hook_state(&key)).await {
+            Ok(Ok(saved)) => self.services.saved = saved.unwrap_or_default(),
+            Ok(Err(error)) => {
+                tracing::warn!(id = %self.shared.id, error = chain(&error), "cannot read the saved checks")
+            }
+            Err(_shutting_down) => {}
+        }
+        self.shared.services().restore(self.services.saved.clone(), owners);
+    }
+
+    /// After the adoption, only the tasks that are running have yet to register.
+    pub(super) fn finish_restoring_services(&self) {
+        for owner in spec::owners(&self.assigned) {
+            if owner.as_ref().is_none_or(|task| !self.shared.lock().running.contains_key(task)) {
+                self.shared.services().skip_restore(&owner);
+            }
+        }
+    }
+
+    /// The whole set of instances, if it differs from what servers were last sent.
+    pub(super) fn changed_services(&mut self) -> Option<Vec<ServiceInstance>> {
+        let registry = self.shared.services();
+        if registry.revision() == self.services.reported_revision {
+            return None;
+        }
+        let instances = registry.instances()?;
+        self.services.reported_revision = registry.revision();
+        let before = self.services.reported.replace(instances.clone());
+        (before.as_ref() != Some(&instances)).then_some(instances)
+    }
+
+    /// Saves the state of the checks if it has changed. A write that fails is repeated with the next change.
+    pub(super) async fn persist_checks(&mut self) {
+        let (revision, saved) = {
+            let registry = self.shared.services();
+            (registry.revision(), (registry.revision() != self.services.saved_revision).then(|| registry.saved()))
+        };
+        let Some(saved) = saved.flatten() else { return };
+        self.services.saved_revision = revision;
+        if saved == self.services.saved {
+            return;
+        }
+        let (store, key, state) = (self.context.store.clone(), self.checks_key(), saved.clone());
+        match self.context.pool.run(move || store.put_hook_state(&key, &state)).await {
+            Ok(Ok(())) => self.services.saved = saved,
+            Ok(Err(error)) => tracing::warn!(id = %self.shared.id, error = chain(&error), "cannot save the checks"),
+            Err(_shutting_down) => {}
+        }
+    }
+
+    /// The services whose checks keep the allocation from being healthy, including those that are yet to be registered.
+    pub(super) fn unhealthy_services(&self) -> Vec<String> {
+        let counts = |owner: &Owner| {
+            let task = owner.as_ref().and_then(|task| self.machine.tasks().get(task));
+            task.is_none_or(|task| !task.is_dead() && task.rules().role != Role::Poststop)
+        };
+        let registry = self.shared.services();
+        let unhealthy = |owner: Owner| {
+            registry.unhealthy(&owner, self.assigned.allocation.job_version).unwrap_or_else(|| {
+                let blocks = spec::blocks(&self.assigned, &owner).iter();
+                let checked = blocks.filter(|service| !service.checks.is_empty());
+                checked.map(|service| service.name.clone()).collect()
+            })
+        };
+        spec::owners(&self.assigned).into_iter().filter(counts).flat_map(unhealthy).collect()
+    }
+}

@@ -1,0 +1,100 @@
+//! Builds the environments of an allocation's group and tasks from the job, the node and what hooks have added.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use nomadd_driver::registry::Support;
+use nomadd_model::Task;
+use nomadd_rpc::AssignedAllocation;
+use nomadd_supervisor::ExecRequest;
+use serde_json::Value;
+
+use crate::allocation::network;
+use crate::allocation::shared::{Shared, group_of, task_of};
+use crate::context::Context;
+use crate::directory::AllocationDirectory;
+use crate::environment::{Environment, Source};
+
+/// The environment of a task as its process, its driver's configuration and its exec sessions get it.
+pub fn of_task(context: &Context, shared: &Shared, name: &str) -> Option<Environment> {
+    let mut environment = without_hooks(context, shared, name)?;
+    for variables in shared.hook_data().environment.get(name).into_iter().flat_map(BTreeMap::values) {
+        environment.extend(variables);
+    }
+    Some(environment)
+}
+
+/// The environment of a task as far as the job and the node determine it.
+pub fn without_hooks(context: &Context, shared: &Shared, name: &str) -> Option<Environment> {
+    let assigned = shared.assigned();
+    let task = task_of(&assigned, name)?;
+    let own = shared.directory.task(name);
+    // A task with a root of its own finds its directories at the same places everywhere.
+    let paths = match context.drivers.capabilities(&task.driver).map(|driver| driver.host_paths) {
+        Some(Support::No) => ["/alloc", "/local", "/secrets"].map(PathBuf::from),
+        _ => [shared.directory.shared(), own.local, own.secrets],
+    };
+    build(context, &assigned, task, &paths)
+}
+
+/// The environment of the group, which has nothing of any task.
+pub fn of_group(
+    context: &Context,
+    directory: &AllocationDirectory,
+    assigned: &AssignedAllocation,
+) -> Option<Environment> {
+    build(context, assigned, &Task::default(), &[directory.shared(), PathBuf::new(), PathBuf::new()])
+}
+
+/// The user of a task. Variables of hooks are left out, so that rendered data cannot get a user past the denylist.
+pub fn user(context: &Context, shared: &Shared, name: &str) -> Option<String> {
+    let assigned = shared.assigned();
+    let user = task_of(&assigned, name).map(|task| &task.user).filter(|user| !user.is_empty())?;
+    Some(without_hooks(context, shared, name)?.interpolate(user))
+}
+
+/// A command to run inside a task, without a terminal.
+pub fn exec_request(context: &Context, shared: &Shared, name: &str, argv: Vec<String>) -> Option<ExecRequest> {
+    Some(ExecRequest {
+        argv,
+        terminal: None,
+        env: of_task(context, shared, name)?.variables().clone(),
+        working_directory: shared.directory.task(name).root,
+        user: user(context, shared, name).filter(|user| !user.is_empty()),
+    })
+}
+
+/// The host paths that the containers of an allocation bind.
+pub fn bind_sources(context: &Context, shared: &Shared) -> Vec<PathBuf> {
+    let assigned = shared.assigned();
+    let tasks = group_of(&assigned).into_iter().flat_map(|(_, group)| &group.tasks);
+    let containers = tasks.filter(|task| nomadd_driver::docker::NAMES.contains(&task.driver.as_str()));
+    let sources = containers.filter_map(|task| {
+        let config = of_task(context, shared, &task.name)?.interpolate_value(&Value::Object(task.config.clone()));
+        Some(nomadd_driver::docker::bind_sources(&config, &shared.directory.task(&task.name).root))
+    });
+    sources.flatten().collect()
+}
+
+fn build(context: &Context, assigned: &AssignedAllocation, task: &Task, paths: &[PathBuf; 3]) -> Option<Environment> {
+    let (job, group) = group_of(assigned)?;
+    let [alloc_dir, task_dir, secrets_dir] = paths;
+    let inherits = context.drivers.capabilities(&task.driver).map(|driver| driver.host_environment);
+    let nothing = BTreeMap::new();
+    let status = network::current(context, assigned).as_deref().and_then(network::status);
+    Some(Environment::build(&Source {
+        node: &context.node(),
+        region: &context.config.region,
+        job,
+        group,
+        allocation: &assigned.allocation,
+        resources: &network::present(context, assigned),
+        task,
+        alloc_dir,
+        task_dir,
+        secrets_dir,
+        parent_cgroup: &context.config.cgroup_parent,
+        network: status.as_ref(),
+        host: if inherits == Some(Support::Yes) { &context.host_environment } else { &nothing },
+    }))
+}

@@ -1,0 +1,245 @@
+//! The runner of one task: calls its hooks and its driver as the allocation's runner orders, across all restarts of the task.
+//!
+//! Orders are a state in a `watch` channel, so the allocation's runner never waits for a task. A started process and an adopted one
+//! are supervised by the same code, and every stop passes `pre_kill`.
+
+pub mod driver;
+pub mod process;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use nomadd_model::{TaskEventKind, Text};
+use nomadd_runtime::{TaskKind, Tasks};
+use nomadd_supervisor::Handle;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+use self::driver::Attempt;
+use crate::allocation::shared::{Message, Shared, task_of};
+use crate::allocation::task::StartFailure;
+use crate::context::Context;
+use crate::hooks::{self, AllocHandle, TaskHandle, TaskHook, TaskOrigin, TaskStart};
+
+/// What the allocation's runner wants of a task.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Orders {
+    /// How many starts were ordered.
+    pub starts: u64,
+    /// How often the task was restarted.
+    pub restarts: u64,
+    /// The current start or process is no longer wanted.
+    pub killing: bool,
+    /// The process is to get this signal, and to be killed after this timeout.
+    pub stop: Option<(i32, Duration)>,
+    /// The task is dead.
+    pub dead: bool,
+    updates: u64,
+    exit: bool,
+}
+
+/// The allocation runner's end of a task runner.
+#[derive(Debug)]
+pub struct TaskControl {
+    orders: watch::Sender<Orders>,
+    runner: JoinHandle<Option<()>>,
+}
+
+impl TaskControl {
+    /// Spawns the runner of a task, which first supervises the adopted process if there is one.
+    pub fn spawn(
+        tasks: &Tasks,
+        context: &Arc<Context>,
+        shared: &Arc<Shared>,
+        name: &Text,
+        adopted: Option<Handle>,
+    ) -> Self {
+        let (orders, receiver) = watch::channel(Orders::default());
+        let runner = TaskRunner {
+            context: Arc::clone(context),
+            shared: Arc::clone(shared),
+            name: name.clone(),
+            hooks: Vec::new(),
+            orders: receiver,
+            starts: 0,
+            updates: 0,
+        };
+        Self { orders, runner: tasks.spawn(TaskKind::TaskRunner, runner.run(adopted)) }
+    }
+
+    /// Changes the orders in one step.
+    pub fn order(&self, change: impl FnOnce(&mut Orders)) {
+        self.orders.send_if_modified(|orders| {
+            let before = *orders;
+            change(orders);
+            before != *orders
+        });
+    }
+
+    /// Has the `update` hooks run.
+    pub fn update(&self) {
+        self.order(|orders| orders.updates += 1);
+    }
+
+    /// Ends the runner, and waits for its `stop` hooks.
+    pub async fn shut_down(self) {
+        self.order(|orders| orders.exit = true);
+        drop(self.runner.await);
+    }
+}
+
+/// Why a start has no process.
+enum NotStarted {
+    Failed(StartFailure),
+    Cancelled,
+}
+
+struct TaskRunner {
+    context: Arc<Context>,
+    shared: Arc<Shared>,
+    name: Text,
+    /// Empty while the task is dead.
+    hooks: Vec<(Box<dyn TaskHook>, TaskHandle)>,
+    orders: watch::Receiver<Orders>,
+    /// The values of the counters in the orders that were acted on.
+    starts: u64,
+    updates: u64,
+}
+
+impl TaskRunner {
+    async fn run(mut self, adopted: Option<Handle>) {
+        let mut running = adopted.map(|process| (process, TaskOrigin::Adopted));
+        loop {
+            if let Some((process, origin)) = running.take() {
+                self.supervise(&process, origin).await;
+            }
+            let (starts, has_hooks) = (self.starts, !self.hooks.is_empty());
+            let due = |orders: &Orders| orders.exit || orders.starts != starts || orders.dead && has_hooks;
+            let orders = wait_for(&mut self.orders, due).await;
+            if orders.starts != starts && !orders.exit {
+                // The future is boxed so that a running task does not hold the memory of its start.
+                running = Box::pin(self.start(orders)).await.map(|process| (process, TaskOrigin::Start));
+                continue;
+            }
+            for (mut hook, task) in std::mem::take(&mut self.hooks).into_iter().rev() {
+                hook.stop(&task).await;
+            }
+            if orders.exit {
+                return;
+            }
+        }
+    }
+
+    fn build_hooks(&mut self) {
+        let assigned = self.shared.assigned();
+        let Some(task) = task_of(&assigned, &self.name).filter(|_| self.hooks.is_empty()) else { return };
+        for hook in hooks::task::build(&self.context, task) {
+            let handle = AllocHandle::new(&self.context, &self.shared, hook.name()).task(&self.name);
+            self.hooks.push((hook, handle));
+        }
+    }
+
+    /// Starts the task, and reports the outcome.
+    async fn start(&mut self, orders: Orders) -> Option<Handle> {
+        (self.starts, self.updates) = (orders.starts, orders.updates);
+        let attempt = Attempt { restarts: orders.restarts, resumed_from: None };
+        let started = match self.prestart(TaskOrigin::Start).await {
+            Ok(start) => {
+                driver::start(&self.context, &self.shared, &self.name, start, attempt).await.map_err(NotStarted::Failed)
+            }
+            Err(reason) => Err(reason),
+        };
+        let name = self.name.clone();
+        let (message, process) = match started {
+            Ok((process, notes)) => (Message::Started(name, process.clone(), notes), Some(process)),
+            Err(NotStarted::Failed(failure)) => (Message::Failed(name, failure), None),
+            Err(NotStarted::Cancelled) => (Message::Cancelled(name), None),
+        };
+        drop(self.shared.runner.send(message).await);
+        process
+    }
+
+    async fn prestart(&mut self, origin: TaskOrigin) -> Result<TaskStart, NotStarted> {
+        self.build_hooks();
+        let mut start = TaskStart::new(origin);
+        for (hook, task) in &mut self.hooks {
+            let is_cancellable = hook.is_cancellable();
+            let outcome = tokio::select! {
+                biased;
+                _ = wait_for(&mut self.orders, |orders| orders.killing || orders.exit), if is_cancellable => {
+                    return Err(NotStarted::Cancelled);
+                }
+                outcome = hook.prestart(task, &mut start) => outcome,
+            };
+            match (outcome, origin) {
+                (Ok(()), _) => {}
+                (Err(failure), TaskOrigin::Start) => return Err(NotStarted::Failed(failure)),
+                (Err(failure), TaskOrigin::Adopted) => {
+                    task.emit(TaskEventKind::HookFailed, format!("{}: {}", hook.name(), failure.message)).await;
+                }
+            }
+        }
+        Ok(start)
+    }
+
+    /// Follows a process until it exits, and reports the exit.
+    async fn supervise(&mut self, process: &Handle, origin: TaskOrigin) {
+        self.build_hooks();
+        let (context, shared, name) = (Arc::clone(&self.context), Arc::clone(&self.shared), self.name.clone());
+        let emit = |notice| drop(shared.runner.try_send(Message::Told(name.clone(), notice)));
+        let mut exit = tokio::select! {
+            exit = driver::wait_exit(&context, &shared, &name, process, &emit) => exit,
+            () = self.follow_orders(process, origin) => return,
+        };
+        for (hook, task) in self.hooks.iter_mut().rev() {
+            hook.exited(task).await;
+        }
+        driver::explain_exit(&context, &shared.directory, &mut exit).await;
+        driver::destroy_task(&context, &shared.assigned(), &name).await;
+        drop(shared.runner.send(Message::Exited(name, exit)).await);
+    }
+
+    /// Runs the hooks of a running process, and stops it when ordered. Returns only when the runner is to exit.
+    async fn follow_orders(&mut self, process: &Handle, origin: TaskOrigin) {
+        let is_wanted = match origin {
+            TaskOrigin::Start => !self.orders.borrow().killing,
+            TaskOrigin::Adopted => Box::pin(self.prestart(origin)).await.is_ok(),
+        };
+        if is_wanted {
+            for (hook, task) in &mut self.hooks {
+                hook.poststart(task).await;
+            }
+        }
+        loop {
+            let updates = self.updates;
+            let due = |orders: &Orders| orders.killing || orders.exit || orders.updates != updates;
+            let orders = wait_for(&mut self.orders, due).await;
+            if orders.killing || orders.exit {
+                break;
+            }
+            self.updates = orders.updates;
+            for (hook, task) in &mut self.hooks {
+                hook.update(task).await;
+            }
+        }
+        for (hook, task) in self.hooks.iter_mut().rev() {
+            hook.pre_kill(task).await;
+        }
+        let orders = wait_for(&mut self.orders, |orders| orders.stop.is_some() || orders.exit).await;
+        if let Some((signal, timeout)) = orders.stop {
+            let (runner, name) = (&self.shared.runner, &self.name);
+            let emit = |notice| drop(runner.try_send(Message::Told(name.clone(), notice)));
+            Box::pin(process::stop(process, signal, timeout, emit)).await;
+        }
+        wait_for(&mut self.orders, |orders| orders.exit).await;
+    }
+}
+
+/// Waits for orders that meet a condition. Their sender goes away only with the agent, which must leave the task as it is.
+async fn wait_for(orders: &mut watch::Receiver<Orders>, condition: impl FnMut(&Orders) -> bool) -> Orders {
+    let met = orders.wait_for(condition).await.map(|orders| *orders).ok();
+    match met {
+        Some(orders) => orders,
+        None => std::future::pending().await,
+    }
+}

@@ -1,0 +1,209 @@
+//! The calls of a task's driver: start, recovery after a restart of the agent, monitoring and clean-up.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use nomadd_driver::docker::Notice;
+use nomadd_driver::{Launch, Registry, SignalOf, TaskContext};
+use nomadd_model::{Text, Time};
+use nomadd_rpc::AssignedAllocation;
+use nomadd_supervisor::start::Again;
+use nomadd_supervisor::{Handle, Labels, LogSpec, TaskHandleId, users};
+use serde_json::Value;
+
+use super::process;
+use crate::allocation::limits::{allowed_cores, cpu_shares, kill_signal, limits};
+use crate::allocation::shared::{Shared, group_of, task_of};
+use crate::allocation::task::{Exit, Retry, StartFailure, Step};
+use crate::allocation::{network, task_env};
+use crate::context::Context;
+use crate::directory::{AllocationDirectory, Owner};
+use crate::error_chain::chain;
+use crate::hooks::TaskStart;
+
+/// A disk with fewer free bytes than this counts as full.
+const MIN_FREE_BYTES: u64 = 1 << 20;
+
+/// One run of a task.
+#[derive(Clone, Copy, Debug)]
+pub struct Attempt {
+    /// How often the task was restarted.
+    pub restarts: u64,
+    /// When an in-process task was started that is now resumed.
+    pub resumed_from: Option<Time>,
+}
+
+/// Starts the process of a task. The notes say what the host does not provide or enforce.
+pub async fn start(
+    context: &Arc<Context>,
+    shared: &Shared,
+    name: &Text,
+    mut start: TaskStart,
+    attempt: Attempt,
+) -> Result<(Handle, Vec<String>), StartFailure> {
+    let assigned = shared.assigned();
+    let mut notes = std::mem::take(&mut start.notes);
+    let task = task_context(context, shared, name, start, attempt.restarts)?;
+    let (preparing, driver) = (Arc::clone(context), driver_of(&assigned, name).to_owned());
+    let (directory, task_name) = (shared.directory.clone(), name.clone());
+    let prepared = context.starts.run(move || {
+        let launch = preparing.drivers.prepare(&driver, task)?;
+        let chowned = owner(&launch).map_or(Ok(()), |owner| directory.give(&task_name, owner));
+        Ok((launch, chowned))
+    });
+    let mut launch = match prepared.await {
+        Ok(Ok((launch, Ok(())))) => launch,
+        Ok(Ok((_, Err(error)))) => {
+            destroy_task(context, &assigned, name).await;
+            return Err(StartFailure::recoverable(chain(&error)));
+        }
+        Ok(Err(error)) => return Err(StartFailure::of_driver(&error)),
+        Err(error) => return Err(StartFailure::new(Step::Driver, error, Retry::Useful)),
+    };
+    // This follows the driver, whose configuration may ask for more limits.
+    if let Launch::Process(process) | Launch::Machine(process) | Launch::Container(process, _) = &mut launch {
+        process.limits.cores = allowed_cores(process.limits.cores.take(), &context.node());
+        notes.extend(context.supervisor.enforcement().note(&process.limits));
+    }
+    // A container joins the namespace by itself.
+    if let Launch::Process(process) | Launch::Machine(process) = &mut launch
+        && process.container.is_none()
+    {
+        process.network = network::current(context, &assigned).and_then(|attached| attached.namespace.clone());
+    }
+    match (launch, attempt.resumed_from) {
+        (Launch::Mock(spec), Some(since)) => Ok((spec.resume(&context.runtime, since), notes)),
+        (launch, _) => match launch.start(&*context.supervisor, &context.runtime).await {
+            Ok(handle) => Ok((handle, notes)),
+            Err(error) => {
+                destroy_task(context, &assigned, name).await;
+                let retry = match error.again() {
+                    Again::Worthwhile => Retry::Useful,
+                    Again::Pointless => Retry::Useless,
+                };
+                Err(StartFailure::new(Step::Driver, error.chain(), retry))
+            }
+        },
+    }
+}
+
+/// Everything that the driver is given.
+fn task_context(
+    context: &Context,
+    shared: &Shared,
+    name: &Text,
+    start: TaskStart,
+    restarts: u64,
+) -> Result<TaskContext, StartFailure> {
+    let assigned = shared.assigned();
+    let missing = || StartFailure::fatal("the task is not in the allocation's group");
+    let ((job, group), task) = group_of(&assigned).zip(task_of(&assigned, name)).ok_or_else(missing)?;
+    let environment = task_env::of_task(context, shared, name).ok_or_else(missing)?;
+    let resources = &assigned.allocation.allocated_resources.tasks;
+    let shares = resources.values().map(cpu_shares).sum();
+    let TaskStart { mounts, network, image, origin: _, notes: _ } = start;
+    Ok(TaskContext {
+        id: handle_id(&assigned, name),
+        labels: Labels {
+            namespace: job.namespace.to_string(),
+            job: job.id.to_string(),
+            group: group.name.to_string(),
+            node_id: context.identity.id.to_string(),
+            restart: restarts,
+        },
+        config: environment.interpolate_value(&Value::Object(task.config.clone())),
+        env: environment.variables().clone(),
+        user: task_env::user(context, shared, name),
+        task_directory: shared.directory.task(name).root,
+        alloc_directory: shared.directory.shared(),
+        volumes: mounts,
+        network,
+        image,
+        limits: resources.get(name).map(|own| limits(own, shares, &context.node())).unwrap_or_default(),
+        log: LogSpec {
+            directory: shared.directory.logs(),
+            task: name.to_string(),
+            max_files: task.log_config.max_files.max(1).unsigned_abs(),
+            max_file_size_bytes: task.log_config.max_file_size_mb.max(1).unsigned_abs() << 20,
+            disabled: task.log_config.disabled,
+        },
+        state_directory: context.store.executor(shared.id, name),
+        kill_signal: kill_signal(task)?,
+        signal_of: if task.kill_signal.is_empty() { SignalOf::Driver } else { SignalOf::Job },
+        kill_timeout: task.kill_timeout.min(context.config.max_kill_timeout).to_std(),
+    })
+}
+
+/// The owner of a task's directories. A user that does not exist is reported when the process starts.
+fn owner(launch: &Launch) -> Option<Owner> {
+    let spec = match launch {
+        Launch::Container(..) => return Some(Owner::Container),
+        Launch::Process(spec) | Launch::Machine(spec) => spec,
+        Launch::Mock(_) => return None,
+    };
+    let user = |uid, gid| Some(Owner::User { uid, gid });
+    match (&spec.container, &spec.user) {
+        (Some(container), _) => user(container.user.uid, container.user.gid),
+        (None, Some(name)) => users::lookup(name).ok().and_then(|found| user(found.uid, found.gid)),
+        (None, None) => user(rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw()),
+    }
+}
+
+/// Wraps the handle of an adopted process as the task's driver would have.
+pub fn recover_task(context: &Context, shared: &Shared, name: &str, handle: Handle) -> Handle {
+    let assigned = shared.assigned();
+    let id = handle_id(&assigned, name);
+    context.drivers.again(driver_of(&assigned, name), &id, handle, &shared.directory.task(name).root)
+}
+
+/// Waits for a task to exit, while its driver monitors it.
+pub async fn wait_exit(context: &Context, shared: &Shared, name: &str, handle: &Handle, emit: impl Fn(Notice)) -> Exit {
+    let (driver, id) = {
+        let assigned = shared.assigned();
+        (driver_of(&assigned, name).to_owned(), handle_id(&assigned, name))
+    };
+    let variables = || task_env::of_task(context, shared, name).unwrap_or_default().variables().clone();
+    tokio::select! {
+        exit = process::wait_exit(handle, &emit) => exit,
+        () = context.drivers.attend(&driver, &id, handle, variables, &emit) => process::wait_exit(handle, &emit).await,
+    }
+}
+
+/// Adds to the message of a failed exit that the disk is full, if it is. A disk that does not respond is not waited for.
+pub async fn explain_exit(context: &Context, directory: &AllocationDirectory, exit: &mut Exit) {
+    if exit.code == 0 {
+        return;
+    }
+    let path = directory.shared();
+    let is_full = context.pool.run(move || {
+        rustix::fs::statvfs(&path).is_ok_and(|found| {
+            found.f_bavail.saturating_mul(found.f_frsize) < MIN_FREE_BYTES || found.f_files > 0 && found.f_favail == 0
+        })
+    });
+    if matches!(tokio::time::timeout(Duration::from_secs(1), is_full).await, Ok(Ok(true))) {
+        let separator = if exit.message.is_empty() { "" } else { "; " };
+        exit.message += &format!("{separator}the disk of the allocations is full");
+    }
+}
+
+/// Removes what the driver created for a task whose process has exited.
+pub async fn destroy_task(context: &Arc<Context>, assigned: &AssignedAllocation, name: &str) {
+    if task_of(assigned, name).is_some_and(|task| Registry::leaves(&task.driver)) {
+        let (cleaning, id) = (Arc::clone(context), handle_id(assigned, name));
+        // The pool ends with the agent, and the next agent removes what is left.
+        drop(context.ends.run(move || cleaning.drivers.ended(&id)).await);
+    }
+}
+
+/// Whether a task runs inside the agent's process, so that it cannot be adopted and has to be resumed.
+pub fn is_in_process(assigned: &AssignedAllocation, name: &str) -> bool {
+    driver_of(assigned, name) == nomadd_driver::mock::NAME
+}
+
+fn driver_of<'a>(assigned: &'a AssignedAllocation, name: &str) -> &'a str {
+    task_of(assigned, name).map_or("", |task| &task.driver)
+}
+
+fn handle_id(assigned: &AssignedAllocation, name: &str) -> TaskHandleId {
+    TaskHandleId::new(assigned.allocation.id.to_string(), name)
+}

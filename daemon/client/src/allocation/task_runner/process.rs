@@ -1,0 +1,164 @@
+//! Stops the process of a task, and waits for its exit.
+
+use std::time::Duration;
+
+use nomadd_driver::docker::Notice;
+use nomadd_supervisor::{ExitStatus, Handle, SignalError, Trouble};
+
+use crate::allocation::task::Exit;
+
+/// How long a process may take to end once it was killed.
+const KILL_GRACE: Duration = Duration::from_secs(15);
+
+/// Ends a process; tells people when it is still there after its time.
+pub async fn stop(handle: &Handle, signal: i32, timeout: Duration, emit: impl Fn(Notice)) {
+    let left = request_stop(handle, signal, timeout).await;
+    if tokio::time::timeout(left + KILL_GRACE, handle.wait()).await.is_err() {
+        // An executor that hangs keeps no time.
+        drop(handle.kill().await);
+        let process = handle.pid().map_or_else(|| "its process".to_owned(), |pid| format!("process {pid}"));
+        let message = format!(
+            "Its time to end is over, and it is not gone: {process} or the executor beside it hangs in the kernel, as \
+             while a disk does not answer; it ends when that is back, or with a reboot of the host"
+        );
+        emit(Notice { message, image: String::new() });
+    }
+}
+
+/// Tells a process to end; tries again when that fails. An executor that does not answer waits for the disk of the log files,
+/// for nobody knows how long: its task is killed once it has had its time. Returns how much of that is left.
+async fn request_stop(handle: &Handle, signal: i32, timeout: Duration) -> Duration {
+    const TRIES: u32 = 5;
+    for attempt in 0..TRIES {
+        match handle.stop(signal, timeout).await {
+            Ok(()) => return timeout,
+            Err(SignalError::Ended) => return Duration::ZERO,
+            Err(error @ SignalError::NoAnswer) => {
+                tracing::warn!(%error, "a task is ended without its executor; it is killed after its kill_timeout");
+                if tokio::time::timeout(timeout, handle.wait()).await.is_ok() {
+                    return Duration::ZERO;
+                }
+                break;
+            }
+            Err(error) => {
+                tracing::warn!(%error, attempt, "cannot stop a task; trying again");
+                let pause = Duration::from_secs(5 * 4_u64.pow(attempt)).min(Duration::from_secs(120));
+                tokio::time::sleep(pause).await;
+            }
+        }
+    }
+    match handle.kill().await {
+        // Without an answer it is killed all the same; its end is told when the disk is back.
+        Ok(()) | Err(SignalError::Ended | SignalError::NoAnswer) => {}
+        Err(error) => tracing::error!(%error, "cannot kill a task"),
+    }
+    Duration::ZERO
+}
+
+/// Waits for a process to end; tells meanwhile what is wrong with it.
+pub async fn wait_exit(handle: &Handle, emit: impl Fn(Notice)) -> Exit {
+    let mut told = handle.trouble();
+    let mut before = Trouble::default();
+    loop {
+        tokio::select! {
+            status = handle.wait() => return exit(status),
+            Ok(()) = told.changed() => {
+                let trouble = *told.borrow_and_update();
+                let hangs = (trouble.remains && !before.remains).then(|| {
+                    "Its main process has ended, and others of it hang in the kernel, as while a disk does not answer; the task \
+                     has ended when they have, which a reboot of the host brings about"
+                        .to_owned()
+                });
+                let lost = trouble.log_loss;
+                let lost = (lost != before.log_loss).then(|| {
+                    format!(
+                        "{lost} of output could not be written to the log files so far: the disk is full, or their folder gone"
+                    )
+                });
+                let crowded = (trouble.is_crowded && !before.is_crowded).then(|| {
+                    "It has as many processes and threads as it may, and cannot start more: see pids_limit in its config block"
+                        .to_owned()
+                });
+                before = trouble;
+                hangs.into_iter().chain(crowded).chain(lost).for_each(|message| emit(Notice { message, image: String::new() }));
+            }
+        }
+    }
+}
+
+/// How a task ended, as its machine and people are told it.
+pub fn exit(status: ExitStatus) -> Exit {
+    let ExitStatus { exit_code, signal, oom_killed, finished_at, timed_out, error, log_loss, .. } = status;
+    let late = timed_out.then(|| "killed: it did not end within its kill_timeout".to_owned());
+    let lost = (log_loss.bytes > 0).then(|| format!("{log_loss} of output could not be written to the log files"));
+    let message = late.into_iter().chain(error).chain(lost).collect::<Vec<_>>().join("; ");
+    Exit { code: exit_code, signal, out_of_memory: oom_killed, message, at: finished_at }
+}
+
+#[cfg(test)]
+mod tests {
+    use async_trait::async_trait;
+    use nomadd_model::Time;
+    use nomadd_supervisor::{ExecError, ExecRequest, ExecSession, Process, StatsError, Usage};
+    use tokio::sync::watch;
+
+    use super::*;
+
+    /// A task that ends only when it is killed, and what its executor answers to a stop.
+    struct Hung(watch::Sender<Option<ExitStatus>>, Result<(), SignalError>);
+
+    #[async_trait]
+    impl Process for Hung {
+        fn exit(&self) -> watch::Receiver<Option<ExitStatus>> {
+            self.0.subscribe()
+        }
+        async fn signal(&self, _: i32) -> Result<(), SignalError> {
+            Err(SignalError::NoAnswer)
+        }
+        async fn stop(&self, _: i32, _: Duration) -> Result<(), SignalError> {
+            self.1.clone()
+        }
+        async fn kill(&self) -> Result<(), SignalError> {
+            self.0.send_replace(Some(ExitStatus::default()));
+            Err(SignalError::NoAnswer)
+        }
+        async fn stats(&self) -> Result<Usage, StatsError> {
+            Err(StatsError::Ended)
+        }
+        async fn exec(&self, _: ExecRequest) -> Result<ExecSession, ExecError> {
+            Err(ExecError::Ended)
+        }
+        fn started_at(&self) -> Time {
+            Time(0)
+        }
+        fn pid(&self) -> Option<i32> {
+            Some(7)
+        }
+        fn trouble(&self) -> watch::Receiver<Trouble> {
+            watch::channel(Trouble::default()).1
+        }
+        async fn destroy(&self) {}
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_task_whose_executor_hangs_is_killed_once_it_has_had_its_time() {
+        let (exit, ended) = watch::channel(None);
+        let (begun, timeout) = (tokio::time::Instant::now(), Duration::from_secs(5));
+        let hung = Handle::new(Hung(exit, Err(SignalError::NoAnswer)));
+        stop(&hung, 15, timeout, |notice| panic!("{notice:?}")).await;
+        assert!(ended.borrow().is_some());
+        assert!((timeout..timeout * 2).contains(&begun.elapsed()), "{:?}", begun.elapsed());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_process_that_is_not_gone_after_its_time_is_killed_and_people_are_told() {
+        let said = std::cell::RefCell::new(String::new());
+        // Its executor hangs since it was told to end it.
+        let (exit, ended) = watch::channel(None);
+        let hung = Handle::new(Hung(exit, Ok(())));
+        let (begun, timeout) = (tokio::time::Instant::now(), Duration::from_secs(100));
+        stop(&hung, 15, timeout, |notice| *said.borrow_mut() = notice.message).await;
+        assert!(said.borrow().contains("not gone: process 7 "), "{}", said.borrow());
+        assert!(begun.elapsed() > timeout && ended.borrow().is_some());
+    }
+}

@@ -1,0 +1,38 @@
+//! The source of the node's catalog cache: one `NodeWatch` subscription per key on the connection to servers.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use futures_util::{StreamExt as _, stream};
+use nomadd_discovery::{Cache, Source, SourceError, Updates};
+use nomadd_model::{DataKey, DataValue};
+use nomadd_rpc::{Method, NodeWatchRequest};
+use nomadd_runtime::Runtime;
+
+use crate::node::NodeHandle;
+
+/// How long servers may take to accept a subscription.
+const SUBSCRIBE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
+
+struct NodeWatch(NodeHandle);
+
+/// A cache that subscribes in the name of the node.
+pub fn cache(node: NodeHandle, runtime: Runtime) -> Cache {
+    Cache::new(Arc::new(NodeWatch(node)), runtime)
+}
+
+#[async_trait]
+impl Source for NodeWatch {
+    async fn subscribe(&self, key: &DataKey) -> Result<Updates, SourceError> {
+        let identity = self.0.identity;
+        let request = NodeWatchRequest { node_id: identity.id, secret: identity.secret, key: key.clone() };
+        let request = nomadd_rpc::encode(&request).map_err(SourceError::new)?;
+        let opened = tokio::time::timeout(SUBSCRIBE_TIMEOUT, self.0.connection.subscribe(Method::NodeWatch, request));
+        let subscription = opened.await.map_err(SourceError::new)?.map_err(SourceError::new)?;
+        let values = stream::unfold(subscription, |mut subscription| async move {
+            let value = subscription.next::<DataValue>().await?;
+            Some((value.map_err(SourceError::new), subscription))
+        });
+        Ok(values.boxed())
+    }
+}

@@ -1,0 +1,83 @@
+//! The loop of one check: probes its target, records the result, and restarts the task when `check_restart` says so.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use nomadd_model::CheckState;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::checks::connect::{self, ProbeError};
+use crate::checks::spec::{CheckResult, CheckSpec, Probe};
+use crate::checks::tracker::{RestartWatch, Streak};
+use crate::checks::{grpc, http};
+use crate::error_chain::chain;
+use crate::hooks::handle::{AllocHandle, RestartKind, TaskHandle};
+use crate::services::spec::Owner;
+
+/// The longest wait for the first run, so that a long interval does not hold up a deployment.
+const MAX_FIRST_DELAY: Duration = Duration::from_secs(5);
+
+/// Runs a check until the future is dropped.
+pub async fn run(alloc: AllocHandle, owner: Owner, spec: Arc<CheckSpec>) {
+    let (registered, mut streak) = (Instant::now(), Streak::default());
+    let mut watch = spec.restart.map(|rule| RestartWatch::new(rule, spec.interval));
+    // The jitter keeps the checks of a restored node from all running at the same moment.
+    let half = (spec.interval / 2).min(MAX_FIRST_DELAY);
+    sleep(half / 2 + alloc.runtime().seeds.jitter(half / 2)).await;
+    loop {
+        // The futures are boxed so that a check holds no buffers between its runs.
+        let result = Box::pin(probe(&alloc, &spec)).await;
+        let (changed, state, may_restart) = {
+            let (state, mut services) = (streak.observe(result.state, spec.thresholds), alloc.services());
+            let changed = services.record(&spec.id, state, result, alloc.runtime().clock.now());
+            (changed, services.state(&spec.id), services.may_restart(&spec.id))
+        };
+        if changed {
+            alloc.services_changed();
+        }
+        if may_restart && watch.as_mut().is_some_and(|watch| watch.observe(state, registered.elapsed())) {
+            let reason = format!("healthcheck: check {:?} unhealthy", spec.name);
+            match &owner {
+                Some(task) => alloc.task(task).restart(reason, RestartKind::Failure).await,
+                None => alloc.restart(reason, RestartKind::Failure).await,
+            }
+        }
+        sleep(spec.interval).await;
+    }
+}
+
+async fn probe(alloc: &AllocHandle, spec: &CheckSpec) -> CheckResult {
+    let probe = async {
+        match &spec.probe {
+            Probe::Tcp(endpoint) => {
+                connect::tcp(endpoint).await.map(|_| CheckResult::new(CheckState::Passing, "nomad: tcp ok"))
+            }
+            Probe::Http(request) => http::probe(request, spec.provider).boxed().await,
+            Probe::Grpc { endpoint, tls, service } => grpc::probe(endpoint, tls.as_ref(), service).boxed().await,
+            Probe::Script { task, argv } => Ok(script(&alloc.task(task), argv, spec.timeout).await),
+        }
+    };
+    let result = timeout(spec.timeout, probe).await.unwrap_or(Err(ProbeError::Timeout(spec.timeout)));
+    result.unwrap_or_else(|error| failure(&error))
+}
+
+async fn script(task: &TaskHandle, argv: &[String], timeout: Duration) -> CheckResult {
+    let environment = task.environment();
+    let argv = argv.iter().map(|word| environment.interpolate(word)).collect();
+    match task.exec(argv, timeout).boxed().await {
+        Ok(script) => {
+            let state = match script.exit_code {
+                0 => CheckState::Passing,
+                1 => CheckState::Warning,
+                _ => CheckState::Critical,
+            };
+            CheckResult::new(state, &script.output)
+        }
+        Err(error) => failure(&error),
+    }
+}
+
+fn failure(error: &dyn std::error::Error) -> CheckResult {
+    CheckResult::new(CheckState::Critical, &format!("nomad: {}", chain(error)))
+}

@@ -1,0 +1,15 @@
+//! Hooks: the steps around the life of a task (`task`) and of an allocation (`alloc`).
+//!
+//! A hook is one file and one line in the ordered list of its kind. It acts through a handle (`handle`), and is built only for
+//! the jobs that use it. A hook is cancelled by dropping its future, so it must leave nothing half done that its next call cannot
+//! finish. Work that outlives a call belongs in a [`Background`], which ends when it is dropped.
+
+pub mod alloc;
+pub mod handle;
+pub mod task;
+
+pub use alloc::{AllocEnd, AllocHook, AllocOrigin};
+pub use handle::{AllocHandle, Background, MountedVolume, RestartKind, ScriptError, ScriptOutput, TaskHandle};
+pub use task::{TaskHook, TaskOrigin, TaskStart};
+
+pub use crate::allocation::task::StartFailure;

@@ -1,0 +1,55 @@
+//! Registers the services of a group and runs their checks, from before the first task until the allocation begins to stop.
+
+use async_trait::async_trait;
+
+use crate::hooks::alloc::SetupError;
+use crate::hooks::{AllocEnd, AllocHandle, AllocHook, AllocOrigin};
+use crate::services::registration::Registration;
+use crate::services::registry::Continuity;
+
+struct GroupServicesHook {
+    registration: Registration,
+    /// Whether `prerun` has succeeded and the allocation is not stopping.
+    is_active: bool,
+}
+
+/// Every group has this hook, because an in-place update may add its first service.
+pub(super) fn hook() -> Box<dyn AllocHook> {
+    Box::new(GroupServicesHook { registration: Registration::new(None), is_active: false })
+}
+
+#[async_trait]
+impl AllocHook for GroupServicesHook {
+    fn name(&self) -> &'static str {
+        "group_services"
+    }
+
+    fn is_cancellable(&self) -> bool {
+        false
+    }
+
+    async fn prerun(&mut self, alloc: &AllocHandle, origin: AllocOrigin) -> Result<(), SetupError> {
+        if origin == AllocOrigin::Fresh {
+            self.registration.validate(alloc)?;
+        }
+        let continuity = if origin == AllocOrigin::Restored { Continuity::Adopted } else { Continuity::Started };
+        self.registration.register(alloc, continuity);
+        self.is_active = true;
+        Ok(())
+    }
+
+    async fn update(&mut self, alloc: &AllocHandle) {
+        if self.is_active {
+            self.registration.register(alloc, Continuity::Started);
+        }
+    }
+
+    async fn pre_kill(&mut self, alloc: &AllocHandle) {
+        self.is_active = false;
+        self.registration.deregister(alloc);
+    }
+
+    async fn postrun(&mut self, alloc: &AllocHandle, _: AllocEnd) {
+        self.pre_kill(alloc).await;
+    }
+}

@@ -1,0 +1,46 @@
+//! Sets up the network that the tasks of an allocation share, and takes down all networks of the allocation.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+
+use crate::allocation::network;
+use crate::allocation::shared::group_of;
+use crate::context::Context;
+use crate::hooks::alloc::SetupError;
+use crate::hooks::{AllocEnd, AllocHandle, AllocHook, AllocOrigin};
+
+struct NetworkHook(Arc<Context>);
+
+pub(super) fn hook(context: &Arc<Context>) -> Box<dyn AllocHook> {
+    Box::new(NetworkHook(Arc::clone(context)))
+}
+
+#[async_trait]
+impl AllocHook for NetworkHook {
+    fn name(&self) -> &'static str {
+        "network"
+    }
+
+    /// A CNI plugin that is interrupted leaves rules behind. Each call of one has a timeout instead.
+    fn is_cancellable(&self) -> bool {
+        false
+    }
+
+    async fn prerun(&mut self, alloc: &AllocHandle, _: AllocOrigin) -> Result<(), SetupError> {
+        let assigned = alloc.assigned();
+        let group = group_of(&assigned).map(|(_, group)| group).filter(|group| network::network_of(group).is_some());
+        let Some(first) = group.and_then(|group| group.tasks.first()) else { return Ok(()) };
+        // References to a task in the network block mean the first one.
+        let environment = alloc.task(&first.name).base_environment();
+        Ok(network::set_up(&self.0, &assigned, &environment).await?)
+    }
+
+    async fn postrun(&mut self, alloc: &AllocHandle, _: AllocEnd) {
+        self.destroy(alloc).await;
+    }
+
+    async fn destroy(&mut self, alloc: &AllocHandle) {
+        network::take_down(&self.0, &alloc.id().to_string()).await;
+    }
+}

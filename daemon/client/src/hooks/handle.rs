@@ -1,0 +1,356 @@
+//! The handles through which hooks see and act on their allocation and task.
+
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::path::PathBuf;
+use std::sync::{Arc, MutexGuard};
+use std::time::Duration;
+
+use nomadd_driver::docker::Notice;
+use nomadd_model::{AllocationId, Node, Task, TaskEvent, TaskEventKind, Text, detail};
+use nomadd_network::Attachment;
+use nomadd_rpc::AssignedAllocation;
+use nomadd_runtime::{Pool, Runtime, TaskKind};
+use nomadd_supervisor::exec::{ExecSession, Output};
+use nomadd_supervisor::{ExecError, Handle};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use tokio::io::AsyncReadExt as _;
+use tokio::sync::oneshot;
+use tokio::task::AbortHandle;
+
+pub use crate::allocation::shared::MountedVolume;
+use crate::allocation::shared::{Message, RequestError, Shared};
+use crate::allocation::task::RestartWish;
+use crate::allocation::{network, task_env};
+use crate::context::Context;
+use crate::directory::{AllocationDirectory, TaskDirectory};
+use crate::environment::{Environment, port_map};
+use crate::services::address::{Addresses, NamespaceAddresses};
+use crate::services::registry::Registry;
+use crate::services::spec::Owner;
+use crate::store::{HookKey, StoreError};
+
+/// How many bytes of each output stream of a script are kept.
+const MAX_SCRIPT_OUTPUT: u64 = 4096;
+/// How long the output of a script is read after its exit. A child that it left behind may hold the pipes open.
+const OUTPUT_GRACE: Duration = Duration::from_millis(100);
+
+/// Background work of a hook. Dropping it cancels the work.
+#[derive(Debug)]
+#[must_use = "the work is cancelled when this is dropped"]
+pub struct Background(AbortHandle);
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+/// Whether a restart counts against the task's restart policy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RestartKind {
+    /// It does not count and has no delay, as after a template change.
+    Planned,
+    /// It counts, as after a failed check.
+    Failure,
+}
+
+impl From<RestartKind> for RestartWish {
+    fn from(kind: RestartKind) -> Self {
+        match kind {
+            RestartKind::Planned => Self::Requested,
+            RestartKind::Failure => Self::Failure,
+        }
+    }
+}
+
+/// The result of a script that ran inside a task.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ScriptOutput {
+    /// The exit code, or 128 plus the signal that killed it.
+    pub exit_code: i32,
+    /// The start of its standard output, followed by the start of its standard error.
+    pub output: String,
+}
+
+/// Why a script has no result.
+#[derive(Debug, thiserror::Error)]
+pub enum ScriptError {
+    /// The task has no process.
+    #[error("the task is not running")]
+    NotRunning,
+    /// The command could not be started.
+    #[error(transparent)]
+    Start(#[from] ExecError),
+    /// The command was killed at its timeout.
+    #[error("the script did not exit within {0:?}")]
+    Timeout(Duration),
+}
+
+/// An allocation as one hook sees it. Clones are cheap.
+#[derive(Clone, Debug)]
+pub struct AllocHandle {
+    context: Arc<Context>,
+    shared: Arc<Shared>,
+    hook: &'static str,
+}
+
+impl AllocHandle {
+    pub(crate) fn new(context: &Arc<Context>, shared: &Arc<Shared>, hook: &'static str) -> Self {
+        Self { context: Arc::clone(context), shared: Arc::clone(shared), hook }
+    }
+
+    /// The allocation's ID.
+    pub fn id(&self) -> AllocationId {
+        self.shared.id
+    }
+    /// The allocation and its job as servers last sent them. `allocation::shared::group_of` finds the group.
+    pub fn assigned(&self) -> Arc<AssignedAllocation> {
+        self.shared.assigned()
+    }
+    /// The allocation's directories on the host.
+    pub fn directory(&self) -> &AllocationDirectory {
+        &self.shared.directory
+    }
+    /// The node as it is now.
+    pub fn node(&self) -> Arc<Node> {
+        self.context.node()
+    }
+    /// The clock and the source of jitter.
+    pub fn runtime(&self) -> &Runtime {
+        &self.context.runtime
+    }
+    /// Threads for blocking file work.
+    pub fn pool(&self) -> &Pool {
+        &self.context.pool
+    }
+    /// The environment of the group, which has nothing of any task.
+    pub fn environment(&self) -> Environment {
+        task_env::of_group(&self.context, &self.shared.directory, &self.assigned()).unwrap_or_default()
+    }
+    /// Whether any task of the allocation has a process now.
+    pub fn has_running_tasks(&self) -> bool {
+        !self.shared.lock().running.is_empty()
+    }
+    /// The handle on one of the allocation's tasks.
+    pub fn task(&self, name: &str) -> TaskHandle {
+        TaskHandle { alloc: self.clone(), name: name.into() }
+    }
+
+    /// Runs work until the result is dropped or the agent exits.
+    pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) -> Background {
+        Background(self.context.runtime.tasks.spawn(TaskKind::Background, work).abort_handle())
+    }
+
+    /// Records an event with a message on every task that is not dead.
+    pub async fn emit(&self, kind: TaskEventKind, message: impl Into<String>) {
+        self.send(Message::Event(None, self.event(kind, message.into()))).await;
+    }
+    /// Reports what the allocation is waiting for. Call it when the reason changes, not at each retry.
+    pub async fn waiting_for(&self, message: impl Into<String>) {
+        self.emit(TaskEventKind::Setup, message).await;
+    }
+    /// Restarts all running tasks.
+    pub async fn restart(&self, reason: impl Into<String>, kind: RestartKind) {
+        self.send(Message::HookRestart(None, reason.into(), kind.into())).await;
+    }
+
+    /// Makes a volume of the group available to the tasks' `volume_mount` blocks, by its name in the job.
+    pub fn set_volume(&self, name: &str, volume: MountedVolume) {
+        self.shared.hook_data().volumes.insert(name.to_owned(), volume);
+    }
+    /// A volume that a hook has made available.
+    pub fn volume(&self, name: &str) -> Option<MountedVolume> {
+        self.shared.hook_data().volumes.get(name).cloned()
+    }
+
+    /// What this hook last saved for the allocation, also under an earlier agent.
+    pub async fn load_state<T: DeserializeOwned + Send + 'static>(&self) -> Result<Option<T>, StoreError> {
+        self.load(None).await
+    }
+    /// Saves this hook's state, which must hold no secrets. It survives a crash of the agent, but not always a power loss.
+    pub async fn save_state<T: Serialize + Send + 'static>(&self, state: T) -> Result<(), StoreError> {
+        self.save(None, state).await
+    }
+
+    /// Records an event on a task, or on all, without waiting. It is dropped if the runner is too busy to take it.
+    pub(crate) fn try_emit(&self, task: Owner, kind: TaskEventKind, message: String) {
+        drop(self.shared.runner.try_send(Message::Event(task, self.event(kind, message))));
+    }
+    /// The allocation's services and checks, locked.
+    pub(crate) fn services(&self) -> MutexGuard<'_, Registry> {
+        self.shared.services()
+    }
+    /// Wakes the runner to report the services. A runner whose inbox is full is about to do so anyway.
+    pub(crate) fn services_changed(&self) {
+        drop(self.shared.runner.try_send(Message::ServicesChanged));
+    }
+    /// The addresses and ports of a task, or of the group.
+    pub(crate) fn addresses(&self, owner: &Owner) -> Addresses {
+        let assigned = self.assigned();
+        let of = |attached: Option<Arc<Attachment>>| {
+            let own = attached.filter(|attached| attached.namespace.is_some())?;
+            Some(NamespaceAddresses { v4: own.address.clone(), v6: own.address6.clone() })
+        };
+        Addresses {
+            resources: network::present(&self.context, &assigned),
+            task: owner.clone(),
+            alloc: of(network::current(&self.context, &assigned)),
+            container: of(owner
+                .as_ref()
+                .and_then(|task| network::current_of_container(&self.context, &assigned, task))),
+            port_map: owner.as_ref().map(|task| port_map(&self.task(task).driver_config())).unwrap_or_default(),
+        }
+    }
+
+    async fn load<T: DeserializeOwned + Send + 'static>(&self, task: Option<Text>) -> Result<Option<T>, StoreError> {
+        let (store, key) = (self.context.store.clone(), HookKey { allocation: self.id(), task, hook: self.hook });
+        self.context.pool.run(move || store.hook_state(&key)).await.unwrap_or(Err(StoreError::ShuttingDown))
+    }
+
+    async fn save<T: Serialize + Send + 'static>(&self, task: Option<Text>, state: T) -> Result<(), StoreError> {
+        let (store, key) = (self.context.store.clone(), HookKey { allocation: self.id(), task, hook: self.hook });
+        self.context.pool.run(move || store.put_hook_state(&key, &state)).await.unwrap_or(Err(StoreError::ShuttingDown))
+    }
+
+    fn event(&self, kind: TaskEventKind, message: String) -> TaskEvent {
+        TaskEvent::new(kind, self.context.runtime.clock.now()).with(detail::MESSAGE, message)
+    }
+
+    async fn send(&self, message: Message) {
+        // The runner is gone only when the allocation is terminal, and then there is nothing left to act on.
+        drop(self.shared.runner.send(message).await);
+    }
+}
+
+/// A task as one hook sees it. Clones are cheap.
+#[derive(Clone, Debug)]
+pub struct TaskHandle {
+    alloc: AllocHandle,
+    name: Text,
+}
+
+impl TaskHandle {
+    /// The task's allocation.
+    pub fn alloc(&self) -> &AllocHandle {
+        &self.alloc
+    }
+    /// The task's name.
+    pub fn name(&self) -> &Text {
+        &self.name
+    }
+    /// A copy of the task's definition in the current version of the job.
+    pub fn definition(&self) -> Task {
+        self.alloc.shared.lock().task(&self.name).cloned().unwrap_or_default()
+    }
+    /// The task's directories on the host.
+    pub fn directory(&self) -> TaskDirectory {
+        self.alloc.directory().task(&self.name)
+    }
+    /// Whether the task has a process now.
+    pub fn is_running(&self) -> bool {
+        self.process().is_some()
+    }
+    /// The task's `user`, interpolated.
+    pub fn user(&self) -> Option<String> {
+        task_env::user(&self.alloc.context, &self.alloc.shared, &self.name)
+    }
+    /// The task's environment, including what hooks have set. Its paths are those that the task sees.
+    pub fn environment(&self) -> Environment {
+        task_env::of_task(&self.alloc.context, &self.alloc.shared, &self.name).unwrap_or_default()
+    }
+    /// The task's environment without what hooks have set.
+    pub fn base_environment(&self) -> Environment {
+        task_env::without_hooks(&self.alloc.context, &self.alloc.shared, &self.name).unwrap_or_default()
+    }
+    /// Replaces the variables that this hook adds. They override the task's `env`, and reach the next start, the interpolation of
+    /// the driver's configuration, scripts and `alloc exec`. They are not persisted: set them again after an adoption.
+    pub fn set_environment(&self, variables: BTreeMap<String, String>) {
+        let mut data = self.alloc.shared.hook_data();
+        data.environment.entry(self.name.clone()).or_default().insert(self.alloc.hook, variables);
+    }
+    /// The task's `config` block, interpolated.
+    pub fn driver_config(&self) -> Value {
+        self.environment().interpolate_value(&Value::Object(self.definition().config))
+    }
+    /// The host paths that the containers of the allocation bind. A file among them must be rewritten in place, because a
+    /// container keeps the old file after a rename.
+    pub fn bind_sources(&self) -> Vec<PathBuf> {
+        task_env::bind_sources(&self.alloc.context, &self.alloc.shared)
+    }
+
+    /// Records an event with a message.
+    pub async fn emit(&self, kind: TaskEventKind, message: impl Into<String>) {
+        self.emit_event(self.alloc.event(kind, message.into())).await;
+    }
+    /// Records an event.
+    pub async fn emit_event(&self, event: TaskEvent) {
+        self.alloc.send(Message::Event(Some(self.name.clone()), event)).await;
+    }
+    /// Records a message of the task's driver. It is dropped if the runner is too busy to take it.
+    pub fn emit_driver_message(&self, notice: Notice) {
+        drop(self.alloc.shared.runner.try_send(Message::Told(self.name.clone(), notice)));
+    }
+    /// Restarts the task if it is running. Returns without waiting for the restart.
+    pub async fn restart(&self, reason: impl Into<String>, kind: RestartKind) {
+        self.alloc.send(Message::HookRestart(Some(self.name.clone()), reason.into(), kind.into())).await;
+    }
+    /// Stops the task for good and marks it as failed.
+    pub async fn kill(&self, reason: impl Into<String>) {
+        self.alloc.send(Message::HookKill(self.name.clone(), reason.into())).await;
+    }
+    /// Sends a signal, such as `SIGHUP`, to the task's process and records a `Signaling` event.
+    pub async fn signal(&self, signal: &str) -> Result<(), RequestError> {
+        let (reply, result) = oneshot::channel();
+        self.alloc.send(Message::Signal(Some(self.name.clone()), signal.to_owned(), reply)).await;
+        result.await.unwrap_or(Err(RequestError::NotRunning))
+    }
+
+    /// Runs a command inside the task, with its environment and user. The command is killed at the timeout or on cancellation.
+    pub async fn exec(&self, argv: Vec<String>, timeout: Duration) -> Result<ScriptOutput, ScriptError> {
+        let process = self.process().ok_or(ScriptError::NotRunning)?;
+        let request = task_env::exec_request(&self.alloc.context, &self.alloc.shared, &self.name, argv);
+        let request = request.ok_or(ScriptError::NotRunning)?;
+        let run = async { Ok(collect(process.exec(request).await?).await) };
+        tokio::time::timeout(timeout, run).await.unwrap_or(Err(ScriptError::Timeout(timeout)))
+    }
+
+    /// What this hook last saved for the task, also under an earlier agent.
+    pub async fn load_state<T: DeserializeOwned + Send + 'static>(&self) -> Result<Option<T>, StoreError> {
+        self.alloc.load(Some(self.name.clone())).await
+    }
+    /// Saves this hook's state, which must hold no secrets. It survives a crash of the agent, but not always a power loss.
+    pub async fn save_state<T: Serialize + Send + 'static>(&self, state: T) -> Result<(), StoreError> {
+        self.alloc.save(Some(self.name.clone()), state).await
+    }
+
+    fn process(&self) -> Option<Handle> {
+        self.alloc.shared.lock().running.get(&self.name).map(|running| running.handle.clone())
+    }
+}
+
+/// Waits for a command to exit, and keeps the start of what it writes.
+async fn collect(session: ExecSession) -> ScriptOutput {
+    let ExecSession { stdin, stdout, stderr, control } = session;
+    drop(stdin);
+    let (mut output, mut errors) = (Vec::new(), Vec::new());
+    let read = async { tokio::join!(read_start(stdout, &mut output), read_start(stderr, &mut errors)) };
+    let exited = async {
+        control.wait().await;
+        tokio::time::sleep(OUTPUT_GRACE).await;
+    };
+    tokio::select! {
+        _ = read => {}
+        () = exited => {}
+    }
+    output.append(&mut errors);
+    ScriptOutput { exit_code: control.wait().await.exit_code, output: String::from_utf8_lossy(&output).into_owned() }
+}
+
+/// Keeps the start of a stream and discards the rest, so that the writer never blocks. A read error ends the stream.
+async fn read_start(mut stream: Output, start: &mut Vec<u8>) {
+    drop((&mut stream).take(MAX_SCRIPT_OUTPUT).read_to_end(start).await);
+    drop(tokio::io::copy(&mut stream, &mut tokio::io::sink()).await);
+}

@@ -1,0 +1,96 @@
+//! The hooks of a task: their trait and their order.
+
+mod csi_plugin;
+mod image;
+mod network;
+mod ports;
+mod services;
+mod task_dir;
+mod template;
+mod validate;
+mod volumes;
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use nomadd_driver::{ImageDigest, TaskNetwork, TaskVolume};
+use nomadd_model::Task;
+
+use crate::allocation::task::StartFailure;
+use crate::context::Context;
+use crate::hooks::handle::TaskHandle;
+
+/// Why `prestart` is called.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TaskOrigin {
+    /// A process is about to be started, for the first time or again.
+    Start,
+    /// The process was started by an earlier agent and is running. The hook only restores its own state: it must not wait for
+    /// anything, and its error is reported without harm to the task.
+    Adopted,
+}
+
+/// What the `prestart` hooks contribute to one start of a task.
+#[derive(Debug)]
+pub struct TaskStart {
+    /// Whether a process is started or adopted.
+    pub origin: TaskOrigin,
+    /// What the driver mounts into the task.
+    pub mounts: Vec<TaskVolume>,
+    /// The network that the task joins.
+    pub network: TaskNetwork,
+    /// The image of a container.
+    pub image: Option<ImageDigest>,
+    /// Messages about what the host cannot provide or enforce.
+    pub notes: Vec<String>,
+}
+
+impl TaskStart {
+    /// A start to which no hook has contributed yet.
+    pub fn new(origin: TaskOrigin) -> Self {
+        Self { origin, mounts: Vec::new(), network: TaskNetwork::default(), image: None, notes: Vec::new() }
+    }
+}
+
+/// A step in the life of a task. The calls of one task never overlap, and a hook lives across the task's restarts.
+///
+/// Only `prestart` may wait for long. When the agent exits, hooks are dropped without a call and the task keeps running.
+#[async_trait]
+pub trait TaskHook: Send {
+    /// Names the hook in logs and keys its state and environment, so it must not change between releases.
+    fn name(&self) -> &'static str;
+    /// Whether `prestart` may be cancelled. A hook that returns false must bound its own time.
+    fn is_cancellable(&self) -> bool {
+        true
+    }
+    /// Runs before each start and once after an adoption. It is cancelled when the task is stopped.
+    async fn prestart(&mut self, _task: &TaskHandle, _start: &mut TaskStart) -> Result<(), StartFailure> {
+        Ok(())
+    }
+    /// Runs when the process is running, after each start and after an adoption.
+    async fn poststart(&mut self, _task: &TaskHandle) {}
+    /// Runs when the job was updated in place or the allocation was promoted.
+    async fn update(&mut self, _task: &TaskHandle) {}
+    /// Runs before the process is signalled to exit, whatever the reason, and before its `shutdown_delay`.
+    async fn pre_kill(&mut self, _task: &TaskHandle) {}
+    /// Runs after each exit of the process.
+    async fn exited(&mut self, _task: &TaskHandle) {}
+    /// Runs when the task is dead, also if `prestart` failed or was not reached. The hook is dropped afterwards.
+    async fn stop(&mut self, _task: &TaskHandle) {}
+}
+
+/// The hooks that a task uses, in the order of their `prestart`.
+pub(crate) fn build(context: &Arc<Context>, task: &Task) -> Vec<Box<dyn TaskHook>> {
+    let hooks = [
+        Some(task_dir::hook(context)),
+        Some(ports::hook(context)),
+        Some(validate::hook(context)),
+        volumes::hook(task, &context.storage),
+        csi_plugin::hook(task, &context.storage),
+        template::hook(task, &context.catalog, &context.config.template),
+        Some(network::hook(context)),
+        Some(services::hook(task)),
+        image::hook(context, task),
+    ];
+    hooks.into_iter().flatten().collect()
+}

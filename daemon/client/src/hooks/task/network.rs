@@ -1,0 +1,56 @@
+//! Chooses the network of a task: the allocation's, the host's, or one that a container gets for itself.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use nomadd_driver::registry::Support;
+
+use crate::allocation::network;
+use crate::context::Context;
+use crate::hooks::{StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart};
+
+const RESOLV_CONF: &str = "/etc/resolv.conf";
+
+struct NetworkHook(Arc<Context>);
+
+pub(super) fn hook(context: &Arc<Context>) -> Box<dyn TaskHook> {
+    Box::new(NetworkHook(Arc::clone(context)))
+}
+
+#[async_trait]
+impl TaskHook for NetworkHook {
+    fn name(&self) -> &'static str {
+        "network"
+    }
+
+    fn is_cancellable(&self) -> bool {
+        false
+    }
+
+    async fn prestart(&mut self, task: &TaskHandle, start: &mut TaskStart) -> Result<(), StartFailure> {
+        if start.origin == TaskOrigin::Adopted {
+            return Ok(());
+        }
+        let (context, assigned, definition) = (&self.0, task.alloc().assigned(), task.definition());
+        let mut attached = network::current(context, &assigned);
+        if nomadd_driver::docker::NAMES.contains(&definition.driver.as_str()) {
+            let dns = attached.as_ref().and_then(|attached| attached.dns.clone());
+            let own = network::of_container(context, &assigned, &definition, &task.driver_config(), dns).await;
+            attached = own.map_err(StartFailure::recoverable)?.or(attached);
+        }
+        start.network = attached.as_deref().map(network::of_task).unwrap_or_default();
+        // An isolated task in the host's network resolves through the agent, unless the job has its own DNS settings.
+        let is_isolated =
+            context.drivers.capabilities(&definition.driver).is_some_and(|own| own.host_paths == Support::No);
+        let has_resolver = start.network.files.iter().any(|(_, inside)| inside == Path::new(RESOLV_CONF));
+        if is_isolated
+            && !has_resolver
+            && start.network.namespace.is_none()
+            && let Some(path) = context.networks.host_resolv_conf().await
+        {
+            start.network.files.push((path, RESOLV_CONF.into()));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,52 @@
+//! Checks that no other program holds the ports of a task in the host's network.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use nomadd_network::ports::Protocol;
+
+use crate::allocation::network;
+use crate::allocation::shared::group_of;
+use crate::context::Context;
+use crate::environment::has_own_network;
+use crate::hooks::{StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart};
+
+struct PortsHook(Arc<Context>);
+
+pub(super) fn hook(context: &Arc<Context>) -> Box<dyn TaskHook> {
+    Box::new(PortsHook(Arc::clone(context)))
+}
+
+#[async_trait]
+impl TaskHook for PortsHook {
+    fn name(&self) -> &'static str {
+        "ports"
+    }
+
+    fn is_cancellable(&self) -> bool {
+        false
+    }
+
+    async fn prestart(&mut self, task: &TaskHandle, start: &mut TaskStart) -> Result<(), StartFailure> {
+        if start.origin == TaskOrigin::Adopted {
+            return Ok(());
+        }
+        let (context, assigned) = (&self.0, task.alloc().assigned());
+        if network::current(context, &assigned).is_some_and(|attached| attached.namespace.is_some()) {
+            return Ok(());
+        }
+        if group_of(&assigned).is_some_and(|(_, group)| has_own_network(group)) {
+            return Err(StartFailure::recoverable("the network of the allocation is not set up"));
+        }
+        let (held, node, id) = (network::present(context, &assigned), context.node(), task.alloc().id().to_string());
+        network::release_agent_ports(context, &held).await;
+        let probe = move || (network::taken(&held, &id, &node, &[Protocol::Tcp]), network::held_for_udp(&held, &id));
+        match context.starts.run(probe).await {
+            // A sibling task may be the holder, since a process started through `su` or `docker run` does not show its allocation.
+            Ok((Some(taken), _)) if !task.alloc().has_running_tasks() => return Err(StartFailure::recoverable(taken)),
+            Ok((_, note)) => start.notes.extend(note),
+            Err(_shutting_down) => {}
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,50 @@
+//! Registers the services of a task and runs their checks, from each start until the task is killed or exits.
+
+use async_trait::async_trait;
+use nomadd_model::Task;
+
+use crate::hooks::{StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart};
+use crate::services::registration::Registration;
+use crate::services::registry::Continuity;
+
+struct ServicesHook {
+    registration: Registration,
+    continuity: Continuity,
+}
+
+/// Every task has this hook, because an in-place update may add its first service.
+pub(super) fn hook(task: &Task) -> Box<dyn TaskHook> {
+    Box::new(ServicesHook { registration: Registration::new(Some(task.name.clone())), continuity: Continuity::Started })
+}
+
+#[async_trait]
+impl TaskHook for ServicesHook {
+    fn name(&self) -> &'static str {
+        "services"
+    }
+
+    async fn prestart(&mut self, task: &TaskHandle, start: &mut TaskStart) -> Result<(), StartFailure> {
+        if start.origin == TaskOrigin::Adopted {
+            self.continuity = Continuity::Adopted;
+            return Ok(());
+        }
+        self.continuity = Continuity::Started;
+        self.registration.validate(task.alloc()).map_err(StartFailure::fatal)
+    }
+
+    async fn poststart(&mut self, task: &TaskHandle) {
+        self.registration.register(task.alloc(), self.continuity);
+    }
+
+    async fn update(&mut self, task: &TaskHandle) {
+        self.registration.register(task.alloc(), Continuity::Started);
+    }
+
+    async fn pre_kill(&mut self, task: &TaskHandle) {
+        self.registration.deregister(task.alloc());
+    }
+
+    async fn exited(&mut self, task: &TaskHandle) {
+        self.registration.deregister(task.alloc());
+    }
+}

@@ -1,0 +1,49 @@
+//! Rejects a task whose kill signal, user or reserved cores this node cannot provide.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+
+use crate::allocation::limits::{kill_signal, lost_cores};
+use crate::allocation::task::{Retry, Step};
+use crate::context::Context;
+use crate::hooks::{StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart};
+
+struct ValidateHook(Arc<Context>);
+
+pub(super) fn hook(context: &Arc<Context>) -> Box<dyn TaskHook> {
+    Box::new(ValidateHook(Arc::clone(context)))
+}
+
+#[async_trait]
+impl TaskHook for ValidateHook {
+    fn name(&self) -> &'static str {
+        "validate"
+    }
+
+    fn is_cancellable(&self) -> bool {
+        false
+    }
+
+    async fn prestart(&mut self, task: &TaskHandle, start: &mut TaskStart) -> Result<(), StartFailure> {
+        if start.origin == TaskOrigin::Adopted {
+            return Ok(());
+        }
+        let definition = task.definition();
+        kill_signal(&definition)?;
+        if let Some(user) = task.user() {
+            let (context, driver) = (Arc::clone(&self.0), definition.driver.clone());
+            let denied = self.0.starts.run(move || context.config.denies_user(&driver, &user).then_some(user)).await;
+            if let Ok(Some(user)) = denied {
+                let message = format!(
+                    "running as user {user:?} is disallowed for driver {:?} (client.options of the node: user.denylist, user.checked_drivers)",
+                    definition.driver
+                );
+                return Err(StartFailure::new(Step::Validation, message, Retry::Useless));
+            }
+        }
+        let assigned = task.alloc().assigned();
+        let resources = assigned.allocation.allocated_resources.tasks.get(task.name());
+        resources.and_then(|own| lost_cores(own, &self.0.node())).map_or(Ok(()), |lost| Err(StartFailure::fatal(lost)))
+    }
+}

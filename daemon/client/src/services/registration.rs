@@ -1,0 +1,77 @@
+//! Keeps the services of one group or task registered, and their checks running.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use nomadd_model::TaskEventKind;
+
+use crate::checks::runner;
+use crate::checks::spec::CheckSpec;
+use crate::hooks::handle::{AllocHandle, Background};
+use crate::services::registry::Continuity;
+use crate::services::spec::{self, Owner, ServiceError, ServiceSpec, Workload};
+
+/// The registration of an owner's services. Dropping it stops the checks and leaves the services registered.
+#[derive(Debug)]
+pub struct Registration {
+    owner: Owner,
+    checks: BTreeMap<String, (Arc<CheckSpec>, Background)>,
+}
+
+impl Registration {
+    /// Nothing is registered yet.
+    pub fn new(owner: Owner) -> Self {
+        Self { owner, checks: BTreeMap::new() }
+    }
+
+    /// Fails if a service cannot be registered.
+    pub fn validate(&self, alloc: &AllocHandle) -> Result<(), ServiceError> {
+        self.resolve(alloc).2.into_iter().next().map_or(Ok(()), Err)
+    }
+
+    /// Registers the services of the job's current version in place of those before. A check that has not changed keeps running.
+    /// A service that cannot be registered is left out and reported in an event.
+    pub fn register(&mut self, alloc: &AllocHandle, continuity: Continuity) {
+        let (job_version, services, errors) = self.resolve(alloc);
+        for error in errors {
+            alloc.try_emit(self.owner.clone(), TaskEventKind::HookFailed, format!("Not registered: {error}"));
+        }
+        if spec::blocks(&alloc.assigned(), &self.owner).is_empty() {
+            return self.deregister(alloc);
+        }
+        let specs: Vec<CheckSpec> = services.iter().flat_map(|service| service.checks.clone()).collect();
+        alloc.services().register(&self.owner, job_version, services, continuity);
+        let mut before = std::mem::take(&mut self.checks);
+        for spec in specs {
+            let running = before.remove(&spec.id).filter(|(running, _)| **running == spec).unwrap_or_else(|| {
+                let spec = Arc::new(spec);
+                let work = runner::run(alloc.clone(), self.owner.clone(), Arc::clone(&spec));
+                (spec, alloc.spawn(work))
+            });
+            self.checks.insert(running.0.id.clone(), running);
+        }
+        alloc.services_changed();
+    }
+
+    /// Stops the checks and removes the services.
+    pub fn deregister(&mut self, alloc: &AllocHandle) {
+        self.checks.clear();
+        if alloc.services().deregister(&self.owner) {
+            alloc.services_changed();
+        }
+    }
+
+    fn resolve(&self, alloc: &AllocHandle) -> (u64, Vec<ServiceSpec>, Vec<ServiceError>) {
+        let assigned = alloc.assigned();
+        let job_version = assigned.allocation.job_version;
+        if spec::blocks(&assigned, &self.owner).is_empty() {
+            return (job_version, Vec::new(), Vec::new());
+        }
+        let environment =
+            self.owner.as_ref().map_or_else(|| alloc.environment(), |task| alloc.task(task).environment());
+        let (node, addresses) = (alloc.node(), alloc.addresses(&self.owner));
+        let (owner, environment, addresses) = (&self.owner, &environment, &addresses);
+        let (services, errors) = Workload { assigned: &assigned, node: &node, owner, environment, addresses }.resolve();
+        (job_version, services, errors)
+    }
+}

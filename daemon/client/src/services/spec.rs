@@ -1,0 +1,280 @@
+//! Resolves the `service` blocks of a group or task into instances and checks: interpolation, addresses, canary forms. Pure.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+
+use nomadd_model::{Node, Provider, Service, ServiceCheck, ServiceExtras, ServiceInstance, Text};
+use nomadd_rpc::AssignedAllocation;
+use sha2::{Digest as _, Sha256};
+
+use crate::allocation::shared::{group_of, is_canary, task_of};
+use crate::checks::spec::{CheckSpec, Endpoint, HttpProbe, OnUpdate, Probe, RestartRule, Thresholds, Tls};
+use crate::environment::Environment;
+use crate::services::address::{AddressError, Addresses};
+
+/// The shortest interval and timeout of a check. Servers accept none below a second.
+const MIN_PERIOD: std::time::Duration = std::time::Duration::from_millis(10);
+
+/// Whose services they are: a task's, or with `None` the group's.
+pub type Owner = Option<Text>;
+
+/// A service, resolved.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ServiceSpec {
+    /// The instance, without the state of its checks.
+    pub instance: ServiceInstance,
+    /// Its checks.
+    pub checks: Vec<CheckSpec>,
+}
+
+/// Why a service cannot be registered.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ServiceError {
+    /// The service has no address.
+    #[error("service {0:?}: {1}")]
+    Address(String, AddressError),
+    /// A check cannot run.
+    #[error("check {check:?} of service {service:?}: {problem}")]
+    Check {
+        /// The service's name.
+        service: String,
+        /// The check's name.
+        check: String,
+        /// What is wrong with it.
+        problem: CheckProblem,
+    },
+}
+
+/// Why a check cannot run.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CheckProblem {
+    /// It has no address.
+    #[error(transparent)]
+    Address(#[from] AddressError),
+    /// It has no port.
+    #[error("it needs a port, and neither the check nor its service has one")]
+    NoPort,
+    /// A script of a group has no task to run in.
+    #[error("a script check of a group needs `task` to name one of the group's tasks")]
+    NoTask,
+    /// Its type is not known.
+    #[error("the type {0:?} is not one of tcp, http, grpc and script")]
+    Kind(String),
+}
+
+/// A group or task whose services are resolved.
+pub struct Workload<'a> {
+    /// The allocation and its job.
+    pub assigned: &'a AssignedAllocation,
+    /// The node.
+    pub node: &'a Node,
+    /// The task or the group.
+    pub owner: &'a Owner,
+    /// What `${…}` refers to.
+    pub environment: &'a Environment,
+    /// Its addresses and ports.
+    pub addresses: &'a Addresses,
+}
+
+/// The `service` blocks of a task or of the group.
+pub fn blocks<'a>(assigned: &'a AssignedAllocation, owner: &Owner) -> &'a [Service] {
+    let services = match owner {
+        Some(task) => task_of(assigned, task).map(|task| task.services.as_slice()),
+        None => group_of(assigned).map(|(_, group)| group.services.as_slice()),
+    };
+    services.unwrap_or_default()
+}
+
+/// The group and those of its tasks that have services.
+pub fn owners(assigned: &AssignedAllocation) -> Vec<Owner> {
+    let tasks = group_of(assigned).into_iter().flat_map(|(_, group)| &group.tasks);
+    let all = [None].into_iter().chain(tasks.map(|task| Some(task.name.clone())));
+    all.filter(|owner| !blocks(assigned, owner).is_empty()).collect()
+}
+
+impl Workload<'_> {
+    /// The services that can be registered, and the errors of the others.
+    pub fn resolve(&self) -> (Vec<ServiceSpec>, Vec<ServiceError>) {
+        let (mut services, mut errors) = (Vec::new(), Vec::new());
+        let mut seen = BTreeMap::<Text, usize>::new();
+        for block in blocks(self.assigned, self.owner) {
+            let resolved = self.instance(block).and_then(|mut instance| {
+                // Services may share a name and a port and differ in their tags.
+                let count = seen.entry(instance.id.clone()).and_modify(|count| *count += 1).or_insert(1);
+                if *count > 1 {
+                    instance.id = format!("{}-{count}", instance.id).into();
+                }
+                Ok(ServiceSpec { checks: self.checks(block, &instance)?, instance })
+            });
+            match resolved {
+                Ok(service) => services.push(service),
+                Err(error) => errors.push(error),
+            }
+        }
+        (services, errors)
+    }
+
+    fn text(&self, text: &str) -> String {
+        self.environment.interpolate(text)
+    }
+
+    fn map(&self, map: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+        map.iter().map(|(key, value)| (self.text(key), self.text(value))).collect()
+    }
+
+    fn instance(&self, service: &Service) -> Result<ServiceInstance, ServiceError> {
+        let allocation = &self.assigned.allocation;
+        let (name, label) = (self.text(&service.name), self.text(&service.port_label));
+        let address = self.addresses.resolve(&service.address_mode, &self.text(&service.address), &label);
+        let (address, port) = address.map_err(|error| ServiceError::Address(name.clone(), error))?;
+        let canary = is_canary(self.assigned);
+        let tags = if canary && !service.canary_tags.is_empty() { &service.canary_tags } else { &service.tags };
+        let meta = if canary && !service.canary_meta.is_empty() { &service.canary_meta } else { &service.meta };
+        let extras = ServiceExtras {
+            meta: self.map(meta),
+            tagged_addresses: self.map(&service.tagged_addresses),
+            weights: service.weights.clone().filter(|weights| (weights.passing, weights.warning) != (1, 1)),
+        };
+        let owner = self.owner.as_ref().map_or_else(|| format!("group-{}", allocation.task_group), Text::to_string);
+        Ok(ServiceInstance {
+            id: format!("_nomad-task-{}-{owner}-{name}-{label}", allocation.id).into(),
+            name: name.into(),
+            provider: if service.provider == Provider::Nomad.as_str() { Provider::Nomad } else { Provider::Consul },
+            namespace: allocation.namespace.clone(),
+            job_id: allocation.job_id.clone(),
+            alloc_id: allocation.id,
+            node_id: self.node.id,
+            datacenter: self.node.datacenter.clone(),
+            address: address.into(),
+            port,
+            tags: tags.iter().map(|tag| self.text(tag).into()).collect(),
+            extras: (extras != ServiceExtras::default()).then(|| Box::new(extras)),
+            checks: Vec::new(),
+            create_index: 0,
+            modify_index: 0,
+        })
+    }
+
+    fn checks(&self, service: &Service, instance: &ServiceInstance) -> Result<Vec<CheckSpec>, ServiceError> {
+        let mut seen = BTreeMap::<String, usize>::new();
+        let check = |check: &ServiceCheck| {
+            let name = match self.text(&check.name) {
+                name if name.is_empty() => format!("service: {:?} check", instance.name.as_str()),
+                name => name,
+            };
+            let probe = self.probe(service, check).map_err(|problem| ServiceError::Check {
+                service: instance.name.to_string(),
+                check: name.clone(),
+                problem,
+            })?;
+            let identity = [instance.id.as_str(), &name, &check.kind, &check.port_label, &check.path, &check.command];
+            let identity = identity.join("\n");
+            let count = seen.entry(identity.clone()).and_modify(|count| *count += 1).or_insert(1);
+            let id = sha256_hex(&format!("{identity}\n{count}"));
+            Ok(self.check(service, check, instance.provider, (id, name), probe))
+        };
+        service.checks.iter().map(check).collect()
+    }
+
+    fn check(
+        &self,
+        service: &Service,
+        check: &ServiceCheck,
+        provider: Provider,
+        (id, name): (String, String),
+        probe: Probe,
+    ) -> CheckSpec {
+        let count = |count: i64| u32::try_from(count).unwrap_or(0);
+        let has_thresholds = provider == Provider::Consul && !matches!(probe, Probe::Script { .. });
+        let thresholds = Thresholds {
+            passing: count(check.success_before_passing),
+            warning: count(check.failures_before_warning),
+            critical: count(check.failures_before_critical),
+        };
+        let restart = check.check_restart.as_ref().filter(|rule| rule.limit > 0);
+        let initial = self.text(&check.initial_status).parse().ok().filter(|_| provider == Provider::Consul);
+        CheckSpec {
+            id,
+            name,
+            provider,
+            probe,
+            interval: check.interval.to_std().max(MIN_PERIOD),
+            timeout: check.timeout.to_std().max(MIN_PERIOD),
+            initial,
+            thresholds: if has_thresholds { thresholds } else { Thresholds::default() },
+            on_update: match first_set(&check.on_update, &service.on_update) {
+                "ignore" => OnUpdate::Ignore,
+                "ignore_warnings" => OnUpdate::IgnoreWarnings,
+                _ => OnUpdate::RequireHealthy,
+            },
+            restart: restart.map(|rule| RestartRule {
+                limit: count(rule.limit),
+                grace: rule.grace.to_std(),
+                ignore_warnings: rule.ignore_warnings,
+            }),
+        }
+    }
+
+    fn probe(&self, service: &Service, check: &ServiceCheck) -> Result<Probe, CheckProblem> {
+        let tls = Tls { server_name: self.text(&check.tls_server_name), skip_verify: check.tls_skip_verify };
+        match self.text(&check.kind).to_ascii_lowercase().as_str() {
+            "tcp" => Ok(Probe::Tcp(self.endpoint(service, check)?)),
+            "http" => {
+                let headers = check
+                    .header
+                    .iter()
+                    .flat_map(|(name, values)| values.iter().map(move |value| (self.text(name), self.text(value))));
+                Ok(Probe::Http(HttpProbe {
+                    endpoint: self.endpoint(service, check)?,
+                    https: self.text(&check.protocol).eq_ignore_ascii_case("https"),
+                    tls,
+                    method: self.text(first_set(&check.method, "GET")),
+                    path: self.text(&check.path),
+                    headers: headers.collect(),
+                    body: check.body.clone(),
+                }))
+            }
+            "grpc" => Ok(Probe::Grpc {
+                endpoint: self.endpoint(service, check)?,
+                tls: check.grpc_use_tls.then_some(tls),
+                service: self.text(&check.grpc_service),
+            }),
+            "script" => {
+                let argv = [&check.command].into_iter().chain(&check.args);
+                let task = self.script_task(first_set(&check.task_name, &service.task_name));
+                Ok(Probe::Script { task: task.ok_or(CheckProblem::NoTask)?, argv: argv.cloned().collect() })
+            }
+            other => Err(CheckProblem::Kind(other.to_owned())),
+        }
+    }
+
+    /// A check does not inherit the address mode of its service, only the service's address and port label.
+    fn endpoint(&self, service: &Service, check: &ServiceCheck) -> Result<Endpoint, CheckProblem> {
+        let label = self.text(first_set(&check.port_label, &service.port_label));
+        let (host, port) = self.addresses.resolve(&check.address_mode, &self.text(&service.address), &label)?;
+        if port == 0 {
+            return Err(CheckProblem::NoPort);
+        }
+        Ok(Endpoint { host: first_set(&host, "127.0.0.1").to_owned(), port })
+    }
+
+    fn script_task(&self, named: &str) -> Option<Text> {
+        match (self.owner, group_of(self.assigned)?.1.tasks.as_slice()) {
+            (Some(task), _) => Some(task.clone()),
+            (None, [only]) if named.is_empty() => Some(only.name.clone()),
+            (None, _) => task_of(self.assigned, named).map(|task| task.name.clone()),
+        }
+    }
+}
+
+fn first_set<'a>(text: &'a str, fallback: &'a str) -> &'a str {
+    if text.is_empty() { fallback } else { text }
+}
+
+fn sha256_hex(text: &str) -> String {
+    Sha256::digest(text).iter().fold(String::new(), |mut hex, byte| {
+        // Writing to a string cannot fail.
+        let _infallible = write!(hex, "{byte:02x}");
+        hex
+    })
+}
