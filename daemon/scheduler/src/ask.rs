@@ -2,13 +2,13 @@
 //!
 //! Pure data made from the job; `feasible` checks it against nodes, `rank` scores with it, `offer` fulfils it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use nomadd_model::spec::Constraint;
+use nomadd_model::spec::{Constraint, VolumeRequest};
 use nomadd_model::{
     Affinity, AllocatedCpuResources, AllocatedMemoryResources, AllocatedResources, AllocatedSharedResources,
-    AllocatedTaskResources, Job, NetworkResource, Node, RequestedDevice, Task, TaskGroup, Text,
+    AllocatedTaskResources, Feature, Job, NetworkResource, Node, NodeStatus, RequestedDevice, Task, TaskGroup, Text,
 };
 
 use nomadd_state::{Footprint, State};
@@ -120,8 +120,12 @@ pub struct Ask<'a> {
     pub network: Option<&'a NetworkResource>,
     /// The first network of a task, which old jobs have.
     pub task_networks: Vec<(&'a Text, &'a NetworkResource)>,
-    /// Host volumes: source, whether it is only read, whether the allocation's number is appended.
-    pub host_volumes: Vec<(&'a str, bool, bool)>,
+    /// The host volumes that a node must already have.
+    pub host_volumes: Vec<&'a VolumeRequest>,
+    /// The CSI plugins that have a healthy controller; empty unless the group has a CSI volume.
+    pub csi_controllers: BTreeSet<String>,
+    /// The features that a node must advertise.
+    pub features: Vec<Feature>,
     /// Devices by task.
     pub devices: Vec<(&'a Text, &'a RequestedDevice)>,
     /// Whether metrics may count nodes by class for blocked evaluations.
@@ -151,6 +155,8 @@ impl<'a> Ask<'a> {
             network: group.networks.first(),
             task_networks: Vec::new(),
             host_volumes: Vec::new(),
+            csi_controllers: BTreeSet::new(),
+            features: if state.requires_features(job) { group.required_features() } else { Vec::new() },
             devices: Vec::new(),
             escaped: false,
             oversubscription: state.memory_oversubscription(&job.node_pool),
@@ -179,13 +185,7 @@ impl<'a> Ask<'a> {
         }
         ask.drivers.sort_unstable();
         ask.drivers.dedup();
-        ask.host_volumes.extend(
-            group
-                .volumes
-                .values()
-                .filter(|volume| volume.kind.is_empty() || volume.kind == "host")
-                .map(|volume| (volume.source.as_str(), volume.read_only, volume.per_alloc)),
-        );
+        ask.add_volumes(state);
         ask.template = Arc::new(AllocatedResources {
             shared: AllocatedSharedResources { disk_mb: group.ephemeral_disk.size_mb, ..Default::default() },
             task_lifecycles: group.tasks.iter().map(|task| (task.name.clone(), task.lifecycle.clone())).collect(),
@@ -198,6 +198,23 @@ impl<'a> Ask<'a> {
     /// All constraints, the job's first.
     pub fn rules(&self) -> impl Iterator<Item = &Rule> {
         self.job_rules.iter().chain(&self.group_rules)
+    }
+
+    /// Whether its allocations differ in the volumes that they need.
+    pub fn has_volume_per_allocation(&self) -> bool {
+        self.group.volumes.values().any(VolumeRequest::is_per_allocation)
+    }
+
+    fn add_volumes(&mut self, state: &State) {
+        let requests = || self.group.volumes.values();
+        self.host_volumes.extend(requests().filter(|request| !request.is_csi() && request.create.is_none()));
+        if requests().any(VolumeRequest::is_csi) {
+            let ready = state.nodes().filter(|node| node.status == NodeStatus::Ready);
+            let healthy = ready.flat_map(|node| &node.csi_controller_plugins).filter(|(_, info)| info.healthy);
+            self.csi_controllers.extend(healthy.map(|(plugin, _)| plugin.clone()));
+            // A controller on a node of any class can make the group placeable.
+            self.escaped = true;
+        }
     }
 
     fn add_constraint(&mut self, scope: Scope, constraint: &Constraint) {

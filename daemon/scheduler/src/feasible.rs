@@ -5,7 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use nomadd_model::{Job, Node, NodePool, Port, Text};
+use nomadd_model::spec::VolumeRequest;
+use nomadd_model::{ALLOC_INDEX_PLACEHOLDER, Feature, Job, Node, NodePool, Port, Text};
 
 use crate::ask::{Ask, Rule};
 use crate::device;
@@ -13,6 +14,7 @@ use crate::fleet::Fleet;
 use crate::target::{Target, datacenter_matches};
 
 pub mod distinct;
+pub mod volumes;
 
 /// Why a node is filtered.
 pub type Reason = String;
@@ -31,6 +33,7 @@ pub fn is_in_reach(job: &Job, node: &Node) -> bool {
 /// Decides for all nodes of a class, by one of them.
 pub fn class_verdict(ask: &Ask<'_>, node: &Node) -> Result<(), Reason> {
     job_verdict(ask, node)?;
+    check_features(ask, node)?;
     check_drivers(ask, node)?;
     failing(ask.group_rules.iter().filter(|rule| !rule.unique), node)?;
     check_network(ask, node)?;
@@ -133,25 +136,31 @@ fn check_volumes(ask: &Ask<'_>, node: &Node) -> Result<(), Reason> {
 
 /// The host volumes that a node lacks, or has only for reading where they are to be written.
 pub(crate) fn missing_volumes<'a>(ask: &Ask<'a>, node: &Node) -> impl Iterator<Item = &'a str> {
-    // A volume per allocation has the allocation's number in its name; any of them makes the node a candidate.
-    let has = move |(source, read_only, per_allocation): (&str, bool, bool)| {
+    // A volume per allocation has the allocation's index in its name; any index makes the node a candidate.
+    let has = move |request: &VolumeRequest| {
+        let stem = request.source.split(ALLOC_INDEX_PLACEHOLDER).next().unwrap_or_default();
         node.host_volumes.iter().any(|(name, volume)| {
-            let named = if per_allocation {
-                name.strip_prefix(source).is_some_and(|rest| rest.starts_with('[') && rest.ends_with(']'))
-            } else {
-                name == source
+            let named = match name.strip_prefix(stem) {
+                Some(_) if request.is_indexed() => true,
+                Some(rest) if request.per_alloc => rest.starts_with('[') && rest.ends_with(']'),
+                rest => rest == Some(""),
             };
-            named && (read_only || !volume.read_only)
+            named && (request.read_only || !volume.read_only)
         })
     };
-    ask.host_volumes.iter().copied().filter(move |asked| !has(*asked)).map(|(source, ..)| source)
+    ask.host_volumes.iter().copied().filter(move |request| !has(request)).map(|request| request.source.as_str())
 }
 
-/// Whether the volumes of one allocation are on a node (only `per_alloc` depends on its number).
-pub fn has_own_volumes(ask: &Ask<'_>, node: &Node, index: u64) -> bool {
-    ask.host_volumes.iter().filter(|(_, _, per_allocation)| *per_allocation).all(|(source, read_only, _)| {
-        node.host_volumes.get(&format!("{source}[{index}]")).is_some_and(|volume| *read_only || !volume.read_only)
-    })
+/// The features that a group needs and a node's release lacks.
+pub fn missing_features(ask: &Ask<'_>, node: &Node) -> Vec<Feature> {
+    ask.features.iter().copied().filter(|feature| !node.has_feature(*feature)).collect()
+}
+
+fn check_features(ask: &Ask<'_>, node: &Node) -> Result<(), Reason> {
+    match missing_features(ask, node).first() {
+        Some(feature) => Err(format!("missing node feature {feature}")),
+        None => Ok(()),
+    }
 }
 
 /// What was seen of the fleet for one job: how many nodes are in reach, by datacenter and by class.

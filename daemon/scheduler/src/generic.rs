@@ -298,7 +298,7 @@ impl GroupPlacement<'_, '_, '_> {
         place.sort_by_key(|one| self.home(one).is_none_or(|row| !run.is_candidate(row)));
         let mut batches = Batches::new(name, self.ask);
         let mut todo: Vec<Place> = destructive.into_iter().chain(place).collect();
-        let is_each_alike = !self.ask.host_volumes.iter().any(|(_, _, per_allocation)| *per_allocation);
+        let is_each_alike = !self.ask.has_volume_per_allocation();
         let mut failure: Option<AllocationMetric>;
         loop {
             failure = None;
@@ -401,8 +401,9 @@ impl GroupPlacement<'_, '_, '_> {
 
     /// The row of the node where the files are that an allocation keeps.
     fn home(&self, place: &Place) -> Option<u32> {
-        let disk = &self.ask.group.ephemeral_disk;
-        let previous = place.previous.as_ref().filter(|_| disk.is_kept())?;
+        let group = self.ask.group;
+        let keeps_files = group.ephemeral_disk.is_kept() || group.volumes.values().any(|volume| volume.sticky);
+        let previous = place.previous.as_ref().filter(|_| keeps_files)?;
         self.placer.fleet.find(previous.node_id)
     }
 

@@ -4,13 +4,14 @@
 //! in an index, its counts, and why each other node is out. Called by the generic and the system scheduler and by
 //! in-place updates.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use nomadd_model::{AllocatedResources, Allocation, AllocationId, AllocationMetric, Job, Text};
 use nomadd_state::{Footprint, State};
 
 use crate::ask::Ask;
+use crate::feasible::volumes::Planned;
 use crate::feasible::{self, Reach};
 use crate::fleet::Fleet;
 use crate::ids::Random;
@@ -47,7 +48,8 @@ pub struct Placer<'a> {
     placed: Vec<u32>,
     ledgers: HashMap<u32, Ledger>,
     planned: HashMap<u32, Vec<Arc<AllocatedResources>>>,
-    stopped: BTreeSet<AllocationId>,
+    /// The stops of this plan, and the volumes of its placements.
+    changes: Planned,
     preempted: HashMap<(Text, Text, Text), i64>,
 }
 
@@ -56,6 +58,8 @@ pub struct Placer<'a> {
 pub struct Choice {
     /// The node's row.
     pub row: u32,
+    /// The index in the allocation's name.
+    pub index: u64,
     /// Ports, cores and devices, where the group asks for some.
     pub resources: Option<Arc<AllocatedResources>>,
     /// The mean of its scores.
@@ -105,7 +109,7 @@ impl<'a> Placer<'a> {
             placed: Vec::new(),
             ledgers: HashMap::new(),
             planned: HashMap::new(),
-            stopped: BTreeSet::new(),
+            changes: Planned::default(),
             preempted: HashMap::new(),
         }
     }
@@ -117,7 +121,7 @@ impl<'a> Placer<'a> {
 
     /// Frees what an allocation holds, as the plan stops it.
     pub fn stop(&mut self, allocation: &Allocation) {
-        if !self.stopped.insert(allocation.id) {
+        if !self.changes.stopped.insert(allocation.id) {
             return;
         }
         self.live.remove(&allocation.id);
@@ -126,7 +130,7 @@ impl<'a> Placer<'a> {
 
     /// Takes a stop back.
     pub fn unstop(&mut self, allocation: &Allocation) {
-        if !self.stopped.remove(&allocation.id) {
+        if !self.changes.stopped.remove(&allocation.id) {
             return;
         }
         if let Some(row) =
@@ -164,13 +168,13 @@ impl<'a> Placer<'a> {
 
     /// Whether the plan stops an allocation.
     pub fn is_stopped(&self, id: AllocationId) -> bool {
-        self.stopped.contains(&id)
+        self.changes.stopped.contains(&id)
     }
 
     /// What is taken of a row's node one by one.
     pub fn ledger(&mut self, row: u32) -> Option<&mut Ledger> {
         let node = self.fleet.node(row)?.clone();
-        let (state, stopped, planned) = (self.state, &self.stopped, &self.planned);
+        let (state, stopped, planned) = (self.state, &self.changes.stopped, &self.planned);
         Some(self.ledgers.entry(row).or_insert_with(|| {
             let held = state
                 .allocations_by_node(node.id)

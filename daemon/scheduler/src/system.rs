@@ -284,6 +284,10 @@ fn stop(allocation: &Allocation, description: &str) -> AllocationStop {
 fn is_excluded(ask: &Ask<'_>, state: &State, allocation: &Allocation) -> bool {
     let Some((job, node)) = state.job_of(allocation).zip(state.node(allocation.node_id)) else { return true };
     let Some(group) = job.group(&allocation.task_group) else { return true };
+    // A client that has yet to be upgraded keeps the old version until then.
+    if !feasible::missing_features(ask, node).is_empty() && ask.rules().all(|rule| rule.holds(node)) {
+        return false;
+    }
     let old = Ask::new(job, group, state);
     let is_new = |rule: &Rule| !old.rules().any(|known| known.text == rule.text);
     // What an agent finds out by itself are attributes.

@@ -22,6 +22,8 @@ use crate::reconcile::{deployment, reschedule};
 
 mod distinct;
 mod obstacles;
+mod services;
+mod volumes;
 
 /// How many nodes with room are asked what they lack for a group.
 const TRIED: usize = 64;
@@ -120,7 +122,14 @@ fn explain_group(state: &State, fleet: &Fleet, job: &Job, group: &TaskGroup) -> 
     });
     // Failed ones hold their places: their own story, below, says whether and when they are tried again.
     let failed = allocations.iter().filter(|one| holds_as_failed(one)).count().min(missing);
-    if missing > failed || is_blocked || wanted == 0 && job.kind.is_system() && counted == 0 {
+    // A system job does not count the nodes that it cannot use, but those that only need an upgrade are worth naming.
+    let awaits_upgrade = |node: &Arc<Node>| {
+        obstacles::reach(job, node).is_ok()
+            && !feasible::missing_features(&ask, node).is_empty()
+            && ask.rules().all(|rule| rule.holds(node))
+    };
+    let lacks_nodes = job.kind.is_system() && (wanted == 0 && counted == 0 || state.nodes().any(awaits_upgrade));
+    if missing > failed || is_blocked || lacks_nodes {
         // A system job lacks no place where it has one.
         let is_served = |one: &Allocation| job.kind.is_system() && !is_old(one) && (!is_terminal(one) || done(one));
         let served = allocations.iter().filter(|one| is_served(one)).map(|one| one.node_id).collect();
@@ -217,19 +226,34 @@ fn explain_missing(
         counts.entry(reason).or_insert((0, help)).0 += 1;
     };
     let (mut feasible_nodes, mut excluded) = (Vec::new(), Vec::new());
+    let unplaced = volumes::Unplaced::new(state, ask);
+    let mut general = BTreeSet::new();
     for node in nodes {
         if let Err((reason, help)) = obstacles::reach(job, node) {
             note(reason, help);
             continue;
         }
-        let found = obstacles::all(ask, node);
-        if !found.is_empty() {
+        let mut found = obstacles::all(ask, node);
+        let of_volumes = if served.contains(&node.id) { Vec::new() } else { unplaced.findings(state, ask, node) };
+        let is_excluded = !found.is_empty() || !of_volumes.is_empty();
+        for finding in of_volumes {
+            match finding {
+                volumes::Finding::General(reason, help) => drop(general.insert((reason, help))),
+                volumes::Finding::OfNode(reason, help) => found.push((reason, help)),
+            }
+        }
+        if is_excluded {
             excluded.push(node);
         } else if !served.contains(&node.id) {
             feasible_nodes.push(node);
         }
         found.into_iter().for_each(|(reason, help)| note(reason, help));
     }
+    for (reason, help) in general {
+        explanation.reasons.push(reason);
+        explanation.suggestions.push(help);
+    }
+    explanation.suggestions.extend(obstacles::upgrade_advice(ask, &excluded));
     let mut counts: Vec<_> = counts.into_iter().collect();
     counts.sort_by_key(|(_, (count, _))| std::cmp::Reverse(*count));
     for (reason, (count, help)) in counts {
@@ -446,9 +470,17 @@ fn explain_allocation(state: &State, job: &Job, allocation: &Allocation) -> Vec<
                 said.push((format!(" is on node {}, which is {}", node.name, node.status), None));
             }
             for (name, task) in allocation.task_states.iter().filter(|(_, task)| task.state == TaskStatus::Pending) {
+                if let Some(wait) = services::template_wait(&allocation.namespace, name, task) {
+                    said.push(wait);
+                    continue;
+                }
                 let help = logs(allocation, name, task);
                 let text = if help.is_some() { "is restarting" } else { "has not started" };
                 said.push((format!(": task {name} {text}: {}", last_word(task)), help));
+            }
+            said.extend(services::failing_checks(state, allocation));
+            if allocation.client_status == ClientStatus::Pending {
+                said.extend(volumes::waits(state, allocation));
             }
             if allocation.task_states.is_empty() && allocation.client_status == ClientStatus::Pending {
                 said.push((format!(": node {} has not started it yet", allocation.node_name), None));

@@ -9,6 +9,7 @@ use super::{Choice, Live, Placer, Request};
 use crate::ask::{Ask, Scope};
 use crate::feasible;
 use crate::feasible::distinct::Properties;
+use crate::feasible::volumes::Needs;
 use crate::fleet::{Memo, Row};
 use crate::offer::amount_on;
 use crate::rank::binpack::{self, Amount};
@@ -31,6 +32,8 @@ pub struct Run<'a, 'b> {
     property_parked: Vec<u32>,
     /// Rows without the volume of the allocation that is being placed.
     volume_parked: Vec<u32>,
+    /// The volumes of that allocation, kept while nodes are tried for it.
+    needs: Option<Needs<'a>>,
 }
 
 impl<'a, 'b> Run<'a, 'b> {
@@ -52,6 +55,7 @@ impl<'a, 'b> Run<'a, 'b> {
             properties: Properties::new(ask),
             property_parked: Vec::new(),
             volume_parked: Vec::new(),
+            needs: None,
         };
         run.count_live(placer);
         // Reserved cores take a different share of each node.
@@ -271,6 +275,7 @@ impl<'a, 'b> Run<'a, 'b> {
     }
 
     fn recount(&mut self, placer: &Placer<'_>, allocation: &Allocation, counted: Option<u32>, add: bool) {
+        self.needs = None;
         let Some(row) = placer.fleet.find(allocation.node_id) else { return };
         if counted.is_some() {
             let same_group = allocation.task_group == self.ask.group.name;
@@ -360,7 +365,7 @@ impl<'a, 'b> Run<'a, 'b> {
         let (entry, score, resources) = chosen?;
         self.cost = cost;
         let metrics = request.detailed.then(|| Arc::new(self.describe(placer, entry.row, request)));
-        Some(Choice { row: entry.row, resources, score, metrics, preempted: Vec::new() })
+        Some(Choice { row: entry.row, index: request.index, resources, score, metrics, preempted: Vec::new() })
     }
 
     /// Finds one certain node, when it fits.
@@ -373,7 +378,7 @@ impl<'a, 'b> Run<'a, 'b> {
         let score = meta.norm_score;
         self.cost = Cost::default();
         let metrics = request.detailed.then(|| Arc::new(self.describe(placer, row, request)));
-        Some(Choice { row, resources, score, metrics, preempted: Vec::new() })
+        Some(Choice { row, index: request.index, resources, score, metrics, preempted: Vec::new() })
     }
 
     /// What only shows when a node is about to be taken; a node that fails is out.
@@ -390,8 +395,8 @@ impl<'a, 'b> Run<'a, 'b> {
             self.property_parked.push(row);
             return None;
         }
-        if !feasible::has_own_volumes(self.ask, &node, request.index) {
-            let reason = self.reason("missing compatible host volumes", OutKind::Filtered);
+        if let Some(reason) = self.volume_obstacle(placer, &node, request.index) {
+            let reason = self.reason(reason, OutKind::Filtered);
             self.out(placer, row, reason);
             self.volume_parked.push(row);
             return None;
@@ -404,6 +409,17 @@ impl<'a, 'b> Run<'a, 'b> {
                 None
             }
         }
+    }
+
+    /// Why a node cannot give the allocation with this index its volumes.
+    fn volume_obstacle(&mut self, placer: &Placer<'_>, node: &Node, index: u64) -> Option<String> {
+        let (state, ask, planned) = (placer.state, self.ask, &placer.changes);
+        if ask.group.volumes.is_empty() {
+            return None;
+        }
+        self.needs.take_if(|needs| needs.index != index);
+        let needs = self.needs.get_or_insert_with(|| Needs::new(state, ask, index, planned));
+        needs.obstacles(state, ask, node, planned).next().map(|obstacle| obstacle.metric(node))
     }
 
     /// Finds out again why a row is out, after stops on it were taken back.
@@ -437,6 +453,10 @@ impl<'a, 'b> Run<'a, 'b> {
             _ => self.ask.amount,
         };
         placer.fleet.charge(row, amount, 1);
+        if let Some(node) = placer.fleet.node(row).filter(|_| !self.ask.group.volumes.is_empty()) {
+            placer.changes.add(self.ask, node.id, choice.index);
+            self.needs = None;
+        }
         if self.ask.distinct_hosts == Some(Scope::Job) || !self.properties.is_empty() {
             placer.placed.push(row);
         }

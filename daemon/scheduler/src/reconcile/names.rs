@@ -4,13 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use nomadd_model::Allocation;
-
-/// The number in a name.
-pub fn index_of(allocation: &Allocation) -> u64 {
-    let name = allocation.name.as_str();
-    let inside = name.rfind('[').and_then(|at| name.get(at + 1..name.len().saturating_sub(1)));
-    inside.and_then(|number| number.parse().ok()).unwrap_or(0)
-}
+pub use nomadd_state::allocation_index as index_of;
 
 /// The numbers in use.
 #[derive(Debug, Default)]

@@ -1,7 +1,7 @@
 //! What keeps a group off a node, whatever room that has, and what would help. The scheduler stops at the first obstacle; people
 //! are told all of them, or they would mend one only to learn of the next.
 
-use nomadd_model::{Job, Node, NodeStatus};
+use nomadd_model::{Feature, Job, Node, NodeStatus};
 
 use crate::ask::{Ask, Rule};
 use crate::target::Target;
@@ -9,6 +9,9 @@ use crate::{feasible, fleet};
 
 /// The attributes that tell which CNI plugins a node has.
 const CNI_PLUGINS: &str = "plugins.cni.version.";
+
+/// How many nodes a suggestion names.
+const MAX_NAMED: usize = 10;
 
 /// What is said of such nodes ("lack driver exec"), and what would help; that may be empty.
 pub(super) type Obstacle = (String, String);
@@ -47,6 +50,7 @@ pub(super) fn all(ask: &Ask<'_>, node: &Node) -> Vec<Obstacle> {
     let excluded = |reason| (format!("are excluded: {reason}"), String::new());
     let mut found: Vec<Obstacle> =
         ask.rules().filter(|rule| !rule.holds(node)).map(|rule| broken(rule, node)).collect();
+    found.extend(features(ask, node));
     found.extend(drivers(ask, node));
     // A node without CNI plugins has no bridge: that is said already.
     if !ask.rules().any(|rule| is_of_plugins(rule) && !rule.holds(node)) {
@@ -79,6 +83,25 @@ fn broken(rule: &Rule, node: &Node) -> Obstacle {
         },
     };
     (format!("do not satisfy `{}`", rule.text), help)
+}
+
+fn features(ask: &Ask<'_>, node: &Node) -> Option<Obstacle> {
+    let missing: Vec<_> = feasible::missing_features(ask, node).into_iter().map(Feature::as_str).collect();
+    let reason = format!("run a release of nomadd without support for {}", missing.join(", "));
+    (!missing.is_empty()).then(|| (reason, String::new()))
+}
+
+/// Names the nodes whose upgrade would let them run the group.
+pub(super) fn upgrade_advice(ask: &Ask<'_>, nodes: &[&Node]) -> Option<String> {
+    let outdated = nodes.iter().filter(|node| !feasible::missing_features(ask, node).is_empty());
+    let mut names: Vec<&str> = outdated.map(|node| node.name.as_str()).collect();
+    names.sort_unstable();
+    let more = match names.len().saturating_sub(MAX_NAMED) {
+        0 => String::new(),
+        count => format!(" and {count} more"),
+    };
+    names.truncate(MAX_NAMED);
+    (!names.is_empty()).then(|| format!("upgrade nomadd on {}{more}", names.join(", ")))
 }
 
 fn drivers(ask: &Ask<'_>, node: &Node) -> Option<Obstacle> {

@@ -1,0 +1,341 @@
+//! Whether a node can give one allocation its volumes.
+//!
+//! This is checked per placement and not per class: a source may contain the allocation's index, and claims, topology and
+//! plugin health differ between nodes of one class. Placement reserves no CSI volume; the claim is taken when the node asks.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+
+use nomadd_model::spec::VolumeRequest;
+use nomadd_model::{Allocation, AllocationId, CSITopology, Node, NodeId, Text};
+use nomadd_state::{State, StoredCsiVolume, StoredHostVolume, allocation_index, host_requests_conflict};
+
+use crate::ask::Ask;
+use crate::placer::is_live;
+
+/// What the plan has changed so far.
+#[derive(Debug, Default)]
+pub struct Planned {
+    /// The allocations that it stops.
+    pub stopped: BTreeSet<AllocationId>,
+    /// The volumes of its placements by node: group, resolved source, request.
+    uses: HashMap<NodeId, Vec<(Text, String, VolumeRequest)>>,
+}
+
+impl Planned {
+    /// Records the volumes of a placement.
+    pub fn add(&mut self, ask: &Ask<'_>, node: NodeId, index: u64) {
+        let uses = ask
+            .group
+            .volumes
+            .values()
+            .map(|request| (ask.group.name.clone(), request.source_for(index), request.clone()));
+        self.uses.entry(node).or_default().extend(uses);
+    }
+
+    fn on(&self, node: NodeId) -> impl Iterator<Item = &(Text, String, VolumeRequest)> {
+        self.uses.get(&node).into_iter().flatten()
+    }
+}
+
+/// Why an allocation cannot have a volume on a node.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Obstacle {
+    /// No CSI volume has this ID.
+    CsiMissing { id: String },
+    /// The CSI volume is being deleted, or lacks the capability.
+    CsiUnusable { id: String, reason: String },
+    /// The node does not run the plugin.
+    PluginMissing { plugin: String },
+    /// The node's instance of the plugin is unhealthy.
+    PluginUnhealthy { plugin: String, description: String },
+    /// The node has as many volumes of the plugin as it can attach.
+    PluginFull { plugin: String },
+    /// The plugin needs a controller and has no healthy one.
+    NoController { id: String, plugin: String, read_only: bool },
+    /// The volume cannot be reached from the node.
+    Topology { id: String },
+    /// Another job's claim excludes this one.
+    Claimed { id: String, holder: String, read_only: bool },
+    /// The node has no usable host volume of this name.
+    HostMissing { name: String },
+    /// The node lacks the host volume plugin that would create the volume.
+    HostPluginMissing { plugin: String },
+    /// The host volume lacks the capability.
+    HostCapability { name: String, access_mode: String },
+    /// The host volume admits one writer and has one.
+    HostInUse { name: String },
+    /// The host volume is static, so it cannot be sticky.
+    HostStatic { name: String },
+    /// The group's data is in a volume on another node; `claim` is the ID of the sticky claim that says so, if any.
+    HostElsewhere { name: String, node: NodeId, claim: Option<String> },
+}
+
+impl Obstacle {
+    /// The text for placement metrics, which is Nomad's where Nomad has one.
+    pub fn metric(&self, node: &Node) -> String {
+        let client = node.id;
+        match self {
+            Self::CsiMissing { id } => format!("missing CSI volume {id}"),
+            Self::CsiUnusable { reason, .. } => reason.clone(),
+            Self::PluginMissing { plugin } => format!("CSI plugin {plugin} is missing from client {client}"),
+            Self::PluginUnhealthy { plugin, .. } => format!("CSI plugin {plugin} is unhealthy on client {client}"),
+            Self::PluginFull { plugin } => {
+                format!("CSI plugin {plugin} has the maximum number of volumes on client {client}")
+            }
+            Self::Topology { .. } => "did not meet topology requirement".to_owned(),
+            Self::NoController { id, read_only: true, .. } | Self::Claimed { id, read_only: true, .. } => {
+                format!("CSI volume {id} is unschedulable or has exhausted its available reader claims")
+            }
+            Self::NoController { id, .. } => format!("CSI volume {id} is unschedulable or is read-only"),
+            Self::Claimed { id, .. } => format!("CSI volume {id} has exhausted its available writer claims"),
+            Self::HostPluginMissing { plugin } => format!("missing host volume plugin {plugin}"),
+            Self::HostMissing { .. }
+            | Self::HostCapability { .. }
+            | Self::HostInUse { .. }
+            | Self::HostStatic { .. }
+            | Self::HostElsewhere { .. } => "missing compatible host volumes".to_owned(),
+        }
+    }
+}
+
+/// The volumes of one allocation, with everything looked up that does not depend on the node.
+#[derive(Debug)]
+pub struct Needs<'a> {
+    /// The allocation's index.
+    pub index: u64,
+    csi: Vec<CsiNeed<'a>>,
+    host: Vec<HostNeed<'a>>,
+}
+
+#[derive(Debug)]
+struct CsiNeed<'a> {
+    request: &'a VolumeRequest,
+    id: String,
+    volume: Option<Arc<StoredCsiVolume>>,
+    /// What rules the volume out on every node.
+    unusable: Option<Obstacle>,
+}
+
+#[derive(Debug)]
+struct HostNeed<'a> {
+    request: &'a VolumeRequest,
+    name: String,
+    /// If there are any, the allocation must go to one of these nodes. Each comes with its sticky claim.
+    homes: Vec<(NodeId, Option<String>)>,
+}
+
+impl<'a> Needs<'a> {
+    /// Resolves the volumes of the allocation with this index.
+    pub fn new(state: &State, ask: &Ask<'a>, index: u64, planned: &Planned) -> Self {
+        let (mut csi, mut host) = (Vec::new(), Vec::new());
+        for request in ask.group.volumes.values() {
+            let source = request.source_for(index);
+            if request.is_csi() {
+                let volume = state.csi_volume(&ask.job.namespace, &source).cloned();
+                let unusable = volume.as_ref().and_then(|volume| unusable(state, ask, request, volume));
+                csi.push(CsiNeed { request, id: source, volume, unusable });
+            } else {
+                host.push(HostNeed { request, homes: homes(state, ask, request, &source, planned), name: source });
+            }
+        }
+        Self { index, csi, host }
+    }
+
+    /// The first obstacle of each volume on a node.
+    pub fn obstacles(
+        &self,
+        state: &State,
+        ask: &Ask<'_>,
+        node: &Node,
+        planned: &Planned,
+    ) -> impl Iterator<Item = Obstacle> {
+        let host = self.host.iter().map(move |need| need.check(state, ask, node, self.index, planned));
+        let csi = self.csi.iter().map(move |need| {
+            let plugin = need.check_node(ask, node)?;
+            self.check_limit(state, ask, node, plugin, planned)?;
+            need.unusable.clone().map_or(Ok(()), Err)
+        });
+        host.chain(csi).filter_map(Result::err)
+    }
+
+    /// Checks that the node stays within the number of volumes that the plugin can attach to it.
+    fn check_limit(
+        &self,
+        state: &State,
+        ask: &Ask<'_>,
+        node: &Node,
+        plugin: &str,
+        planned: &Planned,
+    ) -> Result<(), Obstacle> {
+        let info = node.csi_node_plugins.get(plugin).and_then(|info| info.node_info.as_ref());
+        let limit = info.and_then(|info| usize::try_from(info.max_volumes).ok()).filter(|limit| *limit > 0);
+        let Some(limit) = limit else { return Ok(()) };
+        let namespace = ask.job.namespace.as_str();
+        let claimed =
+            state.csi_volumes_on(node.id).map(|stored| &stored.volume).filter(|volume| volume.plugin_id == plugin);
+        let mut volumes: BTreeSet<_> = claimed.map(|volume| (volume.namespace.as_str(), volume.id.as_str())).collect();
+        let in_plan = planned.on(node.id).map(|(_, id, request)| (id, request));
+        for (id, request) in in_plan.chain(self.csi.iter().map(|need| (&need.id, need.request))) {
+            if request.is_csi() && plugin_of(request, state.csi_volume(namespace, id)) == Some(plugin) {
+                volumes.insert((namespace, id));
+            }
+        }
+        if volumes.len() > limit { Err(Obstacle::PluginFull { plugin: plugin.to_owned() }) } else { Ok(()) }
+    }
+}
+
+/// The plugin of a volume, or the one that would create it.
+pub fn plugin_of<'a>(request: &'a VolumeRequest, volume: Option<&'a Arc<StoredCsiVolume>>) -> Option<&'a str> {
+    let existing = volume.map(|stored| stored.volume.plugin_id.as_str());
+    existing.or_else(|| request.create.as_ref().map(|create| create.plugin_id.as_str()))
+}
+
+fn unusable(state: &State, ask: &Ask<'_>, request: &VolumeRequest, stored: &StoredCsiVolume) -> Option<Obstacle> {
+    let (id, read_only) = (stored.volume.id.clone(), request.read_only);
+    if stored.deleting {
+        return Some(Obstacle::CsiUnusable { reason: format!("CSI volume {id} is being deleted"), id });
+    }
+    let modes = match stored.modes(&request.access_mode, &request.attachment_mode, read_only) {
+        Ok(modes) => modes,
+        Err(reason) => return Some(Obstacle::CsiUnusable { id, reason }),
+    };
+    // A claim of the same job passes: the new allocation usually replaces its holder, and waits for it on the client.
+    let mut conflicts = stored.conflicts(&modes.access_mode, read_only);
+    let held = conflicts.find(|held| held.job_id != ask.job.id || state.allocation(held.alloc_id).is_none())?;
+    Some(Obstacle::Claimed { id, holder: state.describe_claim(stored, held), read_only })
+}
+
+impl CsiNeed<'_> {
+    /// Returns the volume's plugin if that can serve the node.
+    fn check_node(&self, ask: &Ask<'_>, node: &Node) -> Result<&str, Obstacle> {
+        let id = || self.id.clone();
+        let name = plugin_of(self.request, self.volume.as_ref()).ok_or_else(|| Obstacle::CsiMissing { id: id() })?;
+        let plugin = || name.to_owned();
+        let info = node.csi_node_plugins.get(name).ok_or_else(|| Obstacle::PluginMissing { plugin: plugin() })?;
+        if !info.healthy {
+            return Err(Obstacle::PluginUnhealthy { plugin: plugin(), description: info.health_description.clone() });
+        }
+        let topologies = self.volume.as_ref().map_or(&[][..], |stored| &stored.volume.topologies);
+        let own = info.node_info.as_ref().and_then(|info| info.accessible_topology.as_ref());
+        let reaches = |topology: &CSITopology| {
+            topology.segments.iter().all(|(key, value)| own.and_then(|own| own.segments.get(key)) == Some(value))
+        };
+        if !topologies.is_empty() && !topologies.iter().any(reaches) {
+            return Err(Obstacle::Topology { id: id() });
+        }
+        if (info.requires_controller_plugin || self.volume.is_none()) && !ask.csi_controllers.contains(name) {
+            return Err(Obstacle::NoController { id: id(), plugin: plugin(), read_only: self.request.read_only });
+        }
+        Ok(name)
+    }
+}
+
+/// The nodes that already hold the data that an allocation must find.
+fn homes(
+    state: &State,
+    ask: &Ask<'_>,
+    request: &VolumeRequest,
+    name: &str,
+    planned: &Planned,
+) -> Vec<(NodeId, Option<String>)> {
+    let (job, group) = (ask.job, &ask.group.name);
+    // Each node of a system job has a volume of its own.
+    if job.kind.is_system() {
+        return Vec::new();
+    }
+    let is_occupied = |node: NodeId| {
+        let is_user = |user: &Allocation| {
+            user.job_id == job.id && user.task_group == *group && is_live(user) && !planned.stopped.contains(&user.id)
+        };
+        planned.on(node).any(|(by, source, _)| by == group && source == name)
+            || state.host_volume_uses(node, &job.namespace, name).any(|(user, _)| is_user(user))
+    };
+    if request.sticky {
+        let vacant: Vec<_> = state
+            .sticky_claims_of(&job.namespace, &job.id)
+            .filter(|claim| claim.task_group_name == **group && claim.volume_name == name)
+            .filter_map(|claim| {
+                Some((state.host_volume(&job.namespace, &claim.volume_id)?.node_id(), Some(claim.id.clone())))
+            })
+            .filter(|(node, _)| !is_occupied(*node))
+            .collect();
+        if !vacant.is_empty() {
+            return vacant;
+        }
+    }
+    match request.create {
+        // Creating it again elsewhere would start the task on an empty volume.
+        Some(_) => state.host_volumes_named(&job.namespace, name).map(|stored| (stored.node_id(), None)).collect(),
+        None => Vec::new(),
+    }
+}
+
+impl HostNeed<'_> {
+    fn check(&self, state: &State, ask: &Ask<'_>, node: &Node, index: u64, planned: &Planned) -> Result<(), Obstacle> {
+        let (request, name) = (self.request, || self.name.clone());
+        if let Some((home, claim)) = self.homes.first()
+            && !self.homes.iter().any(|(home, _)| *home == node.id)
+        {
+            return Err(Obstacle::HostElsewhere { name: name(), node: *home, claim: claim.clone() });
+        }
+        let advertised = node.host_volumes.get(&self.name);
+        if advertised.is_some_and(|found| found.read_only && !request.read_only) {
+            return Err(Obstacle::HostMissing { name: name() });
+        }
+        match (state.host_volume_on(node.id, &self.name), advertised, &request.create) {
+            (Some(stored), ..) => self.check_dynamic(state, ask, stored)?,
+            (None, Some(found), _) if found.id.is_empty() => {
+                // Job versions from before dynamic volumes existed go on using static ones.
+                let must_stick = request.sticky && !ask.features.is_empty();
+                return if must_stick { Err(Obstacle::HostStatic { name: name() }) } else { Ok(()) };
+            }
+            (None, None, Some(create)) => {
+                let plugin = if create.plugin_id.is_empty() { "mkdir" } else { &create.plugin_id };
+                if !node.attributes.contains_key(format!("plugins.host_volume.{plugin}.version").as_str()) {
+                    return Err(Obstacle::HostPluginMissing { plugin: plugin.to_owned() });
+                }
+            }
+            (None, ..) => return Err(Obstacle::HostMissing { name: name() }),
+        }
+        // A client starts an allocation only after its predecessor of the same name has ended.
+        let is_replaced = |user: &Allocation| {
+            (user.desired_status.is_terminal() || planned.stopped.contains(&user.id))
+                && (&user.job_id, &user.task_group, allocation_index(user)) == (&ask.job.id, &ask.group.name, index)
+        };
+        let excludes = |other: &VolumeRequest| !other.is_csi() && host_requests_conflict(request, other);
+        let mut uses = state.host_volume_uses(node.id, &ask.job.namespace, &self.name);
+        if planned.on(node.id).any(|(_, source, other)| *source == self.name && excludes(other))
+            || uses.any(|(user, other)| excludes(other) && !is_replaced(user))
+        {
+            return Err(Obstacle::HostInUse { name: name() });
+        }
+        Ok(())
+    }
+
+    fn check_dynamic(&self, state: &State, ask: &Ask<'_>, stored: &StoredHostVolume) -> Result<(), Obstacle> {
+        let (request, volume) = (self.request, &stored.volume);
+        // With a `create` block the node finishes a volume that is not ready.
+        let is_usable = !stored.deleting && (request.create.is_some() || state.host_volume_state(stored) == "ready");
+        if volume.namespace != *ask.job.namespace || !is_usable {
+            return Err(Obstacle::HostMissing { name: self.name.clone() });
+        }
+        let access_mode = match request.access_mode.as_str() {
+            "" if request.create.is_some() => return Ok(()),
+            "" if request.read_only => "single-node-reader-only",
+            "" => "single-node-writer",
+            mode => mode,
+        };
+        let attachment_mode = if request.attachment_mode.is_empty() { "file-system" } else { &request.attachment_mode };
+        let offered = &volume.requested_capabilities;
+        if offered.is_empty()
+            || offered.iter().any(|found| found.access_mode == access_mode && found.attachment_mode == attachment_mode)
+        {
+            return Ok(());
+        }
+        Err(Obstacle::HostCapability {
+            name: self.name.clone(),
+            access_mode: format!("{access_mode} {attachment_mode}"),
+        })
+    }
+}

@@ -1,0 +1,166 @@
+//! Explains why volumes keep an allocation from being placed, or from starting.
+
+use std::collections::BTreeSet;
+
+use nomadd_model::{Allocation, Node};
+use nomadd_state::{State, allocation_index};
+
+use super::command;
+use crate::ask::Ask;
+use crate::feasible::volumes::{Needs, Obstacle, Planned, plugin_of};
+use crate::placer::is_live;
+
+/// How many unplaced allocations with volumes of their own are examined.
+const MAX_EXAMINED: usize = 8;
+
+/// A reason and what would help; the help may be empty.
+pub(super) enum Finding {
+    /// It holds for every node, and is a sentence of its own.
+    General(String, String),
+    /// It continues "N of M nodes".
+    OfNode(String, String),
+}
+
+/// The volumes of the allocations that wait for a place.
+pub(super) struct Unplaced<'a> {
+    needs: Vec<Needs<'a>>,
+    planned: Planned,
+}
+
+impl<'a> Unplaced<'a> {
+    pub(super) fn new(state: &State, ask: &Ask<'a>) -> Self {
+        let (job, group) = (ask.job, ask.group);
+        let (mut planned, mut placed) = (Planned::default(), BTreeSet::new());
+        let live = state.allocations_by_job(&job.namespace, &job.id).filter(|one| is_live(one));
+        for allocation in live.filter(|one| one.task_group == group.name) {
+            // An allocation of an older version would be stopped for its replacement.
+            match allocation.is_of(job) {
+                true => placed.insert(allocation_index(allocation)),
+                false => planned.stopped.insert(allocation.id),
+            };
+        }
+        let count = if job.kind.is_system() { 1 } else { u64::try_from(group.count).unwrap_or(0) };
+        let indexes = (0..count).filter(|index| job.kind.is_system() || !placed.contains(index));
+        let examined = if ask.has_volume_per_allocation() { MAX_EXAMINED } else { 1 };
+        let needs = indexes.take(examined).map(|index| Needs::new(state, ask, index, &planned)).collect();
+        Self { needs, planned }
+    }
+
+    /// What keeps them off a node; nothing if one of them could have its volumes there.
+    pub(super) fn findings(&self, state: &State, ask: &Ask<'_>, node: &Node) -> Vec<Finding> {
+        let mut all = BTreeSet::new();
+        for needs in &self.needs {
+            let obstacles: Vec<_> = needs.obstacles(state, ask, node, &self.planned).collect();
+            if obstacles.is_empty() {
+                return Vec::new();
+            }
+            all.extend(obstacles);
+        }
+        // The nodes without a plain host volume are reported with the other obstacles of their class.
+        let is_reported = crate::feasible::missing_volumes(ask, node).next().is_some();
+        all.retain(|obstacle| !(is_reported && matches!(obstacle, Obstacle::HostMissing { .. })));
+        all.into_iter().map(|obstacle| finding(state, &ask.job.namespace, node, obstacle)).collect()
+    }
+}
+
+fn finding(state: &State, namespace: &str, node: &Node, obstacle: Obstacle) -> Finding {
+    use Finding::{General, OfNode};
+    let status = |id: &str| format!("see {}", command("volume status", namespace, id));
+    match obstacle {
+        Obstacle::CsiMissing { id } => General(
+            format!("CSI volume {id} does not exist in namespace {namespace:?}"),
+            format!(
+                "add it with {} or {}, or give the job's `volume` a `create` block",
+                command("volume create", namespace, "FILE"),
+                command("volume register", namespace, "FILE")
+            ),
+        ),
+        Obstacle::CsiUnusable { id, reason } => General(reason, status(&id)),
+        Obstacle::Claimed { id, holder, .. } => General(holder, format!("stop the job that holds it; {}", status(&id))),
+        Obstacle::NoController { plugin, .. } => General(no_controller(&plugin), plugin_status(&plugin)),
+        Obstacle::PluginMissing { plugin } => OfNode(
+            format!("do not run CSI plugin {plugin}"),
+            format!("run the node plugin of {plugin} there, usually as a system job"),
+        ),
+        Obstacle::PluginUnhealthy { plugin, description } => {
+            OfNode(format!("have an unhealthy CSI plugin {plugin}: {description}"), plugin_status(&plugin))
+        }
+        Obstacle::PluginFull { plugin } => {
+            OfNode(format!("have as many volumes as CSI plugin {plugin} can attach"), "add a node".to_owned())
+        }
+        Obstacle::Topology { id } => OfNode(format!("are outside the topology of CSI volume {id}"), status(&id)),
+        Obstacle::HostMissing { name } => OfNode(
+            format!("lack host volume {name:?}"),
+            format!("make it with {}", command("volume create", namespace, "FILE")),
+        ),
+        Obstacle::HostPluginMissing { plugin } => OfNode(
+            format!("lack host volume plugin {plugin}"),
+            format!("put {plugin} into the `host_volume_plugin_dir` of {}", node.name),
+        ),
+        Obstacle::HostCapability { name, access_mode } => OfNode(
+            format!("have host volume {name:?} without the capability {access_mode}"),
+            "set `access_mode` in the job's `volume` to a capability of the volume".to_owned(),
+        ),
+        Obstacle::HostInUse { name } => OfNode(
+            format!("have a writer on host volume {name:?}, which admits only one"),
+            "stop that writer, or use the access mode single-node-multi-writer".to_owned(),
+        ),
+        Obstacle::HostStatic { name } => OfNode(
+            format!("have {name:?} as a static host volume, which cannot be sticky"),
+            "remove `sticky`, or use a dynamic host volume".to_owned(),
+        ),
+        Obstacle::HostElsewhere { name, node, claim } => {
+            let home = state.node(node).map_or_else(
+                || format!("{}, which is gone", node.short()),
+                |node| format!("{}, which is {}", node.name, node.status),
+            );
+            let give_up = match claim {
+                Some(claim) => command("volume claim delete", namespace, &claim),
+                None => command("volume delete -type host", namespace, "ID"),
+            };
+            OfNode(
+                format!("do not have the data of host volume {name:?}: that is on node {home}"),
+                format!("make room on that node or bring it back; to start without the data, run {give_up}"),
+            )
+        }
+    }
+}
+
+fn no_controller(plugin: &str) -> String {
+    format!("CSI plugin {plugin} has no healthy controller")
+}
+
+fn plugin_status(plugin: &str) -> String {
+    format!("see `nomadctl plugin status {plugin}`")
+}
+
+/// Why a placed allocation has not got its CSI volumes, each with what would help.
+pub(super) fn waits(state: &State, allocation: &Allocation) -> Vec<(String, Option<String>)> {
+    let group = state.job_of(allocation).and_then(|job| job.group(&allocation.task_group));
+    let Some((group, node)) = group.zip(state.node(allocation.node_id)) else { return Vec::new() };
+    let mut waits = Vec::new();
+    for request in group.volumes.values().filter(|request| request.is_csi()) {
+        let id = request.source_for(allocation_index(allocation));
+        let stored = state.csi_volume(&allocation.namespace, &id);
+        if let Some(stored) = stored.filter(|stored| stored.claim(allocation.id).is_none())
+            && let Ok(modes) = stored.modes(&request.access_mode, &request.attachment_mode, request.read_only)
+            && let Some(held) = stored.conflicts(&modes.access_mode, request.read_only).next()
+        {
+            let help = format!("see {}", command("volume status", &allocation.namespace, &id));
+            waits.push((format!(" waits for a claim: {}", state.describe_claim(stored, held)), Some(help)));
+        }
+        let Some(plugin) = plugin_of(request, stored) else { continue };
+        let reason = match node.csi_node_plugins.get(plugin) {
+            None => format!("CSI plugin {plugin} does not run on node {}", node.name),
+            Some(info) if !info.healthy => {
+                format!("CSI plugin {plugin} is unhealthy on node {}: {}", node.name, info.health_description)
+            }
+            Some(info) if info.requires_controller_plugin && state.csi_controllers(plugin).next().is_none() => {
+                no_controller(plugin)
+            }
+            Some(_) => continue,
+        };
+        waits.push((format!(" waits for a volume: {reason}"), Some(plugin_status(plugin))));
+    }
+    waits
+}
