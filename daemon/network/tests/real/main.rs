@@ -7,4 +7,5 @@
 
 mod bridge;
 mod broken;
+mod resolver;
 mod support;

@@ -1,0 +1,73 @@
+//! The redirect of DNS queries, with real nftables rules. Sockets that echo stand in for the agent.
+
+use std::fs::{self, File};
+use std::net::{Ipv4Addr, UdpSocket};
+use std::sync::Arc;
+use std::time::Duration;
+
+use nix::sched::{CloneFlags, setns};
+use nomadd_network::resolver::{BridgeTarget, Config, TaskResolver};
+use nomadd_network::{Mode, Networks};
+
+use crate::support::{World, alone, request, sh};
+
+const PORT: u16 = 4053;
+
+fn agent(world: &World) -> (Arc<TaskResolver>, Arc<Networks>) {
+    let bridge = BridgeTarget { device: "nomad".into(), gateway: Ipv4Addr::new(172, 26, 64, 1), port: PORT };
+    let file = world.folder.path().join("resolv.conf");
+    let settings = Config { file, host_port: PORT, bridge: Some(bridge), forwarded_ttl: 77 };
+    let resolver = Arc::new(TaskResolver::new(settings, world.runtime.pool.clone()));
+    let mut config = world.config();
+    config.discovery.resolver = Some(Arc::clone(&resolver));
+    (resolver, world.networks(config))
+}
+
+/// Sends to every listed server from one socket, as musl does, and expects each packet at the agent.
+fn assert_redirected(task: &UdpSocket, agent: &UdpSocket, resolv_conf: &str) {
+    let servers = resolv_conf.lines().filter_map(|line| line.strip_prefix("nameserver ")?.parse::<Ipv4Addr>().ok());
+    let servers: Vec<_> = servers.collect();
+    assert!(!servers.is_empty(), "{resolv_conf}");
+    for socket in [task, agent] {
+        socket.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+    }
+    for server in &servers {
+        task.send_to(b"?", (*server, 53)).unwrap();
+    }
+    for server in servers {
+        agent.send_to(b"!", agent.recv_from(&mut [0]).unwrap().1).unwrap();
+        assert_eq!(task.recv_from(&mut [0]).unwrap().1, (server, 53).into());
+    }
+}
+
+#[test]
+fn queries_reach_the_agent_also_after_its_restart_and_no_rule_outlives_it() {
+    alone(|world| async move {
+        sh("ip route add default dev up0");
+        let (resolver, networks) = agent(&world);
+        let host_file = networks.host_resolv_conf().await.unwrap();
+        let attached = networks.attach(&request("a", Mode::Bridge)).await.unwrap();
+        let namespace = attached.namespace.as_ref().unwrap();
+        let sockets = ["127.0.0.1", "172.26.64.1"].map(|address| UdpSocket::bind((address, PORT)).unwrap());
+        let assert_both = || {
+            let any = || UdpSocket::bind("0.0.0.0:0").unwrap();
+            assert_redirected(&any(), &sockets[0], &fs::read_to_string(&host_file).unwrap());
+            let enter = || setns(File::open(namespace).unwrap(), CloneFlags::CLONE_NEWNET).map(|()| any());
+            let inside = std::thread::scope(|scope| scope.spawn(enter).join()).unwrap().unwrap();
+            let text = fs::read_to_string(namespace.with_file_name("resolv.conf")).unwrap();
+            assert_redirected(&inside, &sockets[1], &text);
+        };
+        assert_both();
+
+        resolver.stop().await;
+        let left = sh("nft list tables; iptables -S INPUT");
+        assert!(!left.contains("nomadd_dns") && !left.contains("DNAT"), "{left}");
+
+        let (resolver, networks) = agent(&world);
+        resolver.resume().await;
+        networks.admit_kept().await;
+        assert_both();
+        resolver.stop().await;
+        networks.detach("a").await.unwrap();
+    });
+}
