@@ -82,7 +82,10 @@ fn the_items_of_a_variable_print_as_their_values() {
 fn a_pass_with_missing_data_has_no_output_and_names_what_it_waits_for() {
     for (engine, text) in [
         (Go, r#"{{ nomadVar "absent" }}{{ nomadService "x" }}{{ index (service "db") 0 }}"#),
-        (Tera, r#"{{ nomad_var(path="absent") }}{{ nomad_service(name="x") }}{{ service(name="db")[0].Port }}"#),
+        (
+            Tera,
+            r#"{{ nomad_var(path="absent") }}{{ nomad_service(name="x") }}{{ service(name="db") | first | upper }}"#,
+        ),
     ] {
         let rendered = render(engine, text, &cluster());
         assert_eq!(rendered.output, Ok(None));
