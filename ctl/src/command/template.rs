@@ -1,6 +1,7 @@
 //! The group `template`: try a template against the live cluster. An addition to Nomad's commands.
 
 pub mod render;
+mod source;
 
 use clap::Subcommand;
 

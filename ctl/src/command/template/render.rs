@@ -1,21 +1,148 @@
 //! `template render`: print a template with the cluster's services and variables.
 
+use std::io::{Read, Write as _};
+use std::path::Path;
+use std::time::Duration;
+
+use nomadd_api::ApiError;
+use nomadd_model::{Bytes, Redacted};
+use nomadd_template::{Engine, Inputs, MAX_TEMPLATE_BYTES, Rendered, Request};
+
+use super::source::Source;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
+
+/// Each level of nested lookups takes one pass.
+const MAX_PASSES: usize = 64;
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// The arguments.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Print it again whenever its data changes
+    /// Print it again whenever its output changes
     #[arg(long)]
     watch: bool,
+    /// The syntax; without it, tera for a file that ends in .tera and go for any other
+    #[arg(long, value_parser = ["go", "tera"])]
+    engine: Option<String>,
+    /// What opens an action, in place of {{
+    #[arg(long, value_name = "TEXT")]
+    left_delimiter: Option<String>,
+    /// What closes an action, in place of }}
+    #[arg(long, value_name = "TEXT")]
+    right_delimiter: Option<String>,
+    /// Fail when a map has no entry for a key
+    #[arg(long)]
+    error_on_missing_key: bool,
     /// The template, or - for standard input
     #[arg(value_name = "FILE")]
     file: String,
 }
 
 /// Runs the command.
-pub async fn run(args: Args, _context: Context) -> Outcome {
-    let Args { watch: _watch, file } = args;
-    Err(Failure::new(format!("Error rendering {file}: this build has no template engine")))
+pub async fn run(args: Args, context: Context) -> Outcome {
+    let Args { watch, engine, left_delimiter, right_delimiter, error_on_missing_key, file } = args;
+    let failed = |reason: &dyn std::fmt::Display| Failure::new(format!("Error rendering {file}: {reason}"));
+    let content = if file == "-" { read(std::io::stdin()) } else { read_path(Path::new(&file)) };
+    let text = decode(content.map_err(|error| failed(&error))?).map_err(|error| failed(&error))?;
+    let engine = Engine::select(&engine.unwrap_or_default(), &file).map_err(|error| failed(&error))?;
+    let (left_delim, right_delim) = (left_delimiter.unwrap_or_default(), right_delimiter.unwrap_or_default());
+    nomadd_template::check(&text, engine, &left_delim, &right_delim).map_err(|error| failed(&error))?;
+
+    let mut source = Source::new(&context.client);
+    let env = std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
+    let request = Request {
+        text,
+        engine,
+        left_delim,
+        right_delim,
+        error_on_missing_key,
+        env: Redacted(env.collect()),
+        namespace: context.namespace().to_owned(),
+        region: source.region().await,
+        ..Request::default()
+    };
+    let mut shown = None;
+    loop {
+        let rendered = match render(&request, &mut source).await {
+            Ok(rendered) => rendered,
+            Err(error) if shown.is_none() => return Err(Failure::request("reading the template's data", &error)),
+            Err(error) => {
+                eprintln!("{}", Failure::request("reading the template's data", &error).message);
+                tokio::time::sleep(RETRY_DELAY).await;
+                continue;
+            }
+        };
+        let result = match rendered.output {
+            Ok(Some(Redacted(Bytes(output)))) => Ok(output),
+            Ok(None) => Err(format!("Missing: {}", Vec::from_iter(rendered.missing).join(", "))),
+            Err(error) => Err(error.to_string()),
+        };
+        let follows = watch && source.has_queries();
+        match &result {
+            _ if shown.as_ref() == Some(&result) => {}
+            Ok(output) => {
+                let mut stdout = std::io::stdout().lock();
+                stdout.write_all(output).and_then(|()| stdout.flush()).map_err(|error| Failure::unwritten(&error))?;
+            }
+            Err(reason) if follows => eprintln!("{file}: {reason}"),
+            Err(reason) => return Err(failed(reason)),
+        }
+        if !follows {
+            return Ok(0);
+        }
+        shown = Some(result);
+        if source.changed().await.is_err() {
+            // The next render reports the error if it lasts.
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+}
+
+/// Runs passes until the template asks for nothing that has not been fetched.
+async fn render(request: &Request, source: &mut Source<'_>) -> Result<Rendered, ApiError> {
+    source.forget();
+    let mut inputs = Inputs::default();
+    let mut passes = 0;
+    loop {
+        let rendered = nomadd_template::render(request.clone(), inputs.clone(), None);
+        let known = inputs.data.len() + inputs.files.len();
+        passes += 1;
+        if passes == MAX_PASSES || !matches!(rendered.output, Ok(None)) {
+            return Ok(rendered);
+        }
+        for key in &rendered.used {
+            if !inputs.data.contains_key(key) {
+                inputs.data.insert(key.clone(), source.fetch(key).await?.into());
+            }
+        }
+        for path in &rendered.files {
+            let content =
+                || read_path(Path::new(path)).map(Bytes).map_err(|error| format!("cannot read {path:?}: {error}"));
+            inputs.files.entry(path.clone()).or_insert_with(content);
+        }
+        if inputs.data.len() + inputs.files.len() == known {
+            return Ok(rendered);
+        }
+    }
+}
+
+/// Text in UTF-8 keeps its line endings, as it does in a task.
+fn decode(bytes: Vec<u8>) -> Result<String, nomadd_hcl::DecodeError> {
+    match std::str::from_utf8(&bytes) {
+        Ok(text) if !text.contains('\0') => Ok(text.strip_prefix('\u{feff}').unwrap_or(text).to_owned()),
+        _ => nomadd_hcl::decode(&bytes),
+    }
+}
+
+fn read_path(path: &Path) -> std::io::Result<Vec<u8>> {
+    read(std::fs::File::open(path)?)
+}
+
+fn read(input: impl Read) -> std::io::Result<Vec<u8>> {
+    let mut content = Vec::new();
+    if input.take(MAX_TEMPLATE_BYTES as u64 + 1).read_to_end(&mut content)? > MAX_TEMPLATE_BYTES {
+        return Err(std::io::Error::other(format!("the file is larger than {} MiB", MAX_TEMPLATE_BYTES >> 20)));
+    }
+    Ok(content)
 }

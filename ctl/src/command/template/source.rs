@@ -1,0 +1,207 @@
+//! Fetches the data of a template through the HTTP API, and waits for it to change.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use futures_util::future::select_all;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use http_body_util::BodyExt as _;
+use nomadd_api::{ApiError, Client, Request, segment};
+use nomadd_model::{
+    CatalogNode, DataKey, DataValue, Node, NodeListStub, NodeStatus, ServiceDetail, ServiceInstance,
+    ServiceRegistrationListStub, ServiceRegistrationStub,
+};
+use serde::de::DeserializeOwned;
+
+const MAX_PARALLEL_REQUESTS: usize = 8;
+const ALL_NAMESPACES: &str = "*";
+
+pub(super) struct Source<'a> {
+    client: &'a Client,
+    /// The queries behind the data of this render, each with the index of its answer.
+    queries: Vec<Request>,
+    nodes: Option<Vec<NodeListStub>>,
+}
+
+impl<'a> Source<'a> {
+    pub fn new(client: &'a Client) -> Self {
+        Self { client, queries: Vec::new(), nodes: None }
+    }
+
+    /// The region that answers. A template that reads no data renders without an agent, so a failure is none here.
+    pub async fn region(&self) -> String {
+        if !self.client.region.is_empty() {
+            return self.client.region.clone();
+        }
+        let agent = self.client.call::<serde_json::Value>(Request::get("/v1/agent/self")).await;
+        agent.as_ref().ok().and_then(|agent| agent.value["config"]["Region"].as_str()).unwrap_or("global").to_owned()
+    }
+
+    pub fn has_queries(&self) -> bool {
+        !self.queries.is_empty()
+    }
+
+    /// Starts a new render.
+    pub fn forget(&mut self) {
+        *self = Self::new(self.client);
+    }
+
+    /// Returns when the answer to one of the queries may have changed. There must be at least one.
+    pub async fn changed(&self) -> Result<(), ApiError> {
+        let blocking = self.queries.iter().map(|request| Box::pin(self.client.send(request.clone())));
+        match select_all(blocking).await.0 {
+            Err(error) if !error.is_not_found() => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    pub async fn fetch(&mut self, key: &DataKey) -> Result<DataValue, ApiError> {
+        let mut value = DataValue::default();
+        match key {
+            DataKey::ConsulService { name } => {
+                value.instances = self.instances("consul", ALL_NAMESPACES, name).await?;
+                let used: BTreeSet<_> = value.instances.iter().map(|instance| instance.node_id).collect();
+                value.nodes = self.nodes(|node| used.contains(&node.id)).await?;
+            }
+            DataKey::ConsulServices => value.services = self.services("consul", ALL_NAMESPACES).await?,
+            DataKey::ConsulCatalog => {
+                (value.instances, value.nodes) = (self.catalog().await?, self.nodes(|_| true).await?)
+            }
+            DataKey::NomadService { namespace, name } => {
+                value.instances = self.instances("nomad", namespace, name).await?
+            }
+            DataKey::NomadServices { namespace } => value.services = self.services("nomad", namespace).await?,
+            DataKey::Nodes => value.nodes = self.nodes(|_| true).await?,
+            DataKey::Node { name } => {
+                value.nodes = self.nodes(|node| node.name == *name || node.id.to_string() == name.as_str()).await?;
+                value.instances = self.catalog().await?;
+                value.instances.retain(|instance| value.nodes.first().is_some_and(|node| node.id == instance.node_id));
+            }
+            DataKey::Variable { namespace, path } => {
+                let path = path.split('/').map(segment).collect::<Vec<_>>().join("/");
+                value.variable =
+                    self.get(Request::get(format!("/v1/var/{path}")).query("namespace", namespace)).await?;
+            }
+            DataKey::Variables { namespace, prefix } => {
+                value.variables =
+                    self.list(Request::get("/v1/vars").query("namespace", namespace).query("prefix", prefix)).await?;
+            }
+        }
+        Ok(value)
+    }
+
+    /// Reads something that may not exist. A 404 has an index too, so that its creation can be awaited.
+    async fn get<T: DeserializeOwned>(&mut self, request: Request) -> Result<Option<T>, ApiError> {
+        let response = self.client.send_any(request.clone()).await?;
+        let index = response.headers().get("X-Nomad-Index").and_then(|index| index.to_str().ok()?.parse::<u64>().ok());
+        self.queries.push(request.query("index", index.unwrap_or(1).max(1)));
+        let status = response.status().as_u16();
+        let body = response.into_body().collect().await.map_err(|error| ApiError::Broken(Box::new(error)))?.to_bytes();
+        match status {
+            200 => serde_json::from_slice(&body).map_err(ApiError::Decode),
+            404 => Ok(None),
+            _ => Err(ApiError::Status { status, body: String::from_utf8_lossy(&body).trim().to_owned() }),
+        }
+    }
+
+    async fn list<T: DeserializeOwned>(&mut self, request: Request) -> Result<Vec<T>, ApiError> {
+        let answer = self.client.call::<Option<Vec<T>>>(request.clone()).await?;
+        self.queries.push(request.query("index", answer.meta.index.max(1)));
+        Ok(answer.value.unwrap_or_default())
+    }
+
+    async fn instances(
+        &mut self,
+        provider: &str,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Vec<Arc<ServiceInstance>>, ApiError> {
+        let request = Request::get(format!("/v1/service/{}", segment(name)));
+        let details = self.list(request.query("provider", provider).query("namespace", namespace)).await?;
+        Ok(details.into_iter().map(instance).map(Arc::new).collect())
+    }
+
+    /// The names of services, each with the tags of all namespaces.
+    async fn services(&mut self, provider: &str, namespace: &str) -> Result<Vec<ServiceRegistrationStub>, ApiError> {
+        let request = Request::get("/v1/services").query("provider", provider).query("namespace", namespace);
+        let mut tags: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+        for service in
+            self.list::<ServiceRegistrationListStub>(request).await?.into_iter().flat_map(|list| list.services)
+        {
+            tags.entry(service.service_name).or_default().extend(service.tags);
+        }
+        Ok(tags
+            .into_iter()
+            .map(|(service_name, tags)| ServiceRegistrationStub { service_name, tags: Vec::from_iter(tags) })
+            .collect())
+    }
+
+    async fn catalog(&mut self) -> Result<Vec<Arc<ServiceInstance>>, ApiError> {
+        let mut instances = Vec::new();
+        for service in self.services("consul", ALL_NAMESPACES).await? {
+            instances.extend(self.instances("consul", ALL_NAMESPACES, &service.service_name).await?);
+        }
+        Ok(instances)
+    }
+
+    async fn nodes(&mut self, is_wanted: impl Fn(&NodeListStub) -> bool) -> Result<Vec<CatalogNode>, ApiError> {
+        if self.nodes.is_none() {
+            self.nodes = Some(self.list(Request::get("/v1/nodes")).await?);
+        }
+        let wanted: Vec<_> =
+            self.nodes.iter().flatten().filter(|node| is_wanted(node)).map(|node| self.node(node)).collect();
+        stream::iter(wanted).buffered(MAX_PARALLEL_REQUESTS).try_collect().await
+    }
+
+    /// The list of nodes lacks their meta.
+    async fn node(&self, stub: &NodeListStub) -> Result<CatalogNode, ApiError> {
+        let node = self.client.call::<Node>(Request::get(format!("/v1/node/{}", stub.id))).await?.value;
+        Ok(CatalogNode {
+            id: stub.id,
+            name: stub.name.clone(),
+            address: stub.address.as_str().into(),
+            datacenter: stub.datacenter.clone(),
+            meta: node.meta.iter().map(|(key, value)| (key.as_str().into(), value.as_str().into())).collect(),
+            alive: !matches!(stub.status, NodeStatus::Down | NodeStatus::Disconnected),
+        })
+    }
+}
+
+fn instance(detail: ServiceDetail) -> ServiceInstance {
+    let ServiceDetail {
+        address,
+        alloc_id,
+        checks,
+        create_index,
+        datacenter,
+        extras,
+        id,
+        job_id,
+        meta: _,
+        modify_index,
+        namespace,
+        node_id,
+        port,
+        provider,
+        name,
+        status: _,
+        tags,
+    } = detail;
+    ServiceInstance {
+        id,
+        name,
+        provider,
+        namespace,
+        job_id,
+        alloc_id,
+        node_id,
+        datacenter,
+        address,
+        port,
+        tags,
+        extras,
+        checks,
+        create_index,
+        modify_index,
+    }
+}
