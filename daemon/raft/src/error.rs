@@ -352,6 +352,9 @@ pub enum SnapshotError {
     /// The tables in it cannot be read.
     #[error("the tables of the snapshot cannot be read")]
     State(#[source] Box<dyn std::error::Error + Send + Sync>),
+    /// The caller's check of its content failed.
+    #[error("{0}")]
+    Rejected(String),
     /// Another one is being restored.
     #[error("a snapshot is being restored, and half of it is not worth keeping: try again when that has ended")]
     Restoring,

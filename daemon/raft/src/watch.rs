@@ -23,7 +23,7 @@ struct Waiting {
 pub(crate) struct Watchers {
     shards: Box<[Mutex<BTreeMap<u64, Waiting>>]>,
     next: AtomicU64,
-    /// How many watchers there are. Behind a lock: one that comes after a look at it sees the state that was published before that.
+    /// How many watchers of single objects there are; the leader always watches some tables. Behind a lock: one that comes after a look at it sees the state that was published before that.
     count: Mutex<usize>,
 }
 
@@ -31,6 +31,10 @@ fn shard(key: &WatchKey) -> usize {
     let mut hasher = DefaultHasher::new();
     key.hash(&mut hasher);
     hasher.finish() as usize % SHARDS
+}
+
+fn is_table(key: &WatchKey) -> bool {
+    matches!(key, WatchKey::Table(_))
 }
 
 impl Default for Watchers {
@@ -49,7 +53,9 @@ impl Watchers {
     }
 
     pub(crate) fn watch(self: &Arc<Self>, keys: impl IntoIterator<Item = WatchKey>) -> Watcher {
-        *self.count() += 1;
+        let keys: Vec<_> = keys.into_iter().collect();
+        let is_counted = !keys.iter().all(is_table);
+        *self.count() += usize::from(is_counted);
         let wake = Arc::new(Notify::new());
         let mut places = Vec::new();
         for key in keys {
@@ -57,13 +63,13 @@ impl Watchers {
             self.shard(place).insert(id, Waiting { key, wake: Arc::clone(&wake) });
             places.push((place, id));
         }
-        Watcher { watchers: Arc::clone(self), places, wake }
+        Watcher { watchers: Arc::clone(self), places, wake, is_counted }
     }
 
-    /// Wakes the watchers of what changed. Mostly there are none, and then nobody has to look at thousands of keys.
+    /// Wakes the watchers of what changed. Mostly nobody watches single objects, and then nobody has to look at thousands of keys.
     pub(crate) fn wake(&self, mut keys: Vec<WatchKey>) {
         if *self.count() == 0 {
-            return;
+            keys.retain(is_table);
         }
         keys.sort_unstable();
         keys.dedup();
@@ -88,6 +94,7 @@ impl Watchers {
 pub struct Watcher {
     watchers: Arc<Watchers>,
     places: Vec<(usize, u64)>,
+    is_counted: bool,
     wake: Arc<Notify>,
 }
 
@@ -104,7 +111,7 @@ impl Drop for Watcher {
         for (place, id) in &self.places {
             self.watchers.shard(*place).remove(id);
         }
-        *self.watchers.count() -= 1;
+        *self.watchers.count() -= usize::from(self.is_counted);
     }
 }
 
@@ -141,7 +148,7 @@ mod tests {
     #[test]
     fn a_dropped_watcher_leaves_nothing_behind() {
         let watchers = Arc::new(Watchers::default());
-        drop(watchers.watch([WatchKey::Table(Table::Nodes), WatchKey::Table(Table::Jobs)]));
+        drop(watchers.watch([WatchKey::Node(NodeId([1; 16])), WatchKey::Table(Table::Jobs)]));
         assert!(*watchers.count() == 0 && (0..SHARDS).all(|index| watchers.shard(index).is_empty()));
     }
 }

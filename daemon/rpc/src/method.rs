@@ -57,6 +57,8 @@ methods! {
     NodeAllocations = "node-allocations", Subscription, ANY, SMALL;
     /// A subscription: `NodeControlRequest` → a stream of `NodeOrder`; it is how servers reach a node.
     NodeControl = "node-control", Subscription, ANY, SMALL;
+    /// A subscription: `VolumeRelayRequest` → one `VolumeRelayResponse`. It is no call, because a plugin may take longer than a call.
+    VolumeRelay = "volume-relay", Subscription, SERVERS, SMALL;
     /// Entries of the log, as the raft room encodes them.
     RaftAppend = "raft-append", Call, SERVERS, LARGE;
     /// A candidate asks for a vote.

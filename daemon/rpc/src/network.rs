@@ -66,6 +66,10 @@ pub struct Limits {
     pub calls: usize,
     /// Subscriptions and tunnels at a listener; more are `Busy`.
     pub streams: usize,
+    /// Subscriptions to data (`Method::NodeWatch`) at a listener; more are `Busy`.
+    pub watches: usize,
+    /// Subscriptions to data per address, at the dialer; more are refused.
+    pub watches_per_connection: usize,
     /// Connections at a listener.
     pub connections: usize,
     /// Connections of one address at a listener (`limits.rpc_max_conns_per_client`); 0: as many as there may be.
@@ -85,6 +89,8 @@ impl Default for Limits {
             calls_per_connection: 1024,
             calls: 8192,
             streams: 65_536,
+            watches: 262_144,
+            watches_per_connection: 8192,
             connections: 20_000,
             connections_per_address: 0,
             request_bytes: 512 << 20,

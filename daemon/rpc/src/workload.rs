@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use nomadd_model::{
-    AllocationId, Bytes, CSIVolume, DataKey, HostVolume, NodeId, Text, VolumeError, VolumeOutcome, VolumeUsage, noun,
+    AllocationId, Bytes, CSIVolume, DataKey, HostVolume, NodeId, Text, VolumeError, VolumeOperation, VolumeOutcome,
+    VolumeUsage, noun,
 };
 
 use crate::message::NodeSecret;
@@ -44,6 +45,18 @@ noun! {
         pub alloc_id: AllocationId = "AllocID",
         pub namespace: Text = "Namespace",
         pub volume_id: Text = "VolumeID",
+    }
+
+    /// A server asks the one that holds a node's control stream to have the node run an operation.
+    pub struct VolumeRelayRequest {
+        pub node_id: NodeId = "NodeID",
+        pub operation: Option<VolumeOperation> = "Operation",
+    }
+
+    /// What the node answered.
+    pub struct VolumeRelayResponse {
+        pub outcome: VolumeOutcome = "Outcome",
+        pub error: Option<VolumeError> = "Error",
     }
 
     /// A node's answer to `NodeOrder::Volume`.

@@ -4,11 +4,19 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::task::Poll;
+use std::time::Duration;
 
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+
+/// The pause before a loop is restarted for the first time; it doubles with each restart.
+const MIN_RESTART_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_RESTART_BACKOFF: Duration = Duration::from_secs(30);
 
 /// What a task is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -126,6 +134,39 @@ impl Tasks {
         })
     }
 
+    /// Starts a named loop that the agent cannot do without: if it returns or panics, the agent shuts down with an error.
+    pub fn spawn_critical(
+        &self,
+        kind: TaskKind,
+        name: &'static str,
+        future: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let (fatal, future) = (self.fatal.clone(), Box::pin(future));
+        self.spawn(kind, async move {
+            let exit = run_to_exit(future).await;
+            tracing::error!(name, ?exit, "a loop that the agent needs has ended");
+            fatal.cancel();
+        });
+    }
+
+    /// Starts a named loop that rebuilds its state when it starts: if it returns or panics, that is logged and it is started again.
+    pub fn spawn_restarting<F>(&self, kind: TaskKind, name: &'static str, start: impl Fn() -> F + Send + 'static)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        self.spawn(kind, async move {
+            let mut backoff = MIN_RESTART_BACKOFF;
+            loop {
+                let future = Box::pin(start());
+                let exit = run_to_exit(future).await;
+                // A loop whose input closes during shutdown is cancelled within this pause, and logs nothing.
+                tokio::time::sleep(backoff).await;
+                tracing::error!(name, ?exit, "a background loop has ended unexpectedly and is restarted");
+                backoff = (backoff * 2).min(MAX_RESTART_BACKOFF);
+            }
+        });
+    }
+
     /// Resolves when the registry is cancelled: the signal to stop in order.
     pub async fn cancelled(&self) {
         self.token.cancelled().await;
@@ -156,6 +197,21 @@ impl Tasks {
     pub fn running(&self) -> BTreeMap<TaskKind, usize> {
         self.running.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
+}
+
+/// How a loop ended.
+#[derive(Clone, Copy, Debug)]
+enum Exit {
+    Returned,
+    Panicked,
+}
+
+async fn run_to_exit(mut future: impl Future<Output = ()> + Unpin) -> Exit {
+    std::future::poll_fn(|context| match catch_unwind(AssertUnwindSafe(|| Pin::new(&mut future).poll(context))) {
+        Ok(poll) => poll.map(|()| Exit::Returned),
+        Err(_) => Poll::Ready(Exit::Panicked),
+    })
+    .await
 }
 
 struct Counted(TaskKind, Arc<Mutex<BTreeMap<TaskKind, usize>>>);
@@ -206,6 +262,26 @@ mod tests {
         assert_eq!(tasks.running().len(), 1);
         tasks.shutdown().await;
         assert!(tasks.running().is_empty());
+    }
+
+    #[tokio::test]
+    async fn a_critical_loop_that_panics_fails_the_agent() {
+        let tasks = Tasks::new();
+        tasks.child().spawn_critical(TaskKind::LeaderDuty, "broken", async { panic!("on purpose") });
+        tasks.failed().await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_restarting_loop_runs_again_after_a_panic_and_after_a_return() {
+        let (tasks, starts) = (Tasks::new(), tokio::sync::watch::Sender::new(0));
+        let mut seen = starts.subscribe();
+        tasks.spawn_restarting(TaskKind::LeaderDuty, "flaky", move || {
+            starts.send_modify(|count| *count += 1);
+            let count = *starts.borrow();
+            async move { assert!(count != 1, "on purpose") }
+        });
+        seen.wait_for(|count| *count == 3).await.unwrap();
+        tasks.shutdown().await;
     }
 
     #[tokio::test]

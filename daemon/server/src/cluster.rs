@@ -79,7 +79,8 @@ impl Cluster {
         let runtime = server.runtime().clone();
         let cluster = Self(Arc::new(Inner { server, gossip, memory: Mutex::default(), complaint: Mutex::default() }));
         cluster.0.server.note_cluster(cluster.clone());
-        runtime.tasks.spawn(TaskKind::LeaderDuty, cluster.clone().follow());
+        let follower = cluster.clone();
+        runtime.tasks.spawn_restarting(TaskKind::LeaderDuty, "autopilot", move || follower.clone().follow());
         cluster
     }
 

@@ -1,5 +1,7 @@
 //! Deployments: pause, resume, fail, and the health of their allocations set by hand.
 
+pub(crate) mod auto_revert;
+
 use std::sync::Arc;
 
 use nomadd_model::{
@@ -8,6 +10,7 @@ use nomadd_model::{
 };
 use nomadd_state::{Command, DeploymentAllocHealth, DeploymentStatusSet, State};
 
+use self::auto_revert::Rollback;
 use crate::caller::Caller;
 use crate::duty::evaluation_of_deployment;
 use crate::error::{Answer, EndpointError};
@@ -43,17 +46,19 @@ pub async fn set_progress(
             (DeploymentStatus::Running, "Deployment is running", evaluation)
         }
     };
-    set_status(server, id, status, description, evaluation).await
+    set_status(server, id, status, description, evaluation, Rollback::NotWanted).await
 }
 
-/// Fails a deployment.
+/// Fails a deployment; the job reverts to its newest stable version if any group has `auto_revert`.
 pub async fn fail(server: &Server, caller: &Caller, id: DeploymentId) -> Answer<(u64, DeploymentUpdateResponse)> {
     caller.resolve()?;
     let state = server.state();
     let deployment = find(&state, id)?;
     active(deployment, "fail")?;
     let evaluation = evaluation_of_deployment(server, &state, deployment);
-    set_status(server, id, DeploymentStatus::Failed, "Deployment marked as failed", evaluation).await
+    let reverts = deployment.task_groups.values().any(|group| group.auto_revert);
+    let rollback = if reverts { Rollback::plan(&state, deployment) } else { Rollback::NotWanted };
+    set_status(server, id, DeploymentStatus::Failed, "Deployment marked as failed", evaluation, rollback).await
 }
 
 /// Promotes canaries; this build places none.
@@ -90,9 +95,19 @@ pub async fn set_health(
     }
     let evaluation = evaluation_of_deployment(server, &state, deployment);
     let eval_id = id_of(evaluation.as_ref());
-    let command = DeploymentAllocHealth { id, healthy, unhealthy, evaluation, update: None, revert: None };
+    let mut groups = unhealthy.iter().filter_map(|id| deployment.task_groups.get(&state.allocation(*id)?.task_group));
+    let rollback =
+        if groups.any(|group| group.auto_revert) { Rollback::plan(&state, deployment) } else { Rollback::NotWanted };
+    let update = (!matches!(rollback, Rollback::NotWanted)).then(|| DeploymentStatusUpdate {
+        deployment_id: id,
+        status: DeploymentStatus::Failed,
+        description: rollback.describe("Failed due to unhealthy allocations"),
+    });
+    let reverted_job_version = rollback.version();
+    let command =
+        DeploymentAllocHealth { id, healthy, unhealthy, evaluation, update, revert: rollback.into_command(server) };
     let index = server.commit(Command::DeploymentAllocHealth(command)).await?.index;
-    Ok((index, response(index, eval_id)))
+    Ok((index, DeploymentUpdateResponse { reverted_job_version, ..response(index, eval_id) }))
 }
 
 async fn set_status(
@@ -101,12 +116,14 @@ async fn set_status(
     status: DeploymentStatus,
     description: &str,
     evaluation: Option<Evaluation>,
+    rollback: Rollback,
 ) -> Answer<(u64, DeploymentUpdateResponse)> {
     let eval_id = id_of(evaluation.as_ref());
-    let update = DeploymentStatusUpdate { deployment_id: id, status, description: description.into() };
-    let command = DeploymentStatusSet { update, evaluation, revert: None };
+    let update = DeploymentStatusUpdate { deployment_id: id, status, description: rollback.describe(description) };
+    let reverted_job_version = rollback.version();
+    let command = DeploymentStatusSet { update, evaluation, revert: rollback.into_command(server) };
     let index = server.commit(Command::DeploymentStatus(command)).await?.index;
-    Ok((index, response(index, eval_id)))
+    Ok((index, DeploymentUpdateResponse { reverted_job_version, ..response(index, eval_id) }))
 }
 
 fn id_of(evaluation: Option<&Evaluation>) -> EvaluationId {

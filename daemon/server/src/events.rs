@@ -46,7 +46,10 @@ fn weight(event: &Event) -> usize {
             let told = allocation.task_states.values().flat_map(|state| &state.events);
             1024 + told.map(|event| 32 + 160 * event.details().count()).sum::<usize>()
         }
-        Some(Payload::Evaluation(_) | Payload::NodePool(_)) | None => 1024,
+        Some(Payload::Evaluation(_) | Payload::NodePool(_) | Payload::Service(_) | Payload::Variable { .. }) | None => {
+            1024
+        }
+        Some(Payload::CsiVolume(_) | Payload::HostVolume(_)) => 2048,
     }
 }
 
@@ -173,6 +176,13 @@ fn write(index: u64, event: &Event) -> serde_json::Result<String> {
         Some(Payload::Allocation(allocation)) => ("Allocation", serde_json::to_value(allocation)?),
         Some(Payload::Evaluation(evaluation)) => ("Evaluation", serde_json::to_value(evaluation)?),
         Some(Payload::Deployment(deployment)) => ("Deployment", serde_json::to_value(deployment)?),
+        Some(Payload::Service(instance)) => ("Service", serde_json::to_value(instance.registration())?),
+        Some(Payload::Variable { meta, deleted }) => {
+            payload.insert("Deleted".into(), (*deleted).into());
+            ("Metadata", serde_json::to_value(meta)?)
+        }
+        Some(Payload::CsiVolume(volume)) => ("Volume", serde_json::to_value(volume)?),
+        Some(Payload::HostVolume(volume)) => ("Volume", serde_json::to_value(volume)?),
         None => ("Deleted", true.into()),
     };
     payload.insert(name.into(), thing);

@@ -3,8 +3,14 @@
 //! A root key is an Ed25519 key pair and an AES-256 key. Their private parts enter the log only encrypted by the key in this
 //! server's keystore file; in the clear they are only in this process' memory. Public parts are for everyone (`jwks`).
 
+mod cipher;
 pub(crate) mod handover;
 mod keystore;
+mod manage;
+pub(crate) mod rekey;
+mod restore;
+
+use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use nomadd_model::{Bytes, KeyId, RootKeyMeta, noun};
@@ -16,10 +22,20 @@ use serde_json::{Value, json};
 use crate::error::{Answer, EndpointError};
 use crate::server::Server;
 
+pub(crate) use cipher::{Owner, decrypt, encrypt};
 pub use keystore::{Keystore, KeystoreError};
+pub use manage::{Rotation, delete, export, import, rotate};
+pub(crate) use restore::{Held, carry_over};
 
 /// What new keys are.
 const ALGORITHM: &str = "aes256-gcm,ed25519";
+
+/// The state of the one key that new data is encrypted with.
+const ACTIVE: &str = "active";
+/// The state of a key that only decrypts.
+const INACTIVE: &str = "inactive";
+/// The state of a key whose data is being re-encrypted.
+const REKEYING: &str = "rekeying";
 
 /// The private part of a root key. Its Debug prints nothing.
 #[derive(Clone)]
@@ -34,6 +50,12 @@ noun! {
         pub signing: Bytes = "Signing",
         /// The AES-256 key.
         pub encryption: Bytes = "Encryption",
+    }
+}
+
+impl PrivateKey {
+    fn encode(&self) -> Answer<Vec<u8>> {
+        rmp_serde::to_vec_named(&self.parts).map_err(|error| EndpointError::refused(error.to_string()))
     }
 }
 
@@ -83,7 +105,9 @@ pub fn list(server: &Server) -> Vec<RootKeyReport> {
 fn open(keystore: &Keystore, key: &RootKey) -> Result<PrivateKey, &'static str> {
     let wrapping = key.wrappings.iter().find(|wrapping| wrapping.server_id() == keystore.server_id());
     let Some(wrapping) = wrapping else {
-        return Err("what was signed or encrypted with it stays unreadable until a server that has it joins");
+        return Err(
+            "what was signed or encrypted with it stays unreadable until a server that has it joins or it is imported",
+        );
     };
     keystore
         .open_wrapping(&key.meta.key_id, wrapping)
@@ -94,6 +118,7 @@ fn open(keystore: &Keystore, key: &RootKey) -> Result<PrivateKey, &'static str> 
 
 /// Makes the first root key, or a new active one when this server cannot open the active one.
 pub(crate) async fn ensure(server: &Server) -> Answer<()> {
+    let _lock = server.peers().keyring.lock().await;
     let state = server.state();
     for key in state.root_keys() {
         if let Err(reason) = open(server.keystore(), key) {
@@ -109,7 +134,7 @@ pub(crate) async fn ensure(server: &Server) -> Answer<()> {
 }
 
 fn active(state: &State) -> Option<&RootKey> {
-    state.root_keys().find(|key| key.meta.state == "active").map(AsRef::as_ref)
+    state.root_keys().find(|key| key.meta.state == ACTIVE).map(AsRef::as_ref)
 }
 
 fn generate(server: &Server) -> Answer<RootKey> {
@@ -122,20 +147,39 @@ fn generate(server: &Server) -> Answer<RootKey> {
     // What everyone may know comes from the runtime's seeds, as all ids do: a simulation repeats it.
     let id = KeyId::from_random(server.runtime().seeds.id());
     let parts = PrivateParts { signing: Bytes(signing.as_ref().to_vec()), encryption: Bytes(encryption) };
-    let plain = rmp_serde::to_vec_named(&parts).map_err(|error| EndpointError::refused(error.to_string()))?;
-    let wrapping = server.keystore().wrap(&id, plain).ok_or_else(|| failed("encrypting a key"))?;
     let now = server.now().unix_nanos();
-    Ok(RootKey {
+    let key = RootKey {
         meta: RootKeyMeta {
             algorithm: ALGORITHM.to_owned(),
             create_time: now,
             key_id: id,
-            state: "active".to_owned(),
+            state: ACTIVE.to_owned(),
             ..RootKeyMeta::default()
         },
         public_key: Bytes(pair.public_key().as_ref().to_vec()),
-        wrappings: vec![wrapping],
-    })
+        wrappings: Vec::new(),
+    };
+    with_own_wrapping(server, key, &PrivateKey { parts })
+}
+
+/// Adds this server's wrapping to a key, in place of one that it cannot open.
+fn with_own_wrapping(server: &Server, mut key: RootKey, private: &PrivateKey) -> Answer<RootKey> {
+    let keystore = server.keystore();
+    let wrapping = keystore.wrap(&key.meta.key_id, private.encode()?);
+    let wrapping =
+        wrapping.ok_or_else(|| EndpointError::refused("the system's random source failed while encrypting a key"))?;
+    key.wrappings.retain(|wrapping| wrapping.server_id() != keystore.server_id());
+    key.wrappings.push(wrapping);
+    Ok(key)
+}
+
+/// How many variables and volumes each key encrypts.
+fn users(state: &State) -> BTreeMap<KeyId, usize> {
+    let mut counts = BTreeMap::new();
+    for (_, _, sealed) in cipher::ciphertexts(state) {
+        *counts.entry(sealed.key_id).or_default() += 1;
+    }
+    counts
 }
 
 /// The secret bytes of the active key; only for the test that looks for them where they must not be.

@@ -40,8 +40,12 @@ pub mod node_pools;
 pub mod nodes;
 pub mod operator;
 pub mod search;
+pub mod services;
 pub mod status;
 pub mod system;
+pub mod variables;
+pub mod volumes;
+pub mod watch;
 
 pub use caller::{Caller, Rights};
 pub use config::Config;

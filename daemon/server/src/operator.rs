@@ -5,17 +5,18 @@ use std::io::{Read, Write};
 use nomadd_model::{AutopilotConfiguration, RaftConfiguration, RaftServer, SchedulerConfiguration};
 use nomadd_raft::{ProposeError, SnapshotError, SnapshotHeader};
 use nomadd_runtime::TaskKind;
-use nomadd_state::{AutopilotConfigurationSet, Command, Refused, Rehearsal, SchedulerConfigurationSet};
+use nomadd_state::{AutopilotConfigurationSet, Command, Refused, Rehearsal, SchedulerConfigurationSet, State};
 
 use crate::autopilot::{self, Presence};
 use crate::caller::Caller;
 use crate::duty;
 use crate::error::{Answer, EndpointError};
+use crate::keyring;
 use crate::queue::Paused;
 use crate::server::Server;
 
 /// Does something in a task of its own: what is written is taken notice of here, too, when whoever asked for it has gone away.
-async fn to_its_end<T: Send + 'static>(
+pub(crate) async fn to_its_end<T: Send + 'static>(
     server: &Server,
     work: impl Future<Output = Answer<T>> + Send + 'static,
 ) -> Answer<T> {
@@ -223,22 +224,50 @@ pub async fn save_snapshot(
     server.raft().snapshot_save(out).await.map_err(|error| of_snapshot(&error))
 }
 
-/// Puts the state of a snapshot in the place of this cluster's. All of it is checked first.
-pub async fn restore_snapshot(server: &Server, caller: &Caller, from: impl Read + Send + 'static) -> Answer<u64> {
-    caller.resolve()?;
-    to_its_end(server, restore(server.clone(), from)).await
+/// What a restore does when the snapshot has data whose root keys this cluster lacks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MissingKeys {
+    /// It is refused, and nothing changes.
+    Refuse,
+    /// It goes on; the data is unreadable until the keys are imported.
+    Force,
 }
 
-async fn restore(server: Server, from: impl Read + Send + 'static) -> Answer<u64> {
-    let index = server.raft().snapshot_restore(from).await.map_err(|error| of_snapshot(&error))?;
-    duty::begin_anew(&server).await?;
+/// Puts the state of a snapshot in the place of this cluster's. All of it is checked first, also that its data can be decrypted.
+pub async fn restore_snapshot(server: &Server, caller: &Caller, from: impl Read + Send + 'static) -> Answer<u64> {
+    restore_snapshot_with(server, caller, from, MissingKeys::Refuse).await
+}
+
+/// Like `restore_snapshot`, with a choice for data whose root keys are missing.
+pub async fn restore_snapshot_with(
+    server: &Server,
+    caller: &Caller,
+    from: impl Read + Send + 'static,
+    missing: MissingKeys,
+) -> Answer<u64> {
+    caller.resolve()?;
+    to_its_end(server, restore(server.clone(), from, missing)).await
+}
+
+async fn restore(server: Server, from: impl Read + Send + 'static, missing: MissingKeys) -> Answer<u64> {
+    server.await_command_set(server.raft().commands()).await;
+    let keys = keyring::Held::of(&server);
+    let check = |restored: &State| match missing {
+        MissingKeys::Refuse => keys.check_restore(&server, restored),
+        MissingKeys::Force => Ok(()),
+    };
+    let index = server.raft().snapshot_restore_checked(from, check).await.map_err(|error| of_snapshot(&error))?;
+    duty::begin_anew(&server, keys).await?;
     Ok(index)
 }
 
 /// The whole chain of what went wrong, in one sentence.
 fn of_snapshot(error: &SnapshotError) -> EndpointError {
     let status = match error {
-        SnapshotError::Foreign | SnapshotError::Version { .. } | SnapshotError::Damaged(_) => 400,
+        SnapshotError::Foreign
+        | SnapshotError::Version { .. }
+        | SnapshotError::Damaged(_)
+        | SnapshotError::Rejected(_) => 400,
         SnapshotError::TooLarge(_) => 413,
         SnapshotError::Refused(refused) => return EndpointError::from(refused.clone()),
         _ => 500,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use nomadd_rpc::{
     Acknowledged, EvaluationDequeueRequest, EvaluationDequeueResponse, EvaluationDoneRequest, EvaluationsWriteRequest,
-    Method, PlanSubmitRequest, RpcError, decode, encode,
+    KeyringWrapRequest, Method, PlanSubmitRequest, RpcError, decode, encode,
 };
 
 use crate::applier::Submission;
@@ -102,10 +102,12 @@ pub(crate) async fn scheduling(server: &Server, method: Method, request: &[u8]) 
 
 /// A server without root keys asks for them.
 pub(crate) async fn keyring(server: &Server, request: &[u8]) -> Result<Vec<u8>, RpcError> {
-    if !server.leads() {
+    let request: KeyringWrapRequest = decode(request)?;
+    // Any server hands keys out, since a new leader may lack one; only the leader stores wrappings.
+    if !request.wrapped.is_empty() && !server.leads() {
         return Err(RpcError::NoLeader);
     }
-    let answer = keyring::handover::answer(server, decode(request)?).await.map_err(of_endpoint)?;
+    let answer = keyring::handover::answer(server, request).await.map_err(of_endpoint)?;
     Ok(encode(&answer)?)
 }
 

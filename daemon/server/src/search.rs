@@ -69,6 +69,9 @@ fn of_context(state: &State, namespace: &str, context: &str, prefix: &str) -> (V
         "namespaces" => {
             take(state.namespaces().filter(|found| found.name.starts_with(prefix)).map(|found| found.name.clone()))
         }
+        "plugins" | "volumes" | "host_volumes" | "vars" => {
+            take(storage(state, namespace, context).map(|found| found.id).filter(|id| id.starts_with(prefix)))
+        }
         _ if !is_hexadecimal(prefix) => (Vec::new(), false),
         "allocs" => {
             let found = state.allocations_by_prefix(prefix).filter(|found| here(&found.namespace));
@@ -90,6 +93,33 @@ fn of_context(state: &State, namespace: &str, context: &str, prefix: &str) -> (V
         }
         _ => (Vec::new(), false),
     }
+}
+
+/// A plugin, volume or variable, as searches see it.
+struct Named {
+    id: String,
+    name: String,
+    /// Empty for a plugin.
+    namespace: String,
+}
+
+/// The objects of the contexts `plugins`, `volumes`, `host_volumes` and `vars`.
+fn storage<'a>(state: &'a State, namespace: &'a str, context: &str) -> impl Iterator<Item = Named> + use<'a> {
+    let named =
+        |id: &str, name: &str, of: &str| Named { id: id.to_owned(), name: name.to_owned(), namespace: of.to_owned() };
+    let all: Box<dyn Iterator<Item = Named>> = match context {
+        "plugins" => Box::new(state.csi_plugins().into_keys().map(move |id| named(&id, &id, ""))),
+        "volumes" => Box::new(
+            state.csi_volumes().map(move |found| named(&found.volume.id, &found.volume.id, &found.volume.namespace)),
+        ),
+        "host_volumes" => Box::new(
+            state.host_volumes().map(move |found| named(&found.volume.id, &found.volume.name, &found.volume.namespace)),
+        ),
+        _ => Box::new(
+            state.variables().map(move |found| named(&found.meta.path, &found.meta.path, &found.meta.namespace)),
+        ),
+    };
+    all.filter(move |found| namespace == "*" || found.namespace.is_empty() || found.namespace == namespace)
 }
 
 fn take(found: impl Iterator<Item = String>) -> (Vec<String>, bool) {

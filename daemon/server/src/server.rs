@@ -9,7 +9,7 @@ use arc_swap::ArcSwap;
 use nomadd_model::{NodeId, Time};
 use nomadd_raft::{Committed, ProposeError, Raft, Watcher};
 use nomadd_runtime::{Runtime, TaskKind, Tasks};
-use nomadd_state::{Command, State, WatchKey};
+use nomadd_state::{Command, CommandSet, State, WatchKey};
 use tokio::sync::{Notify, RwLock, watch};
 
 use crate::applier::Plans;
@@ -27,10 +27,16 @@ use crate::nodes::updates::ClientUpdates;
 use crate::peers::Peers;
 use crate::queue::Queue;
 use crate::streams::Streams;
+use crate::variables::locks::Renewals;
+use crate::volumes::Coordinator;
 use crate::worker::{self, Evaluations};
 
 /// How many writes of each kind may wait.
 const WAITING: usize = 4096;
+
+/// How often, and how many times, a write checks whether the command set was raised.
+const COMMAND_SET_CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_millis(5);
+const COMMAND_SET_CHECKS: usize = 1200;
 
 /// Why a server does not start.
 #[derive(Debug, thiserror::Error)]
@@ -62,6 +68,8 @@ struct Shared {
     peers: Peers,
     streams: Streams,
     inboxes: Inboxes,
+    lock_renewals: Renewals,
+    volumes: Coordinator,
     duties: ArcSwap<Tasks>,
     /// Held shared while a plan is made and written, alone by who had one refused.
     lane: RwLock<()>,
@@ -95,6 +103,8 @@ impl Server {
             events: Events::default(),
             streams: Streams::default(),
             inboxes: Inboxes::default(),
+            lock_renewals: Renewals::default(),
+            volumes: Coordinator::default(),
             lane: RwLock::new(()),
             behind: ArcSwap::default(),
             replaced: watch::Sender::new(0),
@@ -107,17 +117,26 @@ impl Server {
         runtime.tasks.spawn(TaskKind::PlanApplier, write_evaluations);
         runtime.tasks.spawn(TaskKind::PlanApplier, write_updates);
         runtime.tasks.spawn(TaskKind::PlanApplier, write_notes);
-        runtime.tasks.spawn(TaskKind::Background, events::follow(server.clone()));
-        runtime.tasks.spawn(TaskKind::Background, inbox::fill(server.clone()));
-        runtime.tasks.spawn(TaskKind::LeaderDuty, duty::lead(server.clone()));
+        server.start_loop("event-buffer", events::follow);
+        server.start_loop("node-inboxes", inbox::fill);
+        runtime.tasks.spawn_critical(TaskKind::LeaderDuty, "leadership", duty::lead(server.clone()));
         if server.config().dial.is_some() {
-            runtime.tasks.spawn(TaskKind::Background, silence::watch(server.clone()));
-            runtime.tasks.spawn(TaskKind::Background, keyring::handover::keep_asking(server.clone()));
+            server.start_loop("silent-nodes", silence::watch);
+            server.start_loop("root-key-replication", keyring::handover::keep_asking);
             for place in 0..server.config().schedulers {
-                runtime.tasks.spawn(TaskKind::Worker, worker::help(server.clone(), place));
+                let server = server.clone();
+                runtime
+                    .tasks
+                    .spawn_restarting(TaskKind::Worker, "follower-worker", move || worker::help(server.clone(), place));
             }
         }
         Ok(server)
+    }
+
+    /// Starts a loop that every server runs; it is restarted if it ends.
+    fn start_loop<F: Future<Output = ()> + Send + 'static>(&self, name: &'static str, run: fn(Self) -> F) {
+        let server = self.clone();
+        self.0.runtime.tasks.spawn_restarting(TaskKind::Background, name, move || run(server.clone()));
     }
 
     /// The newest state. It never changes; take a new one to see what happened since.
@@ -188,10 +207,34 @@ impl Server {
 
     /// Writes a command; a refusal of `apply` is an error with Nomad's text.
     pub(crate) async fn commit(&self, command: Command) -> Answer<Committed> {
-        let committed = self.0.raft.propose(command).await.map_err(|error| self.not_yet(error))?;
+        let committed = self.propose(command).await?;
         match committed.response.refused() {
             Some(refused) => Err(refused.clone().into()),
             None => Ok(committed),
+        }
+    }
+
+    /// Writes a command, and leaves a refusal of `apply` in the response.
+    pub(crate) async fn propose(&self, command: Command) -> Answer<Committed> {
+        self.await_command_set(command.since()).await;
+        self.0.raft.propose(command).await.map_err(|error| self.not_yet(error))
+    }
+
+    /// Waits while the leader is about to raise the command set: in a new cluster, and when `needed` is not in use yet although no
+    /// server is known to be behind. The caller goes on after the timeout, and its write is then refused with the reason.
+    pub(crate) async fn await_command_set(&self, needed: CommandSet) {
+        let is_pending = || {
+            let (state, own) = (self.state(), self.0.raft.commands());
+            state.command_set() < own
+                && (state.cluster_id().is_none() || (state.command_set() < needed && needed <= own))
+                && self.0.behind.load().is_empty()
+                && self.leads()
+        };
+        for _ in 0..COMMAND_SET_CHECKS {
+            if !is_pending() {
+                return;
+            }
+            tokio::time::sleep(COMMAND_SET_CHECK_INTERVAL).await;
         }
     }
 
@@ -230,6 +273,12 @@ impl Server {
     }
     pub(crate) fn notes(&self) -> &Batch<Notes> {
         &self.0.notes
+    }
+    pub(crate) fn lock_renewals(&self) -> &Renewals {
+        &self.0.lock_renewals
+    }
+    pub(crate) fn volumes(&self) -> &Coordinator {
+        &self.0.volumes
     }
     pub(crate) fn keystore(&self) -> &Keystore {
         &self.0.keystore

@@ -2,6 +2,8 @@
 //!
 //! Owns who is connected here. A node of this process is connected as any other.
 
+mod operations;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -11,6 +13,8 @@ use nomadd_model::NodeId;
 use nomadd_rpc::{Link, LinkEnd, NodeOrder, Reach, RpcError, Tunnel, encode};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
+
+pub(crate) use operations::{OPERATION_TIMEOUT, OperationResult};
 
 /// How long a node may take to open a tunnel.
 const OPENING: Duration = Duration::from_secs(10);
@@ -65,6 +69,7 @@ struct Inner {
     /// This process stood still until then: quiet before that is its own.
     deaf_until: Option<Instant>,
     ordered: BTreeMap<[u8; 16], (NodeId, oneshot::Sender<Tunnel>)>,
+    operations: BTreeMap<[u8; 16], (NodeId, oneshot::Sender<OperationResult>)>,
 }
 
 /// A tunnel that somebody waits for: the order ends with the wait, also when who waits goes away before the node answers.

@@ -10,8 +10,8 @@ use std::sync::{Arc, OnceLock};
 use async_trait::async_trait;
 use nomadd_model::{NodeId, SecretId};
 use nomadd_rpc::{
-    Method, NodeControlRequest, Peer, ReadIndexResponse, RpcError, ServerAddress, ServerHelloRequest,
-    ServerHelloResponse, Service, Tunnel, TunnelHello, decode, encode,
+    Acknowledged, Method, NodeControlRequest, NodeVolumeResult, NodeWatchRequest, Peer, ReadIndexResponse, RpcError,
+    ServerAddress, ServerHelloRequest, ServerHelloResponse, Service, Tunnel, TunnelHello, decode, encode,
 };
 use nomadd_runtime::TaskKind;
 use tokio::sync::mpsc;
@@ -19,6 +19,8 @@ use tokio::sync::mpsc;
 use crate::nodes::{NodeService, inquiry, silence};
 use crate::remote;
 use crate::server::Server;
+use crate::volumes::dispatch;
+use crate::watch;
 
 /// Serves the agent's HTTP API over a byte stream.
 pub type ServeHttp = Box<dyn Fn(Tunnel) -> Pin<Box<dyn Future<Output = ()> + Send>> + Send + Sync>;
@@ -82,6 +84,12 @@ impl Surface {
             | Method::EvaluationRefuse
             | Method::EvaluationsWrite
             | Method::PlanSubmit => remote::scheduling(server, method, request).await,
+            Method::NodeVolumeResult => {
+                let result: NodeVolumeResult = decode(request)?;
+                self.authenticate(result.node_id, SecretId(result.secret.0))?;
+                dispatch::take_result(server, result).await?;
+                Ok(encode(&Acknowledged::default())?)
+            }
             Method::KeyringWrap => remote::keyring(server, request).await,
             other => Err(RpcError::Refused(format!("this server does not answer {other} as a call"))),
         }
@@ -127,9 +135,12 @@ impl Surface {
 impl Service for Surface {
     async fn call(&self, peer: &Peer, method: Method, request: &[u8]) -> Result<Vec<u8>, RpcError> {
         match method {
-            Method::NodeRegister | Method::NodeHeartbeat | Method::NodeUpdateAllocations | Method::NodeEvents => {
-                self.of_node(peer, method, request).await
-            }
+            Method::NodeRegister
+            | Method::NodeHeartbeat
+            | Method::NodeUpdateAllocations
+            | Method::NodeEvents
+            | Method::VolumeClaim
+            | Method::VolumeRelease => self.of_node(peer, method, request).await,
             // Apart, since what nodes say would carry the memory for it.
             _ => Box::pin(self.of_server(method, request)).await,
         }
@@ -145,6 +156,16 @@ impl Service for Surface {
         let server = &self.0.server;
         match method {
             Method::NodeAllocations => self.0.nodes.subscribe(peer, method, request, updates).await,
+            Method::NodeWatch => {
+                let NodeWatchRequest { node_id, secret, key } = decode(request)?;
+                // A server that is behind would take the node's templates back to older data.
+                server.catch_up().await?;
+                self.authenticate(node_id, SecretId(secret.0))?;
+                let subscription = watch::Subscription::new(server.clone(), key);
+                server.runtime().tasks.spawn(TaskKind::ClientStream, watch::push(subscription, updates));
+                Ok(())
+            }
+            Method::VolumeRelay => dispatch::serve_relay(server, decode(request)?, updates),
             Method::NodeControl => {
                 let NodeControlRequest { node_id, secret } = decode(request)?;
                 self.authenticate(node_id, SecretId(secret.0))?;

@@ -247,7 +247,6 @@ async fn process(
             written.insert(0, updated);
             return Ok(written);
         };
-        tell_what_is_not_done(&server.state(), &mut plan);
         // All or nothing cannot come in parts.
         let mut rest = if plan.all_at_once { None } else { split(&mut plan) };
         let mut result = submit(server, desk, delivery, Submission { plan, evaluations: later }).await?;
@@ -282,29 +281,6 @@ async fn process(
 enum Lane<'a> {
     Shared(#[expect(dead_code, reason = "held, not read")] RwLockReadGuard<'a, ()>),
     Alone(#[expect(dead_code, reason = "held, not read")] RwLockWriteGuard<'a, ()>),
-}
-
-/// Deployments say in their status which services are not registered and how many checks are not run by this build.
-fn tell_what_is_not_done(state: &State, plan: &mut Plan) {
-    if plan.deployment.is_none() && plan.deployment_updates.is_empty() {
-        return;
-    }
-    let Some(job) = state.job(&plan.namespace, &plan.job_id) else { return };
-    let told: Vec<_> = job.task_groups.iter().filter_map(nomadd_admission::unregistered).collect();
-    if told.is_empty() {
-        return;
-    }
-    let told = format!(" ({})", told.join("; "));
-    if let Some(deployment) = &mut plan.deployment
-        && !deployment.status_description.ends_with(&told)
-    {
-        deployment.status_description.push_str(&told);
-    }
-    for update in &mut plan.deployment_updates {
-        if update.status == DeploymentStatus::Successful {
-            update.description = format!("{}{told}", update.description).into();
-        }
-    }
 }
 
 /// The time is the leader's: by its clock what is made for later waits, such as the successor of a database that its client has yet

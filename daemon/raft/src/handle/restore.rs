@@ -38,6 +38,15 @@ impl Raft {
     /// Reads a snapshot, checks all of it, and only then puts its state in the place of this cluster's. Returns the index at
     /// which it counts. Writes under way meanwhile are refused.
     pub async fn snapshot_restore(&self, from: impl Read + Send + 'static) -> Result<u64, SnapshotError> {
+        self.snapshot_restore_checked(from, |_| Ok(())).await
+    }
+
+    /// Like `snapshot_restore`, but `check` sees the snapshot's state first and may reject it with a reason.
+    pub async fn snapshot_restore_checked(
+        &self,
+        from: impl Read + Send + 'static,
+        check: impl FnOnce(&State) -> Result<(), String> + Send,
+    ) -> Result<u64, SnapshotError> {
         if !self.leads() {
             self.core()?;
             return Err(ProposeError::NotLeader { leader: None }.into());
@@ -55,6 +64,7 @@ impl Raft {
         });
         let read = read.await;
         let (saved, state) = read.map_err(|error| SnapshotError::Start(error.to_string()))??;
+        check(&state).map_err(SnapshotError::Rejected)?;
         if self.configuration().members.len() > 1 {
             // Half a restore helps nobody: it goes on when whoever asked for it has gone away.
             let (raft, (done, told)) = (self.clone(), oneshot::channel());

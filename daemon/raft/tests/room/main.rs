@@ -149,7 +149,7 @@ async fn what_only_the_next_release_can_apply_waits_for_it_and_stops_the_one_bef
 
     let (raft, _) = open(next()).await.unwrap();
     let error = raft.propose(note()).await.unwrap_err();
-    assert!(matches!(error, ProposeError::NotYet { used: CommandSet::CURRENT, .. }), "not while others could be older");
+    assert!(matches!(error, ProposeError::NotYet { used: CommandSet::FIRST, .. }), "not while others could be older");
     let mut before = Vec::new();
     raft.propose(raise()).await.unwrap();
     raft.propose(note()).await.unwrap();
@@ -160,7 +160,7 @@ async fn what_only_the_next_release_can_apply_waits_for_it_and_stops_the_one_bef
     raft.shutdown().await;
 
     let text = open(config(&folder)).await.unwrap_err().to_string();
-    assert!(text.contains("needs command set 2 of a newer release, and this one knows sets up to 1"), "{text}");
+    assert!(text.contains("needs command set 3 of a newer release, and this one knows sets up to 2"), "{text}");
     let (raft, _) = open(next()).await.unwrap();
     assert_eq!(raft.state().rehearsal().as_str(), "n", "nothing was skipped or lost");
     raft.shutdown().await;

@@ -248,11 +248,16 @@ impl Connection for Dialed {
 
     async fn subscribe(&self, method: Method, request: Vec<u8>) -> Result<Updates, RpcError> {
         let request = self.request(method.as_str(), checked(method, request)?)?;
+        let watch = (method == Method::NodeWatch).then(|| Arc::clone(&self.slot.watches).try_acquire_owned());
+        let watch = watch.transpose().map_err(|_| {
+            let limit = self.shared.config.limits.watches_per_connection;
+            RpcError::Refused(format!("a node can watch at most {limit} services and variables at a time"))
+        })?;
         let _permit = self.slot.calls.try_acquire().map_err(|_| RpcError::Busy)?;
         let (mut grpc, route) = self.grpc();
         let open = grpc.server_streaming(request, PathAndQuery::from_static(wire::SUBSCRIBE), Raw);
         match timeout(self.limit(), open).await.map_err(|_| self.late())? {
-            Ok(answer) => Ok(Updates::network(Pushed { stream: answer.into_inner(), route })),
+            Ok(answer) => Ok(Updates::network(Pushed { stream: answer.into_inner(), route, _watch: watch })),
             Err(status) => Err(route.error(status).await),
         }
     }
@@ -277,6 +282,7 @@ impl Connection for Dialed {
 pub(crate) struct Pushed {
     stream: Streaming<Bytes>,
     route: Route,
+    _watch: Option<tokio::sync::OwnedSemaphorePermit>,
 }
 
 impl Pushed {

@@ -126,6 +126,8 @@ pub(crate) struct Slot {
     pub(crate) address: String,
     pub(crate) region: Text,
     pub(crate) calls: Arc<Semaphore>,
+    /// Keeps subscriptions to data from taking the streams that heartbeats need.
+    pub(crate) watches: Arc<Semaphore>,
     live: ArcSwapOption<Live>,
     /// Held while dialling; what the last attempt came to and when.
     dialling: Arc<tokio::sync::Mutex<Option<(Instant, Failure)>>>,
@@ -142,6 +144,7 @@ impl Slot {
             address,
             region,
             calls: Arc::new(Semaphore::new(limits.calls_per_connection)),
+            watches: Arc::new(Semaphore::new(limits.watches_per_connection)),
             live: ArcSwapOption::empty(),
             dialling: Arc::default(),
             used: Mutex::new(Instant::now()),

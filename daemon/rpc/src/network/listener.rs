@@ -288,7 +288,9 @@ impl Listening {
             .timer(TokioTimer::new())
             .initial_stream_window_size(1 << 20)
             .initial_connection_window_size(WINDOW)
-            .max_concurrent_streams(u32::try_from(limits.calls_per_connection * 2).unwrap_or(u32::MAX))
+            .max_concurrent_streams(
+                u32::try_from(limits.calls_per_connection * 2 + limits.watches_per_connection).unwrap_or(u32::MAX),
+            )
             .max_header_list_size(16 << 10)
             .keep_alive_interval(limits.ping)
             .keep_alive_timeout(limits.silence * 8);

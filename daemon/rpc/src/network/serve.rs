@@ -44,6 +44,8 @@ pub(crate) struct Serving {
     /// For what only servers may call: whatever nodes do, a leader is heard.
     servers: Budget,
     streams: Arc<Semaphore>,
+    /// Subscriptions to data have their own limit, so that they cannot keep a node from getting its allocations.
+    watches: Arc<Semaphore>,
 }
 
 impl std::fmt::Debug for Serving {
@@ -94,7 +96,8 @@ impl Serving {
         let limits = &shared.config.limits;
         let (nodes, servers) = (Budget::new(limits), Budget::new(limits));
         let streams = Arc::new(Semaphore::new(limits.streams));
-        Self { shared, service, nodes, servers, streams }
+        let watches = Arc::new(Semaphore::new(limits.watches));
+        Self { shared, service, nodes, servers, streams, watches }
     }
 
     /// What a call counts against. Who is only a client takes nothing of the servers', whatever it asks for.
@@ -214,7 +217,8 @@ impl Serving {
 
     async fn subscribe(&self, peer: Arc<Peer>, request: Request<Incoming>) -> Result<Response<Body>, RpcError> {
         let method = self.admit_request(&peer, request.headers(), Kind::Subscription)?;
-        let permit = Arc::clone(&self.streams).try_acquire_owned().map_err(|_| RpcError::Busy)?;
+        let places = if method == Method::NodeWatch { &self.watches } else { &self.streams };
+        let permit = Arc::clone(places).try_acquire_owned().map_err(|_| RpcError::Busy)?;
         let (request, held) = self.budget(&peer, Some(method)).metered(request);
         let subscribe = Subscribe { service: Arc::clone(&self.service), peer, method, held, permit: Some(permit) };
         let mut grpc =

@@ -31,23 +31,30 @@ pub(super) async fn raise(server: Server) {
             }
             continue;
         }
-        let behind = behind(&server, own).await;
-        let all = behind.is_empty();
-        server.note_behind(behind);
-        if all {
-            let raise = Command::CommandSetRaise(CommandSetRaise { set: own.number() });
-            match server.commit(raise).await {
-                Ok(_) => {
-                    tracing::info!(set = %own, "every server can apply this set of commands: it is used from now on");
-                    continue;
-                }
-                Err(error) => {
-                    tracing::warn!(%error, "the newer set of commands is not used yet; it will be tried again")
-                }
-            }
+        if !try_raise(&server).await {
+            tokio::time::sleep(LOOK).await;
         }
-        tokio::time::sleep(LOOK).await;
     }
+}
+
+/// Raises the set if every server can apply this server's; returns whether the cluster uses it now.
+pub(super) async fn try_raise(server: &Server) -> bool {
+    let own = server.raft().commands();
+    if server.state().command_set() >= own {
+        return true;
+    }
+    let behind = behind(server, own).await;
+    let all = behind.is_empty();
+    server.note_behind(behind);
+    if !all {
+        return false;
+    }
+    let raised = server.raft().propose(Command::CommandSetRaise(CommandSetRaise { set: own.number() })).await;
+    match &raised {
+        Ok(_) => tracing::info!(set = %own, "every server can apply this set of commands: it is used from now on"),
+        Err(error) => tracing::warn!(%error, "the newer set of commands is not used yet; it will be tried again"),
+    }
+    raised.is_ok()
 }
 
 /// The servers that cannot apply a set, with what they know of it.

@@ -18,6 +18,7 @@ use nomadd_state::{
 use tokio::sync::broadcast;
 
 use super::look_for;
+use crate::deployments::auto_revert::{self, Rollback};
 use crate::evaluation;
 use crate::liveness::disconnect_rules;
 use crate::reschedule;
@@ -253,12 +254,17 @@ async fn examine(server: &Server, watched: &mut Watched, led_since: Time, id: De
     let wall = server.now();
     let (decisions, newest, next) = decide(&state, deployment, seen, wall.plus(led_since.since(now)), wall);
     watched.set_due(id, next.map(|due| look_for(server, due)));
-    let evaluated = |decision| (decision, evaluation_of(server, &state, deployment));
+    let evaluated = |decision| {
+        let fails = matches!(decision, Decision::Fail(_));
+        let reverts = fails && auto_revert::is_wanted_by_failed_group(&state, deployment);
+        let rollback = if reverts { Rollback::plan(&state, deployment) } else { Rollback::NotWanted };
+        (decision, evaluation_of(server, &state, deployment), rollback)
+    };
     let decisions: Vec<_> = decisions.into_iter().map(evaluated).collect();
     // Held while they are written, it would keep all that is replaced meanwhile.
     drop(state);
-    for (decision, evaluation) in decisions {
-        if let Err(error) = act(server, id, decision, evaluation).await {
+    for (decision, evaluation, rollback) in decisions {
+        if let Err(error) = act(server, id, decision, evaluation, rollback).await {
             tracing::warn!(deployment = %id, %error, "a decision about a deployment was not written; it will be tried again");
             watched.set_due(id, Some(server.steady().plus(Duration::from_secs(1))));
             return;
@@ -272,16 +278,17 @@ async fn act(
     id: DeploymentId,
     decision: Decision,
     evaluation: Option<Evaluation>,
+    rollback: Rollback,
 ) -> crate::error::Answer<()> {
     let command = match decision {
         Decision::Fail(description) => Command::DeploymentStatus(DeploymentStatusSet {
             update: DeploymentStatusUpdate {
                 deployment_id: id,
                 status: DeploymentStatus::Failed,
-                description: description.into(),
+                description: rollback.describe(description),
             },
             evaluation,
-            revert: None,
+            revert: rollback.into_command(server),
         }),
         Decision::Replace(ids) => {
             let transition = DesiredTransition { reschedule: Some(true), ..DesiredTransition::default() };

@@ -12,7 +12,8 @@ use nomadd_model::{
 };
 use nomadd_scheduler::reconcile::classify::{is_succeeded, is_terminal, needs_reconnect};
 use nomadd_state::{
-    AllocationDesiredTransitions, AllocationTransition, Command, Event, JobKey, NodeDrainSet, State, Subject,
+    AllocationDesiredTransitions, AllocationTransition, ClaimPhase, Command, Event, JobKey, NodeDrainSet, State,
+    Subject,
 };
 use tokio::sync::broadcast;
 
@@ -28,6 +29,8 @@ use crate::server::Server;
 const GATHER: Duration = Duration::from_millis(50);
 /// How long after a decision that was not written it is tried again.
 const AGAIN: Duration = Duration::from_secs(1);
+/// How long after a drain's deadline CSI plugins stay, so that the volumes of the stopped allocations can be unpublished.
+const UNMOUNT_GRACE: Duration = Duration::from_secs(120);
 /// How many allocations one entry of the log marks at most.
 const CHUNK: usize = 2048;
 
@@ -58,6 +61,16 @@ pub(crate) fn decide(state: &State, drained: &BTreeSet<NodeId>, now: Time) -> De
     for node in drained.iter().filter_map(|&id| state.node(id)) {
         let Some(strategy) = &node.drain_strategy else { continue };
         if let Some(ending) = ending(state, node, strategy, now) {
+            let limit = (ending == Ending::Deadline)
+                .then(|| strategy.force_deadline.max(strategy.started_at).plus(UNMOUNT_GRACE));
+            if has_mounted_volumes(state, node) && limit.is_none_or(|limit| now < limit) {
+                let users =
+                    left(state, node, strategy).filter(|found| !state.job_of(found).is_some_and(|job| is_plugin(job)));
+                decision.migrate.extend(users.map(|allocation| allocation.id));
+                let due = limit.or((strategy.deadline.0 > 0).then_some(strategy.force_deadline));
+                decision.next = decision.next.into_iter().chain(due).min();
+                continue;
+            }
             decision.migrate.extend(left(state, node, strategy).map(|allocation| allocation.id));
             decision.over.push((node.id, ending));
             continue;
@@ -71,7 +84,7 @@ pub(crate) fn decide(state: &State, drained: &BTreeSet<NodeId>, now: Time) -> De
     }
     for job in jobs.iter().filter_map(|key| state.job(&key.namespace, &key.id)) {
         // Batch jobs may end by themselves until the deadline, system jobs go last.
-        if job.kind == JobType::Service && !job.stop {
+        if job.kind == JobType::Service && !job.stop && !is_plugin(job) {
             job.task_groups.iter().for_each(|group| let_go(state, job, group, &mut decision.migrate));
         }
     }
@@ -106,10 +119,24 @@ fn is_awaited(state: &State, allocation: &Allocation) -> bool {
 
 /// Whether it stays until all others are gone: system jobs, and plugins that others' volumes need.
 fn goes_last(state: &State, allocation: &Allocation) -> bool {
-    state.job_of(allocation).is_some_and(|job| {
-        let mut tasks = job.task_groups.iter().flat_map(|group| &group.tasks);
-        job.kind == JobType::System || tasks.any(|task| task.csi_plugin_config.is_some())
-    })
+    state.job_of(allocation).is_some_and(|job| job.kind == JobType::System || is_plugin(job))
+}
+
+fn is_plugin(job: &Job) -> bool {
+    job.task_groups.iter().flat_map(|group| &group.tasks).any(|task| task.csi_plugin_config.is_some())
+}
+
+/// Whether a node still needs its CSI plugins to unpublish the volumes of allocations that leave.
+fn has_mounted_volumes(state: &State, node: &Node) -> bool {
+    let ignores_system_jobs = node.drain_strategy.as_ref().is_some_and(|strategy| strategy.ignore_system_jobs);
+    let stays = |id: AllocationId| {
+        let job = state.allocation(id).filter(|found| !is_terminal(found)).and_then(|found| state.job_of(found));
+        job.is_some_and(|job| is_plugin(job) || (ignores_system_jobs && job.kind == JobType::System))
+    };
+    let mut claims = state.csi_volumes_on(node.id).flat_map(|volume| &volume.claims);
+    node.status == NodeStatus::Ready
+        && claims
+            .any(|claim| claim.node_id == node.id && claim.state != ClaimPhase::NodeDetached && !stays(claim.alloc_id))
 }
 
 /// What has not been told to leave a node whose drain is over.
@@ -210,7 +237,11 @@ impl Watched {
                 Subject::DeletedNode(node) => {
                     self.drained.remove(&node.id);
                 }
-                Subject::Allocation(_) | Subject::Deployment(_) | Subject::Job(_) | Subject::DeletedJob(_)
+                Subject::Allocation(_)
+                | Subject::Deployment(_)
+                | Subject::Job(_)
+                | Subject::DeletedJob(_)
+                | Subject::CsiVolume(_)
                     if !self.drained.is_empty() =>
                 {
                     self.look_by(now.plus(GATHER));

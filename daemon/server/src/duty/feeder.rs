@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use nomadd_model::{Eligibility, EvaluationStatus, Node, NodeId, NodeStatus, Text};
-use nomadd_state::{Event, EventKind, Payload, State, Subject};
+use nomadd_state::{Event, EventKind, Payload, State, Subject, Table};
 use tokio::sync::broadcast;
 
 use crate::queue::Paused;
@@ -60,11 +60,14 @@ fn helpful(state: &State) -> Vec<(NodeId, Text, u64)> {
         let index = freed.entry(allocation.node_id).or_default();
         *index = allocation.modify_index.max(*index);
     }
+    // A volume that appeared, or a claim that was freed, may help on any node.
+    let volumes = [Table::CsiVolumes, Table::HostVolumes, Table::StickyClaims].map(|table| state.table_index(table));
+    let volumes = volumes.into_iter().max().unwrap_or_default();
     let helpful = state.nodes().filter(|node| can_take(node) || freed.contains_key(&node.id));
     helpful
         .map(|node| {
             let freed = freed.get(&node.id).copied().unwrap_or_default();
-            (node.id, node.computed_class.clone(), node.modify_index.max(freed))
+            (node.id, node.computed_class.clone(), node.modify_index.max(freed).max(volumes))
         })
         .collect()
 }
@@ -77,6 +80,7 @@ fn take(server: &Server, index: u64, events: &[Event]) {
     let state = server.state();
     let mut nodes: BTreeSet<NodeId> = BTreeSet::new();
     let mut freed: BTreeSet<NodeId> = BTreeSet::new();
+    let mut volumes_changed = false;
     for event in events {
         match &event.subject {
             Subject::Evaluation(id) => {
@@ -87,6 +91,7 @@ fn take(server: &Server, index: u64, events: &[Event]) {
             Subject::Node(id) => {
                 nodes.insert(*id);
             }
+            Subject::CsiVolume(_) | Subject::HostVolume(_) => volumes_changed = true,
             // A client that is done with an allocation has room again.
             Subject::Allocation(_) if event.kind == EventKind::AllocationUpdated => {
                 if let Some(Payload::Allocation(allocation)) = &event.payload
@@ -98,7 +103,14 @@ fn take(server: &Server, index: u64, events: &[Event]) {
             _ => {}
         }
     }
-    nodes.retain(|id| state.node(*id).is_some_and(|node| can_take(node)));
+    if volumes_changed && server.queue().stats().blocked.blocked > 0 {
+        unblock_all(server, &state);
+    } else if volumes_changed {
+        // Evaluations that wait for a volume are woken by any node, and one that is about to block must not miss this change.
+        freed.extend(state.nodes().next().map(|node| node.id));
+    }
+    // A CSI controller serves the other nodes also while its own takes no allocations.
+    nodes.retain(|id| state.node(*id).is_some_and(|node| can_take(node) || !node.csi_controller_plugins.is_empty()));
     // A node that takes nothing any more may have held what another one can take now, as with `distinct_property`.
     for id in nodes.union(&freed) {
         unblock(server, &state, *id, index);

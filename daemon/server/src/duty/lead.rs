@@ -10,7 +10,7 @@ use crate::error::Answer;
 use crate::keyring;
 use crate::nodes::silence;
 use crate::server::Server;
-use crate::worker;
+use crate::{variables, volumes, worker};
 
 /// How often evaluations whose plans were refused are looked at; how long each waits `blocked` knows.
 const CONFLICT_INTERVAL: Duration = Duration::from_secs(1);
@@ -55,31 +55,49 @@ async fn begin(server: &Server) -> Tasks {
         tracing::warn!(%error, "the beginnings of a cluster were not written; it will be tried again");
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
-    let of = || server.clone();
-    duties.spawn(TaskKind::LeaderDuty, feeder::feed(of()));
-    duties.spawn(TaskKind::LeaderDuty, keep_time(of()));
-    duties.spawn(TaskKind::LeaderDuty, outbox::write(of()));
-    duties.spawn(TaskKind::LeaderDuty, heartbeats::watch(of()));
-    duties.spawn(TaskKind::LeaderDuty, heartbeats::look_back(of()));
+    let loops = Loops { server, tasks: &duties };
+    loops.start("evaluation-feeder", feeder::feed);
+    loops.start("broker-timers", keep_time);
+    loops.start("evaluation-outbox", outbox::write);
+    loops.start("heartbeat-expiry", heartbeats::watch);
+    loops.start("heartbeat-review", heartbeats::look_back);
     if server.config().dial.is_some() {
-        duties.spawn(TaskKind::LeaderDuty, silence::look_for_unheard(of()));
+        loops.start("unheard-nodes", silence::look_for_unheard);
     }
-    duties.spawn(TaskKind::LeaderDuty, deployments::watch(of()));
-    duties.spawn(TaskKind::LeaderDuty, drain::watch(of()));
-    duties.spawn(TaskKind::LeaderDuty, collection::repeat(of()));
-    duties.spawn(TaskKind::LeaderDuty, unblock_conflicts(of()));
-    duties.spawn(TaskKind::LeaderDuty, commands::raise(of()));
-    duties.spawn(TaskKind::LeaderDuty, gauges::tell(of()));
+    loops.start("deployment-watcher", deployments::watch);
+    loops.start("node-drainer", drain::watch);
+    loops.start("garbage-collector", collection::repeat);
+    loops.start("plan-conflict-retry", unblock_conflicts);
+    loops.start("command-set-upgrade", commands::raise);
+    loops.start("leader-gauges", gauges::tell);
+    loops.start("root-key-rekey", keyring::rekey::run);
+    loops.start("variable-lock-expiry", variables::locks::expire);
+    loops.start("volume-claim-reconciler", volumes::reconciler::run);
     for _ in 0..server.config().schedulers {
-        duties.spawn(TaskKind::Worker, worker::work(of()));
+        let server = server.clone();
+        duties.spawn_restarting(TaskKind::Worker, "scheduler-worker", move || worker::work(server.clone()));
     }
     tracing::info!(schedulers = server.config().schedulers, "this server leads");
     duties
 }
 
+/// Starts the loops of one leadership.
+struct Loops<'a> {
+    server: &'a Server,
+    tasks: &'a Tasks,
+}
+
+impl Loops<'_> {
+    /// Every leader loop begins by reading the state, so one that ends is restarted.
+    fn start<F: Future<Output = ()> + Send + 'static>(&self, name: &'static str, run: fn(Server) -> F) {
+        let server = self.server.clone();
+        self.tasks.spawn_restarting(TaskKind::LeaderDuty, name, move || run(server.clone()));
+    }
+}
+
 /// The whole state was replaced: everything that was made from the old one is made anew, also when what the new one lacks cannot
 /// be written.
-pub(crate) async fn begin_anew(server: &Server) -> Answer<()> {
+pub(crate) async fn begin_anew(server: &Server, keys: keyring::Held) -> Answer<()> {
     // At once: what workers make of the old state would be written into the new one.
     if server.is_leading() {
         feeder::restore(server);
@@ -88,6 +106,7 @@ pub(crate) async fn begin_anew(server: &Server) -> Answer<()> {
         server.restore_liveness();
         server.tell_replaced();
     }
+    keyring::carry_over(server, keys).await?;
     found(server).await
 }
 
@@ -97,8 +116,10 @@ async fn found(server: &Server) -> Answer<()> {
     let state = server.state();
     let now = server.runtime().clock.now();
     if state.cluster_id().is_none() {
+        // Writes wait for the cluster id, so the first one already finds the newest command set.
+        commands::try_raise(server).await;
         let id = nomadd_model::ObjectId::from_random(server.runtime().seeds.id()).to_string().into();
-        server.commit(Command::ClusterId(ClusterIdSet { id, create_time: now.0 })).await?;
+        server.raft().propose(Command::ClusterId(ClusterIdSet { id, create_time: now.0 })).await?;
     }
     if state.scheduler_configuration().create_index == 0 {
         let config = server.config().scheduler.clone();

@@ -1,4 +1,4 @@
-//! How a new server gets the root keys: it asks the leader, which encrypts them for a key of this one request; the server wraps
+//! How a new server gets the root keys: it asks another one, which encrypts them for a key of this one request; the server wraps
 //! them by its own keystore and has the leader write that.
 //!
 //! Only servers may make the call (the listener checks roles), and only members of the raft configuration are answered.
@@ -8,7 +8,7 @@ use std::time::Duration;
 use nomadd_model::{Bytes, KeyId, NodeId};
 use nomadd_rpc::connection::call;
 use nomadd_rpc::{KeyringWrapRequest, KeyringWrapResponse, Method, RpcError, WrappedKey};
-use nomadd_state::{Command, RootKey, RootKeyUpsert, Wrapping};
+use nomadd_state::{Command, RootKey, RootKeyUpsert, Table, WatchKey, Wrapping};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::agreement::{EphemeralPrivateKey, UnparsedPublicKey, X25519, agree_ephemeral};
 use ring::hkdf::{HKDF_SHA256, Salt};
@@ -21,7 +21,7 @@ use crate::server::Server;
 
 /// What the derived key is for.
 const PURPOSE: &[u8] = b"nomadd root keys for a new server 1";
-/// How often a server looks whether it has every key.
+/// How often a server that lacks a key asks for it.
 const LOOK: Duration = Duration::from_secs(1);
 /// How long the leader may take.
 const CALL: Duration = Duration::from_secs(5);
@@ -79,7 +79,7 @@ fn salt(server: NodeId, theirs: &[u8], ours: &[u8]) -> Vec<u8> {
     [&server.0, theirs, ours].concat()
 }
 
-/// The leader's half: hands keys out, or writes what the other server wrapped.
+/// Hands keys out, or, on the leader, writes what the other server wrapped.
 pub(crate) async fn answer(server: &Server, request: KeyringWrapRequest) -> Answer<KeyringWrapResponse> {
     let KeyringWrapRequest { server: asking, public_key, wrapped } = request;
     if !server.raft().configuration().members.iter().any(|member| member.id.0 == asking) {
@@ -114,31 +114,38 @@ pub(crate) async fn answer(server: &Server, request: KeyringWrapRequest) -> Answ
     Ok(KeyringWrapResponse { keys, public_key: Bytes(public) })
 }
 
-/// Asks for keys whenever there is one that this server cannot open, for ever.
+/// Asks the other servers, the leader first, whenever there is a key that this server cannot open.
 pub(crate) async fn keep_asking(server: Server) {
+    let watcher = server.watch([WatchKey::Table(Table::RootKeys)]);
+    let is_missing = || server.state().root_keys().any(|key| open(server.keystore(), key).is_err());
     loop {
-        tokio::time::sleep(LOOK + server.runtime().seeds.jitter(LOOK)).await;
-        let missing = {
-            let state = server.state();
-            state.root_keys().any(|key| open(server.keystore(), key).is_err())
-        };
-        if missing
-            && !server.leads()
-            && let Err(error) = ask(&server).await
-        {
-            tracing::debug!(%error, "the root keys were not handed over yet");
+        if !is_missing() {
+            watcher.changed().await;
+            continue;
+        }
+        let mut others = server.others();
+        others.sort_by_key(|other| !other.leader);
+        for other in others {
+            if is_missing()
+                && let Err(error) = ask(&server, &other.address).await
+            {
+                tracing::debug!(%error, server = other.name, "the root keys were not handed over yet");
+            }
+        }
+        if is_missing() {
+            let _changed = tokio::time::timeout(LOOK + server.runtime().seeds.jitter(LOOK), watcher.changed()).await;
         }
     }
 }
 
-async fn ask(server: &Server) -> Result<(), RpcError> {
+async fn ask(server: &Server, address: &str) -> Result<(), RpcError> {
     let refused = |error: EndpointError| RpcError::Refused(error.message);
-    let (leader, own) = (server.leader_connection()?, server.raft().id().0);
+    let (other, own) = (server.dial(address)?, server.raft().id().0);
     let side = Side::new().map_err(refused)?;
     let public = side.public.clone();
     let request =
         KeyringWrapRequest { server: own, public_key: Bytes(public.clone()), ..KeyringWrapRequest::default() };
-    let asked = call::<_, KeyringWrapResponse>(&*leader, Method::KeyringWrap, &request);
+    let asked = call::<_, KeyringWrapResponse>(&*other, Method::KeyringWrap, &request);
     let KeyringWrapResponse { keys, public_key } = within(CALL, asked).await?;
     let agreed = side.agree(&public_key.0, &salt(own, &public, &public_key.0)).map_err(refused)?;
     let mut wrapped = Vec::new();
@@ -161,8 +168,13 @@ async fn ask(server: &Server) -> Result<(), RpcError> {
     }
     let count = wrapped.len();
     let request = KeyringWrapRequest { server: own, wrapped, ..KeyringWrapRequest::default() };
-    within(CALL, call::<_, KeyringWrapResponse>(&*leader, Method::KeyringWrap, &request)).await?;
-    tracing::info!(count, "got root keys from the leader");
+    if server.leads() {
+        answer(server, request).await.map_err(refused)?;
+    } else {
+        let leader = server.leader_connection()?;
+        within(CALL, call::<_, KeyringWrapResponse>(&*leader, Method::KeyringWrap, &request)).await?;
+    }
+    tracing::info!(count, "got root keys from another server");
     Ok(())
 }
 

@@ -5,15 +5,17 @@ use nomadd_model::{NodeId, SecretId};
 use nomadd_rpc::{
     Acknowledged, Method, NodeAllocationUpdateRequest, NodeAllocationUpdateResponse, NodeAllocationsRequest,
     NodeEventsRequest, NodeHeartbeatRequest, NodeHeartbeatResponse, NodeRegisterRequest, NodeRegisterResponse, Peer,
-    RpcError, Service, Tunnel, TunnelHello, decode, encode,
+    RpcError, Service, Tunnel, TunnelHello, VolumeClaimRequest, VolumeReleaseRequest, decode, encode,
 };
 use nomadd_runtime::TaskKind;
+use nomadd_state::CommandSet;
 use tokio::sync::mpsc;
 
-use super::updates::Report;
+use super::updates::{Report, Stored};
 use super::{copies, registration, subscription};
 use crate::error::EndpointError;
 use crate::server::Server;
+use crate::volumes::claims;
 
 /// The server as nodes see it.
 #[derive(Clone, Debug)]
@@ -86,12 +88,33 @@ impl Service for NodeService {
                 let report = Report { node_id, updates, number };
                 // As it comes: it says nothing of a node that went while this was written.
                 let is_back = !report.is_late(&self.0.state()) && registration::is_missed(&self.0, node_id);
-                let index = self.0.client_updates().write(report).await.map_err(rpc_error)?;
+                let has_services = report.updates.iter().any(|update| update.services.is_some());
+                if has_services {
+                    self.0.await_command_set(CommandSet::SECOND).await;
+                }
+                let Stored { index, is_downgraded } = self.0.client_updates().write(report).await.map_err(rpc_error)?;
                 if is_back {
                     // Not before: what has ended would be done again if the node were ready before that is known.
                     Box::pin(registration::bring_back(&self.0, node_id)).await;
                 }
-                encode(&NodeAllocationUpdateResponse { index, reported: self.0.state().reported(node_id) })?
+                encode(&NodeAllocationUpdateResponse {
+                    index,
+                    reported: self.0.state().reported(node_id),
+                    services_deferred: has_services && is_downgraded,
+                })?
+            }
+            Method::VolumeClaim => {
+                let VolumeClaimRequest { node_id, secret, alloc_id, label } = decode(request)?;
+                self.authenticate(node_id, SecretId(secret.0))?;
+                encode(&Box::pin(claims::claim(&self.0, node_id, alloc_id, label)).await)?
+            }
+            Method::VolumeRelease => {
+                let request: VolumeReleaseRequest = decode(request)?;
+                self.authenticate(request.node_id, SecretId(request.secret.0))?;
+                let released = Box::pin(claims::release(&self.0, request)).await;
+                let index = released
+                    .map_err(|error| if error.retryable { RpcError::Busy } else { RpcError::Refused(error.message) })?;
+                encode(&Acknowledged { index })?
             }
             Method::NodeEvents => {
                 let NodeEventsRequest { node_id, secret, events } = decode(request)?;

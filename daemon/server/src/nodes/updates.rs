@@ -10,7 +10,7 @@ use nomadd_raft::Raft;
 use nomadd_rpc::AllocationUpdate;
 use nomadd_runtime::Runtime;
 use nomadd_scheduler::reconcile::classify::{needs_reconnect, was_cut_off};
-use nomadd_state::{AllocationClientUpdate, AllocationClientUpdates, Command, JobKey, Response, State};
+use nomadd_state::{AllocationClientUpdate, AllocationClientUpdates, Command, CommandSet, JobKey, Response, State};
 
 use crate::batch::Batched;
 use crate::evaluation;
@@ -32,6 +32,14 @@ impl Report {
     }
 }
 
+/// The answer to a report.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Stored {
+    pub(crate) index: u64,
+    /// Whether its services were left out, because some server cannot apply them yet.
+    pub(crate) is_downgraded: bool,
+}
+
 /// Writes reports.
 pub(crate) struct ClientUpdates {
     pub(crate) raft: Raft,
@@ -40,20 +48,23 @@ pub(crate) struct ClientUpdates {
 
 impl Batched for ClientUpdates {
     type Item = Report;
-    type Answer = u64;
-    type Memo = usize;
+    type Answer = Stored;
+    /// The number of reports, and whether they were downgraded.
+    type Memo = (usize, bool);
     // A node that waits for its answer collects what it will tell next.
     const IN_FLIGHT: usize = 1;
     const WEIGHT: usize = 2048;
     const GATHER: Duration = Duration::from_millis(50);
 
     fn weigh(item: &Report) -> usize {
-        item.updates.len().max(1)
+        let services = item.updates.iter().filter_map(|update| update.services.as_ref()).map(Vec::len);
+        item.updates.len().max(1) + services.sum::<usize>()
     }
 
-    fn command(&mut self, items: Vec<Report>) -> (Command, usize) {
+    fn command(&mut self, items: Vec<Report>) -> (Command, Self::Memo) {
         let count = items.len();
         let state = self.raft.state();
+        let is_downgraded = state.command_set() < CommandSet::SECOND;
         let mut triggers = BTreeMap::new();
         let mut updates: Vec<AllocationClientUpdate> = Vec::new();
         for report in items {
@@ -71,7 +82,10 @@ impl Batched for ClientUpdates {
                 if let Some(trigger) = trigger(&state, known, &update) {
                     triggers.entry(JobKey::new(&known.namespace, &known.job_id)).or_insert(trigger);
                 }
-                let update = written(known, update, number);
+                let mut update = written(known, update, number);
+                if is_downgraded {
+                    update.downgrade();
+                }
                 // What is written before it may say something else.
                 if !is_known(known, &update) || updates.iter().any(|before| before.id == update.id) {
                     updates.push(update);
@@ -82,11 +96,11 @@ impl Batched for ClientUpdates {
             .into_iter()
             .map(|(key, trigger)| evaluation::of_key(&state, &key, trigger, evaluation::id(&self.runtime.seeds)))
             .collect();
-        (Command::AllocationClientUpdate(AllocationClientUpdates { updates, evaluations }), count)
+        (Command::AllocationClientUpdate(AllocationClientUpdates { updates, evaluations }), (count, is_downgraded))
     }
 
-    fn answers(&mut self, index: u64, _: Response, count: usize) -> Vec<u64> {
-        vec![index; count]
+    fn answers(&mut self, index: u64, _: Response, (count, is_downgraded): Self::Memo) -> Vec<Stored> {
+        vec![Stored { index, is_downgraded }; count]
     }
 }
 
@@ -105,6 +119,7 @@ fn written(known: &Allocation, update: AllocationUpdate, number: u64) -> Allocat
         task_states,
         deployment_status,
         network_status,
+        services,
         // A node's clock may be years off, and what is over goes by its age: that counts from when it is written.
         time: _,
     } = update;
@@ -120,6 +135,7 @@ fn written(known: &Allocation, update: AllocationUpdate, number: u64) -> Allocat
             AllocDeploymentStatus { canary: known.canary, timestamp: since.unwrap_or_default(), ..status }
         }),
         network_status: network_status.map(Box::new),
+        services,
         number,
         ..AllocationClientUpdate::default()
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use nomadd_model::{FuzzyMatch, FuzzySearchRequest, FuzzySearchResponse, Job};
 use nomadd_state::State;
 
-use super::{contexts, of_context};
+use super::{contexts, of_context, storage};
 use crate::error::{Answer, EndpointError};
 
 /// The shortest text that is looked for, in characters.
@@ -16,8 +16,6 @@ const QUERY: usize = 20;
 const RESULTS: usize = 100;
 /// Contexts whose ids are UUIDs: searched by prefix.
 const BY_PREFIX: [&str; 3] = ["evals", "deployment", "scaling_policy"];
-/// Contexts of which this build has nothing.
-const NOT_HERE: [&str; 4] = ["plugins", "volumes", "host_volumes", "vars"];
 /// What fuzzy search finds within jobs.
 const WITHIN_JOBS: [&str; 6] = ["groups", "tasks", "services", "images", "commands", "classes"];
 
@@ -64,7 +62,12 @@ pub fn fuzzy(state: &State, namespace: &str, request: &FuzzySearchRequest) -> An
             }
             "node_pools" => state.node_pools().for_each(|pool| found.add("node_pools", &pool.name, &needle, &[])),
             "namespaces" => state.namespaces().for_each(|found_| found.add("namespaces", &found_.name, &needle, &[])),
-            _ if NOT_HERE.contains(&context) => {}
+            "plugins" | "volumes" | "host_volumes" | "vars" => {
+                for named in storage(state, namespace, context) {
+                    let scope: &[&str] = if named.namespace.is_empty() { &[] } else { &[&named.namespace, &named.id] };
+                    found.add(context, &named.name, &needle, scope);
+                }
+            }
             _ => {
                 let (ids, truncated) = of_context(state, namespace, context, &request.text);
                 let matches = ids.into_iter().map(|id| FuzzyMatch { id, scope: Vec::new() }).collect();

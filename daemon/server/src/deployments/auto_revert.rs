@@ -1,0 +1,87 @@
+//! `auto_revert`: a failed deployment takes its job back to the newest stable version, in the same write as the failure.
+
+use std::sync::Arc;
+
+use nomadd_model::update::specification_changed;
+use nomadd_model::{Deployment, Job, JobSubmission, Text};
+use nomadd_scheduler::reconcile::classify::{is_healthy, is_succeeded};
+use nomadd_state::{JobRegister, State};
+
+use crate::server::Server;
+
+/// What happens to the job of a deployment that fails.
+#[derive(Clone, Debug)]
+pub(crate) enum Rollback {
+    /// Nothing: no group asks for it, or the job has changed since.
+    NotWanted,
+    /// Nothing: no version was ever stable.
+    NoStableVersion,
+    /// Nothing: the stable version has the failed one's specification. This ends a loop of reverts.
+    SameSpecification { version: u64 },
+    /// The stable version is registered again.
+    To { stable: Arc<Job>, submission: Option<Arc<JobSubmission>>, failed_modify_index: u64 },
+}
+
+impl Rollback {
+    /// Finds the version to go back to.
+    pub(crate) fn plan(state: &State, deployment: &Deployment) -> Self {
+        let (namespace, id) = (&deployment.namespace, &deployment.job_id);
+        let Some(current) = state.job(namespace, id).filter(|job| deployment.is_of(job) && !job.stop) else {
+            return Self::NotWanted;
+        };
+        let versions = state.job_versions(namespace, id);
+        let stable = versions.filter(|job| job.stable && !job.stop && job.create_index == current.create_index);
+        let Some(stable) = stable.max_by_key(|job| job.version) else { return Self::NoStableVersion };
+        if !specification_changed(current, stable) {
+            return Self::SameSpecification { version: stable.version };
+        }
+        Self::To {
+            stable: Arc::clone(stable),
+            submission: state.job_submission(namespace, id, stable.version).cloned(),
+            failed_modify_index: current.job_modify_index,
+        }
+    }
+
+    /// The deployment's status description, in Nomad's words.
+    pub(crate) fn describe(&self, reason: &str) -> Text {
+        match self {
+            Self::NotWanted => reason.into(),
+            Self::NoStableVersion => format!("{reason} - no stable job version to auto revert to").into(),
+            Self::SameSpecification { version } => format!(
+                "{reason} - not rolling back to stable job version {version} as current job has same specification"
+            )
+            .into(),
+            Self::To { stable, .. } => format!("{reason} - rolling back to job version {}", stable.version).into(),
+        }
+    }
+
+    /// The version that the job goes back to.
+    pub(crate) fn version(&self) -> Option<u64> {
+        match self {
+            Self::To { stable, .. } => Some(stable.version),
+            _ => None,
+        }
+    }
+
+    /// The registration that goes with the failure. It is refused if somebody has registered another version meanwhile.
+    pub(crate) fn into_command(self, server: &Server) -> Option<JobRegister> {
+        let Self::To { stable, submission, failed_modify_index } = self else { return None };
+        Some(JobRegister {
+            job: Arc::new(Job { submit_time: server.now().unix_nanos(), ..Arc::unwrap_or_clone(stable) }),
+            submission: submission.map(Arc::unwrap_or_clone),
+            evaluation: None,
+            enforce_index: Some(failed_modify_index),
+            tracked_versions: server.config().job_tracked_versions,
+        })
+    }
+}
+
+/// Whether a group that has not reached its healthy count, or has an allocation that is not healthy, has `auto_revert`.
+pub(crate) fn is_wanted_by_failed_group(state: &State, deployment: &Deployment) -> bool {
+    deployment.task_groups.iter().filter(|(_, group)| group.auto_revert).any(|(name, group)| {
+        let mut allocations = state.allocations_by_deployment(deployment.id).filter(|found| found.task_group == *name);
+        group.healthy_allocs < group.desired_total
+            || allocations
+                .any(|found| !found.desired_status.is_terminal() && !is_succeeded(found) && !is_healthy(found))
+    })
+}

@@ -1,0 +1,151 @@
+//! Encrypts and decrypts secret maps with the root keys (AES-256-GCM). The ciphertext is bound to its owner, so it cannot be
+//! moved to another path, namespace or kind of object.
+
+use std::time::Duration;
+
+use nomadd_model::{Bytes, KeyId, SecretMap};
+use nomadd_state::{RootKey, Sealed, State, Table, WatchKey};
+use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use ring::rand::{SecureRandom as _, SystemRandom};
+
+use super::{PrivateKey, active, open};
+use crate::error::{Answer, EndpointError};
+use crate::server::Server;
+
+/// How long a write waits for a new key to reach a majority of the servers.
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The object that a ciphertext belongs to.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Owner<'a> {
+    Variable { namespace: &'a str, path: &'a str },
+    CsiVolume { namespace: &'a str, id: &'a str },
+}
+
+impl Owner<'_> {
+    /// Part of the stored format. A namespace contains no NUL, so two owners never give the same bytes.
+    fn associated_data(self) -> Aad<String> {
+        Aad::from(match self {
+            Self::Variable { namespace, path } => format!("variable\0{namespace}\0{path}"),
+            Self::CsiVolume { namespace, id } => format!("csi-volume\0{namespace}\0{id}"),
+        })
+    }
+}
+
+impl std::fmt::Display for Owner<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Variable { namespace, path } => write!(f, "variable {path:?} in namespace {namespace:?}"),
+            Self::CsiVolume { namespace, id } => write!(f, "the secrets of volume {id:?} in namespace {namespace:?}"),
+        }
+    }
+}
+
+/// Encrypts with the active key. It waits until a majority of the servers has that key: otherwise the loss of one server could
+/// make an acknowledged write unreadable.
+pub(crate) async fn encrypt(server: &Server, owner: Owner<'_>, items: &SecretMap) -> Answer<Sealed> {
+    let watcher = server.watch([WatchKey::Table(Table::RootKeys)]);
+    let usable = || {
+        let state = server.state();
+        let key = active(&state).filter(|key| is_replicated(server, key))?;
+        Some((key.meta.key_id, open(server.keystore(), key).ok()?))
+    };
+    let wait = async {
+        loop {
+            match usable() {
+                Some(key) => return key,
+                None => watcher.changed().await,
+            }
+        }
+    };
+    let (key_id, key) = tokio::time::timeout(REPLICATION_TIMEOUT, wait).await.map_err(|_| {
+        EndpointError::new(503, "the active root key has not reached a majority of the servers yet: try again")
+    })?;
+    let data = seal(&key, owner, items).ok_or_else(|| EndpointError::refused(format!("cannot encrypt {owner}")))?;
+    Ok(Sealed { key_id, data: Bytes(data) })
+}
+
+/// Decrypts; nothing stored is an empty map.
+pub(crate) fn decrypt(server: &Server, state: &State, owner: Owner<'_>, sealed: Option<&Sealed>) -> Answer<SecretMap> {
+    let Some(Sealed { key_id, data }) = sealed else { return Ok(SecretMap::default()) };
+    let key = state.root_key(*key_id).and_then(|key| open(server.keystore(), key).ok()).ok_or_else(|| {
+        EndpointError::new(503, format!(
+            "cannot decrypt {owner}: this server lacks root key {key_id}; if no other server has it, import it with `nomadctl operator root keyring import`"
+        ))
+    })?;
+    unseal(&key, owner, &data.0)
+        .ok_or_else(|| EndpointError::refused(format!("cannot decrypt {owner}: it does not match root key {key_id}")))
+}
+
+/// Every ciphertext of the state, with its owner and the owner's modify index.
+pub(super) fn ciphertexts(state: &State) -> impl Iterator<Item = (Owner<'_>, u64, &Sealed)> {
+    let variables = state.variables().filter_map(|stored| {
+        let owner = Owner::Variable { namespace: &stored.meta.namespace, path: &stored.meta.path };
+        Some((owner, stored.meta.modify_index, stored.items.as_ref()?))
+    });
+    let volumes = state.csi_volumes().filter_map(|stored| {
+        let owner = Owner::CsiVolume { namespace: &stored.volume.namespace, id: &stored.volume.id };
+        Some((owner, stored.volume.modify_index, stored.secrets.as_ref()?))
+    });
+    variables.chain(volumes)
+}
+
+/// Whether a key decrypts the data that is stored under this ID, if there is any.
+pub(super) fn fits(state: &State, id: KeyId, key: &PrivateKey) -> bool {
+    let sample = ciphertexts(state).find(|(_, _, sealed)| sealed.key_id == id);
+    sample.is_none_or(|(owner, _, sealed)| unseal(key, owner, &sealed.data.0).is_some())
+}
+
+/// Whether the other voters that have the key make a majority together with this server.
+fn is_replicated(server: &Server, key: &RootKey) -> bool {
+    let own = server.raft().id();
+    let voters: Vec<_> = server.raft().configuration().members.into_iter().filter(|member| member.voter).collect();
+    let has_key = |id: String| key.wrappings.iter().any(|wrapping| *wrapping.server_id() == *id);
+    voters.iter().filter(|member| member.id == own || has_key(member.id.to_string())).count() * 2 > voters.len()
+}
+
+fn aead(key: &PrivateKey) -> Option<LessSafeKey> {
+    UnboundKey::new(&AES_256_GCM, &key.parts.encryption.0).ok().map(LessSafeKey::new)
+}
+
+/// The stored form is the nonce, then the encrypted MessagePack of the map, then the tag.
+fn seal(key: &PrivateKey, owner: Owner<'_>, items: &SecretMap) -> Option<Vec<u8>> {
+    let mut nonce = [0; NONCE_LEN];
+    SystemRandom::new().fill(&mut nonce).ok()?;
+    let mut bytes = rmp_serde::to_vec(items).ok()?;
+    aead(key)?
+        .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), owner.associated_data(), &mut bytes)
+        .ok()?;
+    Some([&nonce[..], &bytes].concat())
+}
+
+fn unseal(key: &PrivateKey, owner: Owner<'_>, data: &[u8]) -> Option<SecretMap> {
+    let (nonce, ciphertext) = data.split_at_checked(NONCE_LEN)?;
+    let (nonce, mut bytes) = (Nonce::try_assume_unique_for_key(nonce).ok()?, ciphertext.to_vec());
+    rmp_serde::from_slice(aead(key)?.open_in_place(nonce, owner.associated_data(), &mut bytes).ok()?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use nomadd_model::Redacted;
+
+    use super::*;
+    use crate::keyring::PrivateParts;
+
+    #[test]
+    fn a_ciphertext_opens_only_for_its_owner_and_with_its_key() {
+        let key = |byte| PrivateKey { parts: PrivateParts { encryption: Bytes(vec![byte; 32]), ..Default::default() } };
+        let items = Redacted([("password".to_owned(), "hunter2".to_owned())].into());
+        let owner = Owner::Variable { namespace: "a", path: "b" };
+        let data = seal(&key(1), owner, &items).unwrap();
+        assert_eq!(unseal(&key(1), owner, &data), Some(items));
+        assert_eq!(unseal(&key(2), owner, &data), None);
+        for other in [
+            Owner::Variable { namespace: "a", path: "c" },
+            Owner::Variable { namespace: "ab", path: "" },
+            Owner::CsiVolume { namespace: "a", id: "b" },
+        ] {
+            assert_eq!(unseal(&key(1), other, &data), None, "{other}");
+        }
+    }
+}

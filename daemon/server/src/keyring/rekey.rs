@@ -1,0 +1,66 @@
+//! The leader's part of a full rotation: data under keys in the state `rekeying` is re-encrypted with the active key, and those
+//! keys then become inactive. All progress is in the state, so the next leader continues.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use nomadd_model::KeyId;
+use nomadd_state::{Command, Reseal, Resealed, RootKey, State, Table, WatchKey};
+
+use super::cipher::ciphertexts;
+use super::{INACTIVE, Owner, REKEYING, decrypt, encrypt, manage, open};
+use crate::error::Answer;
+use crate::server::Server;
+
+/// So many objects of at most 64 KiB go into one log entry.
+const BATCH: usize = 32;
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+pub(crate) async fn run(server: Server) {
+    let watcher = server.watch([WatchKey::Table(Table::RootKeys)]);
+    loop {
+        let keys = pending(&server, &server.state());
+        if keys.is_empty() {
+            watcher.changed().await;
+        } else if let Err(error) = rekey(&server, &keys).await {
+            tracing::warn!(%error, "data was not re-encrypted with the active root key; it will be tried again");
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    }
+}
+
+/// The keys to retire. One that this server cannot open waits for its import, unless it encrypts nothing.
+fn pending(server: &Server, state: &State) -> BTreeSet<KeyId> {
+    let can_retire =
+        |key: &RootKey| open(server.keystore(), key).is_ok() || !state.root_keys_in_use().contains(&key.meta.key_id);
+    state.root_keys().filter(|key| key.meta.state == REKEYING && can_retire(key)).map(|key| key.meta.key_id).collect()
+}
+
+async fn rekey(server: &Server, keys: &BTreeSet<KeyId>) -> Answer<()> {
+    let state = server.state();
+    let stale: Vec<_> = ciphertexts(&state).filter(|(_, _, sealed)| keys.contains(&sealed.key_id)).collect();
+    for batch in stale.chunks(BATCH) {
+        let mut command = Reseal::default();
+        for &(owner, modify_index, sealed) in batch {
+            let sealed = encrypt(server, owner, &decrypt(server, &state, owner, Some(sealed))?).await?;
+            let (list, namespace, id) = match owner {
+                Owner::Variable { namespace, path } => (&mut command.variables, namespace, path),
+                Owner::CsiVolume { namespace, id } => (&mut command.csi_volumes, namespace, id),
+            };
+            list.push(Resealed { namespace: namespace.into(), id: id.into(), modify_index, sealed });
+        }
+        server.commit(Command::Reseal(command)).await?;
+    }
+    let _lock = server.peers().keyring.lock().await;
+    let state = server.state();
+    let in_use = state.root_keys_in_use();
+    let retired =
+        keys.difference(&in_use).filter_map(|id| state.root_key(*id)).filter(|key| key.meta.state == REKEYING);
+    let retired = retired.map(|key| {
+        let mut key = RootKey::clone(key);
+        key.meta.state = INACTIVE.to_owned();
+        key
+    });
+    let retired = retired.collect();
+    manage::upsert(server, retired).await.map(drop)
+}

@@ -1,0 +1,62 @@
+//! Root keys across a snapshot restore. A snapshot holds its keys only as wrapped by the servers that made it, so the keys that
+//! this cluster had before the restore, imported ones included, are written into the restored state.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use nomadd_model::KeyId;
+use nomadd_state::{RootKey, State};
+
+use super::{INACTIVE, PrivateKey, active, manage, open, users, with_own_wrapping};
+use crate::error::Answer;
+use crate::server::Server;
+
+/// The keys that this server could open before a restore.
+pub(crate) struct Held(BTreeMap<KeyId, (Arc<RootKey>, PrivateKey)>);
+
+impl Held {
+    pub(crate) fn of(server: &Server) -> Self {
+        let opened =
+            |key: &Arc<RootKey>| Some((key.meta.key_id, (Arc::clone(key), open(server.keystore(), key).ok()?)));
+        Self(server.state().root_keys().filter_map(opened).collect())
+    }
+
+    /// Checks that all encrypted data of a snapshot would be readable after its restore.
+    pub(crate) fn check_restore(&self, server: &Server, restored: &State) -> Result<(), String> {
+        let opens = |id: KeyId| restored.root_key(id).is_some_and(|key| open(server.keystore(), key).is_ok());
+        let mut missing = users(restored);
+        missing.retain(|id, _| !self.0.contains_key(id) && !opens(*id));
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let count: usize = missing.values().sum();
+        let ids: Vec<_> = missing.keys().map(ToString::to_string).collect();
+        Err(format!(
+            "the snapshot has {count} variables or volume secrets that are encrypted with root keys that this cluster lacks ({}), so nothing was restored: import the keys first with `nomadctl operator root keyring import`, or restore with -force and import them later",
+            ids.join(", ")
+        ))
+    }
+}
+
+/// Writes the keys from before a restore into the restored state.
+pub(crate) async fn carry_over(server: &Server, held: Held) -> Answer<()> {
+    let _lock = server.peers().keyring.lock().await;
+    let state = server.state();
+    let is_usable = |key: &RootKey| held.0.contains_key(&key.meta.key_id) || open(server.keystore(), key).is_ok();
+    let keeps_active = active(&state).is_some_and(is_usable);
+    let mut keys = Vec::new();
+    for (id, (before, private)) in &held.0 {
+        match state.root_key(*id) {
+            Some(restored) if open(server.keystore(), restored).is_ok() => {}
+            Some(restored) => keys.push(with_own_wrapping(server, RootKey::clone(restored), private)?),
+            None => {
+                let mut key = RootKey::clone(before);
+                if keeps_active {
+                    key.meta.state = INACTIVE.to_owned();
+                }
+                keys.push(key);
+            }
+        }
+    }
+    manage::upsert(server, keys).await.map(drop)
+}

@@ -1,0 +1,19 @@
+//! Service instances. Clients register them with their allocation updates; an operator can only delete one.
+
+use nomadd_state::{Command, Refused, ServiceDelete};
+
+use crate::caller::Caller;
+use crate::error::{Answer, EndpointError};
+use crate::server::Server;
+
+/// Removes one instance from the registry; it comes back when its client next reports a change of the allocation's services.
+pub async fn delete(server: &Server, caller: &Caller, namespace: &str, name: &str, id: &str) -> Answer<u64> {
+    caller.resolve()?;
+    let delete = ServiceDelete { namespace: namespace.into(), name: name.into(), id: id.into() };
+    let committed = server.propose(Command::ServiceDelete(delete)).await?;
+    match committed.response.refused() {
+        None => Ok(committed.index),
+        Some(Refused::NotFound { .. }) => Err(EndpointError::not_found("service registration not found")),
+        Some(refused) => Err(refused.clone().into()),
+    }
+}

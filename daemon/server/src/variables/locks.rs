@@ -1,0 +1,150 @@
+//! Locks on variables. The state says who holds one; the time of its last renewal is only in the leader's memory, so every
+//! leader gives each holder its full time. A lock can be renewed for twice its TTL, and is freed after its delay on top of that.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use nomadd_model::{Duration, ObjectId, SecretMap, Time, Variable, VariableLock, VariableMetadata};
+use nomadd_state::{Command, State, Table, VariableLockAcquire, VariableLockRelease, WatchKey};
+
+use super::{Written, conflict, lock_id, owner, validate, write};
+use crate::caller::Caller;
+use crate::error::{Answer, EndpointError};
+use crate::keyring;
+use crate::server::Server;
+
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// With nothing due, the loop still looks this often.
+const IDLE_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// When each lock was last renewed, by lock ID, on the steady clock.
+#[derive(Debug, Default)]
+pub(crate) struct Renewals(Mutex<Timers>);
+
+#[derive(Debug, Default)]
+struct Timers {
+    term: u64,
+    renewed: BTreeMap<String, Time>,
+}
+
+impl Renewals {
+    /// The timers of the current leadership term.
+    fn of(server: &Server) -> MutexGuard<'_, Timers> {
+        let term = server.raft().leadership().borrow().term;
+        let mut timers = server.lock_renewals().0.lock().unwrap_or_else(PoisonError::into_inner);
+        if timers.term != term {
+            *timers = Timers { term, renewed: BTreeMap::new() };
+        }
+        timers
+    }
+}
+
+impl Timers {
+    /// Until when a lock can be renewed, and when it is freed. Its time starts when it is first seen.
+    fn deadlines(&mut self, lock: &VariableLock, now: Time) -> (Time, Time) {
+        let (ttl, delay) = validate::lock_times(lock).unwrap_or_default();
+        let expiry = self.renewed.entry(lock.id.clone()).or_insert(now).plus(ttl).plus(ttl);
+        (expiry, expiry.plus(delay))
+    }
+
+    /// The locks to free now, and when the next one is due. Locks that are gone are forgotten.
+    fn decide(&mut self, state: &State, now: Time) -> (Vec<VariableLockRelease>, Option<Time>) {
+        let mut before = std::mem::take(&mut self.renewed);
+        let (mut expired, mut next) = (Vec::new(), None);
+        for stored in state.variable_locks() {
+            let VariableMetadata { namespace, path, lock: Some(lock), .. } = &stored.meta else { continue };
+            self.renewed.extend(before.remove_entry(&lock.id));
+            let (_, free_at) = self.deadlines(lock, now);
+            if free_at <= now {
+                expired.push(VariableLockRelease {
+                    namespace: namespace.clone(),
+                    path: path.clone(),
+                    lock_id: lock.id.as_str().into(),
+                });
+            } else {
+                next = Some(next.map_or(free_at, |next: Time| next.min(free_at)));
+            }
+        }
+        (expired, next)
+    }
+}
+
+/// Takes the lock on a variable, which is created if it does not exist. Items in the request replace the stored ones.
+pub async fn acquire_lock(server: &Server, caller: &Caller, request: Variable) -> Answer<Written> {
+    caller.resolve()?;
+    validate::location(&server.state(), &request)?;
+    validate::items(&request.items)?;
+    let (ttl, delay) = validate::lock_times(&request.lock.clone().unwrap_or_default())?;
+    let id = ObjectId::from_random(server.runtime().seeds.id()).to_string();
+    let lock = VariableLock { ttl: ttl.to_string(), lock_delay: delay.to_string(), id };
+    let items = if request.items.is_empty() {
+        None
+    } else {
+        Some(keyring::encrypt(server, owner(&request), &request.items).await?)
+    };
+    let acquire = VariableLockAcquire { namespace: request.namespace.clone(), path: request.path.clone(), items, lock };
+    write(server, Command::VariableLockAcquire(acquire), request).await
+}
+
+/// Frees a lock at once and keeps the variable.
+pub async fn release_lock(server: &Server, caller: &Caller, request: Variable) -> Answer<Written> {
+    caller.resolve()?;
+    require_lock_id(&request)?;
+    if !request.items.is_empty() {
+        return Err(EndpointError::bad_request("lock release operation doesn't take variable items"));
+    }
+    let release = VariableLockRelease {
+        namespace: request.namespace.clone(),
+        path: request.path.clone(),
+        lock_id: lock_id(&request),
+    };
+    write(server, Command::VariableLockRelease(release), request).await
+}
+
+/// Restarts the time of a lock. Nothing is written.
+pub async fn renew_lock(server: &Server, caller: &Caller, request: Variable) -> Answer<Written> {
+    caller.resolve()?;
+    require_lock_id(&request)?;
+    // A deposed leader must not confirm a lock that its successor may free.
+    server.barrier().await?;
+    let state = server.state();
+    let stored = state.variable(&request.namespace, &request.path);
+    let meta = &stored.ok_or_else(|| EndpointError::not_found("variable doesn't exist"))?.meta;
+    let is_renewed = meta.lock.as_ref().filter(|lock| *lock_id(&request) == *lock.id).is_some_and(|lock| {
+        let mut timers = Renewals::of(server);
+        let now = server.steady();
+        let in_time = now < timers.deadlines(lock, now).0;
+        if in_time {
+            timers.renewed.insert(lock.id.clone(), now);
+        }
+        in_time
+    });
+    if !is_renewed {
+        return conflict(server, state.index(), request);
+    }
+    Ok(Written::Done { index: meta.modify_index, variable: Variable::new(meta.clone(), SecretMap::default()) })
+}
+
+/// Frees the locks that were not renewed in time.
+pub(crate) async fn expire(server: Server) {
+    let watcher = server.watch([WatchKey::Table(Table::Variables)]);
+    loop {
+        let (expired, next) = Renewals::of(&server).decide(&server.state(), server.steady());
+        let mut pause = next.map_or(IDLE_INTERVAL, |next| next.since(server.steady()));
+        for release in expired {
+            if let Err(error) = server.propose(Command::VariableLockRelease(release)).await {
+                tracing::warn!(%error, "an expired lock was not freed; it will be tried again");
+                pause = RETRY_INTERVAL;
+                break;
+            }
+        }
+        let _changed = tokio::time::timeout(pause.max(Duration::from_millis(1)).to_std(), watcher.changed()).await;
+    }
+}
+
+fn require_lock_id(request: &Variable) -> Answer<()> {
+    if lock_id(request).is_empty() {
+        return Err(EndpointError::bad_request("missing lock ID: pass the Lock.ID that acquiring the lock returned"));
+    }
+    Ok(())
+}

@@ -1,0 +1,63 @@
+//! Calls to the controller of a CSI plugin.
+
+use nomadd_model::{CSIControllerInfo, CSIPlugin, VolumeOperation, VolumeOutcome};
+use nomadd_state::State;
+
+use super::{Attempt, dispatch, permanent, retryable};
+use crate::server::Server;
+
+pub(super) fn find_plugin(state: &State, id: &str) -> Attempt<CSIPlugin> {
+    state.csi_plugins().remove(id).ok_or_else(|| retryable(format!("no CSI plugin named: {id} could be found")))
+}
+
+/// Whether a plugin has a controller service.
+pub(super) fn is_required(plugin: &CSIPlugin) -> bool {
+    plugin.controller_required || !plugin.controllers.is_empty()
+}
+
+/// Runs an operation on the healthy controller with the lowest node ID. Operations that change attachments or existing volumes
+/// run one at a time per plugin, because many storage providers fail when they overlap.
+pub(super) async fn call(server: &Server, plugin: &str, operation: VolumeOperation) -> Attempt<VolumeOutcome> {
+    use VolumeOperation::{Attach, Create, Delete, Detach, Expand};
+    let _lock = match operation {
+        Attach { .. } | Create { .. } | Delete { .. } | Detach { .. } | Expand { .. } => {
+            Some(server.volumes().plugins.lock(plugin.to_owned()).await)
+        }
+        _ => None,
+    };
+    let node = {
+        let state = server.state();
+        let controller = state.csi_controllers(plugin).next();
+        let Some((node, info)) = controller else {
+            let found = find_plugin(&state, plugin)?;
+            if is_required(&found) || found.nodes.is_empty() {
+                return Err(retryable(format!("no healthy controllers for CSI plugin: {plugin}")));
+            }
+            return Err(permanent(format!("plugin has no controller: {plugin}")));
+        };
+        if let Some(what) = unsupported(&info.controller_info.clone().unwrap_or_default(), &operation) {
+            return Err(permanent(format!("plugin does not support {what}: {plugin}")));
+        }
+        node.id
+    };
+    dispatch::run(server, node, operation).await
+}
+
+/// The capability that an operation needs and the controller lacks.
+fn unsupported(info: &CSIControllerInfo, operation: &VolumeOperation) -> Option<&'static str> {
+    let (is_supported, what) = match operation {
+        VolumeOperation::Create { volume } if !volume.clone_id.is_empty() && info.supports_create_delete => {
+            (info.supports_clone, "cloning volumes")
+        }
+        VolumeOperation::Create { .. } => (info.supports_create_delete, "creating volumes"),
+        VolumeOperation::Delete { .. } => (info.supports_create_delete, "deleting volumes"),
+        VolumeOperation::Expand { .. } => (info.supports_expand, "expanding volumes"),
+        VolumeOperation::CreateSnapshot { .. } | VolumeOperation::DeleteSnapshot { .. } => {
+            (info.supports_create_delete_snapshot, "snapshots")
+        }
+        VolumeOperation::ListSnapshots { .. } => (info.supports_list_snapshots, "listing snapshots"),
+        VolumeOperation::ListVolumes { .. } => (info.supports_list_volumes, "listing volumes"),
+        _ => return None,
+    };
+    (!is_supported).then_some(what)
+}

@@ -1,0 +1,240 @@
+//! The operator's calls on CSI volumes: register, create, expand, deregister, delete and detach.
+
+use std::sync::Arc;
+
+use nomadd_model::{CSIVolume, NodeId, SecretMap, VolumeOperation};
+use nomadd_state::{
+    ClaimPhase, Command, CsiVolumeDeleting, CsiVolumeDeregister, CsiVolumeUpsert, JobKey, State, StoredCsiVolume,
+};
+
+use super::release::{self, ClaimKey};
+use super::{Attempt, Force, commit, controller, dispatch, permanent, retryable, validate, with_secrets};
+use crate::caller::Caller;
+use crate::error::{Answer, EndpointError};
+use crate::keyring::{self, Owner};
+use crate::operator::to_its_end;
+use crate::server::Server;
+
+/// The most volumes in one request.
+const MAX_VOLUMES: usize = 256;
+
+/// Where the storage of a new volume comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Origin {
+    /// It exists at the provider.
+    Register,
+    /// The plugin creates it.
+    Create,
+}
+
+/// A volume as the API shows it: with counts and claims, and without secrets.
+pub fn read(_: &Server, state: &State, namespace: &str, id: &str) -> Answer<Option<CSIVolume>> {
+    Ok(state.csi_volume(namespace, id).map(|stored| state.csi_volume_view(stored)))
+}
+
+/// Registers volumes that exist at their provider, or updates them.
+pub async fn register(server: &Server, caller: &Caller, volumes: Vec<CSIVolume>) -> Answer<u64> {
+    Ok(define_all(server, caller, volumes, Origin::Register).await?.0)
+}
+
+/// Has plugins create volumes, or updates them.
+pub async fn create(server: &Server, caller: &Caller, volumes: Vec<CSIVolume>) -> Answer<(u64, Vec<CSIVolume>)> {
+    define_all(server, caller, volumes, Origin::Create).await
+}
+
+/// Removes a volume from the state and leaves its data alone.
+pub async fn deregister(server: &Server, caller: &Caller, namespace: &str, id: &str, force: Force) -> Answer<u64> {
+    caller.resolve()?;
+    find(&server.state(), namespace, id)?;
+    let deregister = CsiVolumeDeregister { namespace: namespace.into(), id: id.into(), force: force == Force::Yes };
+    Ok(server.commit(Command::CsiVolumeDeregister(deregister)).await?.index)
+}
+
+/// Deletes a volume and its data. It is first marked in the state, which fails while it has claims and keeps new ones away.
+pub async fn delete(server: &Server, caller: &Caller, namespace: &str, id: &str, secrets: SecretMap) -> Answer<u64> {
+    caller.resolve()?;
+    let (key, owned) = (JobKey::new(namespace, id), server.clone());
+    to_its_end(server, async move {
+        let _lock = owned.volumes().csi_volumes.lock(key.clone()).await;
+        find(&owned.state(), &key.namespace, &key.id)?;
+        mark_deleting(&owned, &key, true).await?;
+        let deleted = finish_deletion(&owned, &key, secrets).await;
+        if deleted.is_err() {
+            mark_deleting(&owned, &key, false).await?;
+        }
+        Ok(deleted?)
+    })
+    .await
+}
+
+/// Releases the claims of a node's ended allocations; with `force` also without the node's confirmation.
+pub async fn detach(
+    server: &Server,
+    caller: &Caller,
+    namespace: &str,
+    id: &str,
+    node: NodeId,
+    force: Force,
+) -> Answer<u64> {
+    caller.resolve()?;
+    let stored = find(&server.state(), namespace, id)?;
+    let claims = stored.claims.iter().filter(|claim| claim.node_id == node);
+    let claims: Vec<_> =
+        claims.map(|claim| ClaimKey { volume: JobKey::new(namespace, id), alloc_id: claim.alloc_id }).collect();
+    let owned = server.clone();
+    to_its_end(server, async move {
+        for claim in claims {
+            release::on_request(&owned, &claim, force).await?;
+        }
+        Ok(owned.state().index())
+    })
+    .await
+}
+
+/// Plugins are computed from the nodes and jobs that run them, so one that exists is in use, and an unused one is already gone.
+pub async fn delete_plugin(server: &Server, caller: &Caller, id: &str) -> Answer<u64> {
+    caller.resolve()?;
+    let index = server.barrier().await?;
+    if server.state().csi_plugin(id).is_some() {
+        return Err(EndpointError::refused(format!(
+            "plugin in use: it disappears when the jobs that run {id:?} are stopped"
+        )));
+    }
+    Ok(index)
+}
+
+pub(super) fn find(state: &State, namespace: &str, id: &str) -> Answer<Arc<StoredCsiVolume>> {
+    state.csi_volume(namespace, id).cloned().ok_or_else(|| EndpointError::not_found(format!("volume not found: {id}")))
+}
+
+async fn define_all(
+    server: &Server,
+    caller: &Caller,
+    volumes: Vec<CSIVolume>,
+    origin: Origin,
+) -> Answer<(u64, Vec<CSIVolume>)> {
+    caller.resolve()?;
+    if !(1..=MAX_VOLUMES).contains(&volumes.len()) {
+        return Err(EndpointError::bad_request(format!("a request must define 1 to {MAX_VOLUMES} volumes")));
+    }
+    let volumes =
+        volumes.into_iter().map(|volume| validate::csi(&server.state(), volume)).collect::<Answer<Vec<_>>>()?;
+    let owned = server.clone();
+    to_its_end(server, async move {
+        let (mut index, mut views) = (0, Vec::new());
+        for volume in volumes {
+            let key = JobKey::new(&volume.namespace, &volume.id);
+            let _lock = owned.volumes().csi_volumes.lock(key.clone()).await;
+            index = define(&owned, volume, origin).await?;
+            views.extend(read(&owned, &owned.state(), &key.namespace, &key.id)?);
+        }
+        Ok((index, views))
+    })
+    .await
+}
+
+/// Creates, registers or updates one checked volume. The caller holds its lock.
+pub(super) async fn define(server: &Server, mut volume: CSIVolume, origin: Origin) -> Attempt<u64> {
+    let state = server.state();
+    let old = state.csi_volume(&volume.namespace, &volume.id).cloned();
+    let plugin = controller::find_plugin(&state, &volume.plugin_id)?;
+    let has_controller = controller::is_required(&plugin);
+    (volume.provider, volume.provider_version) = (plugin.provider, plugin.version);
+    if volume.name.is_empty() {
+        volume.name = old.as_ref().map_or(&volume.id, |old| &old.volume.name).clone();
+    }
+    match &old {
+        Some(old) => inherit(&mut volume, &old.volume)?,
+        None if origin == Origin::Register && volume.external_id.is_empty() => {
+            return Err(permanent(
+                "missing external_id: register needs the ID that the storage provider gave the volume",
+            ));
+        }
+        None => volume.topologies = volume.requested_topologies.clone().unwrap_or_default().required,
+    }
+    state.check_csi_volume(&volume).map_err(permanent)?;
+    drop(state);
+    // Encrypted first: if this failed after the plugin's call, its volume would be left without a record.
+    let owner = Owner::CsiVolume { namespace: &volume.namespace, id: &volume.id };
+    let secrets = if volume.secrets.is_empty() {
+        None
+    } else {
+        Some(keyring::encrypt(server, owner, &volume.secrets).await.map_err(retryable)?)
+    };
+    let plugin = volume.plugin_id.clone();
+    if old.is_none() && origin == Origin::Create {
+        let created = controller::call(server, &plugin, VolumeOperation::Create { volume: volume.clone() }).await?;
+        (volume.external_id, volume.capacity) = (created.external_id, created.capacity);
+        volume.context.extend(created.context);
+        volume.topologies = created.topologies;
+    } else if has_controller {
+        controller::call(server, &plugin, VolumeOperation::Validate { volume: volume.clone() }).await?;
+    }
+    if let Some(old) = old.as_ref().filter(|old| needs_expansion(&old.volume, &volume)) {
+        volume.capacity = expand(server, &volume, old).await?;
+    }
+    volume.secrets = SecretMap::default();
+    commit(
+        server,
+        Command::CsiVolumeUpsert(CsiVolumeUpsert { volume, secrets, check_index: old.is_none().then_some(0) }),
+    )
+    .await
+}
+
+/// An update keeps what the provider has said of the volume.
+fn inherit(volume: &mut CSIVolume, old: &CSIVolume) -> Attempt<()> {
+    if (1..old.capacity).contains(&volume.requested_capacity_max) {
+        return Err(permanent(format!(
+            "capacity_max ({} bytes) is less than the volume's capacity ({} bytes), and volumes cannot shrink",
+            volume.requested_capacity_max, old.capacity
+        )));
+    }
+    if volume.external_id.is_empty() {
+        volume.external_id.clone_from(&old.external_id);
+    }
+    if volume.context.is_empty() {
+        volume.context.clone_from(&old.context);
+    }
+    volume.topologies.clone_from(&old.topologies);
+    volume.capacity = old.capacity;
+    Ok(())
+}
+
+/// The capacity of a registered volume is unknown, so its earlier minimum stands in.
+fn needs_expansion(old: &CSIVolume, new: &CSIVolume) -> bool {
+    new.requested_capacity_min > if old.capacity > 0 { old.capacity } else { old.requested_capacity_min }
+}
+
+/// Expands a volume, also on the nodes that have it published. The caller stores the capacity only if all of that succeeds, so
+/// repeating the request repeats every step.
+async fn expand(server: &Server, volume: &CSIVolume, old: &StoredCsiVolume) -> Attempt<i64> {
+    let expanded =
+        controller::call(server, &volume.plugin_id, VolumeOperation::Expand { volume: volume.clone() }).await?;
+    let volume = CSIVolume { capacity: expanded.capacity, ..volume.clone() };
+    for claim in old.claims.iter().filter(|claim| expanded.node_expansion_required && claim.state == ClaimPhase::Taken)
+    {
+        let usage = release::usage_of(claim, &volume);
+        let operation = VolumeOperation::NodeExpand { volume: volume.clone(), alloc_id: claim.alloc_id, usage };
+        dispatch::run(server, claim.node_id, operation).await?;
+    }
+    Ok(expanded.capacity)
+}
+
+pub(super) async fn mark_deleting(server: &Server, key: &JobKey, deleting: bool) -> Attempt<u64> {
+    let JobKey { namespace, id } = key.clone();
+    commit(server, Command::CsiVolumeDeleting(CsiVolumeDeleting { namespace, id, deleting })).await
+}
+
+/// Deletes a volume that is marked, and does nothing to one that is not. The caller holds its lock.
+pub(super) async fn finish_deletion(server: &Server, key: &JobKey, secrets: SecretMap) -> Attempt<u64> {
+    let state = server.state();
+    let Some(stored) = state.csi_volume(&key.namespace, &key.id).filter(|stored| stored.deleting) else {
+        return Ok(state.index());
+    };
+    let mut volume = with_secrets(server, &state, stored)?;
+    drop(state);
+    volume.secrets.extend(secrets.0);
+    controller::call(server, &volume.plugin_id.clone(), VolumeOperation::Delete { volume }).await?;
+    let JobKey { namespace, id } = key.clone();
+    commit(server, Command::CsiVolumeDeregister(CsiVolumeDeregister { namespace, id, force: false })).await
+}

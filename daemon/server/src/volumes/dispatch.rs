@@ -1,0 +1,76 @@
+//! Runs a volume operation on a node, whichever server holds the node's control stream.
+
+use nomadd_model::{NodeId, VolumeOperation};
+use nomadd_rpc::{Method, NodeVolumeResult, RpcError, VolumeRelayRequest, VolumeRelayResponse, encode};
+use nomadd_runtime::TaskKind;
+use tokio::sync::mpsc;
+
+use super::retryable;
+use crate::peers::within;
+use crate::server::Server;
+use crate::streams::{OPERATION_TIMEOUT, OperationResult};
+
+/// Runs an operation on a node and waits for its result. Errors of the transport are retryable.
+pub(super) async fn run(server: &Server, node: NodeId, operation: VolumeOperation) -> OperationResult {
+    if server.streams().hears(node) {
+        return run_here(server, node, operation).await;
+    }
+    match server.who_holds(node).await {
+        Some(other) => {
+            within(OPERATION_TIMEOUT, relay(server, &other.address, node, operation)).await.unwrap_or_else(|error| {
+                Err(retryable(format!("node {} cannot be reached through {}: {error}", node.short(), other.name)))
+            })
+        }
+        None => run_here(server, node, operation).await,
+    }
+}
+
+async fn run_here(server: &Server, node: NodeId, operation: VolumeOperation) -> OperationResult {
+    server.streams().operate(node, server.runtime().seeds.id(), operation).await
+}
+
+async fn relay(
+    server: &Server,
+    address: &str,
+    node_id: NodeId,
+    operation: VolumeOperation,
+) -> Result<OperationResult, RpcError> {
+    let request = encode(&VolumeRelayRequest { node_id, operation: Some(operation) })?;
+    let mut updates = server.dial(address)?.subscribe(Method::VolumeRelay, request).await?;
+    let VolumeRelayResponse { outcome, error } = updates.next().await.ok_or(RpcError::Unreachable)??;
+    Ok(error.map_or(Ok(outcome), Err))
+}
+
+/// Runs an operation for another server on a node that is connected here.
+pub(crate) fn serve_relay(
+    server: &Server,
+    request: VolumeRelayRequest,
+    updates: mpsc::Sender<Vec<u8>>,
+) -> Result<(), RpcError> {
+    let VolumeRelayRequest { node_id, operation } = request;
+    let operation = operation.ok_or_else(|| RpcError::Refused("the request has no volume operation".to_owned()))?;
+    let (tasks, server) = (&server.runtime().tasks, server.clone());
+    tasks.spawn(TaskKind::Request, async move {
+        let response = match run_here(&server, node_id, operation).await {
+            Ok(outcome) => VolumeRelayResponse { outcome, error: None },
+            Err(error) => VolumeRelayResponse { error: Some(error), ..VolumeRelayResponse::default() },
+        };
+        if let Ok(response) = encode(&response) {
+            let _caller_gone = updates.send(response).await;
+        }
+    });
+    Ok(())
+}
+
+/// Takes the result of an authenticated node. A result that nobody waits for any more is dropped: the operation will be repeated.
+pub(crate) async fn take_result(server: &Server, result: NodeVolumeResult) -> Result<(), RpcError> {
+    let node = result.node_id;
+    let outcome = result.error.clone().map_or_else(|| Ok(result.outcome.clone()), Err);
+    if !server.streams().complete(node, &result.order.0, outcome)
+        && !server.streams().holds(node)
+        && let Some(other) = server.who_holds(node).await
+    {
+        server.dial(&other.address)?.call(Method::NodeVolumeResult, encode(&result)?).await?;
+    }
+    Ok(())
+}

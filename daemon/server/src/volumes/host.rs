@@ -1,0 +1,290 @@
+//! Dynamic host volumes: placement on a node, create, register, update and delete.
+//!
+//! A new volume is stored without a path before its node is asked. That reserves its name and fixes its ID, so a request that
+//! is repeated after a crash finishes the same volume.
+
+use nomadd_model::{Feature, HostVolume, Node, NodeId, NodeStatus, ObjectId, VolumeOperation};
+use nomadd_scheduler::constraint;
+use nomadd_scheduler::target::Target;
+use nomadd_state::{Command, HostVolumeDelete, HostVolumeDeleting, HostVolumeUpsert, JobKey, State, StickyClaimDelete};
+use tokio::sync::OwnedMutexGuard;
+
+use super::{Attempt, Force, commit, dispatch, permanent, validate};
+use crate::caller::Caller;
+use crate::error::{Answer, EndpointError};
+use crate::operator::to_its_end;
+use crate::server::Server;
+
+/// The plugin that every client has.
+const DEFAULT_PLUGIN: &str = "mkdir";
+
+/// Has a plugin create a volume on a node that fits; with an ID, updates that volume.
+pub async fn create(server: &Server, caller: &Caller, volume: HostVolume) -> Answer<(u64, HostVolume)> {
+    caller.resolve()?;
+    define(server, to_create(volume)).await
+}
+
+/// Makes a directory that exists on a node a volume; with an ID, updates that volume.
+pub async fn register(server: &Server, caller: &Caller, volume: HostVolume) -> Answer<(u64, HostVolume)> {
+    caller.resolve()?;
+    if volume.node_id.is_empty() && volume.id.is_empty() {
+        return Err(EndpointError::bad_request("cannot register volume: node ID is required"));
+    }
+    if !volume.host_path.starts_with('/') {
+        return Err(EndpointError::bad_request("cannot register volume: an absolute host path is required"));
+    }
+    define(server, HostVolume { plugin_id: String::new(), ..volume }).await
+}
+
+/// Deletes a volume that no allocation uses. With `force` its record goes even if its node cannot delete it.
+pub async fn delete(server: &Server, caller: &Caller, namespace: &str, id: &str, force: Force) -> Answer<u64> {
+    caller.resolve()?;
+    let volume = find(&server.state(), namespace, id)?;
+    let owned = server.clone();
+    to_its_end(server, async move {
+        let _lock = lock(&owned, &volume).await;
+        // A creation may have finished while this waited for the lock.
+        let volume = find(&owned.state(), &volume.namespace, &volume.id)?;
+        mark_deleting(&owned, &volume, true).await?;
+        if let Err(error) = delete_on_node(&owned, &volume).await
+            && force == Force::No
+        {
+            mark_deleting(&owned, &volume, false).await?;
+            return Err(EndpointError::refused(format!(
+                "{error}; to remove only the volume's record, repeat with -force"
+            )));
+        }
+        Ok(remove(&owned, &volume).await?)
+    })
+    .await
+}
+
+/// Ends the bond between a group and its sticky volume.
+pub async fn delete_claim(server: &Server, caller: &Caller, namespace: &str, id: &str) -> Answer<u64> {
+    caller.resolve()?;
+    if !server.state().sticky_claims().any(|claim| claim.namespace == namespace && claim.id == id) {
+        return Err(EndpointError::not_found(format!("task group volume claim not found: {id}")));
+    }
+    let delete = StickyClaimDelete { namespace: namespace.into(), id: id.into() };
+    Ok(server.commit(Command::StickyClaimDelete(delete)).await?.index)
+}
+
+/// Returns the volume of a job's `create` block on a node, and creates it if it is missing.
+pub(super) async fn ensure(server: &Server, node: NodeId, volume: HostVolume) -> Attempt<HostVolume> {
+    let volume = validate::host(&server.state(), to_create(volume)).map_err(permanent)?;
+    let _lock = lock(server, &volume).await;
+    let stored = server.state().host_volume_on(node, &volume.name).cloned();
+    match stored {
+        Some(stored) if stored.volume.namespace != volume.namespace => {
+            return Err(permanent(format!("host volume {:?} on this node belongs to another namespace", volume.name)));
+        }
+        Some(stored) if stored.deleting => {
+            return Err(super::retryable(format!("host volume {:?} is being deleted", volume.name)));
+        }
+        Some(stored) if !stored.volume.host_path.is_empty() => {
+            // The node asks because it does not have the volume, as after the loss of its state.
+            dispatch::run(server, node, operation_for(&stored.volume)).await?;
+            return Ok(stored.volume.clone());
+        }
+        _ => {}
+    }
+    Ok(provision(server, volume).await?.1)
+}
+
+/// Finishes a deletion that was marked by an earlier leader; if the node fails, the volume stays and the operator can ask again.
+pub(super) async fn resume_deletion(server: &Server, key: &JobKey) -> Attempt<()> {
+    let marked = || server.state().host_volume(&key.namespace, &key.id).filter(|stored| stored.deleting).cloned();
+    let Some(stored) = marked() else { return Ok(()) };
+    let _lock = lock(server, &stored.volume).await;
+    let Some(stored) = marked() else { return Ok(()) };
+    match delete_on_node(server, &stored.volume).await {
+        Ok(()) => remove(server, &stored.volume).await.map(drop),
+        Err(error) if error.retryable => Err(error),
+        Err(error) => {
+            tracing::warn!(volume = %key.id, %error, "an interrupted deletion failed; the volume stays");
+            mark_deleting(server, &stored.volume, false).await.map(drop)
+        }
+    }
+}
+
+fn to_create(volume: HostVolume) -> HostVolume {
+    let plugin_id = if volume.plugin_id.is_empty() { DEFAULT_PLUGIN.to_owned() } else { volume.plugin_id.clone() };
+    HostVolume { plugin_id, host_path: String::new(), capacity_bytes: 0, ..volume }
+}
+
+async fn define(server: &Server, volume: HostVolume) -> Answer<(u64, HostVolume)> {
+    let state = server.state();
+    let mut volume = validate::host(&state, volume)?;
+    if volume.id.is_empty() {
+        volume.node_id = place(&state, &volume)?.to_string();
+    } else {
+        let old = find(&state, &volume.namespace, &volume.id)?;
+        inherit(&mut volume, &old)?;
+    }
+    drop(state);
+    let owned = server.clone();
+    to_its_end(server, async move {
+        let _lock = lock(&owned, &volume).await;
+        Ok(provision(&owned, volume).await?)
+    })
+    .await
+}
+
+/// Checks an update, and completes it from the stored volume.
+fn inherit(volume: &mut HostVolume, old: &HostVolume) -> Answer<()> {
+    let refuse =
+        |text: &str| Err(EndpointError::bad_request(format!("validating volume {:?} update failed: {text}", old.id)));
+    if !volume.node_id.is_empty() && volume.node_id != old.node_id {
+        return refuse("node ID cannot be updated");
+    }
+    if volume.name != old.name || volume.plugin_id != old.plugin_id {
+        return refuse("name and plugin cannot be updated");
+    }
+    if !volume.node_pool.is_empty() && volume.node_pool != old.node_pool {
+        return refuse("node pool cannot be updated");
+    }
+    if (1..old.capacity_bytes).contains(&volume.requested_capacity_max_bytes) {
+        return refuse("capacity_max is less than the volume's capacity, and volumes cannot shrink");
+    }
+    volume.node_id.clone_from(&old.node_id);
+    Ok(())
+}
+
+/// The first node that is ready, has the plugin, meets pool and constraints, and has no volume of that name.
+fn place(state: &State, volume: &HostVolume) -> Answer<NodeId> {
+    let is_named = |node: &Node| volume.node_id.is_empty() || volume.node_id == node.id.to_string();
+    let (mut existing, mut infeasible) = (0, 0);
+    for node in state.nodes().filter(|node| is_named(node)) {
+        let stored = state.host_volume_on(node.id, &volume.name);
+        if stored.is_some_and(|stored| is_unfinished(&stored.volume, volume)) && is_feasible(node, volume) {
+            return Ok(node.id);
+        } else if stored.is_some() || node.host_volumes.contains_key(&volume.name) {
+            existing += 1;
+        } else if is_feasible(node, volume) {
+            return Ok(node.id);
+        } else {
+            infeasible += 1;
+        }
+    }
+    if !volume.node_id.is_empty() && existing + infeasible == 0 {
+        return Err(EndpointError::refused(format!(
+            "could not place volume {:?}: no such node {}",
+            volume.name, volume.node_id
+        )));
+    }
+    Err(EndpointError::refused(format!(
+        "could not place volume {:?}: no node meets constraints: {existing} nodes had existing volume, 0 nodes filtered by node pool governance, {infeasible} nodes were infeasible",
+        volume.name
+    )))
+}
+
+fn is_feasible(node: &Node, volume: &HostVolume) -> bool {
+    let id = node.id.to_string();
+    let plugin = format!("plugins.host_volume.{}.version", volume.plugin_id);
+    let takes_work = !node.drain && node.scheduling_eligibility == nomadd_model::Eligibility::Eligible;
+    node.status == NodeStatus::Ready
+        && (takes_work || volume.node_id == id)
+        && node.has_feature(Feature::DynamicHostVolumes)
+        && (volume.plugin_id.is_empty() || node.attributes.get(plugin.as_str()).is_some())
+        && (matches!(volume.node_pool.as_str(), "" | "all") || *node.node_pool == *volume.node_pool)
+        && volume.constraints.iter().all(|wanted| {
+            let (left, right) = (Target::parse(&wanted.l_target), Target::parse(&wanted.r_target));
+            constraint::check(&wanted.operand, left.resolve(node, &id), right.resolve(node, &id))
+        })
+}
+
+/// Whether a stored volume is an earlier attempt at this request.
+fn is_unfinished(stored: &HostVolume, request: &HostVolume) -> bool {
+    stored.host_path.is_empty() && stored.namespace == request.namespace && stored.plugin_id == request.plugin_id
+}
+
+/// Stores a volume, has its node make it, and stores the result. The caller holds its lock.
+async fn provision(server: &Server, mut volume: HostVolume) -> Attempt<(u64, HostVolume)> {
+    let state = server.state();
+    let node = node_of(&state, &volume)?;
+    let (node_id, is_new) = (node.id, volume.id.is_empty());
+    volume.node_pool = node.node_pool.to_string();
+    let earlier = if is_new {
+        state.host_volume_on(node_id, &volume.name).filter(|stored| is_unfinished(&stored.volume, &volume))
+    } else {
+        Some(state.host_volume(&volume.namespace, &volume.id).ok_or_else(|| permanent("the volume was deleted"))?)
+    };
+    if !is_new && earlier.is_some_and(|old| state.host_volume_users(old).next().is_some()) {
+        return Err(permanent(format!("cannot update volume {}: it is in use by allocations", volume.id)));
+    }
+    let earlier = earlier.map(|stored| stored.volume.clone());
+    drop(state);
+    match &earlier {
+        Some(earlier) => volume.id.clone_from(&earlier.id),
+        None => {
+            volume.id = ObjectId::from_random(server.runtime().seeds.id()).to_string();
+            upsert(server, HostVolume { host_path: String::new(), ..volume.clone() }, Some(0)).await?;
+        }
+    }
+    match dispatch::run(server, node_id, operation_for(&volume)).await {
+        Ok(_) if volume.plugin_id.is_empty() => {}
+        Ok(made) => (volume.host_path, volume.capacity_bytes) = (made.host_path, made.capacity),
+        Err(error) => {
+            // After a retryable error the node may have made the volume, so its record stays.
+            if earlier.is_none()
+                && !error.retryable
+                && let Err(error) = remove(server, &volume).await
+            {
+                tracing::debug!(%error, "the record of a volume that was not created stays pending");
+            }
+            return Err(error);
+        }
+    }
+    let index = upsert(server, volume.clone(), None).await?;
+    let state = server.state();
+    Ok((
+        index,
+        state.host_volume(&volume.namespace, &volume.id).map_or(volume, |stored| state.host_volume_view(stored)),
+    ))
+}
+
+/// A registered volume has no plugin.
+fn operation_for(volume: &HostVolume) -> VolumeOperation {
+    let volume = volume.clone();
+    if volume.plugin_id.is_empty() {
+        VolumeOperation::HostRegister { volume }
+    } else {
+        VolumeOperation::HostCreate { volume }
+    }
+}
+
+async fn delete_on_node(server: &Server, volume: &HostVolume) -> Attempt<()> {
+    let node = node_of(&server.state(), volume)?.id;
+    dispatch::run(server, node, VolumeOperation::HostDelete { volume: volume.clone() }).await.map(drop)
+}
+
+fn node_of<'a>(state: &'a State, volume: &HostVolume) -> Attempt<&'a Node> {
+    match volume.node_id.parse().ok().and_then(|id| state.node(id)) {
+        Some(node) if node.status == NodeStatus::Down => Err(permanent(format!("node {} is down", node.id))),
+        Some(node) => Ok(node),
+        None => Err(permanent(format!("node {} no longer exists", volume.node_id))),
+    }
+}
+
+fn find(state: &State, namespace: &str, id: &str) -> Answer<HostVolume> {
+    let stored = state.host_volume(namespace, id);
+    stored.map(|stored| stored.volume.clone()).ok_or_else(|| EndpointError::not_found(format!("no such volume: {id}")))
+}
+
+async fn lock(server: &Server, volume: &HostVolume) -> OwnedMutexGuard<()> {
+    server.volumes().host_volumes.lock((JobKey::new(&volume.namespace, &volume.name), volume.node_id.clone())).await
+}
+
+async fn upsert(server: &Server, volume: HostVolume, check_index: Option<u64>) -> Attempt<u64> {
+    commit(server, Command::HostVolumeUpsert(HostVolumeUpsert { volume, check_index })).await
+}
+
+async fn mark_deleting(server: &Server, volume: &HostVolume, deleting: bool) -> Attempt<u64> {
+    let JobKey { namespace, id } = JobKey::new(&volume.namespace, &volume.id);
+    commit(server, Command::HostVolumeDeleting(HostVolumeDeleting { namespace, id, deleting })).await
+}
+
+async fn remove(server: &Server, volume: &HostVolume) -> Attempt<u64> {
+    let JobKey { namespace, id } = JobKey::new(&volume.namespace, &volume.id);
+    commit(server, Command::HostVolumeDelete(HostVolumeDelete { namespace, id })).await
+}

@@ -1,0 +1,118 @@
+//! The leader loop that releases the claims of ended allocations, and finishes deletions that an earlier leader began.
+//!
+//! `decide` is a pure function of the state and the time. Each piece of work runs in a task of its own, so a plugin that hangs
+//! delays only its own volumes.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use nomadd_model::{SecretMap, Time};
+use nomadd_runtime::TaskKind;
+use nomadd_state::{JobKey, ReleaseAction, State, Table, WatchKey};
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+
+use super::release::{self, ClaimKey};
+use super::{Attempt, csi, host};
+use crate::server::Server;
+
+const MIN_BACKOFF: Duration = Duration::from_millis(250);
+const MAX_BACKOFF: Duration = Duration::from_secs(15);
+/// Deadlines are times of day, and the clock may be set, so the loop looks at least this often.
+const MAX_SLEEP: Duration = Duration::from_secs(10);
+/// Changes are gathered for this long, since each pass reads every claim.
+const DEBOUNCE: Duration = Duration::from_millis(20);
+
+/// Something that is unfinished.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Work {
+    Release(ClaimKey),
+    DeleteCsiVolume(JobKey),
+    DeleteHostVolume(JobKey),
+}
+
+/// The work that can be done now, and when more becomes due.
+fn decide(state: &State, now: Time) -> (Vec<Work>, Option<Time>) {
+    let (mut work, mut next) = (Vec::new(), None);
+    for stored in state.csi_volumes() {
+        let key = || JobKey::new(&stored.volume.namespace, &stored.volume.id);
+        work.extend(stored.deleting.then(|| Work::DeleteCsiVolume(key())));
+        for claim in &stored.claims {
+            match state.next_release(stored, claim, now) {
+                ReleaseAction::Keep | ReleaseAction::WaitForOperator => {}
+                ReleaseAction::WaitUntil(time) => next = Some(next.map_or(time, |next: Time| next.min(time))),
+                ReleaseAction::Commit(_) | ReleaseAction::UnpublishNode | ReleaseAction::DetachController => {
+                    work.push(Work::Release(ClaimKey { volume: key(), alloc_id: claim.alloc_id }));
+                }
+            }
+        }
+    }
+    let deleting = state.host_volumes().filter(|stored| stored.deleting);
+    work.extend(
+        deleting.map(|stored| Work::DeleteHostVolume(JobKey::new(&stored.volume.namespace, &stored.volume.id))),
+    );
+    (work, next)
+}
+
+pub(crate) async fn run(server: Server) {
+    let volumes = server.watch([Table::CsiVolumes, Table::HostVolumes].map(WatchKey::Table));
+    let holders = server.watch([Table::Nodes, Table::Allocations].map(WatchKey::Table));
+    let (finished, mut finishes) = mpsc::channel(64);
+    let mut running: BTreeMap<Work, JoinHandle<Option<()>>> = BTreeMap::new();
+    loop {
+        // A task that has panicked has not reported its end.
+        running.retain(|_, task| !task.is_finished());
+        let state = server.state();
+        let (due, next) = decide(&state, server.now());
+        let has_claims = state.csi_claims().next().is_some();
+        drop(state);
+        for work in due {
+            running.entry(work).or_insert_with_key(|work| {
+                server.duties().spawn(TaskKind::LeaderDuty, perform(server.clone(), work.clone(), finished.clone()))
+            });
+        }
+        let pause = next.map_or(MAX_SLEEP, |next| next.since(server.now()).to_std().min(MAX_SLEEP));
+        tokio::select! {
+            () = volumes.changed() => {}
+            () = holders.changed(), if has_claims => {}
+            () = tokio::time::sleep(pause), if has_claims || !running.is_empty() => {}
+            Some(work) = finishes.recv() => drop(running.remove(&work)),
+        }
+        tokio::time::sleep(DEBOUNCE).await;
+        while let Ok(work) = finishes.try_recv() {
+            running.remove(&work);
+        }
+    }
+}
+
+/// Repeats a piece of work until nothing more can be done about it.
+async fn perform(server: Server, work: Work, finished: mpsc::Sender<Work>) {
+    let (mut backoff, mut logged) = (MIN_BACKOFF, None);
+    while let Err(error) = attempt(&server, &work).await {
+        if logged.as_ref() != Some(&error) {
+            tracing::warn!(?work, %error, "a volume operation failed; it will be tried again");
+            logged = Some(error);
+        }
+        tokio::time::sleep(backoff + server.runtime().seeds.jitter(backoff / 4)).await;
+        backoff = (backoff * 2).min(MAX_BACKOFF);
+    }
+    let _loop_ended = finished.send(work).await;
+}
+
+async fn attempt(server: &Server, work: &Work) -> Attempt<()> {
+    match work {
+        Work::Release(claim) => release::advance(server, claim).await.map(drop),
+        Work::DeleteCsiVolume(key) => {
+            let _lock = server.volumes().csi_volumes.lock(key.clone()).await;
+            match csi::finish_deletion(server, key, SecretMap::default()).await {
+                // The secrets of the request are gone with the earlier leader, so the operator has to ask again.
+                Err(error) if !error.retryable => {
+                    tracing::warn!(volume = %key.id, %error, "an interrupted deletion failed; the volume stays");
+                    csi::mark_deleting(server, key, false).await.map(drop)
+                }
+                other => other.map(drop),
+            }
+        }
+        Work::DeleteHostVolume(key) => host::resume_deletion(server, key).await,
+    }
+}

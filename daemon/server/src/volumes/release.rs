@@ -1,0 +1,135 @@
+//! Performs the release of one CSI claim. `State::next_release` decides each step, with the fencing rules, and each step is
+//! committed before the next begins, so any leader can continue.
+
+use nomadd_model::{AllocationId, CSIVolume, VolumeOperation, VolumeUsage};
+use nomadd_state::{Command, CsiClaimRelease, JobKey, ReleaseAction, ReleaseStep, StoredClaim};
+
+use super::{Attempt, Force, commit, controller, dispatch, permanent, with_secrets};
+use crate::server::Server;
+
+/// The longest error text that a claim stores, in characters.
+const MAX_ERROR: usize = 512;
+/// A release has fewer steps than this; the bound keeps a step that changes nothing from being repeated without a pause.
+const MAX_STEPS: usize = 8;
+
+/// Names a claim.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ClaimKey {
+    pub(super) volume: JobKey,
+    pub(super) alloc_id: AllocationId,
+}
+
+/// How a claim uses its volume.
+pub(super) fn usage_of(claim: &StoredClaim, volume: &CSIVolume) -> VolumeUsage {
+    VolumeUsage {
+        access_mode: claim.access_mode.clone(),
+        attachment_mode: claim.attachment_mode.clone(),
+        read_only: claim.read_only,
+        mount_options: volume.mount_options.clone(),
+    }
+}
+
+/// Takes every step that is possible now. Returns what the claim waits for, or `None` when it is gone.
+pub(super) async fn advance(server: &Server, key: &ClaimKey) -> Attempt<Option<ReleaseAction>> {
+    for _ in 0..MAX_STEPS {
+        // A claim on the same node must not be attached between the decision to detach and the detach.
+        let lock = server.volumes().csi_volumes.lock(key.volume.clone()).await;
+        let state = server.state();
+        let Some(stored) = state.csi_volume(&key.volume.namespace, &key.volume.id) else { return Ok(None) };
+        let Some(claim) = stored.claim(key.alloc_id).cloned() else { return Ok(None) };
+        let (action, volume) = (state.next_release(stored, &claim, server.now()), with_secrets(server, &state, stored));
+        drop(state);
+        let done = match action {
+            ReleaseAction::Commit(step) => Ok(step),
+            ReleaseAction::UnpublishNode => {
+                drop(lock);
+                unpublish(server, &claim, volume).await
+            }
+            ReleaseAction::DetachController => detach(server, &claim, volume).await,
+            ReleaseAction::Keep | ReleaseAction::WaitUntil(_) | ReleaseAction::WaitForOperator => {
+                return Ok(Some(action));
+            }
+        };
+        match done {
+            Ok(step) => record(server, key, claim.create_index, step, "").await?,
+            Err(error) => {
+                let message: String = error.message.chars().take(MAX_ERROR).collect();
+                if *claim.error != *message {
+                    record(server, key, claim.create_index, ReleaseStep::Failed, &message).await?;
+                }
+                return Err(error);
+            }
+        };
+    }
+    Err(super::retryable("the release of the claim makes no progress"))
+}
+
+/// Releases a claim for `volume detach`, or says why it stays.
+pub(super) async fn on_request(server: &Server, key: &ClaimKey, force: Force) -> Attempt<()> {
+    let alloc = key.alloc_id.short();
+    let outcome = match advance(server, key).await {
+        Ok(None) => return Ok(()),
+        Ok(Some(ReleaseAction::Keep)) => {
+            return Err(permanent(format!("volume in use: allocation {alloc} has not ended; stop it first")));
+        }
+        Ok(Some(_)) => permanent(format!(
+            "the node has not confirmed that allocation {alloc} no longer uses the volume; if the node is switched off or cannot reach the storage, repeat with -force"
+        )),
+        Err(error) => error,
+    };
+    if force == Force::No {
+        return Err(outcome);
+    }
+    tracing::warn!(volume = %key.volume.id, %alloc, "an operator forces the release of a volume claim");
+    let _lock = server.volumes().csi_volumes.lock(key.volume.clone()).await;
+    let state = server.state();
+    let Some(stored) = state.csi_volume(&key.volume.namespace, &key.volume.id) else { return Ok(()) };
+    let Some(claim) = stored.claim(key.alloc_id) else { return Ok(()) };
+    // Many providers refuse to attach a volume elsewhere until it is detached, so that is tried first.
+    let node_is_done = stored.claims.iter().all(|other| other.node_id != claim.node_id || state.claim_has_ended(other));
+    if claim.controller_publish
+        && node_is_done
+        && let Err(error) = detach(server, claim, with_secrets(server, &state, stored)).await
+    {
+        tracing::warn!(volume = %key.volume.id, %error, "the controller did not detach the volume; its claim is freed regardless");
+    }
+    record(server, key, claim.create_index, ReleaseStep::Force, "").await.map(drop)
+}
+
+/// Commits one step. It applies only to the claim that was created at that index.
+pub(super) async fn record(
+    server: &Server,
+    key: &ClaimKey,
+    claim_index: u64,
+    step: ReleaseStep,
+    error: &str,
+) -> Attempt<u64> {
+    let JobKey { namespace, id: volume_id } = key.volume.clone();
+    let release = CsiClaimRelease {
+        namespace,
+        volume_id,
+        alloc_id: key.alloc_id,
+        claim_index: Some(claim_index),
+        step,
+        error: error.into(),
+    };
+    commit(server, Command::CsiClaimRelease(release)).await
+}
+
+async fn unpublish(server: &Server, claim: &StoredClaim, volume: Attempt<CSIVolume>) -> Attempt<ReleaseStep> {
+    let volume = volume?;
+    let operation =
+        VolumeOperation::NodeUnpublish { alloc_id: claim.alloc_id, usage: usage_of(claim, &volume), volume };
+    dispatch::run(server, claim.node_id, operation).await?;
+    Ok(ReleaseStep::NodeUnpublished)
+}
+
+async fn detach(server: &Server, claim: &StoredClaim, volume: Attempt<CSIVolume>) -> Attempt<ReleaseStep> {
+    let volume = volume?;
+    // A deposed leader must not detach a volume that its successor has attached again.
+    server.barrier().await.map_err(super::retryable)?;
+    let plugin = volume.plugin_id.clone();
+    let operation = VolumeOperation::Detach { volume, external_node_id: claim.external_node_id.clone() };
+    controller::call(server, &plugin, operation).await?;
+    Ok(ReleaseStep::ControllerDetached)
+}
