@@ -51,6 +51,10 @@ impl From<VolumeError> for EndpointError {
     }
 }
 
+fn key_of(namespace: &str, id: &str) -> JobKey {
+    JobKey { namespace: namespace.into(), id: id.into() }
+}
+
 fn retryable(message: impl ToString) -> VolumeError {
     VolumeError { message: message.to_string(), retryable: true }
 }

@@ -8,9 +8,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nomadd_model::{
-    AllocationMetric, DeploymentStatus, Duration as Span, Evaluation, EvaluationStatus, Plan, PlanResult, Text, Time,
-};
+use nomadd_model::{AllocationMetric, Duration as Span, Evaluation, EvaluationStatus, PlanResult, Text, Time};
 use nomadd_raft::ServerId;
 use nomadd_rpc::connection::call;
 use nomadd_rpc::{
@@ -18,7 +16,7 @@ use nomadd_rpc::{
     EvaluationsWriteRequest, Method, PlanSubmitRequest, RpcError,
 };
 use nomadd_scheduler::{Context, Outcome, Scheduler};
-use nomadd_state::{Command, EvaluationUpsert, Response, State};
+use nomadd_state::{Command, EvaluationUpsert, Response};
 use tokio::sync::{RwLockReadGuard, RwLockWriteGuard, oneshot};
 use tokio::time::timeout;
 
@@ -398,7 +396,7 @@ mod tests {
             ..PlacementBatch::default()
         };
         let mut outcome = Outcome {
-            plan: Some(Plan { placements: vec![batch], ..Plan::default() }),
+            plan: Some(nomadd_model::Plan { placements: vec![batch], ..Default::default() }),
             evaluation: Evaluation::default(),
             created: vec![Evaluation::default()],
             annotations: None,

@@ -41,11 +41,18 @@ fn what_every_release_says_is_read_as_it_was_meant() {
         NodeAllocationUpdateResponse, NodeEventsRequest, Acknowledged, NodeAllocationsRequest, NodeAllocations,
         NodeControlRequest, ServerHelloRequest, ServerHelloResponse, ReadIndexRequest, ReadIndexResponse, KeyringWrapRequest,
         KeyringWrapResponse, NodeHereRequest, NodeHereResponse, NodeSilentRequest, EvaluationDequeueRequest,
-        EvaluationDequeueResponse, EvaluationDoneRequest, PlanSubmitRequest, EvaluationsWriteRequest,
+        EvaluationDequeueResponse, EvaluationDoneRequest, PlanSubmitRequest, EvaluationsWriteRequest, NodeWatchRequest,
+        VolumeClaimRequest, VolumeClaimResponse, VolumeReleaseRequest, NodeVolumeResult, VolumeRelayRequest, VolumeRelayResponse,
     );
     let node_id = nomadd_model::NodeId([2; 16]);
     let reverse = TunnelHello::Reverse { id: [7; 16], node_id, secret: NodeSecret([9; 16]) };
     sample(&mut kept, "TunnelHello", &[TunnelHello::Http, reverse]);
-    sample(&mut kept, "NodeOrder", &[NodeOrder::OpenTunnel { id: [7; 16] }, NodeOrder::Ping]);
+    let operation = Box::new(nomadd_model::VolumeOperation::ListVolumes {
+        plugin_id: "p".into(),
+        per_page: 2,
+        next_token: "t".into(),
+    });
+    let orders = [NodeOrder::OpenTunnel { id: [7; 16] }, NodeOrder::Ping, NodeOrder::Volume { id: [7; 16], operation }];
+    sample(&mut kept, "NodeOrder", &orders);
     kept.finish();
 }

@@ -243,3 +243,21 @@ async fn one_connection_serves_all_calls_of_a_class() {
     let error = ask(&*bulk).await.unwrap_err();
     assert!(matches!(error, RpcError::Busy), "the third connection is one too many: {error:?}");
 }
+
+#[tokio::test]
+async fn subscriptions_to_data_have_their_own_limit_and_leave_room_for_calls() {
+    let limits = Limits { calls_per_connection: 2, streams: 1, watches_per_connection: 20, ..Limits::default() };
+    let config = || NetworkConfig { limits, ..NetworkConfig::plain("global") };
+    let listening = Listening::start(config()).await;
+    let connection = dial(config(), listening.address);
+    let mut watches = Vec::new();
+    for _ in 0..20 {
+        watches.push(connection.subscribe(Method::NodeWatch, Vec::new()).await.unwrap());
+    }
+    let error = connection.subscribe(Method::NodeWatch, Vec::new()).await.unwrap_err();
+    assert!(error.to_string().contains("at most 20 services and variables"), "{error}");
+    assert_eq!(ask(&*connection).await.unwrap(), b"hello");
+    connection.subscribe(Method::NodeAllocations, Vec::new()).await.unwrap();
+    watches.pop();
+    connection.subscribe(Method::NodeWatch, Vec::new()).await.unwrap();
+}

@@ -15,7 +15,7 @@ use nomadd_state::{ClaimPhase, Command, CsiClaimTake, JobKey, ReleaseStep, alloc
 use tokio::sync::watch;
 
 use super::release::{self, ClaimKey};
-use super::{Attempt, commit, controller, csi, host, permanent, retryable, validate, with_secrets};
+use super::{Attempt, commit, controller, csi, host, key_of, permanent, retryable, validate, with_secrets};
 use crate::reschedule;
 use crate::server::Server;
 
@@ -125,7 +125,7 @@ async fn claim_csi(
     id: String,
 ) -> Attempt<VolumeClaimResponse> {
     let namespace = &allocation.namespace;
-    let _lock = server.volumes().csi_volumes.lock(JobKey::new(namespace, &id)).await;
+    let _lock = server.volumes().csi_volumes.lock(key_of(namespace, &id)).await;
     if let Some(create) = request.create.as_ref().filter(|_| server.state().csi_volume(namespace, &id).is_none()) {
         let volume =
             validate::csi(&server.state(), csi_definition(namespace, &id, request, create)?).map_err(permanent)?;

@@ -8,7 +8,7 @@ use nomadd_state::{
 };
 
 use super::release::{self, ClaimKey};
-use super::{Attempt, Force, commit, controller, dispatch, permanent, retryable, validate, with_secrets};
+use super::{Attempt, Force, commit, controller, dispatch, key_of, permanent, retryable, validate, with_secrets};
 use crate::caller::Caller;
 use crate::error::{Answer, EndpointError};
 use crate::keyring::{self, Owner};
@@ -53,7 +53,7 @@ pub async fn deregister(server: &Server, caller: &Caller, namespace: &str, id: &
 /// Deletes a volume and its data. It is first marked in the state, which fails while it has claims and keeps new ones away.
 pub async fn delete(server: &Server, caller: &Caller, namespace: &str, id: &str, secrets: SecretMap) -> Answer<u64> {
     caller.resolve()?;
-    let (key, owned) = (JobKey::new(namespace, id), server.clone());
+    let (key, owned) = (key_of(namespace, id), server.clone());
     to_its_end(server, async move {
         let _lock = owned.volumes().csi_volumes.lock(key.clone()).await;
         find(&owned.state(), &key.namespace, &key.id)?;
@@ -80,7 +80,7 @@ pub async fn detach(
     let stored = find(&server.state(), namespace, id)?;
     let claims = stored.claims.iter().filter(|claim| claim.node_id == node);
     let claims: Vec<_> =
-        claims.map(|claim| ClaimKey { volume: JobKey::new(namespace, id), alloc_id: claim.alloc_id }).collect();
+        claims.map(|claim| ClaimKey { volume: key_of(namespace, id), alloc_id: claim.alloc_id }).collect();
     let owned = server.clone();
     to_its_end(server, async move {
         for claim in claims {
@@ -123,7 +123,7 @@ async fn define_all(
     to_its_end(server, async move {
         let (mut index, mut views) = (0, Vec::new());
         for volume in volumes {
-            let key = JobKey::new(&volume.namespace, &volume.id);
+            let key = key_of(&volume.namespace, &volume.id);
             let _lock = owned.volumes().csi_volumes.lock(key.clone()).await;
             index = define(&owned, volume, origin).await?;
             views.extend(read(&owned, &owned.state(), &key.namespace, &key.id)?);

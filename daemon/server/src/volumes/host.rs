@@ -9,7 +9,7 @@ use nomadd_scheduler::target::Target;
 use nomadd_state::{Command, HostVolumeDelete, HostVolumeDeleting, HostVolumeUpsert, JobKey, State, StickyClaimDelete};
 use tokio::sync::OwnedMutexGuard;
 
-use super::{Attempt, Force, commit, dispatch, permanent, validate};
+use super::{Attempt, Force, commit, dispatch, key_of, permanent, validate};
 use crate::caller::Caller;
 use crate::error::{Answer, EndpointError};
 use crate::operator::to_its_end;
@@ -185,7 +185,7 @@ fn is_feasible(node: &Node, volume: &HostVolume) -> bool {
     node.status == NodeStatus::Ready
         && (takes_work || volume.node_id == id)
         && node.has_feature(Feature::DynamicHostVolumes)
-        && (volume.plugin_id.is_empty() || node.attributes.get(plugin.as_str()).is_some())
+        && (volume.plugin_id.is_empty() || node.attributes.contains_key(plugin.as_str()))
         && (matches!(volume.node_pool.as_str(), "" | "all") || *node.node_pool == *volume.node_pool)
         && volume.constraints.iter().all(|wanted| {
             let (left, right) = (Target::parse(&wanted.l_target), Target::parse(&wanted.r_target));
@@ -272,7 +272,7 @@ fn find(state: &State, namespace: &str, id: &str) -> Answer<HostVolume> {
 }
 
 async fn lock(server: &Server, volume: &HostVolume) -> OwnedMutexGuard<()> {
-    server.volumes().host_volumes.lock((JobKey::new(&volume.namespace, &volume.name), volume.node_id.clone())).await
+    server.volumes().host_volumes.lock((key_of(&volume.namespace, &volume.name), volume.node_id.clone())).await
 }
 
 async fn upsert(server: &Server, volume: HostVolume, check_index: Option<u64>) -> Attempt<u64> {
@@ -280,11 +280,11 @@ async fn upsert(server: &Server, volume: HostVolume, check_index: Option<u64>) -
 }
 
 async fn mark_deleting(server: &Server, volume: &HostVolume, deleting: bool) -> Attempt<u64> {
-    let JobKey { namespace, id } = JobKey::new(&volume.namespace, &volume.id);
+    let JobKey { namespace, id } = key_of(&volume.namespace, &volume.id);
     commit(server, Command::HostVolumeDeleting(HostVolumeDeleting { namespace, id, deleting })).await
 }
 
 async fn remove(server: &Server, volume: &HostVolume) -> Attempt<u64> {
-    let JobKey { namespace, id } = JobKey::new(&volume.namespace, &volume.id);
+    let JobKey { namespace, id } = key_of(&volume.namespace, &volume.id);
     commit(server, Command::HostVolumeDelete(HostVolumeDelete { namespace, id })).await
 }

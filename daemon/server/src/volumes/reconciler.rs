@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
 use super::release::{self, ClaimKey};
-use super::{Attempt, csi, host};
+use super::{Attempt, csi, host, key_of};
 use crate::server::Server;
 
 const MIN_BACKOFF: Duration = Duration::from_millis(250);
@@ -35,7 +35,7 @@ enum Work {
 fn decide(state: &State, now: Time) -> (Vec<Work>, Option<Time>) {
     let (mut work, mut next) = (Vec::new(), None);
     for stored in state.csi_volumes() {
-        let key = || JobKey::new(&stored.volume.namespace, &stored.volume.id);
+        let key = || key_of(&stored.volume.namespace, &stored.volume.id);
         work.extend(stored.deleting.then(|| Work::DeleteCsiVolume(key())));
         for claim in &stored.claims {
             match state.next_release(stored, claim, now) {
@@ -48,9 +48,7 @@ fn decide(state: &State, now: Time) -> (Vec<Work>, Option<Time>) {
         }
     }
     let deleting = state.host_volumes().filter(|stored| stored.deleting);
-    work.extend(
-        deleting.map(|stored| Work::DeleteHostVolume(JobKey::new(&stored.volume.namespace, &stored.volume.id))),
-    );
+    work.extend(deleting.map(|stored| Work::DeleteHostVolume(key_of(&stored.volume.namespace, &stored.volume.id))));
     (work, next)
 }
 

@@ -19,8 +19,7 @@ use nomadd_rpc::{
     NodeRegisterResponse, NodeSecret, encode,
 };
 use nomadd_runtime::{Runtime, TaskKind};
-use nomadd_server::nodes::NodeService;
-use nomadd_server::{Caller, Config, Server};
+use nomadd_server::{Caller, Config, Server, Surface};
 use nomadd_state::{Command, JobRegister, PlanResults, State, Table, WatchKey};
 use tempfile::TempDir;
 
@@ -55,16 +54,28 @@ impl Host {
     }
 
     async fn open_in(runtime: Runtime, folder: TempDir, change: impl FnOnce(&mut Config)) -> Self {
+        Self::open_with(runtime, folder, |_| (), change).await
+    }
+
+    /// A host whose Raft configuration is changed, too.
+    pub async fn open_with(
+        runtime: Runtime,
+        folder: TempDir,
+        change_raft: impl FnOnce(&mut nomadd_raft::Config),
+        change: impl FnOnce(&mut Config),
+    ) -> Self {
         let name = nomadd_raft::Server { name: "server.global".into(), address: "127.0.0.1:4647".into() };
         let mut config =
             nomadd_raft::Config::new(folder.path().join("raft"), name, Durability::NoSync, runtime.clone());
         let faults = Arc::new(Faults::default());
         config.disk = Arc::new(FaultyDisk::new(Arc::clone(&config.disk), Arc::clone(&faults)));
+        change_raft(&mut config);
         let (raft, _) = Raft::open(config).await.unwrap();
         let mut config = Config::new(folder.path().join("server"));
+        config.id = raft.id().to_string().into();
         change(&mut config);
         let server = Server::start(config, raft.clone(), runtime.clone()).unwrap();
-        let connection = Arc::new(InProcess::new(Arc::new(NodeService::new(server.clone()))));
+        let connection = Arc::new(InProcess::new(Arc::new(Surface::new(server.clone()))));
         Self { server, connection, faults, raft, runtime, folder }
     }
 
@@ -216,6 +227,7 @@ pub fn node(number: u8) -> Node {
     node.attributes.insert("kernel.name".into(), "linux".into());
     node.attributes.insert("driver.mock_driver".into(), "1".into());
     node.attributes.insert("nomad.service_discovery".into(), "true".into());
+    node.attributes.insert(nomadd_model::FEATURES_ATTRIBUTE.into(), nomadd_model::Feature::advertised().into());
     let driver = DriverInfo { detected: true, healthy: true, ..DriverInfo::default() };
     node.drivers.insert("mock_driver".into(), driver);
     node

@@ -463,7 +463,7 @@ async fn a_deployment_can_be_paused_resumed_and_failed_but_not_promoted() {
     .await;
     let id = host.until("a deployment", |state| state.latest_deployment("default", "web").map(|found| found.id)).await;
     let status = || host.server.state().deployment(id).unwrap().status;
-    assert!(host.server.state().deployment(id).unwrap().status_description.contains("1 check not run"));
+    assert_eq!(host.server.state().deployment(id).unwrap().status_description, "Deployment is running");
     deployments::set_progress(&host.server, &caller(), id, Progress::Pause).await.unwrap();
     assert_eq!(status(), DeploymentStatus::Paused);
     let error = deployments::promote(&host.server, &caller(), id).unwrap_err();

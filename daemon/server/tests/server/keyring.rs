@@ -7,7 +7,7 @@ use nomadd_server::{Caller, keyring, operator};
 use crate::harness::{Host, job};
 
 /// Whether any file below a folder holds these bytes. Those of a server that runs may go meanwhile.
-fn holds(folder: &Path, secret: &[u8]) -> bool {
+pub fn holds(folder: &Path, secret: &[u8]) -> bool {
     std::fs::read_dir(folder).into_iter().flatten().flatten().any(|entry| {
         let path = entry.path();
         if path.is_dir() {

@@ -2,6 +2,8 @@
 
 #![expect(clippy::unwrap_used, reason = "a story that cannot go on has failed")]
 
+mod auto_revert;
+mod cluster;
 mod copies;
 mod drain;
 mod garbage;
@@ -11,3 +13,8 @@ mod keyring;
 mod nodes;
 mod pushes;
 mod restart;
+mod root_keys;
+mod services;
+mod storage;
+mod variables;
+mod volumes;

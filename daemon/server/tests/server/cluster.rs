@@ -1,0 +1,99 @@
+//! Three servers in one process: root keys reach all of them, and volume operations reach a node through any of them.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::sync::{Arc, Mutex};
+
+use nomadd_model::ClientStatus;
+use nomadd_raft::{Bootstrap, Peers};
+use nomadd_rpc::{Connection, Dial};
+use nomadd_runtime::Runtime;
+use nomadd_server::keyring::{self, Rotation};
+use nomadd_server::{Caller, operator};
+
+use crate::harness::Host;
+use crate::root_keys::{SECRET, backed_up};
+use crate::storage::{Attach, StorageNode};
+use crate::variables::{put, value};
+use crate::volumes::{claimed, freed};
+
+#[derive(Debug, Default)]
+struct Mesh(Mutex<BTreeMap<String, Arc<dyn Connection>>>);
+
+impl Dial for Mesh {
+    fn dial(&self, address: &str) -> Arc<dyn Connection> {
+        Arc::clone(&self.0.lock().unwrap()[address])
+    }
+}
+
+impl Peers for Mesh {
+    fn to(&self, server: &nomadd_raft::Server, _: bool) -> Arc<dyn Connection> {
+        self.dial(&server.address)
+    }
+}
+
+/// Starts the servers; the leader comes first.
+async fn start() -> Vec<Host> {
+    let (mesh, mut hosts, mut members) = (Arc::new(Mesh::default()), Vec::new(), Vec::new());
+    for number in 1..=3 {
+        let name = nomadd_raft::Server { name: format!("s{number}.global"), address: format!("s{number}") };
+        let raft = |raft: &mut nomadd_raft::Config| {
+            (raft.server, raft.bootstrap, raft.peers) = (name.clone(), Bootstrap::Wait, Some(Arc::clone(&mesh) as _));
+            // A busy machine must not change the leader in the middle of a test.
+            raft.pace.election = std::time::Duration::from_secs(3)..std::time::Duration::from_secs(4);
+        };
+        let server =
+            |config: &mut nomadd_server::Config| (config.dial, config.schedulers) = (Some(Arc::clone(&mesh) as _), 0);
+        let host = Host::open_with(Runtime::real(2), tempfile::tempdir().unwrap(), raft, server).await;
+        mesh.0.lock().unwrap().insert(name.address.clone(), Arc::clone(&host.connection));
+        members.push((host.server.raft().id(), name));
+        hosts.push(host);
+    }
+    hosts[0].server.raft().bootstrap(members).await.unwrap();
+    for host in &hosts {
+        host.until("a root key", |state| state.root_keys().next().map(drop)).await;
+    }
+    hosts.sort_by_key(|host| !host.server.leads());
+    hosts
+}
+
+async fn readable_everywhere(hosts: &[Host], path: &str, expected: &str) {
+    for host in hosts {
+        assert_eq!(host.until("a readable variable", |_| value(host, path).ok().flatten()).await, expected);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_and_its_keys_bring_a_variable_to_new_servers() {
+    let ((old, snapshot), caller) = (backed_up().await, &Caller::anonymous());
+    let hosts = start().await;
+    let leader = &hosts[0].server;
+    keyring::import(leader, caller, keyring::export(&old.server, caller).unwrap()).await.unwrap();
+    operator::restore_snapshot(leader, caller, File::open(&snapshot).unwrap()).await.unwrap();
+    readable_everywhere(&hosts, "db", SECRET).await;
+    assert!(keyring::list(leader).iter().all(|report| report.lost.is_none()));
+
+    let (_, rotated) = keyring::rotate(leader, caller, Rotation::NewKey).await.unwrap();
+    put(&hosts[0], "new", "value").await;
+    assert!(
+        leader.state().root_key(rotated.key_id).unwrap().wrappings.len() >= 2,
+        "a majority has the key before it is used"
+    );
+    readable_everywhere(&hosts, "new", "value").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_on_a_follower_is_reached_and_the_next_leader_finishes_its_release() {
+    let hosts = start().await;
+    let node = StorageNode::start(&hosts[1], 1, Attach::Yes).await;
+    let id = claimed(&hosts[0], &node).await;
+    node.fail(Some(("detach", true)));
+    node.end(id, ClientStatus::Complete).await;
+    hosts[0]
+        .until("the error", |state| state.csi_claims().any(|(_, claim)| !claim.error.is_empty()).then_some(()))
+        .await;
+    hosts[0].server.raft().transfer(Some(hosts[2].server.raft().id())).await.unwrap();
+    node.fail(None);
+    freed(&hosts[2]).await;
+    assert_eq!(node.take_operations()[1..4], ["attach host1", "unpublish", "detach host1"]);
+}

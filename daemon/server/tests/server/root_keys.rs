@@ -1,0 +1,82 @@
+//! Rotation of root keys, and backups of encrypted data.
+
+use std::fs::File;
+use std::path::PathBuf;
+
+use nomadd_server::Caller;
+use nomadd_server::keyring::{self, Rotation};
+use nomadd_server::operator::{self, MissingKeys};
+
+use crate::harness::Host;
+use crate::keyring::holds;
+use crate::variables::{put, value};
+
+pub const SECRET: &str = "correct-horse-battery-staple";
+
+/// A host with one variable, and its snapshot.
+pub async fn backed_up() -> (Host, PathBuf) {
+    let host = Host::start(|_| ()).await;
+    put(&host, "db", SECRET).await;
+    let path = host.folder().join("saved");
+    operator::save_snapshot(&host.server, &Caller::anonymous(), File::create(&path).unwrap()).await.unwrap();
+    (host, path)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_value_is_in_no_file_in_the_clear_and_survives_a_restart() {
+    let (host, _) = backed_up().await;
+    put(&host, "findable-path", SECRET).await;
+    let folder = host.stop().await;
+    assert!(holds(folder.path(), b"findable-path") && !holds(folder.path(), SECRET.as_bytes()));
+    let host = Host::open(folder, |_| ()).await;
+    host.until("the variable", |state| state.variable("default", "db").map(drop)).await;
+    assert_eq!(value(&host, "db").unwrap().as_deref(), Some(SECRET));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_can_be_deleted_only_after_a_full_rotation_has_moved_its_data() {
+    let host = Host::start(|_| ()).await;
+    let (server, caller) = (&host.server, &Caller::anonymous());
+    let written = put(&host, "db", SECRET).await;
+    for number in 0..40 {
+        put(&host, &format!("more/{number}"), "x").await;
+    }
+    let old = keyring::list(server)[0].meta.key_id;
+    assert!(keyring::delete(server, caller, old).await.unwrap_err().message.starts_with("active root key"));
+    keyring::rotate(server, caller, Rotation::NewKey).await.unwrap();
+    assert!(keyring::delete(server, caller, old).await.unwrap_err().message.contains("still encrypts 41"));
+    let (_, new) = keyring::rotate(server, caller, Rotation::Full).await.unwrap();
+    host.until("the end of the rotation", |state| {
+        state.root_keys().all(|key| key.meta.state != "rekeying").then_some(())
+    })
+    .await;
+    assert_eq!(server.state().root_keys_in_use(), [new.key_id].into());
+    keyring::delete(server, caller, old).await.unwrap();
+    assert_eq!(value(&host, "db").unwrap().as_deref(), Some(SECRET));
+    assert_eq!(server.state().variable("default", "db").unwrap().meta, written.metadata());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_without_keys_is_refused_and_a_forced_one_is_readable_after_the_import() {
+    let ((old, snapshot), caller) = (backed_up().await, &Caller::anonymous());
+    let new = Host::start(|_| ()).await;
+    put(&new, "own", "kept").await;
+    let error = operator::restore_snapshot(&new.server, caller, File::open(&snapshot).unwrap()).await.unwrap_err();
+    assert!(error.status == 400 && error.message.contains("keyring import"), "{error}");
+    assert_eq!(value(&new, "own").unwrap().as_deref(), Some("kept"));
+    operator::restore_snapshot_with(&new.server, caller, File::open(&snapshot).unwrap(), MissingKeys::Force)
+        .await
+        .unwrap();
+    assert!(value(&new, "db").unwrap_err().message.contains("lacks root key"));
+    assert!(keyring::export(&new.server, caller).unwrap_err().message.contains("incomplete"));
+    put(&new, "later", "works").await;
+
+    let keys = keyring::export(&old.server, caller).unwrap();
+    for place in [0, keys[0].key.0.0.len() - 1] {
+        let mut damaged = keys.clone();
+        damaged[0].key.0.0[place] ^= 1;
+        assert_eq!(keyring::import(&new.server, caller, damaged).await.unwrap_err().status, 400);
+    }
+    keyring::import(&new.server, caller, keys).await.unwrap();
+    assert_eq!(value(&new, "db").unwrap().as_deref(), Some(SECRET));
+}

@@ -1,0 +1,187 @@
+//! A node with a CSI plugin and the `mkdir` plugin, which records the volume operations that servers send it.
+
+use std::sync::{Arc, Mutex};
+
+use nomadd_model::spec::VolumeRequest;
+use nomadd_model::{
+    AllocationId, Bytes, CSIControllerInfo, CSIInfo, CSINodeInfo, CSIVolume, ClientStatus, Job, NodeId, NodeStatus,
+    Placement, PlacementBatch, Plan, Redacted, Task, TaskGroup, VolumeError, VolumeOperation, VolumeOutcome,
+};
+use nomadd_rpc::connection::call;
+use nomadd_rpc::{
+    Acknowledged, Connection, Method, NodeAllocationUpdateRequest, NodeAllocationUpdateResponse, NodeControlRequest,
+    NodeHeartbeatRequest, NodeHeartbeatResponse, NodeOrder, NodeRegisterRequest, NodeRegisterResponse, NodeSecret,
+    NodeVolumeResult, Updates, VolumeClaimRequest, VolumeClaimResponse, VolumeReleaseRequest, encode,
+};
+use nomadd_runtime::TaskKind;
+use nomadd_state::{Command, JobRegister, PlanResults};
+
+use crate::harness::{Host, node, update};
+
+pub const PLUGIN: &str = "disks";
+pub const PASSWORD: &str = "storage-password";
+
+/// Whether the plugin's controller attaches volumes to nodes, and so can fence them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Attach {
+    Yes,
+    No,
+}
+
+#[derive(Clone)]
+pub struct StorageNode {
+    pub id: NodeId,
+    secret: NodeSecret,
+    connection: Arc<dyn Connection>,
+    operations: Arc<Mutex<Vec<String>>>,
+    /// The operation that fails, and whether its error is retryable.
+    failing: Arc<Mutex<Option<(&'static str, bool)>>>,
+}
+
+/// A volume as an old file defines it.
+pub fn volume(id: &str) -> CSIVolume {
+    CSIVolume {
+        id: id.into(),
+        plugin_id: PLUGIN.into(),
+        external_id: format!("ext-{id}"),
+        access_mode: "single-node-writer".into(),
+        attachment_mode: "file-system".into(),
+        secrets: Redacted([("password".to_owned(), PASSWORD.to_owned())].into()),
+        ..CSIVolume::default()
+    }
+}
+
+pub fn csi_request(source: &str) -> VolumeRequest {
+    VolumeRequest { name: "data".into(), kind: "csi".into(), source: source.into(), ..VolumeRequest::default() }
+}
+
+impl StorageNode {
+    pub async fn start(host: &Host, number: u8, attach: Attach) -> Self {
+        let mut node = node(number);
+        let info =
+            CSIInfo { plugin_id: PLUGIN.into(), healthy: true, requires_controller_plugin: true, ..CSIInfo::default() };
+        let node_info = Some(CSINodeInfo { id: format!("host{number}"), ..CSINodeInfo::default() });
+        let controller_info = Some(CSIControllerInfo {
+            supports_attach_detach: attach == Attach::Yes,
+            supports_create_delete: true,
+            supports_expand: true,
+            ..CSIControllerInfo::default()
+        });
+        node.csi_node_plugins.insert(PLUGIN.into(), CSIInfo { node_info, ..info.clone() });
+        node.csi_controller_plugins.insert(PLUGIN.into(), CSIInfo { controller_info, ..info });
+        node.attributes.insert("plugins.host_volume.mkdir.version".into(), "0.0.1".into());
+        let (id, secret, connection) = (node.id, NodeSecret([number; 16]), Arc::clone(&host.connection));
+        let _: NodeRegisterResponse =
+            call(&*connection, Method::NodeRegister, &NodeRegisterRequest { node, secret }).await.unwrap();
+        host.until("the node", |state| state.node(id).map(drop)).await;
+        let request = encode(&NodeControlRequest { node_id: id, secret }).unwrap();
+        let orders = connection.subscribe(Method::NodeControl, request).await.unwrap();
+        let this = Self { id, secret, connection, operations: Arc::default(), failing: Arc::default() };
+        host.server.runtime().tasks.spawn(TaskKind::ClientStream, this.clone().obey(orders));
+        this
+    }
+
+    async fn obey(self, mut orders: Updates) {
+        while let Some(order) = orders.next().await {
+            let NodeOrder::Volume { id, operation } = order.unwrap() else { continue };
+            let mut outcome = VolumeOutcome::default();
+            let line = match *operation {
+                VolumeOperation::Validate { volume } => format!("validate {}", volume.secrets["password"]),
+                VolumeOperation::Create { volume } => {
+                    (outcome.external_id, outcome.capacity) =
+                        (format!("made-{}", volume.name), volume.requested_capacity_min);
+                    format!("create {}", volume.name)
+                }
+                VolumeOperation::Expand { volume } => {
+                    outcome.capacity = volume.requested_capacity_min;
+                    format!("expand {}", volume.requested_capacity_min)
+                }
+                VolumeOperation::Attach { external_node_id, .. } => {
+                    outcome.context.insert("device".into(), "/dev/x".into());
+                    format!("attach {external_node_id}")
+                }
+                VolumeOperation::Detach { external_node_id, .. } => format!("detach {external_node_id}"),
+                VolumeOperation::NodeUnpublish { .. } => "unpublish".to_owned(),
+                VolumeOperation::Delete { volume } => format!("delete {}", volume.external_id),
+                VolumeOperation::HostCreate { volume } => {
+                    outcome.host_path = format!("/volumes/{}", volume.id);
+                    format!("host-create {}", volume.name)
+                }
+                VolumeOperation::HostDelete { volume } => format!("host-delete {}", volume.name),
+                other => format!("{other:?}"),
+            };
+            let failing = self.failing.lock().unwrap().filter(|(name, _)| line.starts_with(name));
+            let error =
+                failing.map(|(name, retryable)| VolumeError { message: format!("{name} is broken"), retryable });
+            if error.is_none() {
+                self.operations.lock().unwrap().push(line);
+            }
+            let result =
+                NodeVolumeResult { node_id: self.id, secret: self.secret, order: Bytes(id.to_vec()), outcome, error };
+            let _: Acknowledged = call(&*self.connection, Method::NodeVolumeResult, &result).await.unwrap();
+        }
+    }
+
+    /// The operations that have succeeded since the last call.
+    pub fn take_operations(&self) -> Vec<String> {
+        std::mem::take(&mut self.operations.lock().unwrap())
+    }
+
+    pub fn fail(&self, failing: Option<(&'static str, bool)>) {
+        *self.failing.lock().unwrap() = failing;
+    }
+
+    /// Places the only allocation of a new job here, without a scheduler.
+    pub async fn place(&self, host: &Host, number: u8, request: VolumeRequest) -> AllocationId {
+        let (job_id, id) = (format!("job{number}"), AllocationId([number; 16]));
+        let (tasks, volumes) = (vec![Task { name: "t".into(), ..Task::default() }], [("data".into(), request)].into());
+        let group = TaskGroup { name: "g".into(), count: 1, tasks, volumes, ..TaskGroup::default() };
+        let job =
+            Job { id: job_id.as_str().into(), namespace: "default".into(), task_groups: vec![group], ..Job::default() };
+        let raft = host.server.raft();
+        let job_create_index = raft
+            .propose(Command::JobRegister(JobRegister { job: Arc::new(job), ..Default::default() }))
+            .await
+            .unwrap()
+            .index;
+        let placements = vec![Placement { id, node_id: self.id, ..Placement::default() }];
+        let placements = vec![PlacementBatch { task_group: "g".into(), placements, ..PlacementBatch::default() }];
+        let plan = Plan {
+            namespace: "default".into(),
+            job_id: job_id.into(),
+            job_create_index,
+            placements,
+            ..Plan::default()
+        };
+        raft.propose(Command::PlanResults(PlanResults { plans: vec![plan], ..PlanResults::default() })).await.unwrap();
+        assert!(host.server.state().allocation(id).is_some());
+        id
+    }
+
+    pub async fn claim(&self, alloc_id: AllocationId) -> VolumeClaimResponse {
+        let request = VolumeClaimRequest { node_id: self.id, secret: self.secret, alloc_id, label: "data".into() };
+        call(&*self.connection, Method::VolumeClaim, &request).await.unwrap()
+    }
+
+    pub async fn release(&self, alloc_id: AllocationId, volume: &str) {
+        let (namespace, volume_id) = ("default".into(), volume.into());
+        let request = VolumeReleaseRequest { node_id: self.id, secret: self.secret, alloc_id, namespace, volume_id };
+        let _: Acknowledged = call(&*self.connection, Method::VolumeRelease, &request).await.unwrap();
+    }
+
+    pub async fn end(&self, id: AllocationId, status: ClientStatus) {
+        let request = NodeAllocationUpdateRequest {
+            node_id: self.id,
+            secret: self.secret,
+            updates: vec![update(id, status, None)],
+            number: 0,
+        };
+        let _: NodeAllocationUpdateResponse =
+            call(&*self.connection, Method::NodeUpdateAllocations, &request).await.unwrap();
+    }
+
+    pub async fn go_down(&self) {
+        let request = NodeHeartbeatRequest { node_id: self.id, secret: self.secret, status: NodeStatus::Down };
+        let _: NodeHeartbeatResponse = call(&*self.connection, Method::NodeHeartbeat, &request).await.unwrap();
+    }
+}

@@ -1,0 +1,232 @@
+//! CSI and host volumes against nodes that record what they are asked to do.
+
+use nomadd_model::spec::VolumeRequest;
+use nomadd_model::{AllocationId, CSIVolume, ClientStatus, Duration, HostVolume, SecretMap, VolumeCreate};
+use nomadd_runtime::Runtime;
+use nomadd_server::volumes::{Force, csi, host as host_volumes};
+use nomadd_server::{Caller, Config};
+use nomadd_state::{Command, CsiVolumeDeleting};
+
+use crate::harness::Host;
+use crate::keyring::holds;
+use crate::storage::{Attach, PASSWORD, PLUGIN, StorageNode, csi_request, volume};
+
+fn without_scheduler(config: &mut Config) {
+    config.schedulers = 0;
+    config.heartbeats.grace = Duration::from_secs(3600);
+}
+
+/// Registers the volume `v`, and has an allocation on the node claim it.
+pub async fn claimed(host: &Host, node: &StorageNode) -> AllocationId {
+    csi::register(&host.server, &Caller::anonymous(), vec![volume("v")]).await.unwrap();
+    let id = node.place(host, 1, csi_request("v")).await;
+    assert_eq!(node.claim(id).await.error, None);
+    id
+}
+
+pub async fn freed(host: &Host) {
+    host.until("no claim", |state| state.csi_claims().next().is_none().then_some(())).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_second_writer_waits_until_the_first_is_unpublished_and_detached() {
+    let host = Host::start(without_scheduler).await;
+    let node = StorageNode::start(&host, 1, Attach::Yes).await;
+    let other = StorageNode::start(&host, 2, Attach::Yes).await;
+    let first = claimed(&host, &node).await;
+    let again = node.claim(first).await;
+    assert_eq!(
+        (again.volume.unwrap().secrets["password"].as_str(), again.publish_context["device"].as_str()),
+        (PASSWORD, "/dev/x")
+    );
+    assert!(!other.claim(first).await.error.unwrap().retryable, "it is not that node's allocation");
+    let second = other.place(&host, 2, csi_request("v")).await;
+    let refusal = other.claim(second).await.error.unwrap();
+    assert!(refusal.retryable && refusal.message.contains(&first.short()), "{refusal}");
+    let error =
+        csi::delete(&host.server, &Caller::anonymous(), "default", "v", SecretMap::default()).await.unwrap_err();
+    assert!(error.message.starts_with("volume in use"), "{error}");
+    node.release(first, "v").await;
+    freed(&host).await;
+    node.release(first, "v").await;
+    assert_eq!(other.claim(second).await.error, None);
+    let validate = format!("validate {PASSWORD}");
+    assert_eq!(node.take_operations(), [&validate, "attach host1", "attach host1", "detach host1", "attach host2"]);
+    assert!(!holds(host.stop().await.path(), PASSWORD.as_bytes()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_release_that_fails_shows_its_error_and_resumes_after_a_restart() {
+    let host = Host::start(without_scheduler).await;
+    let node = StorageNode::start(&host, 1, Attach::Yes).await;
+    let id = claimed(&host, &node).await;
+    node.take_operations();
+    node.fail(Some(("detach", true)));
+    node.end(id, ClientStatus::Complete).await;
+    host.until("the error", |state| {
+        state.csi_claims().any(|(_, claim)| claim.error == "detach is broken").then_some(())
+    })
+    .await;
+    assert_eq!(node.take_operations(), ["unpublish"]);
+    let host = Host::open(host.stop().await, without_scheduler).await;
+    let node = StorageNode::start(&host, 1, Attach::Yes).await;
+    freed(&host).await;
+    assert_eq!(node.take_operations(), ["detach host1"]);
+}
+
+/// A host whose clock only the test moves, with a claim whose node is down.
+async fn cut_off(attach: Attach) -> (Host, StorageNode, StorageNode) {
+    let mut runtime = Runtime::real(2);
+    runtime.clock = Runtime::simulated(1).clock;
+    runtime.clock.set(nomadd_runtime::Clock::system().now());
+    let host = Host::open_with(runtime, tempfile::tempdir().unwrap(), |_| (), without_scheduler).await;
+    let (other, node) = (StorageNode::start(&host, 1, attach).await, StorageNode::start(&host, 2, attach).await);
+    let id = claimed(&host, &node).await;
+    node.go_down().await;
+    node.end(id, ClientStatus::Lost).await;
+    node.go_down().await;
+    (host, node, other)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_claim_on_a_node_that_is_down_moves_only_by_force_if_nothing_can_fence_it() {
+    let (host, node, _) = cut_off(Attach::No).await;
+    let caller = Caller::anonymous();
+    let error = csi::detach(&host.server, &caller, "default", "v", node.id, Force::No).await.unwrap_err();
+    assert!(error.message.contains("-force"), "{error}");
+    assert_eq!(host.server.state().csi_claims().count(), 1);
+    csi::detach(&host.server, &caller, "default", "v", node.id, Force::Yes).await.unwrap();
+    assert_eq!(host.server.state().csi_claims().count(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_controller_fences_a_node_that_is_down_after_the_grace() {
+    let (host, node, controller) = cut_off(Attach::Yes).await;
+    controller.take_operations();
+    assert!(csi::detach(&host.server, &Caller::anonymous(), "default", "v", node.id, Force::No).await.is_err());
+    assert!(controller.take_operations().is_empty());
+    host.server.runtime().clock.advance(Duration::from_secs(121));
+    freed(&host).await;
+    assert_eq!(controller.take_operations(), ["detach host2"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_volume_is_created_expanded_and_deleted_and_a_failed_deletion_keeps_it() {
+    let host = Host::start(without_scheduler).await;
+    let (server, caller) = (&host.server, &Caller::anonymous());
+    let sized =
+        |requested_capacity_min| vec![CSIVolume { external_id: String::new(), requested_capacity_min, ..volume("v") }];
+    assert_eq!(
+        csi::create(server, caller, sized(10)).await.unwrap_err().message,
+        "no CSI plugin named: disks could be found"
+    );
+    let node = StorageNode::start(&host, 1, Attach::Yes).await;
+    assert_eq!(csi::create(server, caller, vec![volume("../v")]).await.unwrap_err().status, 400);
+    for (min, capacity) in [(10, 10), (20, 20), (5, 20)] {
+        let made = csi::create(server, caller, sized(min)).await.unwrap().1.remove(0);
+        assert_eq!((made.external_id.as_str(), made.capacity, made.secrets.len()), ("made-v", capacity, 0));
+    }
+    node.fail(Some(("delete", false)));
+    assert_eq!(
+        csi::delete(server, caller, "default", "v", SecretMap::default()).await.unwrap_err().message,
+        "delete is broken"
+    );
+    assert!(!server.state().csi_volume("default", "v").unwrap().deleting);
+    node.fail(None);
+    // This is what a leader leaves behind that stops in the middle of a deletion.
+    let mark = CsiVolumeDeleting { namespace: "default".into(), id: "v".into(), deleting: true };
+    server.raft().propose(Command::CsiVolumeDeleting(mark)).await.unwrap();
+    host.until("the deletion", |state| state.csi_volume("default", "v").is_none().then_some(())).await;
+    let mut operations = node.take_operations();
+    operations.retain(|line| !line.starts_with("validate"));
+    assert_eq!(operations, ["create v", "expand 20", "delete made-v"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn create_blocks_make_missing_volumes_once() {
+    let host = Host::start(without_scheduler).await;
+    let node = StorageNode::start(&host, 1, Attach::No).await;
+    let create =
+        Some(VolumeCreate { plugin_id: PLUGIN.into(), capacity_min: "1KiB".into(), ..VolumeCreate::default() });
+    let id = node.place(&host, 1, VolumeRequest { create, ..csi_request("es-${NOMAD_ALLOC_INDEX}") }).await;
+    for _ in 0..2 {
+        let made = node.claim(id).await.volume.unwrap();
+        assert_eq!((made.id.as_str(), made.capacity), ("es-0", 1024));
+    }
+    assert_eq!(node.take_operations(), ["create default.es-0"]);
+    let request = VolumeRequest { kind: "host".into(), create: Some(VolumeCreate::default()), ..csi_request("logs") };
+    let id = node.place(&host, 2, request).await;
+    let made = node.claim(id).await.host_volume.unwrap();
+    assert_eq!(made.host_path, format!("/volumes/{}", made.id));
+    assert_eq!(node.claim(id).await.host_volume.unwrap().id, made.id);
+    let error =
+        host_volumes::delete(&host.server, &Caller::anonymous(), "default", &made.id, Force::Yes).await.unwrap_err();
+    assert!(error.message.contains("is in use"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_host_volume_takes_a_node_without_its_name_and_needs_force_once_that_is_down() {
+    let host = Host::start(without_scheduler).await;
+    let (server, caller) = (&host.server, &Caller::anonymous());
+    let node = StorageNode::start(&host, 1, Attach::No).await;
+    let named = |name: &str| HostVolume { name: name.into(), ..HostVolume::default() };
+    node.fail(Some(("host-create", false)));
+    assert!(host_volumes::create(server, caller, named("a")).await.is_err());
+    assert_eq!(server.state().host_volumes().count(), 0);
+    node.fail(Some(("host-create", true)));
+    assert!(host_volumes::create(server, caller, named("a")).await.is_err());
+    let pending = server.state().host_volumes().next().unwrap().volume.id.clone();
+    node.fail(None);
+    let (_, a) = host_volumes::create(server, caller, named("a")).await.unwrap();
+    assert_eq!((&a.id, &a.node_id), (&pending, &node.id.to_string()));
+    assert!(
+        host_volumes::create(server, caller, named("a"))
+            .await
+            .unwrap_err()
+            .message
+            .contains("1 nodes had existing volume")
+    );
+    let (_, b) = host_volumes::create(server, caller, named("b")).await.unwrap();
+    host_volumes::delete(server, caller, "default", &a.id, Force::No).await.unwrap();
+    node.go_down().await;
+    assert!(
+        host_volumes::delete(server, caller, "default", &b.id, Force::No)
+            .await
+            .unwrap_err()
+            .message
+            .contains("is down")
+    );
+    host_volumes::delete(server, caller, "default", &b.id, Force::Yes).await.unwrap();
+    assert_eq!(node.take_operations(), ["host-create a", "host-create b", "host-delete a"]);
+    assert_eq!(server.state().host_volumes().count(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_job_that_waits_for_a_volume_is_placed_when_it_is_registered() {
+    let host = Host::start(|_| ()).await;
+    StorageNode::start(&host, 1, Attach::No).await;
+    let volumes = serde_json::json!({ "data": { "Name": "data", "Type": "csi", "Source": "v" } });
+    host.register(crate::harness::job("db", |job| job["TaskGroups"][0]["Volumes"] = volumes)).await;
+    let is_blocked =
+        |found: &std::sync::Arc<nomadd_model::Evaluation>| found.status == nomadd_model::EvaluationStatus::Blocked;
+    host.until("a blocked evaluation", |state| state.evaluations().any(is_blocked).then_some(())).await;
+    csi::register(&host.server, &Caller::anonymous(), vec![volume("v")]).await.unwrap();
+    host.until("a placement", |state| state.allocations().next().map(drop)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_drain_ends_only_when_the_nodes_volumes_are_unpublished() {
+    let host = Host::start(without_scheduler).await;
+    let node = StorageNode::start(&host, 1, Attach::No).await;
+    let id = claimed(&host, &node).await;
+    node.fail(Some(("unpublish", true)));
+    let drain_spec = Some(nomadd_model::DrainSpec { deadline: Duration(-1), ..Default::default() });
+    let request = nomadd_model::NodeUpdateDrainRequest { drain_spec, ..Default::default() };
+    nomadd_server::nodes::drain(&host.server, &Caller::anonymous(), node.id, request).await.unwrap();
+    host.until("a migration", |state| state.allocation(id)?.desired_transition.migrate).await;
+    node.end(id, ClientStatus::Complete).await;
+    host.until("the error", |state| state.csi_claims().any(|(_, claim)| !claim.error.is_empty()).then_some(())).await;
+    assert!(host.server.state().node(node.id).unwrap().drain_strategy.is_some());
+    node.release(id, "v").await;
+    host.until("the end of the drain", |state| state.node(node.id)?.drain_strategy.is_none().then_some(())).await;
+}
