@@ -1,10 +1,69 @@
-//! Renders the templates of a task.
+//! Renders the templates of a task before it starts, and keeps them current while it runs.
+//!
+//! Nothing is written between `prestart` and `poststart`, when it is unknown what the new process has read. A change of that time
+//! is rendered after the start and gets its `change_mode`.
 
+mod block;
+mod change_mode;
+mod error;
+mod files;
+mod instance;
+mod renderer;
+mod watcher;
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
 use nomadd_discovery::Cache;
 use nomadd_model::{Task, TemplateSettings};
+use tokio::sync::Mutex;
 
-use crate::hooks::TaskHook;
+use self::watcher::Watcher;
+use crate::hooks::{Background, StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart};
 
-pub(super) fn hook(_task: &Task, _catalog: &Cache, _settings: &TemplateSettings) -> Option<Box<dyn TaskHook>> {
-    None
+pub(super) fn hook(task: &Task, catalog: &Cache, settings: &TemplateSettings) -> Option<Box<dyn TaskHook>> {
+    if task.templates.is_empty() {
+        return None;
+    }
+    Some(Box::new(TemplateHook { catalog: catalog.clone(), settings: settings.clone(), watcher: None, watching: None }))
+}
+
+struct TemplateHook {
+    catalog: Cache,
+    settings: TemplateSettings,
+    /// Lives across restarts, so that its subscriptions keep their data while no server answers.
+    watcher: Option<Arc<Mutex<Watcher>>>,
+    /// Holds the watcher's lock from `poststart` to the next `prestart`.
+    watching: Option<Background>,
+}
+
+#[async_trait]
+impl TaskHook for TemplateHook {
+    fn name(&self) -> &'static str {
+        "template"
+    }
+
+    async fn prestart(&mut self, task: &TaskHandle, start: &mut TaskStart) -> Result<(), StartFailure> {
+        self.watching = None;
+        let watcher = match &self.watcher {
+            Some(watcher) => watcher,
+            None => self.watcher.insert(Arc::new(Mutex::new(Watcher::new(task, &self.catalog, &self.settings).await?))),
+        };
+        let mut watcher = watcher.lock().await;
+        match start.origin {
+            TaskOrigin::Start => watcher.prepare_start().await?,
+            TaskOrigin::Adopted => watcher.adopt().await,
+        }
+        Ok(())
+    }
+
+    async fn poststart(&mut self, task: &TaskHandle) {
+        let Some(watcher) = self.watcher.clone() else { return };
+        self.watching = Some(task.alloc().spawn(async move { watcher.lock().await.watch().await }));
+    }
+
+    async fn stop(&mut self, _task: &TaskHandle) {
+        self.watching = None;
+        self.watcher = None;
+    }
 }

@@ -1,0 +1,126 @@
+//! Turns the settings of a `template` block into paths, modes and durations. No I/O.
+
+use std::path::{Component, Path, PathBuf};
+use std::time::Duration;
+
+use nomadd_model::{Template, TemplateSettings};
+
+use super::error::Problem;
+
+/// Where the paths of a task's templates start, and what they must stay beneath.
+#[derive(Clone, Debug)]
+pub(super) struct Sandbox {
+    pub alloc_dir: PathBuf,
+    pub task_dir: PathBuf,
+    /// The client's `disable_file_sandbox`. It never applies to writing.
+    pub reads_anywhere: bool,
+}
+
+impl Sandbox {
+    /// A path relative to the allocation's directory, if its text stays beneath that. Links are checked when it is opened.
+    pub fn relative(&self, path: &Path) -> Option<PathBuf> {
+        normalize(&self.task_dir.join(path)).strip_prefix(normalize(&self.alloc_dir)).ok().map(Path::to_owned)
+    }
+
+    /// The same for a destination, where an absolute path outside the allocation means that path below the task's directory.
+    pub fn destination(&self, path: &str) -> Result<PathBuf, Problem> {
+        let inside = self.relative(Path::new(path)).or_else(|| self.relative(Path::new(path.strip_prefix('/')?)));
+        inside.filter(|path| path.file_name().is_some()).ok_or(Problem::Escapes("destination"))
+    }
+}
+
+/// Removes `.` and `..` from a path without asking the file system.
+pub(super) fn normalize(path: &Path) -> PathBuf {
+    let mut normal = PathBuf::new();
+    for component in path.components() {
+        match component {
+            Component::ParentDir => _ = normal.pop(),
+            Component::CurDir => {}
+            other => normal.push(other),
+        }
+    }
+    normal
+}
+
+/// The mode and owner of a rendered file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Permissions {
+    pub mode: u32,
+    pub uid: Option<u32>,
+    pub gid: Option<u32>,
+}
+
+impl Permissions {
+    /// A setuid file that the agent writes would give a task the rights of root, so those bits are refused.
+    pub fn of(template: &Template) -> Result<Self, Problem> {
+        let text = if template.perms.is_empty() { "644" } else { &template.perms };
+        let mode = u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o1777);
+        let id = |id: Option<i64>| {
+            let valid = |id| u32::try_from(id).ok().filter(|id| *id != u32::MAX).ok_or(Problem::Owner(id));
+            id.filter(|id| *id >= 0).map(valid).transpose()
+        };
+        let mode = mode.ok_or_else(|| Problem::Permissions(text.to_owned()))?;
+        Ok(Self { mode, uid: id(template.uid)?, gid: id(template.gid)? })
+    }
+}
+
+/// A change is rendered when the data has been quiet for `min`, and at the latest `max` after it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Wait {
+    pub min: Duration,
+    pub max: Duration,
+}
+
+impl Wait {
+    pub fn of(template: &Template, settings: &TemplateSettings) -> Self {
+        let Some(own) = template.wait.as_ref().filter(|wait| wait.min.is_some() || wait.max.is_some()) else {
+            return Self { min: settings.wait.0.to_std(), max: settings.wait.1.to_std() };
+        };
+        let min = own.min.unwrap_or(settings.wait.0).to_std();
+        let max = own.max.map_or(min.saturating_mul(4), |max| max.to_std());
+        let (lowest, highest) =
+            settings.wait_bounds.map_or((Duration::ZERO, Duration::MAX), |(l, h)| (l.to_std(), h.to_std()));
+        let clamp = |wait: Duration| wait.min(highest).max(lowest);
+        Self { min: clamp(min), max: clamp(max) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_destination_stays_beneath_the_allocation() {
+        let sandbox = Sandbox { alloc_dir: "/data/a1".into(), task_dir: "/data/a1/web".into(), reads_anywhere: true };
+        for (path, expected) in [
+            ("local/./a", Some("web/local/a")),
+            ("../alloc/a", Some("alloc/a")),
+            ("/data/a1/web/secrets/a", Some("web/secrets/a")),
+            ("/etc/a", Some("web/etc/a")),
+            ("/data/a12/a", Some("web/data/a12/a")),
+            ("../../a2/web/a", None),
+            ("/../../etc/a", None),
+            ("..", None),
+        ] {
+            assert_eq!(sandbox.destination(path).ok(), expected.map(PathBuf::from), "{path}");
+        }
+    }
+
+    #[test]
+    fn setuid_modes_are_refused() {
+        let of = |perms: &str| Permissions::of(&Template { perms: perms.into(), uid: Some(-1), ..Template::default() });
+        assert_eq!(of("0600").unwrap(), Permissions { mode: 0o600, uid: None, gid: None });
+        assert!(of("4755").is_err() && of("2755").is_err() && of("rw").is_err());
+    }
+
+    #[test]
+    fn the_clients_bounds_clamp_the_wait_of_a_job() {
+        let seconds = nomadd_model::Duration::from_secs;
+        let settings = TemplateSettings { wait_bounds: Some((seconds(2), seconds(10))), ..TemplateSettings::default() };
+        let mut template = Template::default();
+        assert_eq!(Wait::of(&template, &settings), Wait { min: Duration::from_secs(5), max: Duration::from_secs(240) });
+        let wait = template.wait.get_or_insert_default();
+        (wait.min, wait.max) = (Some(seconds(0)), Some(seconds(60)));
+        assert_eq!(Wait::of(&template, &settings), Wait { min: Duration::from_secs(2), max: Duration::from_secs(10) });
+    }
+}

@@ -1,0 +1,64 @@
+//! Why a template could not be brought up to date.
+
+use std::io;
+
+use nomadd_runtime::pool::Unfinished;
+use nomadd_template::{EnvFileError, TemplateError, UnknownEngine};
+
+use crate::hooks::StartFailure;
+
+/// A problem of one `template` block, worded as its task event.
+#[derive(Debug, thiserror::Error)]
+#[error("Template failed{}: {destination}: {problem}", if matches!(.problem, Problem::EnvFile(_)) { " to read environment variables" } else { "" })]
+pub(super) struct Failure {
+    pub destination: String,
+    pub problem: Problem,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Problem {
+    #[error("template {0} path escapes alloc directory")]
+    Escapes(&'static str),
+    #[error("cannot read the source {path}: {error}")]
+    Source { path: String, error: io::Error },
+    #[error("the source {0} is not text in UTF-8; save it in that encoding")]
+    SourceEncoding(String),
+    #[error("perms = {0:?} is not an octal mode such as \"644\", or has the setuid or setgid bit")]
+    Permissions(String),
+    #[error("{0} is not a valid uid or gid")]
+    Owner(i64),
+    #[error(transparent)]
+    Engine(#[from] UnknownEngine),
+    #[error(transparent)]
+    Render(#[from] TemplateError),
+    #[error("the template asks for new data in each of {0} passes; the names that it looks up must settle")]
+    NeverSettles(usize),
+    #[error(transparent)]
+    EnvFile(#[from] EnvFileError),
+    #[error("cannot write the file: {0}")]
+    Write(io::Error),
+    #[error("cannot run the template worker: {0}")]
+    Worker(io::Error),
+    #[error("the agent is shutting down")]
+    ShuttingDown,
+}
+
+impl Problem {
+    /// Whether the same template and data may succeed later.
+    pub fn is_transient(&self) -> bool {
+        matches!(self, Self::Write(_) | Self::Worker(_) | Self::ShuttingDown)
+    }
+}
+
+impl From<Unfinished> for Problem {
+    fn from(_: Unfinished) -> Self {
+        Self::ShuttingDown
+    }
+}
+
+impl From<Failure> for StartFailure {
+    fn from(failure: Failure) -> Self {
+        let message = failure.to_string();
+        if failure.problem.is_transient() { Self::recoverable(message) } else { Self::fatal(message) }
+    }
+}

@@ -1,0 +1,227 @@
+//! Reads and writes the files of templates beneath the allocation's directory. Blocking.
+//!
+//! The task can replace anything there with a link, a FIFO or a device at any time. So the kernel resolves each path (openat2),
+//! and a file is opened only through a descriptor that is known to be a regular file.
+
+use std::fs::{File, Metadata, OpenOptions};
+use std::io::{self, Read as _, Write as _};
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
+use std::path::Path;
+
+use rustix::fs::{AtFlags, Mode, OFlags, ResolveFlags};
+use rustix::io::Errno;
+
+use super::block::{Permissions, Sandbox};
+use super::error::Problem;
+
+/// The kernel asks for a retry when something was renamed during a lookup, which a task could do for ever.
+const MAX_LOOKUP_ATTEMPTS: usize = 16;
+const DIRECTORY_MODE: Mode = Mode::from_raw_mode(0o755);
+
+/// How a file that exists gets its new content.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Replace {
+    /// Readers see the old content or the new one.
+    ByRename,
+    /// A container that binds the single file would keep the old one after a rename.
+    InPlace,
+}
+
+/// Whether an error says that a path or one of its links leaves the allocation's directory.
+pub(super) fn escapes(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::CrossesDevices
+}
+
+/// Reads a regular file of at most `limit` bytes. A relative path starts at the task's directory.
+pub(super) fn read(sandbox: &Sandbox, path: &Path, limit: usize) -> io::Result<Vec<u8>> {
+    let found = if sandbox.reads_anywhere {
+        rustix::fs::open(sandbox.task_dir.join(path), OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?.into()
+    } else {
+        locate(&open_root(sandbox)?, &sandbox.relative(path).ok_or(Errno::XDEV)?, OFlags::empty())?
+    };
+    if !found.metadata()?.is_file() {
+        return Err(io::Error::other("not a regular file"));
+    }
+    let mut content = Vec::new();
+    reopen(&found, OpenOptions::new().read(true))?.take(limit as u64 + 1).read_to_end(&mut content)?;
+    if content.len() > limit {
+        return Err(io::Error::other(format!("the file is larger than the {limit} bytes that may be read")));
+    }
+    Ok(content)
+}
+
+/// A file that is to be written.
+#[derive(Debug)]
+pub(super) struct Output {
+    /// Relative to the allocation's directory.
+    pub path: std::path::PathBuf,
+    pub content: Vec<u8>,
+    pub permissions: Permissions,
+    pub replace: Replace,
+}
+
+/// Writes a file, and returns whether its content changed. There is no fsync: after a power loss it is rendered again.
+pub(super) fn write(sandbox: &Sandbox, output: &Output, random: u64) -> Result<bool, Problem> {
+    try_write(sandbox, output, random)
+        .map_err(|error| if escapes(&error) { Problem::Escapes("destination") } else { Problem::Write(error) })
+}
+
+fn try_write(sandbox: &Sandbox, output: &Output, random: u64) -> io::Result<bool> {
+    let Output { path, content, permissions, replace } = output;
+    let (parent, name) = path.parent().zip(path.file_name()).ok_or(Errno::ISDIR)?;
+    let directory = make_directories(&open_root(sandbox)?, parent)?;
+    let existing =
+        locate(&directory, Path::new(name), OFlags::NOFOLLOW).and_then(|found| Ok((found.metadata()?, found)));
+    // A file with a second name may be a file of the host, which must not be changed through this one.
+    let existing = existing.ok().filter(|(metadata, _)| metadata.is_file() && metadata.nlink() == 1);
+    let is_same = existing.as_ref().is_some_and(|(metadata, found)| has_content(found, metadata, content));
+    match existing {
+        Some((metadata, _)) if is_same && has_permissions(&metadata, *permissions) => {}
+        Some((_, found)) if *replace == Replace::InPlace => {
+            let mut file = reopen(&found, OpenOptions::new().write(true))?;
+            set_permissions(&file, *permissions)?;
+            file.write_all(content)?;
+            file.set_len(content.len() as u64)?;
+        }
+        _ => {
+            let temporary = format!(".template-{random:016x}");
+            let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+            let mut file = File::from(rustix::fs::openat(&directory, &temporary, flags, Mode::RUSR | Mode::WUSR)?);
+            let written = file.write_all(content).and_then(|()| set_permissions(&file, *permissions));
+            // A script that is still open for writing cannot be executed.
+            drop(file);
+            if let Err(error) =
+                written.and_then(|()| Ok(rustix::fs::renameat(&directory, &temporary, &directory, name)?))
+            {
+                rustix::fs::unlinkat(&directory, &temporary, AtFlags::empty())?;
+                return Err(error);
+            }
+        }
+    }
+    Ok(!is_same)
+}
+
+fn open_root(sandbox: &Sandbox) -> io::Result<File> {
+    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    Ok(rustix::fs::open(&sandbox.alloc_dir, flags, Mode::empty())?.into())
+}
+
+/// Finds a file beneath `directory` without opening it.
+fn locate(directory: &File, path: &Path, flags: OFlags) -> io::Result<File> {
+    let (flags, resolve) =
+        (flags | OFlags::PATH | OFlags::CLOEXEC, ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS);
+    let path = Path::new(".").join(path);
+    let attempts =
+        (0..MAX_LOOKUP_ATTEMPTS).map(|_| rustix::fs::openat2(directory, &path, flags, Mode::empty(), resolve));
+    let found = attempts.into_iter().find(|result| !matches!(result, Err(Errno::AGAIN | Errno::INTR)));
+    Ok(found.unwrap_or(Err(Errno::AGAIN))?.into())
+}
+
+fn reopen(found: &File, options: &OpenOptions) -> io::Result<File> {
+    options.open(format!("/proc/self/fd/{}", found.as_raw_fd()))
+}
+
+fn make_directories(root: &File, path: &Path) -> io::Result<File> {
+    let mut missing = Vec::new();
+    let mut current = path;
+    let mut directory = loop {
+        match (locate(root, current, OFlags::DIRECTORY), current.parent().zip(current.file_name())) {
+            (Err(error), Some((parent, name))) if error.kind() == io::ErrorKind::NotFound => {
+                missing.push(name);
+                current = parent;
+            }
+            (found, _) => break found?,
+        }
+    };
+    for name in missing.into_iter().rev() {
+        let made = rustix::fs::mkdirat(&directory, name, DIRECTORY_MODE);
+        directory = match made {
+            Ok(()) | Err(Errno::EXIST) => locate(&directory, Path::new(name), OFlags::DIRECTORY | OFlags::NOFOLLOW)?,
+            Err(error) => return Err(error.into()),
+        };
+        if made.is_ok() {
+            // The agent's umask must not hide the directory from the task.
+            rustix::fs::fchmod(reopen(&directory, OpenOptions::new().read(true))?, DIRECTORY_MODE)?;
+        }
+    }
+    Ok(directory)
+}
+
+fn has_content(found: &File, metadata: &Metadata, content: &[u8]) -> bool {
+    if metadata.len() != content.len() as u64 {
+        return false;
+    }
+    let mut present = vec![0; content.len()];
+    reopen(found, OpenOptions::new().read(true)).and_then(|mut file| file.read_exact(&mut present)).is_ok()
+        && present == content
+}
+
+fn has_permissions(metadata: &Metadata, Permissions { mode, uid, gid }: Permissions) -> bool {
+    metadata.mode() & 0o7777 == mode
+        && uid.is_none_or(|uid| uid == metadata.uid())
+        && gid.is_none_or(|gid| gid == metadata.gid())
+}
+
+fn set_permissions(file: &File, Permissions { mode, uid, gid }: Permissions) -> io::Result<()> {
+    if uid.is_some() || gid.is_some() {
+        fchown(file, uid, gid)?;
+    }
+    file.set_permissions(std::fs::Permissions::from_mode(mode))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    fn sandbox(directory: &tempfile::TempDir) -> Sandbox {
+        let alloc_dir = directory.path().join("alloc");
+        fs::create_dir_all(alloc_dir.join("web")).unwrap();
+        Sandbox { task_dir: alloc_dir.join("web"), alloc_dir, reads_anywhere: false }
+    }
+
+    fn put(sandbox: &Sandbox, path: &str, content: &str, replace: Replace) -> Result<bool, Problem> {
+        let permissions = Permissions { mode: 0o640, uid: None, gid: None };
+        write(sandbox, &Output { path: path.into(), content: content.into(), permissions, replace }, 1)
+    }
+
+    #[test]
+    fn a_file_is_replaced_only_when_it_differs_and_keeps_its_inode_in_place() {
+        let directory = tempfile::tempdir().unwrap();
+        let sandbox = sandbox(&directory);
+        let path = sandbox.task_dir.join("a/b/c");
+        let inode = || fs::metadata(&path).unwrap().ino();
+        assert!(put(&sandbox, "web/a/b/c", "first", Replace::InPlace).unwrap());
+        let first = inode();
+        assert_eq!(fs::metadata(&path).unwrap().mode() & 0o7777, 0o640);
+        assert!(!put(&sandbox, "web/a/b/c", "first", Replace::ByRename).unwrap());
+        assert!(put(&sandbox, "web/a/b/c", "two", Replace::InPlace).unwrap());
+        assert_eq!((inode(), fs::read_to_string(&path).unwrap()), (first, "two".to_owned()));
+        assert!(put(&sandbox, "web/a/b/c", "three", Replace::ByRename).unwrap());
+        assert_ne!(inode(), first);
+    }
+
+    #[test]
+    fn links_do_not_lead_out_of_the_allocation() {
+        let directory = tempfile::tempdir().unwrap();
+        let sandbox = sandbox(&directory);
+        let outside = directory.path().join("outside");
+        fs::write(&outside, "kept").unwrap();
+        symlink("../..", sandbox.task_dir.join("up")).unwrap();
+        symlink(&outside, sandbox.task_dir.join("soft")).unwrap();
+        fs::hard_link(&outside, sandbox.task_dir.join("hard")).unwrap();
+
+        for path in ["soft", "up/outside", "../../outside"] {
+            assert!(escapes(&read(&sandbox, Path::new(path), 100).unwrap_err()), "{path}");
+        }
+        let unconfined = Sandbox { reads_anywhere: true, ..sandbox.clone() };
+        assert_eq!(read(&unconfined, &outside, 100).unwrap(), b"kept");
+        assert!(matches!(put(&unconfined, "web/up/outside", "x", Replace::ByRename), Err(Problem::Escapes(_))));
+        assert!(put(&sandbox, "web/soft", "x", Replace::InPlace).unwrap());
+        assert!(put(&sandbox, "web/hard", "x", Replace::InPlace).unwrap());
+        assert_eq!(fs::read_to_string(&outside).unwrap(), "kept");
+    }
+}

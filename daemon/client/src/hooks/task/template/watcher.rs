@@ -1,0 +1,297 @@
+//! All templates of one task: the first render, and the loop that follows their data.
+//!
+//! Once the task has started, no failure of a template ends it. The file keeps its content and an event says why.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::pending;
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use nomadd_discovery::Cache;
+use nomadd_model::{Redacted, TaskEventKind, TemplateSettings};
+use nomadd_template::Request;
+use tokio::time::{Instant, sleep_until};
+
+use super::block::Sandbox;
+use super::change_mode;
+use super::error::{Failure, Problem};
+use super::instance::{Instance, Scope};
+use crate::hooks::TaskHandle;
+
+/// Data usually arrives at once, so a template has to wait this long before an event says so.
+const MISSING_EVENT_DELAY: Duration = Duration::from_secs(3);
+const MAX_NAMED_MISSING: usize = 3;
+const FILE_POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// The task must not start before every template is written.
+    FirstRender,
+    /// The files are there, and the scripts with `run_on_first_render` have yet to run.
+    Rendered,
+    Watching,
+}
+
+pub(super) struct Watcher {
+    scope: Scope,
+    templates: Vec<Instance>,
+    phase: Phase,
+    /// The templates whose file has changed and whose `change_mode` has not acted. It is persisted for the next agent.
+    unannounced: BTreeSet<usize>,
+    announce_at: Option<Instant>,
+    missing: BTreeSet<String>,
+    report_missing_at: Option<Instant>,
+    poll_files_at: Instant,
+    /// The last failure of each template, so that it is reported once.
+    failures: BTreeMap<usize, String>,
+}
+
+impl Watcher {
+    pub async fn new(task: &TaskHandle, catalog: &Cache, settings: &TemplateSettings) -> Result<Self, Failure> {
+        let scope = scope(task, catalog, settings);
+        let mut templates = Vec::new();
+        for block in task.definition().templates {
+            let destination = block.dest_path.clone();
+            templates.push(Instance::new(block, &scope).await.map_err(|problem| Failure { destination, problem })?);
+        }
+        let saved: BTreeSet<usize> = task.load_state().await.ok().flatten().unwrap_or_default();
+        Ok(Self {
+            unannounced: saved.into_iter().filter(|index| *index < templates.len()).collect(),
+            scope,
+            templates,
+            phase: Phase::FirstRender,
+            announce_at: None,
+            missing: BTreeSet::new(),
+            report_missing_at: None,
+            poll_files_at: Instant::now() + FILE_POLL_INTERVAL,
+            failures: BTreeMap::new(),
+        })
+    }
+
+    /// Brings the files up to date for a new process. Only the first render, and `render_templates`, wait for data.
+    pub async fn prepare_start(&mut self) -> Result<(), Failure> {
+        if self.scope.task.definition().restart_policy.is_some_and(|policy| policy.render_templates) {
+            self.phase = Phase::FirstRender;
+        }
+        if self.phase == Phase::FirstRender {
+            self.first_render().await?;
+        } else {
+            self.collect_changes();
+            self.refresh(|_| true).await;
+        }
+        self.forget_unannounced().await;
+        Ok(())
+    }
+
+    async fn first_render(&mut self) -> Result<(), Failure> {
+        self.templates.iter_mut().for_each(Instance::reset);
+        loop {
+            for template in self.templates.iter_mut().filter(|template| template.due.is_some()) {
+                let result = template.refresh(&self.scope).await;
+                result.map_err(|problem| Failure { destination: template.block.dest_path.clone(), problem })?;
+            }
+            self.update_missing();
+            if self.templates.iter().all(Instance::is_written) {
+                self.publish_environment();
+                self.phase = Phase::Rendered;
+                return Ok(());
+            }
+            self.wait().await;
+        }
+    }
+
+    /// Continues for a process that an earlier agent started, without waiting for data.
+    pub async fn adopt(&mut self) {
+        self.phase = Phase::Watching;
+        for index in 0..self.templates.len() {
+            if let Err(problem) = self.templates[index].adopt(&self.scope).await {
+                self.report(index, problem).await;
+            }
+        }
+        self.publish_environment();
+        self.schedule_announcement();
+    }
+
+    /// Follows the data until it is cancelled.
+    pub async fn watch(&mut self) {
+        if std::mem::replace(&mut self.phase, Phase::Watching) == Phase::Rendered {
+            let blocks =
+                self.templates.iter().map(|template| &template.block).filter(|block| block.change_mode == "script");
+            let scripts =
+                blocks.filter_map(|block| block.change_script.as_ref()).filter(|script| script.run_on_first_render);
+            change_mode::run_scripts(&self.scope.task, scripts.collect()).await;
+        }
+        loop {
+            self.wait().await;
+            let now = Instant::now();
+            let changed = self.refresh(|due| due <= now).await;
+            let before = self.unannounced.len();
+            self.unannounced
+                .extend(changed.into_iter().filter(|index| self.templates[*index].block.change_mode != "noop"));
+            if self.unannounced.len() > before {
+                self.schedule_announcement();
+                self.save_unannounced().await;
+            }
+            if self.announce_at.is_some_and(|at| at <= Instant::now()) {
+                let blocks: Vec<_> = self.unannounced.iter().map(|index| &self.templates[*index].block).collect();
+                change_mode::apply(&self.scope.task, &blocks).await;
+                self.forget_unannounced().await;
+            }
+        }
+    }
+
+    /// Renders the templates whose time has come, and returns those whose file changed.
+    async fn refresh(&mut self, has_come: impl Fn(Instant) -> bool) -> Vec<usize> {
+        let mut changed = Vec::new();
+        for index in 0..self.templates.len() {
+            if !self.templates[index].due.is_some_and(&has_come) {
+                continue;
+            }
+            match self.templates[index].refresh(&self.scope).await {
+                Ok(has_changed) => {
+                    self.failures.remove(&index);
+                    changed.extend(has_changed.then_some(index));
+                }
+                Err(problem) => self.report(index, problem).await,
+            }
+        }
+        self.publish_environment();
+        self.update_missing();
+        changed
+    }
+
+    /// Waits for a change of data or for the next timer, and handles the timers that need no render.
+    async fn wait(&mut self) {
+        let polls = self.templates.iter().any(Instance::reads_files).then_some(self.poll_files_at);
+        let timers =
+            self.templates.iter().map(|template| template.due).chain([self.announce_at, self.report_missing_at, polls]);
+        let next = timers.flatten().min();
+        if next.is_none_or(|next| next > Instant::now()) {
+            tokio::select! {
+                index = any_change(&mut self.templates) => {
+                    let now = self.collect_changes();
+                    self.templates[index].note_change(now);
+                }
+                () = sleep_until_some(next) => {}
+            }
+        }
+        let now = Instant::now();
+        if self.report_missing_at.take_if(|at| *at <= now).is_some() {
+            self.scope.task.emit(TaskEventKind::Template, describe_missing(&self.missing)).await;
+        }
+        if polls.is_some_and(|at| at <= now) {
+            self.poll_files_at = now + FILE_POLL_INTERVAL;
+            for template in &mut self.templates {
+                template.poll_files(&self.scope).await;
+            }
+        }
+    }
+
+    /// Notes all changes with one time, which it returns, so that templates with the same data are due together.
+    fn collect_changes(&mut self) -> Instant {
+        let now = Instant::now();
+        self.templates.iter_mut().for_each(|template| template.collect_changes(now));
+        now
+    }
+
+    fn update_missing(&mut self) {
+        let missing: BTreeSet<String> = self.templates.iter().flat_map(|template| template.missing.clone()).collect();
+        if missing != self.missing {
+            self.report_missing_at = (!missing.is_empty()).then(|| Instant::now() + MISSING_EVENT_DELAY);
+            self.missing = missing;
+        }
+    }
+
+    async fn report(&mut self, index: usize, problem: Problem) {
+        let message = Failure { destination: self.templates[index].block.dest_path.clone(), problem }.to_string();
+        if self.failures.insert(index, message.clone()).as_ref() != Some(&message) {
+            self.scope.task.emit(TaskEventKind::Template, format!("{message}; the file keeps its content")).await;
+        }
+    }
+
+    /// A later template wins over an earlier one.
+    fn publish_environment(&self) {
+        self.scope
+            .task
+            .set_environment(self.templates.iter().flat_map(|template| template.variables.clone()).collect());
+    }
+
+    fn schedule_announcement(&mut self) {
+        let splay = self.unannounced.iter().map(|index| self.templates[*index].block.splay.to_std()).max();
+        let seeds = &self.scope.task.alloc().runtime().seeds;
+        self.announce_at = self.announce_at.or(splay.map(|splay| Instant::now() + seeds.jitter(splay)));
+    }
+
+    async fn forget_unannounced(&mut self) {
+        self.announce_at = None;
+        if !std::mem::take(&mut self.unannounced).is_empty() {
+            self.save_unannounced().await;
+        }
+    }
+
+    async fn save_unannounced(&self) {
+        if let Err(error) = self.scope.task.save_state(self.unannounced.clone()).await {
+            tracing::warn!(%error, task = %self.scope.task.name(), "cannot record which templates have changed");
+        }
+    }
+}
+
+fn scope(task: &TaskHandle, catalog: &Cache, settings: &TemplateSettings) -> Scope {
+    let (alloc, directory) = (task.alloc(), task.directory());
+    // What the templates themselves have set is left out, so that an output does not depend on an earlier one.
+    task.set_environment(BTreeMap::new());
+    let mut paths = task.environment();
+    let request = Request {
+        function_denylist: settings.function_denylist.clone(),
+        env: Redacted(paths.references().clone().into_iter().chain(paths.variables().clone()).collect()),
+        namespace: alloc.assigned().allocation.namespace.to_string(),
+        region: paths.look_up("node.region").unwrap_or_default().to_owned(),
+        node: alloc.node().id.to_string(),
+        ..Request::default()
+    };
+    let on_host = [
+        ("NOMAD_ALLOC_DIR", alloc.directory().shared()),
+        ("NOMAD_TASK_DIR", directory.local),
+        ("NOMAD_SECRETS_DIR", directory.secrets),
+    ];
+    paths.extend(&on_host.into_iter().map(|(name, path)| (name.to_owned(), path.display().to_string())).collect());
+    let sandbox = Sandbox {
+        alloc_dir: alloc.directory().root().to_owned(),
+        task_dir: directory.root,
+        reads_anywhere: settings.disable_file_sandbox,
+    };
+    Scope { task: task.clone(), catalog: catalog.clone(), settings: settings.clone(), sandbox, paths, request }
+}
+
+/// The index of a template whose data has changed.
+async fn any_change(templates: &mut [Instance]) -> usize {
+    let mut changes = FuturesUnordered::new();
+    for (index, template) in templates.iter_mut().enumerate() {
+        for watch in template.watches() {
+            changes.push(async move {
+                watch.changed().await;
+                index
+            });
+        }
+    }
+    match changes.next().await {
+        Some(index) => index,
+        None => pending().await,
+    }
+}
+
+async fn sleep_until_some(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => sleep_until(deadline).await,
+        None => pending().await,
+    }
+}
+
+fn describe_missing(missing: &BTreeSet<String>) -> String {
+    let named = missing.iter().take(MAX_NAMED_MISSING).map(String::as_str).collect::<Vec<_>>().join(", ");
+    match missing.len().saturating_sub(MAX_NAMED_MISSING) {
+        0 => format!("Missing: {named}"),
+        more => format!("Missing: {named}, and {more} more"),
+    }
+}
