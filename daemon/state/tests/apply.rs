@@ -10,7 +10,11 @@ use nomadd_model::*;
 use nomadd_state::*;
 
 mod apply {
+    mod csi;
+    mod host_volumes;
     mod jobs;
+    mod services;
+    mod variables;
 }
 
 const NODE: NodeId = NodeId([1; 16]);
@@ -19,20 +23,46 @@ const NODE: NodeId = NodeId([1; 16]);
 struct Cluster {
     state: State,
     index: u64,
+    /// How far a test has moved the clock ahead.
+    seconds: i64,
 }
 
 impl Cluster {
     /// One ready node with 1,000 MHz, 1,000 MB and three cores.
     fn new() -> Self {
-        let mut cluster = Self { state: State::new(), index: 10 };
+        let mut cluster = Self { state: State::new(), index: 10, seconds: 0 };
         cluster.add_node(NODE);
         cluster
     }
     fn apply(&mut self, command: Command) -> Applied {
         self.index += 1;
-        let applied = self.state.apply(self.index, Time(self.index as i64 * 1_000), command);
+        let applied = self.state.apply(self.index, self.now(), command);
         assert_eq!(self.state.verify(), Vec::<String>::new());
         applied
+    }
+    fn now(&self) -> Time {
+        Time(self.index as i64 * 1_000).plus(Duration::from_secs(self.seconds))
+    }
+    #[track_caller]
+    fn accept(&mut self, command: Command) -> Applied {
+        let applied = self.apply(command);
+        assert_eq!(applied.response.refused(), None);
+        applied
+    }
+    /// Applies a command that must be refused and change nothing.
+    #[track_caller]
+    fn refuse(&mut self, command: Command) -> Refused {
+        let applied = self.apply(command);
+        assert_eq!((applied.changes, applied.events), (vec![], vec![]));
+        applied.response.refused().unwrap().clone()
+    }
+    fn change_node(&mut self, id: NodeId, change: impl FnOnce(&mut Node)) {
+        let mut node = (**self.state.node(id).unwrap()).clone();
+        change(&mut node);
+        self.accept(Command::NodeRegister(NodeRegister { node: Arc::new(node), ..NodeRegister::default() }));
+    }
+    fn node_status(&mut self, id: NodeId, status: NodeStatus) -> Applied {
+        self.accept(Command::NodeStatus(NodeStatusSet { id, status, ..NodeStatusSet::default() }))
     }
     fn add_node(&mut self, id: NodeId) {
         let mut node = Node { id, name: "n1".into(), status: NodeStatus::Ready, ..Node::default() };
@@ -118,6 +148,11 @@ impl Cluster {
     }
 }
 
+fn assert_round_trip(state: &State) {
+    let mut bytes = Vec::new();
+    snapshot::write(state, &mut bytes).unwrap();
+    assert_eq!(snapshot::read(bytes.as_slice()).unwrap(), *state);
+}
 fn allocation(id: u8) -> AllocationId {
     AllocationId([id; 16])
 }

@@ -8,6 +8,7 @@ mod pools;
 mod properties;
 mod stories;
 mod system;
+mod volumes;
 mod why;
 #[path = "../../fixture/world.rs"]
 mod world;

@@ -10,7 +10,7 @@ use nomadd_state::{AllocationClientUpdate, Command, EvaluationUpsert};
 
 use crate::world::{World, constraint, disconnecting, job, static_port, update, with};
 
-fn explain(world: &World, id: &str) -> String {
+pub fn explain(world: &World, id: &str) -> String {
     let job = world.state.job("default", id).unwrap();
     let mut lines = Vec::new();
     for explanation in why(&world.state, job) {

@@ -7,10 +7,12 @@ use std::collections::BTreeSet;
 
 use nomadd_kept::Kept;
 use nomadd_model::Time;
-use nomadd_state::{Command, State, snapshot};
+use nomadd_state::{Command, CommandSetRaise, State, snapshot};
 
 /// So many commands there were when the first snapshots were kept.
 const FIRST: usize = 33;
+/// The number of commands that release 0.1 had.
+const RELEASE_0_1: usize = 35;
 
 fn commands() -> Vec<Command> {
     serde_json::from_str(include_str!("commands.json")).unwrap()
@@ -23,7 +25,17 @@ fn kept() -> Kept {
 /// The state after a small history that places allocations, then these commands twice, so that whatever needs another thing first
 /// finds it.
 fn state(commands: &[Command]) -> State {
-    let mut state = State::new();
+    continued(State::new(), commands)
+}
+
+/// Release 0.1 did not record the index at which it was raised to the second set, so that reads as 0.
+fn state_of_0_1(commands: &[Command]) -> State {
+    let mut raised = State::new();
+    raised.apply(0, Time(0), Command::CommandSetRaise(CommandSetRaise { set: 2 }));
+    continued(raised, &commands[..RELEASE_0_1])
+}
+
+fn continued(mut state: State, commands: &[Command]) -> State {
     let begun: Vec<Command> = serde_json::from_str(include_str!("history.json")).unwrap();
     // What takes away again would leave nothing to look at.
     let stays = |command: &&Command| {
@@ -53,7 +65,8 @@ fn what_every_release_wrote_is_read_as_it_was_meant() {
         snapshot::write(state, &mut bytes).unwrap();
         bytes
     };
-    kept.check("snapshot", &[State::new(), state(&commands[..FIRST]), state(&commands)], write, |bytes| {
+    let states = [State::new(), state(&commands[..FIRST]), state_of_0_1(&commands), state(&commands)];
+    kept.check("snapshot", &states, write, |bytes| {
         let state = snapshot::read(bytes).unwrap();
         assert_eq!(write(&state), bytes, "nothing of a snapshot is passed over");
         state
@@ -82,4 +95,6 @@ fn the_sampled_state_has_something_in_every_table() {
     assert!(!text.contains(": 0,"), "{text}");
     assert!(state.deployments().next().is_some() && state.evaluations().next().is_some());
     assert!(state.root_keys().next().is_some() && state.cluster_id().is_some());
+    assert_eq!((state.service_count(), state.variables().count(), state.variable_locks().count()), (2, 2, 1));
+    assert_eq!((state.csi_claims().count(), state.host_volumes().count(), state.sticky_claims().count()), (1, 1, 1));
 }

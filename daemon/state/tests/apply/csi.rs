@@ -1,0 +1,229 @@
+//! CSI volumes: one writer at a time, the order of a release, fencing, and deletion.
+
+use crate::*;
+
+const OTHER: NodeId = NodeId([2; 16]);
+const SINGLE: &str = "single-node-writer";
+
+fn volume(mode: &str) -> CSIVolume {
+    let capability = CSIVolumeCapability { access_mode: mode.into(), attachment_mode: "file-system".into() };
+    let (id, namespace, plugin_id) = ("v".into(), "default".into(), "p".into());
+    CSIVolume { id, namespace, plugin_id, requested_capabilities: vec![capability], ..CSIVolume::default() }
+}
+
+fn upsert(volume: CSIVolume) -> Command {
+    Command::CsiVolumeUpsert(CsiVolumeUpsert { volume, ..Default::default() })
+}
+
+/// Two nodes with the plugin; allocations 1 and 3 run on the first, 2 on the second.
+fn cluster(volume: CSIVolume, attaches: bool) -> Cluster {
+    let mut cluster = Cluster::new();
+    cluster.add_node(OTHER);
+    for id in [NODE, OTHER] {
+        cluster.change_node(id, |node| {
+            let info = CSIInfo {
+                healthy: true,
+                requires_controller_plugin: true,
+                node_info: Some(CSINodeInfo { id: format!("external-{}", id.0[0]), ..CSINodeInfo::default() }),
+                controller_info: Some(CSIControllerInfo { supports_attach_detach: attaches, ..Default::default() }),
+                ..CSIInfo::default()
+            };
+            node.csi_node_plugins.insert("p".into(), info.clone());
+            node.csi_controller_plugins.insert("p".into(), info);
+        });
+    }
+    cluster.register(3);
+    let mut plan = cluster.plan(&[(1, 10), (2, 10), (3, 10)]);
+    plan.placements[0].placements[1].node_id = OTHER;
+    cluster.commit(plan);
+    cluster.accept(upsert(volume));
+    cluster
+}
+
+fn take(id: u8, read_only: bool) -> Command {
+    let (namespace, volume_id, alloc_id) = ("default".into(), "v".into(), allocation(id));
+    Command::CsiClaimTake(CsiClaimTake { namespace, volume_id, alloc_id, read_only, ..Default::default() })
+}
+
+fn release(id: u8, step: ReleaseStep) -> CsiClaimRelease {
+    CsiClaimRelease {
+        namespace: "default".into(),
+        volume_id: "v".into(),
+        alloc_id: allocation(id),
+        step,
+        ..Default::default()
+    }
+}
+
+fn step(id: u8, step: ReleaseStep) -> Command {
+    Command::CsiClaimRelease(release(id, step))
+}
+
+fn next(cluster: &Cluster, id: u8) -> ReleaseAction {
+    let stored = cluster.state.csi_volume("default", "v").unwrap();
+    cluster.state.next_release(stored, stored.claim(allocation(id)).unwrap(), cluster.now())
+}
+
+/// Allocation 1 holds the claim, and its node is down.
+fn cut_off(volume: CSIVolume, attaches: bool) -> Cluster {
+    let mut cluster = cluster(volume, attaches);
+    cluster.accept(take(1, false));
+    cluster.node_status(NODE, NodeStatus::Down);
+    cluster.client(1, ClientStatus::Lost);
+    cluster.accept(step(1, ReleaseStep::Begin));
+    cluster
+}
+
+#[test]
+fn a_second_writer_waits_until_the_first_is_unpublished_and_detached() {
+    let mut cluster = cluster(volume(SINGLE), true);
+    cluster.accept(take(1, false));
+    cluster.accept(take(1, false));
+    assert_eq!(next(&cluster, 1), ReleaseAction::Keep);
+    for early in [ReleaseStep::Begin, ReleaseStep::ControllerDetached, ReleaseStep::Free, ReleaseStep::Force] {
+        cluster.refuse(step(1, early));
+    }
+    cluster.client(1, ClientStatus::Complete);
+    for (action, done) in [
+        (ReleaseAction::Commit(ReleaseStep::Begin), ReleaseStep::Begin),
+        (ReleaseAction::UnpublishNode, ReleaseStep::NodeUnpublished),
+        (ReleaseAction::DetachController, ReleaseStep::ControllerDetached),
+    ] {
+        assert!(matches!(cluster.refuse(take(2, false)), Refused::Wait(text) if text.contains("allocation 01010101")));
+        assert_eq!(next(&cluster, 1), action);
+        assert_round_trip(&cluster.state);
+        cluster.accept(step(1, done));
+    }
+    cluster.accept(take(2, false));
+    let (_, claim) = cluster.state.csi_claims().next().unwrap();
+    assert_eq!((claim.external_node_id.as_str(), claim.access_mode.as_str()), ("external-2", SINGLE));
+}
+
+#[test]
+fn access_modes_decide_who_may_share_a_volume() {
+    // The mode, whether the first claim only reads, and whether a further reader and a further writer are admitted.
+    for (mode, first_reads, reader, writer) in [
+        ("single-node-reader-only", true, false, false),
+        (SINGLE, false, false, false),
+        (SINGLE, true, false, true),
+        ("multi-node-reader-only", true, true, false),
+        ("multi-node-single-writer", false, true, false),
+        ("multi-node-multi-writer", false, true, true),
+    ] {
+        for (read_only, admitted) in [(true, reader), (false, writer)] {
+            let mut cluster = cluster(volume(mode), false);
+            cluster.accept(take(1, first_reads));
+            let response = cluster.apply(take(2, read_only)).response;
+            assert_eq!(response.refused().is_none(), admitted, "{mode}, read_only {read_only}: {response:?}");
+        }
+    }
+}
+
+#[test]
+fn a_controller_detaches_from_an_unreachable_node_only_after_the_grace() {
+    let mut cluster = cut_off(volume(SINGLE), true);
+    cluster.seconds += 119;
+    assert!(matches!(next(&cluster, 1), ReleaseAction::WaitUntil(_)));
+    cluster.refuse(step(1, ReleaseStep::ControllerDetached));
+    cluster.seconds += 1;
+    assert_eq!(next(&cluster, 1), ReleaseAction::DetachController);
+    cluster.refuse(step(1, ReleaseStep::Free));
+    cluster.accept(step(1, ReleaseStep::ControllerDetached));
+    cluster.accept(take(2, false));
+}
+
+#[test]
+fn a_writer_that_cannot_be_fenced_keeps_its_claim_until_an_operator_forces_it() {
+    let mut cluster = cut_off(volume(SINGLE), false);
+    cluster.seconds += 1_000_000;
+    cluster.accept(Command::NodeDeregister(NodeDeregister { ids: vec![NODE], evaluations: vec![] }));
+    assert_eq!(next(&cluster, 1), ReleaseAction::WaitForOperator);
+    cluster.refuse(step(1, ReleaseStep::Free));
+    let waits = cluster.refuse(take(2, false)).to_string();
+    assert!(waits.contains(&format!("`nomadctl volume detach -force v {NODE}`")), "{waits}");
+    cluster.accept(step(1, ReleaseStep::Force));
+    cluster.accept(take(2, false));
+}
+
+#[test]
+fn a_volume_that_opts_in_is_freed_without_confirmation() {
+    let opted_in = || CSIVolume { force_detach_after: Duration::from_secs(30), ..volume(SINGLE) };
+    let mut cluster = cut_off(opted_in(), false);
+    cluster.refuse(step(1, ReleaseStep::Free));
+    cluster.seconds += 30;
+    cluster.accept(step(1, ReleaseStep::Free));
+
+    let mut cluster = cut_off(opted_in(), true);
+    cluster.seconds += 30;
+    assert_eq!(next(&cluster, 1), ReleaseAction::DetachController);
+    cluster.accept(Command::CsiClaimRelease(CsiClaimRelease {
+        error: "timeout".into(),
+        ..release(1, ReleaseStep::Failed)
+    }));
+    assert_eq!(next(&cluster, 1), ReleaseAction::Commit(ReleaseStep::Free));
+}
+
+#[test]
+fn only_the_last_claim_of_a_node_detaches_and_no_new_one_overtakes_it() {
+    let mut cluster = cluster(volume("multi-node-multi-writer"), true);
+    for id in [1, 3] {
+        cluster.accept(take(id, false));
+    }
+    cluster.accept(step(1, ReleaseStep::NodeUnpublished));
+    assert_eq!(next(&cluster, 1), ReleaseAction::Commit(ReleaseStep::Free));
+    cluster.accept(step(1, ReleaseStep::Free));
+    cluster.accept(step(3, ReleaseStep::NodeUnpublished));
+    assert_eq!(next(&cluster, 3), ReleaseAction::DetachController);
+    assert!(matches!(cluster.refuse(take(1, false)), Refused::Wait(_)));
+    cluster.accept(take(2, false));
+}
+
+#[test]
+fn a_late_step_does_not_release_a_newer_claim_of_the_same_allocation() {
+    let mut cluster = cluster(volume(SINGLE), false);
+    cluster.accept(take(1, false));
+    let claim_index = Some(cluster.index);
+    let late = || Command::CsiClaimRelease(CsiClaimRelease { claim_index, ..release(1, ReleaseStep::NodeUnpublished) });
+    cluster.accept(late());
+    cluster.accept(take(1, false));
+    cluster.accept(late());
+    assert_eq!(next(&cluster, 1), ReleaseAction::Keep);
+}
+
+#[test]
+fn a_claimed_volume_is_not_deleted_and_one_that_is_being_deleted_is_not_claimed() {
+    let mut cluster = cluster(volume(SINGLE), false);
+    let deleting = || {
+        Command::CsiVolumeDeleting(CsiVolumeDeleting { namespace: "default".into(), id: "v".into(), deleting: true })
+    };
+    let deregister = |force| {
+        Command::CsiVolumeDeregister(CsiVolumeDeregister { namespace: "default".into(), id: "v".into(), force })
+    };
+    cluster.accept(take(1, false));
+    for command in [deleting(), deregister(false), deregister(true)] {
+        assert!(cluster.refuse(command).to_string().starts_with("volume in use: v"));
+    }
+    cluster.accept(step(1, ReleaseStep::NodeUnpublished));
+    cluster.accept(deleting());
+    cluster.refuse(take(2, false));
+    cluster.refuse(upsert(volume(SINGLE)));
+    cluster.accept(deregister(false));
+    assert_eq!(cluster.state.csi_volumes().count(), 0);
+}
+
+#[test]
+fn views_compute_their_counts_and_show_no_secret() {
+    let options = spec::CSIMountOptions { fs_type: "ext4".into(), mount_flags: Some(vec!["password=hunter2".into()]) };
+    let secrets = Redacted([("key".to_owned(), "hunter2".to_owned())].into());
+    let mut cluster = cluster(CSIVolume { mount_options: Some(options), secrets, ..volume(SINGLE) }, true);
+    let refused = cluster.refuse(upsert(CSIVolume { plugin_id: "q".into(), ..volume(SINGLE) }));
+    assert_eq!(refused.to_string(), "the plugin ID of CSI volume \"v\" cannot be updated");
+    cluster.accept(take(1, false));
+    cluster.node_status(OTHER, NodeStatus::Down);
+    let view = cluster.state.csi_volume_view(cluster.state.csi_volume("default", "v").unwrap());
+    assert_eq!((view.schedulable, view.nodes_healthy, view.allocations.len()), (true, 1, 1));
+    assert_eq!((view.access_mode.as_str(), view.claims[0].step.as_str()), (SINGLE, "taken"));
+    assert!(!serde_json::to_string(&view).unwrap().contains("hunter2"));
+    cluster.node_status(NODE, NodeStatus::Down);
+    assert!(cluster.state.csi_plugins().is_empty());
+}
