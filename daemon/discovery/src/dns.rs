@@ -10,7 +10,7 @@ use std::sync::Arc;
 use hickory_proto::op::{Edns, Message, MessageType, Metadata, OpCode, ResponseCode};
 use hickory_proto::rr::{DNSClass, RecordType};
 use hickory_proto::serialize::binary::{BinEncodable as _, BinEncoder};
-use nomadd_model::DataKey;
+use nomadd_model::{DataKey, DataValue};
 use nomadd_runtime::Runtime;
 
 pub use self::forward::FORWARDED_TTL;
@@ -88,11 +88,7 @@ impl Responder {
             if !matches!(query.query_class, DNSClass::IN | DNSClass::ANY) {
                 return reply(Answer::error(ResponseCode::Refused));
             }
-            let value = match lookup.key() {
-                Some(key) => self.catalog.read(key, None).await,
-                None => Ok(Arc::default()),
-            };
-            return reply(match value {
+            return reply(match self.read(&lookup).await {
                 Ok(value) => question.answer(zone, &lookup, &value),
                 Err(_) => Answer::error(ResponseCode::ServFail),
             });
@@ -116,30 +112,45 @@ impl Responder {
         forwarded.or_else(|| reply(Answer::error(ResponseCode::ServFail)))
     }
 
+    /// The data that the answer is made from.
+    async fn read(&self, lookup: &Lookup) -> Result<Arc<DataValue>, CatalogError> {
+        let key = match lookup {
+            Lookup::Service { name, namespace: None, .. } => DataKey::ConsulService { name: name.as_str().into() },
+            Lookup::Service { name, namespace: Some(namespace), .. } => {
+                return self.read_nomad_service(namespace, name).await;
+            }
+            Lookup::Node { .. } => DataKey::Nodes,
+            Lookup::Apex | Lookup::NameServer | Lookup::Address(_) | Lookup::Empty | Lookup::Unknown => {
+                return Ok(Arc::default());
+            }
+        };
+        self.catalog.read(key, None).await
+    }
+
+    /// Names of provider nomad are case-sensitive and those of DNS are not, so a miss is looked up in the list of names.
+    async fn read_nomad_service(&self, namespace: &str, name: &str) -> Result<Arc<DataValue>, CatalogError> {
+        let key = |name: &str| DataKey::NomadService { namespace: namespace.into(), name: name.into() };
+        let value = self.catalog.read(key(name), None).await?;
+        if !value.instances.is_empty() {
+            return Ok(value);
+        }
+        let list = self.catalog.read(DataKey::NomadServices { namespace: namespace.into() }, None).await?;
+        match list.services.iter().find(|service| service.service_name.eq_ignore_ascii_case(name)) {
+            Some(service) => self.catalog.read(key(&service.service_name), None).await,
+            None => Ok(value),
+        }
+    }
+
     /// The name of the node or service at an address, if that is what is asked and one of these keys has it.
     async fn reverse(&self, question: &Question<'_>, keys: &[DataKey]) -> Option<Answer> {
         let address = (question.kind == RecordType::PTR).then(|| name::reverse_address(question.name))??;
         for key in keys {
-            let value: Result<_, CatalogError> = self.catalog.read(key.clone(), None).await;
-            if let Some(answer) = question.reverse(address, &*value.ok()?) {
+            let value = self.catalog.read(key.clone(), None).await.ok()?;
+            if let Some(answer) = question.reverse(address, &value) {
                 return Some(answer);
             }
         }
         None
-    }
-}
-
-impl Lookup {
-    /// The data that the answer is made from.
-    fn key(&self) -> Option<DataKey> {
-        match self {
-            Self::Service { name, namespace: None, .. } => Some(DataKey::ConsulService { name: name.as_str().into() }),
-            Self::Service { name, namespace: Some(namespace), .. } => {
-                Some(DataKey::NomadService { namespace: namespace.as_str().into(), name: name.as_str().into() })
-            }
-            Self::Node { .. } => Some(DataKey::Nodes),
-            Self::Apex | Self::NameServer | Self::Address(_) | Self::Empty | Self::Unknown => None,
-        }
     }
 }
 

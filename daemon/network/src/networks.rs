@@ -383,7 +383,7 @@ impl Networks {
             self.admit().await;
         }
         for folder in self.beginning_with("").iter().map(|id| self.folder(id)) {
-            if let Ok(Some(record)) = Record::read(&folder) {
+            if let Some(record) = Record::read(&folder).ok().flatten().filter(|record| record.complete) {
                 self.redirect_dns(&record, &folder).await;
             }
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use hickory_proto::op::{Edns, Message, Query, ResponseCode};
 use hickory_proto::rr::{Name, Record, RecordType};
 use nomadd_discovery::{Config, Listeners, Service};
-use nomadd_model::{CheckState, DataKey};
+use nomadd_model::{CheckState, DataKey, DataValue, ServiceRegistrationStub};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
@@ -51,7 +51,10 @@ async fn names_of_both_zones_give_healthy_instances() {
     use RecordType::{A, AAAA, NS, PTR, SRV, TXT};
     use ResponseCode::{NXDomain, NoError};
     let agent = agent(vec![]);
-    let nomad = DataKey::NomadService { namespace: "prod".into(), name: "api".into() };
+    let nomad = DataKey::NomadService { namespace: "prod".into(), name: "Api".into() };
+    let services = vec![ServiceRegistrationStub { service_name: "Api".into(), tags: vec![] }];
+    let list = DataValue { services, ..DataValue::default() };
+    agent.servers.set(&DataKey::NomadServices { namespace: "prod".into() }, Some(list));
     for key in [key("web"), nomad, DataKey::Nodes, DataKey::ConsulCatalog] {
         agent.servers.set(&key, web());
     }
