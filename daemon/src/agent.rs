@@ -17,6 +17,7 @@ use nomadd_runtime::log::{Format, Level, Log, Options as LogOptions, RotatedFile
 
 use crate::cli::Options;
 use crate::control::AgentControl;
+use crate::discovery::Discovery;
 use crate::folders::Folders;
 use crate::halves::{ClientHalf, ServerHalf};
 use crate::measure::Measures;
@@ -141,10 +142,25 @@ async fn live(options: Options, loaded: Loaded, threads: usize) -> anyhow::Resul
         true => Some(ServerHalf::start(&config, &name, &folders, &network, &runtime).await?),
         false => None,
     };
-    let client = match config.client.enabled {
-        true => Some(ClientHalf::start(&config, &name, &folders, server.as_ref(), &network, &runtime, files).await?),
-        false => None,
+    let discovery = Discovery::start(&config, &name, &folders, &runtime).await;
+    let start_client = async {
+        if !config.client.enabled {
+            return Ok(None);
+        }
+        let mut client_config = describe::client(&config, &folders, &name)?;
+        client_config.task_rlimits.extend(files);
+        client_config.discovery = discovery.for_client();
+        ClientHalf::start(&config, client_config, &folders, server.as_ref(), &network, &runtime).await.map(Some)
     };
+    let client = match start_client.await {
+        Ok(client) => client,
+        Err(error) => {
+            discovery.stop().await;
+            return Err(error);
+        }
+    };
+    let cache = client.as_ref().map(|half| half.client.catalog());
+    discovery.serve(cache, server.as_ref().map(|half| &half.server), &runtime);
 
     let server_id = server.as_ref().map(|half| half.raft.id().to_string()).unwrap_or_default();
     banner(&config, &listeners, client.as_ref().map(|half| &half.client), &server_id);
@@ -195,7 +211,10 @@ async fn live(options: Options, loaded: Loaded, threads: usize) -> anyhow::Resul
         // Whoever signals again does not want to wait; servers go on with the drain.
         tokio::select! {
             () = farewell::drain(&app, &half.client, drain) => {}
-            () = signals.end() => return Ok(ExitCode::FAILURE),
+            () = signals.end() => {
+                discovery.stop().await;
+                return Ok(ExitCode::FAILURE);
+            }
         }
     }
     // Tasks go on by themselves, unless the machine does not; and except in development, where nothing may be left behind.
@@ -205,6 +224,7 @@ async fn live(options: Options, loaded: Loaded, threads: usize) -> anyhow::Resul
         farewell::end_tasks(&half.client, &*half.connection).await;
     }
     let stop = async {
+        discovery.stop().await;
         match &client {
             Some(half) if folders.is_temporary() => half.client.end_everything().await,
             Some(half) if !machine_goes => half.client.announce_stop(&*half.connection).await,

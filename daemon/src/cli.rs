@@ -364,7 +364,7 @@ Client:
   -preferred-address-family=<family>
                            ipv4 or ipv6: whose addresses ports are given out on first
 
-Flags of Consul and Vault (-consul-…, -vault-…) are taken; they have no effect yet.
+Flags of Consul and Vault (-consul-…, -vault-…) are taken; only -consul-address has an effect: it leaves ports 8500 and 8600 to Consul.
 ";
 
 #[cfg(test)]

@@ -114,6 +114,9 @@ pub fn client(config: &Config, folders: &Folders, name: &str) -> anyhow::Result<
     let mut client = if development { ClientConfig::dev(&folders.state) } else { ClientConfig::new(&folders.state) };
     client.state_dir = folders.state.clone();
     client.alloc_dir = folders.allocations.clone();
+    client.host_volumes_dir = folders.host_volumes.clone();
+    client.host_volume_plugin_dir = folders.host_volume_plugins.clone();
+    client.template = of.template.clone();
     client.name = name.to_owned();
     client.region = config.region.clone();
     client.datacenter = config.datacenter.clone();

@@ -16,6 +16,10 @@ pub struct Folders {
     pub state: PathBuf,
     /// The allocations.
     pub allocations: PathBuf,
+    /// Dynamic host volumes.
+    pub host_volumes: PathBuf,
+    /// The plugins that create them.
+    pub host_volume_plugins: PathBuf,
     temporary: Option<Temporary>,
 }
 
@@ -38,6 +42,8 @@ impl Folders {
             server: or(&config.server.data_dir, "server"),
             state: or(&config.client.state_dir, "client"),
             allocations: or(&config.client.alloc_dir, "alloc"),
+            host_volumes: or(&config.client.host_volumes_dir, "host_volumes"),
+            host_volume_plugins: or(&config.client.host_volume_plugin_dir, "host_volume_plugins"),
             temporary: None,
         }
     }

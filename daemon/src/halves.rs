@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use nomadd_client::servers::Servers;
-use nomadd_client::{Client, Rlimit};
+use nomadd_client::{Client, ClientConfig};
 use nomadd_config::{Config, Mode};
 use nomadd_gossip::{Gossip, Keyring, Pace};
 use nomadd_raft::{Bootstrap, Durability, Raft, Recovered};
@@ -265,18 +265,14 @@ pub struct ClientHalf {
 
 impl ClientHalf {
     /// Starts the node, over the server of this process and those that it knows, or over the servers of the configuration.
-    /// `files` is how many its tasks may open, if the agent may open more.
     pub async fn start(
         config: &Config,
-        name: &str,
+        client_config: ClientConfig,
         folders: &Folders,
         server: Option<&ServerHalf>,
         network: &Network,
         runtime: &Runtime,
-        files: Option<Rlimit>,
     ) -> anyhow::Result<Self> {
-        let mut client_config = describe::client(config, folders, name)?;
-        client_config.task_rlimits.extend(files);
         let (connection, servers): (Arc<dyn Connection>, _) = match server {
             Some(half) => (Arc::new(way_of_node(half, config, network, runtime)), None),
             None => {

@@ -7,6 +7,7 @@ mod agent;
 mod cli;
 mod control;
 mod describe;
+mod discovery;
 mod doctor;
 mod effective;
 mod farewell;

@@ -1,0 +1,142 @@
+//! Wires service discovery: DNS and the Consul API over this agent's cache, and the ways by which tasks and the host reach them.
+
+use std::net::Ipv4Addr;
+use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
+
+use async_trait::async_trait;
+use futures_util::StreamExt as _;
+use ipnet::Ipv4Net;
+use nomadd_config::Config;
+use nomadd_discovery::resolved::Route;
+use nomadd_discovery::{Cache, Identity, Listeners, Service, Source, SourceError, Updates};
+use nomadd_model::DataKey;
+use nomadd_network::ReleasePorts;
+use nomadd_network::resolver::{self, BridgeTarget, TaskResolver};
+use nomadd_runtime::Runtime;
+use nomadd_server::Server;
+use nomadd_server::watch::Subscription;
+
+use crate::folders::Folders;
+
+/// The service discovery of a running agent.
+pub struct Discovery {
+    cache: Arc<OnceLock<Cache>>,
+    listeners: Arc<SharedListeners>,
+    resolver: Option<Arc<TaskResolver>>,
+    route: Option<Route>,
+}
+
+#[derive(Debug)]
+struct SharedListeners(Listeners);
+
+/// The catalog of an agent that is a server only.
+struct LocalSource(Server);
+
+impl Discovery {
+    /// Binds the listeners. This comes before the client, whose restored tasks may need the resolver or claim a port.
+    pub async fn start(config: &Config, name: &str, folders: &Folders, runtime: &Runtime) -> Self {
+        let settings = &config.discovery;
+        if settings.external_consul {
+            tracing::info!("consul.address is set, so ports 8500 and 8600 are left to that Consul agent");
+        }
+        // Only root can give tasks a network or a root directory of their own.
+        let isolates = config.client.enabled && rustix::process::geteuid().is_root();
+        let bridge = isolates.then(|| gateway(&config.client.network.bridge_subnet)).flatten();
+        let advertised = config.advertise_http.rsplit_once(':').map_or("", |(host, _)| host.trim_matches(['[', ']']));
+        let identity = Identity {
+            name: name.to_owned(),
+            address: advertised.to_owned(),
+            datacenter: config.datacenter.clone(),
+            server: config.server.enabled,
+        };
+        let (dns, consul_api, recursors) = (settings.dns, settings.consul_api, settings.recursors.clone());
+        let cache = Arc::new(OnceLock::new());
+        let served = nomadd_discovery::Config { identity, dns, consul_api, recursors, bridge };
+        let listeners = Listeners::start(served, Arc::clone(&cache) as _, runtime);
+        // Whoever holds the DNS port is most likely a Consul agent, and the host may already send the domain there.
+        let has_dns = listeners.address(Service::Dns).is_some();
+        let resolver = match has_dns && isolates && settings.task_dns {
+            true => task_resolver(&listeners, bridge, config, folders, runtime).await,
+            false => None,
+        };
+        let route = match has_dns && settings.systemd_resolved {
+            true => Route::add(&listeners).await.unwrap_or_else(|error| {
+                tracing::warn!(
+                    "this host does not resolve .consul and .nomad names: {error}. Set discovery.systemd_resolved = false to do without"
+                );
+                None
+            }),
+            false => None,
+        };
+        Self { cache, listeners: Arc::new(SharedListeners(listeners)), resolver, route }
+    }
+
+    /// What the client's networks need.
+    pub fn for_client(&self) -> nomadd_network::Discovery {
+        nomadd_network::Discovery { listeners: Some(Arc::clone(&self.listeners) as _), resolver: self.resolver.clone() }
+    }
+
+    /// Begins to answer from the client's cache, or else from the server's state.
+    pub fn serve(&self, client: Option<Cache>, server: Option<&Server>, runtime: &Runtime) {
+        let local = || server.map(|server| Cache::new(Arc::new(LocalSource(server.clone())), runtime.clone()));
+        if let Some(cache) = client.or_else(local) {
+            self.cache.get_or_init(|| cache);
+        }
+    }
+
+    /// Undoes the changes to the host's networking.
+    pub async fn stop(self) {
+        if let Some(resolver) = self.resolver {
+            resolver.stop().await;
+        }
+        if let Some(route) = self.route {
+            route.remove().await;
+        }
+    }
+}
+
+async fn task_resolver(
+    listeners: &Listeners,
+    bridge: Option<Ipv4Net>,
+    config: &Config,
+    folders: &Folders,
+    runtime: &Runtime,
+) -> Option<Arc<TaskResolver>> {
+    let serve = |address: Ipv4Addr, peers| {
+        let port = listeners.serve_redirected(address, peers);
+        port.inspect_err(|error| tracing::warn!("DNS for tasks is not served on {address}: {error}")).ok()
+    };
+    let host_port = serve(Ipv4Addr::LOCALHOST, None)?;
+    let bridge = bridge.and_then(|bridge| {
+        let device = config.client.network.bridge_name.clone();
+        Some(BridgeTarget { device, gateway: bridge.addr(), port: serve(bridge.addr(), Some(bridge))? })
+    });
+    let file = folders.state.join("resolv.conf");
+    let settings = resolver::Config { file, host_port, bridge, forwarded_ttl: nomadd_discovery::FORWARDED_TTL };
+    let resolver = TaskResolver::new(settings, runtime.pool.clone());
+    resolver.resume().await;
+    Some(Arc::new(resolver))
+}
+
+/// The address that the CNI plugins give the bridge, which is the first of its subnet.
+fn gateway(subnet: &str) -> Option<Ipv4Net> {
+    let subnet: Ipv4Net = subnet.parse().ok()?;
+    Ipv4Net::new(subnet.hosts().next()?, subnet.prefix_len()).ok()
+}
+
+impl ReleasePorts for SharedListeners {
+    fn release<'a>(&'a self, ports: &'a [u16]) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>> {
+        Box::pin(self.0.release(ports))
+    }
+}
+
+#[async_trait]
+impl Source for LocalSource {
+    async fn subscribe(&self, key: &DataKey) -> Result<Updates, SourceError> {
+        // A server that has not caught up would deny services that exist.
+        self.0.catch_up().await.map_err(SourceError::new)?;
+        let next = |mut subscription: Subscription| async move { Some((Ok(subscription.next().await), subscription)) };
+        Ok(futures_util::stream::unfold(Subscription::new(self.0.clone(), key.clone()), next).boxed())
+    }
+}
