@@ -11,6 +11,7 @@ mod scenario {
     pub mod containers;
     pub mod debug;
     pub mod details;
+    pub mod discovery;
     pub mod events;
     pub mod failing;
     pub mod first_session;
