@@ -140,7 +140,8 @@ fn from_hcl(path: &str, text: String, flags: &Flags) -> Result<JobFile, String> 
         variables.flags.push((name.to_owned(), value.to_owned()));
     }
     for path in &flags.variable_files {
-        let text = std::fs::read_to_string(path).map_err(|error| {
+        let decoded = |bytes: Vec<u8>| nomadd_hcl::decode(&bytes).map_err(std::io::Error::other);
+        let text = std::fs::read(path).and_then(decoded).map_err(|error| {
             let mut why = error.to_string();
             if let Some(end) = why.find(" (os error") {
                 why.truncate(end);

@@ -122,8 +122,8 @@ pub fn parse_with(file: &str, text: &str, numbers: Numbers) -> Result<BTreeMap<S
     if file.ends_with(".json") || text.trim_start().starts_with('{') {
         return json::parse(file, text, numbers);
     }
-    // Heredocs must not depend on the editor that saved the file.
-    let text = text.replace("\r\n", "\n");
+    // Heredocs and the ends of comments must not depend on the editor that saved the file.
+    let text = text.replace(if text.contains('\n') { "\r\n" } else { "\r" }, "\n");
     let lower = Lower { file: File::new(file, &text), numbers };
     // These files are HCL1 by origin, where `${` and `%{` are ordinary text. HCL2 would interpret them.
     let has_templates = text.contains("${") || text.contains("%{");

@@ -95,6 +95,7 @@ fn both_parsers_give_the_same_tree() {
     assert!(native::parse_body(&old).is_err());
     assert_eq!(read(&old), read(&format!("z = 1\n{modern}")));
     assert_eq!(read(&modern.replace('\n', "\r\n")), read(modern));
+    assert_eq!(read(&format!("# comment\n{modern}").replace('\n', "\r")), read(modern));
 }
 
 #[test]
