@@ -182,6 +182,7 @@ impl Client {
         for removal in removals {
             drop(removal.await);
         }
+        self.0.context.storage.release_base_dirs().await;
     }
 
     async fn ask(

@@ -1,36 +1,105 @@
-//! The node's volumes and storage plugins.
+//! The node's volumes and storage plugins: what it advertises of them, and the operations that servers order.
 
+mod host;
+mod plugins;
+
+use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
-use nomadd_model::{VolumeError, VolumeOperation, VolumeOutcome};
+use nomadd_model::{VolumeOperation, VolumeOutcome};
 use nomadd_runtime::Runtime;
+pub use nomadd_volume::Error as StorageError;
+use nomadd_volume::csi::{Publisher, Registry, controller};
+use nomadd_volume::host::{HostSettings, HostVolumes};
+use tokio::sync::watch;
 
 use crate::config::ClientConfig;
 use crate::node::NodeHandle;
 
 /// The node's volumes and storage plugins.
 #[derive(Debug)]
-pub struct Storage;
-
-/// Why a storage operation failed.
-#[derive(Debug, thiserror::Error)]
-#[error("this node runs no volume operations")]
-pub struct StorageError;
-
-impl From<StorageError> for VolumeError {
-    fn from(error: StorageError) -> Self {
-        Self { message: error.to_string(), ..Self::default() }
-    }
+pub struct Storage {
+    pub(crate) node: NodeHandle,
+    pub(crate) publisher: Arc<Publisher>,
+    runtime: Runtime,
+    /// Holds the sockets of CSI plugins and their mounts. It contains no links, like the kernel's list of mounts.
+    csi_dir: PathBuf,
+    plugins: Arc<Registry>,
+    generations: AtomicU64,
+    /// Held while a plugin's base directory is made a mount, or that is undone.
+    base_dirs: tokio::sync::Mutex<()>,
+    host: HostVolumes,
+    /// Whether each recorded host volume has been tried since the agent started.
+    host_restored: watch::Sender<bool>,
 }
 
 impl Storage {
     /// Restores the node's volumes.
-    pub async fn open(_config: &ClientConfig, _node: NodeHandle, _runtime: Runtime) -> Result<Arc<Self>, StorageError> {
-        Ok(Arc::new(Self))
+    pub async fn open(config: &ClientConfig, node: NodeHandle, runtime: Runtime) -> Result<Arc<Self>, StorageError> {
+        let state_dir = config.state_dir.canonicalize().map_err(StorageError::io("resolve", &config.state_dir))?;
+        let (csi_dir, plugins) = (state_dir.join("csi"), Arc::<Registry>::default());
+        let publisher = Publisher::open(csi_dir.clone(), Arc::clone(&plugins), runtime.tasks.clone()).await?;
+        let host = HostVolumes::new(HostSettings {
+            records_dir: state_dir.join("host_volume_records"),
+            volumes_dir: config.host_volumes_dir.clone(),
+            plugin_dir: config.host_volume_plugin_dir.clone(),
+            node_id: node.identity.id.to_string(),
+            node_pool: node.get().node_pool.to_string(),
+        });
+        let (generations, base_dirs, host_restored) = Default::default();
+        let storage =
+            Arc::new(Self { node, publisher, runtime, csi_dir, plugins, generations, base_dirs, host, host_restored });
+        storage.start_host_volumes().await?;
+        Ok(storage)
     }
 
     /// Runs an operation for a server.
-    pub async fn operation(&self, _operation: VolumeOperation) -> Result<VolumeOutcome, StorageError> {
-        Err(StorageError)
+    pub async fn operation(&self, operation: VolumeOperation) -> Result<VolumeOutcome, StorageError> {
+        use VolumeOperation as Op;
+        let (plugins, done) = (&*self.plugins, |()| VolumeOutcome::default());
+        match operation {
+            Op::Validate { volume } => controller::validate(plugins, &volume).await,
+            Op::Create { volume } => controller::create(plugins, &volume).await,
+            Op::Delete { volume } => controller::delete(plugins, &volume).await,
+            Op::Expand { volume } => controller::expand(plugins, &volume).await,
+            Op::Attach { volume, external_node_id, usage } => {
+                controller::attach(plugins, &volume, external_node_id, &usage).await
+            }
+            Op::Detach { volume, external_node_id } => controller::detach(plugins, &volume, external_node_id).await,
+            Op::NodeExpand { volume, alloc_id, usage } => {
+                self.publisher.expand(alloc_id, &volume, &usage).await.map(done)
+            }
+            // Success frees the claim, which would admit a second writer.
+            Op::NodeUnpublish { alloc_id, .. } if self.node.is_active(alloc_id) => Err(StorageError::InUse(alloc_id)),
+            Op::NodeUnpublish { volume, alloc_id, usage: _ } => {
+                self.publisher.unpublish_volume(alloc_id, &volume).await.map(done)
+            }
+            Op::CreateSnapshot { snapshot } => controller::create_snapshot(plugins, snapshot).await,
+            Op::DeleteSnapshot { snapshot } => controller::delete_snapshot(plugins, snapshot).await,
+            Op::ListSnapshots { plugin_id, secrets, per_page, next_token } => {
+                controller::list_snapshots(plugins, &plugin_id, &secrets, per_page, next_token).await
+            }
+            Op::ListVolumes { plugin_id, per_page, next_token } => {
+                controller::list_volumes(plugins, &plugin_id, per_page, next_token).await
+            }
+            Op::HostCreate { mut volume } => {
+                if volume.plugin_id.is_empty() {
+                    nomadd_volume::host::DEFAULT_PLUGIN.clone_into(&mut volume.plugin_id);
+                }
+                self.create_host_volume(volume).await
+            }
+            Op::HostRegister { mut volume } => {
+                // Without a plugin nothing is run for the volume, and its directory is never deleted.
+                volume.plugin_id.clear();
+                self.create_host_volume(volume).await
+            }
+            Op::HostDelete { volume } => self.delete_host_volume(volume).await.map(done),
+        }
     }
+}
+
+/// The index of an allocation, from the end of its name `job.group[3]`.
+pub(crate) fn alloc_index(name: &str) -> u64 {
+    name.rsplit_once('[').and_then(|(_, rest)| rest.strip_suffix(']')?.parse().ok()).unwrap_or_default()
 }

@@ -36,6 +36,7 @@ impl Client {
         &self,
         volumes: BTreeMap<String, HostVolume>,
     ) -> Result<VolumeNews, FingerprintError> {
+        self.0.context.storage.fingerprint_host_plugins().await;
         let before = self.0.context.node();
         let Volumes { mut offered, silent } = fingerprint::volumes(&volumes, &before.host_volumes).await?;
         let (mut news, mut reading) = (VolumeNews::default(), 0);

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use nomadd_model::{AllocationId, CSIInfo, CSISnapshot, CSIVolume, CSIVolumeCapability, Redacted, VolumeUsage};
 use nomadd_runtime::Tasks;
 use nomadd_volume::csi::{CsiClient, Grant, Plugin, PluginKind, Publisher, Registry, controller, fingerprint};
-use nomadd_volume::{Error, mount};
+use nomadd_volume::mount;
 
 const A: AllocationId = AllocationId::from_random([1; 16]);
 const B: AllocationId = AllocationId::from_random([2; 16]);
@@ -137,15 +137,13 @@ async fn a_volume_is_unstaged_after_its_last_user_also_across_an_agent_restart()
     }
 
     let publisher = node.publisher().await;
-    assert!(matches!(publisher.unpublish_ordered(A, &volume).await, Err(Error::InUse(_))), "before it is restored");
     assert_eq!(publisher.restore(A, "data").await.unwrap(), Some(first));
-    assert!(matches!(publisher.unpublish_ordered(A, &volume).await, Err(Error::InUse(_))));
     publisher.expand(A, &volume, &usage()).await.unwrap();
     assert_eq!(node.calls("NodeExpandVolume"), 1);
     publisher.unpublish(A).await.unwrap();
     assert_eq!(node.calls("NodeUnstageVolume"), 0);
     assert_eq!(fs::read_to_string(second.join("file")).unwrap(), "kept");
-    publisher.unpublish(B).await.unwrap();
+    publisher.unpublish_volume(B, &volume).await.unwrap();
     assert_eq!((node.calls("NodeUnstageVolume"), node.mounts()), (1, vec![]));
     assert!(!node.publisher().await.has_volumes("p"));
 }

@@ -7,13 +7,11 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use nomadd_model::{AllocationId, CSIVolume, VolumeUsage};
 use nomadd_runtime::{TaskKind, Tasks};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-use tokio::time::Instant;
 
 use crate::csi::client::ignore_not_found;
 use crate::csi::wire::{self, Empty, Map};
@@ -22,9 +20,6 @@ use crate::error::{Error, blocking};
 use crate::lock::KeyedLock;
 use crate::mount;
 use crate::records::{Records, create_private, path_component};
-
-/// How long after the agent's start a record that no allocation has asked for counts as abandoned.
-const RESTORE_GRACE: Duration = Duration::from_secs(300);
 
 /// A claim that servers have granted.
 #[derive(Clone, Debug)]
@@ -55,19 +50,9 @@ struct Record {
     target: PathBuf,
     /// Whether publishing has finished and unpublishing has not begun.
     published: bool,
+    /// Whether the allocation's tasks are stopping or have exited.
     #[serde(skip)]
-    user: User,
-}
-
-/// What is known of the allocation behind a record.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum User {
-    /// The record is from an earlier agent, and its allocation has not been restored yet.
-    #[default]
-    Unknown,
-    Running,
-    Stopping,
-    Exited,
+    releasing: bool,
 }
 
 impl Record {
@@ -87,7 +72,7 @@ impl Record {
             staging: stages.then(|| Path::new("staging").join(path_component(&volume.namespace)).join(&tail)),
             target: Path::new("per-alloc").join(allocation.to_string()).join(tail),
             published: false,
-            user: User::Running,
+            releasing: false,
         }
     }
 
@@ -111,7 +96,6 @@ pub struct Publisher {
     volumes: KeyedLock,
     /// Held while directories that volumes have in common are created or removed.
     directories: tokio::sync::Mutex<()>,
-    opened: Instant,
 }
 
 impl Publisher {
@@ -119,8 +103,8 @@ impl Publisher {
     pub async fn open(root: PathBuf, plugins: Arc<Registry>, tasks: Tasks) -> Result<Arc<Self>, Error> {
         let disk = Records(root.join("published"));
         let records = watch::Sender::new(disk.load::<Record>().await?.into_iter().map(|it| (it.key(), it)).collect());
-        let (volumes, directories, opened) = (KeyedLock::default(), <_>::default(), Instant::now());
-        Ok(Arc::new(Self { root, plugins, tasks, disk, records, volumes, directories, opened }))
+        let (volumes, directories) = Default::default();
+        Ok(Arc::new(Self { root, plugins, tasks, disk, records, volumes, directories }))
     }
 
     /// The host's side of a node plugin's base directory. It outlives the plugin's allocations.
@@ -130,7 +114,6 @@ impl Publisher {
 
     /// Where the volume is mounted, if an earlier agent has published it and the mount is still there.
     pub async fn restore(&self, allocation: AllocationId, label: &str) -> Result<Option<PathBuf>, Error> {
-        self.set_user(allocation, User::Running);
         let found = self.select(|it| it.allocation == allocation && it.label == label && it.published).pop();
         let Some(record) = found else { return Ok(None) };
         let target = self.base_dir(&record.plugin_id).join(record.target);
@@ -156,12 +139,14 @@ impl Publisher {
 
     /// Notes that the allocation's tasks are being stopped; see [`Self::wait_for_releases`].
     pub fn expect_release(&self, allocation: AllocationId) {
-        self.set_user(allocation, User::Stopping);
+        self.records.send_modify(|all| {
+            all.values_mut().filter(|it| it.allocation == allocation).for_each(|it| it.releasing = true)
+        });
     }
 
     /// Unmounts all volumes of an allocation whose tasks have exited. One that fails does not hold up the others.
     pub async fn unpublish(&self, allocation: AllocationId) -> Result<(), Error> {
-        self.set_user(allocation, User::Exited);
+        self.expect_release(allocation);
         let mut result = Ok(());
         for record in self.select(|it| it.allocation == allocation) {
             result = result.and(self.unmount(record).await);
@@ -169,13 +154,9 @@ impl Publisher {
         result
     }
 
-    /// Unmounts one volume on the order of a server, unless the allocation's tasks may still be using it.
-    pub async fn unpublish_ordered(&self, allocation: AllocationId, volume: &CSIVolume) -> Result<(), Error> {
+    /// Unmounts one volume of an allocation whose tasks have exited.
+    pub async fn unpublish_volume(&self, allocation: AllocationId, volume: &CSIVolume) -> Result<(), Error> {
         for record in self.select(|it| it.is_of(allocation, volume)) {
-            let is_abandoned = record.user == User::Unknown && self.opened.elapsed() > RESTORE_GRACE;
-            if record.user != User::Exited && !is_abandoned {
-                return Err(Error::InUse(allocation));
-            }
             self.unmount(record).await?;
         }
         Ok(())
@@ -211,9 +192,7 @@ impl Publisher {
 
     /// Waits until the plugin has unmounted the volumes of all allocations that are stopping, other than its own.
     pub async fn wait_for_releases(&self, plugin_id: &str, own: AllocationId) {
-        let is_pending = |it: &Record| {
-            it.plugin_id == plugin_id && it.allocation != own && matches!(it.user, User::Stopping | User::Exited)
-        };
+        let is_pending = |it: &Record| it.plugin_id == plugin_id && it.allocation != own && it.releasing;
         drop(self.records.subscribe().wait_for(|all| !all.values().any(is_pending)).await);
     }
 
@@ -307,11 +286,6 @@ impl Publisher {
         self.disk.put(&key, Record { published, ..record }).await?;
         self.records.send_modify(|all| all.get_mut(&key).into_iter().for_each(|it| it.published = published));
         Ok(())
-    }
-
-    fn set_user(&self, allocation: AllocationId, user: User) {
-        self.records
-            .send_modify(|all| all.values_mut().filter(|it| it.allocation == allocation).for_each(|it| it.user = user));
     }
 
     fn select(&self, wanted: impl Fn(&Record) -> bool) -> Vec<Record> {

@@ -1,12 +1,219 @@
-//! Claims and publishes the CSI volumes of an allocation.
+//! Claims and mounts the volumes of a group that servers have to grant, and releases them after the last task has exited.
+//!
+//! Those are CSI volumes, and host volumes that a `create` block asks for. A claim is released only after its volume is unmounted.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use nomadd_model::TaskGroup;
+use async_trait::async_trait;
+use nomadd_model::spec::VolumeRequest;
+use nomadd_model::{TaskGroup, VolumeError};
+use nomadd_rpc::{Acknowledged, Method, RpcError, VolumeClaimRequest, VolumeClaimResponse, VolumeReleaseRequest};
+use nomadd_volume::csi::Grant;
+use tokio::time::{sleep, timeout};
 
-use crate::hooks::AllocHook;
-use crate::storage::Storage;
+use crate::hooks::alloc::SetupError;
+use crate::hooks::{AllocEnd, AllocHandle, AllocHook, AllocOrigin, MountedVolume};
+use crate::storage::{Storage, alloc_index};
 
-pub(super) fn hook(_group: &TaskGroup, _storage: &Arc<Storage>) -> Option<Box<dyn AllocHook>> {
-    None
+const FIRST_BACKOFF: Duration = Duration::from_millis(100);
+const MAX_BACKOFF: Duration = Duration::from_secs(5);
+/// How long a step may take before an event says that the allocation waits for it.
+const SLOW_STEP: Duration = Duration::from_secs(5);
+
+struct CsiHook {
+    storage: Arc<Storage>,
+    requests: Vec<(String, VolumeRequest)>,
+}
+
+pub(super) fn hook(group: &TaskGroup, storage: &Arc<Storage>) -> Option<Box<dyn AllocHook>> {
+    let granted = group.volumes.iter().filter(|(_, request)| request.is_csi() || request.create.is_some());
+    let requests: Vec<_> = granted.map(|(label, request)| (label.to_string(), request.clone())).collect();
+    (!requests.is_empty()).then(|| Box::new(CsiHook { storage: Arc::clone(storage), requests }) as _)
+}
+
+#[async_trait]
+impl AllocHook for CsiHook {
+    fn name(&self) -> &'static str {
+        "csi"
+    }
+
+    async fn prerun(&mut self, alloc: &AllocHandle, origin: AllocOrigin) -> Result<(), SetupError> {
+        let index = alloc_index(&alloc.assigned().allocation.name);
+        // All allocations claim in one order, so that two of them never hold a volume each and wait for the other's.
+        self.requests.sort_by_key(|(_, request)| request.source_for(index));
+        let was_ready = origin == AllocOrigin::Restored && alloc.load_state::<State>().await? == Some(State::Ready);
+        for (label, request) in &self.requests {
+            let source = request.source_for(index);
+            let mut retry = Retry::new(alloc, format!("volume {source:?}"));
+            if request.is_csi() {
+                let volume = self.mount(label, request, &mut retry).await;
+                alloc.set_volume(label, volume.map_err(|error| format!("volume {source:?}: {error}"))?);
+            } else if !was_ready {
+                let created = self.create_on_host(label, &source, &mut retry).await;
+                created.map_err(|error| format!("volume {source:?}: {error}"))?;
+            }
+        }
+        Ok(alloc.save_state(State::Ready).await?)
+    }
+
+    async fn pre_kill(&mut self, alloc: &AllocHandle) {
+        self.storage.publisher.expect_release(alloc.id());
+    }
+
+    async fn postrun(&mut self, alloc: &AllocHandle, end: AllocEnd) {
+        let mut retry = Retry::new(alloc, "the release of its volumes".to_owned());
+        while let Err(error) = self.storage.publisher.unpublish(alloc.id()).await {
+            retry.log_and_pause(error.to_string()).await;
+        }
+        // After a shutdown of the host the allocation runs again, so it keeps its claims.
+        if end == AllocEnd::HostShutdown || matches!(alloc.load_state().await, Ok(Some(State::Released))) {
+            return;
+        }
+        let (assigned, node) = (alloc.assigned(), &self.storage.node);
+        // Also for a volume that was never mounted: the answer to its claim may have been lost.
+        for (_, request) in self.requests.iter().filter(|(_, request)| request.is_csi()) {
+            let release = VolumeReleaseRequest {
+                node_id: node.identity.id,
+                secret: node.identity.secret,
+                alloc_id: alloc.id(),
+                namespace: assigned.allocation.namespace.clone(),
+                volume_id: request.source_for(alloc_index(&assigned.allocation.name)).into(),
+            };
+            loop {
+                match nomadd_rpc::connection::call::<_, Acknowledged>(
+                    &*node.connection,
+                    Method::VolumeRelease,
+                    &release,
+                )
+                .await
+                {
+                    Ok(_) => break,
+                    Err(error) if error.is_transient() => retry.log_and_pause(error.to_string()).await,
+                    // The leader asks this node about the claims of terminal allocations, which frees the claim as well.
+                    Err(error) => break tracing::warn!(%error, alloc = %alloc.id(), "a volume's release was refused"),
+                }
+            }
+        }
+        if let Err(error) = alloc.save_state(State::Released).await {
+            tracing::warn!(%error, alloc = %alloc.id(), "the release of volumes will be repeated at the next start");
+        }
+    }
+}
+
+/// How far the allocation's volumes have come, for a restarted agent.
+#[derive(PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+enum State {
+    Ready,
+    Released,
+}
+
+impl CsiHook {
+    async fn mount(
+        &self,
+        label: &str,
+        request: &VolumeRequest,
+        retry: &mut Retry<'_>,
+    ) -> Result<MountedVolume, VolumeError> {
+        let (publisher, allocation, read_only) = (&self.storage.publisher, retry.alloc.id(), request.read_only);
+        if let Some(path) = publisher.restore(allocation, label).await? {
+            return Ok(MountedVolume { path, read_only });
+        }
+        // Each attempt claims again, so that nothing is mounted on the strength of a claim that has been taken away since.
+        loop {
+            let VolumeClaimResponse { volume, usage, publish_context, .. } = self.claim(label, retry).await?;
+            let message = "the server granted the claim without describing the volume".to_owned();
+            let volume = volume.ok_or(VolumeError { message, retryable: false })?;
+            let slow = format!("the CSI plugin {:?} has not mounted it yet", volume.plugin_id);
+            let grant = Grant { allocation, label: label.to_owned(), volume, usage, publish_context };
+            match retry.step(&slow, publisher.publish(grant)).await {
+                Ok(path) => return Ok(MountedVolume { path, read_only }),
+                Err(error) => retry.wait_or_fail(error.into()).await?,
+            }
+        }
+    }
+
+    async fn create_on_host(&self, label: &str, name: &str, retry: &mut Retry<'_>) -> Result<(), VolumeError> {
+        retry.step("the node is restoring its host volumes", self.storage.host_volumes_restored()).await;
+        while !self.storage.node.get().host_volumes.contains_key(name) {
+            self.claim(label, retry).await?;
+            if !self.storage.node.get().host_volumes.contains_key(name) {
+                let message = "it exists, but is unavailable on this node; the agent's log says why".to_owned();
+                retry.wait_or_fail(VolumeError { message, retryable: true }).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn claim(&self, label: &str, retry: &mut Retry<'_>) -> Result<VolumeClaimResponse, VolumeError> {
+        let node = &self.storage.node;
+        let (node_id, secret) = (node.identity.id, node.identity.secret);
+        let request = VolumeClaimRequest { node_id, secret, alloc_id: retry.alloc.id(), label: label.into() };
+        loop {
+            let call = nomadd_rpc::connection::call(&*node.connection, Method::VolumeClaim, &request);
+            let answer: Result<VolumeClaimResponse, RpcError> = retry.step("its claim is being processed", call).await;
+            let error = match answer {
+                Ok(VolumeClaimResponse { error: Some(error), .. }) => error,
+                Ok(granted) => return Ok(granted),
+                Err(error) => VolumeError { message: error.to_string(), retryable: error.is_transient() },
+            };
+            retry.wait_or_fail(error).await?;
+        }
+    }
+}
+
+/// The backoff of one piece of work, which reports each new reason to wait once.
+struct Retry<'a> {
+    alloc: &'a AllocHandle,
+    subject: String,
+    reason: String,
+    pause: Duration,
+}
+
+impl<'a> Retry<'a> {
+    fn new(alloc: &'a AllocHandle, subject: String) -> Self {
+        Self { alloc, subject, reason: String::new(), pause: FIRST_BACKOFF }
+    }
+
+    /// Runs a step, and says so if it is slow and no better reason has been given.
+    async fn step<T>(&mut self, reason: &str, work: impl Future<Output = T>) -> T {
+        tokio::pin!(work);
+        if let Ok(done) = timeout(SLOW_STEP, &mut work).await {
+            return done;
+        }
+        if self.reason.is_empty() || self.pause < MAX_BACKOFF {
+            self.report(reason.to_owned()).await;
+        }
+        work.await
+    }
+
+    async fn wait_or_fail(&mut self, error: VolumeError) -> Result<(), VolumeError> {
+        if !error.retryable {
+            return Err(error);
+        }
+        self.report(error.message).await;
+        self.back_off().await;
+        Ok(())
+    }
+
+    /// For an allocation whose tasks are dead and take no more events.
+    async fn log_and_pause(&mut self, reason: String) {
+        if reason != self.reason {
+            tracing::warn!(alloc = %self.alloc.id(), %reason, "an allocation is waiting for {}", self.subject);
+            self.reason = reason;
+        }
+        self.back_off().await;
+    }
+
+    async fn report(&mut self, reason: String) {
+        if reason != self.reason {
+            self.alloc.waiting_for(format!("Waiting for {}: {reason}", self.subject)).await;
+            self.reason = reason;
+        }
+    }
+
+    async fn back_off(&mut self) {
+        sleep(self.pause + self.alloc.runtime().seeds.jitter(self.pause / 4)).await;
+        self.pause = MAX_BACKOFF.min(self.pause * 2);
+    }
 }

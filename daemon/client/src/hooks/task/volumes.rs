@@ -1,4 +1,4 @@
-//! Turns the `volume_mount` blocks of a task into mounts.
+//! Turns the `volume_mount` blocks of a task into mounts of static, dynamic and CSI volumes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,15 +9,14 @@ use nomadd_model::{HostVolumeInfo, Task, TaskGroup, VolumeMount};
 use nomadd_supervisor::container::{Access, Propagation};
 
 use crate::allocation::shared::group_of;
-use crate::allocation::task::{Retry, StartFailure, Step};
 use crate::environment::Environment;
-use crate::hooks::{TaskHandle, TaskHook, TaskOrigin, TaskStart};
-use crate::storage::Storage;
+use crate::hooks::{MountedVolume, StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart};
+use crate::storage::{Storage, alloc_index};
 
-struct VolumesHook;
+struct VolumesHook(Arc<Storage>);
 
-pub(super) fn hook(task: &Task, _storage: &Arc<Storage>) -> Option<Box<dyn TaskHook>> {
-    (!task.volume_mounts.is_empty()).then(|| Box::new(VolumesHook) as _)
+pub(super) fn hook(task: &Task, storage: &Arc<Storage>) -> Option<Box<dyn TaskHook>> {
+    (!task.volume_mounts.is_empty()).then(|| Box::new(VolumesHook(Arc::clone(storage))) as _)
 }
 
 #[async_trait]
@@ -27,46 +26,75 @@ impl TaskHook for VolumesHook {
     }
 
     async fn prestart(&mut self, task: &TaskHandle, start: &mut TaskStart) -> Result<(), StartFailure> {
-        let assigned = task.alloc().assigned();
+        let (alloc, assigned) = (task.alloc(), task.alloc().assigned());
         let Some((_, group)) = group_of(&assigned).filter(|_| start.origin == TaskOrigin::Start) else { return Ok(()) };
-        let (node, name) = (task.alloc().node(), &assigned.allocation.name);
-        start.mounts.extend(of_task(&task.definition(), group, name, &node.host_volumes, &task.environment())?);
+        let (definition, environment) = (task.definition(), task.environment());
+        let csi = published(task, &definition).await?;
+        let resolve =
+            || of_task(&definition, group, &assigned.allocation.name, &alloc.node().host_volumes, &csi, &environment);
+        let mut mounts = resolve();
+        if mounts.is_err() {
+            // After a reboot, the plugin of a dynamic volume may still be at work.
+            self.0.host_volumes_restored().await;
+            mounts = resolve();
+        }
+        start.mounts.extend(mounts?);
         Ok(())
     }
 }
 
-/// The volumes of a task, or which one cannot be had.
+/// The task's CSI volumes that are mounted now, by label. Without its mount a task would write to the node's own disk.
+async fn published(task: &TaskHandle, definition: &Task) -> Result<BTreeMap<String, MountedVolume>, StartFailure> {
+    let mut volumes = BTreeMap::new();
+    for VolumeMount { volume: label, .. } in &definition.volume_mounts {
+        let Some(volume) = task.alloc().volume(label) else { continue };
+        let path = volume.path.clone();
+        match task.alloc().pool().run(move || nomadd_volume::mount::is_mount_point(&path)).await {
+            Ok(Ok(true)) => drop(volumes.insert(label.clone(), volume)),
+            Ok(Ok(false)) => {}
+            Ok(Err(error)) => return Err(StartFailure::recoverable(format!("volume {label:?}: {error}"))),
+            Err(error) => return Err(StartFailure::recoverable(format!("volume {label:?}: {error}"))),
+        }
+    }
+    Ok(volumes)
+}
+
+/// The mounts of a task, or which volume is not available.
 fn of_task(
     task: &Task,
     group: &TaskGroup,
     allocation: &str,
     host: &BTreeMap<String, HostVolumeInfo>,
+    csi: &BTreeMap<String, MountedVolume>,
     environment: &Environment,
 ) -> Result<Vec<TaskVolume>, StartFailure> {
-    let failure = |message: String, retry| StartFailure { step: Step::Setup, message, retry };
-    let never = |message: String| failure(message, Retry::Useless);
+    let fatal = |message: String| StartFailure::fatal(message);
     let mount = |mount: &VolumeMount| {
         let VolumeMount { destination, propagation_mode, read_only, se_linux_label: _, volume } = mount;
-        let asked = group.volumes.get(volume).ok_or_else(|| never(format!("the group has no volume {volume:?}")))?;
-        let source =
-            if asked.per_alloc { format!("{}{}", asked.source, number(allocation)) } else { asked.source.clone() };
-        let found = host.get(&source).ok_or_else(|| {
-            let message = format!(
-                "volume {volume:?}: this node offers no host_volume {source:?}: its configuration has none, or the file system \
-                 does not answer, which the agent's log says"
-            );
-            failure(message, Retry::Useful)
-        })?;
+        let asked = group.volumes.get(volume).ok_or_else(|| fatal(format!("the group has no volume {volume:?}")))?;
+        let source = asked.source_for(alloc_index(allocation));
+        let found = if asked.is_csi() {
+            let unmounted = || fatal(format!("volume {volume:?}: the CSI volume {source:?} is no longer mounted"));
+            csi.get(volume).cloned().ok_or_else(unmounted)?
+        } else {
+            let found = host.get(&source).ok_or_else(|| {
+                StartFailure::recoverable(format!(
+                    "volume {volume:?}: this node offers no host_volume {source:?}: its configuration has none, or the file system \
+                     does not answer, which the agent's log says"
+                ))
+            })?;
+            MountedVolume { path: found.path.as_str().into(), read_only: found.read_only }
+        };
         let mode = environment.interpolate(propagation_mode);
         let propagation = Propagation::from_word(&mode)
-            .ok_or_else(|| never(format!("volume {volume:?}: the propagation_mode {mode:?} is not known")))?;
+            .ok_or_else(|| fatal(format!("volume {volume:?}: the propagation_mode {mode:?} is not known")))?;
         if found.read_only && !asked.read_only && !read_only {
-            return Err(never(format!("volume {volume:?}: the host_volume {source:?} is read-only on this node")));
+            return Err(fatal(format!("volume {volume:?}: the host_volume {source:?} is read-only on this node")));
         }
         let read_only = *read_only || asked.read_only || found.read_only;
         Ok(TaskVolume {
             name: volume.clone(),
-            source: found.path.as_str().into(),
+            source: found.path,
             destination: environment.interpolate(destination).into(),
             access: if read_only { Access::ReadOnly } else { Access::ReadWrite },
             propagation,
@@ -75,16 +103,12 @@ fn of_task(
     task.volume_mounts.iter().map(mount).collect()
 }
 
-/// The number of an allocation with its brackets, from the end of its name `job.group[3]`.
-fn number(allocation: &str) -> &str {
-    allocation.rfind('[').map_or("", |at| &allocation[at..])
-}
-
 #[cfg(test)]
 mod tests {
     use nomadd_model::spec::VolumeRequest;
 
     use super::*;
+    use crate::allocation::task::Retry;
 
     fn mounts(
         change: impl Fn(&mut VolumeRequest, &mut VolumeMount, &mut HostVolumeInfo),
@@ -97,7 +121,8 @@ mod tests {
         group.volumes.insert("v".into(), asked);
         let task = Task { volume_mounts: vec![mount], ..Task::default() };
         let host = BTreeMap::from([("data".to_owned(), found.clone()), ("data[7]".to_owned(), found)]);
-        of_task(&task, &group, "j.g[7]", &host, &Environment::default())
+        let csi = BTreeMap::from([("v".to_owned(), MountedVolume { path: "/csi/v".into(), read_only: false })]);
+        of_task(&task, &group, "j.g[7]", &host, &csi, &Environment::default())
     }
 
     #[test]
@@ -119,6 +144,12 @@ mod tests {
         let error = mounts(|asked, _, _| (asked.source, asked.per_alloc) = ("x".into(), true)).unwrap_err();
         assert!(error.message.starts_with("volume \"v\": this node offers no host_volume \"x[7]\""), "{error:?}");
         assert_eq!(error.retry, Retry::Useful, "its file system may answer later");
+    }
+
+    #[test]
+    fn the_index_is_interpolated_and_a_csi_volume_is_found_by_its_label() {
+        assert!(mounts(|asked, _, _| asked.source = "data[${NOMAD_ALLOC_INDEX}]".into()).is_ok());
+        assert_eq!(mounts(|asked, _, _| asked.kind = "csi".into()).unwrap()[0].source.to_str(), Some("/csi/v"));
     }
 
     #[test]

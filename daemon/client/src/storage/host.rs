@@ -1,0 +1,100 @@
+//! Dynamic host volumes and their plugins, as the node advertises them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use nomadd_model::{HostVolume, HostVolumeInfo, VolumeOutcome};
+use nomadd_runtime::TaskKind;
+
+use crate::storage::{Storage, StorageError};
+
+/// How long the agent's start waits for plugins. What takes longer is advertised when it is ready.
+const START_WAIT: Duration = Duration::from_secs(2);
+/// How many volumes are restored at a time.
+const RESTORE_CONCURRENCY: usize = 8;
+/// The pauses between attempts to restore a volume, whose disk may come late.
+const FIRST_BACKOFF: Duration = Duration::from_secs(2);
+const MAX_BACKOFF: Duration = Duration::from_secs(300);
+const PLUGIN_ATTRIBUTE: &str = "plugins.host_volume.";
+
+impl Storage {
+    /// Looks for host volume plugins again, as when the configuration is reloaded.
+    pub async fn fingerprint_host_plugins(&self) {
+        let plugins = self.host.fingerprint().await;
+        self.node.update(|node| {
+            node.attributes.retain(|key, _| !key.starts_with(PLUGIN_ATTRIBUTE));
+            node.attributes.extend(
+                plugins.into_iter().map(|(id, it)| (format!("{PLUGIN_ATTRIBUTE}{id}.version").into(), it.into())),
+            );
+        });
+    }
+
+    /// Waits until each recorded host volume has been tried since the agent started.
+    pub(crate) async fn host_volumes_restored(&self) {
+        drop(self.host_restored.subscribe().wait_for(|restored| *restored).await);
+    }
+
+    pub(super) async fn start_host_volumes(self: &Arc<Self>) -> Result<(), StorageError> {
+        let (storage, recorded) = (Arc::clone(self), self.host.recorded().await?);
+        self.runtime.tasks.spawn(TaskKind::Background, async move {
+            let (mut failed, ()) = tokio::join!(storage.restore_all(recorded), storage.fingerprint_host_plugins());
+            storage.host_restored.send_replace(true);
+            let mut pause = FIRST_BACKOFF;
+            while !failed.is_empty() {
+                tokio::time::sleep(pause + storage.runtime.seeds.jitter(pause / 4)).await;
+                (failed, pause) = (storage.restore_all(failed).await, MAX_BACKOFF.min(pause * 2));
+            }
+        });
+        drop(tokio::time::timeout(START_WAIT, self.host_volumes_restored()).await);
+        Ok(())
+    }
+
+    pub(super) async fn create_host_volume(&self, volume: HostVolume) -> Result<VolumeOutcome, StorageError> {
+        self.check_name(&volume)?;
+        let volume = self.host.create(volume).await?;
+        self.advertise(&volume);
+        Ok(VolumeOutcome { host_path: volume.host_path, capacity: volume.capacity_bytes, ..VolumeOutcome::default() })
+    }
+
+    pub(super) async fn delete_host_volume(&self, volume: HostVolume) -> Result<(), StorageError> {
+        let id = volume.id.clone();
+        self.host.delete(volume).await?;
+        self.node.update(|node| node.host_volumes.retain(|_, it| it.id.is_empty() || it.id != id));
+        Ok(())
+    }
+
+    /// Returns the volumes that could not be restored.
+    async fn restore_all(&self, volumes: Vec<HostVolume>) -> Vec<HostVolume> {
+        let attempts = futures_util::stream::iter(volumes).map(|volume| async move {
+            let error = self.restore(&volume).await.err()?;
+            tracing::error!(%error, volume = volume.name, id = volume.id, "a host volume is unavailable; retrying");
+            Some(volume)
+        });
+        attempts.buffer_unordered(RESTORE_CONCURRENCY).filter_map(std::future::ready).collect().await
+    }
+
+    async fn restore(&self, volume: &HostVolume) -> Result<(), StorageError> {
+        if let Some(volume) = self.host.restore(volume).await? {
+            self.check_name(&volume)?;
+            self.advertise(&volume);
+        }
+        Ok(())
+    }
+
+    fn check_name(&self, HostVolume { name, .. }: &HostVolume) -> Result<(), StorageError> {
+        if self.node.get().host_volumes.get(name).is_some_and(|it| it.id.is_empty()) {
+            let message = format!("this node's configuration has a host_volume {name:?}; choose another name");
+            return Err(StorageError::Invalid(message));
+        }
+        Ok(())
+    }
+
+    fn advertise(&self, HostVolume { id, name, host_path, .. }: &HostVolume) {
+        let info = HostVolumeInfo { id: id.clone(), name: name.clone(), path: host_path.clone(), read_only: false };
+        self.node.update(|node| {
+            node.host_volumes.retain(|_, it| it.id.is_empty() || it.id != *id);
+            node.host_volumes.insert(name.clone(), info);
+        });
+    }
+}

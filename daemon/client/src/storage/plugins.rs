@@ -1,0 +1,84 @@
+//! The directories of CSI plugins, and the plugins as the node advertises them.
+
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
+
+use nomadd_volume::csi::{Plugin, Role};
+use nomadd_volume::{mount, path_component};
+
+use crate::storage::{Storage, StorageError};
+
+impl Storage {
+    /// The directory in which one instance of a plugin creates its socket.
+    pub(crate) fn socket_dir(&self, instance: &str) -> PathBuf {
+        self.csi_dir.join("plugins").join(path_component(instance))
+    }
+
+    /// A number that is higher for an instance that starts later.
+    pub(crate) fn next_generation(&self) -> u64 {
+        self.generations.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Creates an empty socket directory. A container may write to it as any user; its parent keeps the host's users out.
+    pub(crate) async fn create_socket_dir(&self, instance: &str) -> Result<(), StorageError> {
+        // A socket of an earlier run would keep the plugin from listening.
+        self.on_disk("create", self.socket_dir(instance), |path| {
+            mount::remove_tree(path)?;
+            create_private(path)?;
+            fs::set_permissions(path, fs::Permissions::from_mode(0o777))
+        })
+        .await
+    }
+
+    pub(crate) async fn remove_socket_dir(&self, instance: &str) -> Result<(), StorageError> {
+        self.on_disk("remove", self.socket_dir(instance), mount::remove_tree).await
+    }
+
+    /// Creates the directory in which a node plugin mounts volumes, such that its mounts reach the host.
+    pub(crate) async fn create_base_dir(&self, plugin_id: &str) -> Result<(), StorageError> {
+        let _turn = self.base_dirs.lock().await;
+        let create = |path: &Path| create_private(path).and_then(|()| mount::make_shared(path));
+        self.on_disk("create a shared mount at", self.publisher.base_dir(plugin_id), create).await
+    }
+
+    /// Removes the shared mounts that no plugin or volume needs any more. For a client that stops with all its tasks.
+    pub async fn release_base_dirs(&self) {
+        let _turn = self.base_dirs.lock().await;
+        let release = |root: &Path| {
+            let points = mount::mounts_below(root)?;
+            let is_unused = |base: &Path| !points.iter().any(|it| it != base && it.starts_with(base));
+            points.iter().filter(|it| it.parent() == Some(root) && is_unused(it)).try_for_each(|it| mount::unmount(it))
+        };
+        if let Err(error) = self.on_disk("remove the mounts in", self.csi_dir.join("node"), release).await {
+            tracing::warn!(%error, "a CSI plugin's directory stays mounted");
+        }
+    }
+
+    /// Adds or replaces an instance of a plugin; `None` removes it.
+    pub(crate) fn set_plugin(&self, instance: &str, plugin: Option<Plugin>) {
+        match plugin {
+            Some(plugin) => self.plugins.insert(instance, plugin),
+            None => self.plugins.remove(instance),
+        }
+        self.node.update(|node| {
+            node.csi_controller_plugins = self.plugins.advertised(Role::Controller);
+            node.csi_node_plugins = self.plugins.advertised(Role::Node);
+        });
+    }
+
+    async fn on_disk(
+        &self,
+        action: &'static str,
+        path: PathBuf,
+        work: impl FnOnce(&Path) -> std::io::Result<()> + Send + 'static,
+    ) -> Result<(), StorageError> {
+        let work = move || work(&path).map_err(StorageError::io(action, &path));
+        self.runtime.pool.run(work).await.unwrap_or(Err(StorageError::ShuttingDown))
+    }
+}
+
+fn create_private(path: &Path) -> std::io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path)
+}
