@@ -62,7 +62,11 @@ pub async fn delete(server: &Server, caller: &Caller, namespace: &str, id: &str,
         if deleted.is_err() {
             mark_deleting(&owned, &key, false).await?;
         }
-        Ok(deleted?)
+        deleted.map_err(|error| {
+            let advice =
+                if error.retryable { "; the plugin may have deleted the data, so repeat the command" } else { "" };
+            EndpointError::refused(format!("{error}{advice}"))
+        })
     })
     .await
 }
@@ -77,8 +81,13 @@ pub async fn detach(
     force: Force,
 ) -> Answer<u64> {
     caller.resolve()?;
-    let stored = find(&server.state(), namespace, id)?;
-    let claims = stored.claims.iter().filter(|claim| claim.node_id == node);
+    let state = server.state();
+    let stored = find(&state, namespace, id)?;
+    let mut claims: Vec<_> = stored.claims.iter().filter(|claim| claim.node_id == node).collect();
+    // The claim of a running allocation ends the request with an error, so it comes last.
+    claims.sort_by_key(|claim| !state.claim_has_ended(claim));
+    drop(state);
+    let claims = claims.into_iter();
     let claims: Vec<_> =
         claims.map(|claim| ClaimKey { volume: key_of(namespace, id), alloc_id: claim.alloc_id }).collect();
     let owned = server.clone();
