@@ -3,6 +3,7 @@
 //! `machine` decides for an allocation, `task` for one task, both by `rules`; `restart` and `health` judge; `runner` and `task_runner` perform.
 
 pub mod archive;
+pub mod assignment;
 pub mod health;
 pub mod limits;
 pub mod machine;

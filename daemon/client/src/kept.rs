@@ -2,12 +2,14 @@
 //! operators set, who it is. `tests/kept/*.json` says what it is.
 
 use nomadd_kept::Kept;
+use nomadd_model::CheckState;
 use nomadd_rpc::AssignedAllocation;
 
 use crate::allocation::machine::StoredProgress;
 use crate::identity;
 use crate::metadata::Changes;
-use crate::store::{Kept as Restored, Store};
+use crate::services::registry::{SavedCheck, SavedChecks};
+use crate::store::{HookKey, Kept as Restored, Store};
 use crate::testing::TempDir;
 
 /// The files below a state directory, each as `name`, line feed, bytes, with its length before it.
@@ -73,6 +75,24 @@ fn what_nodes_of_every_release_left_is_read_as_it_was_meant() {
             let again = packed(&names.map(|name| (name, std::fs::read(dir.path().join(name)).unwrap())));
             assert!(again == bytes, "nothing is passed over");
             found
+        },
+    );
+    let state = SavedCheck { state: Some(CheckState::Warning), output: "HTTP 429".into() };
+    let states = [("a".to_owned(), state), ("b".to_owned(), SavedCheck::default())].into();
+    let (key, file) = (HookKey { allocation: id, task: None, hook: "checks" }, format!("{folder}/hooks/alloc/checks"));
+    kept.check(
+        "checks",
+        &[SavedChecks { states, unproven: vec!["b".to_owned()] }],
+        |checks| {
+            let dir = TempDir::new("kept");
+            std::fs::create_dir_all(dir.path().join(&folder)).unwrap();
+            Store::open(dir.path()).unwrap().put_hook_state(&key, checks).unwrap();
+            packed(&[(file.as_str(), std::fs::read(dir.path().join(&file)).unwrap())])
+        },
+        |bytes| {
+            let dir = TempDir::new("kept");
+            unpack(bytes, dir.path());
+            Store::open(dir.path()).unwrap().hook_state(&key).unwrap().unwrap()
         },
     );
     kept.finish();

@@ -245,4 +245,16 @@ mod tests {
         updates.put(update(2, ClientStatus::Running), Urgency::Now);
         assert_eq!((updates.next().await.updates.len(), begun.elapsed()), (2, PATIENCE));
     }
+
+    #[tokio::test]
+    async fn services_that_are_not_acknowledged_survive_a_later_update() {
+        let updates = Updates::default();
+        updates.put(AllocationUpdate { services: Some(Vec::new()), ..AllocationUpdate::default() }, Urgency::Now);
+        updates.put(AllocationUpdate::default(), Urgency::Now);
+        let batch = updates.next().await;
+        assert_eq!(batch.updates[0].services, Some(Vec::new()));
+        updates.acknowledge(&batch);
+        updates.put(AllocationUpdate::default(), Urgency::Now);
+        assert_eq!(updates.next().await.updates[0].services, None);
+    }
 }

@@ -30,8 +30,9 @@ use crate::allocation::shared::Hold;
 use crate::context::Context;
 use crate::directory::AllocationDirectory;
 use crate::error_chain::chain;
-use crate::fs::CHUNK;
 
+/// How many bytes of an archive are passed on at a time.
+const CHUNK: usize = 64 << 10;
 /// How long a server may wait for a change before it answers, in the words of the API.
 const WAIT: &str = "60s";
 /// How long an answer may take in all, or the next piece of a stream.

@@ -13,6 +13,7 @@ use nomadd_rpc::{AllocationUpdate, AssignedAllocation};
 use nomadd_supervisor::{Handle, Usage};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, mpsc, oneshot, watch};
 
+pub use crate::allocation::assignment::{group_of, is_canary, task_of};
 use crate::allocation::task::{Exit, RestartWish, StartFailure};
 use crate::directory::AllocationDirectory;
 use crate::services::registry::Registry;
@@ -327,23 +328,6 @@ impl View {
         allocation.task_states = SmallMap::new();
         allocation.allocated_resources = Arc::default();
     }
-}
-
-/// Whether servers hold an allocation as a canary that is not promoted.
-pub fn is_canary(assigned: &AssignedAllocation) -> bool {
-    assigned.allocation.deployment_status.as_ref().is_some_and(|status| status.canary)
-}
-
-/// A task of an allocation's group.
-pub fn task_of<'a>(assigned: &'a AssignedAllocation, name: &str) -> Option<&'a Task> {
-    group_of(assigned)?.1.tasks.iter().find(|task| &*task.name == name)
-}
-
-/// The job and group of an allocation.
-pub fn group_of(assigned: &AssignedAllocation) -> Option<(&Job, &TaskGroup)> {
-    let job = assigned.job.as_deref()?;
-    let group = job.task_groups.iter().find(|group| group.name == assigned.allocation.task_group)?;
-    Some((job, group))
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use nomadd_model::{Node, Provider, Service, ServiceCheck, ServiceExtras, Service
 use nomadd_rpc::AssignedAllocation;
 use sha2::{Digest as _, Sha256};
 
-use crate::allocation::shared::{group_of, is_canary, task_of};
+use crate::allocation::assignment::{group_of, is_canary, task_of};
 use crate::checks::spec::{CheckSpec, Endpoint, HttpProbe, OnUpdate, Probe, RestartRule, Thresholds, Tls};
 use crate::environment::Environment;
 use crate::services::address::{AddressError, Addresses};

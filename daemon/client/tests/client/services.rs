@@ -259,3 +259,16 @@ async fn a_service_with_an_unknown_port_fails_its_task_with_the_label() {
     assert!(events.iter().any(|event| event.starts_with("service \"api\": port \"web\" is neither")), "{events:?}");
     agent.crash().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn services_that_servers_could_not_store_are_sent_again() {
+    let (server, dir) = (Server::new(), TempDir::new());
+    let agent = Agent::start(&server, &dir).await;
+    server.defer_services(true);
+    let id = server.assign(allocation(JobType::Service, vec![web(service("web", Vec::new()))]));
+    let instance = wait_state(&server, id, CheckState::Passing).await;
+    server.defer_services(false);
+    until("the second report", || reports(&server, id).len() > 1).await;
+    assert_eq!(reports(&server, id).pop().unwrap(), [instance]);
+    stop(&server, id, agent).await;
+}

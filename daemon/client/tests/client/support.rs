@@ -76,6 +76,8 @@ struct State {
     /// Control streams.
     controls: Vec<mpsc::Sender<Vec<u8>>>,
     registrations: u32,
+    /// Whether services are dropped, as while some servers are of release 0.1.
+    defers_services: bool,
 }
 
 impl State {
@@ -152,6 +154,10 @@ impl Server {
     /// Whether the node is told what changes.
     pub fn is_subscribed(&self) -> bool {
         !self.state.lock().unwrap().subscribers.is_empty()
+    }
+    /// Answers that it cannot store services, or that it can.
+    pub fn defer_services(&self, defers: bool) {
+        self.state.lock().unwrap().defers_services = defers;
     }
     /// Refuses to answer from now on, or answers again.
     pub fn reachable(&self, reachable: bool) {
@@ -237,7 +243,11 @@ impl Service for Server {
             Method::NodeUpdateAllocations => {
                 let request: NodeAllocationUpdateRequest = decode(request)?;
                 state.updates.extend(request.updates);
-                encode(&NodeAllocationUpdateResponse { index: 1, reported: request.number, services_deferred: false })?
+                encode(&NodeAllocationUpdateResponse {
+                    index: 1,
+                    reported: request.number,
+                    services_deferred: state.defers_services,
+                })?
             }
             other => return Err(RpcError::Refused(format!("{other:?}"))),
         };

@@ -13,6 +13,8 @@ use crate::context::Context;
 use crate::error_chain::chain;
 use crate::hooks::{self, AllocEnd, AllocHandle, AllocHook, AllocOrigin};
 
+/// How long the `prerun` of a restored allocation runs before it can be cancelled.
+const RESTORE_GRACE: Duration = Duration::from_secs(2);
 /// How long clean-up may delay the report that an allocation is terminal.
 const REPORT_DELAY: Duration = Duration::from_secs(2);
 /// How much longer clean-up may take when the host or a `-dev` agent shuts down.
@@ -64,7 +66,7 @@ impl Runner {
         for (hook, alloc) in &mut list {
             let (name, is_cancellable) = (hook.name(), hook.is_cancellable());
             let call = hook.prerun(alloc, origin);
-            let outcome = if is_cancellable { self.unless(Self::is_given_up, call).await } else { Some(call.await) };
+            let outcome = if is_cancellable { self.set_up(origin, call).await } else { Some(call.await) };
             let Some(outcome) = outcome else {
                 flow = ControlFlow::Break(());
                 break;
@@ -81,6 +83,18 @@ impl Runner {
         }
         self.hooks.list = list;
         flow
+    }
+
+    /// Waits for a `prerun` hook unless the allocation is stopped. A restored allocation that is already stopping gets a moment to
+    /// restore what is in place, because its poststop tasks need it.
+    async fn set_up<T>(&mut self, origin: AllocOrigin, step: impl Future<Output = T>) -> Option<T> {
+        tokio::pin!(step);
+        if origin == AllocOrigin::Restored
+            && let Some(Ok(outcome)) = self.unless(|_| false, tokio::time::timeout(RESTORE_GRACE, &mut step)).await
+        {
+            return Some(outcome);
+        }
+        self.unless(Self::is_given_up, step).await
     }
 
     /// Runs `pre_kill` once when the allocation begins to stop, and until then `update` after each change.

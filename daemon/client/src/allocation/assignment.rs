@@ -1,0 +1,21 @@
+//! Lookups in an allocation as servers assigned it. Pure.
+
+use nomadd_model::{Job, Task, TaskGroup};
+use nomadd_rpc::AssignedAllocation;
+
+/// Whether servers hold an allocation as a canary that is not promoted.
+pub fn is_canary(assigned: &AssignedAllocation) -> bool {
+    assigned.allocation.deployment_status.as_ref().is_some_and(|status| status.canary)
+}
+
+/// A task of an allocation's group.
+pub fn task_of<'a>(assigned: &'a AssignedAllocation, name: &str) -> Option<&'a Task> {
+    group_of(assigned)?.1.tasks.iter().find(|task| &*task.name == name)
+}
+
+/// The job and group of an allocation.
+pub fn group_of(assigned: &AssignedAllocation) -> Option<(&Job, &TaskGroup)> {
+    let job = assigned.job.as_deref()?;
+    let group = job.task_groups.iter().find(|group| group.name == assigned.allocation.task_group)?;
+    Some((job, group))
+}
