@@ -39,14 +39,14 @@ async fn upgrade(lab: Lab) {
                 // Whenever another one leads, which may be of the old release.
                 lead(&fleet, &fleet.servers[0]).await;
                 match note(&fleet.servers[0], "too early").await {
-                    Err(refused) if old.iter().all(|old| refused.contains(&format!("{old} knows sets up to 1"))) => {
+                    Err(refused) if old.iter().all(|old| refused.contains(&format!("{old} knows sets up to 2"))) => {
                         Ok(refused)
                     }
                     other => Err(format!("{other:?}")),
                 }
             })
             .await;
-            assert!(refused.contains("needs command set 2"), "{refused}");
+            assert!(refused.contains("needs command set 3"), "{refused}");
             assert!(!refused.contains("s1.global") || done > 0, "{refused}");
         }
         undisturbed(&fleet, &writer, &format!("the upgrade of {}", server.name())).await;
@@ -55,7 +55,7 @@ async fn upgrade(lab: Lab) {
     for server in &fleet.servers {
         until("every server has applied it", || async {
             let kept = server.get(REHEARSAL).await?;
-            if kept == json!({ "Note": "upgraded", "CommandSet": 2 }) { Ok(()) } else { Err(kept.to_string()) }
+            if kept == json!({ "Note": "upgraded", "CommandSet": 3 }) { Ok(()) } else { Err(kept.to_string()) }
         })
         .await;
     }
@@ -69,7 +69,7 @@ async fn upgrade(lab: Lab) {
     Fleet::stop(down).await;
     let refused = down.run(&["env", "-C", "/tmp", "nomadd", "agent", "-config=/tmp/agent.hcl"]).await;
     assert_eq!(refused.code, 1, "{refused:?}");
-    assert!(refused.err.contains("needs command set 2 of a newer release"), "{refused:?}");
+    assert!(refused.err.contains("needs command set 3 of a newer release"), "{refused:?}");
     Fleet::start(down);
     undisturbed(&fleet, &writer, "an attempt to go back").await;
 

@@ -128,7 +128,7 @@ async fn a_cluster_forms_places_on_all_clients_and_outlives_its_leader() {
     let keys = asked(second, "/.well-known/jwks.json").await.unwrap();
     until("the root key is handed over to those who did not make it", || async {
         let logs: Vec<String> = cluster.servers.iter().map(Agent::log).collect();
-        let got = logs.iter().filter(|log| log.contains("got root keys from the leader")).count();
+        let got = logs.iter().filter(|log| log.contains("got root keys from another server")).count();
         if got >= 2 { Ok(()) } else { Err(logs) }
     })
     .await;
