@@ -32,6 +32,7 @@ mod scenario {
     pub mod secrets;
     pub mod snapshot;
     pub mod spaces;
+    pub mod templates;
     pub mod unified;
     pub mod update;
     pub mod vanish;
