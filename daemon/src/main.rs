@@ -1,7 +1,7 @@
 //! The nomadd binary: the agent, its configuration's check, the host's, its version. Wiring only.
 //!
-//! Called by their names it is also the command line and the helper for images: most of what the three are made of is the same,
-//! and packages install it once.
+//! Called by their names it is also the command line, the helper for images and the worker for templates. They share most of
+//! their code, and packages install it once.
 
 mod agent;
 mod cli;
@@ -38,11 +38,17 @@ fn main() -> ExitCode {
     match called.file_name().and_then(|name| name.to_str()) {
         Some("nomadctl" | "nomad") => nomadctl::main(),
         Some("nomadd-image") => nomadd_image::main(),
+        Some(nomadd_template::worker::PROGRAM_NAME) => nomadd_template::worker::main(sockaddr),
         _ => agent(),
     }
 }
 
+fn sockaddr(template: &str) -> Result<String, String> {
+    nomadd_config::address::expand(template, &interfaces::read())
+}
+
 fn agent() -> ExitCode {
+    nomadd_template::worker::declare_available();
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     match cli::parse(&arguments) {
         Ok(cli::Action::Agent(options)) => agent::run(options),

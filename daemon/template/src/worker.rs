@@ -68,12 +68,12 @@ pub fn main(sockaddr: Sockaddr) -> ExitCode {
 }
 
 fn serve(sockaddr: Sockaddr) -> io::Result<()> {
+    // The agent is protected from the OOM killer, and the worker must not inherit that. Without /proc it keeps what it has.
+    drop(std::fs::write("/proc/self/oom_score_adj", "1000"));
     // A core dump would hold the values of variables.
     rustix::process::set_dumpable_behavior(rustix::process::DumpableBehavior::NotDumpable)?;
     set_soft_limit(Resource::Core, 0)?;
     set_soft_limit(Resource::Data, MAX_MEMORY_BYTES + STACK_BYTES as u64)?;
-    // The agent is protected from the OOM killer, and the worker must not inherit that. Without /proc it keeps what it has.
-    drop(std::fs::write("/proc/self/oom_score_adj", "1000"));
     let (mut input, mut output) = (io::stdin().lock(), io::stdout().lock());
     while let Some(frame) = read_frame(&mut input)? {
         let used = clock_gettime(ClockId::ProcessCPUTime).tv_sec.unsigned_abs();
