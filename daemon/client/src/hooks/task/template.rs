@@ -33,7 +33,7 @@ struct TemplateHook {
     settings: TemplateSettings,
     /// Lives across restarts, so that its subscriptions keep their data while no server answers.
     watcher: Option<Arc<Mutex<Watcher>>>,
-    /// Holds the watcher's lock from `poststart` to the next `prestart`.
+    /// Holds the watcher's lock from `poststart` to `pre_kill` or the next `prestart`.
     watching: Option<Background>,
 }
 
@@ -60,6 +60,11 @@ impl TaskHook for TemplateHook {
     async fn poststart(&mut self, task: &TaskHandle) {
         let Some(watcher) = self.watcher.clone() else { return };
         self.watching = Some(task.alloc().spawn(async move { watcher.lock().await.watch().await }));
+    }
+
+    /// A script that dies with the task must not count as a failure, and a task that is ending needs no restart.
+    async fn pre_kill(&mut self, _task: &TaskHandle) {
+        self.watching = None;
     }
 
     async fn stop(&mut self, _task: &TaskHandle) {

@@ -131,7 +131,7 @@ impl Watcher {
                 .extend(changed.into_iter().filter(|index| self.templates[*index].block.change_mode != "noop"));
             if self.unannounced.len() > before {
                 self.schedule_announcement();
-                self.save_unannounced().await;
+                self.save_unannounced(self.unannounced.clone()).await;
             }
             if self.announce_at.is_some_and(|at| at <= Instant::now()) {
                 let blocks: Vec<_> = self.unannounced.iter().map(|index| &self.templates[*index].block).collect();
@@ -225,13 +225,15 @@ impl Watcher {
 
     async fn forget_unannounced(&mut self) {
         self.announce_at = None;
-        if !std::mem::take(&mut self.unannounced).is_empty() {
-            self.save_unannounced().await;
+        if !self.unannounced.is_empty() {
+            // The restart that was just requested may cancel this, so the set is cleared only once that is saved.
+            self.save_unannounced(BTreeSet::new()).await;
+            self.unannounced.clear();
         }
     }
 
-    async fn save_unannounced(&self) {
-        if let Err(error) = self.scope.task.save_state(self.unannounced.clone()).await {
+    async fn save_unannounced(&self, indexes: BTreeSet<usize>) {
+        if let Err(error) = self.scope.task.save_state(indexes).await {
             tracing::warn!(%error, task = %self.scope.task.name(), "cannot record which templates have changed");
         }
     }
