@@ -82,8 +82,8 @@ impl State {
     pub fn service_stubs(&self, provider: Provider, namespace: &str) -> Vec<ServiceRegistrationStub> {
         let keys = self.service_keys().filter(|key| key.provider == provider && key.namespace == *namespace);
         keys.map(|key| {
-            let tags: BTreeSet<&Text> = self.services.named(key).flat_map(|row| &row.common.tags).collect();
-            let name = self.services.named(key).next().map_or(&key.name, |row| &row.common.name);
+            let tags: BTreeSet<&Text> = self.services.named(key).flat_map(|row| &row.common().tags).collect();
+            let name = self.services.named(key).next().map_or(&key.name, |row| &row.common().name);
             ServiceRegistrationStub {
                 service_name: name.to_string(),
                 tags: tags.into_iter().map(ToString::to_string).collect(),

@@ -30,7 +30,7 @@ impl Applier<'_> {
         }
         let old = self.state.services.of_allocation(allocation.id).to_vec();
         for row in old {
-            let position = ((*row.key).clone(), row.id.clone());
+            let position = ((**row.key()).clone(), row.id.clone());
             let Some(instance) = wanted.get_mut(&position) else {
                 self.deregister_service(&row);
                 continue;
@@ -60,7 +60,7 @@ impl Applier<'_> {
         let found = keys
             .iter()
             .flat_map(|key| self.state.services.named(key))
-            .find(|row| row.id == *id && row.common.namespace == *namespace)
+            .find(|row| row.id == *id && row.common().namespace == *namespace)
             .cloned();
         let Some(row) = found else { return jobs::not_found("service registration", id) };
         self.deregister_service(&row);
@@ -69,20 +69,20 @@ impl Applier<'_> {
 
     /// The node and its liveness are part of a service's value, so its services change when the catalog's view of it does.
     pub(crate) fn update_catalog_node(&mut self, id: NodeId, before: Option<&Node>) {
-        if self.state.services.rows.is_empty()
+        if self.state.services.names.is_empty()
             || before.map(catalog_node) == self.state.node(id).map(|node| catalog_node(node))
         {
             return;
         }
         let state = &*self.state;
         let rows = state.allocations_by_node(id).flat_map(|allocation| state.services.of_allocation(allocation.id));
-        let keys: BTreeSet<_> = rows.map(|row| row.key.clone()).collect();
+        let keys: BTreeSet<_> = rows.map(|row| row.key().clone()).collect();
         keys.iter().for_each(|key| self.service_changed(key));
     }
 
     fn deregister_service(&mut self, row: &Arc<ServiceRow>) {
         self.state.services.remove(row);
-        self.service_changed(&row.key);
+        self.service_changed(row.key());
         self.service_event(EventKind::ServiceDeregistration, row.instance());
     }
 

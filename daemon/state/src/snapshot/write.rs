@@ -40,7 +40,8 @@ fn write_to(state: &State, out: &mut dyn Write) -> Result<(), SnapshotError> {
         command_set,
         second_set_index,
         rehearsal,
-        services: ServiceTable { names: service_names, removed_index, rows: services, by_allocation: _ },
+        // The instances are written in the order of `by_name`, so that the reader finds neighbours to share with.
+        services: ServiceTable { names: service_names, removed_index, by_allocation: _, by_name: _ },
         variables,
         csi_volumes,
         host_volumes,
@@ -93,7 +94,7 @@ fn write_to(state: &State, out: &mut dyn Write) -> Result<(), SnapshotError> {
     }
     evaluations.values().try_for_each(|evaluation| frames.write(Kind::Evaluation, &**evaluation))?;
     deployments.values().try_for_each(|deployment| frames.write(Kind::Deployment, &**deployment))?;
-    services.values().try_for_each(|row| frames.write(Kind::Service, &row.instance()))?;
+    state.services.rows().try_for_each(|row| frames.write(Kind::Service, &row.instance()))?;
     for (key, index) in service_names {
         frames.write(Kind::ServiceName, &StoredServiceName { key: (**key).clone(), index: *index })?;
     }

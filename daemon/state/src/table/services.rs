@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 use nomadd_model::{AllocationId, InstanceCheck, NodeId, Provider, ServiceInstance, Text, noun};
 
 use crate::state::State;
@@ -43,12 +43,18 @@ impl ServiceKey {
     }
 }
 
+/// What the instances of a service usually have in common.
+#[derive(Debug, PartialEq)]
+struct Common {
+    key: Arc<ServiceKey>,
+    /// The fields that have no place in [`ServiceRow`]; the others are zero in it.
+    instance: ServiceInstance,
+}
+
 /// One stored instance.
 #[derive(Debug, PartialEq)]
 pub(crate) struct ServiceRow {
-    pub(crate) key: Arc<ServiceKey>,
-    /// The fields that have no place of their own below; the others are zero in it.
-    pub(crate) common: Arc<ServiceInstance>,
+    common: Arc<Common>,
     pub(crate) id: Text,
     pub(crate) alloc_id: AllocationId,
     node_id: NodeId,
@@ -70,17 +76,19 @@ impl ServiceRow {
             checks: self.checks.to_vec(),
             create_index: self.create_index,
             modify_index: self.modify_index,
-            ..(*self.common).clone()
+            ..self.common().clone()
         }
     }
 
-    fn position(&self) -> Position {
-        (self.key.clone(), self.alloc_id, self.id.clone())
+    pub(crate) fn key(&self) -> &Arc<ServiceKey> {
+        &self.common.key
+    }
+
+    /// Its name, provider, namespace, job, datacenter, tags and extras.
+    pub(crate) fn common(&self) -> &ServiceInstance {
+        &self.common.instance
     }
 }
-
-/// The allocation is part of it, so that no client can replace an instance of another allocation.
-type Position = (Arc<ServiceKey>, AllocationId, Text);
 
 /// The registry.
 #[derive(Clone, Default, PartialEq)]
@@ -89,16 +97,22 @@ pub(crate) struct ServiceTable {
     pub(crate) names: OrdMap<Arc<ServiceKey>, u64>,
     /// The index at which a name last lost its last instance. It stands for all names without instances.
     pub(crate) removed_index: u64,
-    pub(crate) rows: OrdMap<Position, Arc<ServiceRow>>,
-    /// The rows of each allocation, in the order of `rows`.
+    /// The rows of each allocation, by service and ID. No client can therefore replace another allocation's instance.
     pub(crate) by_allocation: OrdMap<AllocationId, Arc<[Arc<ServiceRow>]>>,
+    /// The allocations that have instances of each service.
+    pub(crate) by_name: OrdSet<(Arc<ServiceKey>, AllocationId)>,
 }
 
 impl ServiceTable {
+    /// All rows by service, allocation and ID.
+    pub(crate) fn rows(&self) -> impl Iterator<Item = &Arc<ServiceRow>> {
+        self.by_name.iter().flat_map(|(key, id)| self.of_both(key, *id))
+    }
+
     pub(crate) fn named<'a>(&'a self, key: &ServiceKey) -> impl Iterator<Item = &'a Arc<ServiceRow>> + use<'a> {
         self.names.get_key_value(key).into_iter().flat_map(|(key, _)| {
-            let rows = self.rows.range((key.clone(), AllocationId::NONE, Text::default())..);
-            rows.map(|(_, row)| row).take_while(move |row| row.key == *key)
+            let range = (key.clone(), AllocationId::NONE)..=(key.clone(), AllocationId([0xff; 16]));
+            self.by_name.range(range).flat_map(|(key, id)| self.of_both(key, *id))
         })
     }
 
@@ -106,28 +120,38 @@ impl ServiceTable {
         self.by_allocation.get(&id).map_or(&[], |rows| rows)
     }
 
+    fn of_both(&self, key: &Arc<ServiceKey>, id: AllocationId) -> &[Arc<ServiceRow>] {
+        let rows = self.of_allocation(id);
+        &rows[rows.partition_point(|row| row.key() < key)..rows.partition_point(|row| row.key() <= key)]
+    }
+
     /// Stores an instance in place of the one with the same name, allocation and ID. The caller sets the name's index.
     pub(crate) fn insert(&mut self, instance: ServiceInstance) -> Arc<ServiceKey> {
         let row = Arc::new(self.compact(instance));
-        if !self.names.contains_key(&row.key) {
-            self.names.insert(row.key.clone(), 0);
+        let (key, id) = (row.key().clone(), row.alloc_id);
+        if !self.names.contains_key(&key) {
+            self.names.insert(key.clone(), 0);
         }
-        let others = self.of_allocation(row.alloc_id).iter().filter(|old| (&old.key, &old.id) != (&row.key, &row.id));
-        let mut rows: Vec<_> = others.chain([&row]).cloned().collect();
-        rows.sort_by(|left, right| (&left.key, &left.id).cmp(&(&right.key, &right.id)));
-        self.by_allocation.insert(row.alloc_id, rows.into());
-        self.rows.insert(row.position(), row.clone());
-        row.key.clone()
+        let mut rows = self.of_allocation(id).to_vec();
+        match rows.binary_search_by(|old| (old.key(), &old.id).cmp(&(&key, &row.id))) {
+            Ok(at) => rows[at] = row,
+            Err(at) => rows.insert(at, row),
+        }
+        self.by_allocation.insert(id, rows.into());
+        self.by_name.insert((key.clone(), id));
+        key
     }
 
     pub(crate) fn remove(&mut self, row: &Arc<ServiceRow>) {
-        self.rows.remove(&row.position());
-        let rest: Vec<_> =
-            self.of_allocation(row.alloc_id).iter().filter(|other| !Arc::ptr_eq(other, row)).cloned().collect();
+        let id = row.alloc_id;
+        let rest: Vec<_> = self.of_allocation(id).iter().filter(|other| !Arc::ptr_eq(other, row)).cloned().collect();
         match rest.is_empty() {
-            true => self.by_allocation.remove(&row.alloc_id),
-            false => self.by_allocation.insert(row.alloc_id, rest.into()),
+            true => self.by_allocation.remove(&id),
+            false => self.by_allocation.insert(id, rest.into()),
         };
+        if self.of_both(row.key(), id).is_empty() {
+            self.by_name.remove(&(row.key().clone(), id));
+        }
     }
 
     /// Records a change of a name, and forgets the name once it has no instances.
@@ -152,16 +176,15 @@ impl ServiceTable {
                 share(&mut check.kind, &known.kind);
                 share(&mut check.output, &known.output);
             }
-            instance.tags.iter_mut().zip(&first.common.tags).for_each(|(tag, known)| share(tag, known));
-            share(&mut instance.namespace, &first.common.namespace);
-            share(&mut instance.job_id, &first.common.job_id);
-            share(&mut instance.datacenter, &first.common.datacenter);
+            instance.tags.iter_mut().zip(&first.common().tags).for_each(|(tag, known)| share(tag, known));
+            share(&mut instance.namespace, &first.common().namespace);
+            share(&mut instance.job_id, &first.common().job_id);
+            share(&mut instance.datacenter, &first.common().datacenter);
         }
         share(&mut instance.name, &key.name);
         instance.tags.shrink_to_fit();
         let same_checks = neighbours.iter().find(|row| *row.checks == *checks);
         ServiceRow {
-            key,
             id: take(&mut instance.id),
             alloc_id: take(&mut instance.alloc_id),
             node_id: take(&mut instance.node_id),
@@ -170,9 +193,9 @@ impl ServiceTable {
             checks: same_checks.map_or_else(|| checks.into(), |row| row.checks.clone()),
             create_index: take(&mut instance.create_index),
             modify_index: take(&mut instance.modify_index),
-            common: match neighbours.iter().find(|row| *row.common == instance) {
+            common: match neighbours.iter().find(|row| *row.common() == instance) {
                 Some(row) => row.common.clone(),
-                None => Arc::new(instance),
+                None => Arc::new(Common { key, instance }),
             },
         }
     }
@@ -200,11 +223,11 @@ impl State {
     }
     /// All instances, in the order of their services.
     pub fn services(&self) -> impl Iterator<Item = ServiceInstance> {
-        self.services.rows.values().map(|row| row.instance())
+        self.services.rows().map(|row| row.instance())
     }
     /// The instances of both providers whose job is in a namespace.
     pub fn services_in(&self, namespace: &str) -> impl Iterator<Item = ServiceInstance> {
-        self.services.rows.values().filter(move |row| row.common.namespace == *namespace).map(|row| row.instance())
+        self.services.rows().filter(move |row| row.common().namespace == *namespace).map(|row| row.instance())
     }
     /// The instances of an allocation.
     pub fn services_of_allocation(&self, id: AllocationId) -> impl Iterator<Item = ServiceInstance> {
@@ -216,6 +239,6 @@ impl State {
     }
     /// How many instances there are.
     pub fn service_count(&self) -> usize {
-        self.services.rows.len()
+        self.services.by_allocation.values().map(|rows| rows.len()).sum()
     }
 }

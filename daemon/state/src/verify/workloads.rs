@@ -7,18 +7,19 @@ use crate::state::State;
 impl State {
     pub(super) fn verify_services(&self, wrong: &mut Vec<String>) {
         let table = &self.services;
-        for row in table.rows.values() {
+        let mut by_name = OrdSet::new();
+        for row in table.by_allocation.values().flat_map(|rows| rows.iter()) {
+            by_name.insert((row.key().clone(), row.alloc_id));
             let id = &row.id;
             if self.allocation(row.alloc_id).is_none_or(|allocation| allocation.client_status.is_terminal()) {
                 wrong.push(format!("service instance {id} outlives its allocation"));
             }
-            if !table.names.contains_key(&row.key) || !table.of_allocation(row.alloc_id).contains(row) {
-                wrong.push(format!("service instance {id} is missing from an index"));
+            if !table.names.contains_key(row.key()) {
+                wrong.push(format!("service instance {id} belongs to no listed service"));
             }
         }
-        let indexed: usize = table.by_allocation.values().map(|rows| rows.len()).sum();
-        if indexed != table.rows.len() {
-            wrong.push(format!("{} service instances, and {indexed} in the index by allocation", table.rows.len()));
+        if by_name != table.by_name {
+            wrong.push("the index of service instances by name differs from the instances".to_owned());
         }
         for key in table.names.keys().filter(|key| table.named(key).next().is_none()) {
             wrong.push(format!("service {} is listed without instances", key.name));
