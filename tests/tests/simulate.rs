@@ -13,6 +13,7 @@ mod simulate {
     pub mod care;
     pub mod dice;
     pub mod disk;
+    pub mod exclusion;
     pub mod history;
     pub mod host;
     pub mod mutant;

@@ -35,6 +35,8 @@ mutants! {
     ReorderedStatus = "reordered-status", "a batch of statuses is written again after a newer one";
     NoFitCheck = "no-fit-check", "apply does not check again whether a plan fits its nodes";
     NoStaleCheck = "no-stale-check", "apply does not check again whether a plan is older than the last one of its job";
+    NoLockCheck = "no-lock-check", "a variable's lock is granted although another holder has it";
+    NoClaimCheck = "no-claim-check", "a single-writer volume is granted although another allocation has claimed it";
 }
 
 impl Mutant {

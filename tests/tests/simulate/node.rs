@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use nomadd_model::{
-    AllocDeploymentStatus, AllocationId, ClientStatus, DesiredStatus, DriverInfo, Node, NodeId, NodeNetworkAddress,
-    NodeNetworkResource, NodeStatus, TaskState, TaskStatus,
+    AllocDeploymentStatus, AllocationId, CSIInfo, CSINodeInfo, ClientStatus, DesiredStatus, DriverInfo, Node, NodeId,
+    NodeNetworkAddress, NodeNetworkResource, NodeStatus, TaskState, TaskStatus,
 };
 use nomadd_raft::Server;
 use nomadd_rpc::connection::call;
@@ -17,6 +17,7 @@ use nomadd_rpc::{
     NodeRegisterResponse, NodeSecret, RpcError, encode,
 };
 
+use super::exclusion;
 use super::net::{Life, Link, Net};
 
 /// What every node has.
@@ -79,6 +80,8 @@ pub fn described(number: u8) -> Node {
     node.attributes.insert("driver.mock_driver".into(), "1".into());
     node.attributes.insert("nomad.service_discovery".into(), "true".into());
     node.drivers.insert("mock_driver".into(), DriverInfo { detected: true, healthy: true, ..DriverInfo::default() });
+    let node_info = Some(CSINodeInfo { id: node.name.to_string(), ..CSINodeInfo::default() });
+    node.csi_node_plugins.insert(exclusion::PLUGIN.into(), CSIInfo { healthy: true, node_info, ..CSIInfo::default() });
     node
 }
 

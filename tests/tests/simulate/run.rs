@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use super::care;
 use super::dice::{Dice, Trace};
+use super::exclusion;
 use super::host::Host;
 use super::mutant::Mutant;
 use super::nemesis::{Mischief, Nemesis};
@@ -102,6 +103,7 @@ async fn live(seed: u64, mutant: Option<Mutant>) -> Outcome {
             tokio::spawn(work::rival(Arc::clone(&desk)));
         }
         tokio::spawn(work::squatter(Arc::clone(&desk)));
+        exclusion::start(&desk, &Dice::new(seed, 4));
         if mischief.servers {
             tokio::spawn(care::bury(Arc::clone(&desk), Arc::clone(&net)));
         }

@@ -70,7 +70,7 @@ pub fn seen(state: &State, id: &str) -> (u64, u64) {
 }
 
 impl Desk {
-    fn stopped(&self) -> bool {
+    pub fn stopped(&self) -> bool {
         self.stop.load(std::sync::atomic::Ordering::SeqCst)
     }
     pub fn count(&self, what: &'static str) {

@@ -1,0 +1,179 @@
+//! Mutual exclusion: contenders compete for a variable lock and for a single-writer CSI volume.
+//!
+//! The invariant is checked from the outside. A contender holds the resource from the moment that the grant is
+//! acknowledged until it lets go, and no two may hold it at once, whichever servers granted it.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use nomadd_model::{CSIVolume, CSIVolumeCapability, VariableLock};
+use nomadd_state::{
+    Command, CsiClaimRelease, CsiClaimTake, CsiVolumeUpsert, ReleaseStep, State, VariableLockAcquire,
+    VariableLockRelease,
+};
+
+use super::dice::Dice;
+use super::mutant::Mutant;
+use super::work::Desk;
+
+/// The CSI plugin that every node advertises.
+pub const PLUGIN: &str = "plugin";
+const NAMESPACE: &str = "default";
+const NAME: &str = "contended";
+const CONTENDERS: usize = 2;
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What is competed for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Resource {
+    Lock,
+    Volume,
+}
+
+/// A ticket is a lock's ID or an allocation's ID. Each is used once, so a late release cannot end a later grant.
+#[derive(Default)]
+struct Tickets {
+    used: BTreeSet<String>,
+    /// Being requested, or held.
+    active: BTreeSet<String>,
+    holder: Option<String>,
+}
+
+struct Contest {
+    resource: Resource,
+    desk: Arc<Desk>,
+    dice: Dice,
+    tickets: Mutex<Tickets>,
+}
+
+/// Starts the contenders of both resources.
+pub fn start(desk: &Arc<Desk>, dice: &Dice) {
+    for resource in [Resource::Lock, Resource::Volume] {
+        let contest =
+            Arc::new(Contest { resource, desk: Arc::clone(desk), dice: dice.clone(), tickets: Mutex::default() });
+        for _ in 0..CONTENDERS {
+            tokio::spawn(Arc::clone(&contest).contend());
+        }
+        tokio::spawn(contest.release_abandoned());
+    }
+}
+
+impl Contest {
+    async fn contend(self: Arc<Self>) {
+        while !self.desk.stopped() {
+            tokio::time::sleep(self.dice.millis(50, 400)).await;
+            let Some(state) = self.desk.leader().map(|(_, leader)| leader.server.state()) else { continue };
+            if self.resource == Resource::Volume && state.csi_volume(NAMESPACE, NAME).is_none() {
+                self.propose(register_volume()).await;
+                continue;
+            }
+            let Some((ticket, mut request)) = self.request(&state) else { continue };
+            let (mutant, count) = match self.resource {
+                Resource::Lock => (Mutant::NoLockCheck, "locks granted"),
+                Resource::Volume => (Mutant::NoClaimCheck, "claims granted"),
+            };
+            if self.desk.mutant == Some(mutant) {
+                let releases = self.grants(&state).into_iter().map(|(_, release)| release);
+                request = Command::Batch(releases.chain([request]).collect());
+            }
+            drop(state);
+            if self.propose(request).await {
+                self.desk.count(count);
+                self.desk.trace.say(format!("{ticket} holds the {:?}", self.resource));
+                if let Some(other) = self.tickets.lock().unwrap().holder.replace(ticket.clone()) {
+                    self.desk
+                        .wrong
+                        .lock()
+                        .unwrap()
+                        .push(format!("{other} and {ticket} both hold the {:?}", self.resource));
+                }
+                tokio::time::sleep(self.dice.millis(50, 600)).await;
+                self.tickets.lock().unwrap().holder = None;
+            }
+            self.tickets.lock().unwrap().active.remove(&ticket);
+        }
+    }
+
+    /// Releases what its holder has let go, and what was granted after its contender had stopped waiting.
+    async fn release_abandoned(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(self.dice.millis(50, 150)).await;
+            let grants = self.desk.leader().map(|(_, leader)| self.grants(&leader.server.state()));
+            for (ticket, release) in grants.unwrap_or_default() {
+                if !self.tickets.lock().unwrap().active.contains(&ticket) {
+                    self.propose(release).await;
+                }
+            }
+        }
+    }
+
+    /// A new ticket, and the command that asks for the resource with it.
+    fn request(&self, state: &State) -> Option<(String, Command)> {
+        let mut tickets = self.tickets.lock().unwrap();
+        let (namespace, name) = (NAMESPACE.into(), NAME.into());
+        let (ticket, command) = match self.resource {
+            Resource::Lock => {
+                let id = format!("lock-{}", tickets.used.len());
+                // The lock outlasts the simulation, so that no holder loses it by expiry.
+                let lock = VariableLock { id: id.clone(), ttl: "24h".into(), lock_delay: "15s".into() };
+                (id, Command::VariableLockAcquire(VariableLockAcquire { namespace, path: name, items: None, lock }))
+            }
+            Resource::Volume => {
+                let running = state.allocations().filter(|found| !found.client_status.is_terminal());
+                let alloc_id = running.map(|found| found.id).find(|id| !tickets.used.contains(&id.to_string()))?;
+                let take = CsiClaimTake { namespace, volume_id: name, alloc_id, ..CsiClaimTake::default() };
+                (alloc_id.to_string(), Command::CsiClaimTake(take))
+            }
+        };
+        tickets.used.insert(ticket.clone());
+        tickets.active.insert(ticket.clone());
+        Some((ticket, command))
+    }
+
+    /// The tickets that hold the resource according to a state, each with the command that releases it.
+    fn grants(&self, state: &State) -> Vec<(String, Command)> {
+        match self.resource {
+            Resource::Lock => Vec::from_iter(state.variable_locks().filter_map(|variable| {
+                let id = variable.meta.lock.as_ref()?.id.clone();
+                let release =
+                    VariableLockRelease { namespace: NAMESPACE.into(), path: NAME.into(), lock_id: (&id).into() };
+                Some((id, Command::VariableLockRelease(release)))
+            })),
+            Resource::Volume => Vec::from_iter(state.csi_claims().map(|(_, claim)| {
+                let release = CsiClaimRelease {
+                    namespace: NAMESPACE.into(),
+                    volume_id: NAME.into(),
+                    alloc_id: claim.alloc_id,
+                    step: ReleaseStep::NodeUnpublished,
+                    ..CsiClaimRelease::default()
+                };
+                (claim.alloc_id.to_string(), Command::CsiClaimRelease(release))
+            })),
+        }
+    }
+
+    /// Whether a leader acknowledged the command as done.
+    async fn propose(&self, command: Command) -> bool {
+        let Some((_, leader)) = self.desk.leader() else { return false };
+        let Ok(Ok(committed)) = tokio::time::timeout(TIMEOUT, leader.raft.propose(command)).await else { return false };
+        let response = match &committed.response {
+            nomadd_state::Response::Batch(responses) => responses.last(),
+            response => Some(response),
+        };
+        leader.life.goes_on() && response.is_some_and(|response| response.refused().is_none())
+    }
+}
+
+fn register_volume() -> Command {
+    let capability =
+        CSIVolumeCapability { access_mode: "single-node-writer".into(), attachment_mode: "file-system".into() };
+    let volume = CSIVolume {
+        id: NAME.into(),
+        namespace: NAMESPACE.into(),
+        plugin_id: PLUGIN.into(),
+        requested_capabilities: vec![capability],
+        ..CSIVolume::default()
+    };
+    Command::CsiVolumeUpsert(CsiVolumeUpsert { volume, secrets: None, check_index: Some(0) })
+}
