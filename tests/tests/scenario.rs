@@ -9,6 +9,7 @@ mod scenario {
     pub mod consoles;
     pub mod container_keys;
     pub mod containers;
+    pub mod csi;
     pub mod debug;
     pub mod details;
     pub mod discovery;

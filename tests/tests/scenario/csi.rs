@@ -1,0 +1,356 @@
+//! CSI and dynamic host volumes with the test plugin as a job: data survives, steps resume, and there is one writer.
+
+use std::fs;
+use std::path::PathBuf;
+
+use nomadd_tests::agent::{DURABLE, binary};
+use nomadd_tests::image::Registry;
+use nomadd_tests::{Agent, cluster, process, until};
+use serde_json::Value;
+
+use super::containers::{self, run};
+use super::isolated;
+
+const SECRET: &str = "a-secret-of-the-volume";
+
+/// The storage provider's directory, as the test plugin lays it out.
+struct Provider(PathBuf);
+
+impl Provider {
+    /// Runs the plugin on every node, and waits until that many instances are healthy.
+    async fn start(agent: &Agent, nodes: u64, flags: &str) -> Self {
+        let root = agent.path().join("provider");
+        let config = format!(
+            "command = {:?}\nargs = [\"--root\", {root:?}, \"--node-id\", \"${{node.unique.name}}\", {flags}]",
+            binary("nomadd-csi-plugin")
+        );
+        Self::start_as(agent, nodes, "raw_exec", &config).await
+    }
+
+    async fn start_as(agent: &Agent, nodes: u64, driver: &str, config: &str) -> Self {
+        let job = format!(
+            r#"job "plugin" {{
+              type = "system"
+              group "g" {{
+                restart {{
+                  attempts = 20
+                  delay    = "100ms"
+                }}
+                task "t" {{
+                  driver = "{driver}"
+                  config {{
+                    {config}
+                  }}
+                  csi_plugin {{
+                    id        = "test"
+                    type      = "monolith"
+                    mount_dir = "/csi"
+                  }}
+                }}
+              }}
+            }}"#
+        );
+        fs::create_dir_all(agent.path().join("provider/faults")).unwrap();
+        run(agent, "plugin", &job).await;
+        until("the plugin is healthy", || async {
+            let plugins = agent.get("/v1/plugins?type=csi").await;
+            if plugins[0]["NodesHealthy"] == nodes { Ok(()) } else { Err((plugins, agent.allocations("plugin").await)) }
+        })
+        .await;
+        Self(agent.path().join("provider"))
+    }
+
+    fn inject(&self, call: &str, fault: &str) {
+        fs::write(self.0.join("faults").join(call), fault).unwrap();
+    }
+
+    fn calls(&self) -> Vec<String> {
+        let log = fs::read_to_string(self.0.join("calls.log")).unwrap_or_default();
+        log.lines().filter_map(|line| Some(line.rsplit_once(' ')?.1.to_owned())).collect()
+    }
+
+    /// Makes a call hang, and returns what waits until the plugin has received it.
+    fn hang(&self, call: &'static str) -> impl Future<Output = ()> {
+        let count = move || self.calls().iter().filter(|it| *it == call).count();
+        let before = count();
+        self.inject(call, "hang");
+        until(call, move || async move { if count() > before { Ok(()) } else { Err(self.calls()) } })
+    }
+
+    /// The IDs of the allocations that have written to the volume `data`.
+    fn writers(&self) -> Vec<String> {
+        let text = fs::read_to_string(self.0.join("volumes/vol-data/writers")).unwrap_or_default();
+        text.lines().map(str::to_owned).collect()
+    }
+
+    async fn until_writers(&self, agent: &Agent, job: &str, count: usize) {
+        until("the task has written", || async {
+            if self.writers().len() == count { Ok(()) } else { Err((self.writers(), agent.allocations(job).await)) }
+        })
+        .await;
+    }
+}
+
+/// An agent that can be killed and can mount, with the plugin and the volume `data`.
+async fn agent_with_volume() -> Option<(Agent, Provider)> {
+    let agent = Agent::durable().await;
+    if isolated::skip(&agent).await {
+        return None;
+    }
+    let provider = Provider::start(&agent, 1, "").await;
+    create_volume(&agent).await;
+    Some((agent, provider))
+}
+
+async fn create_volume(agent: &Agent) {
+    let file = format!(
+        r#"type = "csi"
+        id        = "data"
+        name      = "data"
+        plugin_id = "test"
+        capability {{
+          access_mode     = "single-node-writer"
+          attachment_mode = "file-system"
+        }}
+        secrets {{
+          key = "{SECRET}"
+        }}"#
+    );
+    agent.file("data.hcl", &file);
+    agent.ctl(&["volume", "create", "data.hcl"]).await.ok();
+}
+
+const DATA: &str =
+    "type = \"csi\"\nsource = \"data\"\naccess_mode = \"single-node-writer\"\nattachment_mode = \"file-system\"";
+
+/// A job whose allocations each append their ID to a file in the volume.
+fn writer(name: &str, count: u32, volume: &str) -> String {
+    format!(
+        r#"job "{name}" {{
+          group "g" {{
+            count = {count}
+            volume "v" {{
+              {volume}
+            }}
+            task "t" {{
+              driver = "raw_exec"
+              config {{
+                command = "/bin/sh"
+                args    = ["-c", "echo $NOMAD_ALLOC_ID >> v/writers; exec sleep 1000"]
+              }}
+              volume_mount {{
+                volume      = "v"
+                destination = "v"
+              }}
+            }}
+          }}
+        }}"#
+    )
+}
+
+/// Waits until the volume has no claim, and checks that nothing of it is mounted.
+async fn until_released(agent: &Agent) {
+    until("the claim is released", || async {
+        let volume = agent.get("/v1/volume/csi/data").await;
+        if volume["Claims"].as_array().is_none_or(Vec::is_empty) { Ok(()) } else { Err((volume, agent.log())) }
+    })
+    .await;
+    let inside = format!("{}/data/client/csi/node/test/", agent.path().display());
+    assert!(!fs::read_to_string("/proc/self/mountinfo").unwrap().contains(&inside));
+}
+
+async fn purge(agent: &Agent, job: &str) {
+    agent.order(&["job", "stop", "-purge", "-detach", job]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn data_survives_a_purge_and_the_steps_come_in_order() {
+    let Some((mut agent, provider)) = agent_with_volume().await else { return };
+    run(&agent, "db", &writer("db", 1, DATA)).await;
+    provider.until_writers(&agent, "db", 1).await;
+    containers::until_status(&agent, "db", "running").await;
+    let refused = agent.ctl(&["volume", "delete", "data"]).await.code(1);
+    assert!(refused.err.contains("in use"), "{refused:?}");
+
+    agent.kill();
+    agent.restart().await;
+    purge(&agent, "db").await;
+    until_released(&agent).await;
+    let mut calls = provider.calls();
+    calls.retain(|call| call != "ValidateVolumeCapabilities");
+    calls.dedup();
+    let expected = "CreateVolume ControllerPublishVolume NodeStageVolume NodePublishVolume NodeUnpublishVolume \
+        NodeUnstageVolume ControllerUnpublishVolume";
+    assert_eq!(calls.join(" "), expected);
+
+    agent.ctl(&["system", "gc"]).await.ok();
+    run(&agent, "db", &writer("db", 1, DATA)).await;
+    provider.until_writers(&agent, "db", 2).await;
+    agent.ctl(&["operator", "snapshot", "save", "state.snap"]).await.ok();
+    assert!(!agent.log().contains(SECRET) && !process::contains(&agent.path().join("state.snap"), SECRET.as_bytes()));
+
+    purge(&agent, "db").await;
+    until_released(&agent).await;
+    agent.ctl(&["volume", "delete", "data"]).await.ok();
+    assert!(!provider.0.join("volumes/vol-data").exists());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_second_job_waits_until_the_first_has_released_the_volume() {
+    let Some((agent, provider)) = agent_with_volume().await else { return };
+    run(&agent, "first", &writer("first", 1, DATA)).await;
+    provider.until_writers(&agent, "first", 1).await;
+    run(&agent, "second", &writer("second", 1, DATA)).await;
+    until("the reason is given", || async {
+        let why = agent.ctl(&["job", "why", "second"]).await;
+        if why.out.contains("claim") { Ok(()) } else { Err(why) }
+    })
+    .await;
+    let unpublishing = provider.hang("NodeUnpublishVolume");
+    purge(&agent, "first").await;
+    unpublishing.await;
+    assert_eq!(provider.writers().len(), 1);
+    provider.inject("NodeUnpublishVolume", "");
+    provider.until_writers(&agent, "second", 2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_agent_may_be_killed_at_each_step() {
+    let Some((mut agent, provider)) = agent_with_volume().await else { return };
+    let kill_during = async |agent: &mut Agent, call: &str| {
+        agent.kill();
+        provider.inject(call, "");
+        agent.restart().await;
+    };
+    let steps = [
+        ("ControllerPublishVolume", "ControllerUnpublishVolume"),
+        ("NodeStageVolume", "NodeUnstageVolume"),
+        ("NodePublishVolume", "NodeUnpublishVolume"),
+    ];
+    for (round, (call, undo)) in steps.into_iter().enumerate() {
+        let reached = provider.hang(call);
+        run(&agent, "db", &writer("db", 1, DATA)).await;
+        reached.await;
+        kill_during(&mut agent, call).await;
+        provider.until_writers(&agent, "db", round + 1).await;
+
+        let reached = provider.hang(undo);
+        purge(&agent, "db").await;
+        reached.await;
+        kill_during(&mut agent, undo).await;
+        until_released(&agent).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_plugin_may_crash_in_the_middle_of_each_step() {
+    let Some((agent, provider)) = agent_with_volume().await else { return };
+    for step in ["ControllerPublish", "NodeStage", "NodePublish", "NodeUnpublish", "NodeUnstage", "ControllerUnpublish"]
+    {
+        provider.inject(&format!("{step}Volume"), "crash-after");
+    }
+    run(&agent, "db", &writer("db", 1, DATA)).await;
+    provider.until_writers(&agent, "db", 1).await;
+    assert_eq!(agent.allocations("db").await.len(), 1, "the allocation waited and did not fail");
+    purge(&agent, "db").await;
+    until_released(&agent).await;
+    assert_eq!(fs::read_dir(provider.0.join("faults")).unwrap().count(), 0, "each crash has happened");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mount_that_fails_gives_its_reason_and_frees_the_volume() {
+    let Some((agent, provider)) = agent_with_volume().await else { return };
+    provider.inject("NodePublishVolume", "fail");
+    run(&agent, "db", &writer("db", 1, DATA)).await;
+    let failed = containers::until_status(&agent, "db", "failed").await;
+    assert!(failed["TaskStates"].to_string().contains("NodePublishVolume failed (Internal): injected"), "{failed}");
+    until_released(&agent).await;
+    assert!(provider.writers().is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_is_cut_off_keeps_its_claim_until_it_has_unmounted() {
+    let mut server = cluster::server("server", 1, "  heartbeat_grace = \"2s\"\n  min_heartbeat_ttl = \"2s\"\n");
+    server.restart().await;
+    let mut clients = ["a", "b"].map(|name| cluster::client(name, std::slice::from_ref(&server)));
+    for client in &mut clients {
+        client.restart().await;
+    }
+    server.node_ready().await;
+    if isolated::skip(&server).await {
+        return;
+    }
+    let provider = Provider::start(&server, 2, "\"--no-attach\"").await;
+    create_volume(&server).await;
+    run(&server, "db", &writer("db", 1, DATA)).await;
+    provider.until_writers(&server, "db", 1).await;
+    let first = containers::until_status(&server, "db", "running").await;
+    let holder = &mut clients[usize::from(first["NodeName"] == "b")];
+
+    // Its task goes on writing.
+    holder.kill();
+    let waits =
+        |all: &[Value]| all.iter().any(|it| it["ID"] != first["ID"] && it.to_string().contains("Waiting for volume"));
+    server.allocations_until("db", "the replacement waits", waits).await;
+    assert_eq!(provider.writers().len(), 1);
+
+    holder.restart().await;
+    provider.until_writers(&server, "db", 2).await;
+    let old = process::with_environment(&format!("NOMAD_ALLOC_ID={}", first["ID"].as_str().unwrap()));
+    assert!(old.is_empty(), "the first writer has exited");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn create_blocks_make_a_volume_for_each_index_which_outlives_the_job() {
+    let Some((mut agent, provider)) = agent_with_volume().await else { return };
+    let csi = DATA.replace("\"data\"", "\"c-${NOMAD_ALLOC_INDEX}\"") + "\ncreate {\nplugin_id = \"test\"\n}";
+    let host = "type = \"host\"\nsource = \"h-${NOMAD_ALLOC_INDEX}\"\ncreate {\n}";
+    let places = [provider.0.join("volumes"), agent.path().join("data/host_volumes")];
+    for round in 1..=2 {
+        for ((job, volume), place) in [("csi", csi.as_str()), ("host", host)].into_iter().zip(&places) {
+            run(&agent, job, &writer(job, 2, volume)).await;
+            until("each allocation has written to its own volume", || async {
+                let volumes = fs::read_dir(place).into_iter().flatten().flatten();
+                let files = volumes.filter_map(|entry| fs::read_to_string(entry.path().join("writers")).ok());
+                let lines: Vec<_> = files.map(|text| text.lines().count()).collect();
+                if lines == [round, round] { Ok(()) } else { Err((lines, agent.allocations(job).await)) }
+            })
+            .await;
+            purge(&agent, job).await;
+        }
+        agent.kill();
+        agent.restart().await;
+        agent.order(&["system", "gc"]).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_mounts_of_a_plugin_in_a_container_reach_other_tasks() {
+    let docker = "plugin \"docker\" {\n  config {\n    allow_privileged = true\n    volumes {\n      enabled = true\n    }\n  }\n}\n";
+    let agent = Agent::start(&[], &format!("{DURABLE}{docker}")).await;
+    agent.node_ready().await;
+    if containers::skip(&agent).await {
+        return;
+    }
+    let registry = Registry::start().await;
+    let plugin = binary("nomadd-csi-plugin");
+    let script = format!("cp {plugin:?} bin/; cp -L --parents $(ldd {plugin:?} | grep -o '/[^ ]*') .");
+    let image = registry.push("plugin:1", &script, &[]);
+    let config = format!(
+        "image = \"{image}\"\nprivileged = true\nnetwork_mode = \"host\"\nvolumes = [\"{}/provider:/provider\"]\n\
+         command = \"/bin/nomadd-csi-plugin\"\nargs = [\"--root\", \"/provider\", \"--secret\", \"key={SECRET}\"]",
+        agent.path().display()
+    );
+    let provider = Provider::start_as(&agent, 1, "docker", &config).await;
+    create_volume(&agent).await;
+    let job = writer("db", 1, DATA).replace(">> v/", ">> /v/");
+    run(&agent, "db", &containers::docker(&job, &image, "network_mode = \"host\"")).await;
+    provider.until_writers(&agent, "db", 1).await;
+
+    // A new container of the plugin unmounts what the old one has mounted.
+    let id = agent.allocations("plugin").await[0]["ID"].as_str().unwrap().to_owned();
+    agent.ctl(&["alloc", "restart", &id]).await.ok();
+    purge(&agent, "db").await;
+    until_released(&agent).await;
+    assert_eq!(provider.writers().len(), 1);
+}
