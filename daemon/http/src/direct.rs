@@ -5,6 +5,8 @@
 use axum::http::Method;
 use nomadd_model::NodeId;
 
+use crate::route::{self, Served};
+
 /// What an agent is among the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
@@ -76,32 +78,28 @@ pub fn direct<'a>(asked: &Asked<'a>, standing: Standing, region: &str) -> Target
     if client && asked.hops > 0 {
         return Target::Here;
     }
-    let Some(path) = asked.path.strip_prefix("/v1/") else {
-        let of_servers = asked.path == "/.well-known/jwks.json";
-        return if of_servers && client { Target::AnyServer } else { Target::Here };
-    };
-    let (first, rest) = path.split_once('/').unwrap_or((path, ""));
-    let at_servers = if client { Target::AnyServer } else { Target::Here };
-    match (first, rest) {
-        ("agent" | "metrics", _) if asked.about != About::Nobody => return node(asked, client),
-        ("agent" | "metrics", _) if !asked.server.is_empty() => {
+    let served = route::served(asked.path);
+    match served {
+        Served::Agent | Served::ServerAgent if asked.about != About::Nobody => return node(asked, client),
+        Served::Agent | Served::ServerAgent if !asked.server.is_empty() => {
             return if client { Target::AnyServer } else { Target::Server(asked.server) };
         }
-        ("agent", "members") => return at_servers,
-        ("agent" | "metrics", _) | ("jobs", "parse") => return Target::Here,
+        Served::ServerAgent if client => return Target::AnyServer,
+        Served::Agent | Served::ServerAgent | Served::Locally => return Target::Here,
         _ => {}
     }
     if !asked.region.is_empty() && asked.region != region {
         return if client { Target::AnyServer } else { Target::Region(asked.region) };
     }
-    match (first, rest) {
-        ("client", _) => node(asked, client),
+    let reads = served == Served::Query || matches!(*asked.method, Method::GET | Method::HEAD | Method::OPTIONS);
+    match served {
+        Served::Node => node(asked, client),
         _ if client => Target::AnyServer,
-        ("status" | "regions", _) => Target::Here,
+        Served::AnyServer => Target::Here,
         _ if standing == Standing::Alone => Target::Here,
-        ("operator", "autopilot/health") => at_leader(standing),
-        ("operator", "snapshot") if !asked.stale => at_leader(standing),
-        _ if !reads(asked.method, first, rest) => at_leader(standing),
+        Served::Leader => at_leader(standing),
+        Served::LeaderUnlessStale if !asked.stale => at_leader(standing),
+        _ if !reads => at_leader(standing),
         _ if asked.stale => Target::Here,
         _ => Target::AfterReadIndex,
     }
@@ -118,12 +116,6 @@ fn node<'a>(asked: &Asked<'a>, client: bool) -> Target<'a> {
         About::Node(id) => Target::Node(id),
         About::Unknown => Target::Here,
     }
-}
-
-/// Whether a request changes nothing; some that only ask have a body, and so another method.
-fn reads(method: &Method, first: &str, rest: &str) -> bool {
-    matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS)
-        || matches!((first, rest), ("search", "" | "fuzzy") | ("jobs", "statuses") | ("validate", "job"))
 }
 
 #[cfg(test)]

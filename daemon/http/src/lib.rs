@@ -21,7 +21,7 @@ mod own;
 mod page;
 mod park;
 mod resource;
-mod route;
+pub mod route;
 mod view;
 
 pub use app::{AgentInfo, App, Cache, Control, Gauge, Labels};

@@ -11,6 +11,7 @@ pub mod files;
 pub mod host;
 pub mod jobs;
 pub mod journal;
+pub mod keyring;
 pub mod logs;
 pub mod metrics;
 pub mod namespaces;
@@ -19,5 +20,17 @@ pub mod nodes;
 pub mod operator;
 pub mod scaling;
 pub mod search;
+pub mod services;
+pub mod site;
 pub mod status;
 pub mod system;
+pub mod unavailable;
+pub mod variables;
+pub mod volumes;
+
+use nomadd_model::Text;
+
+/// Parses the paging token `NAMESPACE.ID`.
+fn namespaced_token(token: &str) -> Option<(Text, Text)> {
+    token.split_once('.').map(|(namespace, id)| (namespace.into(), id.into()))
+}

@@ -8,7 +8,7 @@ use nomadd_runtime::Tasks;
 use nomadd_server::allocations::{self, ShutdownDelay};
 use nomadd_state::{State, Table, WatchKey};
 
-use crate::answer::{self, Answered, Meta};
+use crate::answer::{self, Answered};
 use crate::app::App;
 use crate::blocking;
 use crate::cache::{Kept, Shelf};
@@ -161,28 +161,15 @@ pub async fn stop(app: &App, call: Call, id: &str) -> Answered {
     answer::written_with(&call, index, &done)
 }
 
-/// `GET /v1/allocation/ID/services`: nothing is registered yet, and the registration's warnings said so.
-pub async fn services(app: &App, call: Call, id: &str) -> Answered {
-    let meta = must_exist(app, &call, id)?;
-    answer::read(&call, &meta, &Vec::<()>::new())
-}
-
-/// `GET /v1/allocation/ID/checks`: no checks run yet, and the registration's warnings said so.
+/// `GET /v1/allocation/ID/checks`: the results are on the allocation's node.
 pub async fn checks(app: &App, call: Call, id: &str) -> Answered {
-    must_exist(app, &call, id)?;
-    answer::json(&call, &serde_json::json!({}))
-}
-
-fn must_exist(app: &App, call: &Call, id: &str) -> Result<Meta, Failure> {
     call.must_get()?;
-    app.caller(call)?.resolve()?;
-    let id: AllocationId = identify::whole(id, "alloc")?;
-    let server = app.server()?;
-    let state = server.state();
-    let found = state.allocation(id);
-    let index = found.map_or_else(|| state.table_index(Table::Allocations), |allocation| allocation.modify_index);
-    let meta = Meta::of(server, call, index);
-    if found.is_some() { Ok(meta) } else { Err(Failure::not_found("alloc not found").of(&meta)) }
+    let parsed: AllocationId = identify::whole(id, "alloc")?;
+    let is_here = app.client.as_ref().is_some_and(|client| client.allocation_status(parsed).is_ok());
+    if !is_here && app.server.as_ref().is_some_and(|server| server.state().allocation(parsed).is_none()) {
+        return Err(Failure::not_found("alloc not found"));
+    }
+    super::client::allocation_checks(app, call, id).await
 }
 
 #[cfg(test)]

@@ -125,14 +125,11 @@ pub async fn allocation_stats(app: &App, call: Call, id: &str) -> Answered {
     answer::json(&call, &app.client()?.allocation_stats(id, task).await?)
 }
 
-/// `GET /v1/client/allocation/ID/checks`: no checks run yet, and the registration's warnings said so.
+/// `GET /v1/client/allocation/ID/checks`.
 pub async fn allocation_checks(app: &App, call: Call, id: &str) -> Answered {
     call.must_get()?;
     let id = allocation(app, &call, id)?;
-    if !app.client()?.allocations().contains(&id) {
-        return Err(RequestError::UnknownAllocation(id).into());
-    }
-    answer::json(&call, &json!({}))
+    answer::json(&call, &app.client()?.allocation_checks(id)?)
 }
 
 /// `PUT /v1/client/allocation/ID/restart`.

@@ -18,9 +18,7 @@ use crate::page::Paging;
 use crate::{forward, view};
 
 pub use change::{dispatch, evaluate, one, periodic_force, plan, revert, scale, stable, tag_version};
-pub use look::{
-    actions, allocations, deployment, deployments, evaluations, services, submission, summary, versions, why,
-};
+pub use look::{actions, allocations, deployment, deployments, evaluations, submission, summary, versions, why};
 pub use statuses::{Page, statuses};
 
 /// The largest job file that the server parses, in bytes.

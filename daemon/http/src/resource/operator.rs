@@ -4,6 +4,7 @@ mod archive;
 
 use axum::http::{HeaderValue, Method};
 use nomadd_model::{AutopilotConfiguration, SchedulerConfiguration};
+use nomadd_server::operator::MissingKeys;
 use nomadd_server::operator::Named;
 use nomadd_server::{keyring, operator, status};
 use nomadd_state::CommandSet;
@@ -102,7 +103,8 @@ pub async fn snapshot(app: &App, mut call: Call) -> Answered {
     let server = app.server()?;
     if call.is_put() {
         let file = archive::receive(app, &mut call).await?;
-        let index = operator::restore_snapshot(server, &caller, file).await?;
+        let missing_keys = if call.switch("force")? { MissingKeys::Force } else { MissingKeys::Refuse };
+        let index = operator::restore_snapshot_with(server, &caller, file, missing_keys).await?;
         let lost: Vec<String> = keyring::list(server)
             .into_iter()
             .filter_map(|report| report.lost.map(|reason| format!("root key {} is lost: {reason}", report.meta.key_id)))

@@ -209,12 +209,6 @@ pub async fn submission(app: &App, call: Call, id: &str) -> Answered {
     answer::read(&call, &meta, &value)
 }
 
-/// `GET /v1/job/ID/services`: nothing is registered yet, and the registration's warnings said so.
-pub async fn services(app: &App, call: Call, id: &str) -> Answered {
-    let meta = must_exist(app, &call, id)?;
-    answer::read(&call, &meta, &Vec::<()>::new())
-}
-
 /// `GET /v1/job/ID/actions`: a job with actions is refused at registration, so there are none.
 pub async fn actions(app: &App, call: Call, id: &str) -> Answered {
     let meta = must_exist(app, &call, id)?;

@@ -1,0 +1,222 @@
+//! The service registry. Without a `provider` parameter the answers are Nomad's and cover provider nomad only.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use axum::http::Method;
+use nomadd_model::{
+    AllocationId, NodeStatus, Provider, ServiceDetail, ServiceInstance, ServiceRegistration,
+    ServiceRegistrationListStub, ServiceRegistrationStub, Text,
+};
+use nomadd_state::{ServiceKey, State, Table, WatchKey};
+use serde::Serialize;
+use sha2::{Digest as _, Sha256};
+
+use crate::answer::{self, Answered};
+use crate::app::App;
+use crate::call::Call;
+use crate::failure::Failure;
+use crate::page::Paging;
+use crate::resource::namespaces::done;
+use crate::{blocking, identify};
+
+/// Which providers a request asks for, and in which form.
+#[derive(Clone, Copy)]
+enum Selection {
+    /// Provider nomad in Nomad's form.
+    Compatible,
+    /// These providers, with health.
+    Detailed(&'static [Provider]),
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum Entry {
+    Compatible(ServiceRegistration),
+    Detailed(ServiceDetail),
+}
+
+impl Selection {
+    fn of(call: &Call) -> Result<Self, Failure> {
+        match call.text("provider") {
+            "" => Ok(Self::Compatible),
+            "nomad" => Ok(Self::Detailed(&[Provider::Nomad])),
+            "consul" => Ok(Self::Detailed(&[Provider::Consul])),
+            "all" => Ok(Self::Detailed(Provider::ALL)),
+            other => Err(Failure::bad_request(format!("invalid provider {other:?}: use nomad, consul or all"))),
+        }
+    }
+
+    fn includes(self, provider: Provider) -> bool {
+        match self {
+            Self::Compatible => provider == Provider::Nomad,
+            Self::Detailed(providers) => providers.contains(&provider),
+        }
+    }
+
+    /// The tables that an answer depends on: health includes that of the instance's node.
+    fn tables(self) -> &'static [Table] {
+        match self {
+            Self::Compatible => &[Table::Services],
+            Self::Detailed(_) => &[Table::Services, Table::Nodes],
+        }
+    }
+
+    fn fields(self) -> &'static [&'static str] {
+        match self {
+            Self::Compatible => ServiceRegistration::FIELDS,
+            Self::Detailed(_) => ServiceDetail::FIELDS,
+        }
+    }
+
+    fn entry(self, state: &State, instance: &ServiceInstance) -> Entry {
+        let is_gone = |status| matches!(status, NodeStatus::Down | NodeStatus::Disconnected);
+        match self {
+            Self::Compatible => Entry::Compatible(instance.registration()),
+            Self::Detailed(_) => {
+                Entry::Detailed(instance.detail(state.node(instance.node_id).is_some_and(|node| !is_gone(node.status))))
+            }
+        }
+    }
+}
+
+/// `GET /v1/services`: the names of the services with their tags, by namespace.
+pub async fn list(app: &App, call: Call) -> Answered {
+    call.must_get()?;
+    let (selection, namespace) = (Selection::of(&call)?, call.namespace());
+    blocking::list(app, &call, "services", &[Table::Services], |state| {
+        let mut namespaces: BTreeMap<Text, BTreeMap<Text, BTreeSet<Text>>> = BTreeMap::new();
+        for instance in state.services() {
+            if selection.includes(instance.provider) && (namespace == "*" || instance.namespace == namespace) {
+                namespaces
+                    .entry(instance.namespace)
+                    .or_default()
+                    .entry(instance.name)
+                    .or_default()
+                    .extend(instance.tags);
+            }
+        }
+        let service = |(name, tags): (Text, BTreeSet<Text>)| ServiceRegistrationStub {
+            service_name: name.to_string(),
+            tags: tags.iter().map(ToString::to_string).collect(),
+        };
+        let stubs = namespaces.into_iter().map(|(namespace, services)| ServiceRegistrationListStub {
+            namespace: namespace.to_string(),
+            services: services.into_iter().map(service).collect(),
+        });
+        blocking::made(&call, (stubs.collect(), None))
+    })
+    .await
+}
+
+/// `GET /v1/service/NAME`: the instances, whatever their health.
+pub async fn read(app: &App, call: Call, name: &str) -> Answered {
+    call.must_get()?;
+    if name.is_empty() {
+        return Err(Failure::bad_request("missing service name"));
+    }
+    let (selection, paging, choice) = (Selection::of(&call)?, Paging::of(&call)?, choice(call.text("choose"))?);
+    let namespace = call.namespace();
+    let (mut meta, state) = blocking::changed(app, &call, selection.tables()).await?;
+    let instances = named(&state, selection, &namespace, name);
+    let (mut page, next) = paging.cut(
+        instances.iter(),
+        |instance| (instance.namespace.clone(), instance.id.clone()),
+        |instance| format!("{}.{}", instance.namespace, instance.id),
+        super::namespaced_token,
+        |paging, instance| paging.passes(&selection.entry(&state, instance), selection.fields()),
+        |instance| *instance,
+    )?;
+    if let Some((count, key)) = choice {
+        page.sort_by_cached_key(|instance| Sha256::digest(instance.choose_input(key)));
+        page.truncate(count);
+    }
+    meta.next_token = next;
+    let entries: Vec<_> = page.into_iter().map(|instance| selection.entry(&state, instance)).collect();
+    answer::read(&call, &meta, &entries)
+}
+
+/// The instances of a service in one namespace or in all, by namespace and ID.
+fn named(state: &State, selection: Selection, namespace: &str, name: &str) -> Vec<ServiceInstance> {
+    let mut keys = vec![ServiceKey::consul(name)];
+    match namespace {
+        "*" => keys.extend(state.namespaces().map(|namespace| ServiceKey::nomad(&namespace.name, name))),
+        namespace => keys.push(ServiceKey::nomad(namespace, name)),
+    }
+    let selected = keys.iter().filter(|key| selection.includes(key.provider));
+    let instances = selected.flat_map(|key| state.service_instances(key));
+    let mut found: Vec<_> = instances.filter(|instance| namespace == "*" || instance.namespace == namespace).collect();
+    found.sort_by(|a, b| (&a.namespace, &a.id).cmp(&(&b.namespace, &b.id)));
+    found
+}
+
+/// Parses `choose=COUNT|KEY`.
+fn choice(text: &str) -> Result<Option<(usize, &str)>, Failure> {
+    if text.is_empty() {
+        return Ok(None);
+    }
+    let parsed = text.split_once('|').and_then(|(count, key)| Some((count.parse().ok()?, key)));
+    let malformed = || Failure::bad_request("Parameter for choose must be in form '<number>|<key>'");
+    parsed.filter(|(_, key)| !key.is_empty()).map(Some).ok_or_else(malformed)
+}
+
+/// `DELETE /v1/service/NAME/ID`.
+pub async fn delete(app: &App, call: Call, name: &str, id: &str) -> Answered {
+    if call.method != Method::DELETE {
+        return Err(Failure::method());
+    }
+    Ok(done(nomadd_server::services::delete(app.server()?, &app.caller(&call)?, &call.namespace(), name, id).await?))
+}
+
+/// `GET /v1/allocation/ID/services`.
+pub async fn of_allocation(app: &App, call: Call, id: &str) -> Answered {
+    let id: AllocationId = identify::whole(id, "alloc")?;
+    of_owner(app, &call, "alloc not found", |state| {
+        state.allocation(id).map(|_| state.services_of_allocation(id).collect())
+    })
+    .await
+}
+
+/// `GET /v1/job/ID/services`.
+pub async fn of_job(app: &App, call: Call, id: &str) -> Answered {
+    let namespace = call.namespace();
+    of_owner(app, &call, "job not found", |state| {
+        let allocations = state.allocations_by_job(&namespace, id);
+        let instances = allocations.flat_map(|allocation| state.services_of_allocation(allocation.id));
+        state.job(&namespace, id).map(|_| instances.collect())
+    })
+    .await
+}
+
+async fn of_owner(
+    app: &App,
+    call: &Call,
+    missing: &str,
+    find: impl Fn(&State) -> Option<Vec<ServiceInstance>>,
+) -> Answered {
+    call.must_get()?;
+    let selection = Selection::of(call)?;
+    let keys: Vec<_> = selection.tables().iter().copied().map(WatchKey::Table).collect();
+    let (meta, found) = blocking::query(app, call, &keys, |state| {
+        let entries = find(state).map(|instances| {
+            let selected = instances.iter().filter(|instance| selection.includes(instance.provider));
+            selected.map(|instance| selection.entry(state, instance)).collect::<Vec<_>>()
+        });
+        Ok((blocking::newest(state, selection.tables()), entries))
+    })
+    .await?;
+    answer::read(call, &meta, &found.ok_or_else(|| Failure::not_found(missing).of(&meta))?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn choose_needs_a_count_and_a_key() {
+        assert_eq!(choice("").unwrap(), None);
+        assert_eq!(choice("2|a|b").unwrap(), Some((2, "a|b")));
+        for malformed in ["2", "2|", "|a", "-1|a", "x|a"] {
+            assert!(choice(malformed).is_err(), "{malformed}");
+        }
+    }
+}

@@ -1,0 +1,41 @@
+//! Routes of Nomad that this build does not serve, each with the answer that says so.
+
+use axum::http::StatusCode;
+
+use super::operator;
+use crate::answer::{self, Answered};
+use crate::app::App;
+use crate::call::Call;
+use crate::failure::Failure;
+
+/// A route of Nomad Enterprise.
+pub async fn enterprise(_: &App, _: Call) -> Answered {
+    Err(Failure::not_implemented("Nomad Enterprise only endpoint"))
+}
+
+/// Pausing an allocation, for which Nomad's community edition has an answer of its own.
+pub async fn pause(_: &App, _: Call) -> Answered {
+    Err(Failure::internal("Enterprise only"))
+}
+
+/// There is no license.
+pub async fn license(_: &App, _: Call) -> Answered {
+    Ok(answer::status(StatusCode::NO_CONTENT))
+}
+
+/// A route of a capability that is not built.
+pub async fn not_yet(_: &App, call: Call) -> Answered {
+    let path = call.uri.path();
+    let reason = if path.starts_with("/v1/acl") { ": this build has no ACLs" } else { "" };
+    Err(Failure::not_implemented(format!("{path} is not there yet{reason}")))
+}
+
+/// An unknown path below one that is not the servers' to answer.
+pub async fn unknown(_: &App, _: Call) -> Answered {
+    Err(Failure::no_path())
+}
+
+/// The rehearsal route exists only in an agent that acts as the next release.
+pub async fn unless_rehearsing(app: &App, call: Call) -> Answered {
+    if operator::rehearses(app) { operator::rehearsal(app, call).await } else { Err(Failure::no_path()) }
+}

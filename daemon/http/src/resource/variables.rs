@@ -1,0 +1,127 @@
+//! Variables: list, read, write, delete, and their locks.
+
+use axum::http::{Method, StatusCode};
+use nomadd_model::{Variable, VariableMetadata};
+use nomadd_server::variables::{self, Written};
+use nomadd_state::{JobKey, Table, WatchKey};
+
+use crate::answer::{self, Answered};
+use crate::app::App;
+use crate::blocking;
+use crate::call::Call;
+use crate::failure::Failure;
+use crate::page::Paging;
+
+const LOCK_OPERATIONS: [&str; 3] = ["lock-acquire", "lock-renew", "lock-release"];
+
+/// `GET /v1/vars`: metadata only.
+pub async fn list(app: &App, call: Call) -> Answered {
+    call.must_get()?;
+    let (paging, namespace, prefix) = (Paging::of(&call)?, call.namespace(), call.text("prefix"));
+    blocking::list(app, &call, "vars", &[Table::Variables], |state| {
+        let found: Vec<&VariableMetadata> = match namespace.as_str() {
+            "*" => state.variables().map(|stored| &stored.meta).filter(|meta| meta.path.starts_with(prefix)).collect(),
+            namespace => state.variables_by_prefix(namespace, prefix).map(|stored| &stored.meta).collect(),
+        };
+        let page = paging.cut(
+            found.into_iter(),
+            |meta| (meta.namespace.clone(), meta.path.clone()),
+            |meta| format!("{}.{}", meta.namespace, meta.path),
+            super::namespaced_token,
+            |paging, meta| paging.passes(*meta, VariableMetadata::FIELDS),
+            |meta| *meta,
+        )?;
+        blocking::made(&call, page)
+    })
+    .await
+}
+
+/// `/v1/var/PATH`: read, write, delete.
+pub async fn one(app: &App, call: Call, path: &str) -> Answered {
+    if path.is_empty() {
+        return Err(Failure::bad_request("missing variable path"));
+    }
+    if call.is_put() {
+        return write(app, call, path).await;
+    }
+    let (server, caller, namespace) = (app.server()?, app.caller(&call)?, call.namespace());
+    if call.method == Method::DELETE {
+        return match variables::delete(server, &caller, &namespace, path, call.number("cas")?).await? {
+            Written::Done { index, .. } => {
+                let mut response = answer::status(StatusCode::NO_CONTENT);
+                answer::put_index(&mut response, index);
+                Ok(response)
+            }
+            Written::Conflict { index, current } => conflict(&call, index, &current),
+        };
+    }
+    call.must_get()?;
+    let key = WatchKey::Variable(JobKey { namespace: namespace.clone(), id: path.into() });
+    let (meta, found) = blocking::query(app, &call, &[key], |state| {
+        let found = variables::read(server, &caller, state, &namespace, path)?;
+        Ok((found.as_ref().map_or_else(|| state.table_index(Table::Variables), |found| found.modify_index), found))
+    })
+    .await?;
+    answer::read(&call, &meta, &found.ok_or_else(|| Failure::not_found("variable not found").of(&meta))?)
+}
+
+async fn write(app: &App, mut call: Call, path: &str) -> Answered {
+    let (server, caller) = (app.server()?, app.caller(&call)?);
+    let check_index: Option<u64> = call.number("cas")?;
+    let mut operations = LOCK_OPERATIONS.into_iter().filter(|name| call.parameter(name).is_some());
+    let operation = match (operations.next(), operations.next(), check_index) {
+        (Some(_), Some(_), _) => return Err(Failure::bad_request("multiple lock operations")),
+        (Some(_), _, Some(_)) => return Err(Failure::bad_request("CAS can't be used with lock operations")),
+        (operation, ..) => operation,
+    };
+    let mut variable = decode(&call.bytes().await?)?;
+    variable.namespace = call.namespace_for(Some(&variable.namespace));
+    variable.path = path.into();
+    let written = match operation {
+        Some("lock-acquire") => variables::acquire_lock(server, &caller, variable).await?,
+        Some("lock-renew") => variables::renew_lock(server, &caller, variable).await?,
+        Some(_) => variables::release_lock(server, &caller, variable).await?,
+        None if variable.items.is_empty() => {
+            return Err(Failure::bad_request("variable missing required Items object"));
+        }
+        None => variables::put(server, &caller, variable, check_index).await?,
+    };
+    match written {
+        Written::Done { index, variable } if variable.items.is_empty() => {
+            answer::written(&call, index, &variable.metadata())
+        }
+        Written::Done { index, variable } => answer::written(&call, index, &variable),
+        Written::Conflict { index, current } => conflict(&call, index, &current),
+    }
+}
+
+/// Decodes a body. The decoder's own message is left out, because it can quote a value.
+fn decode(body: &[u8]) -> Result<Variable, Failure> {
+    serde_json::from_slice(body).map_err(|error| {
+        Failure::bad_request(format!(
+            "invalid variable at line {}, column {}: expected a JSON object whose Items are strings",
+            error.line(),
+            error.column()
+        ))
+    })
+}
+
+fn conflict(call: &Call, index: u64, current: &Variable) -> Answered {
+    let mut response = match current.items.is_empty() {
+        true => answer::written(call, index, &current.metadata())?,
+        false => answer::written(call, index, current)?,
+    };
+    *response.status_mut() = StatusCode::CONFLICT;
+    Ok(response)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_decoding_error_quotes_no_value() {
+        let failure = format!("{:?}", decode(br#"{"Items": {"pin": 918273}}"#).unwrap_err());
+        assert!(failure.contains("line 1") && !failure.contains("918273"), "{failure}");
+    }
+}
