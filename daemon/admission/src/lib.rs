@@ -16,6 +16,7 @@ mod policy;
 mod problems;
 mod service;
 mod task;
+mod template;
 mod unsupported;
 mod volume;
 mod warning;
@@ -28,7 +29,6 @@ use serde_json::{Map, Value};
 
 pub use places::glob;
 pub use problems::{error_text, warning_text};
-pub use warning::unregistered;
 
 use problems::Problems;
 

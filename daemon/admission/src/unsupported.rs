@@ -40,16 +40,10 @@ impl Refused {
 
     fn group(&mut self, group: &TaskGroup) {
         self.place = format!("group {:?}: ", group.name);
-        if let Some(UpdateStrategy { auto_promote, auto_revert, canary, health_check, .. }) = &group.update {
+        if let Some(UpdateStrategy { auto_promote, canary, health_check, .. }) = &group.update {
             self.block_if(*canary > 0, "canary > 0 in the update block");
-            self.block_if(*auto_revert, "auto_revert in the update block");
             self.block_if(*auto_promote, "auto_promote in the update block");
             self.block_if(health_check == "manual", "health_check = \"manual\" in the update block");
-        }
-        for (name, volume) in &group.volumes {
-            self.block_if(volume.kind == "csi", &format!("type = \"csi\" of volume {name:?}"));
-            // It needs volumes that are made on request; those of the agent's configuration do not move.
-            self.block_if(volume.sticky, &format!("sticky of volume {name:?}"));
         }
         self.consul(group.consul.as_ref());
         for service in &group.services {
@@ -63,7 +57,6 @@ impl Refused {
 
     fn task(&mut self, task: &Task) {
         for (count, block) in [
-            (task.templates.len(), "template"),
             (task.artifacts.len(), "artifact"),
             (task.identities.len(), "identity"),
             (task.actions.len(), "action"),
@@ -77,7 +70,6 @@ impl Refused {
         }
         self.block_if(task.vault.is_some(), "vault");
         self.block_if(task.dispatch_payload.is_some(), "dispatch_payload");
-        self.block_if(task.csi_plugin_config.is_some(), "csi_plugin");
         self.block_if(task.schedule.is_some(), "schedule");
         // No agent tells of devices: such a job would wait for ever.
         self.block_if(!task.resources.devices.is_empty(), "device in the resources block");

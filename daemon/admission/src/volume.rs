@@ -1,8 +1,12 @@
-//! What must hold for the volumes that a group asks for, and for where its tasks mount them. Volumes are the operator's
-//! (`host_volume` of the agent); other kinds are refused in `unsupported.rs`.
+//! What must hold for the volumes that a group asks for, and for where its tasks mount them, and for tasks that are CSI
+//! plugins.
 
-use nomadd_model::spec::VolumeRequest;
-use nomadd_model::{JobType, Task, TaskGroup, UpdateStrategy, VolumeMount};
+use std::path::Path;
+
+use nomadd_model::spec::{TaskCSIPluginConfig, VolumeRequest};
+use nomadd_model::{
+    ALLOC_INDEX_PLACEHOLDER, JobType, Task, TaskGroup, UpdateStrategy, VolumeCreate, VolumeMount, parse_capacity,
+};
 
 use crate::problems::Problems;
 
@@ -17,7 +21,7 @@ pub(crate) fn of_group(group: &TaskGroup, kind: JobType) -> Problems {
         let mut wrong = Problems::default();
         wrong.push_if(source.is_empty(), "volume has an empty source");
         if !matches!(volume_kind.as_str(), "host" | "csi") {
-            wrong.push(format!("volume has unrecognized type {volume_kind:?}; \"host\" is expected"));
+            wrong.push(format!("volume has unrecognized type {volume_kind:?}; \"host\" or \"csi\" is expected"));
         }
         if volume_kind == "host" {
             wrong.push_if(mount_options.is_some(), "host volumes cannot have mount options");
@@ -32,6 +36,18 @@ pub(crate) fn of_group(group: &TaskGroup, kind: JobType) -> Problems {
                 wrong.push(format!("host volumes cannot have attachment mode {attachment_mode}"));
             }
         }
+        if volume.is_csi() {
+            wrong.extend(csi_request(volume));
+        }
+        if let Some(block) = &volume.create {
+            wrong.extend(create(volume, block));
+        }
+        if source.replace(ALLOC_INDEX_PLACEHOLDER, "").contains("${") {
+            wrong.push(format!("source {source:?} has a variable; only {ALLOC_INDEX_PLACEHOLDER} is resolved there"));
+        }
+        wrong.push_if(*per_alloc && volume.is_indexed(), "use either per_alloc or ${NOMAD_ALLOC_INDEX} in the source");
+        wrong.push_if(volume.sticky && *per_alloc, "volume cannot be per_alloc and sticky at the same time");
+        let per_alloc = &volume.is_per_allocation();
         wrong.push_if(*per_alloc && kind.is_system(), "volume cannot be per_alloc for system or sysbatch jobs");
         let canaries = group.update.as_ref().is_some_and(|UpdateStrategy { canary, .. }| *canary > 0);
         wrong.push_if(*per_alloc && canaries, "volume cannot be per_alloc when canaries are in use");
@@ -40,8 +56,68 @@ pub(crate) fn of_group(group: &TaskGroup, kind: JobType) -> Problems {
     problems
 }
 
-pub(crate) fn of_task(task: &Task, group: &TaskGroup) -> Problems {
+/// Empty modes are allowed: they default to those of the registered volume.
+fn csi_request(volume: &VolumeRequest) -> Problems {
     let mut problems = Problems::default();
+    problems.push_if(volume.sticky, "CSI volumes cannot be set to sticky");
+    match volume.attachment_mode.as_str() {
+        "" | "file-system" => {}
+        "block-device" => problems.push_if(volume.mount_options.is_some(), "block devices cannot have mount options"),
+        other => {
+            problems.push(format!("CSI volumes cannot have attachment mode {other:?}; use file-system or block-device"))
+        }
+    }
+    match volume.access_mode.as_str() {
+        "" | "single-node-writer" | "multi-node-single-writer" | "multi-node-multi-writer" => {}
+        mode @ ("single-node-reader-only" | "multi-node-reader-only") => {
+            problems.push_if(!volume.read_only, &format!("{mode} volumes must be read-only"));
+        }
+        other => problems.push(format!(
+            "CSI volumes cannot have access mode {other:?}; use single-node-reader-only, single-node-writer, multi-node-reader-only, multi-node-single-writer or multi-node-multi-writer"
+        )),
+    }
+    problems
+}
+
+fn create(volume: &VolumeRequest, block: &VolumeCreate) -> Problems {
+    let VolumeCreate { plugin_id, capacity_min, capacity_max, parameters: _, force_detach_after } = block;
+    let mut problems = Problems::default();
+    problems.push_if(volume.is_csi() && plugin_id.is_empty(), "the create block of a CSI volume needs a plugin_id");
+    problems.push_if(!volume.is_csi() && force_detach_after.0 != 0, "force_detach_after is only for CSI volumes");
+    problems.push_if(force_detach_after.0 < 0, "force_detach_after cannot be negative");
+    let sizes = [("capacity_min", capacity_min), ("capacity_max", capacity_max)].map(|(key, text)| {
+        let size = parse_capacity(text);
+        problems.push_if(size.is_none(), &format!("{key} {text:?} is not a size such as \"10GiB\""));
+        size.unwrap_or(0)
+    });
+    problems.push_if(sizes[1] != 0 && sizes[0] > sizes[1], "capacity_max must not be less than capacity_min");
+    problems
+}
+
+fn csi_plugin(plugin: &TaskCSIPluginConfig) -> Problems {
+    let TaskCSIPluginConfig { id, kind, mount_dir, stage_publish_base_dir, health_timeout } = plugin;
+    let mut problems = Problems::default();
+    problems.push_if(id.is_empty(), "CSIPluginConfig must have a non-empty PluginID");
+    // The ID names a directory on the node.
+    if id.contains(['/', '\0']) || matches!(id.as_str(), "." | "..") || id.len() > 128 {
+        problems.push(format!("CSIPluginConfig PluginID {id:?} must be a file name of at most 128 bytes"));
+    }
+    if !matches!(kind.as_str(), "node" | "controller" | "monolith") {
+        problems.push(format!(
+            "CSIPluginConfig PluginType must be one of 'node', 'controller', or 'monolith', got: {kind:?}"
+        ));
+    }
+    if !mount_dir.is_empty() && Path::new(stage_publish_base_dir).starts_with(mount_dir) {
+        problems.push(format!(
+            "CSIPluginConfig StagePublishBaseDir must not be a subdirectory of MountDir, got: StagePublishBaseDir={stage_publish_base_dir:?} MountDir={mount_dir:?}"
+        ));
+    }
+    problems.push_if(health_timeout.0 < 0, "CSIPluginConfig HealthTimeout cannot be negative");
+    problems
+}
+
+pub(crate) fn of_task(task: &Task, group: &TaskGroup) -> Problems {
+    let mut problems = task.csi_plugin_config.as_ref().map(csi_plugin).unwrap_or_default();
     for (index, mount) in task.volume_mounts.iter().enumerate() {
         let VolumeMount { destination, propagation_mode, volume, read_only: _, se_linux_label: _ } = mount;
         if volume.is_empty() {

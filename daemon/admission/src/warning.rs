@@ -1,6 +1,6 @@
 //! What an author should know of a job that is taken all the same.
 
-use nomadd_model::{Job, Service, TaskGroup};
+use nomadd_model::{Job, TaskGroup};
 use serde_json::{Map, Value};
 
 use crate::AdmissionContext;
@@ -34,7 +34,6 @@ pub(crate) fn warnings(job: &Job, context: &AdmissionContext<'_>) -> Vec<String>
     }
     for group in &job.task_groups {
         warnings.extend(shutdown_delay(group));
-        warnings.extend(unregistered(group));
     }
     warnings
 }
@@ -109,6 +108,9 @@ fn group_warnings(group: &TaskGroup) -> Vec<String> {
                 "mbits has been deprecated as of Nomad 0.12.0. Please remove mbits from the network block".to_owned(),
             );
         }
+        if task.templates.iter().any(|template| template.vault_grace.0 != 0) {
+            of_task.push("VaultGrace has been deprecated as of Nomad 0.11 and ignored since Vault 0.5. Please remove VaultGrace / vault_grace from template block.".to_owned());
+        }
         if keeps_logs_elsewhere(&task.config) {
             of_task.push(
                 "logging.config has no effect here: the task's logs block says how large its log files grow and how many are kept"
@@ -140,25 +142,4 @@ fn shutdown_delay(group: &TaskGroup) -> Option<String> {
         let name = &group.name;
         format!("group {name:?} defines services, but neither the group nor any of its tasks have shutdown_delay set")
     })
-}
-
-/// What this build does not do for the services of a group; also said in the status of its deployments.
-///
-/// `None` when the group has no services.
-pub fn unregistered(group: &TaskGroup) -> Option<String> {
-    let services: Vec<&Service> =
-        group.services.iter().chain(group.tasks.iter().flat_map(|task| &task.services)).collect();
-    let names: Vec<String> = services.iter().map(|service| format!("{:?}", service.name)).collect();
-    let checks: usize = services.iter().map(|service| service.checks.len()).sum();
-    let which = match names.as_slice() {
-        [] => return None,
-        [name] => format!("service {name} of group {:?} is", group.name),
-        names => format!("services {} of group {:?} are", names.join(", "), group.name),
-    };
-    let not_run = match checks {
-        0 => String::new(),
-        1 => ", 1 check not run".to_owned(),
-        count => format!(", {count} checks not run"),
-    };
-    Some(format!("{which} not registered yet{not_run}"))
 }

@@ -112,8 +112,7 @@ fn a_taken_job_is_what_the_peer_answers_for_it() {
     assert_eq!(serde_json::to_value(&job).unwrap(), read);
     assert_eq!(
         warning_text(&warnings),
-        "2 warnings:\n\n* group \"g\" defines services, but neither the group nor any of its tasks have shutdown_delay set\
-         \n* service \"web\" of group \"g\" is not registered yet, 1 check not run"
+        "1 warning:\n\n* group \"g\" defines services, but neither the group nor any of its tasks have shutdown_delay set"
     );
     let again = admitted(&serde_json::to_value(&job).unwrap()).unwrap();
     assert_eq!(again.job, job, "what was read can be sent again");

@@ -193,15 +193,6 @@ fn what_this_build_cannot_do_is_refused_by_block_and_place() {
         (|job| (job["Type"], job["ParameterizedJob"]) = (json!("batch"), json!({})), "parameterized"),
         (|job| job["Multiregion"] = json!({}), "multiregion"),
         (|job| job["TaskGroups"][0]["Update"] = json!({"Canary": 1}), "group \"g\": canary > 0 in the update block"),
-        (|job| job["Update"] = json!({"AutoRevert": true}), "group \"g\": auto_revert in the update block"),
-        (
-            |job| job["TaskGroups"][0]["Volumes"] = json!({"v": {"Type": "csi", "Source": "s"}}),
-            "group \"g\": type = \"csi\" of volume \"v\"",
-        ),
-        (
-            |job| job["TaskGroups"][0]["Volumes"] = json!({"v": {"Type": "host", "Source": "s", "Sticky": true}}),
-            "group \"g\": sticky of volume \"v\"",
-        ),
         (
             |job| job["TaskGroups"][0]["Consul"] = json!({"Namespace": "n"}),
             "group \"g\": namespace in the consul block",
@@ -210,7 +201,6 @@ fn what_this_build_cannot_do_is_refused_by_block_and_place() {
             |job| job["TaskGroups"][0]["Tasks"][0]["Resources"] = json!({"Networks": [{"Mode": "bridge"}]}),
             "group \"g\", task \"t\": mode \"bridge\" in the network block of a task (the group's network block takes it)",
         ),
-        (|job| job["TaskGroups"][0]["Tasks"][0]["Templates"] = json!([{}]), "group \"g\", task \"t\": template"),
         (|job| job["TaskGroups"][0]["Tasks"][0]["Artifacts"] = json!([{}]), "group \"g\", task \"t\": artifact"),
         (
             |job| job["TaskGroups"][0]["Tasks"][0]["Identity"] = json!({"Env": true}),
@@ -226,10 +216,6 @@ fn what_this_build_cannot_do_is_refused_by_block_and_place() {
         (
             |job| job["TaskGroups"][0]["Tasks"][0]["DispatchPayload"] = json!({"File": "a"}),
             "group \"g\", task \"t\": dispatch_payload",
-        ),
-        (
-            |job| job["TaskGroups"][0]["Tasks"][0]["CSIPluginConfig"] = json!({"ID": "a"}),
-            "group \"g\", task \"t\": csi_plugin",
         ),
         (|job| job["TaskGroups"][0]["Tasks"][0]["Schedule"] = json!({}), "group \"g\", task \"t\": schedule"),
         (

@@ -1,0 +1,116 @@
+//! What must hold for the `template` blocks of a task. Inline templates are parsed, so that errors show at registration.
+
+use std::collections::BTreeMap;
+
+use nomadd_model::{Task, Template};
+use nomadd_template::Engine;
+
+use crate::problems::Problems;
+
+pub(crate) fn of_task(task: &Task) -> Problems {
+    let mut problems = Problems::default();
+    let mut destinations = BTreeMap::new();
+    for (number, template) in (1..).zip(&task.templates) {
+        problems.nest(format_args!("Template {number} validation failed"), check(template));
+        if let Some(other) = destinations.insert(&template.dest_path, number) {
+            problems.push(format!("Template {number} has same destination as {other}"));
+        }
+    }
+    problems
+}
+
+fn check(template: &Template) -> Problems {
+    let Template { dest_path, embedded_tmpl, source_path, perms, .. } = template;
+    let mut problems = change_mode(template);
+    problems.push_if(
+        source_path.is_empty() && embedded_tmpl.is_empty(),
+        "Must specify a source path or have an embedded template",
+    );
+    problems.push_if(
+        !source_path.is_empty() && !embedded_tmpl.is_empty(),
+        "Must specify either a source path or an embedded template, not both",
+    );
+    problems.push_if(dest_path.is_empty(), "Must specify a destination for the template");
+    problems.push_if(escapes(dest_path), "destination escapes allocation directory");
+    problems.push_if(template.splay.0 < 0, "Must specify positive splay value");
+    if !perms.is_empty() && !u32::from_str_radix(perms, 8).is_ok_and(|mode| mode <= 0o1777) {
+        problems.push(format!(
+            "Failed to parse {perms:?} as octal: perms must be a file mode such as \"0644\", without setuid or setgid"
+        ));
+    }
+    if let Some((min, max)) = template.wait.as_ref().and_then(|wait| wait.min.zip(wait.max))
+        && min > max
+    {
+        problems.push(format!("wait min {min} is greater than max {max}"));
+    }
+    match Engine::select(&template.engine, source_path) {
+        Err(error) => problems.push(error.to_string()),
+        Ok(engine) => {
+            if let Err(error) =
+                nomadd_template::check(embedded_tmpl, engine, &template.left_delim, &template.right_delim)
+            {
+                problems.push(format!("template for {dest_path:?}: {error}"));
+            }
+        }
+    }
+    problems
+}
+
+fn change_mode(template: &Template) -> Problems {
+    let mut problems = Problems::default();
+    match template.change_mode.as_str() {
+        "noop" | "restart" => {}
+        "signal" => {
+            problems.push_if(template.change_signal.is_empty(), "Must specify signal value when change mode is signal");
+            problems.push_if(template.envvars, "cannot use signals with env var templates");
+        }
+        "script" => match &template.change_script {
+            None => problems.push("must specify change script configuration value when change mode is script"),
+            Some(script) => {
+                problems
+                    .push_if(script.command.is_empty(), "must specify script path value when change mode is script");
+            }
+        },
+        _ => problems.push("Invalid change mode. Must be one of the following: noop, signal, script, restart"),
+    }
+    problems
+}
+
+/// Whether a path, taken from the task directory, climbs above the allocation directory. The node resolves links.
+fn escapes(path: &str) -> bool {
+    let mut depth: usize = 1;
+    for part in path.split('/').filter(|part| !matches!(*part, "" | ".")) {
+        let Some(next) = (if part == ".." { depth.checked_sub(1) } else { Some(depth + 1) }) else { return true };
+        depth = next;
+    }
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn problems(change: impl Fn(&mut Template)) -> String {
+        let mut template = Template {
+            change_mode: "restart".into(),
+            dest_path: "local/a".into(),
+            embedded_tmpl: "{{ env \"A\" }}".into(),
+            ..Template::default()
+        };
+        change(&mut template);
+        check(&template).into_texts().join("\n")
+    }
+
+    #[test]
+    fn a_syntax_error_names_template_line_and_column() {
+        assert_eq!(problems(|_| ()), "");
+        let found = problems(|template| template.embedded_tmpl = "a\n{{ nope 1 }}".into());
+        assert!(["local/a", "line 2", "column", "nope"].iter().all(|part| found.contains(part)), "{found}");
+    }
+
+    #[test]
+    fn a_destination_may_leave_the_task_but_not_the_allocation() {
+        assert!(!escapes("../alloc/data/x") && !escapes("/etc/x"));
+        assert!(problems(|template| template.dest_path = "local/../../../x".into()).contains("escapes"));
+    }
+}
