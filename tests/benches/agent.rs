@@ -7,6 +7,7 @@
 
 mod agent {
     pub mod cluster;
+    pub mod discovery;
     pub mod load;
     pub mod many;
     pub mod rows;
@@ -24,7 +25,7 @@ type Measurement = (&'static str, fn() -> Measured);
 
 fn main() {
     let wanted: Vec<String> = std::env::args().skip(1).filter(|word| !word.starts_with('-')).collect();
-    let all: [Measurement; 16] = [
+    let all: [Measurement; 20] = [
         ("start", || Box::pin(agent::start::ready())),
         ("idle", || Box::pin(agent::size::idle())),
         ("helpers", || Box::pin(agent::size::helpers())),
@@ -40,6 +41,10 @@ fn main() {
         ("failover", || Box::pin(agent::cluster::failover())),
         ("followed", || Box::pin(agent::cluster::followed())),
         ("client", || Box::pin(agent::cluster::client())),
+        ("render", || Box::pin(agent::discovery::renders())),
+        ("templated", || Box::pin(agent::discovery::starts())),
+        ("dns", || Box::pin(agent::discovery::dns())),
+        ("checks", || Box::pin(agent::discovery::checks())),
         ("status", || Box::pin(agent::start::command())),
     ];
     let reactor = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("threads");

@@ -16,6 +16,9 @@ use crate::wait::until;
 /// The configuration of an agent with its state on disk.
 pub const DURABLE: &str = "server {\n  enabled = true\n}\nclient {\n  enabled = true\n  network_interface = \"lo\"\n}\nplugin \"raw_exec\" {\n  config {\n    enabled = true\n  }\n}\nbind_addr = \"127.0.0.1\"\n";
 
+/// Agents share this machine's network, so they serve DNS and the Consul API only where a test says on which ports.
+const NO_DISCOVERY: &str = "\ndiscovery {\n  dns_address = \"off\"\n  consul_api_address = \"off\"\n}\n";
+
 /// A running agent; it is killed, and its tasks with it, when this is dropped.
 pub struct Agent {
     child: Option<Child>,
@@ -107,7 +110,9 @@ impl Agent {
         } else {
             format!("data_dir = \"{}\"\n", folder.path().join("data").display())
         };
-        let text = format!("{data}ports {{\n  http = {port}\n  rpc = {rpc}\n  serf = {serf}\n}}\n{configuration}");
+        let discovery = if configuration.contains("discovery {") { "" } else { NO_DISCOVERY };
+        let ports = format!("ports {{\n  http = {port}\n  rpc = {rpc}\n  serf = {serf}\n}}\n");
+        let text = format!("{data}{ports}{configuration}{discovery}");
         let file = folder.path().join("agent.hcl");
         std::fs::write(&file, text).expect("the configuration is written");
         let mut arguments = vec!["agent".to_owned(), format!("-config={}", file.display())];

@@ -13,9 +13,11 @@ mod scenario {
     pub mod debug;
     pub mod details;
     pub mod discovery;
+    pub mod elasticsearch;
     pub mod events;
     pub mod failing;
     pub mod first_session;
+    pub mod host_volumes;
     pub mod https;
     pub mod isolated;
     pub mod jobs;
@@ -37,5 +39,6 @@ mod scenario {
     pub mod unified;
     pub mod update;
     pub mod vanish;
+    pub mod variables;
     pub mod volumes;
 }

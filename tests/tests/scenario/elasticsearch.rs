@@ -1,0 +1,374 @@
+//! The Elasticsearch scenario and `examples/elasticsearch`, on a server and two clients in a network namespace of their own.
+//!
+//! Only images and limits are replaced in the job files. The quick test uses a stand-in for Elasticsearch; the slow ones use
+//! the real one.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use nomadd_tests::agent::binary;
+use nomadd_tests::image::Registry;
+use nomadd_tests::wait::until_within;
+use nomadd_tests::{Agent, cluster, shared, until};
+use serde_json::Value;
+
+const VOLUMES: [&str; 6] = ["es-master-0", "es-master-1", "es-master-2", "es-data-0", "es-data-1", "es-kibana"];
+const ADDRESSES: &str = "{{ range service \"es-req\" }}{{ .Address }}:{{ .Port }}\n{{ end }}";
+/// Five JVMs start on two cores.
+const STARTUP: Duration = Duration::from_secs(600);
+
+/// Serves its volume on both ports, and counts its starts there.
+const STAND_IN: &str = r#"mkdir -p opt/elasticsearch/bin opt/elasticsearch/config srv
+cat > opt/elasticsearch/bin/elasticsearch <<'END'
+#!/bin/sh
+for argument; do
+  case $argument in
+    -Ehttp.port=*) http=${argument#*=} ;;
+    -Etransport.tcp.port=*) transport=${argument#*=} ;;
+  esac
+done
+cp config/elasticsearch.yml /srv/index.html
+httpd -p "127.0.0.1:$transport" -h /srv
+trap 'exit 0' TERM
+httpd -f -p "127.0.0.1:$http" -h /srv &
+wait
+END
+chmod +x opt/elasticsearch/bin/elasticsearch"#;
+
+/// Stands in for Kibana: serves what the Elasticsearch of its rendered `kibana.yml` answers.
+const KIBANA: &str = r#"mkdir -p opt/kibana/bin opt/kibana/config srv
+cat > opt/kibana/bin/kibana <<'END'
+#!/bin/sh
+until wget -q -O /srv/index.html "$(grep -o 'http://.*' config/kibana.yml)/"; do sleep 1; done
+trap 'exit 0' TERM
+httpd -f -p "$4" -h /srv &
+wait
+END
+chmod +x opt/kibana/bin/kibana"#;
+
+fn repository() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+}
+
+/// Runs a flow on a thread with a network namespace of its own, which everything that it starts inherits.
+fn isolated<F: Future<Output = ()>>(flow: impl FnOnce() -> F + Send + 'static) {
+    let thread = std::thread::spawn(|| {
+        if let Err(error) = nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET) {
+            return eprintln!("SKIPPED: no network namespace can be made here: {error}");
+        }
+        assert!(Command::new("ip").args(["link", "set", "lo", "up"]).status().unwrap().success());
+        tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(flow());
+    });
+    assert!(thread.join().is_ok(), "the flow failed");
+}
+
+struct Site {
+    clients: Vec<Agent>,
+    server: Agent,
+    registry: Registry,
+    storage: tempfile::TempDir,
+}
+
+impl Site {
+    async fn start() -> Self {
+        let mut server = cluster::server("server", 1, "");
+        server.restart().await;
+        let mut clients = Vec::new();
+        for number in 0..2 {
+            let (host, ports) = (cluster::address(), 20_000 + number * 5000);
+            let configuration = format!(
+                "name = \"client-{number}\"\nbind_addr = \"{host}\"\nclient {{\n  enabled = true\n  network_interface = \"lo\"\n  \
+                 servers = [\"{}\"]\n  min_dynamic_port = {ports}\n  max_dynamic_port = {}\n  memory_total_mb = 4500\n  \
+                 max_kill_timeout = \"300s\"\n}}\nplugin \"raw_exec\" {{\n  config {{\n    enabled = true\n  }}\n}}\n\
+                 discovery {{\n  dns_address = \"127.0.0.1:{}\"\n  consul_api_address = \"127.0.0.1:{}\"\n  \
+                 recursors = [\"127.0.0.1:5353\"]\n  systemd_resolved = false\n}}\n",
+                server.rpc_address(),
+                ports + 4999,
+                8600 + number,
+                8500 + number,
+            );
+            let mut client = Agent::prepare_at(&host, &[], &configuration);
+            client.restart().await;
+            clients.push(client);
+        }
+        until("both nodes are ready", || async {
+            let nodes = server.ctl(&["node", "status"]).await.out;
+            if nodes.matches(" ready").count() == 2 { Ok(()) } else { Err(nodes) }
+        })
+        .await;
+        Self { clients, server, registry: Registry::start().await, storage: tempfile::tempdir().unwrap() }
+    }
+
+    fn real_image(&self, home: &str) -> String {
+        let script = format!("{} . {home}", repository().join("packaging/install-elasticsearch").display());
+        let start = format!("{home}/bin/elasticsearch");
+        let config = ["--config.workingdir", home, "--config.user", "1000:0", "--config.cmd", &start];
+        self.registry.push("elasticsearch:7.12.1", &script, &config)
+    }
+
+    /// Runs the test plugin under the name of the scenario's, and registers the scenario's volumes.
+    async fn register_volumes(&self, specification: &str) {
+        let plugin = format!(
+            r#"job "plugin" {{
+              type = "system"
+              group "g" {{
+                task "t" {{
+                  driver = "raw_exec"
+                  config {{
+                    command = "{}"
+                    args = ["--root", "{}", "--node-id", "${{node.unique.id}}", "--create-unknown", "--mode", "777"]
+                  }}
+                  csi_plugin {{
+                    id = "ceph-csi"
+                    type = "monolith"
+                  }}
+                  resources {{
+                    memory = 64
+                  }}
+                }}
+              }}
+            }}"#,
+            binary("nomadd-csi-plugin").display(),
+            self.storage.path().display(),
+        );
+        self.run("plugin.nomad", &plugin).await;
+        until("the plugin is healthy on both nodes", || async {
+            let plugins = self.server.get("/v1/plugins?type=csi").await;
+            if plugins[0]["NodesHealthy"] == 2 && plugins[0]["ControllersHealthy"] == 2 { Ok(()) } else { Err(plugins) }
+        })
+        .await;
+        self.server.ctl(&["namespace", "apply", "elasticsearch"]).await.ok();
+        for (number, name) in VOLUMES.into_iter().enumerate() {
+            let text =
+                specification.replace("es-master-0", name).replace("cacacacacae2", &format!("cacacacacae{number}"));
+            self.server.file("volume.hcl", &text);
+            self.server.ctl(&["volume", "register", "-namespace", "elasticsearch", "volume.hcl"]).await.ok();
+        }
+        let listed = self.server.ctl(&["volume", "status", "-namespace", "elasticsearch"]).await.ok();
+        assert!(VOLUMES.iter().all(|name| listed.contains(name)), "{listed}");
+    }
+
+    async fn run(&self, file: &str, text: &str) {
+        self.server.file(file, text);
+        self.server.ctl(&["job", "run", "-detach", file]).await.ok();
+    }
+
+    /// Purges a job and waits until its tasks have ended.
+    async fn purge(&self, namespace: &str, job: &str) {
+        self.server.ctl(&["job", "stop", "-namespace", namespace, "-purge", "-detach", job]).await.ok();
+        until("its allocations have ended", || async {
+            let all = self.server.get(&format!("/v1/allocations?namespace={namespace}")).await;
+            let is_live = |one: &&Value| {
+                one["JobID"] == job && matches!(one["ClientStatus"].as_str(), Some("running" | "pending"))
+            };
+            all.as_array().unwrap().iter().find(is_live).map_or(Ok(()), |live| Err(live.clone()))
+        })
+        .await;
+    }
+
+    /// The addresses of `es-req`, as `template render` prints them, once five pass their checks.
+    async fn five_addresses(&self) -> Vec<String> {
+        self.server.file("addresses.tpl", ADDRESSES);
+        until_within(STARTUP, "five instances pass their checks", || async {
+            let rendered = self.server.ctl(&["template", "render", "addresses.tpl"]).await.ok();
+            let mut addresses: Vec<String> = rendered.lines().map(str::to_owned).collect();
+            addresses.sort();
+            if addresses.len() == 5 {
+                return Ok(addresses);
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            Err(self.server.ctl(&["job", "why", "-namespace", "*", "elasticsearch"]).await)
+        })
+        .await
+    }
+
+    /// The address of a node, once the cluster of five is green.
+    async fn green(&self) -> String {
+        until_within(STARTUP, "the cluster is green with five nodes", || async {
+            let address = self.five_addresses().await.remove(0);
+            let health = curl(&[&format!("{address}/_cluster/health?wait_for_status=green&wait_for_nodes=5")]).await?;
+            if health.contains(r#""status":"green""#) && health.contains(r#""number_of_nodes":5"#) {
+                Ok(address)
+            } else {
+                Err(health)
+            }
+        })
+        .await
+    }
+
+    /// Runs the Kibana job and returns what it got from Elasticsearch.
+    async fn kibana(&self, job: &str) -> String {
+        self.run("kibana.nomad", job).await;
+        until("Kibana has reached Elasticsearch", || curl(&["127.0.0.1:5601/"])).await
+    }
+
+    /// Stops every job, so that no volume stays mounted below the agents' directories.
+    async fn shut_down(self, namespace: &str, jobs: &[&str]) {
+        for job in jobs {
+            self.purge(namespace, job).await;
+        }
+        until("every claim is released", || async {
+            let volumes = self.server.get("/v1/volumes?type=csi&namespace=*").await;
+            let is_free = |volume: &Value| volume["CurrentWriters"] == 0;
+            if volumes.as_array().unwrap().iter().all(is_free) { Ok(()) } else { Err(volumes) }
+        })
+        .await;
+        for agent in self.clients.iter().chain([&self.server]) {
+            let log = agent.log();
+            assert!(!log.contains("panicked") && !log.contains("AQAvo5Jg"), "{log}");
+        }
+    }
+}
+
+async fn curl(arguments: &[&str]) -> Result<String, String> {
+    let mut command = tokio::process::Command::new("curl");
+    let output = command.args(["-sSf", "--noproxy", "*", "-m", "60"]).args(arguments).output().await.unwrap();
+    let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
+    if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+}
+
+/// The scenario's three files.
+struct Files {
+    elasticsearch: String,
+    kibana: String,
+    volume: String,
+}
+
+impl Files {
+    fn read() -> Option<Self> {
+        let read = |name: &str| shared::scenario(&format!("elasticsearch/{name}"));
+        Some(Self {
+            elasticsearch: read("elasticsearch.nomad")?,
+            kibana: read("kibana.nomad")?,
+            volume: read("es-volume-master-0.hcl")?,
+        })
+    }
+
+    /// Puts in the test's images, and lowers the limits to what this host can grant.
+    fn adapt(&mut self, site: &Site, elasticsearch: &str) {
+        let kibana = site.registry.push("kibana:7.12.1", KIBANA, &["--config.workingdir", "/opt/kibana"]);
+        let limit = |flag: &str, factor: u64| {
+            let output = Command::new("bash").args(["-c", &format!("ulimit -H {flag}")]).output().unwrap();
+            String::from_utf8_lossy(&output.stdout).trim().parse::<u64>().ok().map(|limit| limit * factor)
+        };
+        let memlock = limit("-l", 1024).map_or("-1".to_owned(), |limit| limit.to_string());
+        let [nofile, nproc] = ["-n", "-u"].map(|flag| limit(flag, 1).unwrap_or(u64::MAX).min(65536));
+        for text in [&mut self.elasticsearch, &mut self.kibana] {
+            *text = text
+                .replace("mykidong/elasticsearch:7.12.1", elasticsearch)
+                .replace("mykidong/kibana:7.12.1", &kibana)
+                .replace("busybox:1.28", &kibana)
+                .replace("memlock = \"-1\"", &format!("memlock = \"{memlock}\""))
+                .replace("nofile = \"65536\"", &format!("nofile = \"{nofile}\""))
+                .replace("nproc = \"65536\"", &format!("nproc = \"{nproc}\""));
+        }
+    }
+}
+
+async fn index_documents(address: &str) {
+    for number in 0..3 {
+        let url = format!("{address}/notes/_doc/{number}?refresh=true");
+        curl(&["-XPUT", "-H", "Content-Type: application/json", "-d", r#"{"text": "kept"}"#, &url]).await.unwrap();
+    }
+}
+
+async fn expect_documents(address: &str) {
+    until("the three documents are found", || async {
+        let count = curl(&[&format!("{address}/notes/_count?q=text:kept")]).await?;
+        if count.contains(r#""count":3"#) { Ok(()) } else { Err(count) }
+    })
+    .await;
+}
+
+#[test]
+fn the_scenario_runs_with_a_stand_in() {
+    let Some(mut files) = Files::read() else { return };
+    isolated(|| async move {
+        let site = Site::start().await;
+        let image =
+            site.registry.push("elasticsearch:7.12.1", STAND_IN, &["--config.workingdir", "/opt/elasticsearch"]);
+        files.adapt(&site, &image);
+        site.register_volumes(&files.volume).await;
+        site.run("elasticsearch.nomad", &files.elasticsearch).await;
+        // The others are restarted when the first master appears in their template.
+        until("all five nodes have the first master as their seed", || async {
+            let mut seeds = Vec::new();
+            for address in site.five_addresses().await {
+                let configuration = curl(&[&address]).await?;
+                let seed = configuration.split("seed_hosts:\n    - ").nth(1).and_then(|rest| rest.lines().next());
+                seeds.push(seed.ok_or(configuration.clone())?.to_owned());
+            }
+            if seeds.iter().all(|seed| *seed == seeds[0]) { Ok(()) } else { Err(seeds.join(" ")) }
+        })
+        .await;
+        assert!(site.kibana(&files.kibana).await.contains("name: my-cluster"));
+
+        let allocations = site.server.get("/v1/job/elasticsearch/allocations?namespace=elasticsearch").await;
+        let data = allocations.as_array().unwrap().iter().find(|one| one["TaskGroup"] == "data-1").unwrap();
+        let id = data["ID"].as_str().unwrap();
+        site.server
+            .ctl(&["alloc", "exec", "-namespace", "elasticsearch", id, "sh", "-c", "echo kept > /srv/document"])
+            .await
+            .ok();
+        site.purge("elasticsearch", "kibana").await;
+        site.purge("elasticsearch", "elasticsearch").await;
+        site.run("elasticsearch.nomad", &files.elasticsearch).await;
+        until("exactly one node has the document", || async {
+            let mut found = Vec::new();
+            for address in site.five_addresses().await {
+                found.extend(curl(&[&format!("{address}/document")]).await);
+            }
+            if found == ["kept\n"] { Ok(()) } else { Err(found) }
+        })
+        .await;
+        site.shut_down("elasticsearch", &["elasticsearch"]).await;
+    });
+}
+
+#[test]
+#[ignore = "slow: five real Elasticsearch nodes, twice"]
+fn the_scenario_runs_with_the_real_elasticsearch() {
+    let Some(mut files) = Files::read() else { return };
+    isolated(|| async move {
+        let site = Site::start().await;
+        files.adapt(&site, &site.real_image("/opt/elasticsearch"));
+        site.register_volumes(&files.volume).await;
+        site.run("elasticsearch.nomad", &files.elasticsearch).await;
+        index_documents(&site.green().await).await;
+
+        let mut consul_template = tokio::process::Command::new("consul-template");
+        consul_template.args(["-once", "-consul-addr=127.0.0.1:8500", "-template=addresses.tpl:addresses"]);
+        assert!(consul_template.current_dir(site.server.path()).status().await.unwrap().success());
+        let rendered = std::fs::read_to_string(site.server.path().join("addresses")).unwrap();
+        let mut theirs: Vec<&str> = rendered.lines().collect();
+        theirs.sort_unstable();
+        assert_eq!(theirs, site.five_addresses().await);
+        assert!(site.kibana(&files.kibana).await.contains("7.12.1"));
+
+        site.purge("elasticsearch", "kibana").await;
+        site.purge("elasticsearch", "elasticsearch").await;
+        site.run("elasticsearch.nomad", &files.elasticsearch).await;
+        expect_documents(&site.green().await).await;
+        assert!(site.kibana(&files.kibana).await.contains("7.12.1"));
+        site.shut_down("elasticsearch", &["kibana", "elasticsearch"]).await;
+    });
+}
+
+#[test]
+#[ignore = "slow: five real Elasticsearch nodes, twice"]
+fn the_example_keeps_its_documents_without_volumes_made_by_hand() {
+    isolated(|| async {
+        let site = Site::start().await;
+        let image = format!("image={}", site.real_image("/usr/share/elasticsearch"));
+        let job = repository().join("examples/elasticsearch/elasticsearch.nomad.hcl");
+        let run = ["job", "run", "-detach", "-var", &image, job.to_str().unwrap()];
+        site.server.ctl(&run).await.ok();
+        index_documents(&site.green().await).await;
+        site.purge("default", "elasticsearch").await;
+        site.server.ctl(&run).await.ok();
+        expect_documents(&site.green().await).await;
+        assert_eq!(site.server.get("/v1/volumes?type=host").await.as_array().unwrap().len(), 5);
+        site.shut_down("default", &["elasticsearch"]).await;
+    });
+}
