@@ -103,8 +103,12 @@ async fn volumes_that_cannot_be_had_are_named() {
     assert!(refused.err.contains("references undefined volume d"), "{refused:?}");
     let csi = VOLUMES.replace("type = \"host\"\n  source = \"data\"", "type = \"csi\"\n  source = \"data\"");
     agent.file("csi.nomad.hcl", &mounted(&jobs::service("csi", 1, &csi, "exit 0"), "/d", "/f"));
-    let refused = agent.ctl(&["job", "run", "csi.nomad.hcl"]).await.code(1);
-    assert!(refused.err.contains("type = \"csi\" of volume \"d\""), "{refused:?}");
+    agent.ctl(&["job", "run", "-detach", "csi.nomad.hcl"]).await.ok();
+    until("job why names the CSI volume", || async {
+        let why = agent.ctl(&["job", "why", "csi"]).await;
+        if why.out.contains("CSI volume") && why.out.contains("data") { Ok(()) } else { Err(why) }
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
