@@ -287,6 +287,7 @@ fn told(assignment: &Assignment, status: ClientStatus, now: Time) -> AllocationU
     let names = assignment.allocated_resources.tasks.keys();
     AllocationUpdate {
         id: assignment.id,
+        services: None,
         client_status: status,
         client_description: if runs { "Tasks are running" } else { "All tasks have completed" }.into(),
         task_states: names.map(|name| (name.clone(), state.clone())).collect(),
