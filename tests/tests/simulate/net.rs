@@ -289,7 +289,7 @@ impl Link {
                 Ok(tamper::append(&request, mutant, clock, hit))
             }
             (Some(Mutant::DroppedStatus), Method::NodeUpdateAllocations) if hit() => {
-                Err(encode(&NodeAllocationUpdateResponse { index: 1, reported: 0 }).unwrap())
+                Err(encode(&NodeAllocationUpdateResponse { index: 1, ..Default::default() }).unwrap())
             }
             _ => Ok(request),
         }
