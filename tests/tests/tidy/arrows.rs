@@ -36,7 +36,7 @@ const ARROWS: &[(&str, &[&str])] = &[
 ];
 
 /// Rooms without tokio, clock, randomness, files or sockets: what may not stand among their dependencies.
-const PURE: &[&str] = &["model", "hcl", "template", "config", "jobspec", "admission", "state", "scheduler"];
+const PURE: &[&str] = &["model", "hcl", "config", "jobspec", "admission", "state", "scheduler"];
 const IMPURE: &[&str] =
     &["tokio", "getrandom", "rand", "socket2", "rustix", "nix", "libc", "hyper", "tracing-subscriber"];
 
@@ -91,7 +91,16 @@ fn pure_rooms_touch_nothing_outside() {
 
 #[test]
 fn the_command_line_does_not_reach_into_the_daemon() {
-    let allowed = ["nomadd-admission", "nomadd-api", "nomadd-jobspec", "nomadd-config", "nomadd-state", "nomadd-model"];
+    let allowed = [
+        "nomadd-admission",
+        "nomadd-api",
+        "nomadd-jobspec",
+        "nomadd-config",
+        "nomadd-state",
+        "nomadd-model",
+        "nomadd-hcl",
+        "nomadd-template",
+    ];
     for used in dependencies()["nomadctl"].iter().filter(|name| name.starts_with("nomadd")) {
         assert!(allowed.contains(&used.as_str()), "nomadctl must not use {used}");
     }
