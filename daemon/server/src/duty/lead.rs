@@ -60,7 +60,7 @@ async fn begin(server: &Server) -> Tasks {
     loops.start("broker-timers", keep_time);
     loops.start("evaluation-outbox", outbox::write);
     loops.start("heartbeat-expiry", heartbeats::watch);
-    loops.start("heartbeat-review", heartbeats::look_back);
+    loops.start("heartbeat-review", review_lost_nodes);
     if server.config().dial.is_some() {
         loops.start("unheard-nodes", silence::look_for_unheard);
     }
@@ -132,6 +132,12 @@ async fn found(server: &Server) -> Answer<()> {
         let _ = server.commit(Command::AutopilotConfigurationSet(set)).await;
     }
     keyring::ensure(server).await
+}
+
+/// This runs once per leadership. It then stays idle, because a loop that returns is restarted.
+async fn review_lost_nodes(server: Server) {
+    heartbeats::look_back(server).await;
+    std::future::pending().await
 }
 
 async fn keep_time(server: Server) {
