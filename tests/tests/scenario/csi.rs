@@ -353,4 +353,8 @@ async fn the_mounts_of_a_plugin_in_a_container_reach_other_tasks() {
     purge(&agent, "db").await;
     until_released(&agent).await;
     assert_eq!(provider.writers().len(), 1);
+
+    // A container would outlive this agent.
+    agent.order(&["job", "stop", "-detach", "plugin"]).await;
+    containers::until_status(&agent, "plugin", "complete").await;
 }
