@@ -135,15 +135,13 @@ async fn a_container_sees_the_change_of_a_file_that_it_binds() {
 async fn the_command_line_renders_what_a_task_gets_and_follows_changes() {
     let agent = Agent::dev().await;
     let services = r#"{{ range service "web" }}{{ .Address }}:{{ .Port }} {{ .Tags }} {{ .Node }}{{ end }}"#;
-    let service = "service {\n name = \"web\"\n address = \"192.0.2.7\"\n port = \"80\"\n tags = [\"a\"]\n}\n";
+    let service = "service {\n name = \"web\"\n address = \"192.0.2.7\"\n port = \"http\"\n tags = [\"a\"]\n}\n";
     let blocks = format!("{service}{}", template("local/a", services, "change_mode = \"noop\""));
-    run(
-        &agent,
-        "web",
-        &job("web", &format!("until [ -s local/a ]; do sleep 0.05; done; cat local/a; {IDLE}"), &blocks),
-    )
-    .await;
-    let expected = format!("192.0.2.7:80 [a] {}", agent.get("/v1/nodes").await[0]["Name"].as_str().unwrap());
+    let task = format!("until [ -s local/a ]; do sleep 0.05; done; cat local/a; {IDLE}");
+    let port = nomadd_tests::agent::free_port();
+    let network = format!("network {{\n port \"http\" {{\n static = {port}\n }}\n }}\n task \"t\"");
+    run(&agent, "web", &job("web", &task, &blocks).replace("task \"t\"", &network)).await;
+    let expected = format!("192.0.2.7:{port} [a] {}", agent.get("/v1/nodes").await[0]["Name"].as_str().unwrap());
     until_logged(&agent, "web", &expected).await;
     agent.file("services.tpl", services);
     assert_eq!(agent.ctl(&["template", "render", "services.tpl"]).await.ok(), expected);
