@@ -61,7 +61,11 @@ fn a_client_may_call_what_nodes_need_and_nothing_else() {
             "node-events",
             "node-allocations",
             "node-control",
-            "server-hello"
+            "server-hello",
+            "node-watch",
+            "volume-claim",
+            "volume-release",
+            "node-volume-result",
         ]
     );
 }

@@ -5,7 +5,7 @@ use nomadd_model::{AllocationId, CSIVolume, ClientStatus, Duration, HostVolume, 
 use nomadd_runtime::Runtime;
 use nomadd_server::volumes::{Force, csi, host as host_volumes};
 use nomadd_server::{Caller, Config};
-use nomadd_state::{Command, CsiVolumeDeleting};
+use nomadd_state::{AllocationClientUpdate, AllocationClientUpdates, Command, CsiVolumeDeleting};
 
 use crate::harness::Host;
 use crate::keyring::holds;
@@ -83,8 +83,10 @@ async fn cut_off(attach: Attach) -> (Host, StorageNode, StorageNode) {
     let (other, node) = (StorageNode::start(&host, 1, attach).await, StorageNode::start(&host, 2, attach).await);
     let id = claimed(&host, &node).await;
     node.go_down().await;
-    node.end(id, ClientStatus::Lost).await;
-    node.go_down().await;
+    // A report from the node would bring it back, so the loss is written directly.
+    let updates = vec![AllocationClientUpdate { id, client_status: ClientStatus::Lost, ..Default::default() }];
+    let lost = AllocationClientUpdates { updates, evaluations: Vec::new() };
+    host.server.raft().propose(Command::AllocationClientUpdate(lost)).await.unwrap();
     (host, node, other)
 }
 
