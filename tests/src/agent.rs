@@ -17,7 +17,7 @@ use crate::wait::until;
 pub const DURABLE: &str = "server {\n  enabled = true\n}\nclient {\n  enabled = true\n  network_interface = \"lo\"\n}\nplugin \"raw_exec\" {\n  config {\n    enabled = true\n  }\n}\nbind_addr = \"127.0.0.1\"\n";
 
 /// Agents share this machine's network, so they serve DNS and the Consul API only where a test says on which ports.
-const NO_DISCOVERY: &str = "\ndiscovery {\n  dns_address = \"off\"\n  consul_api_address = \"off\"\n}\n";
+const NO_DISCOVERY: &str = "discovery {\n  dns_address = \"off\"\n  consul_api_address = \"off\"\n}\n";
 
 /// A running agent; it is killed, and its tasks with it, when this is dropped.
 pub struct Agent {
@@ -110,12 +110,16 @@ impl Agent {
         } else {
             format!("data_dir = \"{}\"\n", folder.path().join("data").display())
         };
-        let discovery = if configuration.contains("discovery {") { "" } else { NO_DISCOVERY };
-        let ports = format!("ports {{\n  http = {port}\n  rpc = {rpc}\n  serf = {serf}\n}}\n");
-        let text = format!("{data}{ports}{configuration}{discovery}");
+        let text = format!("{data}ports {{\n  http = {port}\n  rpc = {rpc}\n  serf = {serf}\n}}\n{configuration}");
         let file = folder.path().join("agent.hcl");
         std::fs::write(&file, text).expect("the configuration is written");
         let mut arguments = vec!["agent".to_owned(), format!("-config={}", file.display())];
+        if !configuration.contains("discovery {") {
+            // In a file of its own, because tests edit the end of the other and name its lines.
+            let file = folder.path().join("no-discovery.hcl");
+            std::fs::write(&file, NO_DISCOVERY).expect("the configuration is written");
+            arguments.push(format!("-config={}", file.display()));
+        }
         arguments.extend(flags.iter().map(|flag| (*flag).to_owned()));
         Self { child: None, host: host.to_owned(), port, rpc, serf, folder, namespace: None, arguments }
     }
