@@ -25,7 +25,7 @@ use tokio::sync::mpsc;
 
 use crate::allocation::machine::{AllocationInput, AllocationMachine, StoredProgress};
 use crate::allocation::rules::{GroupRules, Judge, rules_of};
-use crate::allocation::shared::{Message, Occasion, RequestError, Running, Shared, group_of, is_canary};
+use crate::allocation::shared::{Message, Occasion, RequestError, Shared, group_of, is_canary};
 use crate::allocation::task::{Input, KillWish};
 use crate::allocation::task_runner::{TaskControl, driver};
 use crate::context::Context;
@@ -291,7 +291,6 @@ impl Runner {
             Message::Assigned(occasion) => self.assign(occasion),
             Message::Started(task, handle, notes) => {
                 let at = handle.started_at();
-                self.shared.lock().running.insert(task.clone(), Running { handle, usage: None });
                 self.input(AllocationInput::Task(task, Input::Started { at, notes }));
             }
             Message::Failed(task, failure) => {

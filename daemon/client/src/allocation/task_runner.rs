@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use self::driver::Attempt;
-use crate::allocation::shared::{Message, Shared, task_of};
+use crate::allocation::shared::{Message, Running, Shared, task_of};
 use crate::allocation::task::StartFailure;
 use crate::context::Context;
 use crate::hooks::{self, AllocHandle, TaskHandle, TaskHook, TaskOrigin, TaskStart};
@@ -150,6 +150,10 @@ impl TaskRunner {
             Err(reason) => Err(reason),
         };
         let name = self.name.clone();
+        if let Ok((process, _)) = &started {
+            // The `poststart` hooks may run commands in the task before the allocation's runner has read the message.
+            self.shared.lock().running.insert(name.clone(), Running { handle: process.clone(), usage: None });
+        }
         let (message, process) = match started {
             Ok((process, notes)) => (Message::Started(name, process.clone(), notes), Some(process)),
             Err(NotStarted::Failed(failure)) => (Message::Failed(name, failure), None),
