@@ -82,6 +82,17 @@ fn group_warnings(group: &TaskGroup) -> Vec<String> {
                 .push("cni of a network of mode \"host\" or \"none\" has no effect: no CNI plugin sets it up".into());
         }
     }
+    for service in group.services.iter().chain(group.tasks.iter().flat_map(|task| &task.services)) {
+        let has_notes = service.checks.iter().any(|check| !check.notes.is_empty());
+        let unused = [
+            (service.enable_tag_override, "enable_tag_override"),
+            (!service.kind.is_empty(), "kind"),
+            (has_notes, "notes in a check"),
+        ];
+        for (_, key) in unused.into_iter().filter(|(is_set, _)| *is_set) {
+            warnings.push(format!("{key} of service {:?} has no effect: the registry does not store it", service.name));
+        }
+    }
     let named = group.networks.iter().any(|network| {
         network.dns.is_some() || (!network.hostname.is_empty() && !matches!(network.mode.as_str(), "" | "host"))
     });
