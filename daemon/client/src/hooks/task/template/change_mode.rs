@@ -1,15 +1,11 @@
 //! Tells a running task that its templates have changed.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use futures_util::future::join_all;
 use nomadd_model::{ChangeScript, TaskEventKind, Template};
 
 use crate::hooks::{RestartKind, ScriptOutput, TaskHandle};
-
-const PROCESS_POLL_INTERVAL: Duration = Duration::from_millis(10);
-const MAX_PROCESS_POLLS: usize = 500;
 
 /// Acts on the changes of one round. A restart makes the rest unnecessary.
 pub(super) async fn apply(task: &TaskHandle, changed: &[&Template]) {
@@ -32,13 +28,6 @@ pub(super) async fn run_scripts(task: &TaskHandle, scripts: Vec<&ChangeScript>) 
 }
 
 async fn run_script(task: &TaskHandle, script: &ChangeScript) {
-    // Right after a start, the allocation's runner may not have recorded the process yet.
-    for _ in 0..MAX_PROCESS_POLLS {
-        if task.is_running() {
-            break;
-        }
-        tokio::time::sleep(PROCESS_POLL_INTERVAL).await;
-    }
     let environment = task.environment();
     let argv = [&script.command].into_iter().chain(&script.args).map(|word| environment.interpolate(word)).collect();
     // The event has the words as the job wrote them, because interpolation may insert secrets.
