@@ -2,7 +2,7 @@
 //! of the host that has mounts of its own: those.
 //!
 //! Called by `launch.rs` in a process with one thread that is about to become the task. What a container is to be says
-//! `nomadd_executor::container`; nothing is decided here. Why not libcontainer: see `daemon/README.md`.
+//! `nomadd_executor::container`; nothing is decided here. Why not libcontainer: see `docs/decisions.md`.
 
 mod calls;
 mod dev;
