@@ -5,7 +5,7 @@
 //! `Dial`, so no socket is needed, messages can be bent by mutants where they have a meaning, and a seed takes a fraction of a second.
 //! What is below those seams (HTTP/2, TLS, sockets) has its own tests and takes no part here.
 //!
-//! `make simulate SEEDS=N [SEED=k] [MUTANT=name]`; without arguments (`cargo test`): 100 seeds, two of them twice, every mutant.
+//! `make simulate SEEDS=N [SEED=k] [MUTANT=name]`; without arguments (`make test-all`): 100 seeds, two of them twice, every mutant.
 
 #![expect(clippy::unwrap_used, reason = "a simulation that cannot go on has failed")]
 

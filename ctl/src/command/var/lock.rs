@@ -29,7 +29,7 @@ pub struct Args {
     /// How long the lock lasts without renewal, from 10s to 24h
     #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = duration)]
     ttl: Duration,
-    /// How long nobody gets the lock after it has expired
+    /// How long the lock cannot be acquired after it has expired
     #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = duration)]
     delay: Duration,
     /// The pause between attempts to get the lock

@@ -10,7 +10,7 @@ use crate::allocation::task::Exit;
 /// How long a process may take to end once it was killed.
 const KILL_GRACE: Duration = Duration::from_secs(15);
 
-/// Ends a process; tells people when it is still there after its time.
+/// Stops a process, and emits a task event if it has not exited after its kill timeout.
 pub async fn stop(handle: &Handle, signal: i32, timeout: Duration, emit: impl Fn(Notice)) {
     let left = request_stop(handle, signal, timeout).await;
     if tokio::time::timeout(left + KILL_GRACE, handle.wait()).await.is_err() {
