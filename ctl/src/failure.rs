@@ -83,8 +83,8 @@ fn no_leader() -> String {
         "More than half of the servers must run and reach each other: '{program} server members' shows who is missing.\n\
          A new cluster begins when as many servers know each other as their bootstrap_expect says: \
          '{program} server join ADDRESS' brings them together.\n\
-         Start those of an old one again with the data that they have; how to go on without them is in cluster.md, \
-         \"Lost majority\"",
+         Start those of an old one again with the data that they have; how to go on without them is in operations.md, \
+         \"Recover from lost quorum\"",
         program = program()
     )
 }
