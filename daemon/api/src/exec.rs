@@ -2,7 +2,7 @@
 
 use futures_util::stream::{SplitSink, SplitStream};
 use futures_util::{SinkExt as _, StreamExt as _};
-use hyper::header::AUTHORIZATION;
+use hyper::header::{AUTHORIZATION, HeaderValue};
 use nomadd_model::{Bytes as Base64, noun};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
@@ -66,7 +66,8 @@ impl Client {
         };
         let mut handshake =
             format!("ws://{}{}", self.host(), self.target(&request)).into_client_request().map_err(broken)?;
-        if let (false, Ok(token)) = (self.token.is_empty(), self.token.parse()) {
+        if !self.token.is_empty() {
+            let token = HeaderValue::from_str(&self.token).map_err(|error| ApiError::Broken(Box::new(error)))?;
             handshake.headers_mut().insert(TOKEN, token);
         }
         if let Some(Ok(user)) = self.basic.as_ref().map(|basic| basic.value().parse()) {

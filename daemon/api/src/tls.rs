@@ -136,7 +136,9 @@ impl Tls {
                 let wrong = |what, file: &Path, source| TlsError::Client { what, file: file.to_owned(), source };
                 let what = "client certificate";
                 let chain = certificates(cert).map_err(|source| wrong(what, cert, source))?;
-                let secret = PrivateKeyDer::from_pem_file(key).map_err(|source| wrong("client key", key, source))?;
+                let secret = read_pem(key)
+                    .and_then(|pem| PrivateKeyDer::from_pem_slice(&pem))
+                    .map_err(|source| wrong("client key", key, source))?;
                 builder.with_client_auth_cert(chain, secret).map_err(|error| TlsError::Pair {
                     cert: cert.clone(),
                     key: key.clone(),
@@ -164,8 +166,22 @@ impl Tls {
     }
 }
 
+/// Reads a PEM file of bounded size, without the byte order mark that some editors write.
+fn read_pem(file: &Path) -> Result<Vec<u8>, PemError> {
+    use std::io::Read as _;
+    const MAX_BYTES: u64 = 8 << 20;
+    let mut pem = Vec::new();
+    let read = std::fs::File::open(file).and_then(|file| file.take(MAX_BYTES + 1).read_to_end(&mut pem));
+    let invalid = |reason| Err(PemError::Io(io::Error::other(reason)));
+    match (read.map_err(PemError::Io)? as u64, pem.as_slice()) {
+        (length, _) if length > MAX_BYTES => invalid("the file is too large; at most 8 MiB are read"),
+        (_, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) => invalid("the file is in UTF-16; save it with the encoding UTF-8"),
+        (_, [0xef, 0xbb, 0xbf, rest @ ..] | rest) => Ok(rest.to_vec()),
+    }
+}
+
 fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, PemError> {
-    let found: Vec<_> = CertificateDer::pem_file_iter(file)?.collect::<Result<_, _>>()?;
+    let found: Vec<_> = CertificateDer::pem_slice_iter(&read_pem(file)?).collect::<Result<_, _>>()?;
     if found.is_empty() { Err(PemError::NoItemsFound) } else { Ok(found) }
 }
 

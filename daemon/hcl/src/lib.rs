@@ -4,10 +4,12 @@
 //!
 //! [`decode`] turns a file's bytes into text. [`native`] parses HCL2 with hcl-rs, and [`hcl1`] is the fallback for the older
 //! syntax; both give a [`tree`]. Job files evaluate that tree (`nomadd_jobspec`); all other files use [`data`].
+//! [`format`] gives a file of either syntax the canonical layout.
 
 pub mod data;
 pub mod diagnostic;
 mod encoding;
+mod format;
 pub mod hcl1;
 pub mod native;
 pub mod number;
@@ -16,3 +18,4 @@ pub mod source;
 pub mod tree;
 
 pub use encoding::{DecodeError, decode};
+pub use format::format;

@@ -137,6 +137,9 @@ pub fn parse(source: Source<'_>, options: &Options<'_>) -> Result<Parsed, Errors
         return Err(Diagnostic::without_place(source.name, "File too large", detail).into());
     }
     let text = source.text.strip_prefix('\u{feff}').unwrap_or(source.text);
+    // With CR alone as the line end, the first comment would swallow the rest of the file.
+    let with_newlines = (!text.contains('\n')).then(|| text.replace('\r', "\n"));
+    let text = with_newlines.as_deref().unwrap_or(text);
     let file = File::new(source.name, text);
     let fail = |problem| Errors::from(Diagnostic::at(&file, problem));
     if options.dialect == Dialect::Hcl1 {
@@ -146,17 +149,29 @@ pub fn parse(source: Source<'_>, options: &Options<'_>) -> Result<Parsed, Errors
         return evaluate(&json_body::parse_body(text).map_err(fail)?, &file, decode::Dialect::Json, options);
     }
     let problem = match native::parse_body(text) {
-        Ok(body) => return evaluate(&body, &file, decode::Dialect::Hcl2, options),
+        Ok(body) => {
+            let mut parsed = evaluate(&body, &file, decode::Dialect::Hcl2, options)?;
+            parsed.warnings.extend(crlf_heredoc(&file));
+            return Ok(parsed);
+        }
         Err(problem) => problem,
     };
     // The error of HCL2 is the one to show, unless the file is good HCL1: HCL2 is what people write today.
     let foreign = !native::ONLY_HCL2.contains(&&*problem.summary);
-    let errors = fail(problem);
-    let old = hcl1::parse_body(text)
-        .ok()
-        .filter(|body| foreign && hcl1::is_plain(body))
-        .and_then(|body| evaluate(&body, &file, decode::Dialect::Hcl1, options).ok());
-    let Some(mut parsed) = old else { return Err(errors) };
+    let mut errors = fail(problem);
+    let old = hcl1::parse_body(text).ok().filter(|body| foreign && hcl1::is_plain(body));
+    let mut parsed = match old.map(|body| evaluate(&body, &file, decode::Dialect::Hcl1, options)) {
+        Some(Ok(parsed)) => parsed,
+        Some(Err(of_hcl1)) => {
+            if let (Some(error), Some(other)) = (errors.0.first_mut(), of_hcl1.0.first().filter(|other| other.line > 0))
+            {
+                let hint = || format!("if this file is HCL1, its error is: {}", other.headline());
+                error.suggestion.get_or_insert_with(hint);
+            }
+            return Err(errors);
+        }
+        None => return Err(errors),
+    };
     if let Some(error) = errors.0.first() {
         let place = format!("{}:{},{}", error.file, error.line, error.column);
         parsed.warnings.insert(
@@ -165,6 +180,19 @@ pub fn parse(source: Source<'_>, options: &Options<'_>) -> Result<Parsed, Errors
         );
     }
     Ok(parsed)
+}
+
+/// Warns of the first heredoc with CRLF line ends. As in Nomad the carriage returns reach the task, where they break scripts.
+fn crlf_heredoc(file: &File<'_>) -> Option<String> {
+    let opens = |line: &str| {
+        let tag = line.strip_suffix('\r').and_then(|line| line.rsplit_once("<<")).map_or("", |(_, tag)| tag);
+        !tag.is_empty() && tag.chars().all(|c| c.is_alphanumeric() || matches!(c, '_' | '-'))
+    };
+    let line = file.text.split('\n').position(opens)? + 1;
+    Some(format!(
+        "{}:{line}: this heredoc has CRLF line ends, and the task gets the carriage returns; unless it needs them, save the file with LF",
+        file.name
+    ))
 }
 
 fn evaluate(body: &Body, file: &File<'_>, dialect: decode::Dialect, options: &Options<'_>) -> Result<Parsed, Errors> {

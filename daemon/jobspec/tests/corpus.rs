@@ -173,3 +173,27 @@ fn every_invalid_file_is_refused_where_nomad_refuses_it() {
     );
     assert_eq!(count, 19);
 }
+
+#[test]
+fn formatting_is_idempotent_and_keeps_every_job_and_comment() {
+    let Some(folder) = corpus() else { return };
+    let mut count = 0;
+    for entry in manifest(&folder).iter().filter(|entry| entry["expected"] == "valid") {
+        let path = entry["path"].as_str().unwrap();
+        let text = read(&folder, path);
+        if text.trim_start().starts_with('{') {
+            continue;
+        }
+        let files = Folder(folder.join(path).parent().unwrap().to_owned());
+        let options = Options { files: Some(&files), ..Options::default() };
+        let job = |text: &str| parse(Source { name: path, text }, &options).unwrap().job;
+        let format = |text: &str| nomadd_hcl::format(path, text).unwrap_or_else(|error| panic!("{error}"));
+        let without_blanks = |text: &str| text.replace([' ', '\t', '\u{feff}'], "");
+        let formatted = format(&text);
+        assert_eq!(format(&formatted), formatted, "{path}");
+        assert_eq!(job(&formatted), job(&text), "{path}");
+        assert_eq!(without_blanks(&formatted), without_blanks(&text), "{path}");
+        count += 1;
+    }
+    assert!(count > 180, "{count}");
+}

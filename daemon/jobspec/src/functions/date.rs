@@ -1,6 +1,8 @@
 //! Functions on times as RFC 3339 text.
 
-use chrono::{DateTime, Datelike as _, FixedOffset, SecondsFormat, TimeDelta, Timelike as _};
+use jiff::SignedDuration;
+use jiff::civil::DateTime;
+use jiff::fmt::temporal::Pieces;
 use nomadd_model::value::Duration;
 
 use super::{Answer, Arguments, Failure, Function};
@@ -11,10 +13,27 @@ pub(super) const FUNCTIONS: &[Function] = &[
     Function { name: "timeadd", parameters: &["timestamp", "duration"], run: timeadd },
 ];
 
-fn time(a: &Arguments<'_>, index: usize) -> Result<DateTime<FixedOffset>, Failure> {
+/// A time as it was written: what the clock shows, and its offset from UTC in seconds.
+struct LocalTime {
+    clock: DateTime,
+    offset: i32,
+}
+
+fn time(a: &Arguments<'_>, index: usize) -> Result<LocalTime, Failure> {
     let text = a.text(index)?;
-    DateTime::parse_from_rfc3339(&text)
-        .map_err(|error| Failure::Argument(index, format!("not a valid RFC3339 timestamp: {error}")))
+    let invalid = |why: String| Failure::Argument(index, format!("not a valid RFC3339 timestamp: {why}"));
+    let pieces = Pieces::parse(text.as_bytes()).map_err(|error| invalid(error.to_string()))?;
+    // The parser also takes the other forms of ISO 8601, which Nomad rejects.
+    let bytes = text.as_bytes();
+    let is_rfc3339 = bytes.get(4) == Some(&b'-')
+        && bytes.get(16) == Some(&b':')
+        && matches!(bytes, [.., b'Z' | b'z'] | [.., b'+' | b'-', _, _, b':', _, _]);
+    match (pieces.time(), pieces.to_numeric_offset()) {
+        (Some(time), Some(offset)) if is_rfc3339 => {
+            Ok(LocalTime { clock: pieces.date().to_datetime(time), offset: offset.seconds() })
+        }
+        _ => Err(invalid("a time such as \"2024-05-01T12:00:00Z\" is expected".to_owned())),
+    }
 }
 
 fn timeadd(a: &Arguments<'_>) -> Answer {
@@ -22,8 +41,9 @@ fn timeadd(a: &Arguments<'_>) -> Answer {
     let text = a.text(1)?;
     let span = Duration::parse(&text)
         .map_err(|_| Failure::Argument(1, format!("invalid duration {text:?}; such as \"1h30m\" is expected")))?;
-    let sum = time.checked_add_signed(TimeDelta::nanoseconds(span.as_nanos())).ok_or("the time is out of range")?;
-    Ok(Value::text(sum.to_rfc3339_opts(SecondsFormat::Secs, true)))
+    let sum =
+        time.clock.checked_add(SignedDuration::from_nanos(span.as_nanos())).ok().ok_or("the time is out of range")?;
+    Ok(Value::text(format!("{}{}", sum.strftime("%Y-%m-%dT%H:%M:%S"), zone(1, time.offset))))
 }
 
 const MONTHS: [&str; 12] = [
@@ -79,10 +99,10 @@ fn quoted<'t>(mut rest: &'t str, out: &mut String) -> Result<&'t str, Failure> {
     }
 }
 
-fn part(verb: &str, time: &DateTime<FixedOffset>) -> Result<String, Failure> {
-    let month = MONTHS.get(time.month0() as usize).copied().unwrap_or_default();
-    let day = DAYS.get(time.weekday().num_days_from_monday() as usize).copied().unwrap_or_default();
-    let (afternoon, hour12) = time.hour12();
+fn part(verb: &str, &LocalTime { clock: time, offset }: &LocalTime) -> Result<String, Failure> {
+    let month = MONTHS.get(time.month() as usize - 1).copied().unwrap_or_default();
+    let day = DAYS.get(time.weekday().to_monday_zero_offset() as usize).copied().unwrap_or_default();
+    let (afternoon, hour12) = (time.hour() >= 12, (time.hour() + 11) % 12 + 1);
     Ok(match verb {
         "YYYY" => format!("{:04}", time.year()),
         "YY" => format!("{:02}", time.year().rem_euclid(100)),
@@ -104,7 +124,7 @@ fn part(verb: &str, time: &DateTime<FixedOffset>) -> Result<String, Failure> {
         "m" => time.minute().to_string(),
         "ss" => format!("{:02}", time.second()),
         "s" => time.second().to_string(),
-        "Z" | "ZZZ" | "ZZZZ" | "ZZZZZ" => zone(verb.len(), time.offset().local_minus_utc()),
+        "Z" | "ZZZ" | "ZZZZ" | "ZZZZZ" => zone(verb.len(), offset),
         _ => {
             return Err(Failure::Argument(
                 0,

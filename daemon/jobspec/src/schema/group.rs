@@ -1,6 +1,6 @@
 //! The group and its blocks, networks included.
 
-use super::job::{AFFINITY, CONSTRAINT, MIGRATE, RESCHEDULE, SPREAD, UPDATE};
+use super::job::{AFFINITY, CONSTRAINT, DEPENDS_ON, MIGRATE, RESCHEDULE, SPREAD, UPDATE};
 use super::service::SERVICE;
 use super::task::{SECRET, TASK, VAULT};
 use super::{
@@ -37,6 +37,7 @@ pub(super) static GROUP: Schema = labelled(
         one("consul", "Consul", &CONSUL),
         one("vault", "Vault", &VAULT),
         many("secret", "Secrets", &SECRET),
+        many("depends_on", "DependsOn", &DEPENDS_ON),
     ],
 );
 

@@ -43,9 +43,12 @@ pub(super) static JOB: Schema = Schema {
         one("ui", "UI", &UI),
         one("vault", "Vault", &VAULT),
         many("secret", "Secrets", &SECRET),
+        many("depends_on", "DependsOn", &DEPENDS_ON),
     ],
     dropped: &["vault_token", "consul_token", "nomad_token"],
 };
+
+pub(super) static DEPENDS_ON: Schema = labelled(&["Name"], &[text("condition", "Condition")], &[]);
 
 pub(super) static CONSTRAINT: Schema = schema(
     &[

@@ -1,0 +1,132 @@
+//! The canonical layout of HCL files: the one that `nomad fmt` writes.
+//!
+//! Only the blanks between tokens change, so comments, line breaks, heredocs and the order of everything stay.
+
+mod lexer;
+mod spacing;
+#[cfg(test)]
+mod tests;
+
+use unicode_segmentation::UnicodeSegmentation as _;
+
+use crate::diagnostic::{Diagnostic, Problem};
+use crate::hcl1::{self, Grammar};
+use crate::native;
+use crate::source::{File, Span};
+use crate::tree::Item;
+use lexer::{Kind, Syntax, Token};
+
+const INDENT: usize = 2;
+/// Cells are not padded beyond this column, or one huge key would multiply the size of a file.
+const MAX_ALIGNMENT: usize = 512;
+
+/// Formats a job file or a data file. `name` is the file's name in errors.
+pub fn format(name: &str, text: &str) -> Result<String, Box<Diagnostic>> {
+    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    let text = if text.contains('\n') { text.to_owned() } else { text.replace('\r', "\n") };
+    let located = |problem| Box::new(Diagnostic::at(&File::new(name, &text), problem));
+    let syntax = syntax(&text).map_err(located)?;
+    let tokens = lexer::tokens(&text, syntax);
+    let formatted = layout(&tokens, syntax);
+    // Removing a blank can join two tokens, as in `1 . 2`. Such a file is left alone.
+    let mut again = lexer::tokens(&formatted, syntax).into_iter();
+    if let Some(changed) = tokens.iter().find(|token| again.next().is_none_or(|new| new.text != token.text)) {
+        let span = Span::new(changed.offset, changed.offset + changed.text.len());
+        let detail = "The canonical spacing would change what this means. Put parentheses around it.";
+        return Err(located(Problem::new(span, "Cannot be formatted", detail)));
+    }
+    Ok(formatted)
+}
+
+/// Decides how the file is read by the programs that use it. The error is that of HCL2.
+fn syntax(text: &str) -> Result<Syntax, Problem> {
+    match native::parse_body(text) {
+        Ok(body) => {
+            let is_job = body.items.iter().any(|item| matches!(item, Item::Block(block) if block.kind == "job"));
+            Ok(if is_job { Syntax::Job } else { Syntax::Data })
+        }
+        Err(problem) => {
+            let body = hcl1::parse(text, Grammar::Data).or_else(|_| hcl1::parse_body(text));
+            let is_hcl1 = body.is_ok_and(|body| hcl1::is_plain(&body)) && !text.trim_start().starts_with('{');
+            if is_hcl1 { Ok(Syntax::Hcl1) } else { Err(problem) }
+        }
+    }
+}
+
+/// A line as up to three cells that are aligned with those of its neighbours.
+struct Line<'a> {
+    /// The indentation and everything before the assignment.
+    text: String,
+    /// From `=` on, if the value ends in this line.
+    assignment: Option<String>,
+    comment: Option<String>,
+    newline: &'a str,
+}
+
+fn layout(tokens: &[Token<'_>], syntax: Syntax) -> String {
+    let mut open = Vec::new();
+    let mut lines: Vec<Line<'_>> = tokens
+        .split_inclusive(|token| token.kind == Kind::Newline)
+        .map(|tokens| line(tokens, &mut open, syntax))
+        .collect();
+    align(&mut lines, |line| &mut line.assignment);
+    align(&mut lines, |line| &mut line.comment);
+    lines.iter().flat_map(|line| [line.text.as_str(), line.newline]).collect()
+}
+
+fn line<'a>(tokens: &[Token<'a>], open: &mut Vec<isize>, syntax: Syntax) -> Line<'a> {
+    let (tokens, newline) = match tokens {
+        [rest @ .., last] if last.kind == Kind::Newline => (rest, last.text),
+        _ => (tokens, ""),
+    };
+    let (code, comment) = match tokens {
+        [code @ .., last] if !code.is_empty() && last.kind == Kind::LineComment => (code, Some(last.text.to_owned())),
+        _ => (tokens, None),
+    };
+    let equals = code.iter().skip(1).position(|token| token.is("=")).map(|at| at + 1);
+    let (lead, value) = code.split_at(equals.filter(|at| net_brackets(&code[*at..]) == 0).unwrap_or(code.len()));
+    let indent = if code.is_empty() { 0 } else { depth(open, net_brackets(code)) * INDENT };
+    Line {
+        text: " ".repeat(indent) + &spacing::join(lead, syntax),
+        assignment: (!value.is_empty()).then(|| spacing::join(value, syntax)),
+        comment,
+        newline,
+    }
+}
+
+fn net_brackets(tokens: &[Token<'_>]) -> isize {
+    tokens.iter().map(Token::nesting).sum()
+}
+
+/// The depth of a line that opens `net` brackets more than it closes. One line indents by one level, however many it opens.
+fn depth(open: &mut Vec<isize>, mut net: isize) -> usize {
+    if net > 0 {
+        open.push(net);
+        return open.len() - 1;
+    }
+    while net < 0
+        && let Some(brackets) = open.pop()
+    {
+        net += brackets;
+        if net > 0 {
+            open.push(net);
+        }
+    }
+    open.len()
+}
+
+/// Appends a cell to the text of its line, in one column for each run of lines that have the cell.
+fn align<'a>(lines: &mut [Line<'a>], cell: impl for<'l> Fn(&'l mut Line<'a>) -> &'l mut Option<String>) {
+    let mut cells: Vec<_> = lines.iter_mut().map(|line| (cell(line).take(), &mut line.text)).collect();
+    for run in cells.chunk_by_mut(|a, b| a.0.is_some() && b.0.is_some()) {
+        let width = |text: &str| text.graphemes(true).count();
+        let column = run.iter().map(|(_, text)| width(text)).max().unwrap_or(0).min(MAX_ALIGNMENT);
+        for (cell, text) in run {
+            if let Some(cell) = cell {
+                let padding = " ".repeat(column.saturating_sub(width(text)) + 1);
+                text.push_str(&padding);
+                text.push_str(cell);
+            }
+        }
+    }
+}

@@ -1,0 +1,225 @@
+//! Splits a file that is known to parse into tokens, comments and line ends included.
+
+/// How a file is read, which decides where blanks have a meaning.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Syntax {
+    /// HCL2 whose `${…}` hold expressions.
+    Job,
+    /// HCL2 whose `${…}` may be plain text, as in an agent's configuration.
+    Data,
+    /// HCL1: no expressions, and keys with dots.
+    Hcl1,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    Word,
+    Number,
+    /// An operator or a bracket.
+    Symbol,
+    /// A quote or the start of a heredoc.
+    TextStart,
+    /// What stands in a string or heredoc outside of sequences.
+    Text,
+    TextEnd,
+    /// `${` or `%{`, with a `~` if it has one.
+    SequenceStart,
+    SequenceEnd,
+    LineComment,
+    BlockComment,
+    Newline,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Token<'a> {
+    pub kind: Kind,
+    pub text: &'a str,
+    pub offset: usize,
+}
+
+impl Token<'_> {
+    pub fn is(&self, symbol: &str) -> bool {
+        self.kind == Kind::Symbol && self.text == symbol
+    }
+
+    /// 1 if it opens a bracket, -1 if it closes one.
+    pub fn nesting(&self) -> isize {
+        match (self.kind, self.text) {
+            (Kind::SequenceStart, _) | (Kind::Symbol, "{" | "[" | "(") => 1,
+            (Kind::SequenceEnd, _) | (Kind::Symbol, "}" | "]" | ")") => -1,
+            _ => 0,
+        }
+    }
+}
+
+const LONG_SYMBOLS: [&str; 9] = ["...", "==", "!=", "<=", ">=", "&&", "||", "=>", "::"];
+
+pub(super) fn tokens(source: &str, syntax: Syntax) -> Vec<Token<'_>> {
+    let mut lexer = Lexer { source, syntax, at: 0, tokens: Vec::new() };
+    lexer.code(false);
+    lexer.tokens
+}
+
+struct Lexer<'a> {
+    source: &'a str,
+    syntax: Syntax,
+    at: usize,
+    tokens: Vec<Token<'a>>,
+}
+
+fn length_while(text: &str, accept: impl Fn(char) -> bool) -> usize {
+    text.find(|c| !accept(c)).unwrap_or(text.len())
+}
+
+/// The length of the first line without its line end.
+fn line_length(text: &str) -> usize {
+    text.split_once('\n').map_or(text.len(), |(line, _)| line.strip_suffix('\r').unwrap_or(line).len())
+}
+
+fn is_word(c: char) -> bool {
+    c.is_ascii_alphanumeric() || matches!(c, '_' | '-') || !c.is_ascii()
+}
+
+fn number_length(text: &str) -> usize {
+    let digits = |from: usize| from + length_while(&text[from..], |c| c.is_ascii_digit());
+    let mut end = digits(0);
+    for prefixes in [&["."][..], &["e+", "e-", "E+", "E-", "e", "E"]] {
+        if let Some(prefix) = prefixes.iter().find(|prefix| text[end..].starts_with(**prefix))
+            && digits(end + prefix.len()) > end + prefix.len()
+        {
+            end = digits(end + prefix.len());
+        }
+    }
+    end
+}
+
+/// The length of an HCL1 string, in whose `${ }` quotes and escapes have no meaning.
+fn hcl1_string_length(text: &str) -> usize {
+    let (bytes, mut at, mut braces) = (text.as_bytes(), 1, 0_usize);
+    while let Some(byte) = bytes.get(at) {
+        match byte {
+            b'"' if braces == 0 => return at + 1,
+            b'\\' if braces == 0 => at += 1,
+            b'{' if braces > 0 || bytes[at - 1] == b'$' => braces += 1,
+            b'}' if braces > 0 => braces -= 1,
+            _ => {}
+        }
+        at += 1;
+    }
+    text.len()
+}
+
+/// The length of an HCL1 heredoc, up to the end of its closing line.
+fn hcl1_heredoc_length(text: &str) -> usize {
+    let mut lines = text.split_inclusive('\n');
+    let head = lines.next().unwrap_or_default();
+    let tag = head[2..].strip_prefix('-').unwrap_or(&head[2..]).trim();
+    let body: usize = lines.take_while(|line| line.trim() != tag).map(str::len).sum();
+    head.len() + body + line_length(&text[head.len() + body..])
+}
+
+impl<'a> Lexer<'a> {
+    fn rest(&self) -> &'a str {
+        &self.source[self.at..]
+    }
+
+    fn take(&mut self, kind: Kind, length: usize) {
+        if length > 0 {
+            self.tokens.push(Token { kind, text: &self.rest()[..length], offset: self.at });
+            self.at += length;
+        }
+    }
+
+    /// Reads code up to the end of the file, or of the sequence that it stands in. The parser has bounded the recursion.
+    fn code(&mut self, in_sequence: bool) {
+        let is_hcl1 = self.syntax == Syntax::Hcl1;
+        let mut braces = 0_usize;
+        while let Some(c) = self.rest().chars().next() {
+            let rest = self.rest();
+            match c {
+                '\n' => self.take(Kind::Newline, 1),
+                '\r' if rest.starts_with("\r\n") => self.take(Kind::Newline, 2),
+                _ if c.is_whitespace() => self.at += c.len_utf8(),
+                _ if c == '#' || rest.starts_with("//") => self.take(Kind::LineComment, line_length(rest)),
+                _ if rest.starts_with("/*") => {
+                    self.take(Kind::BlockComment, rest[2..].find("*/").map_or(rest.len(), |end| end + 4));
+                }
+                '"' if is_hcl1 => self.take(Kind::Word, hcl1_string_length(rest)),
+                '"' => {
+                    self.take(Kind::TextStart, 1);
+                    self.text(None);
+                }
+                _ if rest.starts_with("<<") && is_hcl1 => self.take(Kind::Word, hcl1_heredoc_length(rest)),
+                _ if rest.starts_with("<<") => {
+                    let head = &rest[..line_length(rest)];
+                    self.take(Kind::TextStart, head.len());
+                    self.text(Some(head[2..].strip_prefix('-').unwrap_or(&head[2..])));
+                }
+                '}' if in_sequence && braces == 0 => return self.take(Kind::SequenceEnd, 1),
+                '~' if in_sequence && rest.starts_with("~}") => return self.take(Kind::SequenceEnd, 2),
+                '{' | '}' => {
+                    braces = if c == '{' { braces + 1 } else { braces.saturating_sub(1) };
+                    self.take(Kind::Symbol, 1);
+                }
+                _ if is_hcl1 && (is_word(c) || matches!(c, '.' | '+')) => {
+                    let length = length_while(rest, |c| (is_word(c) || matches!(c, '.' | '+')) && !c.is_whitespace());
+                    self.take(Kind::Word, length);
+                }
+                '0'..='9' => self.take(Kind::Number, number_length(rest)),
+                _ if is_word(c) && c != '-' => self.take(Kind::Word, length_while(rest, is_word)),
+                _ => {
+                    let long = LONG_SYMBOLS.iter().find(|symbol| rest.starts_with(**symbol));
+                    self.take(Kind::Symbol, long.map_or(1, |symbol| symbol.len()));
+                }
+            }
+        }
+    }
+
+    /// Reads the inside and the end of a string, or of the heredoc that `tag` ends.
+    fn text(&mut self, tag: Option<&str>) {
+        let mut length = 0;
+        loop {
+            let ahead = &self.rest().as_bytes()[length..];
+            let end = match (ahead, tag) {
+                ([], _) => Some(0),
+                ([b'"', ..], None) => Some(1),
+                ([b'\n', ..], Some(tag)) => {
+                    let line = &self.rest()[length + 1..];
+                    let after = line.trim_start_matches([' ', '\t']).strip_prefix(tag);
+                    after.filter(|after| !after.starts_with(is_word)).map(|after| 1 + line.len() - after.len())
+                }
+                _ => None,
+            };
+            if let Some(end) = end {
+                self.take(Kind::Text, length);
+                return self.take(Kind::TextEnd, end);
+            }
+            match ahead {
+                [b'\\', _, ..] if tag.is_none() => length += 2,
+                [b'$', b'$', b'{', ..] | [b'%', b'%', b'{', ..] => length += 3,
+                [b'$' | b'%', b'{', ..] => {
+                    self.take(Kind::Text, std::mem::take(&mut length));
+                    self.sequence();
+                }
+                _ => length += 1,
+            }
+        }
+    }
+
+    fn sequence(&mut self) {
+        let (first, start) = (self.tokens.len(), self.at);
+        self.take(Kind::SequenceStart, if self.rest()[2..].starts_with('~') { 3 } else { 2 });
+        self.code(true);
+        if self.syntax != Syntax::Job || is_runtime_variable(&self.tokens[first..]) {
+            self.tokens.truncate(first);
+            self.tokens.push(Token { kind: Kind::Text, text: &self.source[start..self.at], offset: start });
+        }
+    }
+}
+
+/// Whether a sequence is a name such as `${attr.kernel.name}`, which reaches the job with its blanks.
+fn is_runtime_variable(sequence: &[Token<'_>]) -> bool {
+    let [start, root, next, ..] = sequence else { return false };
+    let is_name = root.kind == Kind::Word && (next.is(".") || next.is("[") || next.kind == Kind::SequenceEnd);
+    start.text.starts_with('$') && is_name && !matches!(root.text, "var" | "local")
+}
