@@ -21,6 +21,10 @@ pub mod text {
     pub const PLACE_REMAINING: &str = "created to place remaining allocations";
     /// A blocked evaluation because plans kept being refused.
     pub const CONFLICTS: &str = "created due to placement conflicts";
+    /// A blocked evaluation for groups whose dependencies do not hold.
+    pub const DEPENDENCIES: &str = "created to wait for dependencies";
+    /// An evaluation that found groups that will never run.
+    pub const DEPENDENCY_FAILED: &str = "some groups will not run because a dependency failed";
     /// A delayed evaluation.
     pub const DELAYED: &str = "created for delayed rescheduling";
 }
@@ -36,6 +40,10 @@ pub(crate) struct Report<'a> {
     pub(crate) deployment_id: DeploymentId,
     /// Whether something that frees resources, or a new node, would help.
     pub(crate) waits: bool,
+    /// Groups that `depends_on` holds back.
+    pub(crate) waiting_groups: Vec<Text>,
+    /// Groups that will never run because a dependency failed.
+    pub(crate) failed_groups: Vec<Text>,
     victims: Vec<(Text, AllocationId)>,
     eligibility: BTreeMap<String, bool>,
     escaped: bool,
@@ -52,6 +60,8 @@ impl<'a> Report<'a> {
             later: Vec::new(),
             deployment_id: DeploymentId::NONE,
             waits: false,
+            waiting_groups: Vec::new(),
+            failed_groups: Vec::new(),
             victims: Vec::new(),
             eligibility: BTreeMap::new(),
             escaped: false,
@@ -110,6 +120,37 @@ impl<'a> Report<'a> {
         }
     }
 
+    /// Notes on an evaluation what `depends_on` held back, and returns the blocked evaluation that apply wakes when that changes.
+    fn wait_for_dependencies(
+        &mut self,
+        state: &State,
+        evaluation: &mut Evaluation,
+        ids: &mut Random,
+        context: &Context,
+    ) -> Option<Evaluation> {
+        let waiting_groups = std::mem::take(&mut self.waiting_groups);
+        // An evaluation that stays blocked waits for capacity, and must not look like one that waits for dependencies.
+        if evaluation.status == EvaluationStatus::Complete {
+            evaluation.waiting_groups.clone_from(&waiting_groups);
+            evaluation.failed_groups = std::mem::take(&mut self.failed_groups);
+            if !evaluation.failed_groups.is_empty() {
+                evaluation.status_description = text::DEPENDENCY_FAILED.into();
+            }
+        }
+        // One that stays blocked cancels nothing, so the job's waiting evaluation still stands.
+        let stands = || {
+            let mut waiting = state.waiting_evaluations(&evaluation.namespace, &evaluation.job_id);
+            evaluation.status == EvaluationStatus::Blocked
+                && waiting.any(|found| found.waiting_groups == waiting_groups)
+        };
+        (!waiting_groups.is_empty() && !stands()).then(|| Evaluation {
+            status: EvaluationStatus::Blocked,
+            status_description: text::DEPENDENCIES.into(),
+            waiting_groups,
+            ..follow_up(evaluation, EvaluationId(ids.id()), Trigger::Dependency, context)
+        })
+    }
+
     /// The outcome: the plan (if it changes anything), the evaluation, and what it makes.
     pub(crate) fn finish(&mut self, state: &State, ids: &mut Random, context: &Context) -> Outcome {
         self.annotate(state);
@@ -152,6 +193,7 @@ impl<'a> Report<'a> {
                 created.push(blocked);
             }
         }
+        created.extend(self.wait_for_dependencies(state, &mut evaluation, ids, context));
         for Later { id, at, kind } in self.later.drain(..) {
             let trigger = match kind {
                 LaterKind::Reschedule => Trigger::Reschedule,

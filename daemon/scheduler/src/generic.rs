@@ -12,7 +12,9 @@ use nomadd_model::{
 use nomadd_state::State;
 
 use crate::ask::Ask;
+use crate::dependencies::Gatekeeper;
 use crate::evaluation::Report;
+use crate::feasible::Reach;
 use crate::fits;
 use crate::fleet::Fleet;
 use crate::ids::Random;
@@ -60,6 +62,7 @@ pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>,
     let mut ids = Random::new(context.seed, evaluation.id);
     let random = Random::new(context.seed ^ 0x5eed, evaluation.id);
     let mut placer = Placer::new(state, fleet, job.as_deref().unwrap_or(&empty), random);
+    let gatekeeper = Gatekeeper::new(state, job.as_deref());
     let mut results: Vec<(Text, GroupResult)> = Vec::new();
     for (name, mut allocations) in groups {
         report.plan.stops.extend(bury(&situation, &mut allocations));
@@ -67,13 +70,16 @@ pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>,
         let group = job.as_deref().and_then(|job| job.group(&name));
         let mut updates = Updates::new(state, job.as_deref(), &name);
         let mut new_id = || EvaluationId(ids.id());
-        let result = reconcile::group::reconcile(
+        let mut result = reconcile::group::reconcile(
             &situation,
             group,
             allocations,
             &mut |allocation| updates.decide(&mut placer, allocation),
             &mut new_id,
         );
+        if !gatekeeper.is_open(&name) {
+            gatekeeper.hold(report, &name, result.withhold());
+        }
         results.push((name, result));
     }
 
@@ -92,18 +98,39 @@ pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>,
             let active = deployment.as_ref().filter(|found| found.status.is_active());
             let deployment_id =
                 active.filter(|found| found.task_groups.contains_key(&name)).map(|found| found.id).unwrap_or_default();
-            let ask = Ask::new(job, group, state);
+            let GroupResult { baseline, destructive, place, .. } = result;
+            if let Some((baseline, place)) = baseline.filter(|(_, place)| !place.is_empty())
+                && let Some(earlier) = state.job_version(&job.namespace, &job.id, baseline.version)
+                && let Some(group) = earlier.group(&name)
+            {
+                // The earlier version goes to its own datacenters and node pool.
+                let reach = std::mem::replace(&mut placer.reach, Reach::new(placer.fleet, earlier));
+                let (ask, deployment_id) = (&Ask::new(earlier, group, state), baseline.deployment);
+                GroupPlacement {
+                    report,
+                    placer: &mut placer,
+                    ask,
+                    deployment_id,
+                    context,
+                    ids: &mut ids,
+                    state,
+                    ending: None,
+                }
+                .place(Vec::new(), place);
+                placer.reach = reach;
+            }
+            let ask = &Ask::new(job, group, state);
             GroupPlacement {
                 report,
                 placer: &mut placer,
-                ask: &ask,
+                ask,
                 deployment_id,
                 context,
                 ids: &mut ids,
                 state,
                 ending: None,
             }
-            .place(result);
+            .place(destructive, place);
         }
     }
     // Every evaluation names the job's newest deployment, so that who follows the one can follow the other.
@@ -211,6 +238,9 @@ fn deploy(
         let made = deployment
             .get_or_insert_with(|| new_deployment(DeploymentId(ids.id()), job, report.evaluation.priority, context));
         made.task_groups.insert(name.clone(), state);
+        if current.is_none() {
+            deployment::running_description(made).clone_into(&mut made.status_description);
+        }
     }
     deployment
 }
@@ -285,8 +315,7 @@ struct GroupPlacement<'a, 'b, 'c> {
 }
 
 impl GroupPlacement<'_, '_, '_> {
-    fn place(mut self, result: GroupResult) {
-        let GroupResult { destructive, mut place, .. } = result;
+    fn place(mut self, destructive: Vec<Place>, mut place: Vec<Place>) {
         let total = destructive.len() + place.len();
         if total == 0 {
             return;
@@ -323,13 +352,17 @@ impl GroupPlacement<'_, '_, '_> {
                 break;
             }
         }
-        self.report.queued.insert(name.clone(), todo.len() as i64);
+        *self.report.queued.entry(name.clone()).or_default() += todo.len() as i64;
         if let Some(metric) = failure {
             let eligibility = run.class_eligibility(self.placer);
             self.report.waits = true;
             self.report.fail(name, metric, eligibility, self.ask.escaped);
         }
-        self.report.plan.placements.extend(batches.done);
+        let job_version = Some(self.ask.job.version).filter(|version| *version != self.report.plan.job_version);
+        self.report
+            .plan
+            .placements
+            .extend(batches.done.into_iter().map(|batch| PlacementBatch { job_version, ..batch }));
         run.finish(self.placer);
     }
 
@@ -478,7 +511,7 @@ impl<'a, 'b> Batches<'a, 'b> {
                 task_group: self.name.clone(),
                 resources: self.ask.template.clone(),
                 metrics,
-                placements: Vec::new(),
+                ..PlacementBatch::default()
             });
             self.done.len() - 1
         });

@@ -8,6 +8,7 @@ use nomadd_state::State;
 
 pub mod ask;
 pub mod constraint;
+mod dependencies;
 pub mod device;
 mod evaluation;
 pub mod feasible;
@@ -25,6 +26,7 @@ mod system;
 pub mod target;
 pub mod why;
 
+pub use dependencies::dependencies;
 use evaluation::Report;
 pub use evaluation::{is_empty, out_of_attempts, text};
 use fleet::Fleet;

@@ -10,12 +10,14 @@ use nomadd_model::{
     EvaluationId, Job, Node, NodeId, TaskGroup, Time, Trigger,
 };
 
+pub mod canary;
 pub mod classify;
 pub mod deployment;
 pub mod group;
 pub mod names;
 pub mod reconnect;
-pub mod reschedule;
+
+pub use nomadd_state::reschedule;
 
 /// The texts that stopped allocations carry; scripts read them.
 pub mod reason {
@@ -166,6 +168,8 @@ pub struct GroupResult {
     pub destructive: Vec<Place>,
     /// Other allocations to place, in order.
     pub place: Vec<Place>,
+    /// Allocations to place with an earlier version, because the group's canaries have not been promoted.
+    pub baseline: Option<(canary::Baseline, Vec<Place>)>,
     /// Allocations that go on under the new version.
     pub in_place: Vec<Arc<Allocation>>,
     /// Stops and notes.
@@ -181,6 +185,12 @@ pub struct GroupResult {
 }
 
 impl GroupResult {
+    /// Drops every placement, and with it every stop that depends on one. Returns how many there were.
+    pub fn withhold(&mut self) -> usize {
+        let baseline = self.baseline.take().map_or(0, |(_, place)| place.len());
+        baseline + std::mem::take(&mut self.destructive).len() + std::mem::take(&mut self.place).len()
+    }
+
     /// Stops an allocation.
     pub fn stop(
         &mut self,

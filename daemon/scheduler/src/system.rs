@@ -14,12 +14,14 @@ use nomadd_model::{
 use nomadd_state::State;
 
 use crate::ask::{Ask, Rule};
+use crate::dependencies::Gatekeeper;
 use crate::evaluation::Report;
 use crate::feasible;
 use crate::fleet::Fleet;
 use crate::generic::{Updates, by_group, new_deployment};
 use crate::ids::Random;
 use crate::placer::{Choice, Placer, Request, Run};
+use crate::reconcile::canary::is_canary;
 use crate::reconcile::classify::{self, bury, is_expired, is_healthy, is_terminal, needs_reconnect};
 use crate::reconcile::deployment::{self, strategy};
 use crate::reconcile::names::index_of;
@@ -56,6 +58,7 @@ pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>,
     let waits_since = (evaluation.status == EvaluationStatus::Blocked).then_some(evaluation.create_index);
     let mut made = current.cloned();
     let mut complete = true;
+    let gatekeeper = &Gatekeeper::new(state, job.as_deref());
     for (name, mut allocations) in by_group(state, &evaluation.namespace, &evaluation.job_id, job.as_deref()) {
         report.plan.stops.extend(bury(&situation, &mut allocations));
         reconnect::await_nodes(&situation, &mut allocations);
@@ -74,7 +77,7 @@ pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>,
         let ask = Ask::new(job, group, state);
         let ending = std::mem::take(&mut sorted.ending);
         let mut system =
-            SystemGroup { report, placer: &mut placer, ask: &ask, ids: &mut ids, deployment: None, ending };
+            SystemGroup { report, placer: &mut placer, ask: &ask, ids: &mut ids, deployment: None, ending, gatekeeper };
         complete &= system.run(&situation, sorted, &mut made, context);
     }
     if let Some(made) = made.as_mut().filter(|made| complete && is_done(made)) {
@@ -307,6 +310,7 @@ struct SystemGroup<'a, 'b, 'c> {
     deployment: Option<DeploymentId>,
     /// By node, what still holds the room of a new one.
     ending: BTreeMap<NodeId, Vec<Arc<Allocation>>>,
+    gatekeeper: &'b Gatekeeper,
 }
 
 impl SystemGroup<'_, '_, '_> {
@@ -320,7 +324,7 @@ impl SystemGroup<'_, '_, '_> {
     ) -> bool {
         let group = self.ask.group;
         let mut run = Run::new(self.placer, self.ask);
-        let (update, misplaced): (Vec<_>, Vec<_>) = std::mem::take(&mut sorted.destructive)
+        let (mut update, misplaced): (Vec<_>, Vec<_>) = std::mem::take(&mut sorted.destructive)
             .into_iter()
             .partition(|allocation| self.placer.fleet.find(allocation.node_id).is_some_and(|row| run.is_suitable(row)));
         // An update on a node that no longer fits is a plain stop, unless it is the node that has changed: what it
@@ -343,8 +347,8 @@ impl SystemGroup<'_, '_, '_> {
                     && node.is_some_and(|node| !sorted.kept.contains_key(&node.id) && !busy.contains(&node.id))
             })
             .collect();
-        let to_place: Vec<u32> = free.iter().copied().filter(|row| run.is_feasible(*row)).collect();
-        self.deploy(situation, &sorted, !update.is_empty(), made, context);
+        let mut to_place: Vec<u32> = free.iter().copied().filter(|row| run.is_feasible(*row)).collect();
+        self.deploy(situation, &sorted, update.len(), made, context);
         let of_deployment = |found: &&Arc<Allocation>| Some(found.deployment_id) == self.deployment;
         let unjudged = sorted.kept.values().filter(of_deployment).filter(|found| !is_healthy(found)).count();
         let updated_in_place = sorted.in_place.len();
@@ -358,7 +362,14 @@ impl SystemGroup<'_, '_, '_> {
         }
         // A deployment that has failed or is paused keeps what runs from being replaced. Nodes that have nothing get theirs.
         let held = deployment::holds_back(situation);
-        let mut room = if held { 0 } else { self.room(situation, &sorted, update.len()) };
+        let canaries = self.missing_canaries(&sorted, update.len(), made.as_mut());
+        let mut room = if held { 0 } else { canaries.unwrap_or_else(|| self.room(situation, &sorted, update.len())) };
+        let mut withheld = 0;
+        if !self.gatekeeper.is_open(&group.name) {
+            sorted.desired.place += to_place.len() as u64;
+            sorted.desired.ignore += update.len() as u64;
+            withheld = std::mem::take(&mut update).len() + std::mem::take(&mut to_place).len();
+        }
 
         let mut batch = PlacementBatch {
             task_group: group.name.clone(),
@@ -378,13 +389,14 @@ impl SystemGroup<'_, '_, '_> {
                 continue;
             }
             sorted.desired.destructive_update += 1;
+            sorted.desired.canary += u64::from(canaries.is_some());
             run.stop(self.placer, allocation);
             let row = self.placer.fleet.find(allocation.node_id);
             match row.and_then(|row| self.place(&mut run, row, Some(allocation))) {
                 Some(placement) => {
                     room -= 1;
                     self.report.plan.stops.push(stop(allocation, reason::UPDATING));
-                    batch.placements.push(placement);
+                    batch.placements.push(Placement { canary: canaries.is_some(), ..placement });
                 }
                 None => {
                     exhausted += 1;
@@ -401,15 +413,16 @@ impl SystemGroup<'_, '_, '_> {
                 None => exhausted += 1,
             }
         }
-        let changed = updated_in_place + batch.placements.len() + waiting;
+        let changed = updated_in_place + batch.placements.len() + waiting + withheld;
         // Nodes without room do not count: the deployment would wait for them until it fails.
         let part = made.as_mut().and_then(|made| made.task_groups.get_mut(&group.name));
         if let Some(part) = part.filter(|_| self.deployment.is_some()) {
             // Who was healthy and is gone stays counted as healthy.
             part.desired_total = part.healthy_allocs + (unjudged + changed) as i64;
         }
-        let nothing_runs = batch.placements.is_empty() && sorted.kept.is_empty();
+        let nothing_runs = batch.placements.is_empty() && sorted.kept.is_empty() && withheld == 0;
         self.report.queued.insert(group.name.clone(), exhausted);
+        self.gatekeeper.hold(self.report, &group.name, withheld);
         if exhausted > 0 || nothing_runs && !free.is_empty() {
             let mut metric = run.metric(self.placer);
             metric.coalesced_failures = (exhausted - 1).max(0);
@@ -474,6 +487,19 @@ impl SystemGroup<'_, '_, '_> {
         found
     }
 
+    /// How many more nodes get a canary; `None` if the group does not wait for a promotion. A canary replaces its node's allocation.
+    fn missing_canaries(&self, sorted: &Sorted, updates: usize, made: Option<&mut Deployment>) -> Option<usize> {
+        let made = made.filter(|made| Some(made.id) == self.deployment)?;
+        let part = made
+            .task_groups
+            .get_mut(&self.ask.group.name)
+            .filter(|part| part.desired_canaries > 0 && !part.promoted)?;
+        let placed = sorted.kept.values().filter(|found| found.deployment_id == made.id && is_canary(found)).count();
+        // Nodes may have left since the deployment began, and a promotion must stay possible.
+        part.desired_canaries = part.desired_canaries.min((placed + updates) as i64);
+        Some(usize::try_from(part.desired_canaries).unwrap_or(0).saturating_sub(placed))
+    }
+
     /// How many allocations may be replaced now.
     fn room(&self, situation: &Situation<'_>, sorted: &Sorted, wanted: usize) -> usize {
         let Some(update) = strategy(self.ask.group).filter(|_| self.ask.job.kind == JobType::System) else {
@@ -497,18 +523,24 @@ impl SystemGroup<'_, '_, '_> {
         &mut self,
         situation: &Situation<'_>,
         sorted: &Sorted,
-        updates: bool,
+        updates: usize,
         made: &mut Option<Deployment>,
         context: &Context,
     ) {
         let job = self.ask.job;
         let name = &self.ask.group.name;
         let Some(update) = strategy(self.ask.group).filter(|_| job.kind == JobType::System) else { return };
-        if !situation.was_deployed(name) && (!sorted.had_version || updates || !sorted.in_place.is_empty()) {
+        if !situation.was_deployed(name) && (!sorted.had_version || updates > 0 || !sorted.in_place.is_empty()) {
             let made = made.get_or_insert_with(|| {
                 new_deployment(DeploymentId(self.ids.id()), job, self.report.evaluation.priority, context)
             });
-            made.task_groups.insert(name.clone(), deployment::state_for(update, 0));
+            // `canary` is a percentage of the nodes to update.
+            let percent = usize::try_from(update.canary).ok().filter(|_| job.version > 0).unwrap_or(0).min(100);
+            let canaries = ((updates * percent).div_ceil(100) as i64).min(update.max_parallel);
+            made.task_groups.insert(name.clone(), deployment::state_for(update, 0, canaries));
+            if situation.deployment.is_none() {
+                deployment::running_description(made).clone_into(&mut made.status_description);
+            }
         }
         self.deployment = made
             .as_ref()

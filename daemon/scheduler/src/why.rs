@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use nomadd_model::{
-    Allocation, ClientStatus, Deployment, DeploymentStatus, EvaluationId, EvaluationStatus, Job, Node, NodeId,
-    NodeStatus, TaskEventKind, TaskGroup, TaskStatus, Text,
+    Allocation, ClientStatus, DependencyState, Deployment, DeploymentStatus, EvaluationId, EvaluationStatus, Job, Node,
+    NodeId, NodeStatus, TaskEventKind, TaskGroup, TaskStatus, Text,
 };
-use nomadd_state::State;
+use nomadd_state::{Gates, State};
 
 use crate::ask::Ask;
 use crate::feasible;
@@ -17,9 +17,11 @@ use crate::fleet::Fleet;
 use crate::ids::Random;
 use crate::offer::{Ledger, amount_on, usable_cores};
 use crate::rank::binpack::Amount;
+use crate::reconcile::canary::is_canary;
 use crate::reconcile::classify::{is_done, is_succeeded, is_terminal};
 use crate::reconcile::{deployment, reschedule};
 
+mod dependencies;
 mod distinct;
 mod obstacles;
 mod services;
@@ -53,10 +55,15 @@ pub fn why(state: &State, job: &Job) -> Vec<Explanation> {
         });
         return explanations;
     }
+    // Its children have the allocations.
+    if nomadd_state::is_parent(job) {
+        return explanations;
+    }
     explanations.extend(explain_evaluations(state, job));
+    let gates = state.gates(job);
     let fleet = Fleet::new(state);
     for group in &job.task_groups {
-        explanations.extend(explain_group(state, &fleet, job, group));
+        explanations.extend(explain_group(state, &fleet, job, group, &gates));
     }
     explanations
 }
@@ -71,7 +78,7 @@ fn explain_evaluations(state: &State, job: &Job) -> Option<Explanation> {
         ),
         EvaluationStatus::Failed => ("the last evaluation of the job failed", "evaluate the job again"),
         // Those that lack a place are told of with their groups.
-        EvaluationStatus::Blocked if newest.failed_tg_allocs.is_empty() => {
+        EvaluationStatus::Blocked if newest.failed_tg_allocs.is_empty() && newest.waiting_groups.is_empty() => {
             ("an evaluation of the job is blocked", "wait a moment; if it stays so, evaluate the job again")
         }
         _ => return None,
@@ -87,7 +94,7 @@ fn explain_evaluations(state: &State, job: &Job) -> Option<Explanation> {
     })
 }
 
-fn explain_group(state: &State, fleet: &Fleet, job: &Job, group: &TaskGroup) -> Option<Explanation> {
+fn explain_group(state: &State, fleet: &Fleet, job: &Job, group: &TaskGroup, gates: &Gates) -> Option<Explanation> {
     let mut explanation = Explanation { group: group.name.clone(), ..Explanation::default() };
     let is_old = |one: &Allocation| one.job_version != job.version;
     let allocations: Vec<_> = state
@@ -96,14 +103,16 @@ fn explain_group(state: &State, fleet: &Fleet, job: &Job, group: &TaskGroup) -> 
         // A batch that ended under an older version says nothing about this one.
         .filter(|one| !(job.kind.is_batch() && is_old(one) && is_terminal(one)))
         .collect();
+    // The canaries of a service run beside its count.
+    let beside = |one: &Allocation| !job.kind.is_system() && is_canary(one);
     let done = |one: &Allocation| job.kind.is_batch() && is_done(one);
-    let counted = allocations.iter().filter(|one| !is_terminal(one) || done(one)).count();
+    let counted = allocations.iter().filter(|one| !is_terminal(one) && !beside(one) || done(one)).count();
     let old = allocations.iter().filter(|one| is_old(one) && !is_terminal(one)).count();
     let running =
         allocations.iter().filter(|one| one.client_status == ClientStatus::Running && !is_terminal(one)).count();
     let ended = allocations.iter().filter(|one| done(one)).count();
     let ask = Ask::new(job, group, state);
-    let wanted = match job.kind.is_system() {
+    let wanted = match job.kind.is_system() && group.count > 0 {
         true => fleet
             .rows()
             .iter()
@@ -128,8 +137,12 @@ fn explain_group(state: &State, fleet: &Fleet, job: &Job, group: &TaskGroup) -> 
             && !feasible::missing_features(&ask, node).is_empty()
             && ask.rules().all(|rule| rule.holds(node))
     };
-    let lacks_nodes = job.kind.is_system() && (wanted == 0 && counted == 0 || state.nodes().any(awaits_upgrade));
-    if missing > failed || is_blocked || lacks_nodes {
+    let lacks_nodes =
+        job.kind.is_system() && group.count > 0 && (wanted == 0 && counted == 0 || state.nodes().any(awaits_upgrade));
+    let gate = gates.of(&group.name);
+    if gate != DependencyState::Met && missing + outdated > 0 {
+        dependencies::explain(state, job, group, gates, &mut explanation);
+    } else if missing > failed || is_blocked || lacks_nodes {
         // A system job lacks no place where it has one.
         let is_served = |one: &Allocation| job.kind.is_system() && !is_old(one) && (!is_terminal(one) || done(one));
         let served = allocations.iter().filter(|one| is_served(one)).map(|one| one.node_id).collect();
@@ -147,7 +160,7 @@ fn explain_group(state: &State, fleet: &Fleet, job: &Job, group: &TaskGroup) -> 
                 _ => "repair the job and run it again, or revert to the version before".to_owned(),
             });
         } else if current && found.status == DeploymentStatus::Running && !deployment::is_healthy(found, &group.name) {
-            explain_deployment(found, group, &mut explanation);
+            explain_deployment(state, found, group, &mut explanation);
         }
     }
     explanation.reasons.dedup();
@@ -158,6 +171,12 @@ fn explain_group(state: &State, fleet: &Fleet, job: &Job, group: &TaskGroup) -> 
         0 if explanation.reasons.is_empty() => return None,
         0 if job.kind.is_batch() => format!("{ended} of {wanted} are complete, {running} are running"),
         0 => format!("{running} of {wanted} are running"),
+        _ if gate == DependencyState::Failed => {
+            format!("{missing} of {wanted} will not run because a dependency failed")
+        }
+        _ if gate == DependencyState::Waiting => {
+            format!("{missing} of {wanted} wait for dependencies, {running} are running")
+        }
         _ if failed == missing => format!("{failed} of {wanted} have failed, {running} are running"),
         _ if failed > 0 => {
             let unplaced = missing - failed;
@@ -189,13 +208,26 @@ fn current_deployment<'a>(state: &'a State, job: &Job) -> Option<&'a Deployment>
     deployment::current(Some(job), latest).0
 }
 
-fn explain_deployment(found: &Deployment, group: &TaskGroup, explanation: &mut Explanation) {
+fn explain_deployment(cluster: &State, found: &Deployment, group: &TaskGroup, explanation: &mut Explanation) {
     let Some(state) = found.task_groups.get(&group.name) else { return };
+    if deployment::is_canarying(Some(found), &group.name) {
+        let (healthy, wanted) = (cluster.healthy_canaries(state), state.desired_canaries);
+        explanation
+            .reasons
+            .push(format!("the update waits for a promotion; {healthy} of {wanted} canaries are healthy"));
+        if healthy >= wanted {
+            let promote = command("deployment promote", &found.namespace, &found.id.short());
+            explanation.suggestions.push(format!("promote them with {promote}"));
+        }
+    }
     let waiting = state.placed_allocs - state.healthy_allocs - state.unhealthy_allocs;
     if state.unhealthy_allocs > 0 {
         explanation
             .reasons
             .push(format!("{} of the new version are unhealthy, so no more are replaced", state.unhealthy_allocs));
+    } else if waiting > 0 && group.update.as_ref().is_some_and(|update| update.health_check == "manual") {
+        explanation.reasons.push(format!("{waiting} of the new version wait for their health to be set by hand"));
+        explanation.suggestions.push(format!("set it with PUT /v1/deployment/allocation-health/{}", found.id));
     } else if waiting > 0 {
         let span = group.update.as_ref().map(|update| update.min_healthy_time).unwrap_or_default();
         explanation.reasons.push(format!("{waiting} of the new version have not been healthy for {span} yet"));

@@ -107,6 +107,7 @@ fn plan(
         })
         .collect();
     let batch = PlacementBatch {
+        job_version: None,
         task_group: "web".into(),
         resources: resources(),
         metrics: Some(Arc::new(AllocationMetric { nodes_evaluated: 14, ..AllocationMetric::default() })),

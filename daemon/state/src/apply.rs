@@ -3,13 +3,17 @@
 //! Total and deterministic: whatever arrives in whatever order, nothing panics, nothing fails half-way, and every server
 //! comes to the same state. A command that cannot be done changes nothing and is answered with `Refused`.
 
+mod acl;
 mod allocations;
+mod children;
 mod client_updates;
 mod csi;
+mod dependencies;
 mod deployments;
 mod evaluations;
 mod host_volumes;
 mod jobs;
+mod kv;
 mod nodes;
 mod placements;
 mod plans;
@@ -82,7 +86,9 @@ pub(crate) struct Applier<'a> {
 /// What Nomad calls every event of a command.
 const fn kind_of(command: &Command) -> Option<EventKind> {
     match command {
-        Command::JobRegister(_) | Command::JobScale(_) => Some(EventKind::JobRegistered),
+        Command::JobRegister(_) | Command::JobScale(_) | Command::PeriodicLaunch(_) | Command::JobDispatch(_) => {
+            Some(EventKind::JobRegistered)
+        }
         Command::JobDeregister(_) => Some(EventKind::JobDeregistered),
         Command::PlanResults(_) => Some(EventKind::PlanResult),
         Command::AllocationClientUpdate(_) => Some(EventKind::AllocationUpdated),
@@ -186,6 +192,13 @@ impl<'a> Applier<'a> {
             }
             Command::HostVolumeDelete(command) => self.host_volume_delete(&command).unwrap_or_else(Response::Refused),
             Command::StickyClaimDelete(command) => self.sticky_claim_delete(&command).unwrap_or_else(Response::Refused),
+            Command::PeriodicLaunch(command) => self.periodic_launch(command).unwrap_or_else(Response::Refused),
+            Command::JobDispatch(command) => self.job_dispatch(command).unwrap_or_else(Response::Refused),
+            Command::AclUpsert(command) => self.acl_upsert(command),
+            Command::AclDelete(command) => self.acl_delete(command),
+            Command::AclBootstrap(command) => self.acl_bootstrap(command),
+            Command::KvSet(command) => self.kv_set(command).unwrap_or_else(Response::Refused),
+            Command::KvDelete(command) => self.kv_delete(command).unwrap_or_else(Response::Refused),
         }
     }
 
@@ -234,6 +247,7 @@ impl<'a> Applier<'a> {
                 self.table(Table::Deployments);
                 self.change(WatchKey::JobDeployments(key.clone()));
             }
+            self.wake_dependents(&key);
             if self.state.jobs.get(&key).is_some_and(|record| record.is_empty()) {
                 self.state.jobs.remove(&key);
             }
@@ -294,6 +308,10 @@ fn payload(state: &State, event: &Event) -> Option<Payload> {
         Subject::Evaluation(id) => Payload::Evaluation(state.evaluation(*id)?.clone()),
         Subject::Deployment(id) => Payload::Deployment(state.deployment(*id)?.clone()),
         // These events get their payload when they are made.
-        Subject::Service(_) | Subject::Variable(_) | Subject::CsiVolume(_) | Subject::HostVolume(_) => return None,
+        Subject::Service(_)
+        | Subject::Variable(_)
+        | Subject::CsiVolume(_)
+        | Subject::HostVolume(_)
+        | Subject::Acl(..) => return None,
     })
 }

@@ -3,11 +3,14 @@
 //! The encoding is MessagePack with names. Variants are append-only and their names never change; a field that is added
 //! is zero when an older release wrote it. A variant that this release does not know is an error, never skipped.
 
+mod acl;
 mod allocations;
+mod children;
 mod decode;
 mod deployments;
 mod evaluations;
 mod jobs;
+mod kv;
 mod nodes;
 mod services;
 mod set;
@@ -17,11 +20,14 @@ mod volumes;
 
 use serde::{Deserialize, Serialize};
 
+pub use acl::*;
 pub use allocations::*;
+pub use children::*;
 pub use decode::DecodeError;
 pub use deployments::*;
 pub use evaluations::*;
 pub use jobs::*;
+pub use kv::*;
 pub use nodes::*;
 pub use services::*;
 pub use set::*;
@@ -112,7 +118,7 @@ pub enum Command {
     VariableLockAcquire(VariableLockAcquire),
     /// Unlocks a variable.
     VariableLockRelease(VariableLockRelease),
-    /// Re-encrypts variables and volume secrets with another root key.
+    /// Re-encrypts variables, volume secrets and KV values with another root key.
     Reseal(Reseal),
     /// Writes a CSI volume.
     CsiVolumeUpsert(CsiVolumeUpsert),
@@ -132,4 +138,18 @@ pub enum Command {
     HostVolumeDelete(HostVolumeDelete),
     /// Removes a sticky claim on a host volume.
     StickyClaimDelete(StickyClaimDelete),
+    /// Launches a periodic job.
+    PeriodicLaunch(PeriodicLaunch),
+    /// Dispatches a parameterized job.
+    JobDispatch(JobDispatch),
+    /// Writes ACL objects.
+    AclUpsert(AclUpsert),
+    /// Removes ACL objects.
+    AclDelete(AclDelete),
+    /// Creates the first management token.
+    AclBootstrap(AclBootstrap),
+    /// Writes a key of the key-value store.
+    KvSet(KvSet),
+    /// Removes a key, or a tree of keys.
+    KvDelete(KvDelete),
 }

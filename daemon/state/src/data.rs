@@ -13,6 +13,9 @@ use crate::state::State;
 use crate::table::services::ServiceKey;
 use crate::watch::{Table, WatchKey};
 
+/// The tables that a token's grant is made from.
+const GRANT_TABLES: [Table; 3] = [Table::AclTokens, Table::AclRoles, Table::AclPolicies];
+
 impl WatchKey {
     /// The keys of which at least one changes whenever the value of a data key does.
     pub fn of_data(key: &DataKey) -> Vec<Self> {
@@ -26,6 +29,12 @@ impl WatchKey {
             DataKey::Nodes => vec![Self::Table(Table::Nodes)],
             DataKey::Variable { namespace, path } => vec![Self::Variable(JobKey::new(namespace, path))],
             DataKey::Variables { .. } => vec![Self::Table(Table::Variables)],
+            DataKey::Kv { key } => vec![Self::Kv(key.clone())],
+            DataKey::KvTree { .. } => vec![Self::Table(Table::Kv)],
+            DataKey::Token { .. } => GRANT_TABLES.map(Self::Table).into(),
+            DataKey::Workload { allocation, .. } => {
+                vec![Self::Table(Table::AclPolicies), Self::Allocation(*allocation)]
+            }
         }
     }
 }
@@ -45,11 +54,18 @@ impl State {
                 .variable(namespace, path)
                 .map_or(self.table_index(Table::Variables), |variable| variable.meta.modify_index),
             DataKey::Variables { .. } => self.table_index(Table::Variables),
+            DataKey::Kv { key } => self.kv(key).map_or(self.table_index(Table::Kv), |entry| entry.modify_index),
+            DataKey::KvTree { .. } => self.table_index(Table::Kv),
+            DataKey::Token { .. } => GRANT_TABLES.into_iter().map(|table| self.table_index(table)).fold(0, u64::max),
+            DataKey::Workload { allocation, .. } => self
+                .allocation(*allocation)
+                .map_or(self.table_index(Table::Allocations), |allocation| allocation.modify_index)
+                .max(self.table_index(Table::AclPolicies)),
         };
         index.max(self.oldest_table_index()).max(1)
     }
 
-    /// The value of a data key, or `None` for the keys of variables, which the server reads through its keyring.
+    /// The value of a data key, or `None` for variables, KV and grants, for which the server needs its keyring.
     pub fn data(&self, key: &DataKey) -> Option<DataValue> {
         let is_consul = |instance: &ServiceInstance| instance.provider == Provider::Consul;
         let all_nodes = || self.nodes().map(|node| catalog_node(node)).collect();
@@ -73,7 +89,12 @@ impl State {
                     value.nodes = vec![catalog_node(node)];
                 }
             }
-            DataKey::Variable { .. } | DataKey::Variables { .. } => return None,
+            DataKey::Variable { .. }
+            | DataKey::Variables { .. }
+            | DataKey::Kv { .. }
+            | DataKey::KvTree { .. }
+            | DataKey::Token { .. }
+            | DataKey::Workload { .. } => return None,
         }
         Some(value)
     }

@@ -1,5 +1,7 @@
 //! Events of the event stream: what happened, to what, and the thing as it was right after. Its JSON is made when it is read.
 
+mod acl;
+
 use std::sync::Arc;
 
 use nomadd_model::{
@@ -7,6 +9,7 @@ use nomadd_model::{
     NodeId, NodePool, ServiceInstance, Text, VariableMetadata, words,
 };
 
+pub use self::acl::AclObject;
 use crate::key::JobKey;
 
 words! {
@@ -22,6 +25,11 @@ words! {
         Variable = "Variable",
         CsiVolume = "CSIVolume",
         HostVolume = "HostVolume",
+        AclPolicy = "ACLPolicy",
+        AclRole = "ACLRole",
+        AclToken = "ACLToken",
+        AclAuthMethod = "ACLAuthMethod",
+        AclBindingRule = "ACLBindingRule",
     }
 
     /// What happened, in Nomad's words.
@@ -52,6 +60,16 @@ words! {
         HostVolumeRegistered = "HostVolumeRegistered",
         HostVolumeDeleted = "HostVolumeDeleted",
         HostVolumeClaimDeleted = "HostVolumeClaimDeleted",
+        AclPolicyUpserted = "ACLPolicyUpserted",
+        AclPolicyDeleted = "ACLPolicyDeleted",
+        AclRoleUpserted = "ACLRoleUpserted",
+        AclRoleDeleted = "ACLRoleDeleted",
+        AclTokenUpserted = "ACLTokenUpserted",
+        AclTokenDeleted = "ACLTokenDeleted",
+        AclAuthMethodUpserted = "ACLAuthMethodUpserted",
+        AclAuthMethodDeleted = "ACLAuthMethodDeleted",
+        AclBindingRuleUpserted = "ACLBindingRuleUpserted",
+        AclBindingRuleDeleted = "ACLBindingRuleDeleted",
     }
 }
 
@@ -82,6 +100,8 @@ pub enum Subject {
     CsiVolume(JobKey),
     /// A dynamic host volume.
     HostVolume(JobKey),
+    /// An ACL object, by its name, ID or accessor.
+    Acl(Topic, Text),
 }
 
 /// A thing as it was right after the command that an event tells of.
@@ -112,6 +132,8 @@ pub enum Payload {
     CsiVolume(Arc<CSIVolume>),
     /// A dynamic host volume.
     HostVolume(Arc<HostVolume>),
+    /// An ACL object, without its secrets.
+    Acl(AclObject),
 }
 
 /// Something that happened.
@@ -139,6 +161,7 @@ impl Event {
             Subject::Variable(_) => Topic::Variable,
             Subject::CsiVolume(_) => Topic::CsiVolume,
             Subject::HostVolume(_) => Topic::HostVolume,
+            Subject::Acl(topic, _) => topic,
         }
     }
     /// The key by which a subscriber asks for it.
@@ -150,7 +173,7 @@ impl Event {
             Subject::DeletedJob(job) => job.id.to_string(),
             Subject::Node(id) => id.to_string(),
             Subject::DeletedNode(node) => node.id.to_string(),
-            Subject::NodePool(name) | Subject::Service(name) => name.to_string(),
+            Subject::NodePool(name) | Subject::Service(name) | Subject::Acl(_, name) => name.to_string(),
             Subject::Allocation(id) => id.to_string(),
             Subject::Evaluation(id) => id.to_string(),
             Subject::Deployment(id) => id.to_string(),
@@ -170,6 +193,7 @@ impl Event {
             Payload::Service(found) => Some(vec![found.job_id.to_string(), found.name.to_string()]),
             Payload::CsiVolume(found) => Some(vec![found.id.clone(), found.name.clone(), found.plugin_id.clone()]),
             Payload::HostVolume(found) => Some(vec![found.id.clone(), found.name.clone(), found.plugin_id.clone()]),
+            Payload::Acl(object) => object.filter_keys(),
             Payload::Job(_) | Payload::Node(_) | Payload::NodePool(_) | Payload::Variable { .. } => None,
         }
     }
@@ -184,7 +208,7 @@ impl Event {
             Some(Payload::Variable { meta, .. }) => &meta.namespace,
             Some(Payload::CsiVolume(found)) => &found.namespace,
             Some(Payload::HostVolume(found)) => &found.namespace,
-            Some(Payload::Node(_) | Payload::NodePool(_)) | None => "",
+            Some(Payload::Node(_) | Payload::NodePool(_) | Payload::Acl(_)) | None => "",
         }
     }
 }

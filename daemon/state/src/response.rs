@@ -1,6 +1,6 @@
 //! What an applied command answers, and what it changed.
 
-use nomadd_model::{AllocationId, NodeId, PlanResult, Text, VariableMetadata};
+use nomadd_model::{AllocationId, EvaluationId, NodeId, PlanResult, Text, VariableMetadata};
 use serde::{Deserialize, Serialize};
 
 use crate::event::Event;
@@ -56,6 +56,30 @@ pub enum Response {
     Refused(Refused),
     /// A variable was written, locked or unlocked.
     Variable(Box<VariableMetadata>),
+    /// A periodic job was launched, or a parameterized one dispatched.
+    Child {
+        /// The index of the change.
+        index: u64,
+        /// The ID of the child.
+        id: Text,
+        /// When the child was created; 0 if it is not stored.
+        create_index: u64,
+        /// The evaluation that this command wrote, if any.
+        evaluation_id: EvaluationId,
+        /// Whether this command created the child.
+        outcome: ChildOutcome,
+    },
+}
+
+/// The result of a launch or a dispatch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ChildOutcome {
+    /// The child is new.
+    Created,
+    /// The planned time or the idempotency token was used before.
+    Duplicate,
+    /// `prohibit_overlap` skipped the launch.
+    Overlap,
 }
 
 impl Response {

@@ -11,6 +11,10 @@ noun! {
         /// The public key, in the form of the algorithm.
         pub public_key: Bytes = "PublicKey",
         pub wrappings: Vec<Wrapping> = "Wrappings",
+        /// The key that verifies workload identities; empty in keys of release 0.1.
+        pub rsa_public_key: Bytes = "RSAPublicKey" [omit],
+        /// The key that signs workload identities, encrypted with this root key.
+        pub rsa_private_key: Bytes = "RSAPrivateKey" [omit],
     }
 }
 

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use nomadd_model::{
     Allocation, AutopilotConfiguration, Job, JobSubmission, JobSummary, Node, ScalingEvent, SchedulerConfiguration,
-    SecretId, Text, noun,
+    SecretId, Text, Time, noun,
 };
 
 use crate::command::ClusterIdSet;
@@ -40,6 +40,7 @@ noun! {
         pub rehearsal: Text = "Rehearsal",
         pub second_set_index: u64 = "SecondSetIndex",
         pub service_removed_index: u64 = "ServiceRemovedIndex",
+        pub acl_bootstrap_index: u64 = "ACLBootstrapIndex",
     }
 
     /// The last frame: how many came before it.
@@ -74,6 +75,8 @@ noun! {
         pub has_history: bool = "HasHistory",
         pub last_plan_index: u64 = "LastPlanIndex",
         pub tracked_versions: u64 = "TrackedVersions",
+        pub last_launch: Time = "LastLaunch",
+        pub failed_groups: Vec<Text> = "FailedGroups",
     }
 
     /// An allocation of the job before it. Shared parts are referred to by their number, from 1; 0 is none.

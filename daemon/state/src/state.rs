@@ -6,16 +6,19 @@ use imbl::{OrdMap, OrdSet};
 use std::sync::Arc;
 
 use nomadd_model::{
-    Allocation, AllocationId, AutopilotConfiguration, Deployment, DeploymentId, Evaluation, EvaluationId, KeyId,
+    Allocation, AllocationId, AutopilotConfiguration, Deployment, DeploymentId, Evaluation, EvaluationId, Job, KeyId,
     Namespace, NodeId, NodePool, SchedulerConfiguration, TaskGroupHostVolumeClaim, Text,
 };
 
 use crate::command::{ClusterIdSet, CommandSet};
 use crate::key::JobKey;
 use crate::root_key::RootKey;
+use crate::table::acl::AclTables;
+use crate::table::children::{TokenKey, token_key};
 use crate::table::csi::StoredCsiVolume;
 use crate::table::host_volumes::{StickyKey, StoredHostVolume};
 use crate::table::jobs::JobRecord;
+use crate::table::kv::StoredKv;
 use crate::table::nodes::NodeRecord;
 use crate::table::services::ServiceTable;
 use crate::table::variables::StoredVariable;
@@ -32,6 +35,9 @@ pub struct State {
     pub(crate) next_number: u64,
     pub(crate) jobs: OrdMap<JobKey, Arc<JobRecord>>,
     pub(crate) children: OrdSet<(JobKey, JobKey)>,
+    pub(crate) dispatch_tokens: OrdSet<TokenKey>,
+    /// A job, and an unfinished job that depends on it.
+    pub(crate) dependents: OrdSet<(JobKey, JobKey)>,
     pub(crate) nodes: OrdMap<NodeId, Arc<NodeRecord>>,
     /// The number of the newest batch of what each node said of its allocations. Apart from the records of nodes: it changes often,
     /// and nobody who watches nodes need look again.
@@ -68,6 +74,8 @@ pub struct State {
     pub(crate) host_volumes: OrdMap<JobKey, Arc<StoredHostVolume>>,
     pub(crate) host_volumes_by_name: OrdMap<(Text, NodeId), JobKey>,
     pub(crate) sticky_claims: OrdMap<StickyKey, Arc<TaskGroupHostVolumeClaim>>,
+    pub(crate) acl: AclTables,
+    pub(crate) kv: OrdMap<Text, Arc<StoredKv>>,
 }
 
 impl State {
@@ -80,6 +88,8 @@ impl State {
             next_number: 1,
             jobs: OrdMap::new(),
             children: OrdSet::new(),
+            dispatch_tokens: OrdSet::new(),
+            dependents: OrdSet::new(),
             nodes: OrdMap::new(),
             allocations: OrdMap::new(),
             reports: OrdMap::new(),
@@ -109,9 +119,17 @@ impl State {
             host_volumes: OrdMap::new(),
             host_volumes_by_name: OrdMap::new(),
             sticky_claims: OrdMap::new(),
+            acl: AclTables::default(),
+            kv: OrdMap::new(),
         };
         state.add_built_in();
         state
+    }
+
+    /// Adds a job's current version to the indexes that are derived from it.
+    pub(crate) fn index_job(&mut self, job: &Job) {
+        self.dependents.extend(crate::dependency::edges(job));
+        self.dispatch_tokens.extend(token_key(job));
     }
 
     /// The index of the last applied entry.

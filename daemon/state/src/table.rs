@@ -1,11 +1,14 @@
 //! The tables: what is kept, and the getters that read it. One file per table.
 
+pub(crate) mod acl;
 pub(crate) mod allocations;
+pub(crate) mod children;
 pub(crate) mod csi;
 pub(crate) mod deployments;
 pub(crate) mod evaluations;
 pub(crate) mod host_volumes;
 pub(crate) mod jobs;
+pub(crate) mod kv;
 pub(crate) mod nodes;
 pub(crate) mod services;
 pub(crate) mod settings;

@@ -10,7 +10,10 @@ use imbl::OrdSet;
 use nomadd_model::{EvaluationStatus, NodeId};
 
 use crate::apply::is_live;
+use crate::dependency::edges;
 use crate::state::State;
+use crate::table::acl::secret_key;
+use crate::table::children::{TokenKey, token_key};
 use crate::usage::{Footprint, NodeUsage};
 
 impl State {
@@ -23,6 +26,12 @@ impl State {
         self.verify_services(&mut wrong);
         self.verify_variables(&mut wrong);
         self.verify_volumes(&mut wrong);
+        if self.acl.secrets != self.acl_tokens().map(|token| secret_key(token)).collect::<OrdSet<(_, _)>>() {
+            wrong.push("the index of ACL tokens by secret differs from the tokens".to_owned());
+        }
+        for entry in self.kv.values().filter(|entry| self.root_key(entry.value.key_id).is_none()) {
+            wrong.push(format!("the root key of KV key {:?} is missing", entry.key));
+        }
         wrong
     }
 
@@ -107,6 +116,12 @@ impl State {
             if record.job.is_some() && record.job.as_ref() != record.versions.first() {
                 wrong.push(format!("job {key} is not its newest version"));
             }
+        }
+        if self.dependents != self.jobs().flat_map(|job| edges(job)).collect::<OrdSet<(_, _)>>() {
+            wrong.push("the index of dependents differs from the jobs".to_owned());
+        }
+        if self.dispatch_tokens != self.jobs().filter_map(|job| token_key(job)).collect::<OrdSet<TokenKey>>() {
+            wrong.push("the index of idempotency tokens differs from the jobs".to_owned());
         }
         let (jobs, evaluations) = (self.evaluations_by_job.len(), self.evaluations.len());
         if jobs != evaluations {

@@ -1,6 +1,6 @@
 //! What an apply changed, as keys that blocking queries wait for.
 
-use nomadd_model::{AllocationId, DeploymentId, EvaluationId, NodeId};
+use nomadd_model::{AllocationId, DeploymentId, EvaluationId, NodeId, Text};
 
 use crate::key::JobKey;
 use crate::table::services::ServiceKey;
@@ -43,11 +43,25 @@ pub enum Table {
     HostVolumes,
     /// Sticky claims on host volumes.
     StickyClaims,
+    /// ACL policies.
+    AclPolicies,
+    /// ACL roles.
+    AclRoles,
+    /// ACL tokens.
+    AclTokens,
+    /// ACL auth methods.
+    AclAuthMethods,
+    /// ACL binding rules.
+    AclBindingRules,
+    /// One-time tokens.
+    OneTimeTokens,
+    /// The key-value store.
+    Kv,
 }
 
 impl Table {
     /// Every table, in order.
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 24] = [
         Self::Jobs,
         Self::Summaries,
         Self::Scaling,
@@ -65,6 +79,13 @@ impl Table {
         Self::CsiVolumes,
         Self::HostVolumes,
         Self::StickyClaims,
+        Self::AclPolicies,
+        Self::AclRoles,
+        Self::AclTokens,
+        Self::AclAuthMethods,
+        Self::AclBindingRules,
+        Self::OneTimeTokens,
+        Self::Kv,
     ];
 
     /// How many of them the first command set has.
@@ -90,6 +111,13 @@ impl Table {
             Self::CsiVolumes => "csi_volumes",
             Self::HostVolumes => "host_volumes",
             Self::StickyClaims => "task_group_host_volume_claims",
+            Self::AclPolicies => "acl_policy",
+            Self::AclRoles => "acl_roles",
+            Self::AclTokens => "acl_token",
+            Self::AclAuthMethods => "acl_auth_methods",
+            Self::AclBindingRules => "acl_binding_rules",
+            Self::OneTimeTokens => "one_time_token",
+            Self::Kv => "kv",
         }
     }
 }
@@ -123,4 +151,6 @@ pub enum WatchKey {
     Service(ServiceKey),
     /// A variable, by namespace and path.
     Variable(JobKey),
+    /// A key of the key-value store.
+    Kv(Text),
 }

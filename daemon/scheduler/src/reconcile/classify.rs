@@ -1,11 +1,12 @@
-//! Sorting the allocations of a group by what has become of them and of their nodes (facts 3.3).
+//! Sorting the allocations of a group by what has become of them and of their nodes.
 
 use std::sync::Arc;
 
 use nomadd_model::{
-    AllocState, Allocation, AllocationStop, ClientStatus, DesiredStatus, DisconnectRules, Duration, Job, Node,
-    NodeStatus, TaskEventKind, TaskState, Time, detail,
+    Allocation, AllocationStop, ClientStatus, DesiredStatus, DisconnectRules, Duration, Job, Node, NodeStatus, Time,
 };
+use nomadd_state::outcome::last_noted;
+pub use nomadd_state::outcome::{is_done, is_succeeded, is_terminal, was_cut_off};
 
 use crate::reconcile::{Set, Situation, reason, reschedule};
 
@@ -29,14 +30,6 @@ pub fn needs_reconnect(allocation: &Allocation) -> bool {
     last_noted(allocation).is_some_and(|state| state.value == ClientStatus::Unknown.as_str())
 }
 
-/// Whether another allocation has taken the place of one. Where that was out of contact and came back it goes on: what had taken its
-/// place was stopped then.
-pub fn is_succeeded(allocation: &Allocation) -> bool {
-    let is_back = last_noted(allocation).is_some_and(|state| state.value == ClientStatus::Running.as_str());
-    let was_kept = is_back && allocation.desired_status == DesiredStatus::Run;
-    allocation.next_allocation.is_some() && !was_kept
-}
-
 /// Whether an allocation was lost or had to move while there was no place for another, had to make room for a more
 /// important one, or its client has ended it though it is wanted: the next of its name takes its place, and its files.
 pub fn is_left_behind(job: &Job, allocation: &Allocation) -> bool {
@@ -49,10 +42,6 @@ pub fn is_left_behind(job: &Job, allocation: &Allocation) -> bool {
         }
     };
     is_left && allocation.next_allocation.is_none() && allocation.job_create_index == job.create_index
-}
-
-fn last_noted(allocation: &Allocation) -> Option<&AllocState> {
-    allocation.alloc_states.last()
 }
 
 /// Whether an allocation has been unknown for as long as it may. It is noted as unknown when the plan is written, a moment
@@ -69,11 +58,6 @@ fn unknown_since(allocation: &Allocation) -> Time {
         Some(state) if state.value == ClientStatus::Unknown.as_str() => state.time,
         _ => Time(allocation.modify_time),
     }
-}
-
-/// Whether an allocation is over, as servers or its client say.
-pub fn is_terminal(allocation: &Allocation) -> bool {
-    allocation.desired_status.is_terminal() || allocation.client_status.is_terminal()
 }
 
 /// Whether the client has called an allocation healthy; that stays so when it fails later.
@@ -116,39 +100,6 @@ pub fn is_waited_for(situation: &Situation<'_>, allocation: &Allocation) -> bool
         && situation.is_current(allocation);
     (begins_anew || is_out_of_reach(situation, allocation))
         && (host_stops || situation.disconnect_rules(allocation).lost_after.is_some())
-}
-
-/// Whether a batch allocation has done its work. Clients call it complete as well when they have ended its tasks before, and when it
-/// never began there because servers no longer wanted it: then it has no tasks to tell of.
-pub fn is_done(allocation: &Allocation) -> bool {
-    let tasks = &allocation.task_states;
-    let was_ended = match allocation.desired_status {
-        DesiredStatus::Run => was_cut_off(tasks.values()),
-        DesiredStatus::Stop | DesiredStatus::Evict => tasks.is_empty() || tasks.values().any(was_interrupted),
-    };
-    allocation.client_status == ClientStatus::Complete && !was_ended
-}
-
-/// Whether a client has ended tasks that servers want: none answered for too long, or they have gone back to a backup since they told it
-/// to. For what ends by its own rules, such as `max_run_duration`, it gives a reason.
-pub fn was_cut_off<'a>(mut tasks: impl Iterator<Item = &'a TaskState>) -> bool {
-    tasks.any(|task| {
-        let killing = task.events.iter().rev().find(|event| event.kind == TaskEventKind::Killing);
-        was_killed(task) && killing.is_none_or(|event| event.detail(detail::KILL_REASON).is_empty())
-    })
-}
-
-/// Whether a task never began or was killed.
-fn was_interrupted(task: &TaskState) -> bool {
-    task.started_at.unix_nanos() == 0 || was_killed(task)
-}
-
-/// Whether a task was killed, other than because its leader or the main tasks had ended.
-fn was_killed(task: &TaskState) -> bool {
-    let killed = task.events.last().is_some_and(|event| event.kind == TaskEventKind::Killed);
-    let with_others =
-        task.events.iter().any(|event| matches!(event.kind, TaskEventKind::LeaderDead | TaskEventKind::MainDead));
-    killed && !with_others
 }
 
 /// Says in their clients' place that allocations have ended which were told to stop and whose node went before it could say so. Nobody
@@ -257,30 +208,6 @@ impl Classes {
                 (false, ClientStatus::Running) => &mut self.disconnecting,
                 _ => &mut self.lost,
             },
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use nomadd_model::TaskEvent;
-
-    use super::*;
-
-    #[test]
-    fn a_batch_whose_task_was_killed_is_done_only_by_its_own_rules() {
-        let event = |kind| TaskEvent::new(kind, Time(1));
-        let killing = |reason: &str| event(TaskEventKind::Killing).with(detail::KILL_REASON, reason);
-        for (before, done) in [
-            (vec![killing("")], false),
-            (vec![killing("the host shuts down"), killing("")], false),
-            (vec![killing("allocation exceeded max_run_duration")], true),
-            (vec![event(TaskEventKind::MainDead), killing("")], true),
-        ] {
-            let events = before.into_iter().chain([event(TaskEventKind::Killed)]).collect();
-            let task_states = [("t".into(), TaskState { events, ..TaskState::default() })].into();
-            let allocation = Allocation { client_status: ClientStatus::Complete, task_states, ..Allocation::default() };
-            assert_eq!(is_done(&allocation), done, "{:?}", allocation.task_states);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The deployment of a service job: which one counts, when a new one is made, when a group's part is done (facts 3.6).
+//! The deployment of a service job: which one counts, when a new one is made, when a group's part is done.
 
 use std::sync::Arc;
 
@@ -14,6 +14,10 @@ use crate::reconcile::classify::{self, is_replaced};
 pub mod text {
     /// It goes on.
     pub const RUNNING: &str = "Deployment is running";
+    /// It goes on once an operator promotes its canaries.
+    pub const NEEDS_PROMOTION: &str = "Deployment is running but requires manual promotion";
+    /// It goes on once its canaries are healthy.
+    pub const AUTO_PROMOTION: &str = "Deployment is running pending automatic promotion";
     /// All groups are healthy.
     pub const SUCCESSFUL: &str = "Deployment completed successfully";
     /// The job was stopped.
@@ -71,14 +75,26 @@ pub fn success(id: DeploymentId) -> DeploymentStatusUpdate {
 }
 
 /// A group's part of a new deployment.
-pub fn state_for(update: &UpdateStrategy, desired_total: i64) -> DeploymentState {
+pub fn state_for(update: &UpdateStrategy, desired_total: i64, desired_canaries: i64) -> DeploymentState {
     DeploymentState {
         auto_promote: update.auto_promote,
         auto_revert: update.auto_revert,
-        desired_canaries: update.canary.max(0),
+        desired_canaries,
         desired_total,
         progress_deadline: update.progress_deadline,
         ..DeploymentState::default()
+    }
+}
+
+/// The description of a running deployment.
+pub fn running_description(deployment: &Deployment) -> &'static str {
+    let groups = || deployment.task_groups.values().filter(|state| state.desired_canaries > 0);
+    if groups().all(|state| state.promoted) {
+        text::RUNNING
+    } else if groups().all(|state| state.auto_promote) {
+        text::AUTO_PROMOTION
+    } else {
+        text::NEEDS_PROMOTION
     }
 }
 
@@ -115,7 +131,7 @@ pub fn lets_add(current: Option<&Deployment>, group: &str) -> bool {
     match current {
         Some(found) if found.status == DeploymentStatus::Failed => may_work(found, group),
         Some(found) if found.status == DeploymentStatus::Paused => false,
-        _ => !is_canarying(current, group),
+        _ => true,
     }
 }
 

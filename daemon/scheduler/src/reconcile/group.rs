@@ -1,4 +1,4 @@
-//! One group: from its allocations to what has to happen (facts 3.1).
+//! One group: from its allocations to what has to happen.
 //!
 //! The order of steps is Nomad's, because the counts that `job plan` prints depend on it.
 
@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use nomadd_model::{Allocation, ClientStatus, DesiredStatus, EvaluationId, NodeStatus, Task, TaskGroup, Time};
 
+use crate::reconcile::canary::{self, Baseline, Roles, is_canary};
 use crate::reconcile::classify::{
     Classes, is_done, is_healthy, is_left_behind, is_out_of_reach, is_replaced, is_succeeded, is_terminal,
     is_waited_for, serves,
@@ -28,6 +29,7 @@ pub fn reconcile(
     let mut result = GroupResult::default();
     let Some(group) = group.filter(|_| !situation.is_stopped()) else {
         stop_all(situation, allocations, &mut result);
+        result.complete = true;
         return result;
     };
     Reconciler { situation, group, result: &mut result, decide, new_id }.run(allocations);
@@ -35,6 +37,7 @@ pub fn reconcile(
 }
 
 fn stop_all(situation: &Situation<'_>, allocations: Vec<Arc<Allocation>>, result: &mut GroupResult) {
+    let before = result.changes.len();
     let classes = Classes::new(situation, allocations.into_iter());
     let Classes { untainted, migrate, lost, disconnecting, reconnecting } = classes;
     for allocation in lost.values() {
@@ -45,8 +48,7 @@ fn stop_all(situation: &Situation<'_>, allocations: Vec<Arc<Allocation>>, result
             result.stop(allocation, reason::NOT_NEEDED, None);
         }
     }
-    result.desired.stop = result.changes.len() as u64;
-    result.complete = true;
+    result.desired.stop += (result.changes.len() - before) as u64;
 }
 
 struct Reconciler<'a, 'b> {
@@ -64,6 +66,25 @@ struct Rescheduled {
     later: Vec<(Time, Arc<Allocation>)>,
 }
 
+/// Allocations by what has become of them and of their nodes.
+struct Sorted {
+    untainted: Set,
+    migrate: Set,
+    lost: Set,
+    rescheduled: Rescheduled,
+    /// A client may still be stopping a lost allocation, so nothing is placed yet.
+    waits: bool,
+}
+
+impl Sorted {
+    /// The indexes in use. An allocation that is out of contact and was replaced has given its index away, even if its replacement is
+    /// gone.
+    fn names(&self) -> Names {
+        let named = self.untainted.values().chain(self.lost.values()).filter(|allocation| !is_replaced(allocation));
+        Names::new(named.chain(self.migrate.values()).chain(self.rescheduled.now.values()))
+    }
+}
+
 impl Reconciler<'_, '_> {
     fn count(&self) -> usize {
         usize::try_from(self.group.count).unwrap_or(0)
@@ -76,36 +97,23 @@ impl Reconciler<'_, '_> {
             self.situation.batch && !self.situation.is_current(allocation) && is_terminal(allocation)
         });
         self.result.desired.ignore += old.len() as u64;
-        let waits = self.waits_for_clients(&allocations);
-        let mut left_behind = self.left_behind(&allocations);
+        let Roles { canaries, abandoned, regular } = Roles::new(self.situation, allocations);
+        stop_all(self.situation, abandoned, self.result);
+        let baseline = Baseline::of(self.situation, &regular);
+        let mut left_behind = self.left_behind(&regular);
 
-        let mut classes = Classes::new(self.situation, allocations.into_iter());
-        let mut rescheduled = Rescheduled::default();
-        let untainted = std::mem::take(&mut classes.untainted);
-        let mut untainted = self.sort_failed(untainted, false, &mut rescheduled);
-        reconnect::reconcile(self.situation, std::mem::take(&mut classes.reconnecting), &mut untainted, self.result);
-        // A replacement that lost against its original may have been about to be placed again itself.
-        let disconnecting = std::mem::take(&mut classes.disconnecting);
-        self.disconnect(disconnecting, &mut untainted, &mut rescheduled);
-        self.plan_later(&rescheduled.later);
-        let mut migrate = std::mem::take(&mut classes.migrate);
-        let lost = std::mem::take(&mut classes.lost);
-        let delayed = self.lose(&lost);
+        let mut sorted = self.sort(regular);
+        self.stop_superseded(&mut sorted.untainted);
+        let mut names = sorted.names();
+        self.stop_surplus(&mut sorted.untainted, &mut sorted.migrate, &mut sorted.rescheduled.now, &mut names);
+        let destructive = self.update(&sorted.untainted);
 
-        // What is out of contact and was replaced has given its number away, also where its replacement is gone.
-        let named = untainted.values().chain(lost.values()).filter(|allocation| !is_replaced(allocation));
-        let mut names = Names::new(named.chain(migrate.values()).chain(rescheduled.now.values()));
-        self.stop_surplus(&mut untainted, &mut migrate, &mut rescheduled.now, &mut names);
-        let destructive = self.update(&untainted);
-
-        let canarying = deployment::is_canarying(self.situation.deployment, &self.group.name);
+        let wanted_canaries = canary::wanted(self.situation, self.group, &destructive);
+        let canarying = wanted_canaries > 0;
         let ready = !deployment::holds_back(self.situation) && !canarying;
-        let mut room = self.room_for_updates(&untainted, &destructive, &migrate, canarying);
-        let mut place = if waits || delayed {
-            Vec::new()
-        } else {
-            self.placements(&untainted, &migrate, &rescheduled.now, &lost, &mut names)
-        };
+        let mut room = self.room_for_updates(&sorted.untainted, &destructive, &sorted.migrate, canarying);
+        let mut place = self.placements(&sorted, self.count(), |missing| names.next(missing, self.count() as u64));
+        let Sorted { untainted, migrate, rescheduled, .. } = sorted;
         for new in place.iter_mut().filter(|one| one.previous.is_none()) {
             new.previous = left_behind.remove(&new.index);
         }
@@ -116,7 +124,7 @@ impl Reconciler<'_, '_> {
         self.result.desired.reschedule_now = rescheduled.now.len() as u64;
         self.result.desired.reschedule_later = rescheduled.later.len() as u64;
         room = self.take_placements(place, &rescheduled.now, ready, room);
-        let mut in_turn: Vec<_> = destructive.into_values().collect();
+        let mut in_turn: Vec<_> = destructive.values().cloned().collect();
         // What does not work goes first: the way out of a bad version must not begin with the only one that does.
         // What is out of reach goes last: it may still run, and would do so beside the new one.
         in_turn.sort_by_cached_key(|one| (serves(one), is_out_of_reach(self.situation, one), index_of(one)));
@@ -133,8 +141,53 @@ impl Reconciler<'_, '_> {
             });
         }
         self.migrate(migrate);
-        self.deploy(had_version, place_count + update_count - unawaited, update_count > 0);
+        if canarying {
+            self.result.baseline = baseline.zip(Some(std::mem::take(&mut self.result.place)));
+            self.place_canaries(canaries, wanted_canaries, &destructive);
+        }
+        self.deploy(had_version, place_count + update_count - unawaited, update_count > 0, wanted_canaries);
         self.result.complete = left == 0 && self.is_deployed(&untainted);
+    }
+
+    /// Sorts allocations, and records what follows from their failure or from the loss of their nodes.
+    fn sort(&mut self, allocations: Vec<Arc<Allocation>>) -> Sorted {
+        let waits = self.waits_for_clients(&allocations);
+        let Classes { untainted, migrate, lost, disconnecting, reconnecting } =
+            Classes::new(self.situation, allocations.into_iter());
+        let mut rescheduled = Rescheduled::default();
+        let mut untainted = self.sort_failed(untainted, false, &mut rescheduled);
+        reconnect::reconcile(self.situation, reconnecting, &mut untainted, self.result);
+        // A replacement that lost against its original may have been about to be placed again itself.
+        self.disconnect(disconnecting, &mut untainted, &mut rescheduled);
+        self.plan_later(&rescheduled.later);
+        let delayed = self.lose(&lost);
+        Sorted { untainted, migrate, lost, rescheduled, waits: waits || delayed }
+    }
+
+    /// Keeps the wanted number of canaries. They fail, move and get lost like other allocations, and their replacements are canaries.
+    fn place_canaries(&mut self, canaries: Vec<Arc<Allocation>>, wanted: usize, destructive: &Set) {
+        let sorted = self.sort(canaries);
+        self.result.desired.ignore += sorted.untainted.len() as u64;
+        let place =
+            self.placements(&sorted, wanted, |missing| canary::indexes(destructive, sorted.names().into(), missing));
+        if !deployment::holds_back(self.situation) {
+            self.result.desired.canary += place.len() as u64;
+            self.result.desired.stop += place.iter().filter(|one| one.stops_previous.is_some()).count() as u64;
+            self.result.place.extend(place.into_iter().map(|one| Place { canary: true, ..one }));
+            self.migrate(sorted.migrate);
+        } else {
+            self.result.desired.stop += sorted.migrate.len() as u64;
+            sorted.migrate.values().for_each(|one| self.result.stop(one, reason::MIGRATING, None));
+        }
+    }
+
+    /// Stops the old allocations whose names promoted canaries have taken over.
+    fn stop_superseded(&mut self, untainted: &mut Set) {
+        for id in canary::superseded(self.situation, &self.group.name, untainted) {
+            let Some(allocation) = untainted.remove(&id) else { continue };
+            self.result.stop(&allocation, reason::NOT_NEEDED, None);
+            self.result.desired.stop += 1;
+        }
     }
 
     /// Whether the deployment waits for nobody here. Its counts keep who was healthy and is gone, and must not hide one that is there
@@ -481,21 +534,25 @@ impl Reconciler<'_, '_> {
     }
 
     /// What is missing, in the order in which it is placed.
-    fn placements(&self, untainted: &Set, migrate: &Set, due: &Set, lost: &Set, names: &mut Names) -> Vec<Place> {
+    fn placements(&self, sorted: &Sorted, count: usize, new_indexes: impl FnOnce(usize) -> Vec<u64>) -> Vec<Place> {
+        let Sorted { untainted, migrate, lost, rescheduled: Rescheduled { now: due, .. }, waits } = sorted;
+        if *waits {
+            return Vec::new();
+        }
         let mut place: Vec<Place> = by_index(due)
             .into_iter()
             .map(|allocation| Place {
                 index: index_of(&allocation),
                 reschedule: true,
                 stops_previous: (!needs_no_stop(&allocation)).then_some(reason::RESCHEDULED),
-                canary: allocation.deployment_status.as_ref().is_some_and(|status| status.canary),
+                canary: is_canary(&allocation),
                 previous: Some(allocation),
             })
             .collect();
         let mut existing =
             untainted.values().filter(|allocation| !is_replaced(allocation)).count() + migrate.len() + due.len();
         for allocation in by_index(lost).into_iter().filter(|allocation| !is_replaced(allocation)) {
-            if existing >= self.count() {
+            if existing >= count {
                 break;
             }
             existing += 1;
@@ -503,12 +560,11 @@ impl Reconciler<'_, '_> {
                 index: index_of(&allocation),
                 reschedule: false,
                 stops_previous: None,
-                canary: allocation.deployment_status.as_ref().is_some_and(|status| status.canary),
+                canary: is_canary(&allocation),
                 previous: Some(allocation),
             });
         }
-        let missing = self.count().saturating_sub(existing);
-        for index in names.next(missing, self.count() as u64) {
+        for index in new_indexes(count.saturating_sub(existing)) {
             place.push(Place { index, previous: None, reschedule: false, stops_previous: None, canary: false });
         }
         place
@@ -553,20 +609,20 @@ impl Reconciler<'_, '_> {
                 index: index_of(&allocation),
                 reschedule: false,
                 stops_previous: None,
-                canary: allocation.deployment_status.as_ref().is_some_and(|status| status.canary),
+                canary: is_canary(&allocation),
                 previous: Some(allocation),
             });
         }
     }
 
     /// The group's part of a new deployment, when this version needs one.
-    fn deploy(&mut self, had_version: bool, total: usize, updates: bool) {
+    fn deploy(&mut self, had_version: bool, total: usize, updates: bool, canaries: usize) {
         if self.situation.batch || had_version && !updates || total == 0 {
             return;
         }
         let Some(update) = strategy(self.group) else { return };
         if !self.situation.was_deployed(&self.group.name) {
-            self.result.deployment = Some(deployment::state_for(update, total as i64));
+            self.result.deployment = Some(deployment::state_for(update, total as i64, canaries as i64));
         }
     }
 }

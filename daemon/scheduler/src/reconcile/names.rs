@@ -39,6 +39,12 @@ impl Names {
     }
 }
 
+impl From<Names> for BTreeSet<u64> {
+    fn from(names: Names) -> Self {
+        names.0
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

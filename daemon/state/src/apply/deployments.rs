@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use nomadd_model::{AllocDeploymentStatus, Deployment, DeploymentId, DeploymentStatus, DeploymentStatusUpdate, Text};
+use nomadd_model::{
+    AllocDeploymentStatus, AllocationId, Deployment, DeploymentId, DeploymentStatus, DeploymentStatusUpdate, Text,
+};
 
 use super::evaluations::move_count;
 use super::{Applier, jobs};
@@ -116,42 +118,60 @@ impl Applier<'_> {
             Ok(deployment) => deployment,
             Err(response) => return response,
         };
-        let chosen = |name: &Text| groups.is_empty() || groups.contains(name);
-        let mut canaries = Vec::new();
-        for (name, group) in &deployment.task_groups {
-            if !chosen(name) || group.desired_canaries == 0 || group.promoted {
-                continue;
-            }
-            let healthy = group
-                .placed_canaries
-                .iter()
-                .filter_map(|id| self.state.allocations.get(id))
-                .filter(|canary| canary.deployment_status.as_ref().is_some_and(|status| status.healthy == Some(true)))
-                .count();
-            if i64::try_from(healthy).unwrap_or(i64::MAX) < group.desired_canaries {
-                let reason =
-                    format!("Task group {name:?} has {healthy}/{} healthy allocations", group.desired_canaries);
-                return Response::Refused(Refused::State(reason.into()));
+        let refuse = |reason: String| Response::Refused(Refused::State(reason.into()));
+        if let Some(unknown) = groups.iter().find(|name| !deployment.task_groups.contains_key(*name)) {
+            return refuse(format!("Task group {unknown:?} is not part of deployment {:?}", id.to_string()));
+        }
+        let chosen: Vec<&Text> = deployment
+            .task_groups
+            .iter()
+            .filter(|(name, group)| group.desired_canaries > 0 && (groups.is_empty() || groups.contains(name)))
+            .map(|(name, _)| name)
+            .collect();
+        if chosen.is_empty() {
+            return refuse("no canaries to promote".to_owned());
+        }
+        let mut canaries: Vec<AllocationId> = Vec::new();
+        for (name, group) in
+            deployment.task_groups.iter().filter(|(name, group)| chosen.contains(name) && !group.promoted)
+        {
+            let healthy = self.state.healthy_canaries(group);
+            if healthy < group.desired_canaries {
+                return refuse(format!(
+                    "Task group {name:?} has {healthy}/{} healthy allocations",
+                    group.desired_canaries
+                ));
             }
             canaries.extend(&group.placed_canaries);
         }
+        let now = self.now;
         self.change_deployment(id, |deployment| {
-            for (name, group) in &mut deployment.task_groups {
-                group.promoted |= chosen(name) && group.desired_canaries > 0;
+            for (_, group) in
+                deployment.task_groups.iter_mut().filter(|(name, group)| chosen.contains(name) && !group.promoted)
+            {
+                group.promoted = true;
+                if group.progress_deadline.as_nanos() > 0 {
+                    group.require_progress_by = now.plus(group.progress_deadline);
+                }
             }
-            if deployment.task_groups.values().all(|group| group.desired_canaries == 0 || group.promoted) {
+            let all_promoted =
+                deployment.task_groups.values().all(|group| group.desired_canaries == 0 || group.promoted);
+            if all_promoted && deployment.status == DeploymentStatus::Running {
                 deployment.status_description = "Deployment is running".to_owned();
             }
         });
         let index = self.index;
         for canary in canaries {
-            self.change_allocation(canary, None, |allocation| {
+            let changed = self.change_allocation(canary, None, |allocation| {
                 if let Some(status) = &mut allocation.deployment_status {
                     status.canary = false;
                 }
                 allocation.modify_index = index;
                 allocation.alloc_modify_index = index;
             });
+            if changed {
+                self.event(EventKind::DeploymentPromotion, Subject::Allocation(canary));
+            }
         }
         self.event(EventKind::DeploymentPromotion, Subject::Deployment(id));
         self.evaluations(evaluation);
@@ -177,6 +197,7 @@ impl Applier<'_> {
             new.modify_index = self.index;
             self.count_health(Some(&old), &new);
             self.put_allocation(Some(old), new, None);
+            self.event(EventKind::DeploymentAllocHealth, Subject::Allocation(allocation));
         }
         if let Some(update) = update.filter(|update| update.deployment_id == id) {
             self.update_deployment(&update);

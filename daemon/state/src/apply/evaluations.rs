@@ -18,6 +18,9 @@ impl Applier<'_> {
             let key = JobKey::new(&evaluation.namespace, &evaluation.job_id);
             let done = evaluation.status == EvaluationStatus::Complete && evaluation.failed_tg_allocs.is_empty();
             let id = evaluation.id;
+            if evaluation.status == EvaluationStatus::Blocked && !evaluation.waiting_groups.is_empty() {
+                self.supersede_waiting(&evaluation);
+            }
             self.put_evaluation(evaluation);
             if done {
                 self.cancel_blocked(&key, id);
@@ -25,7 +28,7 @@ impl Applier<'_> {
         }
     }
 
-    fn put_evaluation(&mut self, mut new: Evaluation) {
+    pub(crate) fn put_evaluation(&mut self, mut new: Evaluation) {
         if new.id.is_none() {
             return;
         }
@@ -60,6 +63,7 @@ impl Applier<'_> {
             self.state.evaluations_by_job.insert((number, id));
         }
         self.count_queued(&key, &new);
+        self.record_failed_groups(&key, &new);
         self.state.evaluations.insert(id, Arc::new(new));
         self.touch(&key).evaluations = true;
         self.change(WatchKey::Evaluation(id));

@@ -183,7 +183,13 @@ impl Applier<'_> {
         let mut planned: Vec<(AllocationId, String, &VolumeRequest)> = Vec::new();
         for wanted in placements {
             let (id, index) = (wanted.placement.id, wanted.placement.index);
-            let requests = job.group(&wanted.group).into_iter().flat_map(|group| group.volumes.values());
+            let requests = wanted
+                .earlier
+                .as_deref()
+                .unwrap_or(job)
+                .group(&wanted.group)
+                .into_iter()
+                .flat_map(|group| group.volumes.values());
             for request in requests.filter(|request| !request.is_csi()) {
                 let name = request.source_for(index);
                 let stored = self.state.host_volume_on(node, &name);

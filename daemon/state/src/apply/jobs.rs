@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use nomadd_model::update::specification_changed;
-use nomadd_model::{AllocationId, Job, JobStatus, Text};
+use nomadd_model::{AllocationId, Job, JobStatus, Text, Time};
 
 use super::{Applier, summaries, versions};
 use crate::command::{JobDelete, JobDeregister, JobRegister};
@@ -50,6 +50,9 @@ impl Applier<'_> {
         }
         let changed = existing.as_ref().is_none_or(|existing| specification_changed(existing, &job));
         if changed {
+            if let Some(refused) = self.state.dependency_cycle(&job) {
+                return Response::Refused(refused);
+            }
             self.put_job(&key, job, existing.as_ref(), tracked_versions);
             if let (Some(submission), Some(record)) = (submission, self.existing_record_mut(&key)) {
                 let version = record.job.as_ref().map_or(0, |job| job.version);
@@ -76,10 +79,19 @@ impl Applier<'_> {
         job.namespace = key.namespace.clone();
         job.id = key.id.clone();
         let (status, parent) = (job.status, job.parent_id.clone());
+        existing.iter().for_each(|old| self.unindex_job(old));
+        self.state.index_job(&job);
+        self.restart_schedule(key, existing.map(AsRef::as_ref), &job);
+        // Children outlive a purge of their parent, and `prohibit_overlap` relies on their counts.
+        let inherited = (existing.is_none() && crate::is_parent(&job)).then(|| self.state.count_children(key));
         let record = self.record_mut(key);
+        record.failed_groups.clear();
         match &mut record.summary {
             Some(summary) if existing.is_some() => summaries::extend(Arc::make_mut(summary), &job, index),
             summary => *summary = Some(Arc::new(summaries::fresh(&job, index))),
+        }
+        if let Some((summary, children)) = record.summary.as_mut().zip(inherited) {
+            Arc::make_mut(summary).children = Some(children);
         }
         if existing.is_none() {
             record.has_history = false;
@@ -177,7 +189,14 @@ impl Applier<'_> {
         record.scaling.clear();
         record.has_history = false;
         record.last_plan_index = 0;
+        record.last_launch = Time::default();
+        record.failed_groups.clear();
+        self.unindex_job(&job);
         self.change_parent(key, job.status, &job.parent_id, "");
+        if !job.parent_id.is_empty() {
+            // As in Nomad, the parent keeps counting a removed child as dead.
+            self.count_child(&JobKey::new(&key.namespace, &job.parent_id), None, Some(JobStatus::Dead));
+        }
         self.drop_sticky_claims(key);
         let touched = self.touch(key);
         touched.job = true;
@@ -192,7 +211,7 @@ impl Applier<'_> {
             let Some(job) = record.job.clone() else { continue };
             let as_seen = deletion.modify_index == 0 || deletion.modify_index == job.modify_index;
             let in_use = record.live_allocations > 0 || record.live_evaluations > 0;
-            if !as_seen || in_use || !super::job_is_over(&job) {
+            if !as_seen || in_use || !super::job_is_over(&job) || self.state.is_depended_on(&job) {
                 continue;
             }
             self.remove_job(&deletion.key);

@@ -24,6 +24,8 @@ pub(crate) struct Wanted<'p> {
     pub(crate) placement: &'p Placement,
     pub(crate) group: Text,
     pub(crate) holds: Arc<Footprint>,
+    /// The version to place, if it is not the job's current one.
+    pub(crate) earlier: Option<Arc<Job>>,
 }
 
 /// How many allocations join a deployment, and which of them are canaries.
@@ -111,7 +113,10 @@ impl Applier<'_> {
         record.has_history = true;
         record.allocations = record.allocations.saturating_add(count);
         record.live_allocations = record.live_allocations.saturating_add(count);
-        versions::pin_many(record, job.create_index, job.version, count);
+        for alike in placed.chunk_by(|a, b| a.batch.job_version == b.batch.job_version) {
+            let version = alike.first().and_then(|first| first.batch.job_version).unwrap_or(job.version);
+            versions::pin_many(record, job.create_index, version, u32::try_from(alike.len()).unwrap_or(u32::MAX));
+        }
         let mut counted = false;
         if let Some(summary) = record.summary.as_mut().filter(|summary| summary.create_index == job.create_index) {
             let summary = Arc::make_mut(summary);
@@ -144,7 +149,12 @@ impl Applier<'_> {
         use std::fmt::Write as _;
         let Wanted { batch, placement, group, .. } = wanted;
         let nanos = self.now.unix_nanos();
-        let canary = placement.canary && placement.deployment_id.is_some();
+        // A promotion may have overtaken the plan.
+        let is_promoted = || {
+            let deployment = self.state.deployment(placement.deployment_id);
+            deployment.and_then(|found| found.task_groups.get(group)).is_some_and(|group| group.promoted)
+        };
+        let canary = placement.canary && placement.deployment_id.is_some() && !is_promoted();
         let mut preempted = placement.preempted.clone();
         preempted.shrink_to_fit();
         name.clear();
@@ -170,7 +180,7 @@ impl Applier<'_> {
             id: placement.id,
             job_create_index: job.create_index,
             job_id: job.id.clone(),
-            job_version: job.version,
+            job_version: batch.job_version.unwrap_or(job.version),
             metrics: placement.metrics.as_ref().or(batch.metrics.as_ref()).cloned(),
             modify_index: self.index,
             modify_time: nanos,

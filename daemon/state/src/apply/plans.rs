@@ -120,7 +120,11 @@ impl Applier<'_> {
     fn wanted<'p>(&self, plan: &'p Plan, job: Option<&Job>, rejected: &mut Vec<AllocationId>) -> Vec<Wanted<'p>> {
         let mut wanted: Vec<Wanted<'p>> = Vec::new();
         for batch in &plan.placements {
-            let group = job.and_then(|job| job.group(&batch.task_group));
+            let earlier = job.zip(batch.job_version).and_then(|(job, version)| {
+                self.state.record(&job.namespace, &job.id)?.version_of(job.create_index, version).cloned()
+            });
+            let placed = if batch.job_version.is_some() { earlier.as_deref() } else { job };
+            let group = placed.and_then(|job| job.group(&batch.task_group));
             let common = group.map(|group| Arc::new(Footprint::of_group(&batch.resources, group)));
             for placement in &batch.placements {
                 let (Some(group), Some(common), true) = (group, &common, placement.id.is_some()) else {
@@ -131,7 +135,7 @@ impl Applier<'_> {
                     Some(own) => Arc::new(Footprint::of_group(own, group)),
                     None => common.clone(),
                 };
-                wanted.push(Wanted { batch, placement, group: group.name.clone(), holds });
+                wanted.push(Wanted { batch, placement, group: group.name.clone(), holds, earlier: earlier.clone() });
             }
         }
         // In key order the tables are read and written with less effort; which of two that have one id stays is settled

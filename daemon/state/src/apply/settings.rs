@@ -167,8 +167,7 @@ impl Applier<'_> {
             return in_use("root key", &command.id.to_string().into(), "it is the active one");
         }
         if self.state.root_keys_in_use().contains(&command.id) {
-            let reason =
-                "it still encrypts variables or volume secrets; run `nomadctl operator root keyring rotate -full`";
+            let reason = "it still encrypts variables, volume secrets or KV values; run `nomadctl operator root keyring rotate -full`";
             return in_use("root key", &command.id.to_string().into(), reason);
         }
         self.state.root_keys.remove(&command.id);

@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
-use nomadd_model::{Job, JobChildrenSummary, JobStatus, JobSummary, JobType};
+use nomadd_model::{Job, JobStatus, JobSummary, JobType};
 
 use super::Applier;
 use crate::key::JobKey;
+use crate::table::children::child_count;
 use crate::table::jobs::JobRecord;
 
 /// The status that a job has by its counts (semantics: job state).
 fn status_of(job: &Job, record: &JobRecord) -> JobStatus {
-    let launches = job.periodic.as_ref().is_some_and(|periodic| periodic.enabled) || job.parameterized_job.is_some();
-    if job.kind == JobType::System || (launches && !job.dispatched) {
+    if job.kind == JobType::System || (crate::is_parent(job) && !(job.dispatched && job.stop)) {
         return if job.stop { JobStatus::Dead } else { JobStatus::Running };
     }
     if record.active_deployments > 0 && !job.stop || record.live_allocations > 0 {
@@ -42,10 +42,16 @@ impl Applier<'_> {
         }
         let (old, parent) = (job.status, job.parent_id.clone());
         let index = self.index;
+        // Whether the job is over decides whether it counts as a dependent.
+        let dependent = crate::has_dependencies(job).then(|| Arc::clone(job));
         self.change_current(key, |job| {
             job.status = status;
             job.modify_index = index;
         });
+        if let Some((before, after)) = dependent.zip(self.state.job(&key.namespace, &key.id).cloned()) {
+            self.unindex_job(&before);
+            self.state.index_job(&after);
+        }
         if !parent.is_empty() {
             let parent = JobKey { namespace: key.namespace.clone(), id: parent };
             self.count_child(&parent, Some(old), Some(status));
@@ -86,13 +92,5 @@ impl Applier<'_> {
         }
         summary.modify_index = index;
         self.touch(parent).summary = true;
-    }
-}
-
-fn child_count(children: &mut JobChildrenSummary, status: JobStatus) -> &mut i64 {
-    match status {
-        JobStatus::Pending => &mut children.pending,
-        JobStatus::Running => &mut children.running,
-        JobStatus::Dead => &mut children.dead,
     }
 }

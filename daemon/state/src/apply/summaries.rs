@@ -122,14 +122,11 @@ impl Applier<'_> {
                 .map_or(0, |counts| counts.queued);
             summary.summary.insert(name, group);
         }
+        for group in record.failed_groups.iter().filter_map(|name| job.group(name)) {
+            summary.summary.entry(group.name.clone()).or_default().failed += group.count;
+        }
         if let Some(children) = &mut summary.children {
-            for child in self.state.children(&key.namespace, &key.id) {
-                match child.status {
-                    nomadd_model::JobStatus::Pending => children.pending += 1,
-                    nomadd_model::JobStatus::Running => children.running += 1,
-                    nomadd_model::JobStatus::Dead => children.dead += 1,
-                }
-            }
+            *children = self.state.count_children(key);
         }
         if let Some(record) = self.existing_record_mut(key) {
             record.summary = Some(Arc::new(summary));

@@ -55,7 +55,7 @@ impl Applier<'_> {
     }
 
     pub(crate) fn reseal(&mut self, command: Reseal) -> Result<Response, Refused> {
-        for entry in command.variables.iter().chain(&command.csi_volumes) {
+        for entry in command.variables.iter().chain(&command.csi_volumes).chain(&command.kv) {
             self.check_root_key(&entry.sealed)?;
         }
         let mut count = 0;
@@ -77,6 +77,15 @@ impl Applier<'_> {
                 count += 1;
             }
         }
+        for entry in command.kv {
+            if let Some(stored) = self.state.kv.get_mut(&entry.id)
+                && stored.modify_index == entry.modify_index
+            {
+                Arc::make_mut(stored).value = entry.sealed;
+                self.table(Table::Kv);
+                count += 1;
+            }
+        }
         Ok(Response::Count { index: self.index, count })
     }
 
@@ -86,7 +95,7 @@ impl Applier<'_> {
         sealed.map_or(Ok(()), |sealed| self.check_root_key(sealed))
     }
 
-    fn check_root_key(&self, sealed: &Sealed) -> Result<(), Refused> {
+    pub(crate) fn check_root_key(&self, sealed: &Sealed) -> Result<(), Refused> {
         let id = sealed.key_id;
         self.state.root_key(id).map(drop).ok_or_else(|| jobs::missing("root key", &id.to_string()))
     }

@@ -17,7 +17,7 @@ pub struct CommandSet(u32);
 impl CommandSet {
     /// What the first release could apply.
     pub const FIRST: Self = Self(1);
-    /// Release 0.2: services, variables and volumes.
+    /// Release 0.2: services, variables, volumes, child jobs, canaries, dependencies, ACLs and KV.
     pub const SECOND: Self = Self(2);
     /// What this release can apply.
     pub const CURRENT: Self = Self::SECOND;
@@ -68,7 +68,19 @@ impl Command {
             Self::AllocationClientUpdate(command) => {
                 command.updates.iter().map(AllocationClientUpdate::since).max().unwrap_or(CommandSet::FIRST)
             }
+            Self::RootKeyUpsert(command) if !command.key.rsa_public_key.0.is_empty() => CommandSet::SECOND,
+            Self::PlanResults(command) => {
+                let mut batches = command.plans.iter().flat_map(|plan| &plan.placements);
+                if batches.any(|batch| batch.job_version.is_some()) { CommandSet::SECOND } else { CommandSet::FIRST }
+            }
             Self::ServiceDelete(_)
+            | Self::PeriodicLaunch(_)
+            | Self::JobDispatch(_)
+            | Self::AclUpsert(_)
+            | Self::AclDelete(_)
+            | Self::AclBootstrap(_)
+            | Self::KvSet(_)
+            | Self::KvDelete(_)
             | Self::VariableSet(_)
             | Self::VariableDelete(_)
             | Self::VariableLockAcquire(_)
@@ -99,7 +111,6 @@ impl Command {
             | Self::EvaluationUpsert(_)
             | Self::EvaluationDelete(_)
             | Self::AllocationDesiredTransition(_)
-            | Self::PlanResults(_)
             | Self::DeploymentStatus(_)
             | Self::DeploymentPromote(_)
             | Self::DeploymentAllocHealth(_)
@@ -133,13 +144,15 @@ impl AllocationClientUpdate {
     }
 }
 
-/// A server of the first set would drop a template's engine and a volume's `create` block without noticing.
+/// A server of the first set would drop a template's engine, a volume's `create` block and `depends_on` without noticing, and
+/// places no canaries.
 fn job_since(job: &Job) -> CommandSet {
     let is_new = job.task_groups.iter().any(|group| {
-        group.volumes.values().any(|volume| volume.create.is_some())
+        group.update.as_ref().is_some_and(|update| update.canary > 0)
+            || group.volumes.values().any(|volume| volume.create.is_some())
             || group.tasks.iter().flat_map(|task| &task.templates).any(|template| !template.engine.is_empty())
     });
-    if is_new { CommandSet::SECOND } else { CommandSet::FIRST }
+    if is_new || crate::has_dependencies(job) { CommandSet::SECOND } else { CommandSet::FIRST }
 }
 
 #[cfg(test)]

@@ -43,7 +43,7 @@ noun! {
     /// The same plaintext under another key.
     pub struct Resealed {
         pub namespace: Text = "Namespace",
-        /// The path of the variable, or the ID of the volume.
+        /// The path of the variable, the ID of the volume, or the KV key.
         pub id: Text = "ID",
         /// The modify index at which the plaintext was read. The entry is skipped if it has changed.
         pub modify_index: u64 = "ModifyIndex",
@@ -54,5 +54,6 @@ noun! {
     pub struct Reseal {
         pub variables: Vec<Resealed> = "Variables",
         pub csi_volumes: Vec<Resealed> = "CSIVolumes",
+        pub kv: Vec<Resealed> = "KV",
     }
 }

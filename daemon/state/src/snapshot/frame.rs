@@ -35,11 +35,18 @@ pub(crate) enum Kind {
     CsiVolume = 15,
     HostVolume = 16,
     StickyClaim = 17,
+    AclPolicy = 18,
+    AclRole = 19,
+    AclToken = 20,
+    AclAuthMethod = 21,
+    AclBindingRule = 22,
+    OneTimeToken = 23,
+    Kv = 24,
     End = 255,
 }
 
 impl Kind {
-    const ALL: [Self; 18] = [
+    const ALL: [Self; 25] = [
         Self::Header,
         Self::Namespace,
         Self::NodePool,
@@ -57,6 +64,13 @@ impl Kind {
         Self::CsiVolume,
         Self::HostVolume,
         Self::StickyClaim,
+        Self::AclPolicy,
+        Self::AclRole,
+        Self::AclToken,
+        Self::AclAuthMethod,
+        Self::AclBindingRule,
+        Self::OneTimeToken,
+        Self::Kv,
         Self::End,
     ];
 }

@@ -117,6 +117,7 @@ impl Builder {
         state.rehearsal = header.rehearsal;
         state.second_set_index = header.second_set_index;
         state.services.removed_index = header.service_removed_index;
+        state.acl.bootstrap_index = header.acl_bootstrap_index;
         Ok(Self {
             state,
             job: None,
@@ -183,6 +184,15 @@ impl Builder {
             Value::CsiVolume(volume) => self.state.insert_csi_volume(*volume),
             Value::HostVolume(volume) => self.state.insert_host_volume(*volume),
             Value::StickyClaim(claim) => drop(self.state.sticky_claims.insert(sticky_key(&claim), Arc::new(claim))),
+            Value::AclPolicy(policy) => drop(self.state.acl.policies.insert(policy.name.clone(), Arc::new(policy))),
+            Value::AclRole(role) => drop(self.state.acl.roles.insert(role.id, Arc::new(role))),
+            Value::AclToken(token) => self.state.acl.insert_token(token),
+            Value::AclAuthMethod(method) => {
+                drop(self.state.acl.auth_methods.insert(method.name.clone(), method.into()))
+            }
+            Value::AclBindingRule(rule) => drop(self.state.acl.binding_rules.insert(rule.id, Arc::new(rule))),
+            Value::OneTimeToken(token) => self.state.acl.insert_one_time_token(token),
+            Value::Kv(entry) => drop(self.state.kv.insert(entry.key.clone(), Arc::new(entry))),
             Value::End(End { frames }) if frames + 1 != frame => return Err("the number of frames differs"),
             Value::End(_) => {}
         }
@@ -202,6 +212,8 @@ impl Builder {
             has_history,
             last_plan_index,
             tracked_versions,
+            last_launch,
+            failed_groups,
         } = stored;
         let mut record = JobRecord {
             number,
@@ -213,6 +225,8 @@ impl Builder {
             has_history,
             last_plan_index,
             tracked_versions,
+            last_launch,
+            failed_groups,
             ..JobRecord::default()
         };
         for job in pinned {
@@ -224,6 +238,7 @@ impl Builder {
             let parent = JobKey { namespace: key.namespace.clone(), id: job.parent_id.clone() };
             self.state.children.insert((parent, key.clone()));
         }
+        record.job.iter().for_each(|job| self.state.index_job(job));
         self.job = Some((key, record));
     }
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use nomadd_model::{
-    AllocatedResources, Allocation, AllocationMetric, Deployment, Evaluation, Namespace, NodePool, ServiceInstance,
-    TaskGroupHostVolumeClaim, Text,
+    AclAuthMethod, AclBindingRule, AclPolicy, AclRole, AclToken, AllocatedResources, Allocation, AllocationMetric,
+    Deployment, Evaluation, Namespace, NodePool, OneTimeToken, ServiceInstance, TaskGroupHostVolumeClaim, Text,
 };
 use serde::de::DeserializeOwned;
 
@@ -13,6 +13,7 @@ use super::{End, StoredAllocation, StoredJob, StoredNode, StoredServiceName};
 use crate::root_key::RootKey;
 use crate::table::csi::StoredCsiVolume;
 use crate::table::host_volumes::StoredHostVolume;
+use crate::table::kv::StoredKv;
 use crate::table::variables::StoredVariable;
 
 /// About how many bytes a thread takes apart at a time.
@@ -37,6 +38,13 @@ pub(crate) enum Value {
     CsiVolume(Box<StoredCsiVolume>),
     HostVolume(Box<StoredHostVolume>),
     StickyClaim(TaskGroupHostVolumeClaim),
+    AclPolicy(AclPolicy),
+    AclRole(AclRole),
+    AclToken(AclToken),
+    AclAuthMethod(Box<AclAuthMethod>),
+    AclBindingRule(AclBindingRule),
+    OneTimeToken(OneTimeToken),
+    Kv(StoredKv),
     End(End),
 }
 
@@ -98,6 +106,13 @@ fn value(frame: u64, kind: Kind, bytes: &[u8], texts: &mut Texts) -> Result<Valu
         Kind::CsiVolume => Value::CsiVolume(decode(frame, bytes)?),
         Kind::HostVolume => Value::HostVolume(decode(frame, bytes)?),
         Kind::StickyClaim => Value::StickyClaim(decode(frame, bytes)?),
+        Kind::AclPolicy => Value::AclPolicy(decode(frame, bytes)?),
+        Kind::AclRole => Value::AclRole(decode(frame, bytes)?),
+        Kind::AclToken => Value::AclToken(decode(frame, bytes)?),
+        Kind::AclAuthMethod => Value::AclAuthMethod(decode(frame, bytes)?),
+        Kind::AclBindingRule => Value::AclBindingRule(decode(frame, bytes)?),
+        Kind::OneTimeToken => Value::OneTimeToken(decode(frame, bytes)?),
+        Kind::Kv => Value::Kv(decode(frame, bytes)?),
         Kind::End => Value::End(decode(frame, bytes)?),
     })
 }

@@ -9,6 +9,7 @@ use super::{End, Header, KIND, StoredAllocation, StoredJob, StoredNode, StoredSe
 use crate::command::CommandSet;
 use crate::key::JobKey;
 use crate::state::State;
+use crate::table::acl::AclTables;
 use crate::table::jobs::JobRecord;
 use crate::table::services::ServiceTable;
 use crate::watch::Table;
@@ -46,11 +47,16 @@ fn write_to(state: &State, out: &mut dyn Write) -> Result<(), SnapshotError> {
         csi_volumes,
         host_volumes,
         sticky_claims,
+        acl:
+            AclTables { policies, roles, tokens, secrets: _, auth_methods, binding_rules, one_time_tokens, bootstrap_index },
+        kv,
         // Written with each job, by `allocations`.
         allocations: _,
         released: _,
         // Indexes, which the reader derives.
         children: _,
+        dispatch_tokens: _,
+        dependents: _,
         allocations_by_job: _,
         allocations_by_node: _,
         allocations_by_evaluation: _,
@@ -77,6 +83,7 @@ fn write_to(state: &State, out: &mut dyn Write) -> Result<(), SnapshotError> {
         rehearsal: rehearsal.clone(),
         second_set_index: *second_set_index,
         service_removed_index: *removed_index,
+        acl_bootstrap_index: *bootstrap_index,
     };
     let mut frames = Frames::new(out);
     frames.write(Kind::Header, &header)?;
@@ -102,6 +109,13 @@ fn write_to(state: &State, out: &mut dyn Write) -> Result<(), SnapshotError> {
     csi_volumes.values().try_for_each(|volume| frames.write(Kind::CsiVolume, &**volume))?;
     host_volumes.values().try_for_each(|volume| frames.write(Kind::HostVolume, &**volume))?;
     sticky_claims.values().try_for_each(|claim| frames.write(Kind::StickyClaim, &**claim))?;
+    policies.values().try_for_each(|row| frames.write(Kind::AclPolicy, &**row))?;
+    roles.values().try_for_each(|row| frames.write(Kind::AclRole, &**row))?;
+    tokens.values().try_for_each(|row| frames.write(Kind::AclToken, &**row))?;
+    auth_methods.values().try_for_each(|row| frames.write(Kind::AclAuthMethod, &**row))?;
+    binding_rules.values().try_for_each(|row| frames.write(Kind::AclBindingRule, &**row))?;
+    one_time_tokens.values().try_for_each(|row| frames.write(Kind::OneTimeToken, &**row))?;
+    kv.values().try_for_each(|row| frames.write(Kind::Kv, &**row))?;
     let end = End { frames: frames.count() };
     frames.write(Kind::End, &end)?;
     frames.finish()
@@ -120,6 +134,8 @@ fn stored_job(key: &JobKey, record: &JobRecord) -> StoredJob {
         has_history: record.has_history,
         last_plan_index: record.last_plan_index,
         tracked_versions: record.tracked_versions,
+        last_launch: record.last_launch,
+        failed_groups: record.failed_groups.clone(),
     }
 }
 

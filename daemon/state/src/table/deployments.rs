@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use nomadd_model::{Deployment, DeploymentId};
+use nomadd_model::{Deployment, DeploymentId, DeploymentState};
 
 use super::id_range;
+use crate::outcome::{is_succeeded, is_terminal};
 use crate::state::State;
 
 impl State {
@@ -29,6 +30,14 @@ impl State {
         let created = self.job(namespace, id).map(|job| job.create_index);
         self.deployments_by_job(namespace, id)
             .rfind(|deployment| created.is_none_or(|created| deployment.job_create_index == created))
+    }
+    /// How many canaries of a group are healthy and have not ended or been replaced.
+    pub fn healthy_canaries(&self, group: &DeploymentState) -> i64 {
+        let canaries = group.placed_canaries.iter().filter_map(|id| self.allocations.get(id));
+        let live = canaries.filter(|canary| !is_terminal(canary) && !is_succeeded(canary));
+        live.filter(|canary| canary.deployment_status.as_ref().is_some_and(|status| status.healthy == Some(true)))
+            .map(|_| 1)
+            .sum()
     }
     /// The deployments whose id begins with hexadecimal digits, by id.
     pub fn deployments_by_prefix(&self, prefix: &str) -> impl DoubleEndedIterator<Item = &Arc<Deployment>> {

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use nomadd_model::{Allocation, Job, JobSubmission, JobSummary, ScalingEvent, Text};
+use nomadd_model::{Allocation, Job, JobSubmission, JobSummary, ScalingEvent, Text, Time};
 
 use crate::key::{JobKey, Pair};
 use crate::state::State;
@@ -37,6 +37,10 @@ pub struct JobRecord {
     pub(crate) tracked_versions: u64,
     /// When a plan last changed its allocations; a plan that has not seen that is stale.
     pub(crate) last_plan_index: u64,
+    /// The last planned time of a periodic job that was launched or skipped, or the start of its schedule.
+    pub(crate) last_launch: Time,
+    /// The groups of the current version that never ran because a dependency failed.
+    pub(crate) failed_groups: Vec<Text>,
 }
 
 /// A version that allocations refer to.
@@ -122,14 +126,5 @@ impl State {
     /// The scaling events of a job, by group, newest first.
     pub fn scaling_events(&self, namespace: &str, id: &str) -> impl Iterator<Item = (&Text, &Arc<Vec<ScalingEvent>>)> {
         self.record(namespace, id).into_iter().flat_map(|record| record.scaling.iter())
-    }
-    /// The jobs that a periodic or parameterized job has launched, by id.
-    pub fn children(&self, namespace: &str, parent: &str) -> impl Iterator<Item = &Arc<Job>> {
-        let parent = JobKey { namespace: namespace.into(), id: parent.into() };
-        let from = (parent.clone(), JobKey::default());
-        self.children
-            .range::<_, (JobKey, JobKey)>(from..)
-            .take_while(move |(of, _)| *of == parent)
-            .filter_map(|(_, child)| self.jobs.get(child)?.job.as_ref())
     }
 }

@@ -36,10 +36,10 @@ impl State {
     pub fn variable_locks(&self) -> impl Iterator<Item = &Arc<StoredVariable>> {
         self.locked_variables.iter().filter_map(|key| self.variables.get(key))
     }
-    /// The root keys that encrypt the items of a variable or the secrets of a volume.
+    /// The root keys that encrypt the items of a variable, the secrets of a volume or a KV value.
     pub fn root_keys_in_use(&self) -> BTreeSet<KeyId> {
         let items = self.variables().filter_map(|variable| variable.items.as_ref());
         let secrets = self.csi_volumes().filter_map(|volume| volume.secrets.as_ref());
-        items.chain(secrets).map(|sealed| sealed.key_id).collect()
+        items.chain(secrets).chain(self.kv.values().map(|entry| &entry.value)).map(|sealed| sealed.key_id).collect()
     }
 }

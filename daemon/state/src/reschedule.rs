@@ -1,4 +1,4 @@
-//! When a failed allocation is placed again: delays, limits, and the record of earlier tries (facts 3.4).
+//! When a failed allocation is placed again: delays, limits, and the record of earlier tries.
 
 use nomadd_model::{
     Allocation, ClientStatus, Duration, Job, RescheduleEvent, ReschedulePolicy, RescheduleTracker, Time,

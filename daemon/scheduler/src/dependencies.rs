@@ -1,0 +1,45 @@
+//! `depends_on` in the scheduler: a group whose conditions do not hold gets no new allocation, and keeps those that it has.
+
+use nomadd_model::{DependencyState, DependencyStatus, Job, Text};
+use nomadd_state::{Gates, State};
+
+use crate::evaluation::Report;
+
+/// The state of every `depends_on` block of a job.
+pub fn dependencies(state: &State, job: &Job) -> Vec<DependencyStatus> {
+    state.gates(job).statuses
+}
+
+/// Decides which groups of one job may be placed.
+pub(crate) struct Gatekeeper {
+    gates: Gates,
+    /// A periodic or parameterized job is evaluated too, for example when a node joins, and must never be placed itself.
+    is_parent: bool,
+}
+
+impl Gatekeeper {
+    pub(crate) fn new(state: &State, job: Option<&Job>) -> Self {
+        let job = job.filter(|job| !job.stop);
+        Self {
+            gates: job.map(|job| state.gates(job)).unwrap_or_default(),
+            is_parent: job.is_some_and(nomadd_state::is_parent),
+        }
+    }
+
+    pub(crate) fn is_open(&self, group: &str) -> bool {
+        !self.is_parent && self.gates.of(group) == DependencyState::Met
+    }
+
+    /// Records that a closed gate has held back some placements of a group.
+    pub(crate) fn hold(&self, report: &mut Report<'_>, group: &Text, placements: usize) {
+        if self.is_parent || placements == 0 {
+            return;
+        }
+        if self.gates.of(group) == DependencyState::Failed {
+            report.failed_groups.push(group.clone());
+        } else {
+            report.waiting_groups.push(group.clone());
+            report.queued.insert(group.clone(), i64::try_from(placements).unwrap_or(i64::MAX));
+        }
+    }
+}

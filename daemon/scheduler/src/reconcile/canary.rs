@@ -1,0 +1,98 @@
+//! Canaries of service jobs: allocations of a new version that run beside the old ones until they are promoted.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use nomadd_model::{Allocation, AllocationId, DeploymentId, DeploymentStatus, TaskGroup};
+
+use crate::reconcile::classify::{is_replaced, is_terminal};
+use crate::reconcile::deployment::{self, strategy};
+use crate::reconcile::names::index_of;
+use crate::reconcile::{Set, Situation};
+
+/// The allocations of a group by their role in a rollout.
+#[derive(Default)]
+pub struct Roles {
+    /// Canaries that await promotion.
+    pub canaries: Vec<Arc<Allocation>>,
+    /// Canaries of a deployment that failed or was cancelled before their promotion.
+    pub abandoned: Vec<Arc<Allocation>>,
+    /// All other allocations.
+    pub regular: Vec<Arc<Allocation>>,
+}
+
+/// The version that keeps a group at its count while canaries await promotion.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Baseline {
+    /// The job version.
+    pub version: u64,
+    /// The deployment that rolled it out.
+    pub deployment: DeploymentId,
+}
+
+/// Whether an allocation is a canary that has not been promoted.
+pub fn is_canary(allocation: &Allocation) -> bool {
+    allocation.deployment_status.as_ref().is_some_and(|status| status.canary)
+}
+
+impl Roles {
+    /// Sorts the allocations of a group.
+    pub fn new(situation: &Situation<'_>, allocations: Vec<Arc<Allocation>>) -> Self {
+        let mut roles = Self::default();
+        let current = situation.deployment.filter(|found| found.status != DeploymentStatus::Failed);
+        for allocation in allocations {
+            let role = match current {
+                _ if !is_canary(&allocation) => &mut roles.regular,
+                Some(found) if found.id == allocation.deployment_id => &mut roles.canaries,
+                _ => &mut roles.abandoned,
+            };
+            role.push(allocation);
+        }
+        roles
+    }
+}
+
+impl Baseline {
+    /// The newest earlier version among the regular allocations. They pin it, so it can be placed even when it is no longer tracked.
+    pub fn of(situation: &Situation<'_>, regular: &[Arc<Allocation>]) -> Option<Self> {
+        let earlier = regular.iter().filter(|found| is_of_earlier_version(situation, found));
+        let newest = earlier.max_by_key(|found| (found.job_version, found.deployment_id))?;
+        Some(Self { version: newest.job_version, deployment: newest.deployment_id })
+    }
+}
+
+fn is_of_earlier_version(situation: &Situation<'_>, allocation: &Allocation) -> bool {
+    situation
+        .job
+        .is_some_and(|job| job.create_index == allocation.job_create_index && job.version != allocation.job_version)
+}
+
+/// How many canaries a group has to have before its update may go on; 0 once they are promoted, or if it needs none.
+pub fn wanted(situation: &Situation<'_>, group: &TaskGroup, destructive: &Set) -> usize {
+    let is_update = || destructive.values().any(|found| is_of_earlier_version(situation, found));
+    let wanted = match situation.deployment.and_then(|found| found.task_groups.get(&group.name)) {
+        Some(state) if deployment::is_canarying(situation.deployment, &group.name) => state.desired_canaries,
+        None if !situation.batch && !situation.was_deployed(&group.name) && is_update() => {
+            strategy(group).map_or(0, |update| update.canary)
+        }
+        _ => 0,
+    };
+    usize::try_from(wanted).unwrap_or(0)
+}
+
+/// The indexes for new canaries: first those of the allocations to replace, then the lowest ones that no canary has.
+pub fn indexes(destructive: &Set, mut taken: BTreeSet<u64>, count: usize) -> Vec<u64> {
+    let to_replace: BTreeSet<u64> = destructive.values().map(|found| index_of(found)).collect();
+    to_replace.into_iter().chain(0..).filter(|index| taken.insert(*index)).take(count).collect()
+}
+
+/// The old allocations whose names promoted canaries have taken over.
+pub fn superseded(situation: &Situation<'_>, group: &str, untainted: &Set) -> Vec<AllocationId> {
+    let state = situation.latest.and_then(|found| found.task_groups.get(group));
+    let placed = state.filter(|state| state.promoted).map_or(&[][..], |state| &state.placed_canaries);
+    let live = placed.iter().filter_map(|id| untainted.get(id)).filter(|found| !is_terminal(found));
+    let (names, version): (BTreeSet<u64>, Vec<u64>) = live.map(|found| (index_of(found), found.job_version)).unzip();
+    let Some(version) = version.into_iter().min() else { return Vec::new() };
+    let old = untainted.values().filter(|found| found.job_version < version && names.contains(&index_of(found)));
+    old.filter(|found| !found.desired_status.is_terminal() && !is_replaced(found)).map(|found| found.id).collect()
+}

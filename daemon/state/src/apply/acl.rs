@@ -1,0 +1,117 @@
+//! ACL objects are written and deleted, and the cluster is bootstrapped once. Their events never carry a secret.
+
+use std::sync::Arc;
+
+use nomadd_model::{AclAuthMethod, AclBindingRule, AclPolicy, AclRole, AclToken, Redacted};
+
+use super::Applier;
+use crate::command::{AclBootstrap, AclDelete, AclUpsert};
+use crate::event::{AclObject, EventKind, Payload, Subject};
+use crate::response::{Refused, Response};
+use crate::watch::Table;
+
+impl Applier<'_> {
+    pub(crate) fn acl_upsert(&mut self, command: AclUpsert) -> Response {
+        let AclUpsert { policies, roles, tokens, auth_methods, binding_rules, one_time_tokens } = command;
+        let modify_index = self.index;
+        for policy in policies {
+            let create_index = self.state.acl_policy(&policy.name).map_or(modify_index, |old| old.create_index);
+            let policy = Arc::new(AclPolicy { create_index, modify_index, ..policy });
+            self.state.acl.policies.insert(policy.name.clone(), Arc::clone(&policy));
+            self.acl_changed(Table::AclPolicies, EventKind::AclPolicyUpserted, AclObject::Policy(policy));
+        }
+        for role in roles {
+            let create_index = self.state.acl_role(role.id).map_or(modify_index, |old| old.create_index);
+            let role = Arc::new(AclRole { create_index, modify_index, ..role });
+            self.state.acl.roles.insert(role.id, Arc::clone(&role));
+            self.acl_changed(Table::AclRoles, EventKind::AclRoleUpserted, AclObject::Role(role));
+        }
+        tokens.into_iter().for_each(|token| self.put_token(token));
+        for method in auth_methods {
+            let create_index = self.state.acl_auth_method(&method.name).map_or(modify_index, |old| old.create_index);
+            let method = AclAuthMethod { create_index, modify_index, ..method };
+            self.acl_changed(Table::AclAuthMethods, EventKind::AclAuthMethodUpserted, public_method(&method));
+            self.state.acl.auth_methods.insert(method.name.clone(), Arc::new(method));
+        }
+        for rule in binding_rules {
+            let create_index = self.state.acl_binding_rule(rule.id).map_or(modify_index, |old| old.create_index);
+            let rule = Arc::new(AclBindingRule { create_index, modify_index, ..rule });
+            self.state.acl.binding_rules.insert(rule.id, Arc::clone(&rule));
+            self.acl_changed(Table::AclBindingRules, EventKind::AclBindingRuleUpserted, AclObject::BindingRule(rule));
+        }
+        for mut token in one_time_tokens {
+            (token.create_index, token.modify_index) = (modify_index, modify_index);
+            self.state.acl.insert_one_time_token(token);
+            self.table(Table::OneTimeTokens);
+        }
+        self.ok()
+    }
+
+    pub(crate) fn acl_delete(&mut self, command: AclDelete) -> Response {
+        let AclDelete { policies, roles, tokens, auth_methods, mut binding_rules, one_time_tokens } = command;
+        for name in &policies {
+            let Some(policy) = self.state.acl.policies.remove(name) else { continue };
+            self.acl_changed(Table::AclPolicies, EventKind::AclPolicyDeleted, AclObject::Policy(policy));
+        }
+        for id in &roles {
+            let Some(role) = self.state.acl.roles.remove(id) else { continue };
+            self.acl_changed(Table::AclRoles, EventKind::AclRoleDeleted, AclObject::Role(role));
+        }
+        for accessor in &tokens {
+            let Some(token) = self.state.acl.remove_token(accessor) else { continue };
+            self.acl_changed(Table::AclTokens, EventKind::AclTokenDeleted, public_token(&token));
+        }
+        for name in &auth_methods {
+            let Some(method) = self.state.acl.auth_methods.remove(name) else { continue };
+            self.acl_changed(Table::AclAuthMethods, EventKind::AclAuthMethodDeleted, public_method(&method));
+            let rules = self.state.acl_binding_rules().filter(|rule| rule.auth_method == *name);
+            binding_rules.extend(rules.map(|rule| rule.id));
+        }
+        for id in &binding_rules {
+            let Some(rule) = self.state.acl.binding_rules.remove(id) else { continue };
+            self.acl_changed(Table::AclBindingRules, EventKind::AclBindingRuleDeleted, AclObject::BindingRule(rule));
+        }
+        for secret in &one_time_tokens {
+            if self.state.acl.one_time_tokens.remove(secret.0.as_str()).is_some() {
+                self.table(Table::OneTimeTokens);
+            }
+        }
+        self.ok()
+    }
+
+    pub(crate) fn acl_bootstrap(&mut self, command: AclBootstrap) -> Response {
+        let AclBootstrap { token, reset_index } = command;
+        let done = self.state.acl.bootstrap_index;
+        if reset_index != done {
+            let reason = match reset_index {
+                0 => format!("ACL bootstrap already done (reset index: {done})"),
+                _ => format!("Invalid bootstrap reset index (specified {reset_index}, reset index: {done})"),
+            };
+            return Response::Refused(Refused::State(reason.into()));
+        }
+        self.put_token(token);
+        self.state.acl.bootstrap_index = self.index;
+        self.ok()
+    }
+
+    fn put_token(&mut self, token: AclToken) {
+        let create_index = self.state.acl_token(&token.accessor_id).map_or(self.index, |old| old.create_index);
+        let token = AclToken { create_index, modify_index: self.index, ..token };
+        self.acl_changed(Table::AclTokens, EventKind::AclTokenUpserted, public_token(&token));
+        self.state.acl.insert_token(token);
+    }
+
+    fn acl_changed(&mut self, table: Table, kind: EventKind, object: AclObject) {
+        self.table(table);
+        self.event_with(kind, Subject::Acl(object.topic(), object.key()), Payload::Acl(object));
+    }
+}
+
+fn public_token(token: &AclToken) -> AclObject {
+    AclObject::Token(Arc::new(AclToken { secret_id: Redacted::default(), ..token.clone() }))
+}
+
+/// The configuration holds client secrets and private keys.
+fn public_method(method: &AclAuthMethod) -> AclObject {
+    AclObject::AuthMethod(Arc::new(AclAuthMethod { config: None, ..method.clone() }))
+}

@@ -1,0 +1,90 @@
+//! Wakes jobs that wait for their dependencies, and records the groups that will never run.
+//!
+//! A waiting job has one blocked evaluation that names the waiting groups. It becomes pending in the same write that decides a
+//! condition, so no wake-up can be lost to a leader change.
+
+use std::sync::Arc;
+
+use nomadd_model::{DependencyState, Evaluation, EvaluationStatus, Job};
+
+use super::Applier;
+use crate::dependency::{Evaluator, edges};
+use crate::key::JobKey;
+use crate::table::children::token_key;
+
+impl Applier<'_> {
+    /// Removes a job's version from the indexes that are derived from it.
+    pub(crate) fn unindex_job(&mut self, job: &Job) {
+        edges(job).iter().for_each(|edge| drop(self.state.dependents.remove(edge)));
+        token_key(job).iter().for_each(|token| drop(self.state.dispatch_tokens.remove(token)));
+    }
+
+    /// Wakes the job and its dependents, where a group no longer has to wait.
+    pub(crate) fn wake_dependents(&mut self, key: &JobKey) {
+        let state = &*self.state;
+        let mut evaluator = Evaluator::new(state);
+        let mut woken = Vec::new();
+        for waiter in state.dependents(key).chain([key]) {
+            for evaluation in state.waiting_evaluations(&waiter.namespace, &waiter.id) {
+                let job = state.job(&waiter.namespace, &waiter.id).filter(|job| !job.stop);
+                let gates = job.map(|job| evaluator.gates(job)).unwrap_or_default();
+                if evaluation.waiting_groups.iter().any(|group| gates.of(group) != DependencyState::Waiting) {
+                    woken.push(Evaluation::clone(evaluation));
+                }
+            }
+        }
+        for evaluation in woken {
+            self.restart_progress_deadlines(&evaluation);
+            self.put_evaluation(Evaluation { status: EvaluationStatus::Pending, ..evaluation });
+        }
+    }
+
+    /// The time that a group waited for a dependency is no lack of progress.
+    fn restart_progress_deadlines(&mut self, waiting: &Evaluation) {
+        let latest = self.state.latest_deployment(&waiting.namespace, &waiting.job_id);
+        let Some(id) = latest.filter(|found| found.status.is_active()).map(|found| found.id) else { return };
+        let now = self.now;
+        self.change_deployment(id, |deployment| {
+            for name in &waiting.waiting_groups {
+                if let Some(group) =
+                    deployment.task_groups.get_mut(name).filter(|group| group.require_progress_by.0 != 0)
+                {
+                    group.require_progress_by = now.plus(group.progress_deadline);
+                }
+            }
+        });
+        self.event(crate::EventKind::DeploymentStatusUpdate, crate::Subject::Deployment(id));
+    }
+
+    /// Cancels the earlier waiting evaluations of a job that has a new one.
+    pub(crate) fn supersede_waiting(&mut self, new: &Evaluation) {
+        let earlier = self.state.waiting_evaluations(&new.namespace, &new.job_id).filter(|found| found.id != new.id);
+        for evaluation in earlier.map(|found| Evaluation::clone(found)).collect::<Vec<_>>() {
+            let status_description = "canceled after more recent eval was processed".into();
+            self.put_evaluation(Evaluation { status: EvaluationStatus::Canceled, status_description, ..evaluation });
+        }
+    }
+
+    /// Takes over the failed groups from a processed evaluation. They have no allocations, and count as failed in the summary.
+    pub(crate) fn record_failed_groups(&mut self, key: &JobKey, evaluation: &Evaluation) {
+        let Some(record) = self.state.jobs.get(key) else { return };
+        if evaluation.status != EvaluationStatus::Complete || record.failed_groups == evaluation.failed_groups {
+            return;
+        }
+        let Some(job) = record.job.clone().filter(|job| job.job_modify_index <= evaluation.snapshot_index) else {
+            return;
+        };
+        let index = self.index;
+        let record = self.record_mut(key);
+        let before = std::mem::replace(&mut record.failed_groups, evaluation.failed_groups.clone());
+        if let Some(summary) = record.summary.as_mut().map(Arc::make_mut) {
+            for group in
+                evaluation.failed_groups.iter().filter(|name| !before.contains(name)).filter_map(|name| job.group(name))
+            {
+                summary.summary.entry(group.name.clone()).or_default().failed += group.count;
+            }
+            summary.modify_index = index;
+        }
+        self.touch(key).summary = true;
+    }
+}

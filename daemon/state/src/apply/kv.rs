@@ -1,0 +1,54 @@
+//! Keys are written and deleted. Check-and-set is decided here, so it holds whoever leads.
+
+use std::sync::Arc;
+
+use nomadd_model::Text;
+
+use super::Applier;
+use crate::command::{KvDelete, KvSet};
+use crate::response::{Refused, Response};
+use crate::table::kv::StoredKv;
+use crate::watch::{Table, WatchKey};
+
+impl Applier<'_> {
+    pub(crate) fn kv_set(&mut self, command: KvSet) -> Result<Response, Refused> {
+        let KvSet { key, flags, value, check_index } = command;
+        self.check_root_key(&value)?;
+        let old = self.state.kv(&key);
+        check(&key, check_index, old.map_or(0, |old| old.modify_index))?;
+        let create_index = old.map_or(self.index, |old| old.create_index);
+        let entry = StoredKv { key: key.clone(), flags, value, create_index, modify_index: self.index };
+        self.state.kv.insert(key.clone(), Arc::new(entry));
+        self.changed_in(Table::Kv, WatchKey::Kv(key));
+        Ok(self.ok())
+    }
+
+    pub(crate) fn kv_delete(&mut self, command: KvDelete) -> Result<Response, Refused> {
+        let KvDelete { key, recurse, check_index } = command;
+        let keys: Vec<Text> = match (recurse, self.state.kv(&key)) {
+            (true, _) if check_index.is_some() => {
+                return Err(Refused::State("a recursive delete cannot be combined with check-and-set".into()));
+            }
+            (true, _) => self.state.kv_by_prefix(&key).map(|entry| entry.key.clone()).collect(),
+            (false, Some(old)) => {
+                check(&key, check_index, old.modify_index)?;
+                vec![key]
+            }
+            (false, None) => Vec::new(),
+        };
+        for key in keys {
+            self.state.kv.remove(&key);
+            self.changed_in(Table::Kv, WatchKey::Kv(key));
+        }
+        Ok(self.ok())
+    }
+}
+
+fn check(key: &Text, wanted: Option<u64>, found: u64) -> Result<(), Refused> {
+    match wanted.filter(|wanted| *wanted != found) {
+        Some(wanted) => Err(Refused::Conflict(
+            format!("check-and-set conflict: key {key:?} is at index {found}, not {wanted}").into(),
+        )),
+        None => Ok(()),
+    }
+}

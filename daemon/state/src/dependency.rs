@@ -1,0 +1,137 @@
+//! `depends_on`: which conditions hold, and so which groups of a job may be placed.
+//!
+//! The scheduler reads the gates to hold placements back, and apply reads the same gates to wake the job. Nothing here recurses, so
+//! a long chain of dependencies costs no stack: a failure crosses from job to job through each job's recorded failed groups.
+
+mod graph;
+mod progress;
+
+use std::collections::BTreeMap;
+
+use nomadd_model::{Dependency, DependencyState, DependencyStatus, Job, Text};
+
+pub(crate) use graph::edges;
+use progress::{Progress, Verdict};
+
+use crate::state::State;
+
+/// The dependencies of one job at one moment.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Gates {
+    /// Every `depends_on` block: those of the job, then those of its groups.
+    pub statuses: Vec<DependencyStatus>,
+    closed: BTreeMap<Text, DependencyState>,
+}
+
+impl Gates {
+    /// Whether a group may be placed (`Met`), has to wait, or will never run. Only groups of batch jobs fail: a service waits until
+    /// its dependency is run again.
+    pub fn of(&self, group: &str) -> DependencyState {
+        self.closed.get(group).copied().unwrap_or(DependencyState::Met)
+    }
+
+    fn close(&mut self, group: &Text, state: DependencyState) {
+        if state != DependencyState::Met && self.of(group) != DependencyState::Failed {
+            self.closed.insert(group.clone(), state);
+        }
+    }
+}
+
+/// Whether a job or one of its groups has a `depends_on` block.
+pub fn has_dependencies(job: &Job) -> bool {
+    !job.depends_on.is_empty() || job.task_groups.iter().any(|group| !group.depends_on.is_empty())
+}
+
+/// Evaluates dependencies, and reads the allocations of each job only once.
+pub(crate) struct Evaluator<'a> {
+    state: &'a State,
+    /// By namespace and job, then by group.
+    progress: BTreeMap<(Text, Text), BTreeMap<Text, Progress>>,
+}
+
+impl State {
+    /// The state of every dependency of a job.
+    pub fn gates(&self, job: &Job) -> Gates {
+        Evaluator::new(self).gates(job)
+    }
+}
+
+impl<'a> Evaluator<'a> {
+    pub(crate) const fn new(state: &'a State) -> Self {
+        Self { state, progress: BTreeMap::new() }
+    }
+
+    pub(crate) fn gates(&mut self, job: &Job) -> Gates {
+        let mut gates = Gates::default();
+        if !has_dependencies(job) {
+            return gates;
+        }
+        let own = Progress::of_groups(self.state, job);
+        let of_job = job.depends_on.iter().map(|dependency| (Text::default(), dependency));
+        let of_groups = job
+            .task_groups
+            .iter()
+            .flat_map(|group| group.depends_on.iter().map(|dependency| (group.name.clone(), dependency)));
+        for (group, dependency) in of_job.chain(of_groups) {
+            let sibling = own.get(&dependency.name).filter(|_| !group.is_empty());
+            let Verdict { state, description } = match sibling {
+                Some(progress) => progress.verdict(dependency.condition),
+                None => self.of_other_job(&job.namespace, dependency),
+            };
+            let effect =
+                if state == DependencyState::Failed && !job.kind.is_batch() { DependencyState::Waiting } else { state };
+            match group.is_empty() {
+                true => own.keys().for_each(|group| gates.close(group, effect)),
+                false => gates.close(&group, effect),
+            }
+            let (name, condition, is_group) = (dependency.name.clone(), dependency.condition, sibling.is_some());
+            gates.statuses.push(DependencyStatus { group, name, is_group, condition, state, description });
+        }
+        propagate_failures(&mut gates, &own);
+        gates
+    }
+
+    fn of_other_job(&mut self, namespace: &Text, dependency: &Dependency) -> Verdict {
+        let state = self.state;
+        let Some(job) = state.job(namespace, &dependency.name) else {
+            return Verdict::waiting("the job is not registered");
+        };
+        if job.stop {
+            return Verdict::waiting("the job is stopped");
+        }
+        if crate::is_parent(job) {
+            return Verdict::waiting("the job is periodic or parameterized and has no allocations of its own");
+        }
+        let groups = self.progress.entry((namespace.clone(), job.id.clone()));
+        let total = groups.or_insert_with(|| Progress::of_groups(state, job)).values().copied().sum::<Progress>();
+        let verdict = total.verdict(dependency.condition);
+        if verdict.state == DependencyState::Waiting && !state.failed_groups(namespace, &job.id).is_empty() {
+            return Verdict::skipped();
+        }
+        verdict
+    }
+}
+
+/// A group that will never run fails the groups that wait for it, and so on down the pipeline.
+fn propagate_failures(gates: &mut Gates, own: &BTreeMap<Text, Progress>) {
+    let mut waiters: BTreeMap<Text, Vec<usize>> = BTreeMap::new();
+    for (at, status) in gates.statuses.iter().enumerate() {
+        if status.is_group && status.state == DependencyState::Waiting {
+            waiters.entry(status.name.clone()).or_default().push(at);
+        }
+    }
+    let mut failed: Vec<Text> =
+        own.keys().filter(|group| gates.of(group) == DependencyState::Failed).cloned().collect();
+    while let Some(group) = failed.pop() {
+        if own.get(&group).is_some_and(Progress::is_placed) {
+            continue;
+        }
+        for at in waiters.remove(&group).unwrap_or_default() {
+            let Some(status) = gates.statuses.get_mut(at) else { continue };
+            Verdict { state: status.state, description: status.description } = Verdict::skipped();
+            let waiter = status.group.clone();
+            gates.close(&waiter, DependencyState::Failed);
+            failed.push(waiter);
+        }
+    }
+}

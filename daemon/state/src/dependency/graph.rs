@@ -1,0 +1,91 @@
+//! The graph of dependencies between jobs: the index of dependents, and cycles.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use nomadd_model::{Evaluation, EvaluationStatus, Job, Text};
+
+use super::has_dependencies;
+use crate::apply::job_is_over;
+use crate::key::JobKey;
+use crate::response::Refused;
+use crate::state::State;
+
+/// The names of the other jobs that a job depends on.
+fn targets(job: &Job) -> BTreeSet<&Text> {
+    if !has_dependencies(job) {
+        return BTreeSet::new();
+    }
+    let groups: BTreeSet<&Text> = job.task_groups.iter().map(|group| &group.name).collect();
+    let of_groups = job.task_groups.iter().flat_map(|group| &group.depends_on).map(|dependency| &dependency.name);
+    let of_job = job.depends_on.iter().map(|dependency| &dependency.name);
+    of_groups.filter(|name| !groups.contains(name)).chain(of_job).collect()
+}
+
+/// The entries of a job in the index of dependents: each job that it depends on, paired with the job itself. A finished job has none,
+/// so thousands of finished children cost nothing when their dependency changes.
+pub(crate) fn edges(job: &Job) -> Vec<(JobKey, JobKey)> {
+    if job_is_over(job) {
+        return Vec::new();
+    }
+    let edge = |target| (JobKey::new(&job.namespace, target), JobKey::new(&job.namespace, &job.id));
+    targets(job).into_iter().map(edge).collect()
+}
+
+impl State {
+    /// The unfinished jobs that depend on a job.
+    pub(crate) fn dependents<'a>(&'a self, key: &'a JobKey) -> impl Iterator<Item = &'a JobKey> {
+        let from = (key.clone(), JobKey::default());
+        let edges = self.dependents.range::<_, (JobKey, JobKey)>(from..);
+        edges.take_while(move |(target, _)| target == key).map(|(_, dependent)| dependent)
+    }
+
+    /// Whether an unfinished job depends on the outcome of this one, so that garbage collection must keep it.
+    pub fn is_depended_on(&self, job: &Job) -> bool {
+        !job.stop && self.dependents(&JobKey::new(&job.namespace, &job.id)).next().is_some()
+    }
+
+    /// The groups of a job's current version that never ran because a dependency failed.
+    pub fn failed_groups(&self, namespace: &str, id: &str) -> &[Text] {
+        self.record(namespace, id).map_or(&[], |record| &record.failed_groups)
+    }
+
+    /// The blocked evaluations with which a job waits for its dependencies.
+    pub fn waiting_evaluations(&self, namespace: &str, id: &str) -> impl Iterator<Item = &Arc<Evaluation>> {
+        let waits =
+            |found: &&Arc<Evaluation>| found.status == EvaluationStatus::Blocked && !found.waiting_groups.is_empty();
+        let record = self.record(namespace, id).filter(|record| record.blocked_evaluations > 0);
+        let may_wait = record.is_some().then(|| self.evaluations_by_job(namespace, id));
+        may_wait.into_iter().flatten().filter(waits)
+    }
+
+    /// The refusal of a job that would close a cycle of dependencies between jobs. Stopped jobs do not count: they are checked when
+    /// they are started again.
+    pub fn dependency_cycle(&self, job: &Job) -> Option<Refused> {
+        if job.stop {
+            return None;
+        }
+        // A breadth-first search finds the shortest cycle. Each name maps to the job through which it was reached.
+        let mut reached: BTreeMap<&Text, &Text> = BTreeMap::new();
+        let mut queue = VecDeque::from([job]);
+        while let Some(from) = queue.pop_front() {
+            for target in targets(from) {
+                if *target == job.id {
+                    let back = std::iter::successors(Some(&from.id), |name| reached.get(name).copied());
+                    let mut path: Vec<String> = back.map(|name| format!("{name:?}")).collect();
+                    path.reverse();
+                    let (path, id) = (path.join(" -> "), &job.id);
+                    let text = format!(
+                        "dependency cycle between jobs: {path} -> {id:?}; remove one of these depends_on blocks"
+                    );
+                    return Some(Refused::State(text.into()));
+                }
+                if !reached.contains_key(target) {
+                    reached.insert(target, &from.id);
+                    queue.extend(self.job(&job.namespace, target).filter(|found| !found.stop).map(AsRef::as_ref));
+                }
+            }
+        }
+        None
+    }
+}

@@ -1,0 +1,170 @@
+//! How far the allocations of a group have come, and what that means for a condition.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use nomadd_model::{
+    Allocation, ClientStatus, DependencyCondition, DependencyState, DesiredStatus, Job, JobType, NodeId, OVERRUN, Text,
+};
+
+use crate::outcome::{is_done, is_succeeded, is_terminal};
+use crate::state::State;
+use crate::{allocation_index, reschedule};
+
+/// Whether a condition holds, and why.
+pub(super) struct Verdict {
+    pub(super) state: DependencyState,
+    pub(super) description: String,
+}
+
+impl Verdict {
+    pub(super) fn waiting(description: &str) -> Self {
+        Self { state: DependencyState::Waiting, description: description.to_owned() }
+    }
+    pub(super) fn skipped() -> Self {
+        let description = "it will not run because one of its own dependencies failed".to_owned();
+        Self { state: DependencyState::Failed, description }
+    }
+}
+
+/// Counts of the instances of a group or a job. Batch work that is complete also counts as running and healthy, so a short task
+/// cannot be missed.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Progress {
+    wanted: usize,
+    placed: usize,
+    running: usize,
+    healthy: usize,
+    complete: usize,
+    /// Batch work that failed and will not be rescheduled.
+    failed: usize,
+}
+
+/// The instances in each condition. A canary and the allocation of the same name are one instance.
+#[derive(Default)]
+struct Instances {
+    placed: BTreeSet<Instance>,
+    running: BTreeSet<Instance>,
+    healthy: BTreeSet<Instance>,
+    complete: BTreeSet<Instance>,
+    failed: BTreeSet<Instance>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Instance {
+    Index(u64),
+    Node(NodeId),
+}
+
+impl Progress {
+    /// The progress of every group of a job.
+    pub(super) fn of_groups(state: &State, job: &Job) -> BTreeMap<Text, Self> {
+        let mut groups: BTreeMap<&Text, Instances> = BTreeMap::new();
+        let allocations = state.allocations_by_job(&job.namespace, &job.id);
+        for allocation in allocations.filter(|found| found.job_create_index == job.create_index) {
+            groups.entry(&allocation.task_group).or_default().add(state, job, allocation);
+        }
+        let summary = state.job_summary(&job.namespace, &job.id);
+        let progress = job.task_groups.iter().map(|group| {
+            let Instances { placed, running, healthy, complete, failed } =
+                groups.remove(&group.name).unwrap_or_default();
+            let count = usize::try_from(group.count).unwrap_or(0);
+            let queued = summary.and_then(|summary| summary.summary.get(&group.name)).map_or(0, |counts| counts.queued);
+            let wanted = match job.kind.is_system() && count > 0 {
+                true => (placed.len() + usize::try_from(queued).unwrap_or(0)).max(1),
+                false => count,
+            };
+            let progress = Self {
+                wanted,
+                placed: placed.len().min(wanted),
+                running: running.len().min(wanted),
+                healthy: healthy.len().min(wanted),
+                complete: complete.len().min(wanted),
+                failed: failed.difference(&running).count().min(wanted),
+            };
+            (group.name.clone(), progress)
+        });
+        progress.collect()
+    }
+
+    /// Whether no instance is left to place.
+    pub(super) const fn is_placed(&self) -> bool {
+        self.placed >= self.wanted
+    }
+
+    pub(super) fn verdict(&self, condition: DependencyCondition) -> Verdict {
+        let wanted = self.wanted;
+        let reached = match condition {
+            DependencyCondition::Running => self.running,
+            DependencyCondition::Healthy => self.healthy,
+            DependencyCondition::Complete => self.complete,
+        };
+        if wanted == 0 && condition != DependencyCondition::Complete {
+            return Verdict::waiting("its count is 0");
+        }
+        if reached < wanted && self.failed > 0 {
+            let description = format!("{} of {wanted} allocations failed and will not be rescheduled", self.failed);
+            return Verdict { state: DependencyState::Failed, description };
+        }
+        let state = if reached < wanted { DependencyState::Waiting } else { DependencyState::Met };
+        Verdict { state, description: format!("{reached} of {wanted} allocations are {condition}") }
+    }
+}
+
+impl std::iter::Sum for Progress {
+    fn sum<I: Iterator<Item = Self>>(groups: I) -> Self {
+        groups.fold(Self::default(), |sum, group| Self {
+            wanted: sum.wanted.saturating_add(group.wanted),
+            placed: sum.placed + group.placed,
+            running: sum.running + group.running,
+            healthy: sum.healthy + group.healthy,
+            complete: sum.complete + group.complete,
+            failed: sum.failed + group.failed,
+        })
+    }
+}
+
+impl Instances {
+    fn add(&mut self, state: &State, job: &Job, allocation: &Allocation) {
+        let instance = match job.kind.is_system() {
+            true => Instance::Node(allocation.node_id),
+            false => Instance::Index(allocation_index(allocation)),
+        };
+        if !is_terminal(allocation) {
+            self.placed.insert(instance);
+            if allocation.client_status == ClientStatus::Running {
+                self.running.insert(instance);
+                self.healthy.extend(is_healthy(job, allocation).then_some(instance));
+            }
+            return;
+        }
+        // The scheduler repeats batch work that ended under an older version.
+        if !job.kind.is_batch() || !allocation.is_of(job) {
+            return;
+        }
+        let has_overrun = allocation.client_description == *OVERRUN;
+        if is_done(allocation) && !has_overrun {
+            for set in [&mut self.placed, &mut self.running, &mut self.healthy, &mut self.complete] {
+                set.insert(instance);
+            }
+        } else if (has_overrun && is_done(allocation)) || has_failed_for_good(state, allocation) {
+            self.placed.insert(instance);
+            self.failed.insert(instance);
+        }
+    }
+}
+
+/// Clients judge health only for deployments and migrations. Any other allocation is healthy once it runs.
+fn is_healthy(job: &Job, allocation: &Allocation) -> bool {
+    let migrates = || job.group(&allocation.task_group).is_some_and(|group| group.migrate.is_some());
+    let is_judged = || allocation.deployment_id.is_some() || (job.kind == JobType::Service && migrates());
+    allocation.deployment_status.as_ref().and_then(|status| status.healthy).unwrap_or_else(|| !is_judged())
+}
+
+fn has_failed_for_good(state: &State, allocation: &Allocation) -> bool {
+    let policy = reschedule::policy(state.job_of(allocation).map(AsRef::as_ref), allocation);
+    allocation.client_status == ClientStatus::Failed
+        && allocation.desired_status == DesiredStatus::Run
+        && !is_succeeded(allocation)
+        && allocation.desired_transition.force_reschedule != Some(true)
+        && reschedule::due(policy, allocation, reschedule::failed_at(allocation)).is_none()
+}

@@ -1,0 +1,97 @@
+//! Periodic and parameterized jobs: their children, their last launch, and the index of idempotency tokens.
+
+use std::sync::Arc;
+
+use nomadd_model::{Job, JobChildrenSummary, JobStatus, Text, Time};
+
+use super::jobs::JobRecord;
+use crate::key::JobKey;
+use crate::state::State;
+
+/// A parent, an idempotency token, and the ID of the child that has it.
+pub(crate) type TokenKey = (JobKey, Text, Text);
+
+/// Whether a job only creates children and has no allocations of its own.
+pub fn is_parent(job: &Job) -> bool {
+    job.periodic.is_some() || is_dispatchable(job)
+}
+
+/// Whether a job is parameterized and not itself the result of a dispatch.
+pub(crate) fn is_dispatchable(job: &Job) -> bool {
+    job.parameterized_job.is_some() && !job.dispatched
+}
+
+/// Whether the clock launches a job.
+pub(crate) fn is_scheduled(job: &Job) -> bool {
+    job.periodic.as_ref().is_some_and(|periodic| periodic.enabled) && !job.stop && !is_dispatchable(job)
+}
+
+/// The entry of a job in the index of idempotency tokens.
+pub(crate) fn token_key(job: &Job) -> Option<TokenKey> {
+    (!job.parent_id.is_empty() && !job.dispatch_idempotency_token.is_empty()).then(|| {
+        (JobKey::new(&job.namespace, &job.parent_id), job.dispatch_idempotency_token.as_str().into(), job.id.clone())
+    })
+}
+
+impl State {
+    /// The jobs that a periodic or parameterized job has launched, by id.
+    pub fn children(&self, namespace: &str, parent: &str) -> impl Iterator<Item = &Arc<Job>> {
+        let parent = JobKey { namespace: namespace.into(), id: parent.into() };
+        let from = (parent.clone(), JobKey::default());
+        self.children
+            .range::<_, (JobKey, JobKey)>(from..)
+            .take_while(move |(of, _)| *of == parent)
+            .filter_map(|(_, child)| self.jobs.get(child)?.job.as_ref())
+    }
+
+    /// The stored child of a parameterized job that was dispatched with an idempotency token.
+    pub fn dispatched_child(&self, namespace: &str, parent: &str, token: &str) -> Option<&Arc<Job>> {
+        if token.is_empty() {
+            return None;
+        }
+        let from: TokenKey = (JobKey { namespace: namespace.into(), id: parent.into() }, token.into(), Text::default());
+        let (found, found_token, child) = self.dispatch_tokens.range::<_, TokenKey>(from..).next()?;
+        self.job(namespace, child)
+            .filter(|_| found.namespace == *namespace && found.id == *parent && *found_token == *token)
+    }
+
+    /// The time after which the next launch of a job is due: its last planned launch, or the start of its schedule. `None` if the
+    /// clock does not launch the job.
+    pub fn last_launch(&self, namespace: &str, id: &str) -> Option<Time> {
+        scheduled(self.record(namespace, id)?).map(|(_, time)| time)
+    }
+
+    /// All jobs that the clock launches, each with its [`Self::last_launch`]. This visits every job.
+    pub fn periodic_jobs(&self) -> impl Iterator<Item = (&Arc<Job>, Time)> {
+        self.jobs.values().filter_map(|record| scheduled(record))
+    }
+
+    /// Whether a child of a job is pending or running.
+    pub fn has_live_children(&self, namespace: &str, id: &str) -> bool {
+        let counts = self.job_summary(namespace, id).and_then(|summary| summary.children.as_ref());
+        counts.is_some_and(|counts| counts.pending + counts.running > 0)
+    }
+
+    /// Counts the stored children of a job.
+    pub(crate) fn count_children(&self, key: &JobKey) -> JobChildrenSummary {
+        let mut counts = JobChildrenSummary::default();
+        for child in self.children(&key.namespace, &key.id) {
+            *child_count(&mut counts, child.status) += 1;
+        }
+        counts
+    }
+}
+
+pub(crate) fn child_count(children: &mut JobChildrenSummary, status: JobStatus) -> &mut i64 {
+    match status {
+        JobStatus::Pending => &mut children.pending,
+        JobStatus::Running => &mut children.running,
+        JobStatus::Dead => &mut children.dead,
+    }
+}
+
+fn scheduled(record: &JobRecord) -> Option<(&Arc<Job>, Time)> {
+    let job = record.job.as_ref().filter(|job| is_scheduled(job))?;
+    // Snapshots of release 0.1 have no launch times.
+    Some((job, if record.last_launch.0 == 0 { Time(job.submit_time) } else { record.last_launch }))
+}

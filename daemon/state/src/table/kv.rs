@@ -1,0 +1,32 @@
+//! The key-value store: keys and flags in the clear, values encrypted.
+
+use std::sync::Arc;
+
+use nomadd_model::{Text, noun};
+
+use crate::sealed::Sealed;
+use crate::state::State;
+
+noun! {
+    /// A key with its value as it is stored.
+    pub struct StoredKv {
+        pub key: Text = "Key",
+        pub flags: u64 = "Flags",
+        pub value: Sealed = "Value",
+        pub create_index: u64 = "CreateIndex",
+        pub modify_index: u64 = "ModifyIndex",
+    }
+}
+
+impl State {
+    /// A key.
+    pub fn kv(&self, key: &str) -> Option<&Arc<StoredKv>> {
+        self.kv.get(key)
+    }
+    /// The keys that start with a prefix, in order.
+    pub fn kv_by_prefix<'a>(&'a self, prefix: &str) -> impl Iterator<Item = &'a Arc<StoredKv>> + use<'a> {
+        let prefix = Text::from(prefix);
+        let entries = self.kv.range::<_, Text>(prefix.clone()..);
+        entries.take_while(move |(key, _)| key.starts_with(&*prefix)).map(|(_, entry)| entry)
+    }
+}
