@@ -53,11 +53,11 @@ pub fn run(arguments: Vec<String>) -> ExitCode {
     };
     let global = &cli.global;
     let red = !global.no_color && (global.force_color || std::io::stderr().is_terminal());
-    if global.ui {
-        eprintln!("-ui opens nothing: there is no web UI yet");
-    }
     let ended =
         Context::new(&cli.global, cli.command.needs()).and_then(|context| reactor.block_on(cli.command.run(context)));
+    if global.ui && ended.is_ok() && !crate::hint::has_page() {
+        eprintln!("-ui opened nothing: this output has no page in the web UI");
+    }
     // A reader of standard input blocks its thread: do not wait for it.
     reactor.shutdown_background();
     match ended {
@@ -212,7 +212,6 @@ fn suggest(error: &mut clap::Error, arguments: &[String]) {
 /// What one of Nomad's groups of commands is about when this build does not have it; the API says the same of its paths.
 fn lacking(group: &str) -> Option<&'static str> {
     match group {
-        "acl" => Some("ACLs"),
         "quota" => Some("quotas"),
         "recommendation" => Some("recommendations"),
         "sentinel" => Some("Sentinel policies"),

@@ -2,6 +2,7 @@
 //!
 //! Every command has `Args` (what clap reads) and `run` (what it does); groups only pass on.
 
+pub mod acl;
 pub mod agent;
 pub mod agent_info;
 pub mod alloc;
@@ -16,7 +17,10 @@ pub mod event;
 pub mod find;
 pub mod fmt;
 pub mod job;
+pub mod kv;
+pub mod login;
 pub mod man;
+pub mod members;
 pub mod monitor;
 pub mod namespace;
 pub mod node;
@@ -47,6 +51,9 @@ pub enum Command {
     /// Run, change, look at and stop jobs
     #[command(subcommand)]
     Job(job::Job),
+    /// Manage ACL policies, roles, tokens, auth methods and binding rules
+    #[command(subcommand)]
+    Acl(acl::Acl),
     /// Show what the agent counts and knows of itself
     AgentInfo(agent_info::Args),
     /// Look at allocations and into them
@@ -65,9 +72,15 @@ pub enum Command {
     /// Follow what happens in the cluster
     #[command(subcommand)]
     Event(event::Event),
-    /// Format files, which this build does not do yet
-    #[command(hide = true)]
+    /// Rewrite job and configuration files in the canonical format
     Fmt(fmt::Args),
+    /// Read and write the key-value store that templates use
+    #[command(subcommand)]
+    Kv(kv::Kv),
+    /// Exchange an OIDC sign-in or a JWT for an ACL token
+    Login(login::Args),
+    /// List all servers and clients as gossip sees them, also without a leader
+    Members(members::Args),
     /// Show the agent's log as it is written
     Monitor(monitor::Args),
     /// Look at namespaces and change them
@@ -102,7 +115,7 @@ pub enum Command {
     /// Make and look at certificates for the cluster
     #[command(subcommand)]
     Tls(tls::Tls),
-    /// Print the address of the web UI
+    /// Open the web UI
     Ui(ui::Args),
     /// Store, read and lock encrypted variables
     #[command(subcommand)]
@@ -146,6 +159,10 @@ impl Command {
             Self::Eval(command) => command.run(context).await,
             Self::Event(command) => command.run(context).await,
             Self::Fmt(args) => fmt::run(args),
+            Self::Acl(command) => command.run(&context).await,
+            Self::Kv(command) => command.run(&context).await,
+            Self::Login(args) => login::run(args, context).await,
+            Self::Members(args) => members::run(args, context).await,
             Self::Monitor(args) => monitor::run(args, context).await,
             Self::Namespace(command) => command.run(context).await,
             Self::Node(command) => command.run(context).await,

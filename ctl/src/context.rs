@@ -18,14 +18,7 @@ pub struct Global {
     #[arg(long, env = "NOMAD_REGION", hide_env = true, global = true, value_name = "REGION", help_heading = "General")]
     pub region: Option<String>,
     /// Namespace to ask
-    #[arg(
-        long,
-        env = "NOMAD_NAMESPACE",
-        hide_env = true,
-        global = true,
-        value_name = "NAMESPACE",
-        help_heading = "General"
-    )]
+    #[arg(long, global = true, value_name = "NAMESPACE", help_heading = "General")]
     pub namespace: Option<String>,
     /// Token of the request
     #[arg(
@@ -83,8 +76,8 @@ pub struct Global {
     /// Colour even when the output is no terminal
     #[arg(long, env = "NOMAD_CLI_FORCE_COLOR", hide_env = true, global = true, help_heading = "General", value_parser = clap::builder::FalseyValueParser::new())]
     pub force_color: bool,
-    /// Open the web UI, too, which is not there yet
-    #[arg(long, global = true, hide = true)]
+    /// Also open the command's page of the web UI in the browser
+    #[arg(long, global = true, help_heading = "General")]
     pub ui: bool,
 }
 
@@ -99,6 +92,10 @@ pub struct Context {
     pub color: bool,
     /// Whether standard output is a terminal.
     pub terminal: bool,
+    /// Whether the command's page of the web UI is opened.
+    pub open_ui: bool,
+    /// The value of `-namespace`, as opposed to that of the environment.
+    pub namespace_flag: Option<String>,
 }
 
 /// Whether a command asks an agent: only then wrong settings of how to reach one are a failure.
@@ -156,9 +153,22 @@ impl Context {
         let terminal = std::io::stdout().is_terminal();
         let wanted = global.force_color || (terminal && std::env::var_os("NO_COLOR").is_none());
         client.region = global.region.clone().unwrap_or_default();
-        client.namespace = global.namespace.clone().unwrap_or_default();
-        client.token = global.token.clone().unwrap_or_default();
-        Ok(Self { client, tls: global.tls(), color: wanted && !global.no_color, terminal })
+        client.namespace =
+            global.namespace.clone().or_else(|| std::env::var("NOMAD_NAMESPACE").ok()).unwrap_or_default();
+        client.token = global.token.as_deref().unwrap_or_default().trim().to_owned();
+        if needs == Needs::Agent && !client.token.bytes().all(|byte| byte.is_ascii_graphic()) {
+            return Err(Failure::new(
+                "The token in -token or NOMAD_TOKEN has blanks or other characters that no token has",
+            ));
+        }
+        Ok(Self {
+            client,
+            tls: global.tls(),
+            color: wanted && !global.no_color,
+            terminal,
+            open_ui: global.ui,
+            namespace_flag: global.namespace.clone(),
+        })
     }
     /// The same with an agent at another address, which the command itself names.
     pub fn at(mut self, address: &str) -> Result<Self, Failure> {

@@ -1,6 +1,57 @@
-//! Hints to the web UI: standard error, two empty lines before, off with `NOMAD_CLI_SHOW_HINTS=0`.
+//! Links to the web UI on standard error, and the `-ui` flag that opens them.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use nomadd_api::{Address, Request, segment};
+use serde_json::Value;
+
+use crate::browser;
 use crate::context::Context;
+use crate::text::printable;
 
-/// Prints `==> View TEXT in the Web UI: URL`. This build has no web UI, so nothing is printed: a link that leads nowhere is a lie.
-pub fn web_ui(_: &Context, _: &str, _: &str) {}
+/// A link is not worth a longer wait.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+
+static HAS_PAGE: AtomicBool = AtomicBool::new(false);
+
+/// The page of a job.
+pub fn job_page(id: &str, namespace: &str) -> String {
+    format!("/jobs/{}@{}", segment(id), segment(namespace))
+}
+
+/// Whether the command has named a page that `-ui` could open.
+pub fn has_page() -> bool {
+    HAS_PAGE.load(Ordering::Relaxed)
+}
+
+/// Prints `==> View SUBJECT in the Web UI: URL` if links are wanted, and opens the page with `-ui`.
+pub async fn web_ui(context: &Context, subject: &str, page: &str) {
+    HAS_PAGE.store(true, Ordering::Relaxed);
+    let url = format!("{}/ui{page}", context.client.address);
+    if are_links_wanted(context).await {
+        let lead = context.paint("1;35", &format!("==> View {subject} in the Web UI:"));
+        eprintln!("\n\n{lead} {}", context.paint("34", &printable(&url)));
+    }
+    if context.open_ui
+        && let Err(error) = browser::open(&url).await
+    {
+        eprintln!("Failed to open {}: {error}", printable(&url));
+    }
+}
+
+/// `NOMAD_CLI_SHOW_HINTS` decides, or else the agent's `ui` block. An agent that does not show its configuration gets no link.
+async fn are_links_wanted(context: &Context) -> bool {
+    if matches!(context.client.address, Address::Unix(_)) {
+        return false;
+    }
+    match std::env::var("NOMAD_CLI_SHOW_HINTS").unwrap_or_default().to_lowercase().as_str() {
+        "0" | "f" | "false" => return false,
+        "1" | "t" | "true" => return true,
+        _ => {}
+    }
+    let query = context.client.call::<Value>(Request::get("/v1/agent/self"));
+    let Ok(Ok(agent)) = tokio::time::timeout(QUERY_TIMEOUT, query).await else { return false };
+    let ui = &agent.value["config"]["UI"];
+    ui["Enabled"] == true && ui["ShowCLIHints"] != false
+}

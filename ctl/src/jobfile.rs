@@ -60,9 +60,14 @@ impl JobFile {
     pub fn id(&self) -> String {
         self.job.id.clone().or_else(|| self.job.name.clone()).unwrap_or_default().to_string()
     }
-    /// Whether it is launched by the clock.
-    pub fn is_periodic(&self) -> bool {
-        self.job.periodic.as_ref().is_some_and(|periodic| periodic.enabled != Some(false))
+    /// The schedule that will launch it, if there is one. A parameterized job passes its schedule on to its children.
+    pub fn schedule(&self) -> Option<nomadd_model::PeriodicConfig> {
+        let written = self.job.periodic.as_ref().filter(|_| !self.is_parameterized())?;
+        let mut periodic: nomadd_model::PeriodicConfig =
+            serde_json::to_value(written).and_then(serde_json::from_value).ok()?;
+        periodic.enabled = written.enabled != Some(false);
+        periodic.spec_type = "cron".into();
+        Some(periodic)
     }
     /// Whether it runs when it is dispatched only.
     pub fn is_parameterized(&self) -> bool {
@@ -90,7 +95,12 @@ pub async fn read(path: &str, flags: &Flags) -> Result<JobFile, Failure> {
     let name = shown(path);
     let text = if remote::is_address(path) { remote::fetch(path).await } else { content(path) };
     let text = text.map_err(|text| wrong(format!("Error getting jobfile from {name:?}: {text}")))?;
-    let mut file = if flags.json { from_json(text) } else { from_hcl(&name, text, flags) }.map_err(wrong)?;
+    let has_variables = !(flags.variables.is_empty() && flags.variable_files.is_empty());
+    let is_json = flags.json || is_api_json(&text);
+    if is_json && has_variables {
+        return Err(wrong(format!("{name} is a job in the API's JSON, which has no variables")));
+    }
+    let mut file = if is_json { from_json(text) } else { from_hcl(&name, text, flags) }.map_err(wrong)?;
     if let Some(namespace) = &flags.vault_namespace {
         file.job.vault_namespace = Some(namespace.as_str().into());
     }
@@ -123,6 +133,12 @@ fn content(path: &str) -> Result<String, String> {
     nomadd_hcl::decode(&bytes).map_err(|error| error.to_string())
 }
 
+/// Whether a text is the API's JSON, as `job inspect` writes it. The JSON form of HCL has the key `job` instead.
+fn is_api_json(text: &str) -> bool {
+    let keys = serde_json::from_str::<BTreeMap<String, serde::de::IgnoredAny>>(text).unwrap_or_default();
+    ["Job", "TaskGroups"].iter().any(|key| keys.contains_key(*key))
+}
+
 fn from_json(text: String) -> Result<JobFile, String> {
     let job = nomadd_jobspec::parse_json_job(&text).map_err(|error| format!("Failed to parse JSON job: {error}"))?;
     let submission = JobSubmission { source: text, format: "json".to_owned(), ..JobSubmission::default() };
@@ -140,15 +156,9 @@ fn from_hcl(path: &str, text: String, flags: &Flags) -> Result<JobFile, String> 
         variables.flags.push((name.to_owned(), value.to_owned()));
     }
     for path in &flags.variable_files {
-        let decoded = |bytes: Vec<u8>| nomadd_hcl::decode(&bytes).map_err(std::io::Error::other);
-        let text = std::fs::read(path).and_then(decoded).map_err(|error| {
-            let mut why = error.to_string();
-            if let Some(end) = why.find(" (os error") {
-                why.truncate(end);
-            }
+        let text = crate::input::text(path, SIZE_LIMIT).map_err(|error| {
             failed(format!(
-                "unable to parse var file: <nil>: Failed to read file; failed to read {path:?}: open {path}: {}",
-                why.to_lowercase()
+                "unable to parse var file: <nil>: Failed to read file; failed to read {path:?}: open {path}: {error}"
             ))
         })?;
         variables.files.push((path.clone(), text));

@@ -3,12 +3,14 @@
 //! Owns words, columns, colours and exit codes; asks agents through `nomadd_api`. One file per command below `command/`.
 //! A library because the agent's program is this one, too, when it is called by its name (`daemon/src/main.rs`).
 
+mod browser;
 mod certificate;
 mod cli;
 mod command;
 mod context;
 mod failure;
 mod hint;
+mod input;
 mod jobfile;
 mod moment;
 mod monitor;

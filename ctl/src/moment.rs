@@ -1,22 +1,22 @@
 //! From what somebody types for a point in time to that point: `10m`, `14:30`, `yesterday`, `2026-12-18 14:30`, RFC 3339.
 
 use jiff::civil::{self, DateTime};
-use jiff::{Span, Timestamp, Zoned};
+use jiff::{Span, Timestamp, ZonedDateTime};
 use nomadd_model::Time;
 
 use crate::text;
 
 /// Reads a time; what has no zone is in the user's, a span is before now.
 pub fn parse(text: &str) -> Result<Time, String> {
-    let read = read(text.trim(), &Timestamp::now().to_zoned(text::own_zone().clone()));
+    let read = read(text.trim(), &Timestamp::now().to_zoned_datetime(text::own_zone().clone()));
     let nanoseconds = read.and_then(|moment| i64::try_from(moment.as_nanosecond()).ok());
     nanoseconds.map(Time).ok_or_else(|| {
         format!("{text:?} is no time: say how long ago (10m, 2h30m, 3d), or when (14:30, yesterday, 2026-12-18 14:30, 2026-12-18T14:30:00Z)")
     })
 }
 
-fn read(text: &str, now: &Zoned) -> Option<Timestamp> {
-    let of = |local: DateTime| local.to_zoned(now.time_zone().clone()).ok().map(|zoned| zoned.timestamp());
+fn read(text: &str, now: &ZonedDateTime) -> Option<Timestamp> {
+    let of = |local: DateTime| local.to_zoned_datetime(now.time_zone().clone()).ok().map(|zoned| zoned.timestamp());
     match text {
         "now" => return Some(now.timestamp()),
         "today" => return of(now.date().into()),
@@ -49,7 +49,7 @@ mod tests {
     #[test]
     fn people_say_when_in_many_ways() {
         let now: Timestamp = "2026-12-18T14:30:05Z".parse().unwrap();
-        let now = now.to_zoned(TimeZone::posix("CST-8").unwrap());
+        let now = now.to_zoned_datetime(TimeZone::posix("CST-8").unwrap());
         for (text, expected) in [
             ("now", "2026-12-18T14:30:05Z"),
             ("10m", "2026-12-18T14:20:05Z"),

@@ -14,11 +14,12 @@ use nomadd_model::{
     AllocationId, AllocationListStub, ClientStatus, DeploymentStatus, DesiredStatus, Evaluation, EvaluationStatus,
 };
 
-pub use deployment::deployment;
+pub use deployment::{Rollout, deployment};
 
+use crate::command::{find, job};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome, command};
-use crate::show::placement;
+use crate::show::{dependencies, placement};
 use crate::text::{self, Length};
 
 /// How an evaluation ended.
@@ -27,13 +28,13 @@ pub struct Ended {
     /// Some allocations found no place.
     pub unplaced: bool,
     /// How its deployment ended, when it had one.
-    pub deployment: Option<DeploymentStatus>,
+    pub deployment: Option<Rollout>,
 }
 
 impl Ended {
     /// The exit code: 2 when allocations found no place, 1 when the deployment did not succeed.
     pub fn code(self) -> u8 {
-        match self.deployment {
+        match self.deployment.map(|rollout| rollout.own) {
             Some(DeploymentStatus::Successful) => 0,
             Some(_) => 1,
             None if self.unplaced => 2,
@@ -53,6 +54,11 @@ pub async fn watch(context: &Context, id: &str, length: Length) -> Result<Ended,
     loop {
         head(context, &format!("Monitoring evaluation {:?}", length.id(&id)));
         let (evaluation, unplaced) = one(context, &id, length).await?;
+        if !evaluation.waiting_groups.is_empty() || !evaluation.failed_groups.is_empty() {
+            let client = &find::within(context, &evaluation.namespace).client;
+            let unmet = dependencies::unmet(&job::read::dependencies(client, &evaluation.job_id).await?);
+            unmet.iter().for_each(|sentence| detail(sentence));
+        }
         if evaluation.next_eval.is_some() {
             if evaluation.wait.0 > 0 {
                 let next = length.id(evaluation.next_eval);
@@ -99,7 +105,7 @@ async fn one(context: &Context, id: &str, length: Length) -> Result<(Evaluation,
         }
         if answer.value.status.is_terminal() {
             finished(context, &answer.value, length);
-            let unplaced = !answer.value.failed_tg_allocs.is_empty();
+            let unplaced = !answer.value.failed_tg_allocs.is_empty() || !answer.value.failed_groups.is_empty();
             return Ok((answer.value, unplaced));
         }
         if index == 0 {
@@ -257,7 +263,9 @@ mod tests {
 
     #[test]
     fn the_deployment_decides_the_exit_code_before_placements_do() {
-        let code = |unplaced, deployment| Ended { unplaced, deployment }.code();
+        let code = |unplaced, deployment: Option<DeploymentStatus>| {
+            Ended { unplaced, deployment: deployment.map(|own| Rollout { own, rollback: None }) }.code()
+        };
         assert_eq!(code(true, None), 2);
         assert_eq!(code(false, None), 0);
         assert_eq!(code(true, Some(DeploymentStatus::Successful)), 0);

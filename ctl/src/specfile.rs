@@ -21,6 +21,11 @@ pub struct Fields {
     known: Vec<&'static str>,
 }
 
+/// Whether a text is an object in the API's JSON. The JSON form of HCL has its keys in lower case.
+pub fn is_api_json(text: &str) -> bool {
+    serde_json::from_str::<BTreeMap<String, serde::de::IgnoredAny>>(text).is_ok_and(|keys| keys.contains_key("Name"))
+}
+
 fn wrong(place: &Place, sentence: impl std::fmt::Display) -> Failure {
     Failure::new(format!("Error parsing {place}: {sentence}"))
 }

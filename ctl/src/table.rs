@@ -1,7 +1,7 @@
 //! Tables and key/value blocks in Nomad's shape.
 //!
 //! A list's columns are padded to their widest cell and separated by two spaces; the last is not padded. A block's keys are
-//! padded to the longest key of that block.
+//! padded to the longest key of that block. Control characters are escaped, so that no value forges a row or commands the terminal.
 
 use crate::text::printable;
 
@@ -18,13 +18,7 @@ impl Table {
     }
     /// Adds a row; an empty cell stays empty.
     pub fn row<T: ToString>(&mut self, cells: impl IntoIterator<Item = T>) {
-        self.rows.push(cells.into_iter().map(|cell| cell.to_string()).collect());
-    }
-    /// Escapes the control characters of all cells, for a table that shows users' text.
-    #[must_use]
-    pub fn escaped(mut self) -> Self {
-        self.rows.iter_mut().flatten().for_each(|cell| *cell = printable(cell));
-        self
+        self.rows.push(cells.into_iter().map(|cell| printable(&cell.to_string())).collect());
     }
     /// Whether there is only the header.
     pub fn is_empty(&self) -> bool {
@@ -71,13 +65,8 @@ impl Block {
     }
     /// Adds a line; an empty value is `<none>`.
     pub fn put(&mut self, key: &str, value: impl ToString) {
-        let value = value.to_string();
-        self.rows.push((key.to_owned(), if value.is_empty() { "<none>".to_owned() } else { value }));
-    }
-    /// Escapes the control characters of all keys and values, for a block that shows users' text.
-    #[must_use]
-    pub fn escaped(self) -> Self {
-        Self { rows: self.rows.iter().map(|(key, value)| (printable(key), printable(value))).collect() }
+        let value = printable(&value.to_string());
+        self.rows.push((printable(key), if value.is_empty() { "<none>".to_owned() } else { value }));
     }
     /// The text without a line end at the end.
     pub fn text(&self) -> String {
@@ -99,5 +88,13 @@ mod tests {
         table.row(["a-long-name", ""]);
         assert_eq!(table.text(), "ID           Status\nweb          running\na-long-name  ");
         assert_eq!(Block::new().with("ID", "web").with("Priority", "").text(), "ID       = web\nPriority = <none>");
+    }
+
+    #[test]
+    fn control_characters_stay_text() {
+        let mut table = Table::new(&["ID"]);
+        table.row(["a\nb\u{1b}[31m"]);
+        assert_eq!(table.text(), "ID\na\\nb\\u{1b}[31m");
+        assert_eq!(Block::new().with("a\r", "b\u{202e}").text(), "a\\r = b\\u{202e}");
     }
 }

@@ -72,12 +72,17 @@ pub fn utc(time: Time) -> String {
     zoned(time, &TimeZone::UTC, "%Y-%m-%dT%H:%M:%S%:z")
 }
 
+/// The same in a given time zone.
+pub fn in_zone(time: Time, zone: &TimeZone) -> String {
+    zoned(time, zone, "%Y-%m-%dT%H:%M:%S%:z")
+}
+
 fn zoned(time: Time, zone: &TimeZone, form: &str) -> String {
     let Ok(timestamp) = Timestamp::from_nanosecond(i128::from(time.0)) else { return "N/A".to_owned() };
     if time == Time::default() {
         return "N/A".to_owned();
     }
-    let zoned = timestamp.to_zoned(zone.clone());
+    let zoned = timestamp.to_zoned_datetime(zone.clone());
     let text = zoned.strftime(form).to_string();
     text.strip_suffix("+00:00").map_or(text.clone(), |utc| format!("{utc}Z"))
 }

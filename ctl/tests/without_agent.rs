@@ -33,7 +33,7 @@ fn run(folder: &std::path::Path, words: &[&str], input: &str) -> Ran {
     Ran { out: text(ended.stdout), err: text(ended.stderr), code: ended.status.code().unwrap() }
 }
 
-const JOB: &str = "variable \"n\" {\n  default = 1\n}\njob \"x\" {\n  group \"g\" {\n    count = var.n\n    task \"t\" {\n      driver = \"raw_exec\"\n    }\n  }\n}\n";
+const JOB: &str = "variable \"n\" {\n  default = 1\n}\njob \"x\" {\n  group \"g\" {\n    count = var.n\n    task \"t\" {\n      driver = \"raw_exec\"\n      config {\n        command = \"/bin/true\"\n      }\n    }\n  }\n}\n";
 
 #[test]
 fn an_agent_that_does_not_answer_is_named_with_what_to_do() {
@@ -54,10 +54,13 @@ fn an_agent_that_does_not_answer_is_named_with_what_to_do() {
 fn a_job_file_is_validated_without_an_agent() {
     let folder = tempfile::tempdir().unwrap();
     let valid = run(folder.path(), &["job", "validate", "-"], JOB);
-    let expected = "Driver configuration not validated since connection to Nomad agent couldn't be established.\n\nJob validation successful\n";
+    let expected = "No agent answers: the job was checked here, without what depends on the cluster and its settings.\n\nJob validation successful\n";
     assert_eq!((valid.out.as_str(), valid.err.as_str(), valid.code), (expected, "", 0));
     let wrong = run(folder.path(), &["job", "validate", "-"], "job \"x\" {\n  namespace = \"any\"\n}\n");
     assert!(wrong.code == 1 && wrong.err.contains("1 error occurred:\n\t* Missing job task groups"), "{}", wrong.err);
+    let misspelt = run(folder.path(), &["job", "validate", "-"], &JOB.replace("command", "comand"));
+    assert!(misspelt.code == 1 && misspelt.err.contains("did you mean \"command\"?"), "{}", misspelt.err);
+    assert!(misspelt.err.contains("stdin:10,9"), "{}", misspelt.err);
 }
 
 #[test]
@@ -149,7 +152,7 @@ fn a_wish_for_the_web_ui_is_no_error() {
     let plain = run(folder.path(), &["run", "-output", "-"], JOB);
     let with = run(folder.path(), &["run", "-ui", "-output", "-"], JOB);
     assert_eq!((with.out, with.code), (plain.out, 0));
-    assert_eq!(with.err, "-ui opens nothing: there is no web UI yet\n");
+    assert_eq!(with.err, "-ui opened nothing: this output has no page in the web UI\n");
 }
 
 #[test]
@@ -162,7 +165,7 @@ fn wrong_uses_have_the_exit_codes_of_the_real_program() {
     assert_eq!(code(&["job", "status", "-frob"]), 1);
     assert_eq!(code(&["job", "run", "-help"]), 0);
     let format = run(folder.path(), &["fmt", "-check", "-list=true", "web.nomad.hcl"], "");
-    assert!(format.code == 1 && format.err.contains("fmt is not there yet; no file was changed"), "{}", format.err);
+    assert!(format.code == 1 && format.err.contains("Error reading web.nomad.hcl: no such file"), "{}", format.err);
     for words in [&["quota", "inspect", "-t", "key", "app"][..], &["-namespace=a", "quota", "-help"]] {
         let lacking = run(folder.path(), words, "");
         let told = "nomadctl quota is not there yet: this build has no quotas\n";
@@ -194,4 +197,89 @@ fn the_build_can_make_completions_and_pages() {
     assert!(completions.code == 0 && completions.out.contains("nomadctl"));
     assert_eq!(run(folder.path(), &["man", "."], "").code, 0);
     assert!(folder.path().join("nomadctl-job-run.1").is_file());
+}
+
+#[test]
+fn dependencies_reach_the_job_and_its_json_is_read_without_a_flag() {
+    let folder = tempfile::tempdir().unwrap();
+    let job = JOB.replace(
+        "  group \"g\" {\n",
+        "  depends_on \"db\" {}\n  group \"g\" {\n    depends_on \"a\" { condition = \"complete\" }\n",
+    );
+    let json = run(folder.path(), &["run", "-output", "-"], &job).out;
+    let sent: serde_json::Value = serde_json::from_str(&json).unwrap();
+    assert_eq!(sent["Job"]["DependsOn"][0]["Name"], "db");
+    assert_eq!(sent["Job"]["TaskGroups"][0]["DependsOn"][0]["Condition"], "complete");
+    assert_eq!(run(folder.path(), &["run", "-output", "-"], &json).out, json);
+    assert!(!run(folder.path(), &["run", "-output", "-"], JOB).out.contains("DependsOn"));
+}
+
+#[test]
+fn fmt_checks_lists_and_rewrites_files() {
+    use std::os::unix::fs::PermissionsExt as _;
+    let folder = tempfile::tempdir().unwrap();
+    let path = |name: &str| folder.path().join(name);
+    let fmt = |words: &[&str]| {
+        let ran = run(folder.path(), &[&["fmt"], words].concat(), "a=1\n");
+        (ran.out, ran.code)
+    };
+    std::fs::create_dir(path("sub")).unwrap();
+    for name in ["a.hcl", "._a.hcl", "a.txt", "sub/b.nomad"] {
+        std::fs::write(path(name), "a=1 # one\n").unwrap();
+    }
+    std::fs::set_permissions(path("a.hcl"), std::fs::Permissions::from_mode(0o640)).unwrap();
+    std::os::unix::fs::symlink("a.hcl", path("link")).unwrap();
+    assert_eq!(fmt(&["-check", "-recursive"]), ("a.hcl\nsub/b.nomad\n".to_owned(), 1));
+    assert_eq!(fmt(&["-write=false", "-list=false", "a.hcl"]), ("a = 1 # one\n".to_owned(), 0));
+    assert_eq!(fmt(&["-"]), ("a = 1\n".to_owned(), 0));
+    assert_eq!(fmt(&["link"]), ("link\n".to_owned(), 0));
+    assert_eq!(fmt(&["-check"]), (String::new(), 0));
+    assert!(path("link").is_symlink());
+    assert_eq!(path("a.hcl").metadata().unwrap().permissions().mode() & 0o777, 0o640);
+
+    std::fs::write(path("broken.hcl"), "a {\n").unwrap();
+    let ran = run(folder.path(), &["fmt", "-recursive"], "");
+    assert!(ran.code == 1 && ran.err.starts_with("broken.hcl:1,3-4: "), "{}", ran.err);
+    assert_eq!(std::fs::read_to_string(path("broken.hcl")).unwrap(), "a {\n");
+    assert_eq!(std::fs::read_to_string(path("sub/b.nomad")).unwrap(), "a = 1 # one\n");
+}
+
+#[test]
+fn the_ui_is_opened_by_the_browser_that_is_configured() {
+    let folder = tempfile::tempdir().unwrap();
+    let shown = run(folder.path(), &["ui", "-show-url", "-namespace=a", "x/y"], "");
+    assert_eq!(shown.out, "URL for web UI: http://127.0.0.1:9/ui/jobs/x%2Fy@a?namespace=a\n");
+    let (script, opened) = (folder.path().join("browser"), folder.path().join("opened"));
+    std::fs::write(&script, format!("echo \"$1 $NOMAD_TOKEN\" > {}\n", opened.display())).unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_nomadctl"));
+    command.arg("ui").env_clear().env("NOMAD_ADDR", "http://127.0.0.1:9").env("NOMAD_TOKEN", "secret");
+    assert!(command.env("BROWSER", format!("/bin/sh {}", script.display())).output().unwrap().status.success());
+    let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
+    while std::fs::read_to_string(&opened).unwrap_or_default() != "http://127.0.0.1:9 \n" {
+        assert!(std::time::Instant::now() < deadline, "the browser was not given the address alone");
+        std::thread::sleep(std::time::Duration::from_millis(20));
+    }
+    let failed = command.env("BROWSER", "/nonexistent").output().unwrap();
+    assert!(!failed.status.success() && String::from_utf8_lossy(&failed.stderr).contains("-show-url"));
+}
+
+#[test]
+fn what_cannot_be_seen_in_a_job_file_is_named() {
+    let folder = tempfile::tempdir().unwrap();
+    let heredoc = JOB.replace("\"/bin/true\"", "<<EOT\n/bin/true\nEOT");
+    for (job, code, named) in [
+        (JOB.replace("    count", "\u{a0}   count"), 1, "U+00A0"),
+        (JOB.replace("\"raw_exec\"", "\u{201c}raw_exec\u{201d}"), 1, "curly quote"),
+        (heredoc.replace("<<EOT", "<<EOT "), 1, "not even a blank"),
+        (heredoc.replace('\n', "\r\n"), 0, "stdin:10: this heredoc has CRLF line ends"),
+        (format!("# a comment\n{JOB}").replace('\n', "\r"), 0, ""),
+        (
+            "job \"x\" {\n  meta {\n    \"a\" = 1\n  }\n  priorty = 1\n}\n".to_owned(),
+            1,
+            "HCL1, its error is: stdin:5,3",
+        ),
+    ] {
+        let ran = run(folder.path(), &["run", "-output", "-"], &job);
+        assert!(ran.code == code && ran.err.contains(named), "{named}: {}", ran.err);
+    }
 }

@@ -1,21 +1,121 @@
-//! `fmt`: refused by name, with the program that does it.
+//! `fmt`: rewrites job and configuration files in the canonical layout.
 
-use crate::failure::{Failure, Outcome, program};
+use std::fs::{File, OpenOptions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
 
-/// What Nomad's command takes.
+use crate::failure::{Failure, Outcome};
+use crate::input;
+use crate::text::printable;
+
+/// Which files, and what to do with them.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Flags and files
-    #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "PATH")]
-    words: Vec<String>,
+    /// Files, or directories with .hcl and .nomad files; - formats standard input [default: .]
+    #[arg(value_name = "PATH")]
+    paths: Vec<PathBuf>,
+    /// Change nothing, and exit with 1 if a file is not formatted
+    #[arg(long)]
+    check: bool,
+    /// Print the names of the files that were not formatted
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "true", action = clap::ArgAction::Set, value_parser = clap::builder::BoolishValueParser::new())]
+    list: bool,
+    /// Overwrite the files; with -write=false -list=false the formatted text is printed
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "true", action = clap::ArgAction::Set, value_parser = clap::builder::BoolishValueParser::new())]
+    write: bool,
+    /// Descend into subdirectories
+    #[arg(long)]
+    recursive: bool,
 }
 
-/// Says what formats files instead.
-pub fn run(args: Args) -> Outcome {
-    let files: Vec<&str> = args.words.iter().map(String::as_str).filter(|word| !word.starts_with('-')).collect();
-    let files = if files.is_empty() { "FILE".to_owned() } else { files.join(" ") };
-    Err(Failure::new(format!(
-        "{0} fmt is not there yet; no file was changed. HashiCorp's 'hclfmt -w {files}' formats job files and configuration, and '{0} job validate' finds what is wrong in a job file",
-        program()
-    )))
+/// Formats every file that can be formatted, and then reports those that cannot.
+pub fn run(mut args: Args) -> Outcome {
+    if args.paths.is_empty() {
+        args.paths.push(".".into());
+    }
+    let (mut files, mut errors) = (Vec::new(), Vec::new());
+    for path in &args.paths {
+        if path.is_dir() {
+            collect(path, args.recursive, &mut files, &mut errors);
+        } else {
+            files.push(path.clone());
+        }
+    }
+    let mut any_differs = false;
+    for file in files {
+        match format_file(&file, &args) {
+            Ok(differs) => any_differs |= differs,
+            Err(error) => errors.push(error),
+        }
+    }
+    if errors.is_empty() { Ok(u8::from(args.check && any_differs)) } else { Err(Failure::new(errors.join("\n"))) }
+}
+
+/// Adds the HCL files of a directory. Hidden entries are skipped, and links to directories are not followed.
+fn collect(directory: &Path, recursive: bool, files: &mut Vec<PathBuf>, errors: &mut Vec<String>) {
+    let mut entries = match directory.read_dir().and_then(Iterator::collect::<io::Result<Vec<_>>>) {
+        Ok(entries) => entries,
+        Err(error) => return errors.push(format!("Error reading {}: {}", shown(directory), input::reason(&error))),
+    };
+    entries.retain(|entry| !entry.file_name().as_encoded_bytes().starts_with(b"."));
+    entries.sort_by_key(std::fs::DirEntry::file_name);
+    for entry in entries {
+        let path = entry.path();
+        if recursive && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            collect(&path, recursive, files, errors);
+        } else if path.extension().is_some_and(|extension| extension == "hcl" || extension == "nomad") && path.is_file()
+        {
+            files.push(path);
+        }
+    }
+}
+
+fn shown(path: &Path) -> String {
+    printable(&path.strip_prefix("./").unwrap_or(path).to_string_lossy())
+}
+
+/// Returns whether the file was not formatted.
+fn format_file(path: &Path, args: &Args) -> Result<bool, String> {
+    let is_stdin = path.as_os_str() == "-";
+    let name = if is_stdin { "<stdin>".to_owned() } else { shown(path) };
+    let text =
+        input::text(path, nomadd_jobspec::SIZE_LIMIT).map_err(|error| format!("Error reading {name}: {error}"))?;
+    if text.trim_start().starts_with('{') {
+        return Err(format!("Error formatting {name}: this is JSON, and only HCL is formatted"));
+    }
+    let formatted = nomadd_hcl::format(&name, &text).map_err(|error| error.to_string())?;
+    let differs = formatted != text;
+    if differs && args.write && !args.check && !is_stdin {
+        replace(path, &formatted).map_err(|error| format!("Error writing {name}: {}", input::reason(&error)))?;
+    }
+    if differs && args.list && !is_stdin {
+        println!("{name}");
+    }
+    if !args.check && (is_stdin || !(args.list || args.write)) {
+        print!("{formatted}");
+    }
+    Ok(differs)
+}
+
+/// Replaces a file by rename, so that a full disk leaves it whole. Links, mode and owner are kept.
+fn replace(path: &Path, text: &str) -> io::Result<()> {
+    let path = path.canonicalize()?;
+    // Opening it first respects a file that is read-only.
+    let mut original = OpenOptions::new().write(true).open(&path)?;
+    let metadata = original.metadata()?;
+    let write = |file: &mut File| file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
+    let temporary = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(Path::new("/"))).and_then(|file| {
+        std::os::unix::fs::fchown(file.as_file(), Some(metadata.uid()), Some(metadata.gid())).map(|()| file)
+    });
+    match temporary {
+        Ok(mut file) if metadata.nlink() == 1 => {
+            file.as_file().set_permissions(metadata.permissions())?;
+            write(file.as_file_mut())?;
+            file.persist(&path).map(drop).map_err(|error| error.error)
+        }
+        Err(error) if error.kind() != io::ErrorKind::PermissionDenied => Err(error),
+        // A new file could not have the same owner or the same hard links.
+        _ => write(&mut original).and_then(|()| original.set_len(text.len() as u64)),
+    }
 }

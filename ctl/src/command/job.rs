@@ -1,5 +1,6 @@
 //! The group `job`, and the old short names at the top.
 
+pub mod action;
 pub mod allocs;
 pub mod deployments;
 pub mod dispatch;
@@ -34,6 +35,8 @@ use crate::failure::Outcome;
 /// A command about jobs.
 #[derive(Debug, Subcommand)]
 pub enum Job {
+    /// Run an action that a task declares
+    Action(action::Args),
     /// Show the allocations of a job
     Allocs(allocs::Args),
     /// Show the deployments of a job
@@ -86,6 +89,7 @@ impl Job {
     /// Does it.
     pub async fn run(self, context: Context) -> Outcome {
         match self {
+            Self::Action(args) => action::run(args, context).await,
             Self::Allocs(args) => allocs::run(args, context).await,
             Self::Deployments(args) => deployments::run(args, context).await,
             Self::Dispatch(args) => dispatch::run(args, context).await,
@@ -115,6 +119,8 @@ impl Job {
 /// Job commands under their old names at the top.
 #[derive(Debug, Subcommand)]
 pub enum Old {
+    /// Run an action that a task declares
+    Action(action::Args),
     /// Write an example job file
     Init(init::Args),
     /// Show a job as the servers keep it
@@ -135,6 +141,7 @@ impl Old {
     /// Does it.
     pub async fn run(self, context: Context) -> Outcome {
         match self {
+            Self::Action(args) => action::run(args, context).await,
             Self::Init(args) => init::run(args, context).await,
             Self::Inspect(args) => inspect::run(args, context).await,
             Self::Plan(args) => plan::run(args, context).await,

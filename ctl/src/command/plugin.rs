@@ -90,7 +90,7 @@ fn table(plugins: &[CSIPluginListStub]) -> String {
         let nodes = format!("{}/{}", plugin.nodes_healthy, plugin.nodes_expected);
         table.row([&plugin.id, or_none(&plugin.provider), &controllers, &nodes]);
     }
-    table.escaped().text()
+    table.text()
 }
 
 fn details(plugin: &CSIPlugin, args: &Args, context: &Context) -> String {
@@ -102,7 +102,7 @@ fn details(plugin: &CSIPlugin, args: &Args, context: &Context) -> String {
         .with("Controllers Expected", plugin.controllers_expected)
         .with("Nodes Healthy", plugin.nodes_healthy)
         .with("Nodes Expected", plugin.nodes_expected);
-    let mut parts = vec![head.escaped().text()];
+    let mut parts = vec![head.text()];
     if args.short {
         return parts.concat();
     }
@@ -114,7 +114,7 @@ fn details(plugin: &CSIPlugin, args: &Args, context: &Context) -> String {
         }
     }
     if !unhealthy.is_empty() {
-        section("Unhealthy Instances", unhealthy.escaped().text());
+        section("Unhealthy Instances", unhealthy.text());
     }
     if args.verbose {
         if let Some(info) = plugin.controllers.values().find_map(|info| info.controller_info.as_ref()) {

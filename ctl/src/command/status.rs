@@ -43,10 +43,7 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     let Some(id) = arguments::optional(&args.id, "<identifier>", "status")? else {
         return job::status::of(None, args.verbose, args.output, &context).await;
     };
-    let failed = |error: ApiError| Failure::request(&format!("querying search with id: {id:?}"), &error);
-    let body = SearchRequest { context: "all".to_owned(), prefix: id.to_owned(), ..SearchRequest::default() };
-    let request = Request::put("/v1/search").json(&body).map_err(failed)?;
-    let found = context.client.call::<SearchResponse>(request).await.map_err(failed)?.value;
+    let found = search(id, &context).await?;
     match choose(&found, id)? {
         "jobs" => job::status::of(Some(id), args.verbose, args.output, &context).await,
         "allocs" => alloc::status::of(id, args.verbose, args.output, &context).await,
@@ -61,8 +58,16 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     }
 }
 
+/// Everything whose ID has this prefix.
+pub async fn search(id: &str, context: &Context) -> Result<SearchResponse, Failure> {
+    let failed = |error: ApiError| Failure::request(&format!("querying search with id: {id:?}"), &error);
+    let body = SearchRequest { context: "all".to_owned(), prefix: id.to_owned(), ..SearchRequest::default() };
+    let request = Request::put("/v1/search").json(&body).map_err(failed)?;
+    Ok(context.client.call::<SearchResponse>(request).await.map_err(failed)?.value)
+}
+
 /// The one kind that matched; an exact id wins over beginnings.
-fn choose<'a>(found: &'a SearchResponse, id: &str) -> Result<&'a str, Failure> {
+pub fn choose<'a>(found: &'a SearchResponse, id: &str) -> Result<&'a str, Failure> {
     let of = |kind: &str| found.matches.get(kind).and_then(Option::as_deref).unwrap_or_default();
     let matched: Vec<&(&str, &str)> = KINDS.iter().filter(|(kind, _)| !of(kind).is_empty()).collect();
     let exact: Vec<_> = matched.iter().filter(|(kind, _)| of(kind).iter().any(|name| name == id)).collect();

@@ -1,29 +1,75 @@
-//! `ui`: the address of the web UI, which this build does not have yet.
+//! `ui`: opens the web UI, at the page of a job, allocation or node if one is named.
 
-use super::arguments;
+use nomadd_api::{Address, Request, segment};
+use nomadd_model::SearchResponse;
+use serde_json::Value;
+
+use super::job::read;
+use super::{arguments, status};
 use crate::context::Context;
-use crate::failure::{Failure, Outcome, program};
+use crate::failure::{Failure, Outcome};
+use crate::{browser, hint};
 
-/// The address of what.
+/// Which page, and how.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// A job's id
+    /// The ID of a job, allocation or node, or a prefix of it
     id: Vec<String>,
-    /// Print the address, open nothing
+    /// Sign the browser in with your token, through a one-time token
+    #[arg(long)]
+    authenticate: bool,
+    /// Print the address and open nothing
     #[arg(long)]
     show_url: bool,
 }
 
-/// Prints it.
+/// Runs the command.
 pub async fn run(args: Args, context: Context) -> Outcome {
     let id = arguments::optional(&args.id, "<identifier>", "ui")?;
-    if !args.show_url {
-        return Err(Failure::new(format!(
-            "This build of nomadd has no web UI yet. '{0} status' shows what it would; '{0} ui -show-url' prints its future address",
-            program()
-        )));
+    if matches!(context.client.address, Address::Unix(_)) {
+        return Err(Failure::new("A browser cannot open a Unix socket: name the agent's HTTP address with -address"));
     }
-    let below = id.map(|id| format!("/ui/jobs/{}", nomadd_api::segment(id))).unwrap_or_default();
-    println!("URL for web UI: {}{below}", context.client.address);
-    Ok(0)
+    let mut url = context.client.address.to_string();
+    let mut query = Vec::new();
+    if let Some(id) = id {
+        url.push_str(&format!("/ui{}", page(id, &context).await?));
+    }
+    for (name, value) in [("namespace", &context.client.namespace), ("region", &context.client.region)] {
+        if !value.is_empty() {
+            query.push(format!("{name}={}", segment(value)));
+        }
+    }
+    let with_query =
+        |query: &[String]| if query.is_empty() { url.clone() } else { format!("{url}?{}", query.join("&")) };
+    let public = with_query(&query);
+    if args.authenticate {
+        let answer: Value =
+            read::get(&context, Request::put("/v1/acl/token/onetime"), "getting a one-time token").await?;
+        let secret = answer["OneTimeToken"]["OneTimeSecretID"].as_str();
+        query.push(format!("ott={}", segment(secret.ok_or_else(|| Failure::new("The agent sent no one-time token"))?)));
+    }
+    if args.show_url {
+        println!("URL for web UI: {}", with_query(&query));
+        return Ok(0);
+    }
+    println!("Opening URL {public:?}{}", if args.authenticate { " with one-time token" } else { "" });
+    let failed =
+        |error| Failure::new(format!("Error opening URL: {error}\nWith -show-url the address is printed instead"));
+    browser::open(&with_query(&query)).await.map(|()| 0).map_err(failed)
+}
+
+/// The page of what an ID or prefix means. What cannot be resolved is taken for a job, whose page says if there is none.
+async fn page(id: &str, context: &Context) -> Result<String, Failure> {
+    let mut found = status::search(id, context).await.unwrap_or_else(|_| SearchResponse::default());
+    let has_matches = |ids: &Option<Vec<String>>| ids.as_ref().is_some_and(|ids| !ids.is_empty());
+    found.matches.retain(|kind, ids| matches!(kind.as_str(), "jobs" | "allocs" | "nodes") && has_matches(ids));
+    let kind = if found.matches.is_empty() { "jobs" } else { status::choose(&found, id)? };
+    let ids = found.matches.get(kind).and_then(Option::as_deref).unwrap_or_default();
+    let id = ids.iter().find(|found| *found == id).or(ids.first()).map_or(id, String::as_str);
+    Ok(match (kind, context.namespace()) {
+        ("allocs", _) => format!("/allocations/{id}"),
+        ("nodes", _) => format!("/clients/{id}"),
+        (_, "default" | "*") => format!("/jobs/{}", segment(id)),
+        (_, namespace) => hint::job_page(id, namespace),
+    })
 }

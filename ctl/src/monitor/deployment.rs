@@ -8,7 +8,7 @@ use nomadd_model::{AllocationListStub, Deployment, DeploymentStatus};
 
 use super::retry;
 use crate::context::Context;
-use crate::failure::Failure;
+use crate::failure::{Failure, command};
 use crate::show::{allocations, deployment};
 use crate::text::{self, Length};
 
@@ -20,19 +20,27 @@ const ROLLBACK_TIME: Duration = Duration::from_secs(1);
 /// The same when the failed deployment says that one follows.
 const ANNOUNCED_ROLLBACK_TIME: Duration = Duration::from_secs(10);
 
+/// How a deployment ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Rollout {
+    /// Its own status.
+    pub own: DeploymentStatus,
+    /// The status of the last deployment that rolled it back, if one did.
+    pub rollback: Option<DeploymentStatus>,
+}
+
 /// Watches a deployment to its end, and the rollback that follows a failed one. `indent` begins the line before each block.
-pub async fn deployment(
-    context: &Context,
-    id: &str,
-    length: Length,
-    indent: &str,
-) -> Result<DeploymentStatus, Failure> {
+pub async fn deployment(context: &Context, id: &str, length: Length, indent: &str) -> Result<Rollout, Failure> {
     let mut id = id.to_owned();
-    let mut ended: Option<DeploymentStatus> = None;
+    let mut ended: Option<Rollout> = None;
     loop {
         let last = one(context, &id, length, indent).await?;
-        let first = *ended.get_or_insert(last.status);
-        let Some(next) = rollback(context, &last).await? else { return Ok(first) };
+        let rollout = match ended {
+            None => Rollout { own: last.status, rollback: None },
+            Some(rollout) => Rollout { rollback: Some(last.status), ..rollout },
+        };
+        ended = Some(rollout);
+        let Some(next) = rollback(context, &last).await? else { return Ok(rollout) };
         println!();
         id = next.id.to_string();
     }
@@ -89,6 +97,10 @@ async fn one(context: &Context, id: &str, length: Length, indent: &str) -> Resul
                 let table = placed(context, id).await?;
                 block.push_str(&format!("\n\n{}\n{table}", context.bold("Allocations")));
             }
+            if awaits_promotion(&found) {
+                let promote = command("job promote", &found.namespace, &text::shell_word(&found.job_id));
+                block.push_str(&format!("\n\nThe canaries are healthy. To go on, run: {promote}"));
+            }
             if context.terminal && fits(&block) {
                 live.show(id, length, &found, &block);
             } else {
@@ -111,6 +123,13 @@ async fn one(context: &Context, id: &str, length: Length, indent: &str) -> Resul
 pub async fn is_empty(context: &Context, id: &str) -> Result<bool, Failure> {
     let (deployment, _) = known(id, retry::call(context, question(id, 0), unfetched).await?)?;
     Ok(goes_on(deployment.status) && deployment.task_groups.values().all(|group| group.placed_allocs == 0))
+}
+
+fn awaits_promotion(deployment: &Deployment) -> bool {
+    let waiting = || deployment.task_groups.values().filter(|group| group.desired_canaries > 0 && !group.promoted);
+    deployment.status == DeploymentStatus::Running
+        && waiting().any(|group| !group.auto_promote)
+        && waiting().all(|group| group.healthy_allocs >= group.desired_canaries)
 }
 
 fn goes_on(status: DeploymentStatus) -> bool {

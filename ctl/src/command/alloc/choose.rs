@@ -1,7 +1,7 @@
 //! Which allocation and which task somebody means: by id, or any of a job; the only task, or a named one.
 
 use nomadd_api::{Client, Request};
-use nomadd_model::{AllocationListStub, ClientStatus};
+use nomadd_model::{AllocationListStub, ClientStatus, Job};
 use serde_json::Value;
 
 use crate::command::{find, job};
@@ -25,13 +25,24 @@ pub async fn allocation(context: &Context, prefix: &str, length: Length) -> Resu
     Ok(Chosen { id: found.id.to_string(), client })
 }
 
-/// An allocation of a job (and group, unless that is ""): the newest running one, or the newest at all.
-pub async fn of_job(context: &Context, prefix: &str, group: &str) -> Result<Chosen, Failure> {
+/// An allocation of a job with the group and task, unless they are "": the newest running one, or the newest at all.
+pub async fn of_job(context: &Context, prefix: &str, group: &str, task: &str) -> Result<Chosen, Failure> {
     let found = job::resolve::job(&context.client, prefix).await?;
     let asked = found.client.call::<Option<Vec<AllocationListStub>>>(Request::get(found.path("/allocations"))).await;
     let all = asked.map_err(|error| Failure::request("querying job allocations", &error))?.value.unwrap_or_default();
     let here = all.into_iter().filter(|allocation| group.is_empty() || allocation.task_group == group);
-    let newest = here.max_by_key(|found| (found.client_status == ClientStatus::Running, found.create_index, found.id));
+    // The job says which groups have the task, because an allocation that has not started reports no tasks.
+    let mut groups = Vec::new();
+    if !task.is_empty() {
+        let asked = found.client.call::<Job>(Request::get(found.path(""))).await;
+        let job = asked.map_err(|error| Failure::request("querying job", &error))?.value;
+        let with_task = job.task_groups.iter().filter(|group| group.tasks.iter().any(|known| *known.name == *task));
+        groups.extend(with_task.map(|group| group.name.to_string()));
+    }
+    let newest = here.max_by_key(|found| {
+        let has_task = groups.iter().any(|group| *found.task_group == **group) || found.task_states.contains_key(task);
+        (has_task, found.client_status == ClientStatus::Running, found.create_index, found.id)
+    });
     let id = newest.map(|found| found.id.to_string()).ok_or_else(|| {
         let of_group = if group.is_empty() { String::new() } else { format!(" in group {group:?}") };
         Failure::new(format!(

@@ -2,7 +2,7 @@
 
 use std::io::IsTerminal as _;
 
-use nomadd_api::{ApiError, ExecInput, ExecReceiver, ExecSender, ExecSize, Request};
+use nomadd_api::{ApiError, Client, ExecInput, ExecReceiver, ExecSender, ExecSize, Request};
 use tokio::io::AsyncReadExt as _;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
@@ -31,6 +31,16 @@ pub struct Args {
     /// With -job: only allocations of this group
     #[arg(long, value_name = "GROUP", default_value = "", hide_default_value = true)]
     group: String,
+    #[command(flatten)]
+    session: Session,
+    /// An allocation's id or the beginning of it (with -job: a job's), then the command
+    #[arg(value_name = "ALLOCATION COMMAND", trailing_var_arg = true)]
+    what: Vec<String>,
+}
+
+/// How a remote command is connected to this terminal.
+#[derive(Debug, clap::Args)]
+pub struct Session {
     /// Pass standard input on
     #[arg(short = 'i', num_args = 0..=1, require_equals = true, default_value_t = true, default_missing_value = "true", value_name = "BOOL", action = clap::ArgAction::Set)]
     interactive: bool,
@@ -40,9 +50,6 @@ pub struct Args {
     /// With a terminal: this character and a dot at the beginning of a line end the session; none: nothing does
     #[arg(short = 'e', value_name = "CHAR", default_value = "~")]
     escape: String,
-    /// An allocation's id or the beginning of it (with -job: a job's), then the command
-    #[arg(value_name = "ALLOCATION COMMAND", trailing_var_arg = true)]
-    what: Vec<String>,
 }
 
 /// How many pieces of input may wait for the network.
@@ -58,13 +65,8 @@ pub async fn run(args: Args, context: Context) -> Outcome {
         Some((_, [])) => return Err(Failure::usage("A command is required", "alloc exec")),
         Some((first, command)) => (first, command),
     };
-    let escape =
-        Escape::parse(&args.escape).ok_or_else(|| Failure::usage("-e takes one character, or none", "alloc exec"))?;
-    let at_terminal = std::io::stdin().is_terminal();
-    // Into a file or pipe comes what the command writes, byte by byte: a terminal would add to it, and mix in its errors.
-    let tty = args.terminal.unwrap_or(at_terminal && context.terminal);
     let chosen = match args.job {
-        true => choose::of_job(&context, first, &args.group).await?,
+        true => choose::of_job(&context, first, &args.group, &args.task).await?,
         false => choose::allocation(&context, first, Length::Short).await?,
     };
     let task = if args.task.is_empty() {
@@ -74,25 +76,35 @@ pub async fn run(args: Args, context: Context) -> Outcome {
         args.task.clone()
     };
     let words = serde_json::to_string(command).map_err(|error| Failure::new(error.to_string()))?;
-    let request = Request::get(format!("/v1/client/allocation/{}/exec", chosen.id))
-        .query("task", &task)
-        .query("tty", tty)
-        .query("command", words);
-    let session = chosen.client.exec(request).await.map_err(|error| refused(&error))?;
-    let (sender, receiver) = session.split();
-    let raw = if tty && at_terminal && args.interactive { Raw::enter() } else { None };
-    let input = Input { pass: args.interactive, tty, escape: raw.is_some().then_some(escape).flatten() };
-    let done = serve(sender, receiver, input).await;
-    // The terminal is as before when the failure is printed.
-    drop(raw);
-    done
+    let request =
+        Request::get(format!("/v1/client/allocation/{}/exec", chosen.id)).query("task", &task).query("command", words);
+    args.session.run(&chosen.client, request, &context, "alloc exec").await
+}
+
+impl Session {
+    /// Opens the session of an exec or action request, and serves it until the command ends.
+    pub async fn run(&self, client: &Client, request: Request, context: &Context, command: &str) -> Outcome {
+        let escape =
+            Escape::parse(&self.escape).ok_or_else(|| Failure::usage("-e takes one character, or none", command))?;
+        let at_terminal = std::io::stdin().is_terminal();
+        // Into a file or pipe comes what the command writes, byte by byte: a terminal would add to it, and mix in its errors.
+        let tty = self.terminal.unwrap_or(at_terminal && context.terminal);
+        let session = client.exec(request.query("tty", tty)).await.map_err(|error| refused(&error))?;
+        let (sender, receiver) = session.split();
+        let raw = if tty && at_terminal && self.interactive { Raw::enter() } else { None };
+        let input = Input { pass: self.interactive, tty, escape: raw.is_some().then_some(escape).flatten() };
+        let done = serve(sender, receiver, input).await;
+        // The terminal is as before when the failure is printed.
+        drop(raw);
+        done
+    }
 }
 
 /// Why the command did not run, or not to its end.
 fn refused(error: &ApiError) -> Failure {
     let text = match error {
         // The reason of a close frame: the command did not start.
-        ApiError::Status { status: 1000.., body } => body.clone(),
+        ApiError::Status { status: 400 | 403 | 1000.., body } => body.clone(),
         other => chain(other),
     };
     let why = text.strip_prefix("failed to exec into task: ").unwrap_or(&text);

@@ -59,7 +59,7 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     };
     let part = stream::part(args.tail, args.lines, args.bytes).map_err(|text| Failure::usage(text, "alloc fs"))?;
     let chosen = match args.job {
-        true => choose::of_job(&context, first, &args.group).await?,
+        true => choose::of_job(&context, first, &args.group, "").await?,
         false => choose::allocation(&context, first, Length::of(args.verbose)).await?,
     };
     let file: AllocFileInfo = ask(&chosen, "stat", path).await?;

@@ -8,6 +8,9 @@ use crate::context::Context;
 use crate::failure::{self, Failure, Outcome};
 use crate::text::Length;
 
+/// How often `-f` checks whether a task has started.
+const START_POLL: std::time::Duration = std::time::Duration::from_millis(250);
+
 /// Whose output, which, and how much of it.
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -56,11 +59,12 @@ pub async fn run(args: Args, context: Context) -> Outcome {
         _ => return Err(Failure::usage("This command takes one or two arguments: <allocation> <task>", "alloc logs")),
     };
     let part = stream::part(args.tail, args.lines, args.bytes).map_err(|text| Failure::usage(text, "alloc logs"))?;
+    let task = args.task.clone().or(task);
     let chosen = match args.job {
-        true => choose::of_job(&context, first, &args.group).await?,
+        true => choose::of_job(&context, first, &args.group, task.as_deref().unwrap_or_default()).await?,
         false => choose::allocation(&context, first, Length::of(args.verbose)).await?,
     };
-    let task = match args.task.clone().or(task) {
+    let task = match task {
         Some(task) => task,
         None => chosen
             .only_task()
@@ -100,7 +104,25 @@ pub async fn run(args: Args, context: Context) -> Outcome {
 
 async fn one(chosen: &Chosen, task: &str, kind: &'static str, shown: Shown) -> Result<(), Failure> {
     let request = Request::get(format!("/v1/client/fs/logs/{}", chosen.id)).query("task", task).query("type", kind);
-    stream::show(&chosen.client, request, shown).await.map_err(|error| refused(kind, &error))?
+    let mut may_start = shown.follow;
+    loop {
+        match stream::show(&chosen.client, request.clone(), shown).await {
+            // The task may start between the two requests, so the first answer that it is not pending gets one more try.
+            Err(error) if error.is_not_found() && may_start => {
+                may_start = is_pending(chosen, task).await?;
+                tokio::time::sleep(START_POLL).await;
+            }
+            result => return result.map_err(|error| refused(kind, &error))?,
+        }
+    }
+}
+
+/// Whether the task has yet to start.
+async fn is_pending(chosen: &Chosen, task: &str) -> Result<bool, Failure> {
+    chosen.must_have(task).await?;
+    let allocation = chosen.read().await?;
+    let is_live = matches!(allocation["ClientStatus"].as_str(), Some("pending" | "running"));
+    Ok(is_live && matches!(allocation["TaskStates"][task]["State"].as_str(), None | Some("pending")))
 }
 
 fn refused(kind: &str, error: &ApiError) -> Failure {

@@ -87,7 +87,7 @@ async fn show(args: &Args, prefix: &str, context: &Context) -> Outcome {
         let options = details::Options { verbose: args.verbose, stats: args.stats };
         println!("{}", details::text(&whole, options, context, now));
     }
-    hint::web_ui(context, "allocation details", &format!("/allocations/{}", chosen.id));
+    hint::web_ui(context, "allocation details", &format!("/allocations/{}", chosen.id)).await;
     Ok(0)
 }
 

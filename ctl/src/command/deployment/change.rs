@@ -1,7 +1,7 @@
 //! `deployment fail`, `pause`, `resume` and `unblock`: changes of one deployment.
 
 use nomadd_api::{ApiError, Request};
-use nomadd_model::{DeploymentPauseRequest, DeploymentUpdateResponse};
+use nomadd_model::{DeploymentPauseRequest, DeploymentStatus, DeploymentUpdateResponse};
 use serde_json::json;
 
 use crate::command::{arguments, find};
@@ -85,5 +85,10 @@ pub async fn finish(answer: &DeploymentUpdateResponse, detach: bool, length: Len
         return Ok(0);
     }
     println!();
-    monitor::evaluation(context, &evaluation, length).await
+    let ended = monitor::watch(context, &evaluation, length).await?;
+    // Who fails a deployment on purpose wants to know how the rollback went.
+    match ended.deployment.and_then(|rollout| rollout.rollback).filter(|_| answer.reverted_job_version.is_some()) {
+        Some(status) => Ok(u8::from(status != DeploymentStatus::Successful)),
+        None => Ok(ended.code()),
+    }
 }

@@ -61,7 +61,8 @@ async fn show(prefix: &str, watch: bool, verbose: bool, output: Output, context:
     if watch {
         println!("{}: Monitoring deployment {:?}", text::local(text::now()), length.id(&id));
         let ended = monitor::deployment(context, &id, length, "    ").await?;
-        return Ok(if ended == DeploymentStatus::Successful { 0 } else { 1 });
+        hinted(&found, context).await;
+        return Ok(if ended.own == DeploymentStatus::Successful { 0 } else { 1 });
     }
     println!("{}", deployment::whole(&found, length, context));
     if verbose {
@@ -73,10 +74,14 @@ async fn show(prefix: &str, watch: bool, verbose: bool, output: Output, context:
             println!("\n{}\n{}", context.bold("Allocations"), allocations::table(&placed, true, text::now()));
         }
     }
-    hinted(&found, context);
+    hinted(&found, context).await;
     Ok(0)
 }
 
-fn hinted(found: &Deployment, context: &Context) {
-    hint::web_ui(context, "all deployments for this job", &format!("/jobs/{}/deployments", found.job_id));
+async fn hinted(found: &Deployment, context: &Context) {
+    let job = match &*found.namespace {
+        "" | "default" => format!("/jobs/{}", nomadd_api::segment(&found.job_id)),
+        namespace => hint::job_page(&found.job_id, namespace),
+    };
+    hint::web_ui(context, "all deployments for this job", &format!("{job}/deployments")).await;
 }

@@ -66,7 +66,7 @@ pub async fn run(args: Args, context: Context) -> Outcome {
             answer.meta.next_token
         );
     }
-    hint::web_ui(&context, "evaluations", "/evaluations");
+    hint::web_ui(&context, "evaluations", "/evaluations").await;
     Ok(0)
 }
 

@@ -78,7 +78,7 @@ async fn show(args: &Args, prefix: &str, context: &Context) -> Outcome {
     let answer = answer.map_err(|error| Failure::request("querying related allocations", &error))?;
     let whole = Whole { evaluation, related, allocations: answer.value.unwrap_or_default() };
     println!("{}", text(&whole, args.verbose, context, text::now()));
-    hint::web_ui(context, "evaluation details", &format!("/evaluations?currentEval={id}"));
+    hint::web_ui(context, "evaluation details", &format!("/evaluations?currentEval={id}")).await;
     Ok(0)
 }
 

@@ -1,7 +1,6 @@
 //! `job dispatch`: runs a parameterized job with a payload and meta values.
 
 use std::collections::BTreeMap;
-use std::io::Read as _;
 
 use nomadd_api::Request;
 use nomadd_model::{Bytes, JobDispatchRequest, JobDispatchResponse};
@@ -9,9 +8,13 @@ use nomadd_model::{Bytes, JobDispatchRequest, JobDispatchResponse};
 use super::{fate, resolve};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome, chain};
-use crate::monitor;
+use crate::input::{self, InputError};
 use crate::table::Block;
 use crate::text::Length;
+use crate::{hint, monitor};
+
+/// Payloads up to this size are sent, so that the servers state their own limit.
+const MAX_INPUT_BYTES: usize = 1 << 20;
 
 /// What to dispatch.
 #[derive(Debug, clap::Args)]
@@ -60,12 +63,7 @@ pub async fn run(args: Args, context: Context) -> Outcome {
         meta.insert(key.to_owned(), value.to_owned());
     }
     let payload = source.map(read).transpose()?.unwrap_or_default();
-    let mut jobs = resolve::matches(&context.client, prefix).await?;
-    jobs.retain(|job| job.parameterized_job);
-    if jobs.is_empty() {
-        return Err(Failure::new(format!("No parameterized job(s) with prefix or ID {prefix:?} found")));
-    }
-    let found = resolve::found(&context.client, resolve::choose(&jobs, prefix, context.client.namespace == "*")?);
+    let found = resolve::parent(&context.client, prefix, "parameterized", |job| job.parameterized_job).await?;
     let context = Context { client: found.client.clone(), ..context };
     let body = JobDispatchRequest {
         id_prefix_template: args.id_prefix_template,
@@ -84,22 +82,27 @@ pub async fn run(args: Args, context: Context) -> Outcome {
         block.put("Evaluation ID", length.id(answer.eval_id));
     }
     println!("{}", block.text());
-    if args.detach || answer.eval_id.is_none() {
+    if args.detach || (answer.eval_id.is_none() && !args.wait) {
         return Ok(0);
     }
     println!();
-    let ended = monitor::watch(&context, &answer.eval_id.to_string(), length).await?;
-    if args.wait && ended.code() == 0 {
+    hint::web_ui(&context, "this job", &hint::job_page(&answer.dispatched_job_id, context.namespace())).await;
+    // A repeated idempotency token gives no evaluation, but the job of the first dispatch can still be awaited.
+    let code = match answer.eval_id.is_some() {
+        true => monitor::evaluation(&context, &answer.eval_id.to_string(), length).await?,
+        false => 0,
+    };
+    if args.wait && code == 0 {
         return fate::wait(&context, &answer.dispatched_job_id, answer.job_create_index).await;
     }
-    Ok(ended.code())
+    Ok(code)
 }
 
 fn read(source: &str) -> Result<Vec<u8>, Failure> {
-    let mut payload = Vec::new();
-    let read = match source {
-        "-" => std::io::stdin().lock().read_to_end(&mut payload).map(|_| payload),
-        path => std::fs::read(path),
-    };
-    read.map_err(|error| Failure::new(format!("Error reading input data: {source}: {error}")))
+    input::bytes(source, MAX_INPUT_BYTES).map_err(|error| match error {
+        InputError::TooLarge(_) => {
+            Failure::new(format!("Error reading input data: {source}: a payload is limited to 16384 bytes"))
+        }
+        error => Failure::new(format!("Error reading input data: {source}: {error}")),
+    })
 }

@@ -1,7 +1,7 @@
 //! `job run -wait`: what becomes of a job that has no deployment.
 
 use nomadd_api::{ApiError, Request};
-use nomadd_model::{AllocationListStub, ClientStatus, DesiredStatus, Job, JobStatus, JobType, OVERRUN};
+use nomadd_model::{AllocationListStub, ClientStatus, DesiredStatus, Evaluation, Job, JobStatus, JobType, OVERRUN};
 use serde::de::IgnoredAny;
 
 use crate::context::Context;
@@ -12,6 +12,9 @@ use crate::monitor::{self, retry};
 const NOTHING_RAN: u8 = 125;
 /// The exit code when `max_run_duration` was over: that of `timeout`.
 const RAN_TOO_LONG: u8 = 124;
+
+/// How often a job that waits for a dependency is checked.
+const DEPENDENCY_POLL: std::time::Duration = std::time::Duration::from_millis(250);
 
 /// What became of a job. Of several allocations the last of these counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,7 +44,7 @@ pub async fn wait(context: &Context, id: &str, since: u64) -> Outcome {
     monitor::head(context, &format!("Waiting for job {id:?}"));
     let path = format!("/v1/job/{}", nomadd_api::segment(id));
     let of_allocations = format!("{path}/allocations");
-    let mut ran = false;
+    let (mut ran, mut is_scheduled) = (false, false);
     loop {
         let request = Request::get(&of_allocations);
         let failed = |error: &ApiError| Failure::request("reading allocations", error);
@@ -49,7 +52,25 @@ pub async fn wait(context: &Context, id: &str, since: u64) -> Outcome {
         let failed = |error: &ApiError| Failure::request("reading job", error);
         let job = retry::call::<Job>(context, Request::get(&path), failed).await?;
         let found = allocations.value.unwrap_or_default();
-        if let Some(fate) = decide(&job.value, &found, since) {
+        if job.value.periodic.is_some() {
+            return Err(Failure::new(format!("Job {id:?} is periodic and has no end to wait for")));
+        }
+        let mut decided = decide(&job.value, &found, since);
+        if decided == Some(Fate::Succeeded) && super::read::has_dependencies(&job.value) {
+            let request = Request::get(format!("{path}/evaluations"));
+            let failed = |error: &ApiError| Failure::request("reading evaluations", error);
+            let evaluations = retry::call::<Option<Vec<Evaluation>>>(context, request, failed).await?;
+            decided = with_dependencies(&evaluations.value.unwrap_or_default(), since, &job.value);
+            // The allocations were read first, and an evaluation that ended since may have placed more: they are read again.
+            if decided == Some(Fate::Succeeded) && !std::mem::replace(&mut is_scheduled, true) {
+                continue;
+            }
+            if decided.is_none() {
+                tokio::time::sleep(DEPENDENCY_POLL).await;
+                continue;
+            }
+        }
+        if let Some(fate) = decided {
             // What still ran when it was registered again has a fate, too.
             if !ran && is_left_alone(&job.value, &found, since) {
                 return Err(left_alone(context.namespace(), id, job.value.kind, fate));
@@ -130,6 +151,16 @@ fn decide(job: &Job, allocations: &[AllocationListStub], since: u64) -> Option<F
         return None;
     }
     last().map(fate).max().or(Some(Fate::Succeeded))
+}
+
+/// The fate of a job whose allocations are all well: groups may still wait for a dependency, or have lost one.
+fn with_dependencies(evaluations: &[Evaluation], since: u64, job: &Job) -> Option<Fate> {
+    let recent = || evaluations.iter().filter(|evaluation| evaluation.create_index >= since);
+    if recent().any(|evaluation| !evaluation.failed_groups.is_empty()) {
+        return Some(Fate::Failed(1));
+    }
+    let is_open = |evaluation: &Evaluation| !evaluation.status.is_terminal();
+    (job.kind.is_batch() || !recent().any(is_open)).then_some(Fate::Succeeded)
 }
 
 /// What became of an allocation that is over.

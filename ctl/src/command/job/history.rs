@@ -91,8 +91,8 @@ fn version(job: &Job, difference: Option<&JobDiff>, context: &Context) -> String
             block.put("Tag Description", &tag.description);
         }
     }
-    if let Some(difference) = difference {
-        block.put("Diff", format!("\n{}", diff::job(difference, false, context)));
-    }
-    block.text()
+    let Some(difference) = difference else { return block.text() };
+    // The diff has lines and colours of its own, which a value of the block would escape.
+    let head = block.with("Diff", " ").text();
+    format!("{} \n{}", head.trim_end(), diff::job(difference, false, context))
 }

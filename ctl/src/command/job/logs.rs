@@ -271,7 +271,7 @@ fn logs(allocation: &AllocationListStub, args: &Args, context: &Context) -> Vec<
         .flat_map(|(task, _)| {
             let id = &id;
             kinds.iter().map(move |kind| {
-                let prefix = prefix(context, &format!("{id} {task}"), kind);
+                let prefix = prefix(context, &crate::text::printable(&format!("{id} {task}")), kind);
                 Log { allocation: allocation.id, task: task.to_string(), kind, prefix, pattern: args.grep.clone() }
             })
         })

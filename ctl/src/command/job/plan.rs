@@ -1,7 +1,7 @@
 //! `job plan`: what a job would change, without changing anything.
 
 use nomadd_api::Request;
-use nomadd_model::{JobPlanRequest, JobPlanResponse, Time};
+use nomadd_model::{DependencyState, JobPlanRequest, JobPlanResponse, Time};
 use serde_json::Value;
 
 use super::run::{say, warnings};
@@ -10,7 +10,7 @@ use crate::context::Context;
 use crate::failure::{Failure, Outcome, program};
 use crate::jobfile::{self, JobFile};
 use crate::output::{Format, Output};
-use crate::show::{diff, placement};
+use crate::show::{dependencies, diff, placement};
 use crate::table::Table;
 use crate::text;
 
@@ -27,6 +27,12 @@ pub struct Args {
     /// Override soft mandatory policies
     #[arg(long, hide = true)]
     policy_override: bool,
+    /// Keep the counts of groups that run already
+    #[arg(long)]
+    preserve_counts: bool,
+    /// Keep the resources of tasks that run already
+    #[arg(long)]
+    preserve_resources: bool,
     /// Show what is inside of new and deleted parts, too
     #[arg(long)]
     verbose: bool,
@@ -52,7 +58,14 @@ pub async fn run(args: Args, context: Context) -> Outcome {
 async fn plan(args: Args, context: Context) -> Outcome {
     let path = arguments::one(&args.path, "<path>", "job plan")?;
     let file = jobfile::read(path, &args.file).await?;
-    let again = same_arguments(&args.file, &context, &jobfile::shown(path));
+    let mut again = same_arguments(&args.file, &context, &jobfile::shown(path));
+    for (is_set, flag) in
+        [(args.preserve_resources, "-preserve-resources "), (args.preserve_counts, "-preserve-counts ")]
+    {
+        if is_set {
+            again.insert_str(0, flag);
+        }
+    }
     let context = file.context(&context);
     say(&file.warnings);
     let body = JobPlanRequest {
@@ -60,6 +73,8 @@ async fn plan(args: Args, context: Context) -> Outcome {
         diff: true,
         job: Some(file.job.clone()),
         policy_override: args.policy_override,
+        preserve_counts: args.preserve_counts,
+        preserve_resources: args.preserve_resources,
         ..JobPlanRequest::default()
     };
     let failed = |error: &nomadd_api::ApiError| file.refused("during plan", error);
@@ -92,8 +107,11 @@ fn show(args: &Args, file: &JobFile, response: &JobPlanResponse, again: &str, co
 /// What the scheduler would do.
 fn dry_run(file: &JobFile, response: &JobPlanResponse, context: &Context, now: Time) -> String {
     let mut lines = Vec::new();
+    let unmet = dependencies::unmet(&response.dependencies);
+    lines.extend(unmet.iter().map(|sentence| context.paint("33", &format!("- {sentence}"))));
     if response.failed_tg_allocs.is_empty() {
-        lines.push(context.paint("1;32", "- All tasks successfully allocated."));
+        let which = if unmet.is_empty() { "All tasks" } else { "All tasks that do not wait" };
+        lines.push(context.paint("1;32", &format!("- {which} successfully allocated.")));
     } else {
         let system = file.job.kind.as_deref().is_some_and(|kind| matches!(kind, "system" | "sysbatch"));
         let what = if system { "allocations on all nodes" } else { "all allocations" };
@@ -176,7 +194,9 @@ fn code(response: &JobPlanResponse) -> u8 {
     let differs = response.diff.as_ref().is_none_or(|difference| difference.kind != "None");
     let mut updates = response.annotations.iter().flat_map(|annotations| annotations.desired_tg_updates.values());
     let changes = updates.any(|one| one.place + one.stop + one.migrate + one.destructive_update + one.canary > 0);
-    u8::from(differs && changes)
+    // What waits for a dependency will be placed later.
+    let waits = response.dependencies.iter().any(|dependency| dependency.state == DependencyState::Waiting);
+    u8::from(differs && (changes || waits))
 }
 
 #[cfg(test)]

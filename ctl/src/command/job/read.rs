@@ -1,7 +1,7 @@
 //! Shared by commands of one job: a context of the job's namespace, and questions with good errors.
 
-use nomadd_api::Request;
-use nomadd_model::AllocationListStub;
+use nomadd_api::{Client, Request};
+use nomadd_model::{AllocationListStub, DependencyStatus, Job};
 use serde::de::DeserializeOwned;
 
 use super::resolve::{self, Found};
@@ -29,6 +29,18 @@ pub async fn send<B: serde::Serialize, T: DeserializeOwned>(
 ) -> Result<T, Failure> {
     let request = request.json(body).map_err(|error| Failure::request(doing, &error))?;
     get(context, request, doing).await
+}
+
+/// Whether the job or one of its groups has a `depends_on` block.
+pub fn has_dependencies(job: &Job) -> bool {
+    !job.depends_on.is_empty() || job.task_groups.iter().any(|group| !group.depends_on.is_empty())
+}
+
+/// The state of a job's dependencies.
+pub async fn dependencies(client: &Client, job: &str) -> Result<Vec<DependencyStatus>, Failure> {
+    let request = Request::get(format!("/v1/job/{}/dependencies", nomadd_api::segment(job)));
+    let answer = client.call::<Option<Vec<DependencyStatus>>>(request).await;
+    Ok(answer.map_err(|error| Failure::request("querying job dependencies", &error))?.value.unwrap_or_default())
 }
 
 /// The allocations of a job, the newest first.

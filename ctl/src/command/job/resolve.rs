@@ -25,8 +25,41 @@ impl Found {
 
 /// Finds the one job that a prefix means; an exact id wins.
 pub async fn job(client: &Client, prefix: &str) -> Result<Found, Failure> {
-    let jobs = matches(client, prefix).await?;
+    let Some(jobs) = listed(client, Request::get("/v1/jobs"), prefix).await? else { return Ok(exact(client, prefix)) };
     choose(&jobs, prefix, client.namespace == "*").map(|job| found(client, job))
+}
+
+/// The same among the periodic or parameterized jobs, which `kind` names and `is_kind` recognises.
+pub async fn parent(
+    client: &Client,
+    prefix: &str,
+    kind: &str,
+    is_kind: fn(&JobListStub) -> bool,
+) -> Result<Found, Failure> {
+    // The exact ID sorts first, so the usual case does not list thousands of children.
+    let Some(first) = listed(client, Request::get("/v1/jobs").query("per_page", 1), prefix).await? else {
+        return Ok(exact(client, prefix));
+    };
+    let is_exact = client.namespace != "*" && first.first().is_some_and(|job| *job.id == *prefix && is_kind(job));
+    let mut jobs = if is_exact { first } else { matches(client, prefix).await? };
+    jobs.retain(is_kind);
+    if jobs.is_empty() {
+        return Err(Failure::new(format!("No {kind} job(s) with prefix or ID {prefix:?} found")));
+    }
+    choose(&jobs, prefix, client.namespace == "*").map(|job| found(client, job))
+}
+
+/// The jobs with a prefix; `None` if the token may not list jobs, though it may be allowed to use one by its exact ID.
+async fn listed(client: &Client, request: Request, prefix: &str) -> Result<Option<Vec<JobListStub>>, Failure> {
+    match client.call::<Option<Vec<JobListStub>>>(request.query("prefix", prefix)).await {
+        Ok(answer) => Ok(Some(answer.value.unwrap_or_default())),
+        Err(error) if error.status() == Some(403) && !prefix.is_empty() => Ok(None),
+        Err(error) => Err(Failure::request("querying job prefix", &error)),
+    }
+}
+
+fn exact(client: &Client, id: &str) -> Found {
+    Found { id: id.to_owned(), client: client.clone() }
 }
 
 /// All jobs whose ids begin with a text.

@@ -12,7 +12,8 @@ use crate::hint;
 use crate::jobfile::{self, JobFile};
 use crate::monitor;
 use crate::output::Output;
-use crate::text::Length;
+use crate::show::periodic;
+use crate::text::{self, Length};
 
 /// How to run it.
 #[derive(Debug, clap::Args)]
@@ -72,20 +73,25 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     let answer = register(&args, &file, check_index, &context).await?;
     warnings(&answer.warnings, &context);
     let length = Length::of(args.verbose);
-    let watched = !(args.detach || file.is_periodic() || file.is_parameterized());
-    if !watched {
+    let page = hint::job_page(&file.id(), context.namespace());
+    if args.detach || answer.eval_id.is_none() {
         println!("Job registration successful");
-        if !file.is_periodic() && !file.is_parameterized() {
+        if answer.eval_id.is_some() {
             println!("Evaluation ID: {}", answer.eval_id);
+        } else if let Some(periodic) = file.schedule() {
+            println!("Approximate next launch time: {}", periodic::next_launch(&periodic, text::now()));
         }
-        hint::web_ui(&context, "this job", &format!("/jobs/{}@{}", file.id(), context.namespace()));
+        if args.wait {
+            eprintln!("Warning: -wait has no effect: a periodic or parameterized job runs only through its children");
+        }
+        hint::web_ui(&context, "this job", &page).await;
         return Ok(0);
     }
-    hint::web_ui(&context, "this job", &format!("/jobs/{}@{}", file.id(), context.namespace()));
+    hint::web_ui(&context, "this job", &page).await;
     let ended = monitor::watch(&context, &answer.eval_id.to_string(), length).await?;
     match (args.wait, ended.deployment) {
         (false, _) => Ok(ended.code()),
-        (true, Some(status)) if status != DeploymentStatus::Successful => Ok(1),
+        (true, Some(rollout)) if rollout.own != DeploymentStatus::Successful => Ok(1),
         (true, Some(_)) => Ok(0),
         (true, None) if ended.unplaced => Ok(2),
         (true, None) => fate::wait(&context, &file.id(), answer.eval_create_index).await,

@@ -1,7 +1,7 @@
 //! `job status`: all jobs, or everything about one.
 
 use nomadd_api::Request;
-use nomadd_model::{AllocationListStub, Deployment, Evaluation, Job, JobListStub, JobSummary};
+use nomadd_model::{AllocationListStub, DependencyStatus, Deployment, Evaluation, Job, JobListStub, JobSummary};
 use serde_json::{Value, json};
 
 use super::resolve::{self, Found};
@@ -54,6 +54,8 @@ pub struct Whole {
     pub deployment: Option<Deployment>,
     /// What was launched or dispatched from it.
     pub children: Vec<JobListStub>,
+    /// The state of its `depends_on` blocks.
+    pub dependencies: Vec<DependencyStatus>,
 }
 
 /// Shows it.
@@ -95,7 +97,7 @@ async fn all(args: &Args, context: &Context) -> Outcome {
     } else {
         println!("{}", resolve::list(&jobs, context.client.namespace == "*"));
     }
-    hint::web_ui(context, "and manage Nomad jobs", "/jobs");
+    hint::web_ui(context, "and manage Nomad jobs", "/jobs").await;
     Ok(0)
 }
 
@@ -109,13 +111,14 @@ async fn one(args: &Args, prefix: &str, context: &Context) -> Outcome {
     }
     let failed = |error: nomadd_api::ApiError| Failure::request("querying job", &error);
     let job = found.client.call::<Job>(Request::get(found.path(""))).await.map_err(failed)?.value;
-    println!("{}", block::job(&job));
+    let page = hint::job_page(&found.id, &job.namespace);
+    println!("{}", block::job(&job, text::now()));
     if !args.short {
         let whole = read(&found, job, args.all_allocs).await?;
         let options = details::Options { verbose: args.verbose, evaluations: args.evals || args.verbose };
         println!("\n{}", details::text(&whole, options, context, text::now()));
     }
-    hint::web_ui(context, "job details and metrics", &format!("/jobs/{}@{}", found.id, context.namespace()));
+    hint::web_ui(context, "job details and metrics", &page).await;
     Ok(0)
 }
 
@@ -127,9 +130,10 @@ async fn read(found: &Found, job: Job, all_allocations: bool) -> Result<Whole, F
     let get = |below: &str| Request::get(found.path(below));
     let summary = found.client.call(get("/summary")).await.map_err(failed("summary"))?.value;
     let mut children = Vec::new();
-    if job.periodic.is_some() || job.parameterized_job.is_some() {
+    if job.periodic.is_some() || block::is_parameterized(&job) {
         let prefix = format!("{}/", found.id);
         children = resolve::matches(&found.client, &prefix).await?;
+        children.retain(|child| *child.parent_id == *found.id);
         return Ok(Whole {
             job,
             summary,
@@ -137,6 +141,7 @@ async fn read(found: &Found, job: Job, all_allocations: bool) -> Result<Whole, F
             evaluations: Vec::new(),
             deployment: None,
             children,
+            dependencies: Vec::new(),
         });
     }
     let request = get("/allocations").query("all", if all_allocations { "true" } else { "" });
@@ -152,7 +157,11 @@ async fn read(found: &Found, job: Job, all_allocations: bool) -> Result<Whole, F
         .unwrap_or_default();
     evaluations.sort_by_key(|evaluation| std::cmp::Reverse(evaluation.create_index));
     let deployment = found.client.call(get("/deployment")).await.map_err(failed("deployment"))?.value;
-    Ok(Whole { job, summary, allocations, evaluations, deployment, children })
+    let dependencies = match super::read::has_dependencies(&job) {
+        true => super::read::dependencies(&found.client, &found.id).await?,
+        false => Vec::new(),
+    };
+    Ok(Whole { job, summary, allocations, evaluations, deployment, children, dependencies })
 }
 
 /// The same as the servers say it, for JSON and templates.

@@ -1,6 +1,6 @@
 //! `job validate`: what is wrong with a job file, as the servers see it. Where none answers their rules are applied here.
 
-use nomadd_admission::{AdmissionContext, Limits, NoDrivers, Places, admit, error_text, warning_text};
+use nomadd_admission::{AdmissionContext, BuiltinDrivers, Limits, Places, admit, error_text, warning_text};
 use nomadd_api::{ApiError, Request};
 use nomadd_model::{JobValidateRequest, JobValidateResponse, Namespace, NodePool, SchedulerConfiguration, spec};
 
@@ -34,17 +34,13 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     let answer = match context.client.call::<JobValidateResponse>(request).await {
         Ok(answer) => answer.value,
         Err(error) if error.status().is_some_and(|status| status < 500) => return Err(failed(&error)),
-        Err(_) => alone(file.job.clone(), &context),
+        Err(_) => {
+            let note =
+                "No agent answers: the job was checked here, without what depends on the cluster and its settings.";
+            println!("{}\n", context.paint("1;33", note));
+            alone(file.job.clone(), &context)
+        }
     };
-    if !answer.driver_config_validated {
-        println!(
-            "{}\n",
-            context.paint(
-                "1;33",
-                "Driver configuration not validated since connection to Nomad agent couldn't be established."
-            )
-        );
-    }
     if !answer.error.is_empty() {
         let places = file.places(&answer.error);
         let text = format!("Job validation errors:\n{}\n{places}", answer.error.trim_end());
@@ -71,7 +67,7 @@ impl Places for Anywhere {
     }
 }
 
-/// Checks a job without a server: all but what depends on the cluster, and the configurations of drivers.
+/// Checks a job without a server: all but what depends on the cluster.
 fn alone(written: spec::Job, context: &Context) -> JobValidateResponse {
     let region = Some(context.client.region.as_str()).filter(|region| !region.is_empty()).unwrap_or("global");
     let scheduler = SchedulerConfiguration { memory_oversubscription_enabled: true, ..Default::default() };
@@ -81,7 +77,7 @@ fn alone(written: spec::Job, context: &Context) -> JobValidateResponse {
         limits: Limits { max_priority: HIGHEST_PRIORITY, ..Limits::default() },
         scheduler: &scheduler,
         places: &Anywhere::default(),
-        drivers: &NoDrivers,
+        drivers: &BuiltinDrivers,
         existing: None,
         now: text::now(),
     };
@@ -90,7 +86,7 @@ fn alone(written: spec::Job, context: &Context) -> JobValidateResponse {
         Err(refused) => (refused.errors, refused.warnings),
     };
     JobValidateResponse {
-        driver_config_validated: false,
+        driver_config_validated: true,
         error: error_text(&errors),
         validation_errors: errors,
         warnings: warning_text(&warnings),

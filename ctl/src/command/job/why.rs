@@ -9,6 +9,7 @@ use crate::command::arguments;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::Output;
+use crate::text::printable;
 
 /// Which job.
 #[derive(Debug, clap::Args)]
@@ -68,11 +69,11 @@ fn text(id: &str, answer: &Answer, context: &Context) -> String {
             "" => explanation.summary.clone(),
             group => format!("Group {group:?}: {}", explanation.summary),
         };
-        let mut lines = vec![context.bold(&title)];
-        lines.extend(explanation.reasons.iter().map(|reason| format!("  * {reason}")));
+        let mut lines = vec![context.bold(&printable(&title))];
+        lines.extend(explanation.reasons.iter().map(|reason| format!("  * {}", printable(reason))));
         if !explanation.suggestions.is_empty() {
             lines.push("  What would help:".to_owned());
-            lines.extend(explanation.suggestions.iter().map(|suggestion| format!("  - {suggestion}")));
+            lines.extend(explanation.suggestions.iter().map(|suggestion| format!("  - {}", printable(suggestion))));
         }
         lines.join("\n")
     });

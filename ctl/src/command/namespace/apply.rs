@@ -28,7 +28,7 @@ pub struct Args {
 pub async fn run(args: Args, context: Context) -> Outcome {
     let input = arguments::one(&args.input, "<input>", "namespace apply")?;
     let namespace = match specfile::read(input) {
-        Ok((name, text)) if args.json => json(&name, &text)?,
+        Ok((name, text)) if args.json || specfile::is_api_json(&text) => json(&name, &text)?,
         Ok((name, text)) => file(Fields::parse(&name, &text)?)?,
         // No such file: it is a name.
         Err(error) if input != "-" && error.kind() == std::io::ErrorKind::NotFound => {

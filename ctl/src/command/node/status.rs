@@ -138,7 +138,7 @@ async fn all(args: &Args, context: &Context) -> Outcome {
             answer.meta.next_token
         );
     }
-    hint::web_ui(context, "and manage Nomad clients", "/clients");
+    hint::web_ui(context, "and manage Nomad clients", "/clients").await;
     Ok(0)
 }
 
@@ -191,7 +191,7 @@ async fn one(args: &Args, prefix: &str, context: &Context) -> Outcome {
     }
     let options = details::Options { short: args.short, stats: args.stats, verbose: args.verbose };
     println!("{}", details::text(&whole, options, context, text::now()));
-    hint::web_ui(context, "client details and metrics", &format!("/clients/{id}"));
+    hint::web_ui(context, "client details and metrics", &format!("/clients/{id}")).await;
     Ok(0)
 }
 

@@ -52,7 +52,7 @@ pub async fn run(args: Args, context: Context) -> Outcome {
         let list: String = unknown.iter().map(|text| format!("\n\t* {text}")).collect();
         return Err(Failure::new(format!("Error determining leaders: {} {noun} occurred:{list}", unknown.len())));
     }
-    hint::web_ui(&context, "and manage Nomad servers", "/servers");
+    hint::web_ui(&context, "and manage Nomad servers", "/servers").await;
     Ok(0)
 }
 

@@ -104,7 +104,7 @@ fn table(instances: &[ServiceDetail]) -> String {
             instance.status.to_string(),
         ]);
     }
-    table.escaped().text()
+    table.text()
 }
 
 fn block(instance: &ServiceDetail) -> String {
@@ -123,7 +123,7 @@ fn block(instance: &ServiceDetail) -> String {
     for (key, value) in &instance.meta {
         block.put(&format!("Meta {key}"), value);
     }
-    block.escaped().text()
+    block.text()
 }
 
 fn failing_checks(instances: &[ServiceDetail], length: Length) -> Table {
@@ -134,5 +134,5 @@ fn failing_checks(instances: &[ServiceDetail], length: Length) -> Table {
             table.row([length.id(instance.alloc_id), check.name.to_string(), check.state.to_string(), output]);
         }
     }
-    table.escaped()
+    table
 }

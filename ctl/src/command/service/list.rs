@@ -64,7 +64,7 @@ fn table(services: &[Vec<ServiceDetail>], with_namespace: bool) -> Table {
             table.row(row);
         }
     }
-    table.escaped()
+    table
 }
 
 #[cfg(test)]

@@ -82,6 +82,13 @@ impl<'a> Source<'a> {
                 value.variable =
                     self.get(Request::get(format!("/v1/var/{path}")).query("namespace", namespace)).await?;
             }
+            DataKey::Kv { key } => value.entries = self.get(nomadd_api::kv_request(key)).await?.unwrap_or_default(),
+            DataKey::KvTree { prefix } => {
+                value.entries =
+                    self.get(nomadd_api::kv_request(prefix).query("recurse", true)).await?.unwrap_or_default();
+            }
+            // No template function reads grants.
+            DataKey::Token { .. } | DataKey::Workload { .. } => {}
             DataKey::Variables { namespace, prefix } => {
                 value.variables =
                     self.list(Request::get("/v1/vars").query("namespace", namespace).query("prefix", prefix)).await?;
@@ -93,7 +100,10 @@ impl<'a> Source<'a> {
     /// Reads something that may not exist. A 404 has an index too, so that its creation can be awaited.
     async fn get<T: DeserializeOwned>(&mut self, request: Request) -> Result<Option<T>, ApiError> {
         let response = self.client.send_any(request.clone()).await?;
-        let index = response.headers().get("X-Nomad-Index").and_then(|index| index.to_str().ok()?.parse::<u64>().ok());
+        let index = ["X-Nomad-Index", "X-Consul-Index"]
+            .iter()
+            .find_map(|name| response.headers().get(*name))
+            .and_then(|index| index.to_str().ok()?.parse::<u64>().ok());
         self.queries.push(request.query("index", index.unwrap_or(1).max(1)));
         let status = response.status().as_u16();
         let body = response.into_body().collect().await.map_err(|error| ApiError::Broken(Box::new(error)))?.to_bytes();

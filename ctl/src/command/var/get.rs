@@ -32,7 +32,12 @@ pub async fn run(args: Args, context: &Context) -> Outcome {
             let value = variable.items.get(key);
             print!("{}", value.ok_or_else(|| Failure::new(format!("Variable does not contain {key:?} item")))?);
         }
-        None => render::print(&variable, format, args.template, context)?,
+        None => {
+            render::print(&variable, format, args.template, context)?;
+            if format == Format::Table || context.open_ui {
+                render::link(path, context).await;
+            }
+        }
     }
     Ok(0)
 }

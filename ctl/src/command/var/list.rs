@@ -68,6 +68,9 @@ pub async fn run(args: Args, context: &Context) -> Outcome {
         ListFormat::Terse => variables.iter().for_each(|variable| println!("{}", variable.path)),
     }
     page::announce_next("var list", &next_token);
+    if format == ListFormat::Table || context.open_ui {
+        crate::hint::web_ui(context, "and manage variables", "/variables").await;
+    }
     Ok(0)
 }
 

@@ -68,6 +68,9 @@ pub async fn run(args: Args, context: &Context) -> Outcome {
         println!("Created variable {:?} with modify index {}", stored.path.as_str(), stored.modify_index);
     }
     render::print(&stored, format, args.template, context)?;
+    if format == Format::Table || context.open_ui {
+        render::link(&stored.path, context).await;
+    }
     Ok(0)
 }
 

@@ -50,6 +50,11 @@ pub fn print(variable: &Variable, format: Format, template: Option<String>, cont
     Ok(())
 }
 
+/// Links to the variable's page of the web UI.
+pub async fn link(path: &str, context: &Context) {
+    crate::hint::web_ui(context, "variable details", &format!("/variables/var/{path}@{}", context.namespace())).await;
+}
+
 /// JSON with the fields in Nomad's order.
 fn json(variable: &Variable) -> String {
     let fields = [
@@ -109,7 +114,7 @@ fn table(variable: &Variable, context: &Context) -> String {
     }
     head.put("Check Index", variable.modify_index);
     let items = variable.items.iter().fold(Block::new(), |block, (key, value)| block.with(key, value));
-    format!("{}\n\n{}\n{}", head.text(), context.bold("Items"), items.escaped().text())
+    format!("{}\n\n{}\n{}", head.text(), context.bold("Items"), items.text())
 }
 
 #[cfg(test)]

@@ -120,5 +120,5 @@ fn table(claims: &[TaskGroupHostVolumeClaim], length: Length) -> String {
             &claim.volume_name,
         ]);
     }
-    table.escaped().text()
+    table.text()
 }

@@ -53,7 +53,7 @@ pub fn csi_table(volumes: &[CSIVolumeListStub]) -> String {
             or_none(&volume.access_mode),
         ]);
     }
-    table.escaped().text()
+    table.text()
 }
 
 pub fn host_table(volumes: &[HostVolumeStub], length: Length) -> String {
@@ -69,5 +69,5 @@ pub fn host_table(volumes: &[HostVolumeStub], length: Length) -> String {
             &volume.state,
         ]);
     }
-    table.escaped().text()
+    table.text()
 }

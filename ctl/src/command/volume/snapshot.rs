@@ -135,5 +135,5 @@ fn table(snapshots: &[CSISnapshot]) -> String {
             &snapshot.is_ready.to_string(),
         ]);
     }
-    table.escaped().text()
+    table.text()
 }

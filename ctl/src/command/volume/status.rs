@@ -163,7 +163,7 @@ async fn external(plugin_id: &str, context: &Context) -> Result<String, ApiError
             table.row([&volume.external_id, &size, &condition, or_none(&volume.published_external_node_ids.join(","))]);
         }
         if page.next_token.is_empty() || page.next_token == options.next_token {
-            return Ok(table.escaped().text());
+            return Ok(table.text());
         }
         options.next_token = page.next_token;
     }

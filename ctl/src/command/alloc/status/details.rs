@@ -74,7 +74,7 @@ fn checks(whole: &Whole, context: &Context) -> Option<String> {
         let task = if check.task.is_empty() { "(group)" } else { &check.task };
         table.row([&check.service, task, &check.check, &check.mode, &check.status]);
     }
-    (!table.is_empty()).then(|| format!("{}\n{}", context.bold("Nomad Service Checks:"), table.escaped().text()))
+    (!table.is_empty()).then(|| format!("{}\n{}", context.bold("Nomad Service Checks:"), table.text()))
 }
 
 /// The parts about one task.
@@ -123,7 +123,7 @@ fn volumes(whole: &Whole, task: &str) -> Vec<String> {
         }
     }
     let tables = [("Host Volumes", host), ("CSI Volumes", csi)].into_iter().filter(|(_, table)| !table.is_empty());
-    tables.map(|(title, table)| format!("{title}:\n{}", table.escaped().text())).collect()
+    tables.map(|(title, table)| format!("{title}:\n{}", table.text())).collect()
 }
 
 /// What a task may use, with what it does use before the slash.

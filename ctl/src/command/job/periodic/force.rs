@@ -1,12 +1,12 @@
 //! `job periodic force`: launches a periodic job now.
 
 use nomadd_api::Request;
-use nomadd_model::JobRegisterResponse;
+use nomadd_model::PeriodicForceResponse;
 
 use super::super::{read, resolve};
 use crate::command::arguments;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::Outcome;
 use crate::monitor;
 use crate::text::Length;
 
@@ -26,16 +26,10 @@ pub struct Args {
 /// Launches it.
 pub async fn run(args: Args, context: Context) -> Outcome {
     let prefix = arguments::one(&args.job, "<job id>", "job periodic force")?;
-    let mut jobs = resolve::matches(&context.client, prefix).await?;
-    jobs.retain(|job| job.periodic);
-    if jobs.is_empty() {
-        return Err(Failure::new(format!("No periodic job(s) with prefix or ID {prefix:?} found")));
-    }
-    let job = resolve::choose(&jobs, prefix, context.client.namespace == "*")?;
-    let found = resolve::found(&context.client, job);
+    let found = resolve::parent(&context.client, prefix, "periodic", |job| job.periodic).await?;
     let context = Context { client: found.client.clone(), ..context };
     let request = Request::put(found.path("/periodic/force"));
-    let answer: JobRegisterResponse =
+    let answer: PeriodicForceResponse =
         read::get(&context, request, &format!("forcing periodic job {:?}", found.id)).await?;
     if args.detach {
         println!("Force periodic successful\nEvaluation ID: {}", answer.eval_id);

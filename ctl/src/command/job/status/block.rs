@@ -2,11 +2,17 @@
 
 use nomadd_model::{Job, Time};
 
+use crate::show::periodic;
 use crate::table::Block;
 use crate::text;
 
+/// Whether a job runs only when dispatched. Its children keep the `parameterized` block.
+pub fn is_parameterized(job: &Job) -> bool {
+    job.parameterized_job.is_some() && !job.dispatched
+}
+
 /// The block.
-pub fn job(job: &Job) -> String {
+pub fn job(job: &Job, now: Time) -> String {
     let status = if job.stop { format!("{} (stopped)", job.status) } else { job.status.to_string() };
     let mut block = Block::new()
         .with("ID", &job.id)
@@ -19,12 +25,13 @@ pub fn job(job: &Job) -> String {
         .with("Node Pool", &job.node_pool)
         .with("Status", status)
         .with("Periodic", job.periodic.is_some())
-        .with("Parameterized", job.parameterized_job.is_some());
+        .with("Parameterized", is_parameterized(job));
     if !job.dispatch_idempotency_token.is_empty() {
         block.put("Idempotency Token", &job.dispatch_idempotency_token);
     }
-    if job.periodic.is_some() && job.parameterized_job.is_none() && job.stop {
-        block.put("Next Periodic Launch", "none (job stopped)");
+    if let Some(schedule) = job.periodic.as_ref().filter(|_| !is_parameterized(job)) {
+        let next = if job.stop { "none (job stopped)".to_owned() } else { periodic::next_launch(schedule, now) };
+        block.put("Next Periodic Launch", next);
     }
     block.text()
 }

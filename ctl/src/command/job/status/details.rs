@@ -7,7 +7,7 @@ use nomadd_model::{AllocationListStub, Evaluation, EvaluationStatus, Time};
 use super::Whole;
 use crate::context::Context;
 use crate::failure::command;
-use crate::show::{allocations, deployment, evaluations, placement};
+use crate::show::{allocations, dependencies, deployment, evaluations, placement};
 use crate::table::{Block, Table};
 use crate::text::{self, Length};
 
@@ -26,7 +26,7 @@ pub struct Options {
 /// All parts, with an empty line between them.
 pub fn text(whole: &Whole, options: Options, context: &Context, now: Time) -> String {
     let titled = |title: &str, text: String| format!("{}\n{text}", context.bold(title));
-    if whole.job.parameterized_job.is_some() {
+    if super::block::is_parameterized(&whole.job) {
         return dispatched(whole, context).join("\n\n");
     }
     if whole.job.periodic.is_some() {
@@ -34,10 +34,16 @@ pub fn text(whole: &Whole, options: Options, context: &Context, now: Time) -> St
     }
     let length = Length::of(options.verbose);
     let mut parts = vec![titled("Summary", summary(whole))];
+    if !whole.dependencies.is_empty() {
+        parts.push(titled("Dependencies", dependencies::table(&whole.dependencies)));
+    }
     if options.evaluations {
         parts.push(titled("Evaluations", evaluations::of_job(&whole.evaluations, length)));
     }
-    let blocked = whole.evaluations.iter().any(|evaluation| evaluation.status == EvaluationStatus::Blocked);
+    let blocked = whole.evaluations.iter().any(|evaluation| {
+        evaluation.status == EvaluationStatus::Blocked
+            && (evaluation.waiting_groups.is_empty() || !evaluation.failed_tg_allocs.is_empty())
+    });
     let failed = whole.evaluations.iter().filter(|evaluation| !evaluation.failed_tg_allocs.is_empty());
     if let (true, Some(failed)) = (blocked, failed.max_by_key(|evaluation| evaluation.create_index)) {
         parts.push(titled("Placement Failure", failures(failed)));

@@ -45,6 +45,7 @@ fn resched() -> Whole {
             .unwrap(),
         ),
         children: Vec::new(),
+        dependencies: Vec::new(),
     }
 }
 
@@ -110,5 +111,5 @@ Node Pool     = default
 Status        = running
 Periodic      = false
 Parameterized = false";
-    assert_eq!(block::job(&resched().job).replace("+00:00", "Z"), expected);
+    assert_eq!(block::job(&resched().job, Default::default()).replace("+00:00", "Z"), expected);
 }

@@ -23,7 +23,7 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     let input = arguments::one(&args.input, "<input>", "node pool apply")?;
     let (name, text) =
         specfile::read(input).map_err(|error| Failure::new(format!("Failed to read input {input}: {error}")))?;
-    let pool = if args.json {
+    let pool = if args.json || specfile::is_api_json(&text) {
         serde_json::from_str(&text).map_err(|error| Failure::new(format!("Failed to parse input {name}: {error}")))?
     } else {
         file(Fields::parse(&name, &text)?)?

@@ -86,7 +86,7 @@ fn csi_volumes(whole: &Whole) -> Option<String> {
         ];
         table.row(cells.map(|cell| or_none(cell)));
     }
-    (!table.is_empty()).then(|| table.escaped().text())
+    (!table.is_empty()).then(|| table.text())
 }
 
 fn drivers(whole: &Whole) -> String {

@@ -19,6 +19,8 @@ const WHOLE: &[&str] = &[
     "getteroptions",
     "header",
     "headers",
+    "items",
+    "jwt",
     "signedidentities",
 ];
 /// Parts of names that stand for secrets.
@@ -36,6 +38,7 @@ const SECRET: &[&str] = &[
     "passphrase",
     "passwd",
     "password",
+    "pemkey",
     "privatekey",
     "private_key",
     "private-key",
@@ -44,6 +47,11 @@ const SECRET: &[&str] = &[
     "ssh_key",
     "token",
 ];
+
+/// How JWTs and Vault's tokens begin.
+const TOKEN_PREFIXES: [&str; 3] = ["eyJ", "hvs.", "hvb."];
+/// A shorter word with such a prefix is no token.
+const MIN_TOKEN_BYTES: usize = 24;
 
 fn is_secret(name: &str) -> bool {
     let name = name.to_lowercase();
@@ -116,7 +124,11 @@ fn masked(text: &mut String) -> usize {
 
 /// A text without the secrets that its form shows, and how many there were; `None` when there are none.
 pub(super) fn text(text: &str) -> Option<(String, usize)> {
-    if !text.contains('=') && !text.contains('@') && !text.contains("earer ") {
+    if !text.contains('=')
+        && !text.contains('@')
+        && !text.contains("earer ")
+        && !TOKEN_PREFIXES.iter().any(|prefix| text.contains(prefix))
+    {
         return None;
     }
     let ends = |c: char| c.is_whitespace() || matches!(c, '"' | '\'' | ';' | '&' | ',' | '?' | '<' | '>');
@@ -127,7 +139,7 @@ pub(super) fn text(text: &str) -> Option<(String, usize)> {
         let head = match word.split_once('=') {
             Some((name, value)) if !value.is_empty() && is_secret(name) => Some(format!("{name}={MASKED}")),
             _ if bearer && !word.is_empty() => Some(MASKED.to_owned()),
-            _ => without_user(word),
+            _ => without_user(word).or_else(|| without_token(word)),
         };
         bearer = if word.is_empty() { bearer } else { word.eq_ignore_ascii_case("bearer") };
         count += usize::from(head.is_some());
@@ -135,6 +147,12 @@ pub(super) fn text(text: &str) -> Option<(String, usize)> {
         clean.push_str(separator);
     }
     (count > 0).then_some((clean, count))
+}
+
+/// A word without the JWT or Vault token that it ends in.
+fn without_token(word: &str) -> Option<String> {
+    let at = TOKEN_PREFIXES.iter().filter_map(|prefix| word.find(prefix)).min()?;
+    (word.len() - at >= MIN_TOKEN_BYTES && word[at..].contains('.')).then(|| format!("{}{MASKED}", &word[..at]))
 }
 
 /// `scheme://user:password@host` without what stands before the host.
@@ -202,6 +220,8 @@ mod tests {
         check("GET postgres://u:p@db/x failed", "GET postgres://<masked>@db/x failed");
         check("Authorization: Bearer abc.def", "Authorization: Bearer <masked>");
         check("at me@example.org: node_id=1 index=2", "at me@example.org: node_id=1 index=2");
+        check("login with eyJhbGciOiJSUzI1NiJ9.eyJzdWIiOiJhIn0.c2ln failed", "login with <masked> failed");
+        check("auth=hvs.CAESIAaaaaaaaaaaaaaaaaaaaaaaaa", "auth=<masked>");
         check("no secret here", "no secret here");
     }
 }

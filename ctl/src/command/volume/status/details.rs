@@ -18,13 +18,13 @@ pub struct Options {
 fn sections(head: Block, sections: Vec<(&str, String)>, options: Options, context: &Context) -> String {
     let shown = sections.into_iter().filter(|_| !options.short);
     let titled = shown.map(|(title, text)| format!("{}\n{text}", context.bold(title)));
-    [head.escaped().text()].into_iter().chain(titled).collect::<Vec<_>>().join("\n\n")
+    [head.text()].into_iter().chain(titled).collect::<Vec<_>>().join("\n\n")
 }
 
 fn capabilities<'a>(modes: impl Iterator<Item = [&'a String; 2]>) -> String {
     let mut table = Table::new(&["Access Mode", "Attachment Mode"]);
     modes.for_each(|pair| table.row(pair));
-    table.escaped().text()
+    table.text()
 }
 
 pub fn host(volume: &HostVolume, options: Options, context: &Context) -> String {
@@ -93,7 +93,7 @@ fn topologies(volume: &CSIVolume) -> String {
         let segments: Vec<String> = topology.segments.iter().map(|(key, value)| format!("{key}={value}")).collect();
         table.row([format!("{at:02}"), segments.join(", ")]);
     }
-    table.escaped().text()
+    table.text()
 }
 
 /// Each claim with its holder, and below them how each is freed.
@@ -105,7 +105,7 @@ fn claims(volume: &CSIVolume, length: Length) -> String {
         table.row([&alloc_id, &claim.job_id, &node_id, &claim.mode, &claim.step, or_none(&claim.last_error)]);
         advice.push_str(&format!("\nTo free the claim of {alloc_id}{}", how_to_free(volume, claim)));
     }
-    format!("{}\n{advice}", table.escaped().text())
+    format!("{}\n{advice}", table.text())
 }
 
 fn how_to_free(volume: &CSIVolume, claim: &CSIClaimStatus) -> String {

@@ -1,0 +1,228 @@
+//! `acl auth-method`.
+
+use std::collections::BTreeMap;
+
+use nomadd_api::Request;
+use nomadd_model::{AclAuthMethod, AclAuthMethodConfig, Duration, TextDuration};
+use serde_json::{Map, Value};
+
+use super::{path, read};
+use crate::context::Context;
+use crate::failure::{Failure, Outcome};
+use crate::output::Output;
+use crate::table::{Block, Table};
+use crate::{input, text};
+
+/// A command about auth methods.
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// Create an auth method
+    Create {
+        /// Its name: letters, digits and dashes
+        #[arg(long)]
+        name: String,
+        #[command(flatten)]
+        fields: Fields,
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Delete an auth method and its binding rules
+    Delete {
+        /// The method's name
+        name: String,
+    },
+    /// Show an auth method
+    Info {
+        /// The method's name
+        name: String,
+        #[command(flatten)]
+        output: Output,
+    },
+    /// List auth methods
+    List(Output),
+    /// Change an auth method
+    Update {
+        /// The method's name
+        name: String,
+        #[command(flatten)]
+        fields: Fields,
+        #[command(flatten)]
+        output: Output,
+    },
+}
+
+/// What can be set and changed.
+#[derive(Debug, clap::Args)]
+pub struct Fields {
+    /// How people or programs sign in
+    #[arg(long = "type", value_name = "TYPE", value_parser = ["OIDC", "JWT"], ignore_case = true)]
+    kind: Option<String>,
+    /// How long its tokens are valid, such as 1h
+    #[arg(long, value_name = "DURATION", value_parser = super::duration)]
+    max_token_ttl: Option<Duration>,
+    /// Whether its tokens are valid in this region or in all
+    #[arg(long, value_name = "LOCALITY", value_parser = ["local", "global"])]
+    token_locality: Option<String>,
+    /// The name of its tokens [default: ${auth_method_type}-${auth_method_name}]
+    #[arg(long, value_name = "FORMAT")]
+    token_name_format: Option<String>,
+    /// Use it when login names no method
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = clap::builder::BoolishValueParser::new())]
+    default: Option<bool>,
+    /// Its whole configuration in JSON: @FILE, - for standard input, or the JSON itself
+    #[arg(long, value_name = "JSON")]
+    config: Option<String>,
+}
+
+impl Fields {
+    fn merged(self, mut method: AclAuthMethod) -> Result<AclAuthMethod, Failure> {
+        let Self { kind, max_token_ttl, token_locality, token_name_format, default, config } = self;
+        method.kind = kind.map_or(method.kind, |kind| kind.to_uppercase().into());
+        method.max_token_ttl = max_token_ttl.map_or(method.max_token_ttl, TextDuration);
+        method.token_locality = token_locality.map_or(method.token_locality, Into::into);
+        method.token_name_format = token_name_format.unwrap_or(method.token_name_format);
+        method.default = default.unwrap_or(method.default);
+        method.config = config.as_deref().map(read_config).transpose()?.or(method.config);
+        let required = [
+            ("type", method.kind.is_empty()),
+            ("max-token-ttl", method.max_token_ttl.0.0 == 0),
+            ("token-locality", method.token_locality.is_empty()),
+            ("config", method.config.is_none()),
+        ];
+        match required.iter().find(|(_, is_missing)| *is_missing) {
+            Some((flag, _)) => Err(Failure::new(format!("An ACL auth method needs the -{flag} flag"))),
+            None => Ok(method),
+        }
+    }
+}
+
+impl Command {
+    pub async fn run(self, context: &Context) -> Outcome {
+        let (method, output, title) = match self {
+            Self::Create { name, fields, output } => {
+                let method = fields.merged(AclAuthMethod { name: name.into(), ..AclAuthMethod::default() })?;
+                let request = Request::put("/v1/acl/auth-method");
+                (
+                    read::send(context, request, &method, "creating ACL auth method").await?,
+                    output,
+                    "Created ACL auth method:\n",
+                )
+            }
+            Self::Delete { name } => {
+                let done = format!("ACL auth method {name} successfully deleted");
+                return super::delete(context, path("auth-method", &name)?, "deleting ACL auth method", done).await;
+            }
+            Self::Info { name, output } => (
+                read::get(context, Request::get(path("auth-method", &name)?), "reading ACL auth method").await?,
+                output,
+                "",
+            ),
+            Self::List(output) => {
+                let words = ("listing ACL auth methods", "No ACL auth methods found");
+                return super::list(context, "/v1/acl/auth-methods", words, &output, table).await;
+            }
+            Self::Update { name, fields, output } => {
+                let path = path("auth-method", &name)?;
+                let method =
+                    fields.merged(read::get(context, Request::get(&path), "reading ACL auth method").await?)?;
+                let updated = read::send(context, Request::put(path), &method, "updating ACL auth method").await?;
+                (updated, output, "Updated ACL auth method:\n")
+            }
+        };
+        super::show(&method, &output, |method| format!("{title}{}", describe(method, context)))
+    }
+}
+
+/// Unknown keys are rejected: a misspelt `BoundAudiences` would let more people in. No error quotes a value.
+fn read_config(argument: &str) -> Result<AclAuthMethodConfig, Failure> {
+    let wrong = |reason: String| Failure::new(format!("Error parsing the auth method's -config: {reason}"));
+    let json = match input::path_of(argument) {
+        Some(path) => {
+            input::text(path, nomadd_hcl::data::MAX_FILE).map_err(|error| wrong(format!("{path}: {error}")))?
+        }
+        None => argument.to_owned(),
+    };
+    let fields: Map<String, Value> = serde_json::from_str(&json).map_err(|error| {
+        wrong(format!(
+            "line {}, column {}: a JSON object is expected; a file is named as @FILE",
+            error.line(),
+            error.column()
+        ))
+    })?;
+    let known = AclAuthMethodConfig::FIELDS;
+    for (key, value) in &fields {
+        if !known.iter().any(|name| name.eq_ignore_ascii_case(key)) {
+            let meant = text::closest(key, known.iter().copied());
+            let advice = meant
+                .map_or_else(|| format!("the keys are {}", known.join(", ")), |name| format!("did you mean {name:?}?"));
+            return Err(wrong(format!("{key:?} is not known; {advice}")));
+        }
+        if serde_json::from_value::<AclAuthMethodConfig>(serde_json::json!({ key: value })).is_err() {
+            return Err(wrong(format!(
+                "the value of {key:?} has the wrong type; a list needs brackets even with one item"
+            )));
+        }
+    }
+    serde_json::from_value(fields.into()).map_err(|_| wrong("a value has the wrong type".to_owned()))
+}
+
+fn describe(method: &AclAuthMethod, context: &Context) -> String {
+    let block = Block::new()
+        .with("Name", &method.name)
+        .with("Type", &method.kind)
+        .with("Locality", &method.token_locality)
+        .with("Max Token TTL", method.max_token_ttl.0)
+        .with("Token Name Format", &method.token_name_format)
+        .with("Default", method.default)
+        .with("Create Index", method.create_index)
+        .with("Modify Index", method.modify_index);
+    let Some(config) = &method.config else { return block.text() };
+    let mappings = |mappings: &BTreeMap<String, String>| {
+        mappings.iter().map(|(claim, name)| format!("{{{claim}: {name}}}")).collect::<Vec<_>>().join("; ")
+    };
+    let details = Block::new()
+        .with("JWT Validation Public Keys", config.jwt_validation_pub_keys.join(","))
+        .with("JWKS URL", &config.jwks_url)
+        .with("OIDC Discovery URL", &config.oidc_discovery_url)
+        .with("OIDC Client ID", &config.oidc_client_id)
+        .with("OIDC Client Secret", if config.oidc_client_secret.0.is_empty() { "" } else { "redacted" })
+        .with("OIDC Enable PKCE", config.oidc_enable_pkce)
+        .with("OIDC Disable UserInfo", config.oidc_disable_user_info)
+        .with("OIDC Scopes", config.oidc_scopes.join(","))
+        .with("Bound audiences", config.bound_audiences.join(","))
+        .with("Bound issuer", config.bound_issuer.join(","))
+        .with("Allowed redirects URIs", config.allowed_redirect_uris.join(","))
+        .with("Discovery CA pem", config.discovery_ca_pem.join(","))
+        .with("JWKS CA cert", &config.jwks_ca_cert)
+        .with("Signing algorithms", config.signing_algs.join(","))
+        .with("Expiration Leeway", config.expiration_leeway.0)
+        .with("NotBefore Leeway", config.not_before_leeway.0)
+        .with("ClockSkew Leeway", config.clock_skew_leeway.0)
+        .with("Claim mappings", mappings(&config.claim_mappings))
+        .with("List claim mappings", mappings(&config.list_claim_mappings));
+    format!("{}\n\n{}\n{}", block.text(), context.bold("Auth Method Config"), details.text())
+}
+
+fn table(methods: &[AclAuthMethod]) -> Table {
+    let mut table = Table::new(&["Name", "Type", "Default"]);
+    methods.iter().for_each(|method| table.row([&*method.name, &*method.kind, &method.default.to_string()]));
+    table
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wrong_configuration_is_rejected_without_its_values() {
+        assert_eq!(read_config(r#"{"jwksurl": "https://a"}"#).unwrap().jwks_url, "https://a");
+        for (json, expected) in [
+            (r#"{"BoundAudience": ["s3cret"]}"#, "did you mean \"BoundAudiences\"?"),
+            (r#"{"BoundAudiences": "s3cret"}"#, "the value of \"BoundAudiences\" has the wrong type"),
+            (r#""s3cret""#, "a JSON object is expected"),
+        ] {
+            let message = read_config(json).unwrap_err().message;
+            assert!(message.contains(expected) && !message.contains("s3cret"), "{message}");
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! `acl policy`.
+
+use nomadd_api::Request;
+use nomadd_model::{AclPolicy, AclToken, JobAcl};
+use serde::de::IgnoredAny;
+
+use super::{path, read};
+use crate::context::Context;
+use crate::failure::{Failure, Outcome};
+use crate::output::Output;
+use crate::specfile;
+use crate::table::{Block, Table};
+use crate::text::{or_none, printable};
+
+/// A command about policies.
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// Create or replace a policy; with -namespace it is attached to that namespace's workloads
+    Apply(Apply),
+    /// Delete a policy
+    Delete {
+        /// The policy's name
+        name: String,
+    },
+    /// Show a policy with its rules
+    Info {
+        /// The policy's name
+        name: String,
+        #[command(flatten)]
+        output: Output,
+    },
+    /// List policies
+    List(Output),
+    /// List the policies of your own token or workload identity
+    #[command(name = "self")]
+    Own(Output),
+}
+
+/// The policy to write.
+#[derive(Debug, clap::Args)]
+pub struct Apply {
+    /// The policy's name
+    name: String,
+    /// The file with its rules, or - for standard input
+    path: String,
+    /// What the policy is for
+    #[arg(long, value_name = "TEXT")]
+    description: Option<String>,
+    /// Attach it to the workloads of this job; needs -namespace
+    #[arg(long)]
+    job: Option<String>,
+    /// Attach it only to this group of the job
+    #[arg(long, requires = "job")]
+    group: Option<String>,
+    /// Attach it only to this task of the group
+    #[arg(long, requires = "group")]
+    task: Option<String>,
+}
+
+impl Command {
+    pub async fn run(self, context: &Context) -> Outcome {
+        let listing = ("listing ACL policies", "No policies found");
+        match self {
+            Self::Apply(args) => apply(args, context).await,
+            Self::Delete { name } => {
+                let done = format!("Successfully deleted {name} policy!");
+                super::delete(context, path("policy", &name)?, "deleting ACL policy", done).await
+            }
+            Self::Info { name, output } => {
+                let request = Request::get(path("policy", &name)?);
+                let policy = read::get(context, request, "fetching info on ACL policy").await?;
+                super::show(&policy, &output, |policy| text(policy, context))
+            }
+            Self::List(output) => super::list(context, "/v1/acl/policies", listing, &output, table).await,
+            Self::Own(output) => {
+                // A workload identity is no token, so this may fail.
+                let token = context.client.call::<AclToken>(Request::get("/v1/acl/token/self")).await;
+                if !output.is_raw() && token.is_ok_and(|token| token.value.is_management()) {
+                    println!("This is a management token. No individual policies are assigned.");
+                    return Ok(0);
+                }
+                super::list(context, "/v1/acl/policy/self", listing, &output, workload_table).await
+            }
+        }
+    }
+}
+
+async fn apply(args: Apply, context: &Context) -> Outcome {
+    let Apply { name, path: file, description, job, group, task } = args;
+    // An empty value would widen the policy to all jobs, groups or tasks.
+    if [&job, &group, &task].iter().any(|value| value.as_deref() == Some("")) {
+        return Err(Failure::usage("-job, -group and -task must not be empty", "acl policy apply"));
+    }
+    // NOMAD_NAMESPACE does not count: it would grant the policy to every workload of the namespace by accident.
+    let job_acl = match context.namespace_flag.as_deref().filter(|namespace| !namespace.is_empty()) {
+        None if job.is_some() => {
+            return Err(Failure::usage("-namespace is required if -job is set", "acl policy apply"));
+        }
+        namespace => namespace.map(|namespace| JobAcl {
+            namespace: namespace.into(),
+            job_id: job.unwrap_or_default().into(),
+            group: group.unwrap_or_default().into(),
+            task: task.unwrap_or_default().into(),
+        }),
+    };
+    let (_, rules) = specfile::read_spec(&file)?;
+    let description = description.unwrap_or_default();
+    let policy = AclPolicy { name: name.as_str().into(), description, rules, job_acl, ..AclPolicy::default() };
+    read::send::<_, IgnoredAny>(context, Request::put(path("policy", &name)?), &policy, "writing ACL policy").await?;
+    println!("Successfully wrote {name:?} ACL policy!");
+    if let Some(workload) = policy.job_acl.filter(|workload| workload.job_id.is_empty()) {
+        eprintln!("Because of -namespace, every workload in namespace {:?} now has this policy", &*workload.namespace);
+    }
+    Ok(0)
+}
+
+fn text(policy: &AclPolicy, context: &Context) -> String {
+    let block = Block::new()
+        .with("Name", &policy.name)
+        .with("Description", &policy.description)
+        .with("CreateIndex", policy.create_index)
+        .with("ModifyIndex", policy.modify_index);
+    let mut text = block.text();
+    if let Some(JobAcl { namespace, job_id, group, task }) =
+        policy.job_acl.as_ref().filter(|job| !job.namespace.is_empty())
+    {
+        let block =
+            Block::new().with("Namespace", namespace).with("JobID", job_id).with("Group", group).with("Task", task);
+        text.push_str(&format!("\n\n{}\n{}", context.bold("Associated Workload"), block.text()));
+    }
+    let line = |line: &str| line.split('\t').map(printable).collect::<Vec<_>>().join("\t") + "\n";
+    format!("{text}\n\n{}\n\n{}", context.bold("Rules"), policy.rules.lines().map(line).collect::<String>())
+}
+
+fn table(policies: &[AclPolicy]) -> Table {
+    let mut table = Table::new(&["Name", "Description"]);
+    policies.iter().for_each(|policy| table.row([&*policy.name, or_none(&policy.description)]));
+    table
+}
+
+fn workload_table(policies: &[AclPolicy]) -> Table {
+    let mut table = Table::new(&["Name", "Job ID", "Group Name", "Task Name"]);
+    for policy in policies {
+        let JobAcl { job_id, group, task, .. } = policy.job_acl.clone().unwrap_or_default();
+        table.row([&*policy.name, &*job_id, &*group, &*task].map(or_none));
+    }
+    table
+}

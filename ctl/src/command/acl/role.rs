@@ -1,0 +1,139 @@
+//! `acl role`.
+
+use nomadd_api::Request;
+use nomadd_model::{AclPolicyLink, AclRole};
+
+use super::{path, read};
+use crate::context::Context;
+use crate::failure::{Failure, Outcome};
+use crate::output::Output;
+use crate::table::{Block, Table};
+use crate::text::or_none;
+
+/// A command about roles.
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// Create a role
+    Create {
+        #[command(flatten)]
+        fields: Fields,
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Delete a role
+    Delete {
+        /// The role's ID
+        id: String,
+    },
+    /// Show a role
+    Info {
+        /// The role's ID
+        id: String,
+        /// The argument is the role's name
+        #[arg(long)]
+        by_name: bool,
+        #[command(flatten)]
+        output: Output,
+    },
+    /// List roles
+    List(Output),
+    /// Change a role; policies are added to those that it has
+    Update {
+        /// The role's ID
+        id: String,
+        /// Replace all fields with those given here
+        #[arg(long)]
+        no_merge: bool,
+        #[command(flatten)]
+        fields: Fields,
+        #[command(flatten)]
+        output: Output,
+    },
+}
+
+/// What can be set and changed.
+#[derive(Debug, clap::Args)]
+pub struct Fields {
+    /// The role's name: letters, digits and dashes
+    #[arg(long)]
+    name: Option<String>,
+    /// What the role is for
+    #[arg(long, value_name = "TEXT")]
+    description: Option<String>,
+    /// A policy of the role; can be repeated
+    #[arg(long = "policy", value_name = "NAME")]
+    policies: Vec<String>,
+}
+
+impl Fields {
+    fn merged(self, mut role: AclRole) -> Result<AclRole, Failure> {
+        role.name = self.name.map_or(role.name, Into::into);
+        role.description = self.description.unwrap_or(role.description);
+        for name in self.policies {
+            if !role.policies.iter().any(|link| *link.name == *name) {
+                role.policies.push(AclPolicyLink { name: name.into() });
+            }
+        }
+        match (role.name.is_empty(), role.policies.is_empty()) {
+            (true, _) => Err(Failure::new("ACL role name must be specified using the -name flag")),
+            (_, true) => Err(Failure::new("At least one policy name must be specified using the -policy flag")),
+            _ => Ok(role),
+        }
+    }
+}
+
+impl Command {
+    pub async fn run(self, context: &Context) -> Outcome {
+        let (role, output) = match self {
+            Self::Create { fields, output } => {
+                let role = fields.merged(AclRole::default())?;
+                (read::send(context, Request::put("/v1/acl/role"), &role, "creating ACL role").await?, output)
+            }
+            Self::Delete { id } => {
+                let done = format!("ACL role {id} successfully deleted");
+                return super::delete(context, path("role", &id)?, "deleting ACL role", done).await;
+            }
+            Self::Info { id, by_name, output } => {
+                let request = Request::get(path(if by_name { "role/name" } else { "role" }, &id)?);
+                (read::get(context, request, "reading ACL role").await?, output)
+            }
+            Self::List(output) => {
+                let words = ("listing ACL roles", "No ACL roles found");
+                return super::list(context, "/v1/acl/roles", words, &output, table).await;
+            }
+            Self::Update { id, no_merge, fields, output } => {
+                let path = path("role", &id)?;
+                let stored: AclRole = read::get(context, Request::get(&path), "reading ACL role").await?;
+                let role =
+                    fields.merged(if no_merge { AclRole { id: stored.id, ..AclRole::default() } } else { stored })?;
+                (read::send(context, Request::put(path), &role, "updating ACL role").await?, output)
+            }
+        };
+        super::show(&role, &output, text)
+    }
+}
+
+fn policies(role: &AclRole) -> String {
+    let mut names: Vec<&str> = role.policies.iter().map(|link| &*link.name).collect();
+    names.sort_unstable();
+    names.join(",")
+}
+
+fn text(role: &AclRole) -> String {
+    let block = Block::new()
+        .with("ID", role.id)
+        .with("Name", &role.name)
+        .with("Description", &role.description)
+        .with("Policies", policies(role))
+        .with("Create Index", role.create_index)
+        .with("Modify Index", role.modify_index);
+    block.text()
+}
+
+fn table(roles: &[AclRole]) -> Table {
+    let mut table = Table::new(&["ID", "Name", "Description", "Policies"]);
+    for role in roles {
+        table.row([role.id.to_string().as_str(), &role.name, or_none(&role.description), &policies(role)]);
+    }
+    table
+}

@@ -1,0 +1,215 @@
+//! `acl token` and `acl bootstrap`.
+
+use nomadd_api::Request;
+use nomadd_model::{AclRoleLink, AclToken, BootstrapRequest, Duration, ObjectId, Redacted, TextDuration};
+
+use super::{path, read};
+use crate::context::Context;
+use crate::failure::{Failure, Outcome};
+use crate::output::Output;
+use crate::table::{Block, Table};
+use crate::{input, text};
+
+/// A command about tokens.
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// Create a token
+    Create(Create),
+    /// Delete a token
+    Delete {
+        /// The token's accessor ID
+        accessor: String,
+    },
+    /// Show a token with its secret
+    Info {
+        /// The token's accessor ID
+        accessor: String,
+        #[command(flatten)]
+        output: Output,
+    },
+    /// List tokens
+    List(Output),
+    /// Show your own token
+    #[command(name = "self")]
+    Own(Output),
+    /// Change the name, type, policies or roles of a token
+    Update {
+        /// The token's accessor ID
+        accessor: String,
+        #[command(flatten)]
+        fields: Fields,
+        #[command(flatten)]
+        output: Output,
+    },
+}
+
+/// What can be set and changed.
+#[derive(Debug, clap::Args)]
+pub struct Fields {
+    /// A name for people
+    #[arg(long)]
+    name: Option<String>,
+    /// A management token may do everything [default: client]
+    #[arg(long = "type", value_name = "TYPE", value_parser = ["client", "management"])]
+    kind: Option<String>,
+    /// A policy of the token; can be repeated, and replaces all earlier ones
+    #[arg(long = "policy", value_name = "NAME")]
+    policies: Vec<String>,
+    /// A role of the token; can be repeated, and replaces all earlier ones
+    #[arg(long = "role-id", value_name = "ID", value_parser = role_id)]
+    role_ids: Vec<ObjectId>,
+    /// The same by the role's name
+    #[arg(long = "role-name", value_name = "NAME")]
+    role_names: Vec<String>,
+}
+
+/// The token to create.
+#[derive(Debug, clap::Args)]
+pub struct Create {
+    #[command(flatten)]
+    fields: Fields,
+    /// Make it valid in all regions
+    #[arg(long)]
+    global: bool,
+    /// Let it expire after this time, such as 8h
+    #[arg(long, value_name = "DURATION", value_parser = super::duration)]
+    ttl: Option<Duration>,
+    /// Give it this accessor ID, and the secret that is in FILE
+    #[arg(long, value_name = "UUID", requires = "secret_file")]
+    accessor: Option<String>,
+    /// With -accessor: the file with the secret ID, or - for standard input
+    #[arg(value_name = "FILE", requires = "accessor")]
+    secret_file: Option<String>,
+    #[command(flatten)]
+    output: Output,
+}
+
+/// The first token.
+#[derive(Debug, clap::Args)]
+pub struct Bootstrap {
+    /// A file with the UUID to use as its secret, or - for standard input [default: a random one]
+    #[arg(value_name = "FILE")]
+    secret_file: Option<String>,
+    #[command(flatten)]
+    output: Output,
+}
+
+fn role_id(text: &str) -> Result<ObjectId, &'static str> {
+    text.parse().map_err(|_| "the whole ID of a role is expected; a name is given with -role-name")
+}
+
+impl Fields {
+    fn apply(self, token: &mut AclToken) {
+        let Self { name, kind, policies, role_ids, role_names } = self;
+        if let Some(name) = name {
+            token.name = name;
+        }
+        if let Some(kind) = kind {
+            token.kind = kind.into();
+        }
+        // A management token has no policies and roles.
+        if token.is_management() || !policies.is_empty() {
+            token.policies = policies.into_iter().map(Into::into).collect();
+        }
+        if token.is_management() || !role_ids.is_empty() || !role_names.is_empty() {
+            let by_id = role_ids.into_iter().map(|id| AclRoleLink { id, ..AclRoleLink::default() });
+            let by_name =
+                role_names.into_iter().map(|name| AclRoleLink { name: name.into(), ..AclRoleLink::default() });
+            token.roles = by_id.chain(by_name).collect();
+        }
+    }
+}
+
+impl Command {
+    pub async fn run(self, context: &Context) -> Outcome {
+        let (token, output) = match self {
+            Self::Create(Create { fields, global, ttl, accessor, secret_file, output }) => {
+                let mut token = AclToken {
+                    kind: AclToken::CLIENT.into(),
+                    global,
+                    expiration_ttl: TextDuration(ttl.unwrap_or_default()),
+                    accessor_id: accessor.as_deref().unwrap_or_default().into(),
+                    secret_id: secret(secret_file.as_deref())?,
+                    ..AclToken::default()
+                };
+                fields.apply(&mut token);
+                let path = accessor.map_or_else(|| Ok("/v1/acl/token".to_owned()), |id| path("token", &id))?;
+                (read::send(context, Request::put(path), &token, "creating token").await?, output)
+            }
+            Self::Delete { accessor } => {
+                let done = format!("Token {accessor} successfully deleted");
+                return super::delete(context, path("token", &accessor)?, "deleting token", done).await;
+            }
+            Self::Info { accessor, output } => {
+                (read::get(context, Request::get(path("token", &accessor)?), "fetching token").await?, output)
+            }
+            Self::List(output) => {
+                let words = ("listing ACL tokens", "No tokens found");
+                return super::list(context, "/v1/acl/tokens", words, &output, table).await;
+            }
+            Self::Own(_) if context.client.token.is_empty() => {
+                return Err(Failure::new("No token present in the environment or set via the -token flag"));
+            }
+            Self::Own(output) => {
+                (read::get(context, Request::get("/v1/acl/token/self"), "fetching self token").await?, output)
+            }
+            Self::Update { accessor, fields, output } => {
+                let path = path("token", &accessor)?;
+                let mut token = read::get(context, Request::get(&path), "fetching token").await?;
+                fields.apply(&mut token);
+                (read::send(context, Request::put(path), &token, "updating token").await?, output)
+            }
+        };
+        show(&token, &output)
+    }
+}
+
+pub async fn bootstrap(args: Bootstrap, context: &Context) -> Outcome {
+    // The secret is shown only once, so a template that does not work must fail first.
+    args.output.render(&serde_json::to_value(AclToken::default()).unwrap_or_default())?;
+    let body = BootstrapRequest { bootstrap_secret: secret(args.secret_file.as_deref())? };
+    let token = read::send(context, Request::put("/v1/acl/bootstrap"), &body, "bootstrapping").await?;
+    show(&token, &args.output)
+}
+
+fn secret(file: Option<&str>) -> Result<Redacted<String>, Failure> {
+    // The path is not named: it may be the secret itself, typed in the wrong place.
+    let failed = |error| Failure::new(format!("Error reading the file with the secret ID: {error}"));
+    Ok(Redacted(file.map(input::secret).transpose().map_err(failed)?.unwrap_or_default()))
+}
+
+/// Prints a token with its secret.
+pub fn show(token: &AclToken, output: &Output) -> Outcome {
+    super::show(token, output, describe)
+}
+
+fn describe(token: &AclToken) -> String {
+    let block = Block::new()
+        .with("Accessor ID", &token.accessor_id)
+        .with("Secret ID", &token.secret_id.0)
+        .with("Name", &token.name)
+        .with("Type", &token.kind)
+        .with("Global", token.global)
+        .with("Create Time", super::time(token.create_time))
+        .with("Expiry Time", token.expiration_time.map(super::time).unwrap_or_default())
+        .with("Create Index", token.create_index)
+        .with("Modify Index", token.modify_index);
+    if token.is_management() {
+        return block.with("Policies", "n/a").with("Roles", "n/a").text();
+    }
+    let mut roles = Table::new(&["ID", "Name"]);
+    token.roles.iter().for_each(|role| roles.row([role.id.to_string(), role.name.to_string()]));
+    let roles = if roles.is_empty() { "<none>".to_owned() } else { roles.text() };
+    let policies = format!("[{}]", token.policies.join(" "));
+    format!("{}\n\nRoles\n{roles}", block.with("Policies", policies).text())
+}
+
+fn table(tokens: &[AclToken]) -> Table {
+    let now = text::now();
+    let mut table = Table::new(&["Name", "Type", "Global", "Accessor ID", "Expired"]);
+    for token in tokens {
+        let (global, expired) = (token.global.to_string(), token.is_expired(now).to_string());
+        table.row([text::or_none(&token.name), &token.kind, &global, &token.accessor_id, &expired]);
+    }
+    table
+}

@@ -1,0 +1,118 @@
+//! `job action`: runs a command that a task declares in an `action` block.
+
+use nomadd_api::Request;
+use nomadd_model::JobAction;
+
+use super::read;
+use crate::command::alloc::choose;
+use crate::command::alloc::exec::Session;
+use crate::command::{arguments, find};
+use crate::context::Context;
+use crate::failure::{Failure, Outcome};
+use crate::text::Length;
+
+/// Which action, and where.
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// The name of the action
+    action: Vec<String>,
+    /// The job that declares it
+    #[arg(long, value_name = "JOB")]
+    job: Option<String>,
+    /// The allocation to run it in [default: the newest running one that has the task]
+    #[arg(long, value_name = "ALLOCATION")]
+    alloc: Option<String>,
+    /// The group, if several have the action
+    #[arg(long, value_name = "GROUP", default_value = "", hide_default_value = true)]
+    group: String,
+    /// The task, if several have the action
+    #[arg(long, value_name = "TASK", default_value = "", hide_default_value = true)]
+    task: String,
+    #[command(flatten)]
+    session: Session,
+}
+
+/// Runs the action; its exit code is this program's.
+pub async fn run(args: Args, context: Context) -> Outcome {
+    let name = arguments::one(&args.action, "<action>", "job action")?;
+    let allocation = match &args.alloc {
+        Some(prefix) => Some(find::allocation(&context, prefix, Length::Short).await?),
+        None => None,
+    };
+    let job = args.job.as_deref().or(allocation.as_ref().map(|allocation| &*allocation.job_id));
+    let job = job.ok_or_else(|| Failure::usage("A job ID is required: name it with -job", "job action"))?;
+    let context = find::within(&context, allocation.as_ref().map_or("", |allocation| &*allocation.namespace));
+    let (found, context) = read::job(job, &context).await?;
+    let mut group = args.group.clone();
+    if let Some(allocation) = &allocation {
+        if *allocation.job_id != *found.id || !(group.is_empty() || *allocation.task_group == *group) {
+            let (id, job, group) = (allocation.id.short(), &*allocation.job_id, &*allocation.task_group);
+            return Err(Failure::new(format!("Allocation {id:?} belongs to group {group:?} of job {job:?}")));
+        }
+        group = allocation.task_group.to_string();
+    }
+    // With the task named, the client decides: its allocation may have another version of the job.
+    let mut task = args.task.clone();
+    if task.is_empty() || group.is_empty() {
+        let request = Request::get(found.path("/actions"));
+        let actions: Option<Vec<JobAction>> = read::get(&context, request, "listing actions").await?;
+        let actions = actions.unwrap_or_default();
+        let action = select(&actions, name, &group, &task)?;
+        (group, task) = (action.task_group_name.to_string(), action.task_name.to_string());
+    }
+    let id = match allocation {
+        Some(allocation) => allocation.id.to_string(),
+        None => choose::of_job(&context, &found.id, &group, &task).await?.id,
+    };
+    let request = Request::get(found.path("/action"))
+        .query("action", name)
+        .query("allocID", id)
+        .query("group", group)
+        .query("task", task);
+    args.session.run(&context.client, request, &context, "job action").await
+}
+
+/// The one action of this name; an empty group or task matches all.
+fn select<'a>(actions: &'a [JobAction], name: &str, group: &str, task: &str) -> Result<&'a JobAction, Failure> {
+    let fits = |wanted: &str, actual: &str| wanted.is_empty() || wanted == actual;
+    let is_wanted = |action: &&JobAction| {
+        action.name == name && fits(group, &action.task_group_name) && fits(task, &action.task_name)
+    };
+    let list = |actions: &mut dyn Iterator<Item = &JobAction>| -> String {
+        let line = |action: &JobAction| {
+            format!("\n  * {:?} in group {:?}, task {:?}", action.name, &*action.task_group_name, &*action.task_name)
+        };
+        actions.map(line).collect()
+    };
+    match actions.iter().filter(is_wanted).collect::<Vec<_>>().as_slice() {
+        [only] => Ok(only),
+        [] if actions.is_empty() => {
+            Err(Failure::new(format!("Action {name:?} not found: the job declares no actions")))
+        }
+        [] => Err(Failure::new(format!("Action {name:?} not found. The job declares:{}", list(&mut actions.iter())))),
+        several => Err(Failure::new(format!(
+            "Several tasks have this action; choose one with -group and -task:{}",
+            list(&mut several.iter().copied())
+        ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn group_and_task_are_needed_only_where_the_name_is_ambiguous() {
+        let action = |name: &str, group: &str| JobAction {
+            name: name.to_owned(),
+            task_group_name: group.into(),
+            task_name: "t".into(),
+            ..JobAction::default()
+        };
+        let actions = [action("flush", "a"), action("flush", "b"), action("dump", "b")];
+        assert_eq!(select(&actions, "dump", "", "").unwrap(), &actions[2]);
+        assert_eq!(select(&actions, "flush", "b", "").unwrap(), &actions[1]);
+        assert!(select(&actions, "flush", "", "t").unwrap_err().message.starts_with("Several tasks"));
+        assert!(select(&actions, "dump", "a", "").unwrap_err().message.contains("\"dump\" in group \"b\""));
+    }
+}

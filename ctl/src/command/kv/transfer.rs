@@ -1,0 +1,155 @@
+//! `kv export` and `kv import`, in the JSON of `consul kv export`.
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use nomadd_model::{Bytes, KvOperation, KvWrite, MAX_KV_KEY_BYTES, MAX_KV_VALUE_BYTES, Redacted};
+use serde::{Deserialize, Serialize};
+
+use crate::context::Context;
+use crate::failure::{Failure, Outcome};
+use crate::input;
+use crate::text::printable;
+
+const MAX_IMPORT_BYTES: usize = 256 << 20;
+
+/// What to export.
+#[derive(Debug, clap::Args)]
+pub struct Export {
+    /// Only the keys with this prefix
+    #[arg(default_value = "", hide_default_value = true)]
+    prefix: String,
+}
+
+/// What to import.
+#[derive(Debug, clap::Args)]
+pub struct Import {
+    /// @FILE, - for standard input, or the JSON itself
+    data: String,
+    /// Put all keys below this path
+    #[arg(long, value_name = "PATH", default_value = "", hide_default_value = true)]
+    prefix: String,
+}
+
+/// The aliases accept the answer of `/v1/kv/?recurse`, which people also use as a backup.
+#[derive(Deserialize, Serialize)]
+struct Entry {
+    #[serde(alias = "Key")]
+    key: String,
+    #[serde(default, alias = "Flags")]
+    flags: u64,
+    /// Base64. The field must be there, or a misspelt name would empty the key.
+    #[serde(alias = "Value", deserialize_with = "Option::deserialize")]
+    value: Option<String>,
+}
+
+pub async fn export(args: Export, context: &Context) -> Outcome {
+    let tree = context.client.kv_tree(super::key(&args.prefix)).await;
+    let entries: Vec<Entry> = tree
+        .map_err(|error| Failure::request("reading the key-value store", &error))?
+        .iter()
+        .map(|entry| Entry {
+            key: entry.key.to_string(),
+            flags: entry.flags,
+            value: Some(BASE64_STANDARD.encode(&entry.value.0.0)),
+        })
+        .collect();
+    let mut json = Vec::new();
+    let formatter = serde_json::ser::PrettyFormatter::with_indent(b"\t");
+    entries
+        .serialize(&mut serde_json::Serializer::with_formatter(&mut json, formatter))
+        .map_err(|error| Failure::new(format!("Error formatting the data: {error}")))?;
+    println!("{}", String::from_utf8_lossy(&json));
+    Ok(0)
+}
+
+/// Checks all entries before the first is written.
+pub async fn import(args: Import, context: &Context) -> Outcome {
+    let (name, json) = match input::path_of(&args.data) {
+        Some(path) => {
+            let text = input::text(path, MAX_IMPORT_BYTES);
+            (path, text.map_err(|error| Failure::new(format!("Error reading {path}: {error}")))?)
+        }
+        None if args.data.trim_start().starts_with('[') => ("the argument", args.data.clone()),
+        None => return Err(Failure::usage("The argument is no JSON list; a file is named as @FILE", "kv import")),
+    };
+    let writes = parse(&json, &args.prefix)
+        .map_err(|error| Failure::new(format!("Error parsing {name}: {error}. Nothing was imported")))?;
+    for (done, write) in writes.iter().enumerate() {
+        super::write::apply(write, context).await.map_err(|failure| {
+            Failure::new(format!(
+                "{}\n{done} of {} keys were imported; the import can be repeated",
+                failure.message,
+                writes.len()
+            ))
+        })?;
+        println!("Imported: {}", printable(&write.key));
+    }
+    Ok(0)
+}
+
+/// What is wrong with an export. No variant quotes a value.
+#[derive(Debug, thiserror::Error)]
+enum ExportError {
+    #[error("line {line}, column {column}: {expected}")]
+    Json { line: usize, column: usize, expected: &'static str },
+    #[error("entry {0} has a key that is empty or longer than {MAX_KV_KEY_BYTES} bytes")]
+    Key(usize),
+    #[error("the value of {0:?} is not base64")]
+    Base64(String),
+    #[error("the value of {0:?} is larger than {MAX_KV_VALUE_BYTES} bytes")]
+    TooLarge(String),
+}
+
+fn parse(json: &str, prefix: &str) -> Result<Vec<KvWrite>, ExportError> {
+    let entries: Vec<Entry> = serde_json::from_str(json).map_err(|error| {
+        let expected = match error.is_data() {
+            true => "a list of objects with \"key\" (text), \"flags\" (number) and \"value\" (base64) is expected",
+            false => "this is not valid JSON",
+        };
+        ExportError::Json { line: error.line(), column: error.column(), expected }
+    })?;
+    let prefix = prefix.trim_matches('/');
+    let write = |(at, Entry { key, flags, value }): (usize, Entry)| {
+        let below = super::key(&key);
+        let key = if prefix.is_empty() { below.to_owned() } else { format!("{prefix}/{below}") };
+        if below.is_empty() || key.len() > MAX_KV_KEY_BYTES {
+            return Err(ExportError::Key(at + 1));
+        }
+        match BASE64_STANDARD.decode(value.unwrap_or_default()) {
+            Err(_) => Err(ExportError::Base64(key)),
+            Ok(value) if value.len() > MAX_KV_VALUE_BYTES => Err(ExportError::TooLarge(key)),
+            Ok(value) => Ok(KvWrite {
+                operation: KvOperation::Set,
+                key: key.into(),
+                flags,
+                value: Redacted(Bytes(value)),
+                cas: None,
+            }),
+        }
+    };
+    entries.into_iter().enumerate().map(write).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_export_is_read_below_a_prefix() {
+        let writes = parse(r#"[{"key":"a/b","flags":7,"value":"aGk="},{"Key":"dir/","Value":null}]"#, "/new/").unwrap();
+        let read: Vec<_> = writes.iter().map(|write| (&*write.key, write.flags, write.value.0.0.as_slice())).collect();
+        assert_eq!(read, [("new/a/b", 7, &b"hi"[..]), ("new/dir/", 0, b"")]);
+    }
+
+    #[test]
+    fn a_wrong_entry_is_named_without_its_value() {
+        for (json, expected) in [
+            (r#"[{"key":"a","value":"s3cret!"}]"#, "the value of \"a\" is not base64"),
+            (r#"[{"key":"a","valeu":"s3cret"}]"#, "line 1, column 29: a list of objects"),
+            (r#"["s3cret"]"#, "a list of objects"),
+            (r#"[{"key":"","value":""}]"#, "entry 1 has a key that is empty"),
+        ] {
+            let message = parse(json, "").unwrap_err().to_string();
+            assert!(message.contains(expected) && !message.contains("s3cret"), "{message}");
+        }
+    }
+}

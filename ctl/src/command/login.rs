@@ -1,0 +1,118 @@
+//! `login`: exchanges a JWT, or a sign-in at an OIDC provider, for an ACL token.
+
+mod callback;
+
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
+use nomadd_api::Request;
+use nomadd_model::{
+    AclAuthMethod, AclLoginRequest, AclToken, OidcAuthUrlRequest, OidcAuthUrlResponse, OidcCompleteAuthRequest,
+    Redacted,
+};
+
+use super::acl::token;
+use super::job::read;
+use crate::context::Context;
+use crate::failure::{Failure, Outcome, program};
+use crate::output::Output;
+use crate::text::printable;
+use crate::{browser, input};
+
+/// How to sign in.
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// The auth method [default: the cluster's default method]
+    #[arg(long, value_name = "NAME")]
+    method: Option<String>,
+    /// For a JWT method: @FILE, - for standard input, or the JWT itself
+    #[arg(long, value_name = "JWT")]
+    login_token: Option<String>,
+    /// For an OIDC method: where the browser is sent back to
+    #[arg(long, value_name = "HOST:PORT", default_value = "localhost:4649")]
+    oidc_callback_addr: String,
+    #[command(flatten)]
+    output: Output,
+}
+
+/// Runs the command.
+pub async fn run(args: Args, mut context: Context) -> Outcome {
+    // People sign in because their token has expired, and it must not stand in the way.
+    context.client.token.clear();
+    let request = Request::get("/v1/acl/auth-methods");
+    let methods: Option<Vec<AclAuthMethod>> = read::get(&context, request, "listing ACL auth methods").await?;
+    let methods = methods.unwrap_or_default();
+    let method = select(&methods, args.method.as_deref())?;
+    let token = match (method.kind == "OIDC", &args.login_token) {
+        (true, None) => oidc(method, &args.oidc_callback_addr, &context).await?,
+        (false, Some(argument)) => jwt(method, argument, &context).await?,
+        (true, Some(_)) => {
+            return Err(Failure::new(format!(
+                "Auth method {:?} is of type OIDC and takes no -login-token",
+                &*method.name
+            )));
+        }
+        (false, None) => return Err(Failure::usage("A JWT auth method needs -login-token", "login")),
+    };
+    if !args.output.is_raw() {
+        println!("Successfully logged in via {} and {}\n", method.kind, method.name);
+    }
+    token::show(&token, &args.output)
+}
+
+fn select<'a>(methods: &'a [AclAuthMethod], name: Option<&str>) -> Result<&'a AclAuthMethod, Failure> {
+    methods.iter().find(|method| name.map_or(method.default, |name| method.name == name)).ok_or_else(|| {
+        let problem = match name {
+            Some(name) => format!("Auth method {name:?} not found"),
+            None => "There is no default auth method: name one with -method".to_owned(),
+        };
+        match methods.iter().map(|method| &*method.name).collect::<Vec<_>>().join(", ") {
+            names if names.is_empty() => Failure::new(format!(
+                "The cluster has no auth methods: '{} acl auth-method create' adds one",
+                program()
+            )),
+            names => Failure::new(format!("{problem}. The cluster has: {}", printable(&names))),
+        }
+    })
+}
+
+async fn jwt(method: &AclAuthMethod, argument: &str, context: &Context) -> Result<AclToken, Failure> {
+    let jwt = match input::path_of(argument) {
+        Some(path) => input::secret(path).map_err(|error| Failure::new(format!("Error reading {path}: {error}")))?,
+        None => argument.trim().to_owned(),
+    };
+    let body = AclLoginRequest { auth_method_name: method.name.clone(), login_token: Redacted(jwt) };
+    read::send(context, Request::put("/v1/acl/login"), &body, "performing login").await
+}
+
+async fn oidc(method: &AclAuthMethod, address: &str, context: &Context) -> Result<AclToken, Failure> {
+    let listener = callback::Listener::bind(address).await?;
+    let mut random = [0; 24];
+    getrandom::fill(&mut random).map_err(|error| Failure::new(format!("Error generating a nonce: {error}")))?;
+    let start = OidcAuthUrlRequest {
+        auth_method_name: method.name.clone(),
+        client_nonce: Redacted(BASE64_URL_SAFE_NO_PAD.encode(random)),
+        redirect_uri: format!("http://{address}{}", callback::PATH),
+    };
+    let OidcAuthUrlResponse { auth_url } =
+        read::send(context, Request::put("/v1/acl/oidc/auth-url"), &start, "performing login").await?;
+    eprintln!("Complete the login in your browser. If none opens, go to:\n\n    {}\n", printable(&auth_url));
+    let state = callback::parameters(&auth_url).remove("state").unwrap_or_default();
+    tokio::spawn(async move {
+        if let Err(error) = browser::open(&auth_url).await {
+            eprintln!("No browser was opened: {error}");
+        }
+    });
+    let mut redirect = listener.wait(&state).await?;
+    let mut take = |name: &str| redirect.parameters.remove(name).unwrap_or_default();
+    let (code, iss, error, description) = (take("code"), take("iss"), take("error"), take("error_description"));
+    let result = if error.is_empty() {
+        let OidcAuthUrlRequest { auth_method_name, client_nonce, redirect_uri } = start;
+        let body =
+            OidcCompleteAuthRequest { auth_method_name, client_nonce, code: Redacted(code), iss, redirect_uri, state };
+        read::send(context, Request::put("/v1/acl/oidc/complete-auth"), &body, "performing login").await
+    } else {
+        let reason = printable(format!("{error} {description}").trim());
+        Err(Failure::new(format!("Error performing login: the provider refused it: {reason}")))
+    };
+    redirect.finish(result.is_ok()).await;
+    result
+}

@@ -1,0 +1,48 @@
+//! `members`: every host that the agent knows through gossip. It needs no leader.
+
+use nomadd_api::Request;
+use nomadd_model::Host;
+
+use super::job::read;
+use crate::context::Context;
+use crate::failure::Outcome;
+use crate::output::Output;
+use crate::table::Table;
+use crate::text::{Length, or_none};
+
+/// Which hosts.
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// Only hosts with this role
+    #[arg(long, value_parser = ["server", "client"])]
+    role: Option<String>,
+    /// Only hosts in this state
+    #[arg(long, value_parser = ["alive", "suspect", "failed", "left"])]
+    status: Option<String>,
+    /// Show whole IDs
+    #[arg(long)]
+    verbose: bool,
+    #[command(flatten)]
+    output: Output,
+}
+
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> Outcome {
+    let hosts: Option<Vec<Host>> = read::get(&context, Request::get("/v1/agent/hosts"), "querying members").await?;
+    let mut hosts = hosts.unwrap_or_default();
+    hosts.retain(|host| args.role.as_ref().is_none_or(|role| host.role.split('+').any(|has| has == role)));
+    hosts.retain(|host| args.status.as_ref().is_none_or(|status| host.status == *status));
+    hosts.sort_by(|a, b| (a.role == "client", &a.name).cmp(&(b.role == "client", &b.name)));
+    if args.output.print(&hosts)? {
+        return Ok(0);
+    }
+    let mut table = Table::new(&["Name", "Address", "Role", "Status", "Datacenter", "Version", "ID"]);
+    for Host { id, name, address, role, status, datacenter, version } in &hosts {
+        table.row(
+            [name, address, role, status, datacenter, version, &Length::of(args.verbose).id(id)]
+                .map(|cell| or_none(cell)),
+        );
+    }
+    println!("{}", if table.is_empty() { "No members found".to_owned() } else { table.text() });
+    Ok(0)
+}

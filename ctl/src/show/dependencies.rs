@@ -1,0 +1,60 @@
+//! What waits for what.
+
+use nomadd_model::{DependencyState, DependencyStatus};
+
+use crate::table::Table;
+use crate::text::printable;
+
+fn target(dependency: &DependencyStatus) -> String {
+    format!("{} {:?}", if dependency.is_group { "group" } else { "job" }, &*dependency.name)
+}
+
+/// One row per `depends_on` block.
+pub fn table(dependencies: &[DependencyStatus]) -> String {
+    let mut table = Table::new(&["Task Group", "Depends On", "Condition", "State", "Description"]);
+    for dependency in dependencies {
+        let group = if dependency.group.is_empty() { "<all>" } else { &*dependency.group };
+        let (condition, state) = (dependency.condition.as_str(), dependency.state.as_str());
+        table.row([group, &target(dependency), condition, state, &dependency.description]);
+    }
+    table.text()
+}
+
+/// One sentence for each dependency that is not met.
+pub fn unmet(dependencies: &[DependencyStatus]) -> Vec<String> {
+    let sentence = |dependency: &DependencyStatus| {
+        let subject = match &*dependency.group {
+            "" => "The job".to_owned(),
+            group => format!("Task Group {group:?}"),
+        };
+        let verb = match dependency.state {
+            DependencyState::Met => return None,
+            DependencyState::Waiting => "waits for",
+            DependencyState::Failed => "will not run: it needs",
+        };
+        let (condition, description) = (dependency.condition.as_str(), printable(&dependency.description));
+        Some(format!("{subject} {verb} {} to be {condition}: {description}", target(dependency)))
+    };
+    dependencies.iter().filter_map(sentence).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unmet_dependencies_name_who_waits_for_what() {
+        let dependencies: Vec<DependencyStatus> = serde_json::from_value(serde_json::json!([
+            {"Name": "db", "Condition": "healthy", "State": "waiting", "Description": "0 of 1 are healthy"},
+            {"Group": "b", "Name": "a", "IsGroup": true, "Condition": "complete", "State": "met"},
+            {"Group": "c", "Name": "b", "IsGroup": true, "Condition": "complete", "State": "failed", "Description": "it failed"},
+        ]))
+        .unwrap();
+        let expected = [
+            "The job waits for job \"db\" to be healthy: 0 of 1 are healthy",
+            "Task Group \"c\" will not run: it needs group \"b\" to be complete: it failed",
+        ];
+        assert_eq!(unmet(&dependencies), expected);
+        assert!(table(&dependencies).contains("<all>       job \"db\"    healthy    waiting  0 of 1 are healthy"));
+    }
+}
