@@ -1,10 +1,8 @@
 //! Which cgroups a task gets: the host's hierarchies, the parent that all tasks are below, and from a task's limits the
-//! directories and values that its executor makes. Version 1 controllers, version 2, and both at once.
-//!
-//! Own code instead of cgroups-rs: that brings a second D-Bus library, writes CPU shares unconverted into version 2
-//! weights, kills on version 2 only and leaves parents behind; what is needed here is a table of files and values.
+//! directories that are created for it. Version 1 controllers, version 2, and both at once.
 
 mod hierarchy;
+mod limits;
 mod plan;
 
 use std::collections::BTreeMap;
@@ -13,12 +11,11 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use nomadd_executor::spec::Cgroup;
-
 use crate::spec::{CgroupOverride, Limits, TaskHandleId};
 use crate::systemd::name;
 
 pub use hierarchy::{Hierarchies, Place};
+pub use plan::Plan;
 pub(crate) use plan::{check_cores, named, weight};
 
 /// A kernel controller that limits tasks.
@@ -196,13 +193,13 @@ impl Cgroups {
         }
     }
 
-    /// The cgroups of a task with the values of its limits. Makes parents again that someone removed.
+    /// The cgroups of a task. Makes parents again that someone removed.
     pub fn plan(
         &self,
         id: &TaskHandleId,
         limits: &Limits,
         instead: Option<&CgroupOverride>,
-    ) -> Result<Vec<Cgroup>, CgroupError> {
+    ) -> Result<Plan, CgroupError> {
         if let Some(instead) = instead {
             return named(&self.hierarchies, instead);
         }

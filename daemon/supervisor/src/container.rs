@@ -1,4 +1,4 @@
-//! What a driver asks of a container, as the executor carries it out, and the file beside a running task by which a later
+//! What a driver asks of a container, as the launcher carries it out, and the file beside a running task by which a later
 //! daemon finds its namespaces again.
 
 use std::ffi::OsString;
@@ -17,7 +17,16 @@ pub use nomadd_executor::container::*;
 
 use crate::spec::ProcessSpec;
 
+/// The AppArmor profile for containers that the packages install.
+pub const DEFAULT_APPARMOR_PROFILE: &str = "nomadd-default";
+
 const KIND: &str = "container";
+
+/// Whether the kernel has an AppArmor profile of this name.
+pub fn is_apparmor_profile_loaded(name: &str) -> bool {
+    let profiles = fs::read_to_string("/sys/kernel/security/apparmor/profiles").unwrap_or_default();
+    profiles.lines().any(|line| line.rsplit_once(" (").is_some_and(|(loaded, _)| loaded == name))
+}
 
 /// Says which namespaces a task has; nothing for one that has the host's.
 pub(crate) fn note(spec: &ProcessSpec) -> io::Result<()> {

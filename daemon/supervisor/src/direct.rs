@@ -14,7 +14,7 @@ use async_trait::async_trait;
 use nomadd_executor::spec::{Cgroup, Owner};
 use nomadd_runtime::{Runtime, TaskKind};
 
-use crate::cgroup::{Cgroups, Controller, Enforcement, Hierarchies};
+use crate::cgroup::{Cgroups, Controller, Enforcement, Hierarchies, Plan};
 use crate::connection::{self, Kinship};
 use crate::keeper::{self, Keeper};
 use crate::process::{AdoptError, Adopted, Handle, LossReason, Supervisor};
@@ -60,15 +60,11 @@ impl Default for Config {
 #[derive(Debug, thiserror::Error)]
 pub enum SetupError {
     /// The executor's binary is missing.
-    #[error("the binary nomadd-executor is missing; looked for {}; set NOMADD_EXECUTOR to where it is", list(.0))]
+    #[error("{}; NOMADD_EXECUTOR may name another place", nomadd_runtime::program::missing("nomadd-executor", .0))]
     NoExecutor(Vec<PathBuf>),
     /// The kernel does not say which boot this is.
     #[error("cannot read /proc/sys/kernel/random/boot_id")]
     BootId(#[source] io::Error),
-}
-
-fn list(paths: &[PathBuf]) -> String {
-    paths.iter().map(|path| path.display().to_string()).collect::<Vec<_>>().join(", ")
 }
 
 /// The supervisor; a clone is not needed, share it by `Arc`.
@@ -107,16 +103,8 @@ impl Direct {
     pub fn parent_cgroup(&self) -> &Path {
         self.cgroups.parent()
     }
-}
 
-#[async_trait]
-impl Supervisor for Direct {
-    async fn start(&self, mut spec: ProcessSpec) -> Result<Handle, StartError> {
-        self.keeper.complete(&mut spec);
-        if spec.cgroup_override.is_none() && self.cgroups.enforcement().enforces(Controller::Pids) {
-            spec.limits.pids = spec.limits.pids.or(self.most_processes);
-        }
-        let own = self.cgroups.plan(&spec.id, &spec.limits, spec.cgroup_override.as_ref())?;
+    async fn start_in(&self, own: Plan, spec: ProcessSpec) -> Result<Handle, StartError> {
         let (executor, about) = (self.keeper.executor.clone(), self.keeper.about());
         let blocking = self.keeper.pool.run(move || {
             let frame = Keeper::frame(about, keeper::Cgroups { own, unit: None }, &spec)?;
@@ -131,6 +119,22 @@ impl Supervisor for Direct {
                 Err(failed.err().unwrap_or_else(|| self.keeper.silent()))
             }
         }
+    }
+}
+
+#[async_trait]
+impl Supervisor for Direct {
+    async fn start(&self, mut spec: ProcessSpec) -> Result<Handle, StartError> {
+        self.keeper.complete(&mut spec);
+        if spec.cgroup_override.is_none() && self.cgroups.enforcement().enforces(Controller::Pids) {
+            spec.limits.pids = spec.limits.pids.or(self.most_processes);
+        }
+        let own = self.cgroups.plan(&spec.id, &spec.limits, spec.cgroup_override.as_ref())?;
+        let started = self.start_in(own.clone(), spec).await;
+        if started.is_err() {
+            self.keeper.discard(own).await;
+        }
+        started
     }
 
     async fn adopt(&self, id: &TaskHandleId, state_directory: &Path) -> Result<Adopted, AdoptError> {

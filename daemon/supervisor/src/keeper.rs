@@ -14,8 +14,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nomadd_executor::report::{Failed, Stage, Started};
-use nomadd_executor::spec::{Cgroup, Command, JournalSpec, LogFiles, TaskSpec, UnitSpec};
-use nomadd_executor::{EXIT_FILE, SEALED_NAME, STATE_FILE, cgroup, process};
+use nomadd_executor::spec::{Cgroup, Command, Creator, JournalSpec, LogFiles, TaskSpec, UnitSpec};
+use nomadd_executor::{EXIT_FILE, LAUNCHER_NAME, SEALED_NAME, STATE_FILE, cgroup, process};
 use nomadd_runtime::{Pool, Runtime, TaskKind};
 use tokio::io::AsyncWriteExt;
 use tokio::net::UnixStream;
@@ -23,6 +23,7 @@ use tokio::net::unix::OwnedWriteHalf;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::cgroup::Plan;
 use crate::connection::{self, ANSWER_LIMIT, Connection, Kinship, REMINDER, Reader, Request};
 use crate::direct::{Config, Journal, SetupError};
 use crate::handle::Running;
@@ -63,14 +64,15 @@ pub struct Keeper {
 
 /// What every executor of this host is told alike.
 pub struct About {
+    executor: PathBuf,
     boot_id: String,
     journal: Journal,
 }
 
 /// The task's cgroups, by whom they are made.
 pub struct Cgroups {
-    /// Those that the executor makes, or joins.
-    pub own: Vec<Cgroup>,
+    /// Those that the daemon makes, or that the job names.
+    pub own: Plan,
     /// The unit that the executor finds itself in.
     pub unit: Option<UnitSpec>,
 }
@@ -91,6 +93,10 @@ impl Keeper {
     /// Finds the executor.
     pub fn new(config: &Config, runtime: Runtime) -> Result<Self, SetupError> {
         let executor = locate::find(config.executor.as_deref()).map_err(SetupError::NoExecutor)?;
+        if let Err(places) = locate::launcher(&executor) {
+            let reason = nomadd_runtime::program::missing(LAUNCHER_NAME, &places);
+            tracing::warn!("containers, the exec and java drivers and volumes will not work: {reason}");
+        }
         let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id").map_err(SetupError::BootId)?;
         let (boot_id, rlimits) = (boot_id.trim().to_owned(), config.rlimits.clone());
         let (pool, execs) = (Pool::threads(STARTS), Pool::threads(EXECS));
@@ -103,8 +109,11 @@ impl Keeper {
         spec.rlimits.extend(self.rlimits.iter().filter(|limit| !set.contains(&limit.number)));
     }
 
-    /// What the executor is told, as a frame. Makes the state directory; blocking.
+    /// What the executor is told, as a frame. Makes the state directory and the task's own cgroups; blocking.
     pub fn frame(about: About, cgroups: Cgroups, spec: &ProcessSpec) -> Result<Vec<u8>, StartError> {
+        if spec.container.is_some() || !spec.mounts.is_empty() {
+            locate::launcher(&about.executor).map_err(StartError::NoLauncher)?;
+        }
         let user = spec.user.as_deref().map(users::lookup).transpose()?;
         // An agent that is not root may still name its own user.
         let user = user.filter(|user| sys::user_id() == 0 || user.uid != sys::user_id());
@@ -127,6 +136,7 @@ impl Keeper {
             // A unit has them itself, also for what the task tells the journal without us.
             fields: if cgroups.unit.is_some() { Vec::new() } else { spec.labels.fields(&spec.id) },
         });
+        cgroups.own.create(&spec.limits)?;
         let task = TaskSpec {
             state_directory: spec.state_directory.clone(),
             command: Command {
@@ -143,7 +153,8 @@ impl Keeper {
             },
             container: spec.container.clone(),
             mounts: spec.mounts.clone(),
-            cgroups: cgroups.own,
+            cgroups: cgroups.own.cgroups,
+            cgroup_creator: Creator::Daemon,
             unit: cgroups.unit,
             logs,
             journal,
@@ -156,7 +167,7 @@ impl Keeper {
 
     /// What executors are told of the host.
     pub fn about(&self) -> About {
-        About { boot_id: self.boot_id.clone(), journal: self.journal }
+        About { executor: self.executor.clone(), boot_id: self.boot_id.clone(), journal: self.journal }
     }
 
     /// Tells an executor what to run and waits for its word; `None` when it ended without any.
@@ -183,6 +194,11 @@ impl Keeper {
             what: error.to_string(),
         });
         Err(StartError::from_report(failed, spec))
+    }
+
+    /// Removes the cgroups that were created for a task that then did not start.
+    pub async fn discard(&self, plan: Plan) {
+        drop(self.pool.run(move || cgroup::remove(&plan.cgroups)).await);
     }
 
     /// The error of an executor that ended without a word.

@@ -32,7 +32,7 @@ pub use container::ContainerSpec;
 pub use direct::{Config, Direct, Journal};
 pub use disk::disk_of;
 pub use exec::{ExecError, ExecRequest, ExecSession, TerminalSize};
-pub use locate::find as executor_program;
+pub use locate::{find as executor_program, launcher as launcher_program};
 pub use process::{AdoptError, Adopted, ExitStatus, Handle, LossReason, Process, SignalError, Supervisor, Trouble};
 pub use spec::{CgroupOverride, DiskLimit, DiskUse, Labels, Limits, LogSpec, ProcessSpec, Rlimit, TaskHandleId};
 pub use start::StartError;

@@ -100,6 +100,15 @@ pub enum StartError {
         #[source]
         source: io::Error,
     },
+    /// The launcher's binary is missing from these places.
+    #[error("{}", nomadd_runtime::program::missing(nomadd_executor::LAUNCHER_NAME, .0))]
+    NoLauncher(Vec<PathBuf>),
+    /// The launcher could not be started, or died.
+    #[error("nomadd-launcher failed: {0}")]
+    Launcher(String),
+    /// libcontainer rejected the container or failed to create it.
+    #[error("cannot create the container: {0}")]
+    Runtime(String),
     /// systemd was not reached, or did not take the unit.
     #[error("cannot start the task as systemd unit {unit}")]
     Systemd {
@@ -191,6 +200,7 @@ impl StartError {
         match self {
             Self::Fork { .. }
             | Self::Executor { .. }
+            | Self::Launcher(_)
             | Self::Systemd { .. }
             | Self::Unit { .. }
             | Self::UnitTaken { .. }
@@ -241,6 +251,8 @@ impl StartError {
             (Stage::Rlimit, _) => Self::Rlimit { what, source },
             (Stage::Fork, _) => Self::Fork { what, source },
             (Stage::Network, _) => Self::Network { what, source },
+            (Stage::Launcher, _) => Self::Launcher(what),
+            (Stage::Runtime, _) => Self::Runtime(what),
             (Stage::Spec, _) => Self::Refused(what),
         }
     }

@@ -23,7 +23,7 @@ use nomadd_runtime::Runtime;
 use tokio::time::{Instant, sleep, timeout};
 use zbus::{OwnedObjectPath, Variant};
 
-use crate::cgroup::{self, Cgroups, Controller, Enforcement, Hierarchies, Place};
+use crate::cgroup::{self, Cgroups, Controller, Enforcement, Hierarchies, Place, Plan};
 use crate::connection::Kinship;
 use crate::direct::{Config, SetupError};
 use crate::keeper::{self, Keeper};
@@ -154,7 +154,7 @@ impl Systemd {
             Some(cgroups) if cores.cores.is_some() => cgroups.plan(&spec.id, &cores, None)?,
             _ => {
                 cgroup::check_cores(&cores)?;
-                Vec::new()
+                Plan::default()
             }
         };
         let roots = self.hierarchies.of_units(&spec.limits);
@@ -167,6 +167,20 @@ impl Systemd {
     /// Starts the task under this name; `None` if that is another's.
     async fn start_as(&self, unit: &str, spec: &ProcessSpec) -> Result<Option<Handle>, StartError> {
         let cgroups = self.cgroups(spec, unit)?;
+        let own = cgroups.own.clone();
+        let started = self.start_unit(unit, cgroups, spec).await;
+        if !matches!(started, Ok(Some(_))) {
+            self.keeper.discard(own).await;
+        }
+        started
+    }
+
+    async fn start_unit(
+        &self,
+        unit: &str,
+        cgroups: keeper::Cgroups,
+        spec: &ProcessSpec,
+    ) -> Result<Option<Handle>, StartError> {
         let (about, task, name) = (self.keeper.about(), spec.clone(), unit.to_owned());
         let prepared = self.keeper.pool.run(move || {
             let frame = Keeper::frame(about, cgroups, &task)?;

@@ -1,8 +1,13 @@
-//! What a task uses at this moment: read from its cgroups, or from its processes where there are none.
+//! What a task uses at this moment: read from its cgroups with cgroups-rs, or from its processes where there are none.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
+
+use cgroups_rs::fs::Controller as _;
+use cgroups_rs::fs::cpu::CpuController;
+use cgroups_rs::fs::cpuacct::CpuAcctController;
+use cgroups_rs::fs::memory::MemController;
 
 use crate::cgroup::Controller;
 
@@ -93,8 +98,9 @@ pub fn read(cgroups: &[PathBuf], pid: i32, at: Instant) -> Usage {
         read_cpu(&mut usage, cgroup);
         read_memory(&mut usage, cgroup);
         if usage.pids.is_empty() {
-            let text = fs::read_to_string(cgroup.join("cgroup.procs")).unwrap_or_default();
-            usage.pids = text.lines().filter_map(|line| line.parse().ok()).filter(|pid| *pid > 0).collect();
+            // Every controller lists the processes alike.
+            let members = CpuAcctController::new(cgroup.clone(), PathBuf::new()).procs().into_iter();
+            usage.pids = members.filter_map(|it| i32::try_from(it.pid).ok()).filter(|pid| *pid > 0).collect();
         }
     }
     if usage.pids.is_empty() {
@@ -117,25 +123,28 @@ pub fn read(cgroups: &[PathBuf], pid: i32, at: Instant) -> Usage {
 
 fn read_cpu(usage: &mut Usage, cgroup: &Path) {
     // Version 1 without version 2 beside it.
-    let number = |file: &str| fs::read_to_string(cgroup.join(file)).ok()?.trim().parse::<u64>().ok();
     let is_missing = !usage.measured.contains(&Controller::Cpu);
-    if let Some(total) = number("cpuacct.usage").filter(|_| is_missing) {
-        usage.cpu_total_ns = total;
-        usage.cpu_user_ns = number("cpuacct.usage_user").unwrap_or(total);
-        usage.cpu_system_ns = number("cpuacct.usage_sys").unwrap_or(0);
+    if is_missing && cgroup.join("cpuacct.usage").exists() {
+        let account = CpuAcctController::new(cgroup.to_owned(), PathBuf::new()).cpuacct();
+        usage.cpu_total_ns = account.usage;
+        (usage.cpu_user_ns, usage.cpu_system_ns) = (account.usage_user, account.usage_sys);
         usage.measured.push(Controller::Cpu);
     }
-    let Some(stat) = Fields::read(cgroup, "cpu.stat") else { return };
-    if let Some(total) = stat.get("usage_usec").filter(|_| is_missing) {
+    // Both versions have this file, and cgroups-rs returns its text.
+    let stat = CpuController::new(cgroup.to_owned(), PathBuf::new(), true).cpu().stat;
+    let field =
+        |key: &str| stat.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' ')?.parse::<u64>().ok());
+    if let Some(total) = field("usage_usec").filter(|_| is_missing) {
         usage.cpu_total_ns = total * 1000;
-        usage.cpu_user_ns = stat.get("user_usec").unwrap_or(0) * 1000;
-        usage.cpu_system_ns = stat.get("system_usec").unwrap_or(0) * 1000;
+        usage.cpu_user_ns = field("user_usec").unwrap_or(0) * 1000;
+        usage.cpu_system_ns = field("system_usec").unwrap_or(0) * 1000;
         usage.measured.push(Controller::Cpu);
     }
-    // Version 2 counts microseconds, version 1 nanoseconds; on a hybrid host only one has the controller.
-    if let Some(time) = stat.get("throttled_usec").map(|time| time * 1000).or_else(|| stat.get("throttled_time")) {
-        usage.throttled_ns += time;
-        usage.throttled_periods += stat.get("nr_throttled").unwrap_or(0);
+    // Version 2 counts microseconds, version 1 nanoseconds. A task and its unit have the same quota, so a sum would
+    // count a period twice.
+    if let Some(time) = field("throttled_usec").map(|time| time * 1000).or_else(|| field("throttled_time")) {
+        usage.throttled_ns = usage.throttled_ns.max(time);
+        usage.throttled_periods = usage.throttled_periods.max(field("nr_throttled").unwrap_or(0));
     }
 }
 
@@ -143,35 +152,22 @@ fn read_memory(usage: &mut Usage, cgroup: &Path) {
     if usage.measured.contains(&Controller::Memory) {
         return;
     }
-    let number = |file: &str| fs::read_to_string(cgroup.join(file)).ok()?.trim().parse::<u64>().ok();
-    let v1 = number("memory.usage_in_bytes");
-    let Some(current) = v1.or_else(|| number("memory.current")) else { return };
-    let stat = Fields::read(cgroup, "memory.stat").unwrap_or_default();
-    let field = |key| stat.get(key).unwrap_or(0);
-    usage.usage = current;
-    if v1.is_some() {
-        (usage.rss, usage.cache, usage.swap) = (field("total_rss"), field("total_cache"), field("total_swap"));
-        usage.max_usage = number("memory.max_usage_in_bytes").unwrap_or(0);
-        usage.kernel = number("memory.kmem.usage_in_bytes").unwrap_or(0);
+    // cgroups-rs reads a missing file as zero.
+    let is_v2 = cgroup.join("memory.current").exists();
+    if !is_v2 && !cgroup.join("memory.usage_in_bytes").exists() {
+        return;
+    }
+    let controller = MemController::new(cgroup.to_owned(), PathBuf::new(), is_v2);
+    let memory = controller.memory_stat();
+    (usage.usage, usage.max_usage) = (memory.usage_in_bytes, memory.max_usage_in_bytes);
+    let stat = memory.stat;
+    (usage.rss, usage.cache, usage.swap, usage.kernel) = if is_v2 {
+        let field = |key: &str| stat.raw.get(key).copied().unwrap_or(0);
+        (field("anon"), field("file"), controller.memswap().usage_in_bytes, field("kernel"))
     } else {
-        (usage.rss, usage.cache) = (field("anon"), field("file"));
-        usage.swap = number("memory.swap.current").unwrap_or(0);
-        usage.max_usage = number("memory.peak").unwrap_or(0);
-        usage.kernel = field("kernel");
-    }
+        (stat.total_rss, stat.total_cache, stat.total_swap, controller.kmem_stat().usage_in_bytes)
+    };
     usage.measured.push(Controller::Memory);
-}
-
-#[derive(Default)]
-struct Fields(String);
-
-impl Fields {
-    fn read(cgroup: &Path, file: &str) -> Option<Self> {
-        fs::read_to_string(cgroup.join(file)).ok().map(Self)
-    }
-    fn get(&self, key: &str) -> Option<u64> {
-        self.0.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' ')?.trim().parse().ok())
-    }
 }
 
 /// A process and its descendants, as far as they are still its children's children.

@@ -116,11 +116,56 @@ pub fn join<'a>(directories: impl Iterator<Item = &'a Path>) -> Result<(), Faile
     Ok(())
 }
 
+/// Joins the cgroups of the task whose main process is `pid`.
+///
+/// A container that runs systemd or Docker moves into a child cgroup and enables controllers. Version 2 then allows no
+/// process in the parent, so the cgroup of the main process is joined instead.
+pub fn join_beside(directories: &[PathBuf], pid: i32) -> Result<(), Failed> {
+    for directory in directories {
+        match join([directory.as_path()].into_iter()) {
+            Err(failed) if failed.errno == libc::EBUSY => {
+                let nested = tree(directory).into_iter().find(|below| members(below).contains(&pid)).ok_or(failed)?;
+                join([nested.as_path()].into_iter())?;
+            }
+            joined => joined?,
+        }
+    }
+    Ok(())
+}
+
+/// The processes in a cgroup and in those below it.
+pub fn processes(directory: &Path) -> Vec<i32> {
+    tree(directory).iter().flat_map(|directory| members(directory)).collect()
+}
+
+/// Process limits that are raised while a container is created, which takes more processes than the task may need.
+pub struct RaisedLimits(Vec<(PathBuf, u64)>);
+
+impl RaisedLimits {
+    /// Raises the limits of the task and of its unit that are below `needed`.
+    pub fn to(needed: u64, cgroups: &[Cgroup]) -> Self {
+        let files = cgroups.iter().filter(|it| it.owner != Owner::Others).map(|it| it.directory.join("pids.max"));
+        let raise = |file: PathBuf| {
+            let limit = fs::read_to_string(&file).ok()?.trim().parse().ok().filter(|limit| *limit < needed)?;
+            write(&file, &needed.to_string()).ok().map(|()| (file, limit))
+        };
+        Self(files.filter_map(raise).collect())
+    }
+
+    /// Puts the limits back.
+    pub fn restore(self) -> Result<(), Failed> {
+        for (file, limit) in self.0 {
+            write(&file, &limit.to_string()).map_err(|error| Failed::path(Stage::Cgroup, &error, file))?;
+        }
+        Ok(())
+    }
+}
+
 /// Kills every process in the task's own cgroups; says what was there.
 pub fn kill(cgroups: &[Cgroup]) -> Found {
     let mut found = Found::None;
     for cgroup in owned(cgroups) {
-        let pids: Vec<i32> = tree(&cgroup.directory).iter().flat_map(|directory| members(directory)).collect();
+        let pids = processes(&cgroup.directory);
         if pids.is_empty() {
             continue;
         }

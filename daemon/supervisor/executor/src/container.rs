@@ -1,5 +1,5 @@
 //! What makes a process a container: its root, mounts, namespaces, user and rights. Pure data, with every name resolved:
-//! a driver says what it wants, the executor carries it out (`setup.rs` and below of the binary).
+//! a driver says what it wants, the launcher carries it out.
 //!
 //! All paths are absolute. Those of sources are the host's; targets, the program and the working directory are meant
 //! inside the root, and no link in there leads out of it.
@@ -32,7 +32,7 @@ pub struct ContainerSpec {
     pub new_privileges: NewPrivileges,
     /// The filter of system calls.
     pub seccomp: Seccomp,
-    /// Paths that are hidden; those that are not there are passed over.
+    /// Paths that are hidden; those that are not there are passed over. Below `/sys`, `NAME*/` stands for each numbered directory.
     pub masked_paths: Vec<PathBuf>,
     /// Paths that may only be read; those that are not there are passed over.
     pub readonly_paths: Vec<PathBuf>,
@@ -54,6 +54,8 @@ pub struct ContainerSpec {
     pub search: Vec<PathBuf>,
     /// How its root takes the place of the host's.
     pub pivot: Pivot,
+    /// The AppArmor profile of its processes, which must be loaded; `None` leaves them unconfined.
+    pub apparmor: Option<String>,
 }
 
 /// Whether something may be written.
@@ -362,7 +364,7 @@ pub const CAPABILITIES: [&str; 41] = [
 ];
 
 /// What containers do not see of the kernel.
-pub const MASKED_PATHS: [&str; 11] = [
+pub const MASKED_PATHS: [&str; 13] = [
     "/proc/acpi",
     "/proc/asound",
     "/proc/interrupts",
@@ -374,7 +376,13 @@ pub const MASKED_PATHS: [&str; 11] = [
     "/proc/timer_list",
     "/proc/timer_stats",
     "/sys/firmware",
+    // Power and temperature readings are side channels (GHSA-jq35-85cj-fj4p, GHSA-6fw5-f8r9-fgfm).
+    "/sys/devices/virtual/powercap",
+    "/sys/devices/system/cpu/cpu*/thermal_throttle",
 ];
+
+/// Where a container finds its terminal.
+pub const CONSOLE: &str = "/dev/console";
 
 /// What containers cannot change of the kernel.
 pub const READONLY_PATHS: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
@@ -449,6 +457,7 @@ impl ContainerSpec {
             streams: Streams::Logged,
             search: Vec::new(),
             pivot: Pivot::Root,
+            apparmor: None,
         }
     }
 }

@@ -9,9 +9,8 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 
 use nomadd_executor::record::{Record, RecordError};
+use nomadd_executor::sys;
 use nomadd_executor::{EXIT_FILE, SOCKET_FILE, STATE_FILE};
-
-use crate::sys;
 
 /// No daemon needs more connections to one executor; a stuck one is dropped for a new one.
 const MAX_CONNECTIONS: usize = 8;

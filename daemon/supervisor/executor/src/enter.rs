@@ -1,15 +1,15 @@
 //! `alloc exec` in a task that has namespaces of its own: the helper joins them, a child of it becomes the command, and
 //! the helper stands for that child: it passes signals on and ends as the child ended.
 
-use nomadd_executor::cgroup;
+use std::fs;
+
 use nomadd_executor::container::Share;
-use nomadd_executor::process::{kill, start_ticks};
+use nomadd_executor::process::start_ticks;
+use nomadd_executor::program::{self, Reach, stand_for};
 use nomadd_executor::report::{Failed, Stage};
 use nomadd_executor::spec::{ExecSpec, Inside, Terminal};
-
-use crate::launch;
-use crate::setup;
-use crate::sys::{self, rights};
+use nomadd_executor::sys::{self, rights};
+use nomadd_executor::{cgroup, privileges};
 
 /// Which side of the fork this is, when all is over.
 pub enum Side {
@@ -25,7 +25,12 @@ pub fn exec(spec: &ExecSpec, inside: &Inside) -> Result<Side, Failed> {
     let failed = |error| Failed::system(Stage::Container, &error, "enter the task's namespaces");
     rights::hide();
     sys::set_session();
-    cgroup::join(spec.cgroups.iter().map(|directory| directory.as_path()))?;
+    cgroup::join_beside(&spec.cgroups, *pid)?;
+    if let Some(profile) = container.as_ref().and_then(|container| container.apparmor.as_ref()) {
+        // It takes effect at the next exec, and is asked for while /proc is still the host's.
+        fs::write("/proc/self/attr/apparmor/exec", format!("exec {profile}"))
+            .map_err(Failed::step(format_args!("apply the AppArmor profile {profile:?}")))?;
+    }
     let process = rights::process(*pid).map_err(failed)?;
     // The descriptor holds the process, so what is its start now stays so.
     if start_ticks(*pid).map_err(failed)? != *ticks {
@@ -46,7 +51,7 @@ pub fn exec(spec: &ExecSpec, inside: &Inside) -> Result<Side, Failed> {
     }
     rights::join(process, kinds).map_err(failed)?;
     sys::block_signals();
-    match sys::fork(None, 0).map_err(|error| Failed::system(Stage::Fork, &error, "fork"))? {
+    match sys::fork(None).map_err(|error| Failed::system(Stage::Fork, &error, "fork"))? {
         sys::Fork::Parent(child) => {
             // The daemon waits for the child's word alone, and nothing of ours is left open beside the command. Main does
             // not come back to what is closed here: it exits.
@@ -63,41 +68,15 @@ fn within(spec: &ExecSpec, inside: &Inside) -> Failed {
         if spec.terminal == Terminal::Pty {
             sys::take_terminal().map_err(|error| Failed::system(Stage::Terminal, &error, "controlling terminal"))?;
         }
-        launch::limit(&spec.command)?;
+        program::limit(&spec.command)?;
         match &inside.container {
-            Some(container) => setup::take_user(container, &spec.command)?,
-            None => launch::take_user(&spec.command)?,
+            Some(container) => privileges::take_user(container, &spec.command)?,
+            None => program::take_user(&spec.command)?,
         }
         sys::die_with_parent().map_err(|error| Failed::system(Stage::Fork, &error, "parent death signal"))
     };
     match prepare() {
         Err(failed) => failed,
-        Ok(()) => launch::execute(&spec.command, inside.container.as_deref()),
-    }
-}
-
-/// Whom a signal is passed on to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reach {
-    /// The child's process group, as from a terminal.
-    Group,
-    /// The child alone.
-    Child,
-}
-
-/// Waits for a child, passing on every signal; also reaps what the child leaves. All signals are blocked.
-pub fn stand_for(child: i32, reach: Reach) -> i32 {
-    loop {
-        while let sys::Children::Ended(ended) = sys::reap() {
-            if ended.pid == child {
-                return if ended.signal > 0 { 128 + ended.signal } else { ended.exit_code };
-            }
-        }
-        match sys::wait_for_signal() {
-            Ok(libc::SIGCHLD) | Err(_) => {}
-            // It may have made no group yet.
-            Ok(signal) if reach == Reach::Group && kill(-child, signal).is_ok() => {}
-            Ok(signal) => drop(kill(child, signal)),
-        }
+        Ok(()) => program::execute(&spec.command, inside.container.as_deref()),
     }
 }

@@ -13,8 +13,7 @@ use std::time::{Duration, Instant};
 use nomadd_executor::line::first_feed;
 use nomadd_executor::logs::{self, Stream};
 use nomadd_executor::spec::JournalSpec;
-
-use crate::sys;
+use nomadd_executor::sys;
 
 /// How long a line waits for the journal.
 const PATIENCE: Duration = Duration::from_millis(100);

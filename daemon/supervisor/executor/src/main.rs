@@ -3,7 +3,7 @@
 //! it ended. It outlives the daemon; see `run.rs`. As `exec` it joins a task's cgroup and becomes the asked command. With the
 //! word `netns` it makes a network namespace and ends.
 //!
-//! For containers it is the launcher as well: `setup.rs` builds what the task sees, `enter.rs` joins it.
+//! Containers are created by `nomadd-launcher` (see `launcher.rs`); `enter.rs` joins them for exec sessions.
 //!
 //! Own binary instead of a re-exec of nomadd, as measured: see `nomadd-supervisor`, `direct.rs`.
 
@@ -11,13 +11,11 @@ mod control;
 mod enter;
 mod journal;
 mod launch;
-mod netns;
+mod launcher;
 mod output;
 mod run;
 mod seal;
-mod setup;
 mod streams;
-mod sys;
 mod unit;
 
 use std::io;
@@ -27,7 +25,7 @@ use std::process::ExitCode;
 use nomadd_executor::record::Record;
 use nomadd_executor::report::{Failed, Stage};
 use nomadd_executor::spec::{ExecSpec, TaskSpec};
-use nomadd_executor::{CONTROL_FD, UNIT_ARGUMENT};
+use nomadd_executor::{CONTROL_FD, UNIT_ARGUMENT, netns, sys};
 
 fn main() -> ExitCode {
     let argument = std::env::args_os().nth(1);

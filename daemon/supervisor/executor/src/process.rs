@@ -27,6 +27,23 @@ pub fn may_run(pid: i32, start_ticks: u64) -> bool {
     }
 }
 
+/// The direct children of this process; orphans of the task become that, one generation after another.
+pub fn own_children() -> Vec<i32> {
+    let own = std::process::id();
+    if let Ok(text) = fs::read_to_string(format!("/proc/self/task/{own}/children")) {
+        return text.split_ascii_whitespace().filter_map(|pid| pid.parse().ok()).filter(|pid| *pid > 1).collect();
+    }
+    // A kernel without that file: look at everyone's parent.
+    let Ok(processes) = fs::read_dir("/proc") else { return Vec::new() };
+    let pids = processes.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse::<i32>().ok());
+    pids.filter(|pid| {
+        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+        let parent = stat.rsplit_once(')').and_then(|(_, rest)| rest.split_ascii_whitespace().nth(1)?.parse().ok());
+        parent == Some(own)
+    })
+    .collect()
+}
+
 /// What the kernel says of a process.
 struct Stat {
     /// Of its first thread.

@@ -55,9 +55,13 @@ pub enum Stage {
     Program,
     /// The network namespace could not be joined.
     Network,
+    /// The launcher could not be started, or died.
+    Launcher,
+    /// libcontainer rejected the container or failed to create it.
+    Runtime,
 }
 
-const STAGES: [(Stage, &str); 13] = [
+const STAGES: [(Stage, &str); 15] = [
     (Stage::Spec, "spec"),
     (Stage::State, "state"),
     (Stage::Cgroup, "cgroup"),
@@ -71,6 +75,8 @@ const STAGES: [(Stage, &str); 13] = [
     (Stage::Container, "container"),
     (Stage::Program, "program"),
     (Stage::Network, "network"),
+    (Stage::Launcher, "launcher"),
+    (Stage::Runtime, "runtime"),
 ];
 
 /// A task or an exec session did not start. Kind `failed`.
@@ -145,6 +151,17 @@ impl Failed {
     /// A failure with the system's reason.
     pub fn system(stage: Stage, error: &std::io::Error, what: impl ToString) -> Self {
         Self { stage, errno: error.raw_os_error().unwrap_or(0), what: what.to_string() }
+    }
+
+    /// Converts the error of a step in setting up a container; `what` follows the word "cannot".
+    pub fn step(what: impl ToString) -> impl FnOnce(std::io::Error) -> Self {
+        let what = what.to_string();
+        move |error| Self::system(Stage::Container, &error, what)
+    }
+
+    /// A failure that has no error number.
+    pub fn message(stage: Stage, what: impl ToString) -> Self {
+        Self { stage, errno: 0, what: what.to_string() }
     }
 
     /// A failure about a path.

@@ -11,17 +11,17 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use nomadd_executor::cgroup::{self, Found};
 use nomadd_executor::logs::{Loss, Writer};
-use nomadd_executor::process::{kill, start_ticks};
+use nomadd_executor::process::{kill, own_children, start_ticks};
 use nomadd_executor::record::Record;
 use nomadd_executor::report::{CROWDED, Exited, Failed, REMAINS, Stage, Started, loss_record};
 use nomadd_executor::reserve::{self, Reserved};
-use nomadd_executor::spec::TaskSpec;
-use nomadd_executor::{EXIT_FILE, STATE_FILE};
+use nomadd_executor::spec::{Creator, TaskSpec};
+use nomadd_executor::{EXIT_FILE, STATE_FILE, program, sys};
 
 use crate::control::{Connection, Request, StateDirectory};
 use crate::journal::Journal;
 use crate::output::{Flow, Output, PIPE_BYTES};
-use crate::{launch, streams, sys, unit};
+use crate::{launch, streams, unit};
 
 /// The kernel takes the executor late when memory runs out: it holds the truth about a task that is likely the cause.
 const OOM_SCORE: i32 = -900;
@@ -73,7 +73,7 @@ struct Executor {
 pub fn run(spec: TaskSpec, control: UnixStream) -> ExitCode {
     sys::set_session();
     sys::set_umask(0o022);
-    drop(launch::set_oom_score(OOM_SCORE));
+    drop(program::set_oom_score(OOM_SCORE));
     sys::become_subreaper();
     let executor = match Executor::start(spec, &control) {
         Ok(executor) => executor,
@@ -87,6 +87,7 @@ pub fn run(spec: TaskSpec, control: UnixStream) -> ExitCode {
 
 impl Executor {
     fn start(mut spec: TaskSpec, control: &UnixStream) -> Result<Self, Failed> {
+        let existing = if spec.cgroup_creator == Creator::Daemon { spec.cgroups.len() } else { 0 };
         unit::resolve(&mut spec)?;
         let signals = sys::signal_descriptor().map_err(|error| Failed::system(Stage::Fork, &error, "signalfd"))?;
         let lost = |error| Failed::system(Stage::State, &error, "control connection");
@@ -102,7 +103,8 @@ impl Executor {
         }
         let user = reserve_user(&spec)?;
         let streams::Opened { outputs, own, kept } = streams::open(&mut spec)?;
-        let made = cgroup::make(&spec.cgroups);
+        // Those of the unit were put in front.
+        let made = cgroup::make(&spec.cgroups[..spec.cgroups.len() - existing]);
         let pid = match made.and_then(|()| launch::start(&spec, own)) {
             Ok(pid) => pid,
             Err(failed) => {
@@ -435,23 +437,6 @@ fn reserve_user(spec: &TaskSpec) -> Result<Option<Reserved>, Failed> {
         let errno = if busy { libc::EBUSY } else { error.raw_os_error().unwrap_or(0) };
         Failed { stage: Stage::User, errno, what: format!("uid {uid}") }
     })
-}
-
-/// The direct children of this process; orphans of the task become that, one generation after another.
-fn own_children() -> Vec<i32> {
-    let own = std::process::id();
-    if let Ok(text) = std::fs::read_to_string(format!("/proc/self/task/{own}/children")) {
-        return text.split_ascii_whitespace().filter_map(|pid| pid.parse().ok()).filter(|pid| *pid > 1).collect();
-    }
-    // A kernel without that file: look at everyone's parent.
-    let Ok(processes) = std::fs::read_dir("/proc") else { return Vec::new() };
-    let pids = processes.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse::<i32>().ok());
-    pids.filter(|pid| {
-        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-        let parent = stat.rsplit_once(')').and_then(|(_, rest)| rest.split_ascii_whitespace().nth(1)?.parse().ok());
-        parent == Some(own)
-    })
-    .collect()
 }
 
 fn now() -> i64 {

@@ -63,7 +63,7 @@ pub type Setting = (String, String, Need);
 /// Who makes and removes a cgroup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Owner {
-    /// The executor makes it, kills all within and removes it.
+    /// It is the task's alone: the executor kills all within and removes it.
     Task,
     /// It exists for others too: the task joins it and nothing else is touched.
     Others,
@@ -149,6 +149,15 @@ impl JournalSpec {
     }
 }
 
+/// Who creates a task's own cgroups.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Creator {
+    /// The daemon has created them and written their limits.
+    Daemon,
+    /// The executor, with their settings. A daemon of release 0.1 asks for this while its package is being upgraded.
+    Executor,
+}
+
 /// Everything an executor needs.
 #[derive(Clone, PartialEq, Eq)]
 pub struct TaskSpec {
@@ -162,6 +171,8 @@ pub struct TaskSpec {
     pub mounts: Vec<Mount>,
     /// The cgroups it joins.
     pub cgroups: Vec<Cgroup>,
+    /// Who creates those of them that are the task's own.
+    pub cgroup_creator: Creator,
     /// The unit that holds it, if systemd started the executor.
     pub unit: Option<UnitSpec>,
     /// Its log files; `None` discards its output.
@@ -361,6 +372,7 @@ impl TaskSpec {
             container,
             mounts,
             cgroups,
+            cgroup_creator,
             unit,
             logs,
             journal,
@@ -380,6 +392,7 @@ impl TaskSpec {
         for cgroup in cgroups {
             cgroup.push_to(&mut record);
         }
+        record.push_some("cgroups_exist", (*cgroup_creator == Creator::Daemon).then_some(true));
         if let Some(unit) = unit {
             unit.push_to(&mut record);
         }
@@ -416,6 +429,7 @@ impl TaskSpec {
             container: ContainerSpec::from_record(record)?.map(Box::new),
             mounts: Mount::all_from(record, "mount")?,
             cgroups: Cgroup::all_from(record)?,
+            cgroup_creator: if record.bytes("cgroups_exist").is_some() { Creator::Daemon } else { Creator::Executor },
             unit: UnitSpec::from_record(record)?,
             logs,
             journal: JournalSpec::from_record(record)?,
@@ -516,6 +530,7 @@ mod tests {
                 cgroup(Owner::Others, vec![]),
                 cgroup(Owner::Task, vec![("cpu.max".into(), "max 100000".into(), Need::Required)]),
             ],
+            cgroup_creator: Creator::Daemon,
             unit: Some(UnitSpec {
                 name: "x.service".into(),
                 hierarchies: ["", "name=systemd"]

@@ -5,16 +5,13 @@ use std::io::{self, PipeReader};
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 
-use nomadd_executor::container::{Device, Streams};
+use nomadd_executor::container::{CONSOLE, Device, Streams};
 use nomadd_executor::logs::{Rotation, Stream, Writer};
 use nomadd_executor::report::{Failed, Stage};
 use nomadd_executor::spec::{LogFiles, TaskSpec};
+use nomadd_executor::sys;
 
 use crate::output::{Output, PIPE_BYTES};
-use crate::sys;
-
-/// Where a container finds its terminal.
-pub const CONSOLE: &str = "/dev/console";
 
 /// Both sides of the streams.
 pub struct Opened {

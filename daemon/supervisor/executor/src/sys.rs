@@ -1,4 +1,4 @@
-//! The executor's raw system calls, each behind one safe function. Nothing here knows about tasks.
+//! The executor's and the launcher's raw system calls, each behind one safe function. Nothing here knows about tasks.
 
 pub mod mount;
 pub mod rights;
@@ -66,11 +66,11 @@ pub fn die_with_parent() -> io::Result<()> {
     check(unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL, 0, 0, 0) }).map(drop)
 }
 
-/// Whether nobody holds the reading end of a pipe any more, by its writing end.
-pub fn is_deserted(pipe: impl AsFd) -> bool {
-    let mut entry = libc::pollfd { fd: pipe.as_fd().as_raw_fd(), events: 0, revents: 0 };
+/// Whether the other end of a socket is closed.
+pub fn is_deserted(socket: impl AsFd) -> bool {
+    let mut entry = libc::pollfd { fd: socket.as_fd().as_raw_fd(), events: 0, revents: 0 };
     // SAFETY: the pointer is to one live entry.
-    unsafe { libc::poll(&mut entry, 1, 0) > 0 && entry.revents & libc::POLLERR != 0 }
+    unsafe { libc::poll(&mut entry, 1, 0) > 0 && entry.revents & libc::POLLHUP != 0 }
 }
 
 /// Blocks every signal.
@@ -205,26 +205,22 @@ pub enum Fork {
     Child,
 }
 
-/// Forks; with a cgroup the child is born in it (kernels from 5.7 on), which spares the move; with flags (`CLONE_NEW*`)
-/// in new namespaces.
-pub fn fork(into_cgroup: Option<BorrowedFd<'_>>, flags: u64) -> io::Result<Fork> {
-    if into_cgroup.is_none() && flags == 0 {
+/// Forks; with a cgroup the child is born in it (kernels from 5.7 on), which spares the move.
+pub fn fork(into_cgroup: Option<BorrowedFd<'_>>) -> io::Result<Fork> {
+    let Some(cgroup) = into_cgroup else {
         // SAFETY: this process has one thread, so the child's copy is consistent and the child may allocate.
         return match check(unsafe { libc::fork() })? {
             0 => Ok(Fork::Child),
             pid => Ok(Fork::Parent(pid)),
         };
-    }
+    };
     const CLONE_INTO_CGROUP: u64 = 0x2_0000_0000;
     // The fields of the kernel's struct clone_args, version 2 (88 bytes): flags, pidfd, child_tid, parent_tid,
     // exit_signal, stack, stack_size, tls, set_tid, set_tid_size, cgroup.
     let mut arguments = [0_u64; 11];
     arguments[4] = libc::SIGCHLD as u64;
-    arguments[0] = flags;
-    if let Some(cgroup) = into_cgroup {
-        arguments[0] |= CLONE_INTO_CGROUP;
-        arguments[10] = cgroup.as_raw_fd() as u64;
-    }
+    arguments[0] = CLONE_INTO_CGROUP;
+    arguments[10] = cgroup.as_raw_fd() as u64;
     // SAFETY: without CLONE_VM the child gets a copy of everything, as with fork above. The array outlives the call.
     let result = unsafe { libc::syscall(libc::SYS_clone3, arguments.as_ptr(), size_of_val(&arguments)) };
     match check(result as libc::c_int)? {
@@ -259,11 +255,23 @@ pub enum Children {
 
 /// Reaps one child if one ended.
 pub fn reap() -> Children {
+    wait(-1, libc::WNOHANG)
+}
+
+/// Waits for one child to end, and reaps it.
+pub fn wait_for(pid: i32) -> Option<Reaped> {
+    match wait(pid, 0) {
+        Children::Ended(child) => Some(child),
+        Children::Running | Children::None => None,
+    }
+}
+
+fn wait(pid: i32, flags: libc::c_int) -> Children {
     let mut status = 0;
     // SAFETY: rusage is plain data for which zero is valid; both pointers are to live locals.
     let (pid, usage) = unsafe {
         let mut usage: libc::rusage = std::mem::zeroed();
-        let pid = libc::wait4(-1, &mut status, libc::WNOHANG | libc::__WALL, &mut usage);
+        let pid = libc::wait4(pid, &mut status, flags | libc::__WALL, &mut usage);
         (pid, usage)
     };
     let time = |time: libc::timeval| Duration::new(time.tv_sec as u64, time.tv_usec as u32 * 1000);
@@ -323,7 +331,7 @@ pub fn set_umask(mask: u32) {
 
 /// Puts a descriptor in the place of another, open across exec.
 pub fn duplicate_to(from: impl AsFd, to: RawFd) -> io::Result<()> {
-    // SAFETY: called in a child about to exec, for the standard streams 0 to 2, which nothing owns there.
+    // SAFETY: called in a child about to exec, which neither uses nor drops what owned that number.
     check(unsafe { libc::dup2(from.as_fd().as_raw_fd(), to) }).map(drop)
 }
 
@@ -363,11 +371,12 @@ pub fn open_terminal() -> io::Result<Terminal> {
     Ok(Terminal { slave: open(&path, 0)?.into(), master, path })
 }
 
+fn pointers(strings: &[CString]) -> Vec<*const libc::c_char> {
+    strings.iter().map(|string| string.as_ptr()).chain([std::ptr::null()]).collect()
+}
+
 /// Replaces this process by a program; returns only an error.
 pub fn execute(program: &CString, argv: &[CString], env: &[CString]) -> io::Error {
-    let pointers = |strings: &[CString]| -> Vec<*const libc::c_char> {
-        strings.iter().map(|string| string.as_ptr()).chain([std::ptr::null()]).collect()
-    };
     let (argv, env) = (pointers(argv), pointers(env));
     // SAFETY: both arrays end in null and hold pointers to strings that live until the call is over.
     unsafe { libc::execve(program.as_ptr(), argv.as_ptr(), env.as_ptr()) };

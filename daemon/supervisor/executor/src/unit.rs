@@ -5,6 +5,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use nomadd_executor::DELEGATED_CONTROLLERS;
 use nomadd_executor::report::{Failed, Stage};
 use nomadd_executor::spec::{Cgroup, Need, Owner, Setting, TaskSpec, UnitHierarchy, UnitSpec};
 
@@ -31,23 +32,35 @@ pub fn resolve(spec: &mut TaskSpec) -> Result<(), Failed> {
     Ok(())
 }
 
-/// What the task's own cgroup is to say of its memory on version 2, as its unit's does: a program looks for its limit in the cgroup
-/// that it is in, and a JVM that finds none there makes its heap as large as the host allows.
+/// On version 2, passes the unit's controllers on to the task's own cgroup and returns the limits to repeat there. A program
+/// looks for its limits in the cgroup that it is in. A JVM sizes its heap by the host's memory unless it finds both the memory
+/// and the cpu controller there.
 fn hand_down(unit: &Path) -> io::Result<Vec<Setting>> {
-    let controllers = fs::read_to_string(unit.join("cgroup.controllers"))?;
-    if !controllers.split_ascii_whitespace().any(|controller| controller == "memory") {
+    let available = fs::read_to_string(unit.join("cgroup.controllers"))?;
+    let has = |name: &&str| available.split_ascii_whitespace().any(|controller| controller == *name);
+    if !has(&"memory") {
         return Ok(Vec::new());
     }
     // Only a cgroup without processes passes controllers on.
     let own = unit.join(BESIDE);
     fs::create_dir(&own)?;
     fs::write(own.join("cgroup.procs"), "0")?;
-    fs::write(unit.join("cgroup.subtree_control"), "+memory")?;
+    let controllers: Vec<_> = DELEGATED_CONTROLLERS.into_iter().filter(has).map(|name| format!("+{name}")).collect();
+    let control = unit.join("cgroup.subtree_control");
+    if fs::write(&control, controllers.join(" ")).is_err() {
+        // One controller that the kernel rejects must not cost the others.
+        controllers.iter().for_each(|controller| drop(fs::write(&control, controller)));
+    }
     let value = |file: &str| {
         let text = fs::read_to_string(unit.join(file)).ok()?;
-        Some((file.to_owned(), text.trim().to_owned(), Need::Optional))
+        let value = match text.trim().parse::<u64>() {
+            // The unit's limit counts the executor, too.
+            Ok(limit) if file == "pids.max" => limit.saturating_sub(1).to_string(),
+            _ => text.trim().to_owned(),
+        };
+        Some((file.to_owned(), value, Need::Optional))
     };
-    Ok(["memory.max", "memory.swap.max", "memory.low"].into_iter().filter_map(value).collect())
+    Ok(["memory.max", "memory.swap.max", "memory.low", "cpu.max", "pids.max"].into_iter().filter_map(value).collect())
 }
 
 /// The cgroups of a unit by the lines of `/proc/self/cgroup`. A version 1 controller that systemd does not use for the
@@ -124,14 +137,15 @@ mod tests {
         let unit = std::env::temp_dir().join(format!("nomadd-unit-{}", std::process::id()));
         fs::create_dir(&unit).unwrap();
         let files = [("cgroup.controllers", "cpu memory pids\n"), ("memory.max", "33554432\n"), ("memory.low", "0\n")];
-        for (file, text) in files {
+        for (file, text) in files.into_iter().chain([("cpu.max", "50000 100000\n"), ("pids.max", "10\n")]) {
             fs::write(unit.join(file), text).unwrap();
         }
-        let expected = [("memory.max", "33554432"), ("memory.low", "0")];
+        let expected =
+            [("memory.max", "33554432"), ("memory.low", "0"), ("cpu.max", "50000 100000"), ("pids.max", "9")];
         let expected = expected.map(|(file, value)| (file.to_owned(), value.to_owned(), Need::Optional));
         assert_eq!(hand_down(&unit).unwrap(), expected);
         let written = |file: &str| fs::read_to_string(unit.join(file)).unwrap();
-        assert_eq!([written("executor/cgroup.procs"), written("cgroup.subtree_control")], ["0", "+memory"]);
+        assert_eq!([written("executor/cgroup.procs"), written("cgroup.subtree_control")], ["0", "+cpu +memory +pids"]);
         fs::write(unit.join("cgroup.controllers"), "hugetlb\n").unwrap();
         assert!(hand_down(&unit).unwrap().is_empty(), "version 1 has the memory");
         fs::remove_dir_all(unit).unwrap();

@@ -1,87 +1,69 @@
-//! From limits to directories, files and values: a pure function of the host's hierarchies.
+//! Which cgroups a task gets and which controllers limit it there: a pure function of the host's hierarchies.
 
-use std::collections::BTreeMap;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Component, Path};
 
+use nomadd_executor::cgroup;
 use nomadd_executor::spec::{Cgroup, Need, Owner};
 
 use super::hierarchy::{Hierarchies, Place};
+use super::limits::Target;
 use super::{CgroupError, Controller};
 use crate::spec::{CgroupOverride, DiskUse, Limits};
+use crate::start::StartError;
 
 /// Files, values and whether they must be written.
 pub type Settings = Vec<(String, String, Need)>;
 
+/// The cgroups of a task that are not systemd's.
+#[derive(Debug, Clone, Default)]
+pub struct Plan {
+    /// The cgroups that the task joins.
+    pub cgroups: Vec<Cgroup>,
+    targets: Vec<Target>,
+}
+
+impl Plan {
+    /// Creates the task's own cgroups, in place of any that an earlier run has left, and writes their limits. Blocking.
+    pub(crate) fn create(&self, limits: &Limits) -> Result<(), StartError> {
+        cgroup::make(&self.cgroups).map_err(|failed| StartError::Cgroup {
+            what: failed.what,
+            source: std::io::Error::from_raw_os_error(failed.errno),
+        })?;
+        self.targets.iter().try_for_each(|target| target.apply(limits))
+    }
+}
+
 /// The cgroups of a task that has its own. Only hierarchies where something is limited or counted are joined: each
 /// costs the start a tenth of a millisecond. The version 2 hierarchy is always one of them, for its `cgroup.kill`.
-pub fn own(hierarchies: &Hierarchies, name: &Path, limits: &Limits) -> Result<Vec<Cgroup>, CgroupError> {
-    let mut plan: BTreeMap<PathBuf, Settings> = BTreeMap::new();
-    let mut order = Vec::new();
-    let mut add = |root: &Path, settings: Settings| {
-        if !order.iter().any(|known| known == root) {
-            order.push(root.to_owned());
-        }
-        plan.entry(root.to_owned()).or_default().extend(settings);
-    };
-    if let Some(root) = &hierarchies.unified {
-        add(root, Vec::new());
-    }
-    if let Some(root) = hierarchies.counting() {
-        add(root, Vec::new());
-    }
-    // Memory is always joined: it is what tells a task's use from the host's.
-    match hierarchies.place(Controller::Memory) {
-        Some(Place::V1(root)) => add(root, memory_v1(limits)),
-        Some(Place::V2(root)) => add(root, memory_v2(limits)),
-        None => {}
-    }
-    if limits.cpu_shares > 0 || limits.cpu_quota.is_some() {
-        match hierarchies.place(Controller::Cpu) {
-            Some(Place::V1(root)) => add(root, cpu_v1(limits)),
-            Some(Place::V2(root)) => add(root, cpu_v2(limits)),
-            None => {}
-        }
-    }
-    if limits.io_weight.is_some() || !limits.io.is_empty() {
-        match hierarchies.place(Controller::Io) {
-            Some(Place::V1(root)) => add(root, io_v1(limits)),
-            Some(Place::V2(root)) => add(root, io_v2(limits)),
-            None => {}
-        }
-    }
+pub fn own(hierarchies: &Hierarchies, name: &Path, limits: &Limits) -> Result<Plan, CgroupError> {
     check_cores(limits)?;
-    if let Some(cores) = &limits.cores {
-        match hierarchies.place(Controller::Cpuset) {
-            Some(Place::V1(root)) => {
-                // A new version 1 cpuset has no memory nodes, and takes no process without.
-                let parent = root.join(name);
-                let mems = parent.parent().and_then(|parent| std::fs::read_to_string(parent.join("cpuset.mems")).ok());
-                let mems = mems.map(|mems| mems.trim().to_owned()).filter(|mems| !mems.is_empty());
-                let mems = mems.unwrap_or_else(|| "0".to_owned());
-                add(root, vec![required("cpuset.cpus", cores), required("cpuset.mems", mems)]);
-            }
-            Some(Place::V2(root)) => add(root, vec![required("cpuset.cpus", cores)]),
-            None => {}
+    let wanted = [
+        // Memory is always joined: it is what tells a task's use from the host's.
+        (Controller::Memory, true),
+        (Controller::Cpu, limits.cpu_shares > 0 || limits.cpu_quota.is_some()),
+        (Controller::Io, limits.io_weight.is_some() || !limits.io.is_empty()),
+        (Controller::Cpuset, limits.cores.is_some()),
+        (Controller::Pids, limits.pids.is_some()),
+    ];
+    let target = |(controller, is_wanted): (Controller, bool)| {
+        let place = hierarchies.place(controller).filter(|_| is_wanted)?;
+        let (Place::V1(root) | Place::V2(root)) = place;
+        let is_v2 = matches!(place, Place::V2(_));
+        Some(Target { controller, root: root.to_owned(), directory: root.join(name), is_v2 })
+    };
+    let targets: Vec<_> = wanted.into_iter().filter_map(target).collect();
+    let always = hierarchies.unified.as_deref().into_iter().chain(hierarchies.counting());
+    let mut cgroups: Vec<Cgroup> = Vec::new();
+    for directory in always.chain(targets.iter().map(|target| &*target.root)).map(|root| root.join(name)) {
+        if !cgroups.iter().any(|known| known.directory == directory) {
+            cgroups.push(Cgroup { directory, owner: Owner::Task, settings: Vec::new() });
         }
     }
-    if let Some(pids) = limits.pids {
-        match hierarchies.place(Controller::Pids) {
-            Some(Place::V1(root) | Place::V2(root)) => add(root, vec![required("pids.max", pids)]),
-            None => {}
-        }
-    }
-    Ok(order
-        .into_iter()
-        .map(|root| Cgroup {
-            directory: root.join(name),
-            owner: Owner::Task,
-            settings: plan.remove(&root).unwrap_or_default(),
-        })
-        .collect())
+    Ok(Plan { cgroups, targets })
 }
 
 /// The cgroups that a job names; they must exist, and lie below the hierarchies' roots.
-pub fn named(hierarchies: &Hierarchies, instead: &CgroupOverride) -> Result<Vec<Cgroup>, CgroupError> {
+pub fn named(hierarchies: &Hierarchies, instead: &CgroupOverride) -> Result<Plan, CgroupError> {
     let existing = |root: Option<&Path>, cgroup: &str| {
         let error = |reason| CgroupError::Override { cgroup: cgroup.to_owned(), reason };
         let root = root.ok_or_else(|| error("is in a hierarchy that this host does not have"))?;
@@ -96,7 +78,7 @@ pub fn named(hierarchies: &Hierarchies, instead: &CgroupOverride) -> Result<Vec<
         }
         Ok(Cgroup { directory, owner: Owner::Others, settings: Vec::new() })
     };
-    match instead {
+    let cgroups = match instead {
         CgroupOverride::V2(cgroup) => Ok(vec![existing(hierarchies.unified.as_deref(), cgroup)?]),
         CgroupOverride::V1(cgroups) => cgroups
             .iter()
@@ -106,11 +88,12 @@ pub fn named(hierarchies: &Hierarchies, instead: &CgroupOverride) -> Result<Vec<
                 // Controllers that limit nothing here (freezer, devices …) are found where distributions mount them.
                 let usual = Path::new("/sys/fs/cgroup").join(name);
                 let plain = !name.is_empty() && !name.contains(['/', '.']);
-                let root = known.map(PathBuf::as_path).or_else(|| (plain && usual.is_dir()).then_some(&*usual));
+                let root = known.map(|root| root.as_path()).or_else(|| (plain && usual.is_dir()).then_some(&*usual));
                 existing(root, cgroup)
             })
             .collect(),
-    }
+    }?;
+    Ok(Plan { cgroups, targets: Vec::new() })
 }
 
 /// Refuses a list of cores that is none.
@@ -121,7 +104,8 @@ pub fn check_cores(limits: &Limits) -> Result<(), CgroupError> {
     }
 }
 
-/// What systemd does not write by itself into a unit's version 1 cgroup, by controller.
+/// What systemd does not write by itself into a unit's version 1 cgroup, by controller. The executor writes it, as only
+/// the executor knows where that cgroup is.
 pub fn beside_systemd(controller: Controller, limits: &Limits) -> Settings {
     match controller {
         // Its own limit once more: the one on memory and swap together must follow it.
@@ -137,7 +121,7 @@ pub fn beside_systemd(controller: Controller, limits: &Limits) -> Settings {
 const PERIOD: u64 = 100_000;
 
 /// The quota of a period, and that; the kernel takes no less than a millisecond.
-fn quota(limits: &Limits) -> Option<(u64, u64)> {
+pub fn quota(limits: &Limits) -> Option<(u64, u64)> {
     let period = limits.cpu_period.unwrap_or(PERIOD);
     limits.cpu_quota.map(|quota| ((quota.saturating_mul(period) / 1_000_000).max(1000), period))
 }
@@ -150,15 +134,8 @@ fn cpu_v1(limits: &Limits) -> Settings {
     shares.into_iter().chain(quota).collect()
 }
 
-fn cpu_v2(limits: &Limits) -> Settings {
-    let shares = Some(limits.cpu_shares).filter(|shares| *shares > 0);
-    let weight = shares.map(|shares| required("cpu.weight", weight(shares)));
-    let quota = quota(limits).map(|(quota, period)| required("cpu.max", format_args!("{quota} {period}")));
-    weight.into_iter().chain(quota).collect()
-}
-
 /// A weight as the scheduler bfq takes it, 1 … 1000 around the same 100.
-fn bfq_weight(weight: u64) -> u64 {
+pub fn bfq_weight(weight: u64) -> u64 {
     if weight <= 100 { weight.max(1) } else { 100 + (weight.min(10_000) - 100) / 11 }
 }
 
@@ -177,22 +154,6 @@ fn io_v1(limits: &Limits) -> Settings {
     weight.into_iter().chain(most).collect()
 }
 
-fn io_v2(limits: &Limits) -> Settings {
-    let weights =
-        limits.io_weight.map(|weight| [optional("io.weight", weight), optional("io.bfq.weight", bfq_weight(weight))]);
-    let most = limits.io.iter().map(|limit| {
-        let key = match limit.kind {
-            DiskUse::ReadBytes => "rbps",
-            DiskUse::WriteBytes => "wbps",
-            DiskUse::Reads => "riops",
-            DiskUse::Writes => "wiops",
-        };
-        let (major, minor) = limit.disk;
-        required("io.max", format_args!("{major}:{minor} {key}={}", limit.most))
-    });
-    weights.into_iter().flatten().chain(most).collect()
-}
-
 fn memory_v1(limits: &Limits) -> Settings {
     let mut settings = Vec::new();
     if let Some(hard) = limits.hard_memory() {
@@ -207,19 +168,7 @@ fn memory_v1(limits: &Limits) -> Settings {
     settings
 }
 
-fn memory_v2(limits: &Limits) -> Settings {
-    let mut settings = Vec::new();
-    if let Some(hard) = limits.hard_memory() {
-        settings.push(required("memory.max", hard));
-        settings.push(optional("memory.swap.max", 0));
-    }
-    if let Some(reserved) = limits.memory_bytes.filter(|reserved| limits.hard_memory() != Some(*reserved)) {
-        settings.push(optional("memory.low", reserved));
-    }
-    settings
-}
-
-/// Version 1 shares (2 … 262144) as a version 2 weight (1 … 10000), on the line that container runtimes agreed on.
+/// Version 1 shares (2 … 262144) as a version 2 weight (1 … 10000), linearly.
 pub fn weight(shares: u64) -> u64 {
     1 + (shares.clamp(2, 262_144) - 2) * 9_999 / 262_142
 }
@@ -242,23 +191,42 @@ fn optional(file: &str, value: impl ToString) -> (String, String, Need) {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+    use std::fs;
+
     use super::*;
     use crate::spec::DiskLimit;
 
+    /// Creates the plan in ordinary directories, and compares the files that it writes.
     fn check(mounts: &str, controllers: &str, limits: &Limits, expected: &[&str]) {
-        let hierarchies = Hierarchies::parse(mounts, |_| controllers.to_owned());
-        let cgroups = own(&hierarchies, Path::new("nomad.slice/x"), limits).unwrap();
-        let lines: Vec<String> = cgroups
-            .iter()
-            .flat_map(|cgroup| {
-                let directory = cgroup.directory.display();
-                let files = cgroup.settings.iter().map(move |(file, value, _)| format!("{directory}/{file}={value}"));
-                files.collect::<Vec<_>>()
-            })
-            .collect();
+        let name = format!("nomadd-plan-{}-{:?}", std::process::id(), std::thread::current().id());
+        let top = std::env::temp_dir().join(name).display().to_string();
+        let hierarchies = Hierarchies::parse(&mounts.replace(" /c", &format!(" {top}/c")), |_| controllers.to_owned());
+        let mut lines = Vec::new();
+        // A file keeps only the last value, so each limit of a disk is written in a run of its own.
+        for limit in &limits.io {
+            let limits = Limits { io: vec![limit.clone()], ..limits.clone() };
+            let plan = own(&hierarchies, Path::new("nomad.slice/x"), &limits).unwrap();
+            let unified = hierarchies.unified.as_ref().map(|root| root.join("nomad.slice/x"));
+            assert!(unified.is_none_or(|unified| plan.cgroups[0].directory == unified));
+            plan.cgroups.iter().for_each(|cgroup| fs::create_dir_all(&cgroup.directory).unwrap());
+            for target in &plan.targets {
+                if target.is_v2 && target.controller == Controller::Cpu {
+                    fs::write(target.directory.join("cpu.max"), "max 100000").unwrap();
+                }
+                target.apply(&limits).unwrap();
+            }
+            for file in plan.cgroups.iter().flat_map(|cgroup| fs::read_dir(&cgroup.directory).unwrap()) {
+                let path = file.unwrap().path();
+                lines.push(format!("{}={}", path.display(), fs::read_to_string(&path).unwrap()).replace(&top, ""));
+            }
+            fs::remove_dir_all(&top).unwrap();
+        }
+        let mut expected = expected.to_vec();
+        expected.sort_unstable();
+        lines.sort_unstable();
+        lines.dedup();
         assert_eq!(lines, expected);
-        let unified = hierarchies.unified.map(|root| root.join("nomad.slice/x"));
-        assert!(unified.is_none_or(|unified| cgroups[0].directory == unified));
     }
 
     fn limits() -> Limits {
@@ -350,7 +318,7 @@ mod tests {
         let hierarchies = Hierarchies::parse("c /proc cgroup2 rw 0 0\n", |_| String::new());
         let ask = |cgroup: &str| named(&hierarchies, &CgroupOverride::V2(cgroup.into()));
         for good in ["self", "/self", "/proc/self"] {
-            assert_eq!(ask(good).unwrap()[0].directory, Path::new("/proc/self"), "{good}");
+            assert_eq!(ask(good).unwrap().cgroups[0].directory, Path::new("/proc/self"), "{good}");
         }
         for bad in ["../etc", "self/../..", "/proc/../etc", "no-such"] {
             assert!(ask(bad).is_err(), "{bad}");

@@ -6,7 +6,7 @@ use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::time::Duration;
 
-use nomadd_executor::UNIT_ARGUMENT;
+use nomadd_executor::{DELEGATED_CONTROLLERS, UNIT_ARGUMENT};
 use zbus::{Fd, Variant};
 
 use super::manager::Manager;
@@ -80,8 +80,11 @@ pub fn of<'a>(
         ("CollectMode", "inactive-or-failed".into()),
         // No target of the host wants it: `systemctl isolate` would end it.
         ("IgnoreOnIsolate", true.into()),
-        // The executor makes a cgroup of the task's own below the unit's; it needs no controllers there but those of the limits.
-        ("DelegateControllers", Vec::<String>::new().into()),
+        // The executor makes a cgroup of the task's own below the unit's. On version 1 that needs no controller.
+        (
+            "DelegateControllers",
+            if version == Version::Two { DELEGATED_CONTROLLERS.to_vec() } else { Vec::new() }.into(),
+        ),
         ("MemoryAccounting", true.into()),
         ("TasksAccounting", true.into()),
         ("CPUAccounting", true.into()),

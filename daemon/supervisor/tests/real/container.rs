@@ -1,6 +1,7 @@
 //! Tasks with a root of their own. The root is a folder in which the host's `/usr` is bound, as the exec driver makes it.
 
 mod confined;
+mod launcher;
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -19,7 +19,7 @@ use nomadd_supervisor::{
 /// Longer than anything takes here, shorter than a test run.
 pub const LIMIT: Duration = Duration::from_secs(60);
 
-/// Builds the executor once: cargo makes no binary of another package for tests.
+/// Builds the executor and the launcher once: cargo makes no binary of another package for tests.
 pub fn executor() -> PathBuf {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
     let build = || {
@@ -31,7 +31,7 @@ pub fn executor() -> PathBuf {
         // `make test` has built it, and other tests use that file meanwhile.
         if !folder.ends_with("ci") {
             let mut cargo = Command::new(env!("CARGO"));
-            cargo.args(["build", "--quiet", "--package", "nomadd-executor", "--bin", "nomadd-executor"]);
+            cargo.args(["build", "--quiet", "--bins", "--package", "nomadd-executor", "--package", "nomadd-launcher"]);
             if !cfg!(debug_assertions) {
                 cargo.arg("--release");
             }

@@ -279,6 +279,7 @@ impl ContainerSpec {
             streams,
             search,
             pivot,
+            apparmor,
         } = self;
         record.push_bytes("container", bytes(root));
         record.push("container_access", word(&ACCESS, root_access));
@@ -321,6 +322,7 @@ impl ContainerSpec {
             record.push("container_streams", word(&STREAMS, streams));
         }
         record.push("container_pivot", word(&PIVOT, pivot));
+        record.push_some("container_apparmor", apparmor.as_deref());
     }
 
     /// Reads the container of a record, if it has one.
@@ -368,6 +370,7 @@ impl ContainerSpec {
             },
             search: paths(record, "container_search"),
             pivot: require(record, "container_pivot")?.word(&PIVOT)?,
+            apparmor: record.text("container_apparmor"),
         }))
     }
 }
@@ -388,6 +391,7 @@ mod tests {
         spec.namespaces.ipc = Share::Path("/proc/1/ns/ipc".into());
         spec.namespaces.network = Network::Path("/run/netns/x".into());
         spec.hostname = Some("h".into());
+        spec.apparmor = Some("p".into());
         spec.user = ContainerUser { uid: 1, gid: 2, groups: vec![3, 4], is_own: true };
         spec.ambient.insert("CAP_CHOWN".into());
         spec.sysctl.insert("net.core.somaxconn".into(), "1 2".into());

@@ -24,12 +24,6 @@ pub fn process(pid: i32) -> io::Result<OwnedFd> {
     unsafe { Ok(OwnedFd::from_raw_fd(check(libc::syscall(libc::SYS_pidfd_open, pid, 0) as libc::c_int)?)) }
 }
 
-/// Sets the host's name in this namespace.
-pub fn set_host_name(name: &str) -> io::Result<()> {
-    // SAFETY: pointer and length are of one string.
-    check(unsafe { libc::sethostname(name.as_ptr().cast(), name.len()) }).map(drop)
-}
-
 /// Switches the loopback device of this network namespace on.
 pub fn loopback_up() -> io::Result<()> {
     // SAFETY: integers; the new descriptor has no other owner.
@@ -120,15 +114,11 @@ pub fn filter(program: &[libc::sock_filter]) -> io::Result<()> {
         .map(drop)
 }
 
-/// Becomes the program of a descriptor, with this process's environment; returns only an error.
-pub fn become_descriptor(program: impl AsFd, argv: &[CString]) -> io::Error {
-    let mut pointers: Vec<_> = argv.iter().map(|argument| argument.as_ptr()).collect();
-    pointers.push(std::ptr::null());
-    let environment = [std::ptr::null::<libc::c_char>()];
+/// Becomes the program of a descriptor; returns only an error.
+pub fn become_descriptor(program: impl AsFd, argv: &[CString], env: &[CString]) -> io::Error {
+    let (argv, env) = (super::pointers(argv), super::pointers(env));
     let (program, empty) = (program.as_fd().as_raw_fd(), c"".as_ptr());
     // SAFETY: the arrays end in null and hold pointers to strings that live until the call is over.
-    unsafe {
-        libc::syscall(libc::SYS_execveat, program, empty, pointers.as_ptr(), environment.as_ptr(), libc::AT_EMPTY_PATH)
-    };
+    unsafe { libc::syscall(libc::SYS_execveat, program, empty, argv.as_ptr(), env.as_ptr(), libc::AT_EMPTY_PATH) };
     io::Error::last_os_error()
 }

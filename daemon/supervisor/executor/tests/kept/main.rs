@@ -9,7 +9,9 @@ use nomadd_executor::container::{ContainerSpec, Device, Instruction, Seccomp, St
 use nomadd_executor::logs::Loss;
 use nomadd_executor::record::{Record, RecordError};
 use nomadd_executor::report::{Exited, Failed, Stage, Started, loss_of, loss_record};
-use nomadd_executor::spec::{Cgroup, Command, Credentials, ExecSpec, LogFiles, Need, Owner, TaskSpec, Terminal};
+use nomadd_executor::spec::{
+    Cgroup, Command, Creator, Credentials, ExecSpec, LogFiles, Need, Owner, TaskSpec, Terminal,
+};
 use nomadd_kept::Kept;
 
 /// What holds a task's environment does not print itself.
@@ -61,6 +63,7 @@ fn what_executors_of_every_release_wrote_is_read_as_it_was_meant() {
             cgroup(Owner::Others, vec![]),
             cgroup(Owner::Task, vec![("cpu.max".into(), "max 100000".into(), Need::Required)]),
         ],
+        cgroup_creator: Creator::Executor,
         unit: None,
         journal: None,
         logs: Some(LogFiles { directory: "/l".into(), task: "web".into(), max_files: 2, max_file_size: 9 }),
@@ -69,6 +72,8 @@ fn what_executors_of_every_release_wrote_is_read_as_it_was_meant() {
         boot_id: "b".into(),
     };
     let mut container = ContainerSpec::new("/r");
+    // The sample has the default masks of release 0.1, to which later ones are appended.
+    container.masked_paths.truncate(11);
     container.devices.push(Device { host: "/dev/fuse".into(), target: "/dev/f".into() });
     container.seccomp = Seccomp::Program(vec![Instruction { code: 6, yes: 0, no: 0, value: 0x7fff_0000 }]);
     container.streams = Streams::Terminal;

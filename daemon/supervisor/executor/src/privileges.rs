@@ -1,15 +1,17 @@
 //! From root to the container's user: capabilities, user, working directory, in the order that each leaves the rights for
 //! the next. The filter of system calls is for the program alone and comes when everything else is done.
+//!
+//! A container's first process and its exec sessions both take these steps, so a session never gets more than the task.
 
 use std::collections::BTreeSet;
 
-use nomadd_executor::container::{
+use crate::container::{
     CAPABILITIES, ContainerSpec, ContainerUser, NewPrivileges, Privileged, Seccomp, capability_number,
 };
-use nomadd_executor::report::{Failed, Stage};
-use nomadd_executor::spec::Command;
+use crate::report::{Failed, Stage};
+use crate::spec::Command;
 
-use super::{failed, filter};
+use crate::seccomp;
 use crate::sys::{self, rights as kernel};
 
 /// Becomes the container's user with the container's rights, in the working directory.
@@ -18,27 +20,27 @@ pub fn take_user(container: &ContainerSpec, command: &Command) -> Result<(), Fai
     let mut all = numbers(&container.capabilities)?;
     if container.privileged == Privileged::Yes {
         // All that there are: root itself may lack some, in a container or under a unit that bounds it.
-        let there = kernel::permitted().map_err(failed("read capabilities"))?;
+        let there = kernel::permitted().map_err(Failed::step("read capabilities"))?;
         all.retain(|number| there >> number & 1 == 1);
     }
     let ambient = if *uid == 0 { BTreeSet::new() } else { numbers(&container.ambient)? };
     // A filter that programs with raised rights run under needs this one. The program does not keep it, since its bounds are
     // set before.
     let is_loose = container.new_privileges == NewPrivileges::Allow && container.seccomp != Seccomp::Off;
-    let for_filter = if is_loose { 1_u64 << filter::CAP_SYS_ADMIN } else { 0 };
+    let for_filter = if is_loose { 1_u64 << seccomp::CAP_SYS_ADMIN } else { 0 };
     for number in (0..CAPABILITIES.len() as u32).filter(|number| !all.contains(number)) {
-        kernel::drop_from_bounding(number).map_err(failed(format_args!("drop capability {number}")))?;
+        kernel::drop_from_bounding(number).map_err(Failed::step(format_args!("drop capability {number}")))?;
     }
     if is_loose || !ambient.is_empty() {
-        kernel::keep_capabilities().map_err(failed("keep capabilities"))?;
+        kernel::keep_capabilities().map_err(Failed::step("keep capabilities"))?;
     }
     sys::set_user(*uid, *gid, groups)
         .map_err(|error| Failed::system(Stage::User, &error, format_args!("uid {uid}, gid {gid}")))?;
     let bits = |numbers: &BTreeSet<u32>| numbers.iter().fold(0_u64, |bits, number| bits | 1 << number);
     let (permitted, inheritable) = if *uid == 0 { (bits(&all), 0) } else { (bits(&ambient), bits(&ambient)) };
-    kernel::set_capabilities(permitted | for_filter, inheritable).map_err(failed("set capabilities"))?;
+    kernel::set_capabilities(permitted | for_filter, inheritable).map_err(Failed::step("set capabilities"))?;
     for number in ambient {
-        kernel::raise_ambient(number).map_err(failed(format_args!("keep capability {number}")))?;
+        kernel::raise_ambient(number).map_err(Failed::step(format_args!("keep capability {number}")))?;
     }
     // Links of /proc may lead out of the root; what is outside has no path here.
     std::env::set_current_dir(&command.working_directory)
@@ -46,7 +48,7 @@ pub fn take_user(container: &ContainerSpec, command: &Command) -> Result<(), Fai
         .map_err(|error| Failed::path(Stage::WorkingDirectory, &error, &command.working_directory))?;
     sys::set_umask(command.umask);
     if container.new_privileges == NewPrivileges::Deny {
-        kernel::no_new_privileges().map_err(failed("give up new privileges"))?;
+        kernel::no_new_privileges().map_err(Failed::step("give up new privileges"))?;
     }
     Ok(())
 }
@@ -56,17 +58,18 @@ pub fn take_user(container: &ContainerSpec, command: &Command) -> Result<(), Fai
 pub fn restrict(container: &ContainerSpec) -> Result<(), Failed> {
     let program = match &container.seccomp {
         Seccomp::Off => return Ok(()),
-        Seccomp::Default => filter::program(&numbers(&container.capabilities)?),
-        Seccomp::Program(steps) => steps.iter().map(filter::statement_of).collect(),
+        Seccomp::Default => seccomp::program(&numbers(&container.capabilities)?),
+        Seccomp::Program(steps) => steps.iter().map(seccomp::statement_of).collect(),
     };
-    kernel::filter(&program).map_err(failed("filter system calls"))
+    kernel::filter(&program).map_err(Failed::step("filter system calls"))
 }
 
 /// Puts process 1 of a container with a filter under the usual one: a job's own may lack the calls that it lives by.
 pub fn restrict_init(container: &ContainerSpec) -> Result<(), Failed> {
     match container.seccomp {
         Seccomp::Off => Ok(()),
-        _ => kernel::filter(&filter::program(&BTreeSet::new())).map_err(failed("filter system calls of process 1")),
+        _ => kernel::filter(&seccomp::program(&BTreeSet::new()))
+            .map_err(Failed::step("filter system calls of process 1")),
     }
 }
 

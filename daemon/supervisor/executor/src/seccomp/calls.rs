@@ -1,5 +1,5 @@
 //! Which system calls containers may use: data. The calls of ordinary programs, those that a capability is for, and with
-//! arguments of their own in `filter.rs`. Left out is what reaches past namespaces or is a rich source of holes in
+//! arguments of their own in `seccomp.rs`. Left out is what reaches past namespaces or is a rich source of holes in
 //! kernels: keys, `io_uring`, user namespaces, tracing of the kernel, clocks, modules, mounts.
 
 use libc::c_long;
@@ -10,6 +10,17 @@ const FCHMODAT2: c_long = 452;
 const IO_PGETEVENTS: c_long = 333;
 #[cfg(target_arch = "aarch64")]
 const IO_PGETEVENTS: c_long = 292;
+
+/// Calls that every container may use and that libc does not name on all architectures.
+#[rustfmt::skip]
+pub const RECENT: &[c_long] = &[
+    // cachestat, map_shadow_stack, futex_wake, futex_wait, futex_requeue, statmount, listmount, mseal
+    451, 453, 454, 455, 456, 457, 458, 462,
+    // setxattrat, getxattrat, listxattrat, removexattrat
+    463, 464, 465, 466,
+    // uretprobe
+    #[cfg(target_arch = "x86_64")] 335,
+];
 
 /// Calls that every container may use.
 #[rustfmt::skip]
@@ -78,6 +89,7 @@ pub const ALWAYS: &[c_long] = &[
     #[cfg(target_arch = "x86_64")] libc::SYS_eventfd,
     #[cfg(target_arch = "x86_64")] libc::SYS_fork,
     #[cfg(target_arch = "x86_64")] libc::SYS_futimesat,
+    #[cfg(target_arch = "x86_64")] libc::SYS_get_thread_area,
     #[cfg(target_arch = "x86_64")] libc::SYS_getdents,
     #[cfg(target_arch = "x86_64")] libc::SYS_getpgrp,
     #[cfg(target_arch = "x86_64")] libc::SYS_inotify_init,
@@ -95,6 +107,7 @@ pub const ALWAYS: &[c_long] = &[
     #[cfg(target_arch = "x86_64")] libc::SYS_rename,
     #[cfg(target_arch = "x86_64")] libc::SYS_rmdir,
     #[cfg(target_arch = "x86_64")] libc::SYS_select,
+    #[cfg(target_arch = "x86_64")] libc::SYS_set_thread_area,
     #[cfg(target_arch = "x86_64")] libc::SYS_signalfd,
     #[cfg(target_arch = "x86_64")] libc::SYS_stat,
     #[cfg(target_arch = "x86_64")] libc::SYS_symlink,
@@ -137,6 +150,8 @@ pub const WITH_CAPABILITY: &[(u32, &[c_long])] = &[
         libc::SYS_open_tree, libc::SYS_perf_event_open, libc::SYS_quotactl, libc::SYS_quotactl_fd,
         libc::SYS_setdomainname, libc::SYS_sethostname, libc::SYS_setns, libc::SYS_syslog, libc::SYS_umount2,
         libc::SYS_unshare,
+        // lsm_get_self_attr, lsm_set_self_attr, lsm_list_modules
+        459, 460, 461,
     ]),
     // CAP_SYS_BOOT
     (22, &[

@@ -3,11 +3,11 @@
 //!
 //! Straight through the sorted numbers: recent kernels remember which calls are always allowed and do not run it again.
 
+mod calls;
+
 use std::collections::BTreeSet;
 
-use nomadd_executor::container::Instruction;
-
-use super::calls;
+use crate::container::Instruction;
 
 /// Offsets in the kernel's struct seccomp_data.
 const NUMBER: u32 = 0;
@@ -67,7 +67,7 @@ pub fn program(capabilities: &BTreeSet<u32>) -> Vec<libc::sock_filter> {
         answer(UNKNOWN),
         load(NUMBER),
     ];
-    let mut allowed: BTreeSet<u32> = calls::ALWAYS.iter().map(|number| *number as u32).collect();
+    let mut allowed: BTreeSet<u32> = calls::ALWAYS.iter().chain(calls::RECENT).map(|number| *number as u32).collect();
     let of_capabilities = calls::WITH_CAPABILITY.iter().filter(|(capability, _)| capabilities.contains(capability));
     allowed.extend(of_capabilities.flat_map(|(_, numbers)| numbers.iter()).map(|number| *number as u32));
     if capabilities.contains(&CAP_SYS_ADMIN) {
@@ -160,6 +160,9 @@ mod tests {
         }
         for number in [libc::SYS_mount, libc::SYS_unshare, libc::SYS_reboot, libc::SYS_bpf, libc::SYS_setns] {
             assert_eq!(ask(number, 0), FORBIDDEN, "{number}");
+        }
+        for number in calls::RECENT {
+            assert_eq!(ask(*number, 0), ALLOW, "{number}");
         }
         assert_eq!(ask(libc::SYS_clone, libc::SIGCHLD as u32), ALLOW);
         assert_eq!(ask(libc::SYS_clone, libc::CLONE_NEWUSER as u32), FORBIDDEN);

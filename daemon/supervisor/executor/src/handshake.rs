@@ -1,0 +1,78 @@
+//! The exchange between the executor and the process that becomes its task, over a socket that closes at exec.
+//!
+//! 1. The executor sends the launcher the task's specification.
+//! 2. The launcher answers `created` with the task's process id, or `failed`.
+//! 3. The executor sends `start` once the launcher is gone, so a launcher that dies half-way never leaves a running task.
+//! 4. The task's process executes the program, which closes the socket, or answers `failed`.
+//!
+//! A task that needs no launcher takes only the last step.
+
+use std::io;
+use std::os::unix::net::UnixStream;
+
+use crate::record::Record;
+use crate::report::{Failed, Stage};
+use crate::sys;
+
+const CREATED: &str = "created";
+const START: &str = "start";
+
+/// Reports the process that will be the task.
+pub fn send_created(socket: &UnixStream, pid: i32) -> Result<(), Failed> {
+    let mut record = Record::new(CREATED);
+    record.push("pid", pid);
+    record.send(socket).map_err(broken)
+}
+
+/// Reads the launcher's answer; `None` if it has sent none.
+pub fn receive_created(socket: &UnixStream) -> Result<Option<i32>, Failed> {
+    match Record::receive(socket) {
+        Ok(record) if record.kind() == CREATED => Ok(record.get("pid").ok().flatten()),
+        Ok(record) => Err(failure(&record)),
+        Err(_) => Ok(None),
+    }
+}
+
+/// Lets the task's process go on.
+pub fn send_start(socket: &UnixStream) -> Result<(), Failed> {
+    Record::new(START)
+        .send(socket)
+        .map_err(|_| Failed::message(Stage::Launcher, "the new process died before its start"))
+}
+
+/// Waits until the executor lets this process go on.
+pub fn await_start(socket: &UnixStream) -> Result<(), Failed> {
+    Record::receive(socket).map(drop).map_err(broken)
+}
+
+/// Waits until the program runs.
+pub fn await_exec(socket: &UnixStream) -> Result<(), Failed> {
+    match Record::receive(socket) {
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
+        Err(error) => Err(broken(error)),
+        Ok(record) => Err(failure(&record)),
+    }
+}
+
+/// Has the kernel kill this process when the executor, its parent, dies. A change of user clears the setting.
+pub fn die_with_executor(socket: &UnixStream) -> Result<(), Failed> {
+    sys::die_with_parent().map_err(|error| Failed::system(Stage::Fork, &error, "parent death signal"))?;
+    if sys::is_deserted(socket) {
+        sys::exit_now(137);
+    }
+    Ok(())
+}
+
+/// Reports why this process does not become the task, and exits.
+pub fn abort(socket: &UnixStream, failed: &Failed) -> ! {
+    drop(failed.to_record().send(socket));
+    sys::exit_now(127)
+}
+
+fn failure(record: &Record) -> Failed {
+    Failed::from_record(record).unwrap_or_else(|error| Failed::message(Stage::Spec, error))
+}
+
+fn broken(error: io::Error) -> Failed {
+    Failed::system(Stage::Fork, &error, "start report")
+}

@@ -1,0 +1,103 @@
+//! Runs `nomadd-launcher` for a task that has a container or volumes, and cleans up when that fails.
+//!
+//! The launcher starts in the task's cgroups. libcontainer creates the container's first process as the launcher's
+//! sibling, so the task is a child of the executor like any other.
+
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+
+use nomadd_executor::cgroup::{self, RaisedLimits};
+use nomadd_executor::process::own_children;
+use nomadd_executor::report::{Failed, Stage};
+use nomadd_executor::spec::TaskSpec;
+use nomadd_executor::{CONTROL_FD, LAUNCHER_NAME, handshake, sys};
+
+use crate::seal;
+
+/// The executor, the launcher, libcontainer's intermediate process and the container's first process.
+const PROCESSES_DURING_START: u64 = 4;
+
+/// The launcher of one task.
+pub struct Launcher {
+    binary: PathBuf,
+    limits: RaisedLimits,
+}
+
+impl Launcher {
+    /// Prepares the start of a task that needs the launcher.
+    pub fn for_task(spec: &TaskSpec) -> Result<Option<Self>, Failed> {
+        if spec.container.is_none() && spec.mounts.is_empty() {
+            return Ok(None);
+        }
+        let own =
+            seal::own_path().map_err(|error| Failed::message(Stage::Launcher, format_args!("find it: {error}")))?;
+        let limits = RaisedLimits::to(PROCESSES_DURING_START, &spec.cgroups);
+        Ok(Some(Self { binary: own.with_file_name(LAUNCHER_NAME), limits }))
+    }
+
+    /// In the child: becomes the launcher; returns only why it could not.
+    pub fn execute(&self, socket: &UnixStream) -> Failed {
+        // The executor's own connection has this number, so `socket` has another.
+        let error = match sys::duplicate_to(socket, CONTROL_FD) {
+            Ok(()) => seal::execute_read_only(&self.binary, &[c"nomadd-launcher".to_owned()], &[]),
+            Err(error) => error,
+        };
+        Failed::message(Stage::Launcher, format_args!("cannot execute {}: {error}", self.binary.display()))
+    }
+
+    /// In the executor: sees the start through and returns the task's process id. After a failure no process is left.
+    pub fn supervise(self, launcher: i32, spec: &TaskSpec, socket: &UnixStream) -> Result<i32, Failed> {
+        let started = created(launcher, spec, socket).and_then(|pid| {
+            self.limits.restore()?;
+            handshake::send_start(socket)?;
+            handshake::await_exec(socket).map(|()| pid)
+        });
+        if started.is_err() {
+            kill_children();
+        }
+        started
+    }
+}
+
+/// Waits until the task's process exists and is the only child left.
+fn created(launcher: i32, spec: &TaskSpec, socket: &UnixStream) -> Result<i32, Failed> {
+    // If this fails the launcher is gone, and its report or its exit status says why.
+    drop(spec.to_record().send(socket));
+    if spec.container.is_none() {
+        // The launcher itself becomes the task.
+        return handshake::receive_created(socket)?.ok_or_else(|| died(sys::wait_for(launcher)));
+    }
+    // A half-made container keeps the socket open, so only the launcher's exit shows that no answer will come.
+    let exit = sys::wait_for(launcher);
+    let broken = |error| Failed::system(Stage::Fork, &error, "start report");
+    socket.set_nonblocking(true).map_err(broken)?;
+    let pid = handshake::receive_created(socket)?.ok_or_else(|| died(exit))?;
+    socket.set_nonblocking(false).map_err(broken)?;
+    // The intermediate process counts against the task's limit until it is reaped.
+    for child in own_children().into_iter().filter(|child| *child != pid) {
+        sys::wait_for(child);
+    }
+    Ok(pid)
+}
+
+fn died(exit: Option<sys::Reaped>) -> Failed {
+    let how = match exit {
+        Some(exit) if exit.signal > 0 => format!("it was killed by signal {}", exit.signal),
+        Some(exit) => format!("it exited with code {}", exit.exit_code),
+        None => "it has disappeared".to_owned(),
+    };
+    Failed::message(Stage::Launcher, how)
+}
+
+/// Kills and reaps every child, also those that a dying one adds. The container's mounts go with its last process.
+fn kill_children() {
+    loop {
+        let children = own_children();
+        if cgroup::kill_all(children.clone()) != cgroup::Found::Some {
+            return;
+        }
+        for child in children {
+            sys::wait_for(child);
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! Translates a container into the OCI runtime configuration that libcontainer reads.
+//!
+//! The command and its environment, which may hold secrets, are not in it: `init.rs` has them in memory. Nor are limits,
+//! which are in force before the launcher starts.
+
+use std::fs::{self, File};
+use std::os::fd::AsRawFd;
+use std::path::{Path, PathBuf};
+
+use nomadd_executor::container::{Access, ContainerSpec, Network, Share, Source};
+use nomadd_executor::report::Failed;
+use serde_json::{Value, json};
+
+use crate::guard::TaskCgroup;
+
+/// The version of cgroups on this host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CgroupVersion {
+    /// Version 1, possibly with version 2 beside it.
+    V1,
+    /// Version 2 alone.
+    V2,
+}
+
+/// A configuration.
+pub struct Config {
+    /// The content of `config.json`.
+    pub json: Value,
+    /// The namespaces that it names by descriptor.
+    _namespaces: Vec<File>,
+}
+
+impl Config {
+    /// The configuration of a container whose root is at the canonical path `root`.
+    pub fn new(spec: &ContainerSpec, root: &Path, cgroup: &TaskCgroup, version: CgroupVersion) -> Result<Self, Failed> {
+        let (namespaces, files) = namespaces(spec)?;
+        let text = |path: &PathBuf| path.to_string_lossy().into_owned();
+        let masked: Vec<_> = spec.masked_paths.iter().map(text).flat_map(expand).collect();
+        let json = json!({
+            "ociVersion": "1.2.0",
+            "root": { "path": root.to_string_lossy() },
+            "hostname": spec.hostname,
+            "process": {
+                "args": ["task"],
+                "cwd": "/",
+                // Without HOME, libcontainer would look the user up, and so load the image's NSS modules as root.
+                "env": ["HOME=/"],
+                // Privileges are dropped after the volumes are mounted, by the code that exec sessions use.
+                "user": { "uid": 0, "gid": 0 },
+                "apparmorProfile": spec.apparmor,
+            },
+            "mounts": mounts(spec, version),
+            "linux": {
+                "cgroupsPath": text(&cgroup.path()),
+                "namespaces": namespaces,
+                "rootfsPropagation": "private",
+                "sysctl": spec.sysctl,
+                "maskedPaths": masked,
+                "readonlyPaths": spec.readonly_paths.iter().map(text).collect::<Vec<_>>(),
+            },
+        });
+        Ok(Self { json, _namespaces: files })
+    }
+}
+
+fn namespaces(spec: &ContainerSpec) -> Result<(Vec<Value>, Vec<File>), Failed> {
+    let own = &spec.namespaces;
+    let network = match &own.network {
+        Network::Host => Share::Host,
+        Network::None => Share::Own,
+        Network::Path(path) => Share::Path(path.clone()),
+    };
+    // The container takes over the launcher's mount namespace. Joining it also ends the launcher's chroot.
+    let mount = Share::Path("/proc/self/ns/mnt".into());
+    let (mut entries, mut files) = (Vec::new(), Vec::new());
+    for (kind, share) in [
+        ("pid", &own.pid),
+        ("ipc", &own.ipc),
+        ("uts", &own.uts),
+        ("cgroup", &own.cgroup),
+        ("network", &network),
+        ("mount", &mount),
+    ] {
+        match share {
+            Share::Host => {}
+            Share::Own => entries.push(json!({ "type": kind })),
+            Share::Path(path) => {
+                let file =
+                    File::open(path).map_err(Failed::step(format_args!("open the namespace {}", path.display())))?;
+                entries.push(json!({ "type": kind, "path": format!("/proc/self/fd/{}", file.as_raw_fd()) }));
+                files.push(file);
+            }
+        }
+    }
+    Ok((entries, files))
+}
+
+fn mounts(spec: &ContainerSpec, version: CgroupVersion) -> Vec<Value> {
+    let entry = |kind: &str, at: &str, options: &[&str]| json!({ "type": kind, "source": kind, "destination": at, "options": options });
+    let mut mounts = Vec::new();
+    for mount in &spec.mounts {
+        let kind = match mount.source {
+            Source::Proc => "proc",
+            Source::Sysfs => "sysfs",
+            // libcontainer mounts the hierarchies of version 1 writable, whatever it is asked, so `init.rs` mounts those.
+            Source::Cgroup if version == CgroupVersion::V2 && spec.namespaces.cgroup != Share::Host => "cgroup2",
+            _ => continue,
+        };
+        let access = if mount.access == Access::ReadOnly { "ro" } else { "rw" };
+        mounts.push(entry(kind, &mount.target.to_string_lossy(), &[access, "nosuid", "nodev", "noexec"]));
+    }
+    mounts.push(entry("tmpfs", "/dev", &["nosuid", "mode=755", "size=65536k"]));
+    // Group 5 is tty in every distribution.
+    mounts.push(entry("devpts", "/dev/pts", &["nosuid", "noexec", "ptmxmode=0666", "mode=0620", "gid=5"]));
+    if spec.namespaces.ipc != Share::Host {
+        let size = format!("size={}", spec.shm_size);
+        mounts.push(entry("tmpfs", "/dev/shm", &["nosuid", "nodev", "noexec", "mode=1777", &size]));
+        if Path::new("/proc/sys/fs/mqueue").exists() {
+            mounts.push(entry("mqueue", "/dev/mqueue", &["nosuid", "nodev", "noexec"]));
+        }
+    }
+    mounts
+}
+
+/// The paths that a masked path stands for: `/sys/a/cpu*/b` is `/sys/a/cpu0/b` and so on, as far as they exist.
+fn expand(path: String) -> Vec<String> {
+    let Some((start, rest)) = path.split_once("*/").filter(|_| path.starts_with("/sys/")) else { return vec![path] };
+    let directory = Path::new(start).parent().and_then(|parent| fs::read_dir(parent).ok());
+    let entries = directory.into_iter().flatten().flatten().map(|entry| entry.path().to_string_lossy().into_owned());
+    let numbered = entries.filter(|entry| entry.strip_prefix(start).is_some_and(|it| it.parse::<u32>().is_ok()));
+    numbered.map(|entry| format!("{entry}/{rest}")).filter(|path| Path::new(path).exists()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pattern_stands_for_each_numbered_directory() {
+        let found = expand("/sys/devices/system/cpu/cpu*/topology".into());
+        assert!(found.contains(&"/sys/devices/system/cpu/cpu0/topology".to_owned()), "{found:?}");
+        assert!(expand("/sys/devices/system/cpu/cpu*/none".into()).is_empty());
+        assert_eq!(expand("/a*/b".into()), ["/a*/b"]);
+    }
+}

@@ -1,0 +1,111 @@
+//! Creates and starts one container with libcontainer.
+//!
+//! libcontainer is called from a chroot in a detached tmpfs, in which it finds its bundle and `/proc` but no cgroup
+//! hierarchy. It therefore neither moves the task out of the cgroups that the executor has put it in, nor kills anything when
+//! it fails (see `guard.rs`), and its state never reaches a disk. The container's first process leaves the chroot.
+
+use std::fs;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+
+use libcontainer::container::Container;
+use libcontainer::container::builder::ContainerBuilder;
+use libcontainer::error::LibcontainerError;
+use libcontainer::syscall::syscall::SyscallType;
+use nix::errno::Errno;
+use nix::sys::statfs::{CGROUP2_SUPER_MAGIC, statfs};
+use nix::unistd::{chroot, fchdir};
+use nomadd_executor::container::{ContainerSpec, Pivot, Source};
+use nomadd_executor::report::{Failed, Stage};
+use nomadd_executor::spec::TaskSpec;
+use nomadd_executor::sys::mount::{self as tree, Extent};
+
+use crate::config::{CgroupVersion, Config};
+use crate::diagnostics::ErrorLog;
+use crate::guard::{self, CGROUP_ROOT, TaskCgroup};
+use crate::init::Init;
+use crate::scratch::{self, Scratch};
+use crate::volumes::Volumes;
+use crate::{paths, plan};
+
+/// The bundle and libcontainer's state, inside the chroot.
+const BUNDLE: &str = "/.bundle";
+/// libcontainer reads this before it accepts an AppArmor profile.
+const APPARMOR_ENABLED: &str = "/sys/module/apparmor/parameters/enabled";
+
+/// Returns the id of the container's first process, which then waits for the executor.
+pub fn create(container: ContainerSpec, task: TaskSpec, socket: &Rc<UnixStream>) -> Result<i32, Failed> {
+    let cgroup = TaskCgroup::of(&task.cgroups)?;
+    let is_v2 = statfs(CGROUP_ROOT).is_ok_and(|found| found.filesystem_type() == CGROUP2_SUPER_MAGIC);
+    let version = if is_v2 { CgroupVersion::V2 } else { CgroupVersion::V1 };
+    let root = check_root(&container)?;
+    let volumes = Volumes::collect(plan::of_container(&container))?;
+    // libcontainer's own bind of the root inherits the attribute.
+    scratch::bind(&root, &root, Extent::Below)
+        .and_then(|()| tree::set(paths::open(&root)?, plan::device_attribute(&container), Extent::Below))
+        .map_err(Failed::step(format_args!("mount the root {}", root.display())))?;
+    let config = Config::new(&container, &root, &cgroup, version)?;
+    let pivot = container.pivot;
+    let init = Init::new(container, task.command, volumes, version, Rc::clone(socket))?;
+    let _chroot = enter_chroot(&config, &root).map_err(Failed::step("prepare the container's bundle"))?;
+    guard::ensure_hierarchies_are_hidden()?;
+    let log = ErrorLog::install(&Path::new(BUNDLE).join("errors")).map_err(Failed::step("open the launcher's log"))?;
+    let container = run(init, pivot).map_err(|error| log.explain(&error))?;
+    container
+        .pid()
+        .map(|pid| pid.as_raw())
+        .ok_or_else(|| Failed::message(Stage::Launcher, "the container has no process"))
+}
+
+fn run(init: Init, pivot: Pivot) -> Result<Container, LibcontainerError> {
+    let mut container = ContainerBuilder::new("task".to_owned(), SyscallType::Linux)
+        .with_root_path(BUNDLE)?
+        .with_executor(init)
+        .as_init(BUNDLE)
+        .as_sibling(true)
+        .with_systemd(false)
+        .with_no_pivot(pivot == Pivot::Chroot)
+        .build()?;
+    container.start()?;
+    Ok(container)
+}
+
+/// Returns the root's canonical path. Its mount points must be real directories: masks would miss a `/proc` that is
+/// somewhere else, and libcontainer writes below `ROOT/dev` by path, before the root is changed.
+fn check_root(container: &ContainerSpec) -> Result<PathBuf, Failed> {
+    let opened = fs::canonicalize(&container.root).and_then(|path| Ok((paths::open(&path)?, path)));
+    let (root, path) = opened.map_err(Failed::step(format_args!("open the root {}", container.root.display())))?;
+    let kernel = container.mounts.iter().filter_map(|mount| match mount.source {
+        Source::Proc => Some(("proc", mount.target.as_path())),
+        Source::Sysfs => Some(("sysfs", mount.target.as_path())),
+        _ => None,
+    });
+    for (kind, target) in kernel.chain([("tmpfs", Path::new("/dev"))]) {
+        paths::exact_directory(&root, target).map_err(|error| {
+            let is_link = error.raw_os_error() == Some(Errno::ELOOP as i32);
+            let hint = if is_link { " (the root must have a directory there, not a link)" } else { "" };
+            Failed::step(format!("mount {kind} at {}{hint}", target.display()))(error)
+        })?;
+    }
+    Ok(path)
+}
+
+/// Writes the bundle and changes this process's root. The mounts last as long as the returned descriptor.
+fn enter_chroot(config: &Config, root: &Path) -> io::Result<OwnedFd> {
+    let scratch = Scratch::mount()?;
+    let apparmor = Path::new(APPARMOR_ENABLED);
+    // libcontainer resolves the root's path here, and uses it after leaving the chroot.
+    for directory in [BUNDLE, CGROUP_ROOT, "/proc"].map(Path::new).into_iter().chain([root]).chain(apparmor.parent()) {
+        fs::create_dir_all(scratch.path(directory))?;
+    }
+    fs::write(scratch.path(apparmor), fs::read(apparmor).unwrap_or_default())?;
+    fs::write(scratch.path(BUNDLE).join("config.json"), config.json.to_string())?;
+    scratch::bind(Path::new("/proc"), &scratch.path("/proc"), Extent::Below)?;
+    let tree = scratch.detach()?;
+    fchdir(&tree)?;
+    chroot(".")?;
+    Ok(tree)
+}

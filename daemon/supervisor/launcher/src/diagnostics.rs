@@ -1,0 +1,80 @@
+//! Gets the cause of a failure into the task's event. libcontainer returns only the outermost error of the container's
+//! process, such as "failed to prepare rootfs", and logs the details.
+
+use std::fmt::{self, Write as _};
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+
+use libcontainer::error::LibcontainerError;
+use nomadd_executor::handshake;
+use nomadd_executor::report::{Failed, Stage};
+use tracing::field::Field;
+use tracing::{Event, Level, Metadata, Subscriber, span};
+
+/// Reports a panic to the executor instead of writing it to the task's log.
+pub fn report_panics(socket: &UnixStream) {
+    let Ok(socket) = socket.try_clone() else { return };
+    std::panic::set_hook(Box::new(move |panic| handshake::abort(&socket, &Failed::message(Stage::Launcher, panic))));
+}
+
+/// The errors that libcontainer logs in the launcher's descendants.
+pub struct ErrorLog(PathBuf);
+
+impl ErrorLog {
+    /// Starts collecting them in a new file.
+    pub fn install(path: &Path) -> io::Result<Self> {
+        let file = File::options().append(true).create_new(true).open(path)?;
+        tracing::subscriber::set_global_default(Collector { file, launcher: std::process::id() })
+            .map_err(io::Error::other)?;
+        Ok(Self(path.to_owned()))
+    }
+
+    /// The failure to report. The first logged error is the innermost one.
+    pub fn explain(&self, error: &LibcontainerError) -> Failed {
+        match (fs::read_to_string(&self.0).unwrap_or_default().lines().next(), error) {
+            (Some(cause), _) => Failed::message(Stage::Runtime, cause),
+            (None, LibcontainerError::InvalidSpec(error)) => Failed::message(Stage::Runtime, error),
+            // A process could not be created or was killed, so another attempt may succeed.
+            (None, error) => Failed::message(Stage::Launcher, error),
+        }
+    }
+}
+
+struct Collector {
+    file: File,
+    launcher: u32,
+}
+
+impl Subscriber for Collector {
+    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        metadata.is_event() && *metadata.level() == Level::ERROR
+    }
+
+    fn event(&self, event: &Event<'_>) {
+        if std::process::id() == self.launcher {
+            return;
+        }
+        let mut line = String::new();
+        event.record(&mut |field: &Field, value: &dyn fmt::Debug| {
+            let _ = match field.name() {
+                "message" => write!(line, "{value:?}"),
+                name => write!(line, ", {name}: {value:?}"),
+            };
+        });
+        drop((&self.file).write_all(format!("{}\n", line.replace('\n', " ")).as_bytes()));
+    }
+
+    fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
+        span::Id::from_u64(1)
+    }
+
+    fn record(&self, _: &span::Id, _: &span::Record<'_>) {}
+
+    fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
+
+    fn enter(&self, _: &span::Id) {}
+
+    fn exit(&self, _: &span::Id) {}
+}

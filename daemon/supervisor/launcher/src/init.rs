@@ -1,0 +1,203 @@
+//! The container's first process, from the moment that libcontainer has given it namespaces and a root: it mounts the
+//! volumes, drops its privileges and executes the task's program.
+
+use std::convert::Infallible;
+use std::fs::{self, File, Metadata};
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, symlink};
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::rc::Rc;
+
+use libcontainer::oci_spec::runtime::Spec;
+use libcontainer::workload::{Executor, ExecutorError, ExecutorValidationError};
+use nix::fcntl::OFlag;
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nomadd_executor::container::{self, Access, CONSOLE, ContainerSpec, Dev, Network, Share, Source, Streams};
+use nomadd_executor::program::{self, Reach};
+use nomadd_executor::report::{Failed, Stage};
+use nomadd_executor::spec::Command;
+use nomadd_executor::sys::mount::{self as tree, Extent};
+use nomadd_executor::sys::{self, rights};
+use nomadd_executor::{handshake, netns, privileges};
+
+use crate::config::CgroupVersion;
+use crate::paths::{self, Kind, Resolve};
+use crate::scratch::NONE;
+use crate::volumes::Volumes;
+
+/// What libcontainer calls in place of executing the configured command.
+#[derive(Clone)]
+pub struct Init(Rc<Task>);
+
+struct Task {
+    container: ContainerSpec,
+    command: Command,
+    volumes: Volumes,
+    version: CgroupVersion,
+    socket: Rc<UnixStream>,
+    /// The host's `/proc`, in which sysctls are not read-only.
+    proc: OwnedFd,
+    /// Standard output and error. libcontainer reopens those that are `/dev/null`, and only for reading.
+    outputs: [OwnedFd; 2],
+}
+
+impl Init {
+    /// Takes what the process needs of the host.
+    pub fn new(
+        container: ContainerSpec,
+        command: Command,
+        volumes: Volumes,
+        version: CgroupVersion,
+        socket: Rc<UnixStream>,
+    ) -> Result<Self, Failed> {
+        let proc = paths::open(Path::new("/proc")).map_err(Failed::step("open /proc"))?;
+        let outputs = [io::stdout().as_fd().try_clone_to_owned(), io::stderr().as_fd().try_clone_to_owned()];
+        let [stdout, stderr] = outputs.map(|output| output.map_err(streams_failed));
+        Ok(Self(Rc::new(Task { container, command, volumes, version, socket, proc, outputs: [stdout?, stderr?] })))
+    }
+}
+
+impl Executor for Init {
+    fn validate(&self, _: &Spec) -> Result<(), ExecutorValidationError> {
+        // This is the last call before the process waits for the launcher, which dies with the executor.
+        handshake::die_with_executor(&self.0.socket).or_else(|failed| handshake::abort(&self.0.socket, &failed))
+    }
+
+    fn exec(&self, _: &Spec) -> Result<(), ExecutorError> {
+        let Err(failed) = self.0.run();
+        handshake::abort(&self.0.socket, &failed)
+    }
+}
+
+impl Task {
+    fn run(&self) -> Result<Infallible, Failed> {
+        let Self { container, command, socket, .. } = self;
+        handshake::await_start(socket)?;
+        if container.namespaces.network == Network::None {
+            rights::loopback_up().map_err(Failed::step("switch the loopback device on"))?;
+            let proc = Path::new("/proc").join(paths::in_proc(&self.proc));
+            netns::set_free(&proc, |name| container.sysctl.contains_key(name));
+        }
+        self.mount()?;
+        (1..).zip(&self.outputs).try_for_each(|(fd, output)| sys::duplicate_to(output, fd)).map_err(streams_failed)?;
+        // Handles on the host are open here: by /proc/self/fd the working directory could be one of them.
+        sys::close_all_but(&**socket);
+        if container.streams == Streams::Terminal {
+            use_console().map_err(streams_failed)?;
+        }
+        program::limit(command)?;
+        privileges::take_user(container, command)?;
+        handshake::die_with_executor(socket)?;
+        if container.init == container::Init::Small {
+            fork_task(container)?;
+        }
+        if container.streams == Streams::Terminal {
+            sys::take_terminal().map_err(|error| Failed::system(Stage::Terminal, &error, "controlling terminal"))?;
+        }
+        Err(program::execute(command, Some(container)))
+    }
+
+    fn mount(&self) -> Result<(), Failed> {
+        let container = &self.container;
+        let root = paths::open(Path::new("/")).map_err(Failed::step("open the root"))?;
+        restrict_dev(container.dev).map_err(Failed::step("make /dev"))?;
+        if self.version == CgroupVersion::V1 && container.namespaces.cgroup != Share::Host {
+            for mount in container.mounts.iter().filter(|mount| mount.source == Source::Cgroup) {
+                mount_cgroups_v1(&mount.target, mount.access).map_err(Failed::step("mount the cgroups"))?;
+            }
+        }
+        let masks = self.unlock_masks(&root);
+        self.volumes.install(&root, &self.proc)?;
+        for mask in masks {
+            tree::set(mask, tree::READ_ONLY, Extent::One).map_err(Failed::step("make what hides paths read-only"))?;
+        }
+        // If it cannot be created, entering it says so.
+        drop(paths::target(&root, &self.command.working_directory, Kind::Directory));
+        if container.root_access == Access::ReadOnly {
+            tree::set(&root, tree::READ_ONLY, Extent::One).map_err(Failed::step("make the root read-only"))?;
+        }
+        Ok(())
+    }
+
+    /// Makes the masks writable below which a volume needs a mount point.
+    fn unlock_masks(&self, root: &OwnedFd) -> Vec<OwnedFd> {
+        let needed = |mask: &&_| self.volumes.targets().any(|target| target.starts_with(mask) && target != *mask);
+        let unlock = |path: &std::path::PathBuf| {
+            let mask = paths::locate(root, path, Resolve::Exact).ok()?;
+            let flags = MsFlags::MS_REMOUNT | MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
+            let is_directory = paths::kind(&mask).ok()? == Kind::Directory;
+            (is_directory && mount(NONE, path, NONE, flags, NONE).is_ok()).then_some(mask)
+        };
+        self.container.masked_paths.iter().filter(needed).filter_map(unlock).collect()
+    }
+}
+
+/// Turns off the nodes in `/dev`, which libcontainer needed: the container could add any other there. Binds replace them.
+fn restrict_dev(dev: Dev) -> io::Result<()> {
+    if dev == Dev::Mounted {
+        return Ok(umount2("/dev", MntFlags::MNT_DETACH)?);
+    }
+    // It leads to a masked path.
+    drop(fs::remove_file("/dev/kcore"));
+    tree::set(paths::open(Path::new("/dev"))?, tree::NO_DEVICES, Extent::One)
+}
+
+/// Mounts each version 1 hierarchy read-only. One that cannot be mounted is left out, as programs expect hosts without it.
+fn mount_cgroups_v1(at: &Path, access: Access) -> io::Result<()> {
+    let inert = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
+    let read_only = if access == Access::ReadOnly { MsFlags::MS_RDONLY } else { MsFlags::empty() };
+    mount(Some("tmpfs"), at, Some("tmpfs"), inert, Some("mode=755,size=64k"))?;
+    for controllers in fs::read_to_string("/proc/self/cgroup")?.lines().filter_map(|line| line.split(':').nth(1)) {
+        let (name, kind, flags, options) = match controllers.strip_prefix("name=") {
+            _ if controllers.is_empty() => ("unified", "cgroup2", read_only, String::new()),
+            Some(name) => (name, "cgroup", MsFlags::MS_RDONLY, format!("none,{controllers}")),
+            None => (controllers, "cgroup", MsFlags::MS_RDONLY, controllers.to_owned()),
+        };
+        fs::create_dir(at.join(name))?;
+        let is_mounted = mount(Some(kind), &at.join(name), Some(kind), inert | flags, Some(options.as_str())).is_ok();
+        if is_mounted && name.contains(',') {
+            name.split(',').try_for_each(|controller| symlink(name, at.join(controller)))?;
+        }
+    }
+    Ok(mount(NONE, at, NONE, MsFlags::MS_REMOUNT | MsFlags::MS_BIND | inert | read_only, NONE)?)
+}
+
+/// Reopens the terminal by its name in the container, so that programs find the one that they are told. If the job has put
+/// something else there, the task keeps the terminal without a name.
+fn use_console() -> io::Result<()> {
+    let own = io::stdin().as_fd().try_clone_to_owned().map(File::from)?.metadata()?;
+    let is_ours = |found: &Metadata| (found.dev(), found.ino()) == (own.dev(), own.ino());
+    if !fs::symlink_metadata(CONSOLE).is_ok_and(|found| is_ours(&found)) {
+        return Ok(());
+    }
+    let flags = OFlag::O_NOCTTY | OFlag::O_NOFOLLOW;
+    let console = File::options().read(true).write(true).custom_flags(flags.bits()).open(CONSOLE)?;
+    if is_ours(&console.metadata()?) { (0..3).try_for_each(|fd| sys::duplicate_to(&console, fd)) } else { Ok(()) }
+}
+
+/// Stays as process 1, which reaps and forwards signals, and returns in a child that becomes the task.
+fn fork_task(container: &ContainerSpec) -> Result<(), Failed> {
+    sys::block_signals();
+    match sys::fork(None).map_err(|error| Failed::system(Stage::Fork, &error, "fork"))? {
+        sys::Fork::Child => {
+            sys::set_session();
+            sys::die_with_parent().map_err(|error| Failed::system(Stage::Fork, &error, "parent death signal"))
+        }
+        sys::Fork::Parent(child) => {
+            let _ = nix::sys::prctl::set_name(c"nomadd-init");
+            // The executor waits until the child's exec closes the last copy of the socket.
+            sys::close_from(3);
+            // A task that may trace others could act through this process, so it keeps almost no privileges.
+            drop(privileges::restrict_init(container));
+            drop(rights::keep_only_kill());
+            rights::hide();
+            sys::exit_now(program::stand_for(child, Reach::Child))
+        }
+    }
+}
+
+fn streams_failed(error: io::Error) -> Failed {
+    Failed::system(Stage::Fork, &error, "standard streams")
+}

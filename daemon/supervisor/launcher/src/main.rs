@@ -1,0 +1,66 @@
+//! `nomadd-launcher`: creates one container with libcontainer and exits, or mounts the volumes of a task that has no
+//! container and becomes that task. The executor starts it in the task's cgroups (`nomadd_executor::handshake`).
+//!
+//! It is a program of its own because libcontainer forks and changes namespaces, which a process with threads must not do.
+
+mod config;
+mod container;
+mod diagnostics;
+mod guard;
+mod init;
+mod paths;
+mod plan;
+mod scratch;
+mod volumes;
+
+use std::convert::Infallible;
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::process::ExitCode;
+use std::rc::Rc;
+
+use nix::sched::{CloneFlags, unshare};
+use nomadd_executor::record::Record;
+use nomadd_executor::report::{Failed, Stage};
+use nomadd_executor::spec::TaskSpec;
+use nomadd_executor::{CONTROL_FD, handshake, program, sys};
+
+use crate::volumes::Volumes;
+
+fn main() -> ExitCode {
+    let Some(socket) = sys::inherited(CONTROL_FD).map(UnixStream::from).filter(|it| it.local_addr().is_ok()) else {
+        eprintln!("nomadd-launcher {} is started by nomadd, not by hand", env!("CARGO_PKG_VERSION"));
+        return ExitCode::from(2);
+    };
+    diagnostics::report_panics(&socket);
+    let socket = Rc::new(socket);
+    match launch(&socket) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(failed) => handshake::abort(&socket, &failed),
+    }
+}
+
+fn launch(socket: &Rc<UnixStream>) -> Result<(), Failed> {
+    let record = Record::receive(&**socket).map_err(|error| Failed::message(Stage::Spec, error))?;
+    let mut spec = TaskSpec::from_record(&record).map_err(|error| Failed::message(Stage::Spec, error))?;
+    // Every mount from here on is in this namespace, which the kernel removes with its last process.
+    unshare(CloneFlags::CLONE_NEWNS).map_err(Into::into).map_err(Failed::step("make a mount namespace"))?;
+    match spec.container.take() {
+        Some(container) => handshake::send_created(socket, container::create(*container, spec, socket)?),
+        None => become_host_task(&spec, socket).map(|never| match never {}),
+    }
+}
+
+/// Gives a process of the host mounts that only it and its children see.
+fn become_host_task(spec: &TaskSpec, socket: &UnixStream) -> Result<Infallible, Failed> {
+    let open = |path| paths::open(Path::new(path)).map_err(Failed::step(format_args!("open {path}")));
+    let proc = open("/proc")?;
+    Volumes::collect(plan::of_host_task(&spec.mounts))?.install(&open("/")?, &proc)?;
+    drop(proc);
+    handshake::send_created(socket, nix::unistd::getpid().as_raw())?;
+    handshake::await_start(socket)?;
+    program::limit(&spec.command)?;
+    program::take_user(&spec.command)?;
+    handshake::die_with_executor(socket)?;
+    Err(program::execute(&spec.command, None))
+}

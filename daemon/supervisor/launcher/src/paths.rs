@@ -1,0 +1,126 @@
+//! Resolves paths beneath a root to descriptors, so that no symbolic link in an image or a volume leads to the host.
+
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::path::{Path, PathBuf};
+
+use nix::errno::Errno;
+use nix::fcntl::{self, OFlag, OpenHow, ResolveFlag};
+use nix::sys::stat::{self, Mode, SFlag};
+
+/// How many dangling links are followed from one path.
+const MAX_LINKS: usize = 8;
+/// How often a lookup is repeated that a concurrent rename has disturbed.
+const MAX_ATTEMPTS: usize = 64;
+const HANDLE: OFlag = OFlag::O_PATH.union(OFlag::O_CLOEXEC);
+
+/// The kind of file that something is mounted on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    Directory,
+    File,
+}
+
+/// How links beneath a directory are treated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Resolve {
+    /// The directory is the root: absolute links and `..` stay in it.
+    InRoot,
+    /// A link is rejected, and so is a path that leaves the directory.
+    Exact,
+}
+
+/// Opens a path of the host as a handle.
+pub fn open(path: &Path) -> io::Result<OwnedFd> {
+    // Asking for a directory triggers an automount.
+    match fcntl::open(path, HANDLE | OFlag::O_DIRECTORY, Mode::empty()) {
+        Err(Errno::ENOTDIR) => Ok(fcntl::open(path, HANDLE, Mode::empty())?),
+        opened => Ok(opened?),
+    }
+}
+
+/// The path by which `mount` reaches a descriptor, relative to `/proc`.
+pub fn in_proc(file: &OwnedFd) -> PathBuf {
+    format!("self/fd/{}", file.as_raw_fd()).into()
+}
+
+/// The kind of an open file.
+pub fn kind(file: &OwnedFd) -> io::Result<Kind> {
+    let format = SFlag::from_bits_truncate(stat::fstat(file)?.st_mode) & SFlag::S_IFMT;
+    Ok(if format == SFlag::S_IFDIR { Kind::Directory } else { Kind::File })
+}
+
+/// Opens a path beneath a directory as a handle, without following the magic links of `/proc`.
+pub fn locate(directory: &OwnedFd, path: &Path, resolve: Resolve) -> io::Result<OwnedFd> {
+    let relative = path.strip_prefix("/").unwrap_or(path);
+    let relative = if relative.as_os_str().is_empty() { Path::new(".") } else { relative };
+    let flags = match resolve {
+        Resolve::InRoot => ResolveFlag::RESOLVE_IN_ROOT,
+        Resolve::Exact => ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS,
+    };
+    let how = OpenHow::new().flags(HANDLE).resolve(flags | ResolveFlag::RESOLVE_NO_MAGICLINKS);
+    let mut attempts = (0..MAX_ATTEMPTS).map(|_| fcntl::openat2(directory, relative, how));
+    Ok(attempts.find(|opened| !matches!(opened, Err(Errno::EAGAIN | Errno::EINTR))).unwrap_or(Err(Errno::EAGAIN))?)
+}
+
+/// Opens a path inside the root, and creates it with its parents if it is missing. The end of a dangling link is created:
+/// images have `/etc/resolv.conf` as a link into a `/run` that they leave empty.
+pub fn target(root: &OwnedFd, path: &Path, kind: Kind) -> io::Result<OwnedFd> {
+    create(root, path, kind, Resolve::InRoot, MAX_LINKS)
+}
+
+/// Opens or creates the directory of exactly this path inside the root; a link on the way is rejected.
+pub fn exact_directory(root: &OwnedFd, path: &Path) -> io::Result<OwnedFd> {
+    create(root, path, Kind::Directory, Resolve::Exact, 0)
+}
+
+fn create(root: &OwnedFd, path: &Path, kind: Kind, resolve: Resolve, links: usize) -> io::Result<OwnedFd> {
+    match locate(root, path, resolve) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        found => return found,
+    }
+    let (parent, name) = path.parent().zip(path.file_name()).ok_or(Errno::EINVAL)?;
+    let directory = create(root, parent, Kind::Directory, resolve, links)?;
+    if let Ok(link) = fcntl::readlinkat(&directory, name) {
+        return create(root, &parent.join(link), kind, resolve, links.checked_sub(1).ok_or(Errno::ELOOP)?);
+    }
+    let new_file = OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_WRONLY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
+    let created = match kind {
+        Kind::Directory => stat::mkdirat(&directory, name, Mode::from_bits_truncate(0o755)),
+        Kind::File => fcntl::openat(&directory, name, new_file, Mode::from_bits_truncate(0o644)).map(drop),
+    };
+    match created {
+        Ok(()) | Err(Errno::EEXIST) => locate(root, path, resolve),
+        Err(error) => Err(error.into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn a_link_to_nothing_gets_its_end_within_the_root() {
+        let folder = std::env::temp_dir().join(format!("nomadd-target-{}", std::process::id()));
+        fs::create_dir_all(folder.join("etc")).unwrap();
+        let root = OwnedFd::from(fs::File::open(&folder).unwrap());
+        for (link, to, made) in [
+            ("resolv.conf", "../run/systemd/resolve/stub-resolv.conf", "run/systemd/resolve/stub-resolv.conf"),
+            ("absolute", "/run/netconfig/resolv.conf", "run/netconfig/resolv.conf"),
+            ("out", "../../../../out", "out"),
+        ] {
+            symlink(to, folder.join("etc").join(link)).unwrap();
+            target(&root, &Path::new("/etc").join(link), Kind::File).unwrap();
+            assert!(folder.join(made).is_file(), "{made}");
+        }
+        symlink("/nowhere", folder.join("var")).unwrap();
+        target(&root, Path::new("/var/lib/db"), Kind::Directory).unwrap();
+        assert!(folder.join("nowhere/lib/db").is_dir());
+        symlink("circle", folder.join("etc/circle")).unwrap();
+        assert!(target(&root, Path::new("/etc/circle"), Kind::File).is_err());
+        fs::remove_dir_all(folder).unwrap();
+    }
+}

@@ -1,0 +1,103 @@
+//! Decides what the launcher mounts itself: volumes, the task's directories and the host's devices.
+//!
+//! libcontainer mounts the kernel's file systems (`config.rs`). It is not given the rest, because it opens sources by
+//! path, ignores their propagation, and would write its links and nodes into a host directory that is bound to `/dev`.
+
+use std::path::Path;
+
+use nix::mount::MsFlags;
+use nomadd_executor::container::{
+    Access, ContainerSpec, Dev, Mount, MountFlags, Privileged, Propagation, Recursion, Share, Source,
+};
+use nomadd_executor::sys::mount::{NO_DEVICES, NO_EXEC, NO_SUID, READ_ONLY};
+
+use crate::guard::CGROUP_ROOT;
+
+/// The devices that every container has.
+const DEFAULT_DEVICES: [&str; 6] = ["/dev/null", "/dev/zero", "/dev/full", "/dev/random", "/dev/urandom", "/dev/tty"];
+
+/// One mount, with everything about it decided.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Planned {
+    pub mount: Mount,
+    /// Mount attributes for the whole tree.
+    pub attributes: u64,
+    /// `None` keeps it a peer of its source.
+    pub propagation: Option<MsFlags>,
+}
+
+/// The mounts of a task without a container.
+pub fn of_host_task(mounts: &[Mount]) -> Vec<Planned> {
+    mounts.iter().map(|mount| planned(mount.clone(), 0, None)).collect()
+}
+
+/// The mounts of a container, in order.
+pub fn of_container(container: &ContainerSpec) -> Vec<Planned> {
+    let devices = device_attribute(container);
+    // A container that cannot mount has nothing to show to the host, but what is mounted for it below such a volume would
+    // appear on the host and stay there.
+    let bidirectional = (!container.capabilities.contains("CAP_SYS_ADMIN")).then_some(MsFlags::MS_SLAVE);
+    let mut plan = Vec::new();
+    if container.namespaces.cgroup == Share::Host {
+        // A new mount from the host's cgroup namespace would reset the options of the host's own.
+        for mount in container.mounts.iter().filter(|mount| mount.source == Source::Cgroup) {
+            let source = Source::Bind { path: CGROUP_ROOT.into(), recursion: Recursion::Below };
+            plan.push(planned(Mount { source, ..mount.clone() }, devices, None));
+        }
+    }
+    if container.dev == Dev::Own {
+        if container.namespaces.ipc == Share::Host {
+            let shared = ["/dev/shm", "/dev/mqueue"].map(Path::new).into_iter().filter(|path| path.is_dir());
+            plan.extend(shared.map(|path| planned(single(path, path, Access::ReadWrite), devices, None)));
+        }
+        // Each device is a mount of its own, so that no other mount needs to allow devices. A read-only mount still lets
+        // the device be written, but protects the host's node.
+        let default = DEFAULT_DEVICES.map(Path::new).into_iter().map(|path| (path, path));
+        let given = container.devices.iter().map(|device| (device.host.as_path(), device.target.as_path()));
+        let device = |(host, target)| planned(single(host, target, Access::ReadOnly), NO_SUID | NO_EXEC, None);
+        plan.extend(default.chain(given).map(device));
+    }
+    let own = container.mounts.iter().filter(|it| !matches!(it.source, Source::Proc | Source::Sysfs | Source::Cgroup));
+    plan.extend(own.map(|mount| planned(mount.clone(), devices, bidirectional)));
+    plan
+}
+
+/// The attribute that keeps a container from device nodes that it was not given. It takes the place of a device filter,
+/// which libcontainer has on cgroup v2 only with libbpf.
+pub fn device_attribute(container: &ContainerSpec) -> u64 {
+    if container.privileged == Privileged::Yes { 0 } else { NO_DEVICES }
+}
+
+fn single(path: &Path, target: &Path, access: Access) -> Mount {
+    Mount { source: Source::Bind { path: path.into(), recursion: Recursion::Only }, ..Mount::bind("", target, access) }
+}
+
+fn planned(mount: Mount, attributes: u64, bidirectional: Option<MsFlags>) -> Planned {
+    let MountFlags { nosuid, noexec } = mount.flags;
+    let wanted = [(mount.access == Access::ReadOnly, READ_ONLY), (nosuid, NO_SUID), (noexec, NO_EXEC)];
+    let attributes = wanted.iter().filter(|(is_set, _)| *is_set).fold(attributes, |all, (_, one)| all | one);
+    let propagation = match mount.propagation {
+        Propagation::Private => Some(MsFlags::MS_PRIVATE),
+        Propagation::HostToTask => Some(MsFlags::MS_SLAVE),
+        Propagation::Bidirectional => bidirectional,
+    };
+    Planned { mount, attributes, propagation }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_devices_allow_devices_and_only_a_container_that_can_mount_stays_a_peer_of_the_host() {
+        let mut container = ContainerSpec::new("/r");
+        let volume = Mount::bind("/srv", "/data", Access::ReadWrite);
+        container.mounts.push(Mount { propagation: Propagation::Bidirectional, ..volume });
+        let plan = of_container(&container);
+        let with_devices = plan.iter().filter(|it| it.attributes & NO_DEVICES == 0).map(|it| it.mount.target.as_path());
+        assert_eq!(with_devices.collect::<Vec<_>>(), DEFAULT_DEVICES.map(Path::new));
+        assert_eq!(plan.last().unwrap().propagation, Some(MsFlags::MS_SLAVE));
+        container.capabilities.insert("CAP_SYS_ADMIN".into());
+        assert_eq!(of_container(&container).last().unwrap().propagation, None);
+    }
+}

@@ -1,0 +1,60 @@
+//! A small tmpfs in which the launcher assembles mounts that the host must not see.
+//!
+//! It cannot be mounted in the data directory: that mount has to stay a peer of the host's until the volumes are bound, or
+//! bidirectional propagation would be lost, and so the tmpfs would propagate to the host. `/proc` is a mount that no volume
+//! needs as a peer, and every kernel has the directory `/proc/fs`.
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nomadd_executor::sys::mount::{Extent, copy_path};
+
+/// An argument of `mount` that is not given.
+pub const NONE: Option<&str> = None;
+/// The mount point, in the launcher and, while volumes are moved into place, in the task.
+pub const MOUNT_POINT: &str = "/proc/fs";
+
+/// The mounted tmpfs.
+pub struct Scratch(());
+
+impl Scratch {
+    /// Mounts an empty one. The process must have a mount namespace of its own.
+    pub fn mount() -> io::Result<Self> {
+        propagate(Path::new("/proc"), MsFlags::MS_SLAVE | MsFlags::MS_REC)?;
+        let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
+        mount(Some("tmpfs"), MOUNT_POINT, Some("tmpfs"), flags, Some("mode=700"))?;
+        // A recursive bind of `/` or `/proc` leaves it out.
+        propagate(Path::new(MOUNT_POINT), MsFlags::MS_UNBINDABLE)?;
+        Ok(Self(()))
+    }
+
+    /// A path in it.
+    pub fn path(&self, name: impl AsRef<Path>) -> PathBuf {
+        let name = name.as_ref();
+        Path::new(MOUNT_POINT).join(name.strip_prefix("/").unwrap_or(name))
+    }
+
+    /// Returns it, with all mounts in it, as a tree that belongs to no namespace. From then on nothing that is mounted or
+    /// unmounted in this namespace reaches the host.
+    pub fn detach(self) -> io::Result<OwnedFd> {
+        propagate(Path::new(MOUNT_POINT), MsFlags::MS_PRIVATE)?;
+        let tree = copy_path(Path::new(MOUNT_POINT), Extent::Below)?;
+        // This must come first: unmounting below a peer of a host's mount would unmount on the host as well.
+        propagate(Path::new("/"), MsFlags::MS_SLAVE | MsFlags::MS_REC)?;
+        umount2(MOUNT_POINT, MntFlags::MNT_DETACH)?;
+        Ok(tree)
+    }
+}
+
+/// Changes the propagation of a mount.
+pub fn propagate(path: &Path, flags: MsFlags) -> io::Result<()> {
+    Ok(mount(NONE, path, NONE, flags, NONE)?)
+}
+
+/// Binds `source` to `target`.
+pub fn bind(source: &Path, target: &Path, extent: Extent) -> io::Result<()> {
+    let recursive = if extent == Extent::Below { MsFlags::MS_REC } else { MsFlags::empty() };
+    Ok(mount(Some(source), target, NONE, MsFlags::MS_BIND | recursive, NONE)?)
+}
