@@ -1,4 +1,4 @@
-# Built by `make rpm`, which hands in: nomadd_version, nomadd_binaries (a folder with nomadd and nomadd-executor; without it cargo
+# Built by `make rpm`, which hands in: nomadd_version, nomadd_binaries (a folder with nomadd and its helpers; without it cargo
 # builds them) and nomadd_changelog (made from CHANGELOG.md). Paths are written out, for distributions define their macros
 # differently or not at all.
 %{!?nomadd_version:%global nomadd_version 0.2.0}
@@ -18,9 +18,15 @@ Source0:        nomadd-%{version}.tar.gz
 ExclusiveArch:  x86_64 aarch64
 # Both own /usr/bin/nomad and /etc/nomad.d/nomad.hcl.
 Conflicts:      nomad
+# Without root certificates no image can be pulled, even over plain HTTP.
+Requires:       ca-certificates
 # The agent runs without: for groups on the bridge, and for containers whose ports have other numbers inside.
 Recommends:     containernetworking-plugins
 Recommends:     iptables-nft
+# RHEL 10 has the netfilter modules xt_comment and xt_addrtype, which the bridge needs, in this package.
+Recommends:     kernel-modules-extra
+# For artifacts from Git repositories.
+Recommends:     git-core
 # For isolated tasks to resolve service names.
 Recommends:     nftables
 Recommends:     iproute
@@ -43,7 +49,8 @@ is asked to.
 
 %install
 packaging/install-tree %{?nomadd_binaries}%{!?nomadd_binaries:target/release} %{buildroot}
-strip --strip-unneeded %{buildroot}/usr/bin/nomadd %{buildroot}/usr/libexec/nomadd/nomadd-executor
+strip --strip-unneeded %{buildroot}/usr/bin/nomadd %{buildroot}/usr/libexec/nomadd/nomadd-executor \
+    %{buildroot}/usr/libexec/nomadd/nomadd-launcher
 install -d -m 711 %{buildroot}/var/lib/nomadd
 # What update-alternatives makes, so that the package is known to own it.
 install -d %{buildroot}/etc/alternatives
@@ -93,6 +100,7 @@ fi
 %dir /usr/libexec/nomadd
 /usr/libexec/nomadd/nomadd-executor
 /usr/libexec/nomadd/nomadd-image
+/usr/libexec/nomadd/nomadd-launcher
 /usr/lib/systemd/system/nomadd.service
 /usr/lib/sysusers.d/nomadd.conf
 /usr/lib/tmpfiles.d/nomadd.conf

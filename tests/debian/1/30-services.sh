@@ -16,3 +16,18 @@ systemd-cgls --no-pager /nomad.slice | grep "web.g.t"
 nomadctl alloc status -stats "$(id_of web)" | tee /dev/stderr | grep -E "/48 MiB"
 motd() { [[ $(nomadctl alloc exec -task t -i=false -t=false "$(id_of box)" /bin/cat /etc/motd) == "from the image" ]]; }
 wait_for motd
+inside() { nomadctl alloc exec -task t -i=false -t=false "$(id_of box)" /bin/cat "$@"; }
+# A JVM ignores its memory limit unless it finds the cpu controller, too.
+same "$(inside /sys/fs/cgroup/cgroup.controllers)" "cpuset cpu io memory pids"
+same "$(inside /sys/fs/cgroup/memory.max /sys/fs/cgroup/pids.max | xargs)" "$((48 << 20)) 50"
+# A container that runs systemd or Docker moves into a child cgroup, and its own then takes no process.
+task=$(cgroup_of box.g.t)/task
+mkdir "$task/init"
+nest() {
+  while read -r pid; do echo "$pid" >"$task/init/cgroup.procs"; done <"$task/cgroup.procs"
+  echo +memory >"$task/cgroup.subtree_control"
+}
+wait_for nest
+same "$(inside /proc/self/cgroup)" "0::/init"
+echo -memory >"$task/cgroup.subtree_control"
+while read -r pid; do echo "$pid" >"$task/cgroup.procs" || true; done <"$task/init/cgroup.procs"

@@ -101,6 +101,8 @@ fn the_debian_package_installs_upgrades_and_goes_without_the_users_data() {
     for file in [
         "usr/bin/nomadctl",
         "usr/libexec/nomadd/nomadd-executor",
+        "usr/libexec/nomadd/nomadd-launcher",
+        "etc/apparmor.d/nomadd-default",
         "usr/lib/sysusers.d/nomadd.conf",
         "usr/lib/tmpfiles.d/nomadd.conf",
         "usr/share/man/man1/nomadctl.1.gz",
@@ -115,7 +117,10 @@ fn the_debian_package_installs_upgrades_and_goes_without_the_users_data() {
     let about = dpkg(&root, &["-s", "nomadd"]);
     let needed = about.lines().find_map(|line| line.strip_prefix("Depends: ")).unwrap();
     for name in needed.split([',', '|']).filter_map(|each| each.split_whitespace().next()) {
-        assert!(name == "libc6" || name == "libgcc-s1" || name.starts_with("systemd"), "it needs {name}");
+        assert!(
+            ["libc6", "libgcc-s1", "ca-certificates"].contains(&name) || name.starts_with("systemd"),
+            "it needs {name}"
+        );
     }
     assert_eq!(fs::read_link(root.join("etc/alternatives/nomad")).unwrap(), Path::new("/usr/bin/nomadctl"));
     assert_eq!(fs::metadata(root.join("etc/nomad.d")).unwrap().mode() & 0o777, 0o750);

@@ -44,7 +44,12 @@ fn the_rpm_package_installs_upgrades_and_goes_without_the_users_data() {
 
     rpm(&root, &["-i", "--nodeps", &first]);
     let configuration = root.join("etc/nomad.d/nomad.hcl");
-    for file in ["usr/bin/nomadd", "usr/libexec/nomadd/nomadd-executor", "usr/lib/systemd/system/nomadd.service"] {
+    for file in [
+        "usr/bin/nomadd",
+        "usr/libexec/nomadd/nomadd-executor",
+        "usr/libexec/nomadd/nomadd-launcher",
+        "usr/lib/systemd/system/nomadd.service",
+    ] {
         assert!(root.join(file).is_file(), "{file} is missing");
     }
     said(Command::new(root.join("usr/bin/nomadd")).args(["config", "validate"]).arg(&configuration));
