@@ -10,9 +10,12 @@ use nomadd_model::*;
 use nomadd_state::*;
 
 mod apply {
+    mod acl;
+    mod children;
     mod csi;
     mod host_volumes;
     mod jobs;
+    mod kv;
     mod services;
     mod variables;
 }

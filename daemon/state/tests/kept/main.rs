@@ -13,6 +13,8 @@ use nomadd_state::{Command, CommandSetRaise, State, snapshot};
 const FIRST: usize = 33;
 /// The number of commands that release 0.1 had.
 const RELEASE_0_1: usize = 35;
+/// The number of commands when the snapshot with services, variables and volumes was kept.
+const WITH_VOLUMES: usize = 56;
 
 fn commands() -> Vec<Command> {
     serde_json::from_str(include_str!("commands.json")).unwrap()
@@ -65,7 +67,13 @@ fn what_every_release_wrote_is_read_as_it_was_meant() {
         snapshot::write(state, &mut bytes).unwrap();
         bytes
     };
-    let states = [State::new(), state(&commands[..FIRST]), state_of_0_1(&commands), state(&commands)];
+    let states = [
+        State::new(),
+        state(&commands[..FIRST]),
+        state_of_0_1(&commands),
+        state(&commands[..WITH_VOLUMES]),
+        state(&commands),
+    ];
     kept.check("snapshot", &states, write, |bytes| {
         let state = snapshot::read(bytes).unwrap();
         assert_eq!(write(&state), bytes, "nothing of a snapshot is passed over");
@@ -97,4 +105,9 @@ fn the_sampled_state_has_something_in_every_table() {
     assert!(state.root_keys().next().is_some() && state.cluster_id().is_some());
     assert_eq!((state.service_count(), state.variables().count(), state.variable_locks().count()), (2, 2, 1));
     assert_eq!((state.csi_claims().count(), state.host_volumes().count(), state.sticky_claims().count()), (1, 1, 1));
+    assert_eq!((state.children("default", "nightly").count(), state.periodic_jobs().count()), (2, 1));
+    assert_eq!(state.failed_groups("default", "report/dispatch-1-a"), ["b"]);
+    assert_eq!((state.acl_policies().count(), state.acl_roles().count(), state.acl_tokens().count()), (1, 1, 2));
+    assert_eq!((state.acl_auth_methods().count(), state.acl_binding_rules().count()), (1, 1));
+    assert_eq!((state.one_time_tokens().count(), state.kv_by_prefix("").count()), (1, 1));
 }

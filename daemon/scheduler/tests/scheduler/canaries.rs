@@ -1,0 +1,169 @@
+//! Canaries of service and system jobs.
+
+use std::sync::Arc;
+
+use nomadd_model::{Allocation, ClientStatus, Deployment, DeploymentStatus, Job, JobType, NodeStatus};
+use nomadd_scheduler::reconcile::canary::is_canary;
+use nomadd_state::{Command, DeploymentPromote, Response};
+
+use crate::world::{World, job, versioned, with};
+
+fn web(count: i64, canary: i64, version: &str) -> Job {
+    with(versioned(job("web", count), version), |job| job.task_groups[0].update.as_mut().unwrap().canary = canary)
+}
+
+/// A healthy first version on four nodes, and the canaries of a second one.
+fn canarying(count: i64, canary: i64) -> World {
+    let mut world = World::new();
+    world.add_nodes(4, |_, _| {});
+    world.run(web(count, canary, "a"));
+    assert_eq!(deployment(&world).task_groups["g"].desired_canaries, 0, "a first version has no canaries");
+    settle(&mut world);
+    world.run(web(count, canary, "b"));
+    world
+}
+
+fn settle(world: &mut World) {
+    for _ in 0..12 {
+        world.all_healthy("web");
+        world.evaluate("web");
+    }
+    assert_eq!(world.state.verify(), Vec::<String>::new());
+}
+
+fn deployment(world: &World) -> Arc<Deployment> {
+    world.state.latest_deployment("default", "web").unwrap().clone()
+}
+
+fn promote(world: &mut World) -> Response {
+    let id = deployment(world).id;
+    world.apply(Command::DeploymentPromote(DeploymentPromote { id, ..DeploymentPromote::default() }))
+}
+
+fn canaries(world: &World) -> Vec<Arc<Allocation>> {
+    world.live("web").into_iter().filter(|one| is_canary(one)).collect()
+}
+
+/// Index, version and a star for canaries, such as `0v1*`.
+fn live(world: &World) -> String {
+    let describe = |one: &Arc<Allocation>| {
+        format!("{}v{}{}", nomadd_state::allocation_index(one), one.job_version, if is_canary(one) { "*" } else { "" })
+    };
+    let mut all: Vec<String> = world.live("web").iter().map(describe).collect();
+    all.sort();
+    all.join(" ")
+}
+
+#[test]
+fn canaries_run_beside_the_old_version_until_they_are_promoted() {
+    let mut world = canarying(4, 2);
+    assert_eq!(live(&world), "0v0 0v1* 1v0 1v1* 2v0 3v0");
+    assert_eq!(deployment(&world).status_description, "Deployment is running but requires manual promotion");
+    world.healthy(canaries(&world)[0].id, true);
+    assert_eq!(promote(&mut world).refused().unwrap().to_string(), "Task group \"g\" has 1/2 healthy allocations");
+    settle(&mut world);
+    assert_eq!(live(&world), "0v0 0v1* 1v0 1v1* 2v0 3v0");
+    let why = nomadd_scheduler::why(&world.state, world.state.job("default", "web").unwrap());
+    assert!(why[0].suggestions[0].contains("deployment promote"), "{why:?}");
+
+    assert_eq!(promote(&mut world).refused(), None);
+    world.evaluate("web");
+    assert_eq!(live(&world), "0v1 1v1 2v1 3v0");
+    settle(&mut world);
+    let found = deployment(&world);
+    assert_eq!((found.status, found.task_groups["g"].desired_total), (DeploymentStatus::Successful, 4));
+    assert_eq!(live(&world), "0v1 1v1 2v1 3v1");
+}
+
+#[test]
+fn a_change_in_place_or_of_the_count_makes_no_canaries() {
+    let mut world = World::new();
+    world.add_nodes(2, |_, _| {});
+    world.run(web(2, 1, "a"));
+    settle(&mut world);
+    world.run(web(3, 1, "a"));
+    assert_eq!(live(&world), "0v1 1v1 2v1");
+}
+
+#[test]
+fn more_canaries_than_the_count_are_cut_back_by_the_promotion() {
+    let mut world = canarying(1, 3);
+    assert_eq!(live(&world), "0v0 0v1* 1v1* 2v1*");
+    settle(&mut world);
+    promote(&mut world);
+    settle(&mut world);
+    assert_eq!((live(&world).as_str(), deployment(&world).status), ("0v1", DeploymentStatus::Successful));
+}
+
+#[test]
+fn until_the_promotion_the_old_version_replaces_and_adds_allocations() {
+    let mut world = canarying(2, 1);
+    let old = world.live("web").into_iter().find(|one| one.job_version == 0).unwrap();
+    world.client(old.id, ClientStatus::Failed);
+    world.pass(60);
+    world.evaluate("web");
+    assert_eq!(live(&world), "0v0 0v1* 1v0");
+    let replacement = world.state.allocation(world.state.allocation(old.id).unwrap().next_allocation).unwrap();
+    assert_eq!(replacement.deployment_id, old.deployment_id);
+
+    world.run(web(3, 1, "c"));
+    assert_eq!(live(&world), "0v0 0v2* 1v0 2v0", "the newer version has stopped the first canary");
+    settle(&mut world);
+    promote(&mut world);
+    settle(&mut world);
+    assert_eq!((live(&world).as_str(), deployment(&world).status), ("0v2 1v2 2v2", DeploymentStatus::Successful));
+}
+
+#[test]
+fn a_lost_canary_is_replaced_by_a_canary_and_does_not_count_for_the_promotion() {
+    let mut world = canarying(2, 1);
+    settle(&mut world);
+    world.node_status(canaries(&world)[0].node_id, NodeStatus::Down);
+    world.evaluate("web");
+    assert_eq!(live(&world), "0v0 0v1* 1v0");
+    assert_eq!(deployment(&world).task_groups["g"].placed_canaries.len(), 2);
+    assert!(promote(&mut world).refused().is_some());
+}
+
+#[test]
+fn a_failed_deployment_stops_its_canaries_and_a_paused_one_makes_none() {
+    let mut world = canarying(2, 1);
+    world.end_deployment(deployment(&world).id, DeploymentStatus::Failed);
+    settle(&mut world);
+    assert_eq!(live(&world), "0v0 1v0");
+    assert!(promote(&mut world).refused().is_some());
+
+    let mut world = canarying(2, 1);
+    world.end_deployment(deployment(&world).id, DeploymentStatus::Paused);
+    world.node_status(canaries(&world)[0].node_id, NodeStatus::Down);
+    world.evaluate("web");
+    assert_eq!(live(&world), "0v0 1v0");
+    world.end_deployment(deployment(&world).id, DeploymentStatus::Running);
+    world.evaluate("web");
+    assert_eq!(live(&world), "0v0 0v1* 1v0");
+}
+
+#[test]
+fn the_canaries_of_a_system_job_replace_a_percentage_of_its_allocations() {
+    for (percent, max_parallel, expected) in [(30, 4, 2), (100, 3, 3), (1, 4, 1)] {
+        let system = |version| {
+            with(web(1, percent, version), |job| {
+                job.kind = JobType::System;
+                job.task_groups[0].update.as_mut().unwrap().max_parallel = max_parallel;
+            })
+        };
+        let mut world = World::new();
+        world.add_nodes(5, |_, _| {});
+        world.run(system("a"));
+        assert!(canaries(&world).is_empty());
+        settle(&mut world);
+        world.run(system("b"));
+        settle(&mut world);
+        let updated = |world: &World| world.live("web").iter().filter(|one| one.job_version == 1).count();
+        assert_eq!((canaries(&world).len(), updated(&world), world.live("web").len()), (expected, expected, 5));
+        assert_eq!(deployment(&world).status, DeploymentStatus::Running);
+        assert_eq!(promote(&mut world).refused(), None);
+        settle(&mut world);
+        assert_eq!((updated(&world), deployment(&world).status), (5, DeploymentStatus::Successful));
+    }
+}

@@ -1,0 +1,68 @@
+//! The key-value store.
+
+use crate::*;
+
+fn sealed(key: u8) -> Sealed {
+    Sealed { key_id: KeyId([key; 16]), data: Bytes(vec![key]) }
+}
+
+fn with_root_keys() -> Cluster {
+    let mut cluster = Cluster::new();
+    for number in [1, 2] {
+        let mut key = RootKey::default();
+        key.meta.key_id = KeyId([number; 16]);
+        cluster.accept(Command::RootKeyUpsert(RootKeyUpsert { key }));
+    }
+    cluster
+}
+
+fn set(key: &str, check_index: Option<u64>) -> Command {
+    Command::KvSet(KvSet { key: key.into(), flags: 0, value: sealed(1), check_index })
+}
+
+fn delete(key: &str, recurse: bool, check_index: Option<u64>) -> Command {
+    Command::KvDelete(KvDelete { key: key.into(), recurse, check_index })
+}
+
+#[test]
+fn check_and_set_guards_writes_and_deletes() {
+    let mut cluster = with_root_keys();
+    cluster.accept(set("a", Some(0)));
+    let index = cluster.index;
+    for stale in [set("a", Some(0)), set("b", Some(index)), delete("a", false, Some(1))] {
+        assert!(matches!(cluster.refuse(stale), Refused::Conflict(_)));
+    }
+    cluster.accept(set("a", Some(index)));
+    assert_eq!(cluster.state.kv("a").unwrap().create_index, index);
+    cluster.accept(delete("a", false, Some(cluster.index)));
+    assert!(cluster.state.kv("a").is_none());
+}
+
+#[test]
+fn a_tree_delete_wakes_the_watchers_of_each_key_with_a_higher_index() {
+    let mut cluster = with_root_keys();
+    for key in ["app", "app/a", "app/b/c", "apple"] {
+        cluster.accept(set(key, None));
+    }
+    let applied = cluster.accept(delete("app/", true, None));
+    assert_eq!(cluster.state.kv_by_prefix("").map(|entry| entry.key.as_str()).collect::<Vec<_>>(), ["app", "apple"]);
+    for watched in [DataKey::Kv { key: "app/b/c".into() }, DataKey::KvTree { prefix: "app/".into() }] {
+        assert!(WatchKey::of_data(&watched).iter().any(|key| applied.changes.contains(key)));
+        assert_eq!(cluster.state.data_index(&watched), cluster.index);
+    }
+    assert!(cluster.state.data_index(&DataKey::Kv { key: "apple".into() }) < cluster.index);
+}
+
+#[test]
+fn a_root_key_stays_until_its_values_are_resealed() {
+    let mut cluster = with_root_keys();
+    cluster.accept(set("a", None));
+    let modify_index = cluster.index;
+    let remove = Command::RootKeyDelete(RootKeyDelete { id: KeyId([1; 16]) });
+    cluster.refuse(remove.clone());
+    let kv = vec![Resealed { id: "a".into(), modify_index, sealed: sealed(2), ..Resealed::default() }];
+    cluster.accept(Command::Reseal(Reseal { kv, ..Reseal::default() }));
+    assert_eq!(cluster.state.kv("a").unwrap().modify_index, modify_index);
+    cluster.accept(remove);
+    cluster.refuse(set("b", None));
+}
