@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures_util::{StreamExt as _, stream};
+use nomadd_discovery::upstream::Consul;
 use nomadd_discovery::{Cache, Source, SourceError, Updates};
 use nomadd_model::{DataKey, DataValue};
 use nomadd_rpc::{Method, NodeWatchRequest};
@@ -16,9 +17,10 @@ const SUBSCRIBE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30
 
 struct NodeWatch(NodeHandle);
 
-/// A cache that subscribes in the name of the node.
-pub fn cache(node: NodeHandle, runtime: Runtime) -> Cache {
-    Cache::new(Arc::new(NodeWatch(node)), runtime)
+/// A cache that subscribes in the name of the node, and asks a real Consul for what is Consul's.
+pub fn cache(node: NodeHandle, consul: Option<&Consul>, runtime: Runtime) -> Cache {
+    let servers: Arc<dyn Source> = Arc::new(NodeWatch(node));
+    Cache::new(consul.map_or_else(|| Arc::clone(&servers), |consul| consul.source(Arc::clone(&servers))), runtime)
 }
 
 #[async_trait]

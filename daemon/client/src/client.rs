@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use nomadd_model::{AllocCheckStatus, AllocationId, ClientStatus, Node, NodeId, Time};
+use nomadd_model::{AllocCheckStatus, AllocationId, ClientStatus, Node, NodeId, Redacted, SecretId, Time};
 use nomadd_rpc::AssignedAllocation;
 use nomadd_runtime::TaskKind;
 use tokio::sync::{oneshot, watch};
@@ -16,7 +16,7 @@ pub(crate) use self::assigned::line;
 use crate::allocation::runner;
 use crate::allocation::shared::{Message, RequestError, Restart, Shared};
 use crate::contact::Contact;
-use crate::context::Context;
+use crate::context::{Context, TaskApiHandler};
 use crate::host_usage::HostUsage;
 use crate::identity::StateLock;
 use crate::metadata::{Changes, Metadata, MetadataError};
@@ -62,6 +62,26 @@ impl Client {
     pub fn node_id(&self) -> NodeId {
         self.0.context.identity.id
     }
+    /// What the node proves its identity to servers with.
+    pub fn secret(&self) -> SecretId {
+        SecretId(self.0.context.identity.secret.0)
+    }
+
+    /// The credential of the node's own requests to the HTTP API. It must reach no other client.
+    pub fn api_token(&self) -> Redacted<String> {
+        self.0.context.node.api_token()
+    }
+
+    /// Sets what serves the connections to the tasks' API sockets. Until then they wait.
+    pub fn serve_task_api(&self, handler: TaskApiHandler) {
+        self.0.context.task_api.send_replace(Some(handler));
+    }
+
+    /// One allocation of this node with its job, as servers last sent it.
+    pub fn allocation(&self, id: AllocationId) -> Option<Arc<AssignedAllocation>> {
+        Some(self.0.shared(id).ok()?.assigned())
+    }
+
     /// What the node is and has.
     pub fn node(&self) -> Arc<Node> {
         self.0.context.node()

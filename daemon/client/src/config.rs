@@ -3,10 +3,14 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use nomadd_discovery::upstream::ConsulConfig;
 use nomadd_driver::DriverConfig;
+use nomadd_driver::artifact::ArtifactConfig;
 use nomadd_driver::registry::Switch;
 use nomadd_model::{Duration, TemplateSettings};
 use nomadd_network::{Bridge, Discovery};
+
+use crate::vault::VaultConfig;
 
 /// The setup of a client.
 #[derive(Clone, Debug)]
@@ -61,6 +65,12 @@ pub struct ClientConfig {
     pub discovery: Discovery,
     /// How templates are rendered.
     pub template: TemplateSettings,
+    /// The limits of downloads.
+    pub artifact: ArtifactConfig,
+    /// The enabled Vault clusters.
+    pub vault: Vec<VaultConfig>,
+    /// The site's Consul agent. With it, services of provider consul are registered there, and the catalog is read from there.
+    pub consul: Option<ConsulConfig>,
     /// Named networks, by name.
     pub host_networks: BTreeMap<String, HostNetwork>,
     /// The family of addresses that ports are given out on first; `None` is IPv4.
@@ -264,6 +274,9 @@ impl ClientConfig {
             host_volume_plugin_dir: data_dir.join("host_volume_plugins"),
             discovery: Discovery::default(),
             template: TemplateSettings::default(),
+            artifact: ArtifactConfig::default(),
+            vault: Vec::new(),
+            consul: None,
             host_networks: BTreeMap::new(),
             preferred_family: None,
             network: NetworkConfig::default(),

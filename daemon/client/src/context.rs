@@ -3,13 +3,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use nomadd_discovery::Cache;
+use nomadd_discovery::upstream::Consul;
 use nomadd_driver::Registry;
 use nomadd_model::Node;
 use nomadd_network::Networks;
 use nomadd_rpc::Connection;
 use nomadd_runtime::{Pool, Runtime};
 use nomadd_supervisor::Supervisor;
+use tokio::net::UnixStream;
+use tokio::sync::{Notify, watch};
 
 use crate::config::ClientConfig;
 use crate::identity::Identity;
@@ -19,6 +23,10 @@ use crate::storage::Storage;
 use crate::store::Store;
 use crate::updates::Updates;
 use crate::uplink::Uplink;
+use crate::vault::Vault;
+
+/// Serves the HTTP API on one connection of a task. Dropping the future must close the connection.
+pub type TaskApiHandler = Arc<dyn Fn(UnixStream) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// What every part of a running client shares.
 pub struct Context {
@@ -67,6 +75,14 @@ pub struct Context {
     pub catalog: Cache,
     /// The node, as hooks and storage change it.
     pub node: NodeHandle,
+    /// The enabled Vault clusters.
+    pub vaults: Vec<Vault>,
+    /// The site's Consul agent, if it has one.
+    pub consul: Option<Consul>,
+    /// Wakes the registration with that agent.
+    pub services_changed: Notify,
+    /// What serves the Task API, once the agent's HTTP API exists.
+    pub task_api: watch::Sender<Option<TaskApiHandler>>,
 }
 
 impl std::fmt::Debug for Context {
@@ -99,6 +115,10 @@ pub struct Parts {
     pub node: NodeHandle,
     /// The node's volumes and storage plugins.
     pub storage: Arc<Storage>,
+    /// The enabled Vault clusters.
+    pub vaults: Vec<Vault>,
+    /// The site's Consul agent, if it has one.
+    pub consul: Option<Consul>,
 }
 
 /// How many files are worked on at a time.
@@ -123,13 +143,15 @@ impl Context {
             metadata,
             node,
             storage,
+            vaults,
+            consul,
         } = parts;
         let host_environment = host_environment(&config, std::env::vars_os());
         let (pool, transfers) = (Pool::threads(FILE_WORK), Pool::threads(TRANSFERS));
         let (starts, ends, looks) = (Pool::threads(STARTS), Pool::threads(STARTS), Pool::threads(FILE_WORK));
         let (removals, departures) = (Pool::threads(TRANSFERS), Pool::threads(TRANSFERS));
         let updates = Updates::default();
-        let catalog = crate::catalog::cache(node.clone(), runtime.clone());
+        let catalog = crate::catalog::cache(node.clone(), consul.as_ref(), runtime.clone());
         Self {
             config,
             identity,
@@ -153,6 +175,10 @@ impl Context {
             storage,
             catalog,
             node,
+            vaults,
+            consul,
+            services_changed: Notify::new(),
+            task_api: watch::Sender::new(None),
         }
     }
     /// What the host has.

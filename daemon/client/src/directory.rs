@@ -147,9 +147,14 @@ impl AllocationDirectory {
         make(&task.root.join("tmp"), 0o1777, Parents::Expect)?;
         let megabytes = if secrets_mb > 0 { secrets_mb } else { 1 };
         make_in_memory(&task.secrets, megabytes)?;
-        // Nothing of ours is kept there, and each file system in memory costs tens of milliseconds when it goes.
+        // Most tasks have nothing there, and each file system in memory costs tens of milliseconds when it goes.
         make(&task.private, 0o700, Parents::Expect)?;
         Ok(task)
+    }
+
+    /// Mounts memory at the `private` directory of a task whose credentials are saved there.
+    pub fn keep_private_in_memory(&self, name: &str, megabytes: i64) -> Result<(), DirectoryError> {
+        make_in_memory(&self.task(name).private, megabytes)
     }
 
     /// Gives a task's directories to who runs in it.

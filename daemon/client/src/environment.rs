@@ -1,12 +1,13 @@
 //! The environment of a task: Nomad's variables, and the references `${…}` in what the job says.
 //!
-//! Pure. Precedence, low to high: Nomad's own variables, the host's environment (never over Nomad's), the task's `env`.
+//! Pure. Precedence, low to high: Nomad's own variables, the host's environment (never over Nomad's), tokens, the task's `env`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
 use nomadd_model::{
-    AllocNetworkStatus, AllocatedResources, Allocation, Job, NetworkResource, Node, PortMapping, Task, TaskGroup,
+    AllocNetworkStatus, AllocatedResources, Allocation, Job, NetworkResource, Node, PortMapping, SecretMap, Task,
+    TaskGroup,
 };
 use serde_json::Value;
 
@@ -39,6 +40,31 @@ pub struct Source<'a> {
     pub network: Option<&'a AllocNetworkStatus>,
     /// The agent's own environment, as far as tasks may see it.
     pub host: &'a BTreeMap<String, String>,
+    /// The task's tokens and secrets.
+    pub credentials: &'a Credentials,
+}
+
+/// The secret parts of a task's environment.
+#[derive(Clone, Debug, Default)]
+pub struct Credentials {
+    /// Variables such as `VAULT_TOKEN`.
+    pub variables: SecretMap,
+    /// What `${secret.NAME.KEY}` refers to, by that name.
+    pub secrets: SecretMap,
+}
+
+impl Credentials {
+    /// Removes them from a message, also where it quotes them. A very short value would match inside ordinary words.
+    pub fn redact(&self, message: String) -> String {
+        const MIN_BYTES: usize = 4;
+        let tokens = self.variables.iter().filter(|(name, _)| name.contains("TOKEN")).map(|(_, value)| value);
+        let mut values: Vec<_> = tokens.chain(self.secrets.values()).filter(|value| value.len() >= MIN_BYTES).collect();
+        values.sort_by_key(|value| std::cmp::Reverse(value.len()));
+        values.into_iter().fold(message, |message, value| {
+            let quoted = format!("{value:?}");
+            message.replace(value, "[redacted]").replace(&quoted[1..quoted.len() - 1], "[redacted]")
+        })
+    }
 }
 
 /// A task's variables, and what its references mean.
@@ -46,19 +72,23 @@ pub struct Source<'a> {
 pub struct Environment {
     variables: BTreeMap<String, String>,
     references: BTreeMap<String, String>,
+    secrets: SecretMap,
 }
 
 impl Environment {
     /// Makes the environment of a task.
     pub fn build(source: &Source<'_>) -> Self {
         let references = node_references(source.node, source.region);
-        let mut environment = Self { variables: builtin(source), references };
+        let mut environment = Self { variables: builtin(source), references, secrets: SecretMap::default() };
         for meta in [&source.job.meta, &source.group.meta, &source.task.meta] {
             environment.add_meta(meta);
         }
         for (name, value) in source.host {
             environment.variables.entry(name.clone()).or_insert_with(|| value.clone());
         }
+        // These come after the meta, which whoever dispatches the job chooses, and which must not refer to them.
+        environment.variables.extend(source.credentials.variables.0.clone());
+        environment.secrets.clone_from(&source.credentials.secrets);
         let wanted: Vec<(String, String)> = source
             .task
             .env
@@ -129,7 +159,8 @@ impl Environment {
             return Some(value);
         }
         // Labels and keys may stand in it as the job has them, `${NOMAD_META_my-key}`.
-        self.references.get(reference).or_else(|| self.variables.get(&clean(reference))).map(String::as_str)
+        let known = self.references.get(reference).or_else(|| self.secrets.get(reference));
+        known.or_else(|| self.variables.get(&clean(reference))).map(String::as_str)
     }
 
     /// Replaces the references in a template, in which `$${` and `%%{` stand for a plain `${` and `%{`.
@@ -189,6 +220,9 @@ fn builtin(source: &Source<'_>) -> BTreeMap<String, String> {
     set("NOMAD_ALLOC_DIR", &alloc_dir.to_string_lossy());
     set("NOMAD_TASK_DIR", &task_dir.to_string_lossy());
     set("NOMAD_SECRETS_DIR", &secrets_dir.to_string_lossy());
+    if !secrets_dir.as_os_str().is_empty() {
+        set("NOMAD_UNIX_ADDR", &format!("unix://{}/api.sock", secrets_dir.display()));
+    }
     set("NOMAD_ALLOC_ID", &id);
     set("NOMAD_SHORT_ALLOC_ID", &allocation.id.short());
     set("NOMAD_ALLOC_NAME", &allocation.name);
@@ -398,6 +432,7 @@ mod tests {
             parent_cgroup: "nomad.slice",
             network,
             host: &host,
+            credentials: &Credentials::default(),
         })
     }
 

@@ -3,6 +3,7 @@
 use nomadd_model::AllocationId;
 use nomadd_supervisor::ExecError as StartError;
 
+use crate::allocation::assignment::task_of;
 use crate::allocation::task_env;
 use crate::client::Client;
 
@@ -20,6 +21,14 @@ pub enum ExecError {
     /// The task does not run.
     #[error("task {0:?} is not running.")]
     NotRunning(String),
+    /// The task has no such action.
+    #[error("action {action} not found in task {task}")]
+    UnknownAction {
+        /// The action's name.
+        action: String,
+        /// The task's name.
+        task: String,
+    },
     /// Nothing was asked for.
     #[error("command is not present")]
     NoCommand,
@@ -29,6 +38,16 @@ pub enum ExecError {
 }
 
 impl Client {
+    /// The command of a task's action in the allocation's version of the job, for [`Self::exec`].
+    pub fn action(&self, id: AllocationId, task: &str, name: &str) -> Result<Vec<String>, ExecError> {
+        let assigned = self.allocation(id).ok_or(ExecError::UnknownAllocation(id))?;
+        let definition = task_of(&assigned, task).ok_or_else(|| ExecError::UnknownTask(task.to_owned()))?;
+        let action = definition.actions.iter().find(|action| action.name == name);
+        let action =
+            action.ok_or_else(|| ExecError::UnknownAction { action: name.to_owned(), task: task.to_owned() })?;
+        Ok([&action.command].into_iter().chain(action.args.iter().flatten()).cloned().collect())
+    }
+
     /// Runs a command beside a task; with a terminal of that size, or with three pipes.
     pub async fn exec(
         &self,

@@ -7,6 +7,7 @@ mod cloud;
 mod cpu;
 mod drivers;
 mod host;
+mod integrations;
 mod memory;
 mod network;
 mod plugins;
@@ -23,6 +24,7 @@ use crate::config::ClientConfig;
 
 pub use cloud::follow as cloud;
 pub(crate) use cpu::parse_list;
+pub(crate) use integrations::follow as integrations;
 pub use network::{Interface, follow, look_again};
 pub use plugins::follow as plugins;
 pub use supervision::fingerprint as supervision;

@@ -5,8 +5,11 @@
 //! finish. Work that outlives a call belongs in a [`Background`], which ends when it is dropped.
 
 pub mod alloc;
+mod backoff;
+mod files;
 pub mod handle;
 pub mod task;
+mod task_files;
 
 pub use alloc::{AllocEnd, AllocHook, AllocOrigin};
 pub use handle::{AllocHandle, Background, MountedVolume, RestartKind, ScriptError, ScriptOutput, TaskHandle};

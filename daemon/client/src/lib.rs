@@ -4,6 +4,7 @@
 //! `Client` is the handle that `http` and the binary hold. Decisions are pure state machines in `allocation`; processes are
 //! the `supervisor`'s, their configuration the `driver`'s. An unreachable server never stops a task.
 
+mod access;
 pub mod allocation;
 mod catalog;
 mod checks;
@@ -39,14 +40,17 @@ pub mod store;
 mod testing;
 mod updates;
 mod uplink;
+mod vault;
 mod volumes;
 
 pub use allocation::shared::RequestError;
 pub use client::Client;
 pub use config::{ClientConfig, Family, GcConfig, HostNetwork, HostVolume, Loopback, NetworkConfig, Reach, Reserved};
+pub use context::TaskApiHandler;
 pub use control::ServeTunnel;
 pub use metadata::{Metadata, MetadataError};
 pub use nomadd_network::{Bridge, Hairpin};
 pub use nomadd_supervisor::{Choice as SupervisorChoice, Journal, Rlimit, open_more_files};
 pub use start::StartError;
+pub use vault::VaultConfig;
 pub use volumes::VolumeNews;

@@ -3,11 +3,16 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
-use nomadd_model::{AllocationId, Node};
-use nomadd_rpc::Connection;
+use nomadd_model::{AllocationId, Node, Redacted, Text};
+use nomadd_rpc::connection::call;
+use nomadd_rpc::{Connection, Method, NodeIdentityRequest, NodeIdentityResponse, RpcError};
 use tokio::sync::watch;
 
 use crate::identity::Identity;
+
+/// The name of the workload identity that every task has.
+pub const DEFAULT_IDENTITY: &str = "default";
+const SIGN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(15);
 
 /// The node, for the parts of the client that change it or call servers in its name. Clones are cheap.
 #[derive(Clone)]
@@ -56,6 +61,25 @@ impl NodeHandle {
         } else {
             active.remove(&allocation);
         }
+    }
+
+    /// The credential of the node's own requests to the HTTP API. It must reach no other client.
+    pub fn api_token(&self) -> Redacted<String> {
+        let secret: String = self.identity.secret.0.iter().map(|byte| format!("{byte:02x}")).collect();
+        Redacted(format!("node:{}:{secret}", self.identity.id))
+    }
+
+    /// Has a server sign a workload identity of a task on this node.
+    pub async fn sign_identity(
+        &self,
+        allocation: AllocationId,
+        task: &Text,
+        name: &str,
+    ) -> Result<Redacted<String>, RpcError> {
+        let Identity { id: node_id, secret } = self.identity;
+        let request = NodeIdentityRequest { node_id, secret, allocation, task: task.clone(), name: name.into() };
+        let signed = call::<_, NodeIdentityResponse>(&*self.connection, Method::NodeSignIdentity, &request);
+        Ok(tokio::time::timeout(SIGN_TIMEOUT, signed).await.unwrap_or(Err(RpcError::Unreachable))?.jwt)
     }
 
     /// The node as it is now.

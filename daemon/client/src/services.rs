@@ -2,6 +2,7 @@
 //! with their checks (`registration`). The allocation's runner reports the registry to servers whenever it changes.
 
 pub mod address;
+pub mod consul;
 pub mod registration;
 pub mod registry;
 pub mod spec;

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use nomadd_discovery::upstream::{Consul, SetupError};
 use nomadd_driver::Registry;
 use nomadd_network::Networks;
 use nomadd_rpc::Connection;
@@ -21,7 +22,8 @@ use crate::metadata::Dynamic;
 use crate::node::NodeHandle;
 use crate::storage::{Storage, StorageError};
 use crate::store::{Kept, Store, StoreError};
-use crate::{gc, server};
+use crate::vault::Vault;
+use crate::{gc, server, services};
 
 /// Why a client does not start.
 #[derive(Debug, thiserror::Error)]
@@ -50,6 +52,9 @@ pub enum StartError {
     /// The drivers' configuration.
     #[error("cannot set up the task drivers")]
     Drivers(#[from] nomadd_driver::ConfigError),
+    /// A `vault` block or the `consul` block.
+    #[error("cannot use the {0} block of the configuration")]
+    Upstream(&'static str, #[source] SetupError),
     /// What the host has cannot be told.
     #[error(transparent)]
     Fingerprint(#[from] fingerprint::FingerprintError),
@@ -79,6 +84,10 @@ impl Client {
         runtime: Runtime,
         supervisor: Arc<dyn Supervisor>,
     ) -> Result<Self, StartError> {
+        let vaults = config.vault.iter().map(Vault::new).collect::<Result<_, _>>();
+        let vaults = vaults.map_err(|error| StartError::Upstream("vault", error))?;
+        let consul = config.consul.as_ref().map(Consul::new).transpose();
+        let consul = consul.map_err(|error| StartError::Upstream("consul", error))?;
         let (identity, lock) = identity::open(&config.state_dir)?;
         let store = Store::open(&config.state_dir)?;
         make_passable(&config.alloc_dir)
@@ -108,6 +117,8 @@ impl Client {
             metadata,
             node,
             storage,
+            vaults,
+            consul,
         }));
         let tasks = kept.iter().flat_map(|kept| {
             let tasks = context.store.executors(kept.id()).into_iter();
@@ -139,6 +150,10 @@ impl Client {
         });
         tasks.spawn(TaskKind::Background, fingerprint::plugins(Arc::clone(&inner.context)));
         tasks.spawn(TaskKind::Background, fingerprint::follow(Arc::clone(&inner.context), inner.registered.clone()));
+        tasks.spawn(TaskKind::Background, fingerprint::integrations(Arc::clone(&inner.context)));
+        if let Some(consul) = inner.context.consul.clone() {
+            tasks.spawn(TaskKind::ClientLoop, services::consul::sync(Arc::clone(&inner), consul));
+        }
         inner.expect_volumes(silent, 0);
         tasks.spawn(TaskKind::ClientLoop, server::keep_registered(Arc::clone(&inner), Arc::clone(&connection)));
         tasks.spawn(TaskKind::ClientStream, server::keep_subscribed(Arc::clone(&inner), Arc::clone(&connection)));

@@ -4,12 +4,14 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::acl::Grant;
 use crate::catalog::{CatalogNode, ServiceInstance};
 use crate::field::Field;
+use crate::kv::KvEntry;
 use crate::noun;
 use crate::registration::ServiceRegistrationStub;
-use crate::value::{Duration, NodeId, Text};
-use crate::variable::{Variable, VariableMetadata};
+use crate::value::{AllocationId, Duration, NodeId, Text};
+use crate::variable::{Redacted, Variable, VariableMetadata};
 
 /// One thing that can be subscribed to. Each variant names the fields of [`DataValue`] that it fills.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -33,6 +35,14 @@ pub enum DataKey {
     Variable { namespace: Text, path: Text },
     /// `variables` whose path starts with the prefix.
     Variables { namespace: Text, prefix: Text },
+    /// The KV entry in `entries`, if it exists.
+    Kv { key: Text },
+    /// The KV `entries` whose key starts with the prefix, in order.
+    KvTree { prefix: Text },
+    /// The `grant` of a token's secret or of a workload identity; an empty secret is the anonymous token.
+    Token { secret: Redacted<String> },
+    /// The `grant` of a task. With an empty task name, that of its group.
+    Workload { allocation: AllocationId, task: Text },
 }
 
 impl Field for DataKey {
@@ -51,6 +61,8 @@ noun! {
         pub services: Vec<ServiceRegistrationStub> = "Services",
         pub variable: Option<Variable> = "Variable",
         pub variables: Vec<VariableMetadata> = "Variables",
+        pub entries: Vec<KvEntry> = "Entries",
+        pub grant: Option<Arc<Grant>> = "Grant",
     }
 }
 

@@ -1,8 +1,12 @@
 //! The functions that read the cluster, the environment and files. Both engines call them.
 
 mod consul;
+mod kv;
 mod nomad;
 mod variables;
+mod vault;
+
+pub(crate) use vault::secret_values;
 
 use crate::error::{CallError, CallResult, fail};
 use crate::functions::{Call, Function, between, exact};
@@ -29,9 +33,26 @@ pub(crate) static FUNCTIONS: &[Function] = &[
     between("nomadServices", 0, 1, nomad::services),
     exact("nomadVar", 1, variables::items),
     exact("nomadVarExists", 1, variables::exists),
-    between("nomadVarList", 0, 1, |c| variables::list(c, variables::WhenEmpty::Return)),
-    between("nomadVarListSafe", 0, 1, |c| variables::list(c, variables::WhenEmpty::Wait)),
+    between("nomadVarList", 0, 1, |c| variables::list(c, WhenEmpty::Return)),
+    between("nomadVarListSafe", 0, 1, |c| variables::list(c, WhenEmpty::Wait)),
+    exact("key", 1, kv::key),
+    exact("keyExists", 1, kv::exists),
+    exact("keyOrDefault", 2, kv::key_or_default),
+    exact("ls", 1, |c| kv::list(c, kv::Depth::Children, WhenEmpty::Return)),
+    exact("safeLs", 1, |c| kv::list(c, kv::Depth::Children, WhenEmpty::Wait)),
+    exact("tree", 1, |c| kv::list(c, kv::Depth::All, WhenEmpty::Return)),
+    exact("safeTree", 1, |c| kv::list(c, kv::Depth::All, WhenEmpty::Wait)),
+    between("secret", 1, usize::MAX, vault::secret),
+    exact("secrets", 1, vault::secrets),
+    between("pkiCert", 1, usize::MAX, vault::pki_cert),
 ];
+
+/// What a listing does while nothing matches.
+#[derive(Clone, Copy, PartialEq)]
+enum WhenEmpty {
+    Return,
+    Wait,
+}
 
 fn env<'a>(call: &Call<'a>) -> CallResult<Option<&'a str>> {
     Ok(call.pass.request.env.get(call.str(0)?).map(String::as_str))

@@ -63,12 +63,6 @@ pub(crate) fn find(name: &str) -> Option<&'static Function> {
 /// Why a function of consul-template does not exist here, as the rest of a sentence that starts with its name.
 pub(crate) fn why_unavailable(name: &str) -> Option<&'static str> {
     Some(match name {
-        "secret" | "secrets" | "pkiCert" => {
-            "needs Vault, which nomadd does not support; keep the values in a variable and use nomadVar"
-        }
-        "key" | "keyExists" | "keyOrDefault" | "ls" | "safeLs" | "tree" | "safeTree" => {
-            "needs Consul's key/value store, which nomadd does not have; keep the values in a variable and use nomadVar"
-        }
         "connect" | "caRoots" | "caLeaf" | "peerings" | "partitions" | "exportedServices" | "importedServices" => {
             "needs Consul's service mesh, which nomadd does not have"
         }

@@ -22,7 +22,7 @@ use std::sync::Arc;
 pub use env_file::{EnvFileError, EnvProblem, parse_env_file};
 pub use error::{ErrorKind, Position, TemplateError};
 pub use limits::{MAX_DEPENDENCIES, MAX_OUTPUT_BYTES, MAX_TEMPLATE_BYTES};
-pub use request::{Engine, Inputs, Rendered, Request, Sockaddr, UnknownEngine};
+pub use request::{Engine, Inputs, Rendered, Request, SecretOperation, SecretQuery, Sockaddr, UnknownEngine};
 
 use crate::limits::{MAX_DELIMITER_BYTES, STACK_BYTES};
 use crate::pass::Pass;

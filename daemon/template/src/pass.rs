@@ -5,10 +5,11 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use nomadd_model::{Bytes, DataKey, DataValue, Redacted};
 
+use crate::data::secret_values;
 use crate::error::{CallResult, ErrorKind, TemplateError, fail};
 use crate::limits::MAX_DEPENDENCIES;
 use crate::redact::redact;
-use crate::request::{Inputs, Rendered, Request, Sockaddr};
+use crate::request::{Inputs, Rendered, Request, SecretQuery, Sockaddr};
 
 pub(crate) struct Pass {
     pub request: Request,
@@ -22,12 +23,13 @@ pub(crate) struct Pass {
 struct Reads {
     used: BTreeSet<DataKey>,
     files: BTreeSet<String>,
+    secrets: BTreeSet<SecretQuery>,
     missing: BTreeSet<String>,
 }
 
 impl Reads {
     fn is_over_limit(&self) -> bool {
-        self.used.len() + self.files.len() > MAX_DEPENDENCIES
+        self.used.len() + self.files.len() + self.secrets.len() > MAX_DEPENDENCIES
     }
 }
 
@@ -52,6 +54,20 @@ impl Pass {
             reads.missing.insert(name.to_owned());
         }
         value.map(|value| &**value)
+    }
+
+    /// Vault's response to a request. If it has not arrived, the pass waits for it.
+    pub fn read_secret(&self, query: SecretQuery) -> Option<&str> {
+        let response = self.inputs.secrets.get(&query);
+        let mut reads = self.reads();
+        if reads.is_over_limit() {
+            return None;
+        }
+        if response.is_none() {
+            reads.missing.insert(query.to_string());
+        }
+        reads.secrets.insert(query);
+        response.map(|response| &**response)
     }
 
     /// Discards the pass, because the data that has arrived lacks `name`.
@@ -84,19 +100,28 @@ impl Pass {
             let message = format!("the template reads more than {MAX_DEPENDENCIES} services, variables and files");
             return Rendered::failed(TemplateError::new(ErrorKind::Limit, message));
         }
-        let Reads { used, files, missing } = reads;
+        let Reads { used, files, secrets, missing } = reads;
         let output = match output {
             // Missing data reads as empty, so an error of such a pass may disappear when the data arrives.
             Ok(_) | Err(TemplateError { kind: ErrorKind::Execution, .. }) if !missing.is_empty() => Ok(None),
             Ok(bytes) => Ok(Some(Redacted(Bytes(bytes)))),
             Err(error) => Err(self.without_secrets(error).truncated()),
         };
-        Rendered { output, used, files, missing }
+        Rendered { output, used, files, secrets, missing }
     }
 
     fn without_secrets(&self, error: TemplateError) -> TemplateError {
         let variables = self.inputs.data.values().filter_map(|value| value.variable.as_ref());
-        let secrets: Vec<&str> = variables.flat_map(|variable| variable.items.values()).map(String::as_str).collect();
+        let of_vault: Vec<String> = self.inputs.secrets.values().flat_map(|json| secret_values(json)).collect();
+        let tokens =
+            self.request.env.iter().filter(|(name, _)| *name == "VAULT_TOKEN" || name.starts_with("NOMAD_TOKEN"));
+        let values = variables.flat_map(|variable| variable.items.values()).chain(&of_vault);
+        let entries = self.inputs.data.values().flat_map(|value| &value.entries);
+        let secrets: Vec<&str> = values
+            .chain(tokens.map(|(_, token)| token))
+            .map(String::as_str)
+            .chain(entries.filter_map(|entry| str::from_utf8(&entry.value.0.0).ok()))
+            .collect();
         if secrets.is_empty() && self.inputs.files.is_empty() {
             return error;
         }

@@ -67,6 +67,44 @@ pub struct Request {
     pub region: String,
     /// The ID of the node that `node` describes by default.
     pub node: String,
+    /// Whether the task has a Vault token.
+    pub has_vault: bool,
+    /// Whether a real Consul answers for the catalog and the key-value store.
+    pub has_consul: bool,
+}
+
+/// What is asked of Vault.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum SecretOperation {
+    /// Read the path.
+    Read,
+    /// Write to the path, and read the response.
+    Write,
+    /// List the names below the path.
+    List,
+}
+
+/// One request to Vault. Equal requests of a task share a response, so that a certificate and its key match.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct SecretQuery {
+    /// What is asked.
+    pub operation: SecretOperation,
+    /// The path below `/v1/`, which may end in a query string.
+    pub path: String,
+    /// The parameters of a write.
+    pub data: Redacted<BTreeMap<String, String>>,
+}
+
+/// Names the request as Nomad does, without its parameters.
+impl std::fmt::Display for SecretQuery {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let operation = match self.operation {
+            SecretOperation::Read => "read",
+            SecretOperation::Write => "write",
+            SecretOperation::List => "list",
+        };
+        write!(f, "vault.{operation}({})", self.path)
+    }
 }
 
 /// The data that has arrived so far.
@@ -76,6 +114,8 @@ pub struct Inputs {
     pub data: BTreeMap<DataKey, Arc<DataValue>>,
     /// What `file` reads, by its argument: the content, or why it cannot be read.
     pub files: Redacted<BTreeMap<String, Result<Bytes, String>>>,
+    /// Vault's responses, in JSON.
+    pub secrets: Redacted<BTreeMap<SecretQuery, Arc<str>>>,
 }
 
 /// The result of one pass.
@@ -87,6 +127,8 @@ pub struct Rendered {
     pub used: BTreeSet<DataKey>,
     /// The files that the pass read or tried to read.
     pub files: BTreeSet<String>,
+    /// What the pass asked of Vault.
+    pub secrets: BTreeSet<SecretQuery>,
     /// What the template waits for, named as Nomad names it: `nomad.var.block(PATH@NS.REGION)`.
     pub missing: BTreeSet<String>,
 }
@@ -94,12 +136,21 @@ pub struct Rendered {
 impl Rendered {
     /// A pass that failed before it read anything.
     pub fn failed(error: TemplateError) -> Self {
-        Self { output: Err(error), used: BTreeSet::new(), files: BTreeSet::new(), missing: BTreeSet::new() }
+        Self::without_reads(Err(error))
     }
 
     /// The result of a template that has no actions.
     pub fn plain(text: &str) -> Self {
-        let output = Ok(Some(Redacted(Bytes(text.into()))));
-        Self { output, used: BTreeSet::new(), files: BTreeSet::new(), missing: BTreeSet::new() }
+        Self::without_reads(Ok(Some(Redacted(Bytes(text.into())))))
+    }
+
+    fn without_reads(output: Result<Option<Redacted<Bytes>>, TemplateError>) -> Self {
+        Self {
+            output,
+            used: BTreeSet::new(),
+            files: BTreeSet::new(),
+            secrets: BTreeSet::new(),
+            missing: BTreeSet::new(),
+        }
     }
 }

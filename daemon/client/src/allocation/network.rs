@@ -121,7 +121,21 @@ fn mappings(resources: &AllocatedResources, reach: Reach) -> Vec<PortMapping> {
 /// Sets the network of an allocation up, or finds again what an earlier agent set up; in a clause why it could not be.
 pub async fn set_up(context: &Context, assigned: &AssignedAllocation, environment: &Environment) -> Result<(), String> {
     let Some(request) = request(context, assigned, environment) else { return Ok(()) };
+    check_names(&request)?;
     attach(context, assigned, &request, Scope::Group).await.map(drop)
+}
+
+/// These names go into the files that the tasks resolve with, and may hold meta that whoever dispatches the job has chosen.
+fn check_names(request: &Request) -> Result<(), String> {
+    let dns = request.dns.iter().flat_map(|dns| [&dns.servers, &dns.searches, &dns.options]).flatten().flatten();
+    let mut names = dns.map(|text| ("dns", text)).chain([("hostname", &request.hostname)]);
+    match names.find(|(key, text)| text.contains(char::is_control) || *key == "hostname" && text.contains(' ')) {
+        Some((key, text)) => Err(format!(
+            "{key} in the network block is {text:?} after interpolation, which has a newline or other white space; check the \
+             meta values in it"
+        )),
+        None => Ok(()),
+    }
 }
 
 /// Who is in a network.

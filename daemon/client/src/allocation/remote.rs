@@ -18,8 +18,8 @@ use hyper::client::conn::http1;
 use hyper::header::LOCATION;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
-use nomadd_model::{AllocationId, ClientStatus, NodeId, Time};
-use nomadd_rpc::{Connection, RpcError, TunnelHello};
+use nomadd_model::{AllocationId, ClientStatus, NodeId, Redacted, Time};
+use nomadd_rpc::{RpcError, TunnelHello};
 use nomadd_runtime::{Pool, TaskKind};
 use serde::Deserialize;
 use tokio::runtime::Handle;
@@ -30,6 +30,7 @@ use crate::allocation::shared::Hold;
 use crate::context::Context;
 use crate::directory::AllocationDirectory;
 use crate::error_chain::chain;
+use crate::node::DEFAULT_IDENTITY;
 
 /// How many bytes of an archive are passed on at a time.
 const CHUNK: usize = 64 << 10;
@@ -116,6 +117,8 @@ impl RemoteError {
 
 /// What is asked for.
 pub struct Fetch {
+    /// The allocation that takes the files over.
+    pub successor: AllocationId,
     /// The allocation that is replaced.
     pub previous: AllocationId,
     /// The directory of the new one; its shared directories are made.
@@ -151,12 +154,11 @@ pub async fn fetch(context: &Arc<Context>, mut what: Fetch) -> Result<Allocation
 async fn bring(context: &Arc<Context>, what: &Fetch) -> Result<AllocationDirectory, RemoteError> {
     let staging = staging(&what.directory, what.previous);
     let before = wait_for_end(context, what.previous).await?;
-    let files = |id: AllocationId| format!("/v1/client/allocation/{id}/snapshot");
-    let mut answer = ask(&*context.connection, context, &files(what.previous)).await;
+    let mut answer = ask_for_files(context, what, what.previous).await;
     let is_unknown = answer.as_ref().is_err_and(RemoteError::is_unknown);
     if let Some(before) = before.filter(|_| is_unknown) {
         // Its node was lost before it heard of it, and is back.
-        answer = ask(&*context.connection, context, &files(before)).await;
+        answer = ask_for_files(context, what, before).await;
     }
     let response = answer?;
     let (root, tasks, most) = (staging.root().to_owned(), what.tasks.clone(), what.most);
@@ -173,6 +175,22 @@ async fn bring(context: &Arc<Context>, what: &Fetch) -> Result<AllocationDirecto
     })
     .await?;
     Ok(staging)
+}
+
+/// With ACLs on, the other node gets an identity of the successor, because this node's own credential must not reach it.
+async fn ask_for_files(
+    context: &Arc<Context>,
+    what: &Fetch,
+    id: AllocationId,
+) -> Result<Response<Incoming>, RemoteError> {
+    let path = format!("/v1/client/allocation/{id}/snapshot");
+    match (ask(context, &path, None).await, what.tasks.first()) {
+        (Err(RemoteError::Refused { status: StatusCode::FORBIDDEN, .. }), Some(task)) => {
+            let token = context.node.sign_identity(what.successor, &task.as_str().into(), DEFAULT_IDENTITY).await?;
+            ask(context, &path, Some(token)).await
+        }
+        (answer, _) => answer,
+    }
 }
 
 /// Where the files come into first.
@@ -269,7 +287,7 @@ pub async fn wait_for_end(context: &Arc<Context>, id: AllocationId) -> Result<Op
 }
 
 async fn look(context: &Arc<Context>, path: &str) -> Result<(Seen, u64), RemoteError> {
-    let response = ask(&*context.connection, context, path).await?;
+    let response = ask(context, path, Some(context.node.api_token())).await?;
     let index = response.headers().get("x-nomad-index").and_then(|index| index.to_str().ok()?.parse().ok());
     let body = Limited::new(response.into_body(), MOST_ANSWER).collect();
     let body = tokio::time::timeout(STALL, body).await.map_err(|_| RemoteError::Late(STALL))?;
@@ -280,19 +298,23 @@ async fn look(context: &Arc<Context>, path: &str) -> Result<(Seen, u64), RemoteE
 
 /// Asks a server over a tunnel of its own, which ends with the answer's body.
 async fn ask(
-    connection: &dyn Connection,
     context: &Arc<Context>,
     path: &str,
+    token: Option<Redacted<String>>,
 ) -> Result<Response<Incoming>, RemoteError> {
     let http = |error: hyper::Error| RemoteError::Http(error.into());
     let asked = async {
-        let tunnel = connection.tunnel(TunnelHello::Http).await?;
+        let tunnel = context.connection.tunnel(TunnelHello::Http).await?;
         let (mut sender, driver) = http1::handshake(TokioIo::new(tunnel)).await.map_err(http)?;
         context.runtime.tasks.spawn(TaskKind::HttpConnection, async move {
             // Its end is seen by who reads the answer.
             let _ended = driver.await;
         });
-        let request = Request::get(path).header("host", "nomadd").body(Empty::<Bytes>::new());
+        let mut request = Request::get(path).header("host", "nomadd");
+        if let Some(Redacted(token)) = token {
+            request = request.header("x-nomad-token", token);
+        }
+        let request = request.body(Empty::<Bytes>::new());
         let request = request.map_err(|error| RemoteError::Http(error.into()))?;
         sender.send_request(request).await.map_err(http)
     };

@@ -25,7 +25,7 @@ use tokio::sync::mpsc;
 
 use crate::allocation::machine::{AllocationInput, AllocationMachine, StoredProgress};
 use crate::allocation::rules::{GroupRules, Judge, rules_of};
-use crate::allocation::shared::{Message, Occasion, RequestError, Shared, group_of, is_canary};
+use crate::allocation::shared::{Message, Occasion, RequestError, Restart, Shared, group_of, is_canary};
 use crate::allocation::task::{Input, KillWish};
 use crate::allocation::task_runner::{TaskControl, driver};
 use crate::context::Context;
@@ -293,21 +293,28 @@ impl Runner {
                 let at = handle.started_at();
                 self.input(AllocationInput::Task(task, Input::Started { at, notes }));
             }
-            Message::Failed(task, failure) => {
+            Message::Failed(task, mut failure) => {
+                failure.message = self.shared.redact(&task, failure.message);
                 self.input(AllocationInput::Task(task, Input::StartFailed(failure)));
             }
             Message::Exited(task, exit) => {
                 self.shared.lock().running.remove(&task);
                 self.input(AllocationInput::Task(task, Input::Exited(exit)));
             }
-            Message::Told(task, notice) => self.input(AllocationInput::Told(task, notice.message, notice.image)),
+            Message::Told(task, notice) => {
+                let [message, image] = [notice.message, notice.image].map(|text| self.shared.redact(&task, text));
+                self.input(AllocationInput::Told(task, message, image));
+            }
             Message::ServicesChanged => {}
             Message::ResendServices => self.services.resend(),
             Message::Cancelled(task) => self.input(AllocationInput::Task(task, Input::StartCancelled)),
             Message::Event(task, event) => self.input(AllocationInput::Event(task, event)),
             Message::HookRestart(task, reason, wish) => self.input(AllocationInput::HookRestart(task, reason, wish)),
             Message::HookKill(task, reason) => self.input(AllocationInput::HookKill(task, reason)),
+            Message::Restart(Restart::All, reply) => self.prepare_restart_all(reply),
             Message::Restart(which, reply) => self.restart(which, reply),
+            Message::RestartAllNow(reply) => self.restart(Restart::All, reply),
+            Message::RestartedAll => self.hooks.end_restart(),
             Message::Signal(task, signal, reply) => self.signal(task.as_ref(), &signal, reply),
             // Nothing of it runs, and nothing begins before servers have spoken.
             Message::OutOfContact if self.machine.is_put_off() => {}
@@ -446,7 +453,9 @@ impl Runner {
         while let Some(message) = self.inbox.recv().await {
             match message {
                 Message::Remove => removed = true,
-                Message::Restart(_, reply) => drop(reply.send(Err(RequestError::ShouldNotRun))),
+                Message::Restart(_, reply) | Message::RestartAllNow(reply) => {
+                    drop(reply.send(Err(RequestError::ShouldNotRun)))
+                }
                 Message::Signal(_, _, reply) => drop(reply.send(Err(RequestError::NotRunning))),
                 _ => {}
             }

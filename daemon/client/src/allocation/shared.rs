@@ -16,6 +16,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, mpsc, onesho
 pub use crate::allocation::assignment::{group_of, is_canary, task_of};
 use crate::allocation::task::{Exit, RestartWish, StartFailure};
 use crate::directory::AllocationDirectory;
+use crate::environment::Credentials;
 use crate::services::registry::Registry;
 
 /// How many may need an allocation's files at a time.
@@ -46,6 +47,8 @@ pub struct Shared {
 pub struct HookData {
     /// Environment variables by task and hook.
     pub environment: BTreeMap<Text, BTreeMap<&'static str, BTreeMap<String, String>>>,
+    /// Tokens and secrets by task.
+    pub credentials: BTreeMap<Text, Credentials>,
     /// Volumes by their name in the job.
     pub volumes: BTreeMap<String, MountedVolume>,
 }
@@ -117,6 +120,10 @@ pub enum Message {
     ResendServices,
     /// Restart tasks.
     Restart(Restart, Reply),
+    /// The group's services are deregistered and its shutdown delay is over: restart all tasks now.
+    RestartAllNow(Reply),
+    /// A restart of all tasks has ended their old processes.
+    RestartedAll,
     /// Send a signal to the running tasks, or to one.
     Signal(Option<Text>, String, Reply),
     /// The servers are out of reach for longer than the job allows.
@@ -273,6 +280,14 @@ impl Shared {
     pub(crate) fn services(&self) -> MutexGuard<'_, Registry> {
         self.services.lock().unwrap_or_else(PoisonError::into_inner)
     }
+    /// Removes the tokens and secrets of a task from the message of one of its events.
+    pub fn redact(&self, task: &str, message: String) -> String {
+        match self.hook_data().credentials.get(task) {
+            Some(credentials) => credentials.redact(message),
+            None => message,
+        }
+    }
+
     /// What hooks have added, locked.
     pub fn hook_data(&self) -> MutexGuard<'_, HookData> {
         self.hook_data.lock().unwrap_or_else(PoisonError::into_inner)

@@ -114,6 +114,8 @@ pub enum Step {
     Setup,
     /// The task's configuration.
     Validation,
+    /// The download of an artifact.
+    Artifact,
     /// The driver could not start it.
     Driver,
 }
@@ -409,6 +411,7 @@ impl TaskMachine {
         let (kind, key) = match failure.step {
             Step::Setup => (Kind::SetupFailure, detail::SETUP_ERROR),
             Step::Validation => (Kind::FailedValidation, detail::VALIDATION_ERROR),
+            Step::Artifact => (Kind::ArtifactDownloadFailed, detail::DOWNLOAD_ERROR),
             Step::Driver => (Kind::DriverFailure, detail::DRIVER_ERROR),
         };
         self.event(TaskEvent::new(kind, now).with(key, failure.message));

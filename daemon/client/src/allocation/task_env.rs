@@ -13,11 +13,12 @@ use crate::allocation::network;
 use crate::allocation::shared::{Shared, group_of, task_of};
 use crate::context::Context;
 use crate::directory::AllocationDirectory;
-use crate::environment::{Environment, Source};
+use crate::environment::{Credentials, Environment, Source};
 
 /// The environment of a task as its process, its driver's configuration and its exec sessions get it.
 pub fn of_task(context: &Context, shared: &Shared, name: &str) -> Option<Environment> {
-    let mut environment = without_hooks(context, shared, name)?;
+    let credentials = shared.hook_data().credentials.get(name).cloned().unwrap_or_default();
+    let mut environment = with_credentials(context, shared, name, &credentials)?;
     for variables in shared.hook_data().environment.get(name).into_iter().flat_map(BTreeMap::values) {
         environment.extend(variables);
     }
@@ -26,6 +27,10 @@ pub fn of_task(context: &Context, shared: &Shared, name: &str) -> Option<Environ
 
 /// The environment of a task as far as the job and the node determine it.
 pub fn without_hooks(context: &Context, shared: &Shared, name: &str) -> Option<Environment> {
+    with_credentials(context, shared, name, &Credentials::default())
+}
+
+fn with_credentials(context: &Context, shared: &Shared, name: &str, credentials: &Credentials) -> Option<Environment> {
     let assigned = shared.assigned();
     let task = task_of(&assigned, name)?;
     let own = shared.directory.task(name);
@@ -34,7 +39,7 @@ pub fn without_hooks(context: &Context, shared: &Shared, name: &str) -> Option<E
         Some(Support::No) => ["/alloc", "/local", "/secrets"].map(PathBuf::from),
         _ => [shared.directory.shared(), own.local, own.secrets],
     };
-    build(context, &assigned, task, &paths)
+    build(context, &assigned, task, &paths, credentials)
 }
 
 /// The environment of the group, which has nothing of any task.
@@ -43,7 +48,13 @@ pub fn of_group(
     directory: &AllocationDirectory,
     assigned: &AssignedAllocation,
 ) -> Option<Environment> {
-    build(context, assigned, &Task::default(), &[directory.shared(), PathBuf::new(), PathBuf::new()])
+    build(
+        context,
+        assigned,
+        &Task::default(),
+        &[directory.shared(), PathBuf::new(), PathBuf::new()],
+        &Credentials::default(),
+    )
 }
 
 /// The user of a task. Variables of hooks are left out, so that rendered data cannot get a user past the denylist.
@@ -76,7 +87,13 @@ pub fn bind_sources(context: &Context, shared: &Shared) -> Vec<PathBuf> {
     sources.flatten().collect()
 }
 
-fn build(context: &Context, assigned: &AssignedAllocation, task: &Task, paths: &[PathBuf; 3]) -> Option<Environment> {
+fn build(
+    context: &Context,
+    assigned: &AssignedAllocation,
+    task: &Task,
+    paths: &[PathBuf; 3],
+    credentials: &Credentials,
+) -> Option<Environment> {
     let (job, group) = group_of(assigned)?;
     let [alloc_dir, task_dir, secrets_dir] = paths;
     let inherits = context.drivers.capabilities(&task.driver).map(|driver| driver.host_environment);
@@ -96,5 +113,6 @@ fn build(context: &Context, assigned: &AssignedAllocation, task: &Task, paths: &
         parent_cgroup: &context.config.cgroup_parent,
         network: status.as_ref(),
         host: if inherits == Some(Support::Yes) { &context.host_environment } else { &nothing },
+        credentials,
     }))
 }

@@ -133,7 +133,8 @@ impl TaskRunner {
     fn build_hooks(&mut self) {
         let assigned = self.shared.assigned();
         let Some(task) = task_of(&assigned, &self.name).filter(|_| self.hooks.is_empty()) else { return };
-        for hook in hooks::task::build(&self.context, task) {
+        let Some(job) = assigned.job.as_deref() else { return };
+        for hook in hooks::task::build(&self.context, job, task) {
             let handle = AllocHandle::new(&self.context, &self.shared, hook.name()).task(&self.name);
             self.hooks.push((hook, handle));
         }

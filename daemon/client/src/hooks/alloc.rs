@@ -51,6 +51,12 @@ pub trait AllocHook: Send + Sync {
     }
     /// Runs when the job was updated in place or the allocation was promoted. It must not wait.
     async fn update(&mut self, _alloc: &AllocHandle) {}
+    /// Runs before all tasks of a group with services are restarted, and before its `shutdown_delay`. It must not wait.
+    async fn pre_restart(&mut self, _alloc: &AllocHandle) {}
+
+    /// Runs when that restart has ended the old processes. It must not wait.
+    async fn post_restart(&mut self, _alloc: &AllocHandle) {}
+
     /// Runs when the allocation begins to stop, before the group's `shutdown_delay`. It must not wait.
     async fn pre_kill(&mut self, _alloc: &AllocHandle) {}
     /// Runs in reverse order after all tasks have exited, also if `prerun` failed, was cancelled or was not reached, and again

@@ -7,9 +7,9 @@ use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use nomadd_driver::docker::Notice;
-use nomadd_model::{AllocationId, Node, Task, TaskEvent, TaskEventKind, Text, detail};
+use nomadd_model::{AllocationId, Node, Redacted, SecretMap, Task, TaskEvent, TaskEventKind, Text, detail};
 use nomadd_network::Attachment;
-use nomadd_rpc::AssignedAllocation;
+use nomadd_rpc::{AssignedAllocation, RpcError};
 use nomadd_runtime::{Pool, Runtime, TaskKind};
 use nomadd_supervisor::exec::{ExecSession, Output};
 use nomadd_supervisor::{ExecError, Handle};
@@ -271,6 +271,22 @@ impl TaskHandle {
         let mut data = self.alloc.shared.hook_data();
         data.environment.entry(self.name.clone()).or_default().insert(self.alloc.hook, variables);
     }
+    /// Sets a variable that holds a token. The task's `env` may refer to it or override it. It is not persisted.
+    pub fn provide_variable(&self, name: &str, value: &str) {
+        let mut data = self.alloc.shared.hook_data();
+        data.credentials.entry(self.name.clone()).or_default().variables.insert(name.to_owned(), value.to_owned());
+    }
+
+    /// Sets what the references `${secret.NAME.KEY}` mean. They are not persisted.
+    pub fn provide_secrets(&self, secrets: SecretMap) {
+        self.alloc.shared.hook_data().credentials.entry(self.name.clone()).or_default().secrets = secrets;
+    }
+
+    /// Has a server sign the task's identity of this name.
+    pub async fn sign_identity(&self, name: &str) -> Result<Redacted<String>, RpcError> {
+        self.alloc.context.node.sign_identity(self.alloc.id(), &self.name, name).await
+    }
+
     /// The task's `config` block, interpolated.
     pub fn driver_config(&self) -> Value {
         self.environment().interpolate_value(&Value::Object(self.definition().config))
@@ -283,7 +299,12 @@ impl TaskHandle {
 
     /// Records an event with a message.
     pub async fn emit(&self, kind: TaskEventKind, message: impl Into<String>) {
-        self.emit_event(self.alloc.event(kind, message.into())).await;
+        self.emit_event(self.alloc.event(kind, self.alloc.shared.redact(&self.name, message.into()))).await;
+    }
+
+    /// Records an event with a message without waiting. It is dropped if the runner is too busy to take it.
+    pub fn try_emit(&self, kind: TaskEventKind, message: String) {
+        self.alloc.try_emit(Some(self.name.clone()), kind, self.alloc.shared.redact(&self.name, message));
     }
     /// Records an event.
     pub async fn emit_event(&self, event: TaskEvent) {
@@ -306,6 +327,19 @@ impl TaskHandle {
         let (reply, result) = oneshot::channel();
         self.alloc.send(Message::Signal(Some(self.name.clone()), signal.to_owned(), reply)).await;
         result.await.unwrap_or(Err(RequestError::NotRunning))
+    }
+
+    /// Applies the `change_mode` of a token that was replaced. A task without a process gets the new one at its next start.
+    pub async fn announce_change(&self, mode: &str, signal: &str, reason: String) {
+        match mode {
+            "restart" if self.is_running() => self.restart(reason, RestartKind::Planned).await,
+            "signal" if self.is_running() => {
+                let outcome = self.signal(&signal.to_uppercase()).await;
+                let failure = outcome.err().map(|error| format!(", but {signal} was not sent: {error}"));
+                self.emit(TaskEventKind::HookMessage, reason + &failure.unwrap_or_default()).await;
+            }
+            _ => {}
+        }
     }
 
     /// Runs a command inside the task, with its environment and user. The command is killed at the timeout or on cancellation.

@@ -1,20 +1,26 @@
 //! The hooks of a task: their trait and their order.
 
+mod artifacts;
 mod csi_plugin;
+mod dispatch_payload;
+mod identity;
 mod image;
 mod network;
 mod ports;
+mod secrets;
 mod services;
+mod task_api;
 mod task_dir;
 mod template;
 mod validate;
+mod vault;
 mod volumes;
 
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use nomadd_driver::{ImageDigest, TaskNetwork, TaskVolume};
-use nomadd_model::Task;
+use nomadd_model::{Job, Task};
 
 use crate::allocation::task::StartFailure;
 use crate::context::Context;
@@ -80,14 +86,22 @@ pub trait TaskHook: Send {
 }
 
 /// The hooks that a task uses, in the order of their `prestart`.
-pub(crate) fn build(context: &Arc<Context>, task: &Task) -> Vec<Box<dyn TaskHook>> {
+pub(crate) fn build(context: &Arc<Context>, job: &Job, task: &Task) -> Vec<Box<dyn TaskHook>> {
+    let session =
+        task.vault.as_ref().and_then(|block| vault::Session::new(&context.vaults, block, &job.vault_namespace));
     let hooks = [
         Some(task_dir::hook(context)),
         Some(ports::hook(context)),
         Some(validate::hook(context)),
+        identity::hook(task),
+        vault::hook(task.vault.as_ref(), session.clone()),
+        secrets::hook(task, &context.catalog, session.clone()),
+        dispatch_payload::hook(task),
         volumes::hook(task, &context.storage),
         csi_plugin::hook(task, &context.storage),
-        template::hook(task, &context.catalog, &context.config.template),
+        artifacts::hook(context, task),
+        task_api::hook(context, task),
+        template::hook(context, task, session),
         Some(network::hook(context)),
         Some(services::hook(task)),
         image::hook(context, task),

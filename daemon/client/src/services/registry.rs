@@ -145,6 +145,11 @@ impl Registry {
         changed
     }
 
+    /// The registered services, in the order of [`Self::instances`].
+    pub fn specs(&self) -> impl Iterator<Item = &ServiceSpec> {
+        self.owners.values().flat_map(|registered| &registered.services)
+    }
+
     /// The instances as servers store them; `None` while services are being restored.
     pub fn instances(&self) -> Option<Vec<ServiceInstance>> {
         let check = |spec: &CheckSpec| {
@@ -157,8 +162,7 @@ impl Registry {
             checks: service.checks.iter().map(check).collect(),
             ..service.instance.clone()
         };
-        let services = self.owners.values().flat_map(|registered| &registered.services);
-        self.restoring.is_empty().then(|| services.map(instance).collect())
+        self.restoring.is_empty().then(|| self.specs().map(instance).collect())
     }
 
     /// The services of an owner whose checks keep the allocation from being healthy; `None` until that version of the job is
@@ -242,7 +246,7 @@ mod tests {
             restart: None,
         };
         let instance = ServiceInstance { name: "web".into(), ..ServiceInstance::default() };
-        vec![ServiceSpec { instance, checks: vec![check] }]
+        vec![ServiceSpec { enable_tag_override: false, instance, checks: vec![check] }]
     }
 
     fn record(registry: &mut Registry, state: CheckState, output: &str) -> bool {

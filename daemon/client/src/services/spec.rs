@@ -25,6 +25,8 @@ pub struct ServiceSpec {
     pub instance: ServiceInstance,
     /// Its checks.
     pub checks: Vec<CheckSpec>,
+    /// Whether others may change its tags in a real Consul.
+    pub enable_tag_override: bool,
 }
 
 /// Why a service cannot be registered.
@@ -104,7 +106,11 @@ impl Workload<'_> {
                 if *count > 1 {
                     instance.id = format!("{}-{count}", instance.id).into();
                 }
-                Ok(ServiceSpec { checks: self.checks(block, &instance)?, instance })
+                Ok(ServiceSpec {
+                    checks: self.checks(block, &instance)?,
+                    instance,
+                    enable_tag_override: block.enable_tag_override,
+                })
             });
             match resolved {
                 Ok(service) => services.push(service),
@@ -271,7 +277,8 @@ fn first_set<'a>(text: &'a str, fallback: &'a str) -> &'a str {
     if text.is_empty() { fallback } else { text }
 }
 
-fn sha256_hex(text: &str) -> String {
+/// The SHA-256 of a text in hexadecimal digits.
+pub fn sha256_hex(text: &str) -> String {
     Sha256::digest(text).iter().fold(String::new(), |mut hex, byte| {
         // Writing to a string cannot fail.
         let _infallible = write!(hex, "{byte:02x}");

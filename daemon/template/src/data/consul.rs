@@ -1,6 +1,7 @@
 //! `service`, `services`, `node`, `nodes` and `datacenters`: the catalog of provider consul.
 //!
-//! The catalog is one for the region. `@dc` narrows a query to the nodes of that datacenter.
+//! The catalog is one for the region. `@dc` narrows a query to the nodes of that datacenter. With a real Consul it
+//! becomes part of the subscription instead.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -30,7 +31,7 @@ pub(super) fn service(call: &Call<'_>) -> CallResult {
     let (tag, name) = tag_and_name(service)?;
 
     let label = format!("health.service({query}|{})", Vec::from_iter(states.iter().copied()).join(","));
-    let key = DataKey::ConsulService { name: name.to_ascii_lowercase().as_str().into() };
+    let key = DataKey::ConsulService { name: in_datacenter(call, &name.to_ascii_lowercase(), datacenter) };
     let Some(value) = call.pass.read(key, &label) else { return Ok(Value::list::<Value>([])) };
     let nodes: HashMap<_, _> = value.nodes.iter().map(|node| (node.id, node)).collect();
     let mut found: Vec<_> = value
@@ -48,12 +49,15 @@ pub(super) fn service(call: &Call<'_>) -> CallResult {
 }
 
 pub(super) fn services(call: &Call<'_>) -> CallResult {
-    check_parameters(cut(cut(call.str_or(0, "")?, '@').0, '?').1)?;
+    let (query, datacenter) = cut(call.str_or(0, "")?, '@');
+    check_parameters(cut(query, '?').1)?;
+    check_local(call, datacenter)?;
     Ok(service_names(call.pass.read(DataKey::ConsulServices, "catalog.services")))
 }
 
 pub(super) fn nodes(call: &Call<'_>) -> CallResult {
     let datacenter = cut(cut(call.str_or(0, "")?, '~').0, '@').1;
+    check_local(call, datacenter)?;
     let all = call.pass.read(DataKey::Nodes, "catalog.nodes").into_iter().flat_map(|value| &value.nodes);
     let mut nodes: Vec<_> = all.filter(|node| is_in(call, datacenter, node)).collect();
     nodes.sort_by_key(|node| (&node.name, &node.address));
@@ -61,12 +65,16 @@ pub(super) fn nodes(call: &Call<'_>) -> CallResult {
 }
 
 pub(super) fn node(call: &Call<'_>) -> CallResult {
-    let given = cut(call.str_or(0, "")?, '@').0;
-    let name = if given.is_empty() { &call.pass.request.node } else { given };
-    if name.is_empty() {
+    let (given, datacenter) = cut(call.str_or(0, "")?, '@');
+    // A real Consul takes the empty name for the node of its own agent.
+    let has_consul = call.pass.request.has_consul;
+    let name = if given.is_empty() && !has_consul { &call.pass.request.node } else { given };
+    if name.is_empty() && !has_consul {
         fail!("there is no local node outside of a task: give the name of a node");
     }
-    let value = call.pass.read(DataKey::Node { name: name.into() }, &format!("catalog.node({given})"));
+    let value = call
+        .pass
+        .read(DataKey::Node { name: in_datacenter(call, name, datacenter) }, &format!("catalog.node({given})"));
     let mut instances: Vec<_> = value.iter().flat_map(|value| &value.instances).collect();
     instances.sort_by_key(|instance| (&instance.name, &instance.id));
     let services = instances.into_iter().map(|instance| {
@@ -90,10 +98,26 @@ pub(super) fn datacenters(call: &Call<'_>) -> CallResult {
     Ok(Value::list(nodes.map(|node| node.datacenter.as_str()).collect::<BTreeSet<_>>()))
 }
 
-fn check_parameters(parameters: &str) -> CallResult<()> {
+/// The name to subscribe to: `NAME@DC` if a real Consul is asked about a datacenter.
+pub(super) fn in_datacenter(call: &Call<'_>, name: &str, datacenter: &str) -> Text {
+    if call.pass.request.has_consul && !datacenter.is_empty() {
+        format!("{name}@{datacenter}").into()
+    } else {
+        name.into()
+    }
+}
+
+fn check_local(call: &Call<'_>, datacenter: &str) -> CallResult<()> {
+    if call.pass.request.has_consul && !datacenter.is_empty() {
+        fail!("only the datacenter of the node's Consul agent can be listed: remove @{datacenter}");
+    }
+    Ok(())
+}
+
+pub(super) fn check_parameters(parameters: &str) -> CallResult<()> {
     match parameters.split('&').find(|parameter| !matches!(*parameter, "" | "ns=default" | "partition=default")) {
         Some(parameter) => {
-            fail!("{parameter:?} needs a real Consul: the catalog has no namespaces, partitions or peers")
+            fail!("{parameter:?} is not supported: templates cannot read Consul's namespaces, partitions or peers")
         }
         None => Ok(()),
     }

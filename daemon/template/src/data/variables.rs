@@ -2,17 +2,10 @@
 
 use nomadd_model::{DataKey, Text, VariableMetadata};
 
-use super::{check_region, cut};
+use super::{WhenEmpty, check_region, cut};
 use crate::error::{CallResult, fail};
 use crate::functions::{Call, time_record};
 use crate::value::{MapKind, Value};
-
-/// What a listing does while no variable matches.
-#[derive(PartialEq)]
-pub(super) enum WhenEmpty {
-    Return,
-    Wait,
-}
 
 /// A parsed `path[@namespace[.region]]`.
 struct Query {

@@ -79,7 +79,7 @@ pub(crate) fn time_record(time: Timestamp) -> Value {
 
 pub(super) fn method(receiver: &Value, name: &str, call: &Call<'_>) -> Option<CallResult> {
     let time = time(receiver).ok().filter(|_| receiver.type_name() == TIME)?;
-    let date = time.to_zoned(TimeZone::UTC);
+    let date = time.to_zoned_datetime(TimeZone::UTC);
     Some(Ok(match name {
         "Time" | "UTC" => receiver.clone(),
         "Format" => return Some(call.str(0).and_then(|layout| format(time, layout)).map(Value::from)),
@@ -118,7 +118,7 @@ fn directives(mut layout: &str) -> String {
 }
 
 fn format(time: Timestamp, layout: &str) -> CallResult<String> {
-    strtime::format(directives(layout), &time.to_zoned(TimeZone::UTC)).map_err(CallError::new)
+    strtime::format(directives(layout), &time.to_zoned_datetime(TimeZone::UTC)).map_err(CallError::new)
 }
 
 fn parse(layout: &str, text: &str) -> CallResult<Timestamp> {

@@ -24,6 +24,16 @@ const FUNCTIONS: &[Binding] = &[
     ("nomad_var_exists", "nomadVarExists", &["path"]),
     ("nomad_var_list", "nomadVarList", &["prefix?"]),
     ("nomad_var_list_safe", "nomadVarListSafe", &["prefix?"]),
+    ("key", "key", &["path", "default?"]),
+    ("key_exists", "keyExists", &["path"]),
+    ("key_or_default", "keyOrDefault", &["path", "default"]),
+    ("ls", "ls", &["prefix"]),
+    ("safe_ls", "safeLs", &["prefix"]),
+    ("tree", "tree", &["prefix"]),
+    ("safe_tree", "safeTree", &["prefix"]),
+    ("secret", "secret", &["path", "data?"]),
+    ("secrets", "secrets", &["path"]),
+    ("pki_cert", "pkiCert", &["path", "data?"]),
     ("env", "env", &["name", "default?"]),
     ("must_env", "mustEnv", &["name"]),
     ("file", "file", &["path"]),
@@ -87,7 +97,11 @@ fn call(pass: &Pass, binding: &Binding, piped: Option<&tera::Value>, kwargs: &Kw
             None => return Err(failed(format!("the argument {parameter} is missing"))),
         }
     }
-    let target = if target == "env" && arguments.len() == 2 { "envOrDefault" } else { target };
+    let target = match (target, arguments.len()) {
+        ("env", 2) => "envOrDefault",
+        ("key", 2) => "keyOrDefault",
+        _ => target,
+    };
     let function = functions::find(target).ok_or_else(|| failed("no such function".to_owned()))?;
     let result = pass.check_enabled(target).and_then(|()| function.call(pass, &arguments));
     result.map(|value| to_tera(&value)).map_err(|error| failed(error.0))

@@ -20,9 +20,9 @@ fn the_check_names_line_column_and_cause() {
         (Go, "{{ break }}", "line 1, column 4: break and continue"),
         (Go, "{{ env \"a }}", "line 1, column 1: unclosed action"),
         (Go, "\n{{ (1 }}", "line 2, column"),
-        (Go, "{{ secret \"a\" }}", r#"line 1, column 4: function "secret" needs Vault"#),
+        (Go, "{{ caLeaf \"a\" }}", r#"line 1, column 4: function "caLeaf" needs Consul's service mesh"#),
         (Tera, "a\n{{ nope() }}", r#"line 2, column 4: function "nope" not defined"#),
-        (Tera, "{{ key(path='a') }}", r#"line 1, column 4: function "key" needs Consul's key/value store"#),
+        (Tera, "{{ connect(name='a') }}", r#"line 1, column 4: function "connect" needs Consul's service mesh"#),
         (Tera, "\n{% if true %}", "line 2, column"),
     ] {
         let message = check(text, engine, "", "").unwrap_err().to_string();

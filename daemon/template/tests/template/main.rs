@@ -5,6 +5,7 @@
 mod data;
 mod errors;
 mod functions;
+mod stores;
 
 use nomadd_model::Redacted;
 use nomadd_template::{Engine, Inputs, Rendered, Request};
@@ -15,6 +16,7 @@ fn request(engine: Engine, text: &str) -> Request {
         engine,
         namespace: "default".to_owned(),
         region: "global".to_owned(),
+        has_vault: true,
         env: Redacted([("NOMAD_PORT_http".to_owned(), "8080".to_owned())].into()),
         ..Request::default()
     }

@@ -26,6 +26,9 @@ pub(super) struct Hooks {
     list: Vec<(Box<dyn AllocHook>, AllocHandle)>,
     update_due: bool,
     pre_killed: bool,
+    /// How many restarts of all tasks are in progress, and whether `pre_restart` has run for them.
+    restarts: usize,
+    pre_restarted: bool,
 }
 
 impl std::fmt::Debug for Hooks {
@@ -47,6 +50,14 @@ impl Hooks {
 
     pub(super) fn schedule_update(&mut self) {
         self.update_due = true;
+    }
+
+    pub(super) fn begin_restart(&mut self) {
+        self.restarts += 1;
+    }
+
+    pub(super) fn end_restart(&mut self) {
+        self.restarts = self.restarts.saturating_sub(1);
     }
 
     pub(super) async fn destroy(self) {
@@ -97,7 +108,7 @@ impl Runner {
         self.unless(Self::is_given_up, step).await
     }
 
-    /// Runs `pre_kill` once when the allocation begins to stop, and until then `update` after each change.
+    /// Runs `pre_kill` once when the allocation begins to stop, and until then the calls for restarts and updates.
     pub(super) async fn run_due_hooks(&mut self) {
         let hooks = &mut self.hooks;
         if self.machine.is_ending() {
@@ -106,7 +117,15 @@ impl Runner {
                     hook.pre_kill(alloc).await;
                 }
             }
-        } else if std::mem::take(&mut hooks.update_due) {
+            return;
+        }
+        let is_restarting = hooks.restarts > 0;
+        if std::mem::replace(&mut hooks.pre_restarted, is_restarting) != is_restarting {
+            for (hook, alloc) in &mut hooks.list {
+                if is_restarting { hook.pre_restart(alloc).await } else { hook.post_restart(alloc).await }
+            }
+        }
+        if std::mem::take(&mut hooks.update_due) {
             for (hook, alloc) in &mut hooks.list {
                 hook.update(alloc).await;
             }

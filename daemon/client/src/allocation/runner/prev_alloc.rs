@@ -228,6 +228,7 @@ impl Runner {
         let migrates = group.ephemeral_disk.migrate;
         let fetch = Fetch {
             previous,
+            successor: self.shared.id,
             directory: self.shared.directory.clone(),
             tasks: group.tasks.iter().map(|task| task.name.to_string()).collect(),
             most: u64::try_from(group.ephemeral_disk.size_mb).unwrap_or_default().saturating_mul(MIB),

@@ -3,13 +3,32 @@
 use nomadd_model::Text;
 use nomadd_runtime::TaskKind;
 use nomadd_supervisor::{Handle, signals};
+use tokio::sync::oneshot;
 
 use super::Runner;
 use crate::allocation::machine::AllocationInput;
-use crate::allocation::shared::{Reply, RequestError, Restart};
+use crate::allocation::shared::{Message, Reply, RequestError, Restart, group_of};
 use crate::allocation::task::{Phase, TaskMachine};
 
 impl Runner {
+    /// Restarts all tasks. The group's services leave first, and come back when the old processes have ended. The restart goes on
+    /// if the caller disconnects, or the services would stay away.
+    pub(super) fn prepare_restart_all(&mut self, reply: Reply) {
+        let group = group_of(&self.assigned).map(|(_, group)| group).filter(|group| !group.services.is_empty());
+        let Some(group) = group.filter(|_| !self.machine.is_ending()) else { return self.restart(Restart::All, reply) };
+        let (delay, runner) = (group.shutdown_delay.unwrap_or_default().to_std(), self.shared.runner.clone());
+        self.hooks.begin_restart();
+        self.tasks.spawn(TaskKind::Request, async move {
+            let (restarted, outcome) = oneshot::channel();
+            drop(tokio::time::timeout(delay, runner.closed()).await);
+            // A runner that is gone drops the message, and with it the sender of the outcome.
+            drop(runner.send(Message::RestartAllNow(restarted)).await);
+            let outcome = outcome.await.unwrap_or(Err(RequestError::ShouldNotRun));
+            drop(runner.send(Message::RestartedAll).await);
+            drop(reply.send(outcome));
+        });
+    }
+
     /// Restarts tasks. The answer comes when the old processes have ended: scripts restart one allocation after the other by it, and
     /// would take an old process for the new one.
     pub(super) fn restart(&mut self, which: Restart, mut reply: Reply) {

@@ -65,6 +65,7 @@ impl Runner {
         }
         let instances = registry.instances()?;
         self.services.reported_revision = registry.revision();
+        self.context.services_changed.notify_one();
         let before = self.services.reported.replace(instances.clone());
         (before.as_ref() != Some(&instances)).then_some(instances)
     }

@@ -9,7 +9,7 @@ use crate::services::registry::Continuity;
 
 struct GroupServicesHook {
     registration: Registration,
-    /// Whether `prerun` has succeeded and the allocation is not stopping.
+    /// Whether `prerun` has succeeded and the allocation is neither stopping nor restarting.
     is_active: bool,
 }
 
@@ -42,6 +42,15 @@ impl AllocHook for GroupServicesHook {
         if self.is_active {
             self.registration.register(alloc, Continuity::Started);
         }
+    }
+
+    async fn pre_restart(&mut self, alloc: &AllocHandle) {
+        self.pre_kill(alloc).await;
+    }
+
+    async fn post_restart(&mut self, alloc: &AllocHandle) {
+        self.is_active = true;
+        self.registration.register(alloc, Continuity::Started);
     }
 
     async fn pre_kill(&mut self, alloc: &AllocHandle) {

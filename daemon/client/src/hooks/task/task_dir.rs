@@ -4,8 +4,10 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
+use super::identity;
 use crate::context::Context;
 use crate::error_chain::chain;
+use crate::hooks::task_files::PRIVATE_MB;
 use crate::hooks::{StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart};
 
 struct TaskDirHook(Arc<Context>);
@@ -29,8 +31,14 @@ impl TaskHook for TaskDirHook {
             return Ok(());
         }
         let (directory, name) = (task.alloc().directory().clone(), task.name().clone());
-        let secrets_mb = task.definition().resources.secrets_mb;
-        let built = self.0.pool.run(move || directory.build_task(&name, secrets_mb)).await;
-        built.map_err(StartFailure::recoverable)?.map(drop).map_err(|error| StartFailure::recoverable(chain(&error)))
+        let definition = task.definition();
+        let has_credentials = definition.vault.is_some()
+            || !definition.secrets.is_empty()
+            || identity::exposed(&definition).next().is_some();
+        let built = self.0.pool.run(move || {
+            directory.build_task(&name, definition.resources.secrets_mb)?;
+            if has_credentials { directory.keep_private_in_memory(&name, PRIVATE_MB) } else { Ok(()) }
+        });
+        built.await.map_err(StartFailure::recoverable)?.map_err(|error| StartFailure::recoverable(chain(&error)))
     }
 }

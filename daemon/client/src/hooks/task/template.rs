@@ -6,7 +6,6 @@
 mod block;
 mod change_mode;
 mod error;
-mod files;
 mod instance;
 mod renderer;
 mod watcher;
@@ -14,23 +13,24 @@ mod watcher;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use nomadd_discovery::Cache;
-use nomadd_model::{Task, TemplateSettings};
+use nomadd_model::Task;
 use tokio::sync::Mutex;
 
 use self::watcher::Watcher;
+use super::vault::Session;
+use crate::context::Context;
 use crate::hooks::{Background, StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart};
 
-pub(super) fn hook(task: &Task, catalog: &Cache, settings: &TemplateSettings) -> Option<Box<dyn TaskHook>> {
+pub(super) fn hook(context: &Arc<Context>, task: &Task, vault: Option<Session>) -> Option<Box<dyn TaskHook>> {
     if task.templates.is_empty() {
         return None;
     }
-    Some(Box::new(TemplateHook { catalog: catalog.clone(), settings: settings.clone(), watcher: None, watching: None }))
+    Some(Box::new(TemplateHook { context: Arc::clone(context), vault, watcher: None, watching: None }))
 }
 
 struct TemplateHook {
-    catalog: Cache,
-    settings: TemplateSettings,
+    context: Arc<Context>,
+    vault: Option<Session>,
     /// Lives across restarts, so that its subscriptions keep their data while no server answers.
     watcher: Option<Arc<Mutex<Watcher>>>,
     /// Holds the watcher's lock from `poststart` to `pre_kill` or the next `prestart`.
@@ -47,7 +47,9 @@ impl TaskHook for TemplateHook {
         self.watching = None;
         let watcher = match &self.watcher {
             Some(watcher) => watcher,
-            None => self.watcher.insert(Arc::new(Mutex::new(Watcher::new(task, &self.catalog, &self.settings).await?))),
+            None => {
+                self.watcher.insert(Arc::new(Mutex::new(Watcher::new(task, &self.context, self.vault.clone()).await?)))
+            }
         };
         let mut watcher = watcher.lock().await;
         match start.origin {

@@ -1,58 +1,15 @@
-//! Turns the settings of a `template` block into paths, modes and durations. No I/O.
+//! Turns the settings of a `template` block into modes and durations. No I/O.
 
-use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
 use nomadd_model::{Template, TemplateSettings};
 
 use super::error::Problem;
-
-/// Where the paths of a task's templates start, and what they must stay beneath.
-#[derive(Clone, Debug)]
-pub(super) struct Sandbox {
-    pub alloc_dir: PathBuf,
-    pub task_dir: PathBuf,
-    /// The client's `disable_file_sandbox`. It never applies to writing.
-    pub reads_anywhere: bool,
-}
-
-impl Sandbox {
-    /// A path relative to the allocation's directory, if its text stays beneath that. Links are checked when it is opened.
-    pub fn relative(&self, path: &Path) -> Option<PathBuf> {
-        normalize(&self.task_dir.join(path)).strip_prefix(normalize(&self.alloc_dir)).ok().map(Path::to_owned)
-    }
-
-    /// The same for a destination, where an absolute path outside the allocation means that path below the task's directory.
-    pub fn destination(&self, path: &str) -> Result<PathBuf, Problem> {
-        let inside = self.relative(Path::new(path)).or_else(|| self.relative(Path::new(path.strip_prefix('/')?)));
-        inside.filter(|path| path.file_name().is_some()).ok_or(Problem::Escapes("destination"))
-    }
-}
-
-/// Removes `.` and `..` from a path without asking the file system.
-pub(super) fn normalize(path: &Path) -> PathBuf {
-    let mut normal = PathBuf::new();
-    for component in path.components() {
-        match component {
-            Component::ParentDir => _ = normal.pop(),
-            Component::CurDir => {}
-            other => normal.push(other),
-        }
-    }
-    normal
-}
-
-/// The mode and owner of a rendered file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Permissions {
-    pub mode: u32,
-    pub uid: Option<u32>,
-    pub gid: Option<u32>,
-}
+use crate::hooks::files::Permissions;
 
 impl Permissions {
     /// A setuid file that the agent writes would give a task the rights of root, so those bits are refused.
-    pub fn of(template: &Template) -> Result<Self, Problem> {
+    pub(super) fn of(template: &Template) -> Result<Self, Problem> {
         let text = if template.perms.is_empty() { "644" } else { &template.perms };
         let mode = u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o1777);
         let id = |id: Option<i64>| {
@@ -88,23 +45,6 @@ impl Wait {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_destination_stays_beneath_the_allocation() {
-        let sandbox = Sandbox { alloc_dir: "/data/a1".into(), task_dir: "/data/a1/web".into(), reads_anywhere: true };
-        for (path, expected) in [
-            ("local/./a", Some("web/local/a")),
-            ("../alloc/a", Some("alloc/a")),
-            ("/data/a1/web/secrets/a", Some("web/secrets/a")),
-            ("/etc/a", Some("web/etc/a")),
-            ("/data/a12/a", Some("web/data/a12/a")),
-            ("../../a2/web/a", None),
-            ("/../../etc/a", None),
-            ("..", None),
-        ] {
-            assert_eq!(sandbox.destination(path).ok(), expected.map(PathBuf::from), "{path}");
-        }
-    }
 
     #[test]
     fn setuid_modes_are_refused() {

@@ -6,6 +6,7 @@ use nomadd_runtime::pool::Unfinished;
 use nomadd_template::{EnvFileError, TemplateError, UnknownEngine};
 
 use crate::hooks::StartFailure;
+use crate::hooks::files::BadDestination;
 
 /// A problem of one `template` block, worded as its task event.
 #[derive(Debug, thiserror::Error)]
@@ -19,6 +20,10 @@ pub(super) struct Failure {
 pub(super) enum Problem {
     #[error("template {0} path escapes alloc directory")]
     Escapes(&'static str),
+    #[error("template {0}")]
+    Destination(#[from] BadDestination),
+    #[error("the value of {0} has a newline, which would add variables to this env file; pass it through toJSON")]
+    MultilineMeta(String),
     #[error("cannot read the source {path}: {error}")]
     Source { path: String, error: io::Error },
     #[error("the source {0} is not text in UTF-8; save it in that encoding")]

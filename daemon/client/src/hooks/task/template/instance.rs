@@ -6,17 +6,20 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use nomadd_discovery::{Cache, Watch};
 use nomadd_model::{Bytes, DataKey, Redacted, Template, TemplateSettings};
-use nomadd_template::{Engine, Inputs, MAX_OUTPUT_BYTES, MAX_TEMPLATE_BYTES, Request, parse_env_file};
+use nomadd_template::{Engine, Inputs, MAX_OUTPUT_BYTES, MAX_TEMPLATE_BYTES, Request, SecretQuery, parse_env_file};
 use tokio::time::Instant;
 
-use super::block::{Permissions, Sandbox, Wait, normalize};
+use super::block::Wait;
 use super::error::Problem;
-use super::files::{self, Output, Replace};
 use super::renderer;
+use crate::access::{Access, Read, authorize};
 use crate::environment::Environment;
 use crate::hooks::TaskHandle;
+use crate::hooks::files::{self, Output, Permissions, Replace, Sandbox, normalize};
+use crate::hooks::task::vault::{SecretWatch, Session};
 
 /// Each level of nested lookups takes one pass.
 const MAX_PASSES: usize = 64;
@@ -28,6 +31,7 @@ type Files = BTreeMap<String, Result<Bytes, String>>;
 pub(super) struct Scope {
     pub task: TaskHandle,
     pub catalog: Cache,
+    pub vault: Option<Session>,
     pub settings: TemplateSettings,
     pub sandbox: Sandbox,
     /// The task's environment with the directories as the host sees them.
@@ -48,7 +52,9 @@ pub(super) struct Instance {
     destination: PathBuf,
     permissions: Permissions,
     wait: Wait,
+    access: Access,
     watches: BTreeMap<DataKey, Watch>,
+    secrets: BTreeMap<SecretQuery, SecretWatch>,
     files: Files,
     /// When the oldest change that is not rendered yet arrived.
     changed_at: Option<Instant>,
@@ -77,7 +83,9 @@ impl Instance {
             destination: scope.sandbox.destination(&scope.paths.interpolate(&block.dest_path))?,
             permissions: Permissions::of(&block)?,
             wait: Wait::of(&block, &scope.settings),
+            access: Access::new(&scope.catalog, scope.task.alloc().id(), scope.task.name()),
             watches: BTreeMap::new(),
+            secrets: BTreeMap::new(),
             files: Files::new(),
             changed_at: None,
             discoveries: 0,
@@ -111,8 +119,11 @@ impl Instance {
         Ok(())
     }
 
-    pub fn watches(&mut self) -> impl Iterator<Item = &mut Watch> {
-        self.watches.values_mut()
+    /// One future for each of its subscriptions, which is ready when that has changed.
+    pub fn changes(&mut self) -> impl Iterator<Item = BoxFuture<'_, ()>> {
+        let data = self.watches.values_mut().map(|watch| watch.changed().boxed());
+        let secrets = self.secrets.values_mut().map(|watch| watch.changed().boxed());
+        data.chain(secrets).chain([self.access.changed().boxed()])
     }
 
     pub fn reads_files(&self) -> bool {
@@ -121,7 +132,7 @@ impl Instance {
 
     /// Notes the changes that its subscriptions have received.
     pub fn collect_changes(&mut self, now: Instant) {
-        if self.watches().filter_map(|watch| watch.changed().now_or_never()).count() > 0 {
+        if self.changes().filter_map(|change| change.now_or_never()).count() > 0 {
             self.note_change(now);
         }
     }
@@ -152,6 +163,8 @@ impl Instance {
         self.due = result.as_ref().is_err_and(Problem::is_transient).then(|| Instant::now() + RETRY_DELAY);
         if self.block.once && self.is_written() {
             self.watches.clear();
+            self.secrets.clear();
+            self.access.release();
             self.files.clear();
         }
         result
@@ -160,14 +173,15 @@ impl Instance {
     /// Runs passes until one has all that has arrived of the data that it reads.
     async fn render(&mut self, scope: &Scope) -> Result<Option<Vec<u8>>, Problem> {
         loop {
-            let data =
-                self.watches.iter_mut().filter_map(|(key, watch)| Some((key.clone(), watch.latest()?))).collect();
-            let inputs = Inputs { data, files: Redacted(self.files.clone()) };
+            let (inputs, denied) = self.inputs();
             let rendered = renderer::render(scope.task.alloc().runtime(), &self.request, inputs).await?;
             self.missing = rendered.missing;
             // After an error the subscriptions stay, because a change of their data may repair it.
             let output = rendered.output.inspect_err(|_| self.missing.clear())?;
             self.watches.retain(|key, _| rendered.used.contains(key));
+            self.secrets.retain(|query, _| rendered.secrets.contains(query));
+            self.missing
+                .extend(denied.into_iter().filter(|(key, _)| rendered.used.contains(key)).map(|(_, text)| text));
             self.files.retain(|path, _| rendered.files.contains(path));
             if let Some(Redacted(Bytes(content))) = output {
                 self.discoveries = 0;
@@ -176,22 +190,43 @@ impl Instance {
 
             let new_keys: Vec<_> = rendered.used.into_iter().filter(|key| !self.watches.contains_key(key)).collect();
             let new_files: Vec<_> = rendered.files.into_iter().filter(|path| !self.files.contains_key(path)).collect();
-            self.discoveries += usize::from(!new_keys.is_empty() || !new_files.is_empty());
+            let new_secrets: Vec<_> =
+                rendered.secrets.into_iter().filter(|query| !self.secrets.contains_key(query)).collect();
+            self.discoveries += usize::from(!new_keys.is_empty() || !new_files.is_empty() || !new_secrets.is_empty());
             if self.discoveries > MAX_PASSES {
                 self.discoveries = 0;
                 return Err(Problem::NeverSettles(MAX_PASSES));
             }
             let mut has_more = !new_files.is_empty();
             for key in new_keys {
-                let watch = scope.catalog.watch(key.clone());
-                has_more |= watch.current().is_some();
+                let watch = self.access.watch(key.clone());
+                has_more |= watch.current().is_some() || self.access.has_grant();
                 self.watches.insert(key, watch);
+            }
+            for (query, vault) in new_secrets.into_iter().filter_map(|query| Some((query, scope.vault.as_ref()?))) {
+                let mut watch = vault.watch(&scope.task, &query);
+                has_more |= watch.latest().is_some();
+                self.secrets.insert(query, watch);
             }
             if !has_more {
                 return Ok(None);
             }
             self.files.extend(read_files(scope, new_files).await?);
         }
+    }
+
+    /// The data that has arrived and that the task may read, and the permissions that it lacks for the rest.
+    fn inputs(&mut self) -> (Inputs, Vec<(DataKey, String)>) {
+        let (acl, mut data, mut denied) = (self.access.acl(), BTreeMap::new(), Vec::new());
+        for (key, watch) in &mut self.watches {
+            match authorize(acl.as_ref(), key, watch.latest()) {
+                Read::Value(value) => _ = data.insert(key.clone(), value),
+                Read::Denied(permission) => denied.push((key.clone(), permission)),
+                Read::Pending => {}
+            }
+        }
+        let secrets = self.secrets.iter_mut().filter_map(|(query, watch)| Some((query.clone(), watch.latest()?)));
+        (Inputs { data, files: Redacted(self.files.clone()), secrets: Redacted(secrets.collect()) }, denied)
     }
 
     async fn write(&mut self, scope: &Scope, content: Vec<u8>) -> Result<bool, Problem> {
@@ -202,16 +237,30 @@ impl Instance {
             return Ok(false);
         }
         // An output that is no valid environment file must not replace one that is.
-        let variables = if self.block.envvars { parse_env_file(&content)? } else { Vec::new() };
+        let variables = if self.block.envvars { parse_variables(&content, &self.request)? } else { Vec::new() };
         let sandbox = scope.sandbox.clone();
         let host_path = normalize(&sandbox.alloc_dir.join(&self.destination));
         let is_bound = scope.task.bind_sources().iter().any(|source| normalize(source) == host_path);
         let replace = if is_bound { Replace::InPlace } else { Replace::ByRename };
         let output = Output { path: self.destination.clone(), content, permissions: self.permissions, replace };
         let random = scope.task.alloc().runtime().seeds.seed();
-        let changed = scope.task.alloc().pool().run(move || files::write(&sandbox, &output, random)).await??;
+        let changed = scope.task.alloc().pool().run(move || files::write(&sandbox, &output, random)).await?;
+        let changed = changed.map_err(|error| {
+            if files::escapes(&error) { Problem::Escapes("destination") } else { Problem::Write(error) }
+        })?;
         (self.written, self.variables) = (hash, variables);
         Ok(changed)
+    }
+}
+
+/// Parses an env file. Whoever dispatches a job chooses its meta, and must not get to set other variables with a newline in it.
+fn parse_variables(content: &[u8], request: &Request) -> Result<Vec<(String, String)>, Problem> {
+    let text = String::from_utf8_lossy(content);
+    let mut meta = request.env.iter().filter(|(name, _)| name.starts_with("NOMAD_META_"));
+    let is_inside_line = |value: &str| text.match_indices(value).any(|(at, _)| at > 0 && !text[..at].ends_with('\n'));
+    match meta.find(|(_, value)| value.trim_end().contains('\n') && is_inside_line(value)) {
+        Some((name, _)) => Err(Problem::MultilineMeta(name.clone())),
+        None => Ok(parse_env_file(content)?),
     }
 }
 

@@ -8,16 +8,17 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use nomadd_discovery::Cache;
-use nomadd_model::{Redacted, TaskEventKind, TemplateSettings};
+use nomadd_model::{Redacted, TaskEventKind};
 use nomadd_template::Request;
 use tokio::time::{Instant, sleep_until};
 
-use super::block::Sandbox;
 use super::change_mode;
 use super::error::{Failure, Problem};
 use super::instance::{Instance, Scope};
-use crate::hooks::TaskHandle;
+use crate::context::Context;
+use crate::hooks::files::Sandbox;
+use crate::hooks::task::vault::Session;
+use crate::hooks::{TaskHandle, task_files};
 
 /// Data usually arrives at once, so a template has to wait this long before an event says so.
 const MISSING_EVENT_DELAY: Duration = Duration::from_secs(3);
@@ -48,8 +49,8 @@ pub(super) struct Watcher {
 }
 
 impl Watcher {
-    pub async fn new(task: &TaskHandle, catalog: &Cache, settings: &TemplateSettings) -> Result<Self, Failure> {
-        let scope = scope(task, catalog, settings);
+    pub async fn new(task: &TaskHandle, context: &Context, vault: Option<Session>) -> Result<Self, Failure> {
+        let scope = scope(task, context, vault);
         let mut templates = Vec::new();
         for block in task.definition().templates {
             let destination = block.dest_path.clone();
@@ -239,40 +240,39 @@ impl Watcher {
     }
 }
 
-fn scope(task: &TaskHandle, catalog: &Cache, settings: &TemplateSettings) -> Scope {
-    let (alloc, directory) = (task.alloc(), task.directory());
+fn scope(task: &TaskHandle, context: &Context, vault: Option<Session>) -> Scope {
+    let (alloc, settings) = (task.alloc(), &context.config.template);
     // What the templates themselves have set is left out, so that an output does not depend on an earlier one.
     task.set_environment(BTreeMap::new());
-    let mut paths = task.environment();
+    let environment = task.environment();
     let request = Request {
         function_denylist: settings.function_denylist.clone(),
-        env: Redacted(paths.references().clone().into_iter().chain(paths.variables().clone()).collect()),
+        env: Redacted(environment.references().clone().into_iter().chain(environment.variables().clone()).collect()),
         namespace: alloc.assigned().allocation.namespace.to_string(),
-        region: paths.look_up("node.region").unwrap_or_default().to_owned(),
+        region: environment.look_up("node.region").unwrap_or_default().to_owned(),
         node: alloc.node().id.to_string(),
+        has_vault: vault.is_some(),
+        has_consul: context.consul.is_some(),
         ..Request::default()
     };
-    let on_host = [
-        ("NOMAD_ALLOC_DIR", alloc.directory().shared()),
-        ("NOMAD_TASK_DIR", directory.local),
-        ("NOMAD_SECRETS_DIR", directory.secrets),
-    ];
-    paths.extend(&on_host.into_iter().map(|(name, path)| (name.to_owned(), path.display().to_string())).collect());
-    let sandbox = Sandbox {
-        alloc_dir: alloc.directory().root().to_owned(),
-        task_dir: directory.root,
-        reads_anywhere: settings.disable_file_sandbox,
-    };
-    Scope { task: task.clone(), catalog: catalog.clone(), settings: settings.clone(), sandbox, paths, request }
+    Scope {
+        task: task.clone(),
+        catalog: context.catalog.clone(),
+        vault,
+        settings: settings.clone(),
+        sandbox: Sandbox { reads_anywhere: settings.disable_file_sandbox, ..task_files::allocation_sandbox(task) },
+        paths: task_files::host_environment(task),
+        request,
+    }
 }
 
 /// The index of a template whose data has changed.
 async fn any_change(templates: &mut [Instance]) -> usize {
     let mut changes = FuturesUnordered::new();
     for (index, template) in templates.iter_mut().enumerate() {
-        for watch in template.watches() {
+        for change in template.changes() {
             changes.push(async move {
-                watch.changed().await;
+                change.await;
                 index
             });
         }

@@ -1,4 +1,4 @@
-//! Reads and writes the files of templates beneath the allocation's directory. Blocking.
+//! Reads and writes the files of hooks beneath the allocation's directory. Blocking.
 //!
 //! The task can replace anything there with a link, a FIFO or a device at any time. So the kernel resolves each path (openat2),
 //! and a file is opened only through a descriptor that is known to be a regular file.
@@ -7,21 +7,75 @@ use std::fs::{File, Metadata, OpenOptions};
 use std::io::{self, Read as _, Write as _};
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
-use std::path::Path;
+use std::path::{Component, Path, PathBuf};
 
 use rustix::fs::{AtFlags, Mode, OFlags, ResolveFlags};
 use rustix::io::Errno;
-
-use super::block::{Permissions, Sandbox};
-use super::error::Problem;
 
 /// The kernel asks for a retry when something was renamed during a lookup, which a task could do for ever.
 const MAX_LOOKUP_ATTEMPTS: usize = 16;
 const DIRECTORY_MODE: Mode = Mode::from_raw_mode(0o755);
 
+/// Why a path cannot be written to.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+pub(crate) enum BadDestination {
+    #[error("destination path escapes alloc directory")]
+    Escapes,
+    #[error(
+        "destination path has a newline or another control character after interpolation; check the meta values in it"
+    )]
+    ControlCharacter,
+}
+
+/// Where the paths of a task's blocks start, and what they must stay beneath.
+#[derive(Clone, Debug)]
+pub(crate) struct Sandbox {
+    pub alloc_dir: PathBuf,
+    pub task_dir: PathBuf,
+    /// The client's `disable_file_sandbox`. It never applies to writing.
+    pub reads_anywhere: bool,
+}
+
+impl Sandbox {
+    /// A path relative to the allocation's directory, if its text stays beneath that. Links are checked when it is opened.
+    pub fn relative(&self, path: &Path) -> Option<PathBuf> {
+        normalize(&self.task_dir.join(path)).strip_prefix(normalize(&self.alloc_dir)).ok().map(Path::to_owned)
+    }
+
+    /// The same for a destination, where an absolute path outside the allocation means that path below the task's directory.
+    pub fn destination(&self, path: &str) -> Result<PathBuf, BadDestination> {
+        if path.contains(char::is_control) {
+            return Err(BadDestination::ControlCharacter);
+        }
+        let inside = self.relative(Path::new(path)).or_else(|| self.relative(Path::new(path.strip_prefix('/')?)));
+        inside.filter(|path| path.file_name().is_some()).ok_or(BadDestination::Escapes)
+    }
+}
+
+/// Removes `.` and `..` from a path without asking the file system.
+pub(crate) fn normalize(path: &Path) -> PathBuf {
+    let mut normal = PathBuf::new();
+    for component in path.components() {
+        match component {
+            Component::ParentDir => _ = normal.pop(),
+            Component::CurDir => {}
+            other => normal.push(other),
+        }
+    }
+    normal
+}
+
+/// The mode and owner of a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Permissions {
+    pub mode: u32,
+    pub uid: Option<u32>,
+    pub gid: Option<u32>,
+}
+
 /// How a file that exists gets its new content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Replace {
+pub(crate) enum Replace {
     /// Readers see the old content or the new one.
     ByRename,
     /// A container that binds the single file would keep the old one after a rename.
@@ -29,12 +83,12 @@ pub(super) enum Replace {
 }
 
 /// Whether an error says that a path or one of its links leaves the allocation's directory.
-pub(super) fn escapes(error: &io::Error) -> bool {
+pub(crate) fn escapes(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::CrossesDevices
 }
 
 /// Reads a regular file of at most `limit` bytes. A relative path starts at the task's directory.
-pub(super) fn read(sandbox: &Sandbox, path: &Path, limit: usize) -> io::Result<Vec<u8>> {
+pub(crate) fn read(sandbox: &Sandbox, path: &Path, limit: usize) -> io::Result<Vec<u8>> {
     let found = if sandbox.reads_anywhere {
         rustix::fs::open(sandbox.task_dir.join(path), OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?.into()
     } else {
@@ -53,21 +107,16 @@ pub(super) fn read(sandbox: &Sandbox, path: &Path, limit: usize) -> io::Result<V
 
 /// A file that is to be written.
 #[derive(Debug)]
-pub(super) struct Output {
+pub(crate) struct Output {
     /// Relative to the allocation's directory.
-    pub path: std::path::PathBuf,
+    pub path: PathBuf,
     pub content: Vec<u8>,
     pub permissions: Permissions,
     pub replace: Replace,
 }
 
 /// Writes a file, and returns whether its content changed. There is no fsync: after a power loss it is rendered again.
-pub(super) fn write(sandbox: &Sandbox, output: &Output, random: u64) -> Result<bool, Problem> {
-    try_write(sandbox, output, random)
-        .map_err(|error| if escapes(&error) { Problem::Escapes("destination") } else { Problem::Write(error) })
-}
-
-fn try_write(sandbox: &Sandbox, output: &Output, random: u64) -> io::Result<bool> {
+pub(crate) fn write(sandbox: &Sandbox, output: &Output, random: u64) -> io::Result<bool> {
     let Output { path, content, permissions, replace } = output;
     let (parent, name) = path.parent().zip(path.file_name()).ok_or(Errno::ISDIR)?;
     let directory = make_directories(&open_root(sandbox)?, parent)?;
@@ -183,9 +232,26 @@ mod tests {
         Sandbox { task_dir: alloc_dir.join("web"), alloc_dir, reads_anywhere: false }
     }
 
-    fn put(sandbox: &Sandbox, path: &str, content: &str, replace: Replace) -> Result<bool, Problem> {
+    fn put(sandbox: &Sandbox, path: &str, content: &str, replace: Replace) -> io::Result<bool> {
         let permissions = Permissions { mode: 0o640, uid: None, gid: None };
         write(sandbox, &Output { path: path.into(), content: content.into(), permissions, replace }, 1)
+    }
+
+    #[test]
+    fn a_destination_stays_beneath_the_allocation() {
+        let sandbox = Sandbox { alloc_dir: "/data/a1".into(), task_dir: "/data/a1/web".into(), reads_anywhere: true };
+        for (path, expected) in [
+            ("local/./a", Some("web/local/a")),
+            ("../alloc/a", Some("alloc/a")),
+            ("/data/a1/web/secrets/a", Some("web/secrets/a")),
+            ("/etc/a", Some("web/etc/a")),
+            ("/data/a12/a", Some("web/data/a12/a")),
+            ("../../a2/web/a", None),
+            ("/../../etc/a", None),
+            ("..", None),
+        ] {
+            assert_eq!(sandbox.destination(path).ok(), expected.map(PathBuf::from), "{path}");
+        }
     }
 
     #[test]
@@ -219,7 +285,7 @@ mod tests {
         }
         let unconfined = Sandbox { reads_anywhere: true, ..sandbox.clone() };
         assert_eq!(read(&unconfined, &outside, 100).unwrap(), b"kept");
-        assert!(matches!(put(&unconfined, "web/up/outside", "x", Replace::ByRename), Err(Problem::Escapes(_))));
+        assert!(matches!(put(&unconfined, "web/up/outside", "x", Replace::ByRename), Err(error) if escapes(&error)));
         assert!(put(&sandbox, "web/soft", "x", Replace::InPlace).unwrap());
         assert!(put(&sandbox, "web/hard", "x", Replace::InPlace).unwrap());
         assert_eq!(fs::read_to_string(&outside).unwrap(), "kept");

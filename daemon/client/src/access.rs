@@ -1,0 +1,149 @@
+//! Authorises a task's reads of the node's cache, which all tasks share, by the grant of its workload identity.
+//!
+//! While ACLs are off, servers send a grant that allows everything. Services are open to every workload.
+
+use std::sync::Arc;
+
+use nomadd_acl::{Acl, Level, VariableCapability};
+use nomadd_discovery::{Cache, Watch};
+use nomadd_model::{AllocationId, DataKey, DataValue, Text};
+
+/// The cache as one task may read it. The grant is subscribed to with the first key that needs it.
+pub(crate) struct Access {
+    catalog: Cache,
+    workload: DataKey,
+    grant: Option<Watch>,
+}
+
+/// The outcome of a read.
+#[derive(Debug, PartialEq)]
+pub(crate) enum Read {
+    /// The value or the grant has not arrived.
+    Pending,
+    /// The task lacks this permission.
+    Denied(String),
+    /// The part of the value that the task may see.
+    Value(Arc<DataValue>),
+}
+
+impl Access {
+    pub fn new(catalog: &Cache, allocation: AllocationId, task: &Text) -> Self {
+        Self { catalog: catalog.clone(), workload: DataKey::Workload { allocation, task: task.clone() }, grant: None }
+    }
+
+    /// Subscribes to a key. Its values must pass [`authorize`].
+    pub fn watch(&mut self, key: DataKey) -> Watch {
+        if is_protected(&key) && self.grant.is_none() {
+            self.grant = Some(self.catalog.watch(self.workload.clone()));
+        }
+        self.catalog.watch(key)
+    }
+
+    pub fn has_grant(&self) -> bool {
+        self.grant.as_ref().is_some_and(|watch| watch.current().is_some())
+    }
+
+    /// The task's rules, once they have arrived. Marks them as seen by [`Self::changed`].
+    pub fn acl(&mut self) -> Option<Acl> {
+        Some(Acl::compile(self.grant.as_mut()?.latest()?.grant.as_deref()?))
+    }
+
+    /// Waits for a grant that [`Self::acl`] has not seen. It is cancel-safe.
+    pub async fn changed(&mut self) {
+        match &mut self.grant {
+            Some(watch) => watch.changed().await,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Ends the subscription to the grant.
+    pub fn release(&mut self) {
+        self.grant = None;
+    }
+}
+
+fn is_protected(key: &DataKey) -> bool {
+    match key {
+        DataKey::ConsulService { .. }
+        | DataKey::ConsulServices
+        | DataKey::ConsulCatalog
+        | DataKey::NomadService { .. }
+        | DataKey::NomadServices { .. }
+        | DataKey::Nodes
+        | DataKey::Node { .. } => false,
+        _ => true,
+    }
+}
+
+/// Decides what a task sees of a value.
+pub(crate) fn authorize(acl: Option<&Acl>, key: &DataKey, value: Option<Arc<DataValue>>) -> Read {
+    let arrived = |value: Option<Arc<DataValue>>| value.map_or(Read::Pending, Read::Value);
+    let denied = |what: String| Read::Denied(format!("permission to read {what} (attach an ACL policy to the job)"));
+    if !is_protected(key) {
+        return arrived(value);
+    }
+    let Some(acl) = acl else { return Read::Pending };
+    let reads = |key: &str| acl.allows_kv(key, Level::Read);
+    match key {
+        DataKey::Variable { namespace, path } if !acl.allows_variable(namespace, path, VariableCapability::Read) => {
+            denied(format!("the variable {path}@{namespace}"))
+        }
+        DataKey::Kv { key } if !reads(without_datacenter(key)) => denied(format!("the key {key}")),
+        DataKey::Variable { .. } | DataKey::Kv { .. } => arrived(value),
+        DataKey::Variables { namespace, .. } if !acl.allows_some_variable(namespace) => Read::Value(Arc::default()),
+        DataKey::Variables { .. } => arrived(value.map(|mut value| {
+            let variables = &mut Arc::make_mut(&mut value).variables;
+            variables.retain(|own| acl.allows_variable(&own.namespace, &own.path, VariableCapability::List));
+            value
+        })),
+        DataKey::KvTree { prefix } => {
+            // An empty listing in place of a denial would empty the file of a running task when ACLs are turned on.
+            let prefix = without_datacenter(prefix);
+            if !reads(prefix) && !reads(&format!("{prefix}/")) {
+                return denied(format!("the keys below {prefix}"));
+            }
+            arrived(value.map(|mut value| {
+                Arc::make_mut(&mut value).entries.retain(|entry| reads(&entry.key));
+                value
+            }))
+        }
+        _ => denied("grants".to_owned()),
+    }
+}
+
+fn without_datacenter(name: &str) -> &str {
+    name.split_once('@').map_or(name, |(name, _)| name)
+}
+
+#[cfg(test)]
+mod tests {
+    use nomadd_model::{AclPolicy, Grant, KvEntry, Workload};
+
+    use super::*;
+
+    fn acl(rules: &str) -> Acl {
+        let workload = Workload { namespace: "default".into(), job_id: "web".into(), ..Workload::default() };
+        let policy = Arc::new(AclPolicy { rules: rules.to_owned(), ..AclPolicy::default() });
+        Acl::compile(&Grant { workload: Some(workload), policies: vec![policy], ..Grant::default() })
+    }
+
+    #[test]
+    fn a_value_that_another_task_has_cached_needs_the_readers_own_grant() {
+        let variable = |path: &str| DataKey::Variable { namespace: "default".into(), path: path.into() };
+        let (acl, cached) = (acl(""), Some(Arc::default()));
+        assert!(matches!(authorize(Some(&acl), &variable("nomad/jobs/web"), cached.clone()), Read::Value(_)));
+        assert!(matches!(authorize(Some(&acl), &variable("nomad/jobs/db"), cached.clone()), Read::Denied(_)));
+        assert_eq!(authorize(None, &variable("nomad/jobs/web"), cached.clone()), Read::Pending);
+        assert!(matches!(authorize(None, &DataKey::ConsulServices, cached), Read::Value(_)));
+    }
+
+    #[test]
+    fn a_listing_of_keys_is_filtered_or_denied_and_never_silently_empty() {
+        let entries = ["app/a", "app/hidden"].map(|key| KvEntry { key: key.into(), ..KvEntry::default() }).into();
+        let (key, value) =
+            (DataKey::KvTree { prefix: "app".into() }, Some(Arc::new(DataValue { entries, ..DataValue::default() })));
+        assert!(matches!(authorize(Some(&acl("")), &key, value.clone()), Read::Denied(_)));
+        let rules = acl("kv \"app/*\" { policy = \"read\" }\nkv \"app/hidden\" { policy = \"deny\" }");
+        assert!(matches!(authorize(Some(&rules), &key, value), Read::Value(value) if value.entries.len() == 1));
+    }
+}

@@ -1,0 +1,137 @@
+//! Gives a task its workload identities as files and environment variables, and renews those that expire.
+
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures_util::future::try_join_all;
+use nomadd_model::spec::WorkloadIdentity;
+use nomadd_model::{Redacted, Task, TaskEventKind, Time};
+use serde::{Deserialize, Serialize};
+
+use crate::hooks::backoff::Backoff;
+use crate::hooks::{Background, StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart, task_files};
+use crate::node::DEFAULT_IDENTITY;
+
+const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
+
+struct IdentityHook {
+    blocks: Vec<WorkloadIdentity>,
+    /// One for each block, from the first start until the task is dead.
+    renewals: Vec<Background>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Token {
+    jwt: Redacted<String>,
+    /// Absent if it never expires.
+    renew_at: Option<Time>,
+}
+
+/// The identities that the task itself gets to see.
+pub(super) fn exposed(task: &Task) -> impl Iterator<Item = &WorkloadIdentity> {
+    task.identity.iter().chain(&task.identities).filter(|identity| identity.env || identity.file)
+}
+
+pub(super) fn hook(task: &Task) -> Option<Box<dyn TaskHook>> {
+    let blocks: Vec<_> = exposed(task).cloned().collect();
+    (!blocks.is_empty()).then(|| Box::new(IdentityHook { blocks, renewals: Vec::new() }) as _)
+}
+
+#[async_trait]
+impl TaskHook for IdentityHook {
+    fn name(&self) -> &'static str {
+        "identity"
+    }
+
+    async fn prestart(&mut self, task: &TaskHandle, start: &mut TaskStart) -> Result<(), StartFailure> {
+        if self.renewals.is_empty() {
+            self.renewals = try_join_all(self.blocks.iter().map(|block| prepare(task, block, start.origin))).await?;
+        }
+        Ok(())
+    }
+}
+
+async fn prepare(task: &TaskHandle, block: &WorkloadIdentity, origin: TaskOrigin) -> Result<Background, StartFailure> {
+    let now = task.alloc().runtime().clock.now();
+    let saved: Option<Token> = task_files::load_private(task, &private_name(block)).await;
+    let renew_at = match origin {
+        TaskOrigin::Adopted => {
+            saved.iter().for_each(|token| provide(task, block, token));
+            saved.map_or(Some(now), |token| token.renew_at)
+        }
+        TaskOrigin::Start => {
+            let token = match saved.filter(|token| token.renew_at.is_none_or(|time| time > now)) {
+                Some(token) => token,
+                None => acquire(task, block).await,
+            };
+            publish(task, block, &token).await.map_err(|error| StartFailure::recoverable(unwritten(block, &error)))?;
+            token.renew_at
+        }
+    };
+    Ok(task.alloc().spawn(renew(task.clone(), block.clone(), renew_at)))
+}
+
+async fn renew(task: TaskHandle, block: WorkloadIdentity, mut renew_at: Option<Time>) {
+    while let Some(time) = renew_at {
+        tokio::time::sleep(time.since(task.alloc().runtime().clock.now()).to_std()).await;
+        let token = acquire(&task, &block).await;
+        if let Err(error) = publish(&task, &block, &token).await {
+            task.emit(TaskEventKind::HookFailed, unwritten(&block, &error)).await;
+        }
+        let reason = format!("Identity[{}]: new token acquired", block.name);
+        task.announce_change(&block.change_mode, &block.change_signal, reason).await;
+        renew_at = token.renew_at;
+    }
+}
+
+/// Has servers sign an identity of the task, and waits for as long as they cannot.
+pub(super) async fn sign(task: &TaskHandle, name: &str) -> Redacted<String> {
+    let mut backoff = Backoff::new();
+    loop {
+        match task.sign_identity(name).await {
+            Ok(jwt) => return jwt,
+            Err(error) => backoff.pause(task, format!("Identity[{name}]: no server has signed it: {error}")).await,
+        }
+    }
+}
+
+async fn acquire(task: &TaskHandle, block: &WorkloadIdentity) -> Token {
+    let jwt = sign(task, &block.name).await;
+    let (runtime, ttl) = (task.alloc().runtime(), block.ttl.to_std());
+    let wait = (ttl / 2 + runtime.seeds.jitter(ttl / 20)).max(MIN_RENEWAL_INTERVAL);
+    Token { jwt, renew_at: (!ttl.is_zero()).then(|| crate::vault::after(runtime.clock.now(), wait)) }
+}
+
+async fn publish(task: &TaskHandle, block: &WorkloadIdentity, token: &Token) -> io::Result<()> {
+    provide(task, block, token);
+    if block.file {
+        task_files::write_token(task, &path(block), &token.jwt).await?;
+    }
+    task_files::save_private(task, &private_name(block), token).await;
+    Ok(())
+}
+
+fn provide(task: &TaskHandle, block: &WorkloadIdentity, token: &Token) {
+    if block.env {
+        let suffix = if block.name == DEFAULT_IDENTITY { String::new() } else { format!("_{}", block.name) };
+        task.provide_variable(&format!("NOMAD_TOKEN{suffix}"), &token.jwt);
+    }
+}
+
+fn path(block: &WorkloadIdentity) -> PathBuf {
+    match (block.filepath.trim_start_matches('/'), block.name.as_str()) {
+        ("", DEFAULT_IDENTITY) => "secrets/nomad_token".into(),
+        ("", name) => format!("secrets/nomad_{name}.jwt").into(),
+        (path, _) => path.into(),
+    }
+}
+
+fn private_name(block: &WorkloadIdentity) -> String {
+    format!("identity-{}", block.name)
+}
+
+fn unwritten(block: &WorkloadIdentity, error: &io::Error) -> String {
+    format!("Identity[{}]: cannot write {}: {error}", block.name, path(block).display())
+}

@@ -1,0 +1,151 @@
+//! Fetches the `secret` blocks of a task, once, for the references `${secret.NAME.KEY}`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures_util::future::try_join_all;
+use nomadd_discovery::Cache;
+use nomadd_model::spec::Secret;
+use nomadd_model::{DataKey, Redacted, SecretMap, Task, TaskEventKind};
+use nomadd_template::{SecretOperation, SecretQuery};
+use serde_json::Value;
+use tokio::time::{Instant, sleep_until};
+
+use super::vault::Session;
+use crate::access::{Access, Read, authorize};
+use crate::hooks::backoff::Backoff;
+use crate::hooks::{StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart, task_files};
+
+const PRIVATE_NAME: &str = "secrets";
+/// A variable usually arrives at once, so the hook has to wait this long before an event says so.
+const MISSING_EVENT_DELAY: Duration = Duration::from_secs(3);
+
+type Items = BTreeMap<String, String>;
+
+struct SecretsHook {
+    catalog: Cache,
+    session: Option<Session>,
+    is_done: bool,
+}
+
+pub(super) fn hook(task: &Task, catalog: &Cache, session: Option<Session>) -> Option<Box<dyn TaskHook>> {
+    (!task.secrets.is_empty()).then(|| Box::new(SecretsHook { catalog: catalog.clone(), session, is_done: false }) as _)
+}
+
+#[async_trait]
+impl TaskHook for SecretsHook {
+    fn name(&self) -> &'static str {
+        "secrets"
+    }
+
+    async fn prestart(&mut self, task: &TaskHandle, start: &mut TaskStart) -> Result<(), StartFailure> {
+        if self.is_done {
+            return Ok(());
+        }
+        let definition = task.definition();
+        let secrets: SecretMap = match task_files::load_private(task, PRIVATE_NAME).await {
+            Some(secrets) => secrets,
+            None if start.origin == TaskOrigin::Adopted => return Ok(()),
+            None => {
+                let fetched = try_join_all(definition.secrets.iter().map(|block| self.fetch(task, block))).await?;
+                let named = definition.secrets.iter().zip(fetched).flat_map(|(block, items)| {
+                    items.into_iter().map(move |(key, value)| (format!("secret.{}.{key}", block.name), value))
+                });
+                let secrets = Redacted(named.collect());
+                check_references(&definition, &secrets)?;
+                task_files::save_private(task, PRIVATE_NAME, &secrets).await;
+                secrets
+            }
+        };
+        task.provide_secrets(secrets);
+        self.is_done = true;
+        Ok(())
+    }
+}
+
+impl SecretsHook {
+    async fn fetch(&self, task: &TaskHandle, block: &Secret) -> Result<Items, StartFailure> {
+        let environment = task.base_environment();
+        let path = environment.interpolate(&block.path).trim_matches('/').to_owned();
+        let setting = |key: &str| Some(environment.interpolate(block.config.as_ref()?.get(key)?.as_str()?));
+        let failed = |problem: &str| format!("Secret {:?}: {problem}", block.name);
+        match (block.provider.as_str(), &self.session) {
+            ("nomad", _) => {
+                let own = task.alloc().assigned().allocation.namespace.clone();
+                let namespace = setting("namespace").filter(|name| !name.is_empty()).map_or(own, Into::into);
+                let missing = format!("waiting for the variable {path:?} in namespace {:?}", namespace.as_str());
+                let key = DataKey::Variable { namespace, path: path.into() };
+                Ok(self.read_variable(task, key, |denial| failed(denial.as_deref().unwrap_or(&missing))).await)
+            }
+            ("vault", Some(session)) => {
+                let query = SecretQuery { operation: SecretOperation::Read, path, data: Redacted::default() };
+                let mut backoff = Backoff::new();
+                loop {
+                    match session.vault().query(&session.token(), &query).await {
+                        Ok(response) => {
+                            return Ok(vault_items(&response, setting("engine").as_deref() == Some("kv_v2")));
+                        }
+                        Err(error) if error.is_outage() => backoff.pause(task, failed(&error.to_string())).await,
+                        Err(error) => return Err(StartFailure::recoverable(failed(&error.to_string()))),
+                    }
+                }
+            }
+            ("vault", None) => Err(StartFailure::fatal(failed("provider vault needs a vault block in the task"))),
+            (other, _) => Err(StartFailure::fatal(failed(&format!("unknown provider {other:?}: use nomad or vault")))),
+        }
+    }
+
+    /// Waits until the variable exists and the task may read it. `describe` gets the denial, if that is the obstacle.
+    async fn read_variable(
+        &self,
+        task: &TaskHandle,
+        key: DataKey,
+        describe: impl Fn(Option<String>) -> String,
+    ) -> Items {
+        let mut access = Access::new(&self.catalog, task.alloc().id(), task.name());
+        let mut watch = access.watch(key.clone());
+        let (report_at, mut reported) = (Instant::now() + MISSING_EVENT_DELAY, String::new());
+        loop {
+            let message = match authorize(access.acl().as_ref(), &key, watch.latest()) {
+                Read::Value(value) => match &value.variable {
+                    Some(variable) => return variable.items.0.clone(),
+                    None => describe(None),
+                },
+                Read::Pending => describe(None),
+                Read::Denied(permission) => describe(Some(format!("waiting for {permission}"))),
+            };
+            tokio::select! {
+                () = watch.changed() => {}
+                () = access.changed() => {}
+                () = sleep_until(report_at), if message != reported => {
+                    task.emit(TaskEventKind::HookMessage, &message).await;
+                    reported = message;
+                }
+            }
+        }
+    }
+}
+
+/// The keys of a Vault secret. Values that are not strings become JSON.
+fn vault_items(response: &Value, is_kv2: bool) -> Items {
+    let data = &response["data"];
+    let is_nested = is_kv2 || data["data"].is_object() && data["metadata"]["version"].is_number();
+    let items = if is_nested { &data["data"] } else { data }.as_object().into_iter().flatten();
+    items.map(|(key, value)| (key.clone(), value.as_str().map_or_else(|| value.to_string(), str::to_owned))).collect()
+}
+
+/// A reference to a key that the secret lacks would reach the task as its own text, and become its password.
+fn check_references(task: &Task, secrets: &SecretMap) -> Result<(), StartFailure> {
+    let fields = serde_json::json!([task.env, task.config, task.artifacts]).to_string();
+    let references = fields.split("${").skip(1).filter_map(|rest| Some(rest.split_once('}')?.0.trim()));
+    let is_declared =
+        |reference: &&str| task.secrets.iter().any(|block| reference.starts_with(&format!("secret.{}.", block.name)));
+    match references.filter(is_declared).find(|reference| !secrets.contains_key(*reference)) {
+        Some(reference) => {
+            let known: Vec<&str> = secrets.keys().map(String::as_str).collect();
+            Err(StartFailure::recoverable(format!("${{{reference}}} does not exist; there are: {}", known.join(", "))))
+        }
+        None => Ok(()),
+    }
+}

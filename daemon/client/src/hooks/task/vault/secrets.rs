@@ -1,0 +1,191 @@
+//! Keeps one secret of a task's templates current: renews its lease, and fetches it again before that ends.
+//!
+//! A secret that Vault generates is saved, so that the next agent continues its lease instead of giving the task a new one.
+
+use std::future::pending;
+use std::sync::Arc;
+
+use nomadd_model::Redacted;
+use nomadd_template::{SecretOperation, SecretQuery};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tokio::sync::watch;
+
+use crate::hooks::backoff::Backoff;
+use crate::hooks::{Background, TaskHandle, task_files};
+use crate::services::spec::sha256_hex;
+use crate::vault::{Due, Lease, Vault, VaultError};
+
+type Slot = Option<Arc<str>>;
+
+/// The work that follows a secret. It ends with the last reader.
+pub(super) struct Follower {
+    receiver: watch::Receiver<Slot>,
+    _work: Background,
+}
+
+/// A reader of one secret.
+pub(in crate::hooks::task) struct SecretWatch {
+    receiver: watch::Receiver<Slot>,
+    _follower: Arc<Follower>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Secret {
+    response: Value,
+    lease: Lease,
+    /// The token that fetched it, with which its lease ends.
+    token: Redacted<String>,
+}
+
+struct Work {
+    task: TaskHandle,
+    vault: Vault,
+    token: watch::Receiver<Redacted<String>>,
+    query: SecretQuery,
+    sender: watch::Sender<Slot>,
+}
+
+impl Follower {
+    pub fn spawn(
+        task: &TaskHandle,
+        vault: Vault,
+        token: watch::Receiver<Redacted<String>>,
+        query: SecretQuery,
+    ) -> Arc<Self> {
+        let (sender, receiver) = watch::channel(None);
+        let work = Work { task: task.clone(), vault, token, query, sender };
+        Arc::new(Self { receiver, _work: task.alloc().spawn(work.run()) })
+    }
+}
+
+impl SecretWatch {
+    pub(super) fn new(follower: Arc<Follower>) -> Self {
+        Self { receiver: follower.receiver.clone(), _follower: follower }
+    }
+
+    /// Vault's response in JSON, once there is one. Marks it as seen by [`Self::changed`].
+    pub fn latest(&mut self) -> Slot {
+        self.receiver.borrow_and_update().clone()
+    }
+
+    /// Waits for a response that this reader has not seen. It is cancel-safe.
+    pub async fn changed(&mut self) {
+        if self.receiver.changed().await.is_err() {
+            pending().await
+        }
+    }
+}
+
+impl Secret {
+    fn lease_id(&self) -> Option<&str> {
+        self.response["lease_id"].as_str().filter(|id| !id.is_empty())
+    }
+
+    /// The token that the secret is, if it is one.
+    fn child_token(&self) -> Option<&str> {
+        self.response["auth"]["client_token"].as_str()
+    }
+
+    fn ends_with_token(&self) -> bool {
+        self.lease_id().is_some() || self.child_token().is_some()
+    }
+
+    /// Whether templates would see a difference. The ID of the request and the remaining time always differ.
+    fn differs_from(&self, other: &Self) -> bool {
+        ["data", "auth", "lease_id"].iter().any(|key| self.response[key] != other.response[key])
+    }
+}
+
+impl Work {
+    async fn run(mut self) {
+        if self.token.wait_for(|token| !token.is_empty()).await.is_err() {
+            return;
+        }
+        let saved: Option<Secret> = task_files::load_private(&self.task, &self.private_name()).await;
+        let now = self.task.alloc().runtime().clock.now();
+        let mut secret = match saved.filter(|secret| !secret.lease.has_ended(now)) {
+            Some(secret) => secret,
+            None => self.fetch().await,
+        };
+        self.publish(&secret);
+        loop {
+            self.renew_to_the_end(&mut secret).await;
+            let new = self.fetch().await;
+            if new.differs_from(&secret) {
+                self.publish(&new);
+            }
+            secret = new;
+        }
+    }
+
+    /// Fetches the secret. A refusal is retried like an outage: the secret or the policy may be written later.
+    async fn fetch(&self) -> Secret {
+        let mut backoff = Backoff::new();
+        loop {
+            let (token, now) = (self.token.borrow().clone(), self.task.alloc().runtime().clock.now());
+            match self.vault.query(&token, &self.query).await {
+                Ok(response) => {
+                    let lease = Lease::of_secret(&response, now, self.vault.config.default_lease);
+                    let secret = Secret { response, lease, token };
+                    self.save(&secret).await;
+                    return secret;
+                }
+                Err(error) => backoff.pause(&self.task, format!("Template: {}: {error}", self.query)).await,
+            }
+        }
+    }
+
+    /// Returns when the secret has to be fetched again.
+    async fn renew_to_the_end(&self, secret: &mut Secret) {
+        let (clock, mut token) = (&self.task.alloc().runtime().clock, self.token.clone());
+        loop {
+            let due = secret.lease.due();
+            let (Due::Renew(time) | Due::Replace(time)) = due else { return pending().await };
+            let is_orphaned =
+                async { token.wait_for(|token| secret.ends_with_token() && *token != secret.token).await.is_ok() };
+            tokio::select! {
+                true = is_orphaned => return,
+                () = tokio::time::sleep(time.since(clock.now()).to_std()) => {}
+            }
+            if matches!(due, Due::Replace(_)) {
+                return;
+            }
+            let mut backoff = Backoff::new();
+            secret.lease = loop {
+                let now = clock.now();
+                match self.renew(secret).await {
+                    Ok(seconds) => break secret.lease.renewed(seconds, now),
+                    Err(error) if error.is_outage() && !secret.lease.has_ended(now) => {
+                        let reason = format!("Template: cannot renew the lease of {}: {error}", self.query);
+                        backoff.pause(&self.task, reason).await;
+                    }
+                    Err(_) => return,
+                }
+            };
+            self.save(secret).await;
+        }
+    }
+
+    async fn renew(&self, secret: &Secret) -> Result<u64, VaultError> {
+        let increment = secret.lease.increment;
+        match secret.child_token() {
+            Some(child) => self.vault.renew_token(child, increment).await,
+            None => self.vault.renew_lease(&secret.token, secret.lease_id().unwrap_or_default(), increment).await,
+        }
+    }
+
+    fn publish(&self, secret: &Secret) {
+        self.sender.send_replace(Some(secret.response.to_string().into()));
+    }
+
+    async fn save(&self, secret: &Secret) {
+        if secret.ends_with_token() || self.query.operation == SecretOperation::Write {
+            task_files::save_private(&self.task, &self.private_name(), secret).await;
+        }
+    }
+
+    fn private_name(&self) -> String {
+        format!("vault-secret-{}", sha256_hex(&format!("{}{:?}", self.query, self.query.data.0)))
+    }
+}

@@ -1,0 +1,61 @@
+//! What the hooks of one task share of Vault: the cluster, the current token, and the secrets that its templates read.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use nomadd_model::{Redacted, Vault as Block};
+use nomadd_template::SecretQuery;
+use tokio::sync::watch;
+
+use super::secrets::{Follower, SecretWatch};
+use crate::hooks::TaskHandle;
+use crate::vault::Vault;
+
+/// A task's access to Vault. Clones share it; nothing in it is shared with another task.
+#[derive(Clone)]
+pub(in crate::hooks::task) struct Session(Arc<Inner>);
+
+struct Inner {
+    vault: Vault,
+    token: watch::Sender<Redacted<String>>,
+    followers: Mutex<BTreeMap<SecretQuery, Weak<Follower>>>,
+}
+
+/// The name of the cluster that a block uses.
+pub(super) fn cluster(block: &Block) -> &str {
+    if block.cluster.is_empty() { "default" } else { &block.cluster }
+}
+
+impl Session {
+    /// `None` if the node has no such cluster. `job_namespace` is the job's `vault_namespace`.
+    pub fn new(vaults: &[Vault], block: &Block, job_namespace: &str) -> Option<Self> {
+        let vault = vaults.iter().find(|vault| vault.config.name == cluster(block))?;
+        let vault = vault.in_namespace(job_namespace).in_namespace(&block.namespace);
+        Some(Self(Arc::new(Inner { vault, token: watch::Sender::default(), followers: Mutex::default() })))
+    }
+
+    pub fn vault(&self) -> &Vault {
+        &self.0.vault
+    }
+
+    /// The current token, which is empty before the first login.
+    pub fn token(&self) -> Redacted<String> {
+        self.0.token.borrow().clone()
+    }
+
+    pub(super) fn set_token(&self, token: Redacted<String>) {
+        self.0.token.send_replace(token);
+    }
+
+    /// Follows a secret for as long as a reader of it exists.
+    pub fn watch(&self, task: &TaskHandle, query: &SecretQuery) -> SecretWatch {
+        let mut followers = self.0.followers.lock().unwrap_or_else(PoisonError::into_inner);
+        let follower = followers.get(query).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let follower = Follower::spawn(task, self.0.vault.clone(), self.0.token.subscribe(), query.clone());
+            followers.retain(|_, follower| follower.strong_count() > 0);
+            followers.insert(query.clone(), Arc::downgrade(&follower));
+            follower
+        });
+        SecretWatch::new(follower)
+    }
+}

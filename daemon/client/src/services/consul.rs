@@ -1,0 +1,119 @@
+//! Registers the node's services of provider consul with a real Consul agent. An outage of Consul is waited out.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use nomadd_discovery::upstream::{AgentCheck, AgentService, CheckTarget, Consul, Desired, Registrar};
+use nomadd_model::{InstanceCheck, Provider, Redacted, TaskEventKind, Text};
+use tokio::time::{Instant, timeout};
+
+use crate::checks::spec::{CheckSpec, Probe, Tls};
+use crate::client::Inner;
+use crate::hooks::AllocHandle;
+use crate::services::spec::ServiceSpec;
+
+/// How often the Consul agent is checked for services that it has lost, as after its restart.
+const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Brings Consul up to date after each change of a service, and at intervals.
+pub async fn sync(inner: Arc<Inner>, consul: Consul) {
+    let mut registrar = Registrar::new(consul, inner.context.identity.id);
+    let (mut repair_at, mut outage) = (Instant::now(), String::new());
+    let mut refusals = BTreeMap::<Text, String>::new();
+    loop {
+        let desired = desired(&inner);
+        let round = async {
+            if repair_at <= Instant::now() {
+                registrar.repair().await?;
+                repair_at = Instant::now() + REPAIR_INTERVAL;
+            }
+            registrar.sync(&desired).await
+        };
+        match round.await {
+            Ok(refused) => {
+                if !std::mem::take(&mut outage).is_empty() {
+                    tracing::info!("services are registered with Consul again");
+                }
+                let before = std::mem::take(&mut refusals);
+                for (AgentService { instance, .. }, error) in refused {
+                    let message = format!("Service {:?} is not registered in Consul: {error}", instance.name.as_str());
+                    if before.get(&instance.id) != Some(&message)
+                        && let Ok(shared) = inner.shared(instance.alloc_id)
+                    {
+                        let alloc = AllocHandle::new(&inner.context, &shared, "consul");
+                        alloc.try_emit(None, TaskEventKind::HookFailed, message.clone());
+                    }
+                    refusals.insert(instance.id.clone(), message);
+                }
+                let wait = repair_at.saturating_duration_since(Instant::now());
+                drop(timeout(wait, inner.context.services_changed.notified()).await);
+            }
+            Err(error) => {
+                if std::mem::replace(&mut outage, error.to_string()) != outage {
+                    tracing::warn!(%error, "cannot register services with Consul; retrying, and the tasks go on");
+                }
+                repair_at = Instant::now();
+                tokio::time::sleep(RETRY_INTERVAL + inner.context.runtime.seeds.jitter(RETRY_INTERVAL)).await;
+            }
+        }
+    }
+}
+
+fn desired(inner: &Inner) -> Desired {
+    let mut desired = Desired::default();
+    let allocations: Vec<_> = inner.lock().values().cloned().collect();
+    for shared in allocations {
+        let is_settled = shared.is_settled();
+        let registry = shared.services();
+        let Some(instances) = registry.instances().filter(|_| is_settled) else {
+            desired.unknown.insert(shared.id);
+            continue;
+        };
+        let services = registry.specs().zip(instances).filter(|(spec, _)| spec.instance.provider == Provider::Consul);
+        desired.services.extend(services.map(|(spec, instance)| agent_service(spec, &instance.checks)));
+    }
+    desired
+}
+
+fn agent_service(spec: &ServiceSpec, states: &[InstanceCheck]) -> AgentService {
+    AgentService {
+        instance: spec.instance.clone(),
+        enable_tag_override: spec.enable_tag_override,
+        checks: spec.checks.iter().zip(states).map(|(spec, state)| agent_check(spec, state)).collect(),
+    }
+}
+
+fn agent_check(spec: &CheckSpec, state: &InstanceCheck) -> AgentCheck {
+    let (target, tls) = match &spec.probe {
+        Probe::Tcp(endpoint) => (CheckTarget::Tcp(endpoint.to_string()), Tls::default()),
+        Probe::Http(probe) => {
+            let mut headers = BTreeMap::<String, Vec<String>>::new();
+            for (name, value) in &probe.headers {
+                headers.entry(name.clone()).or_default().push(value.clone());
+            }
+            let scheme = if probe.https { "https" } else { "http" };
+            let url = format!("{scheme}://{}/{}", probe.endpoint, probe.path.strip_prefix('/').unwrap_or(&probe.path));
+            let content = Redacted((headers, probe.body.clone()));
+            (CheckTarget::Http { url, method: probe.method.clone(), content }, probe.tls.clone())
+        }
+        Probe::Grpc { endpoint, tls, service } => {
+            let target = CheckTarget::Grpc { address: format!("{endpoint}/{service}"), use_tls: tls.is_some() };
+            (target, tls.clone().unwrap_or_default())
+        }
+        Probe::Script { .. } => (CheckTarget::Reported, Tls::default()),
+    };
+    AgentCheck {
+        id: spec.id.clone(),
+        name: spec.name.clone(),
+        target,
+        interval: spec.interval,
+        timeout: spec.timeout,
+        tls_skip_verify: tls.skip_verify,
+        tls_server_name: tls.server_name,
+        thresholds: [spec.thresholds.passing, spec.thresholds.warning, spec.thresholds.critical],
+        state: state.state,
+        output: state.output.to_string(),
+    }
+}

@@ -1,0 +1,135 @@
+//! Follows keys of the watch cache with Consul's blocking queries. A name of the form `NAME@DC` asks another datacenter.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures_util::{StreamExt as _, stream};
+use nomadd_model::{DataKey, DataValue};
+use tokio::time::{Instant, sleep_until};
+
+use super::{Consul, ConsulError, Method, Response, check_status, parse, wire};
+use crate::cache::{Source, SourceError, Updates};
+
+/// How long Consul holds a query. It adds up to a sixteenth as jitter.
+const BLOCKING_WAIT: Duration = Duration::from_secs(60);
+/// The shortest time between two queries for a key, in case they do not block.
+const MIN_QUERY_INTERVAL: Duration = Duration::from_millis(100);
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+pub(super) struct ConsulSource {
+    consul: Consul,
+    others: Arc<dyn Source>,
+    last_warning: Arc<Mutex<Option<Instant>>>,
+}
+
+/// The blocking query of one key.
+struct Query {
+    consul: Consul,
+    key: DataKey,
+    path: String,
+    parameters: Vec<(String, String)>,
+    /// The index of the last response; 0 before the first.
+    index: u64,
+    not_before: Instant,
+}
+
+impl ConsulSource {
+    pub fn new(consul: Consul, others: Arc<dyn Source>) -> Self {
+        Self { consul, others, last_warning: Arc::default() }
+    }
+}
+
+#[async_trait]
+impl Source for ConsulSource {
+    async fn subscribe(&self, key: &DataKey) -> Result<Updates, SourceError> {
+        let (route, name) = match key {
+            DataKey::ConsulService { name } => ("health/service/", name.as_str()),
+            DataKey::ConsulServices => ("catalog/services", ""),
+            DataKey::ConsulCatalog => ("health/state/any", ""),
+            DataKey::Nodes => ("catalog/nodes", ""),
+            DataKey::Node { name } => ("catalog/node/", name.as_str()),
+            DataKey::Kv { key: name } | DataKey::KvTree { prefix: name } => ("kv/", name.as_str()),
+            _ => return self.others.subscribe(key).await,
+        };
+        let (name, datacenter) = name.split_once('@').unwrap_or((name, ""));
+        let path = match key {
+            DataKey::Node { .. } if name.is_empty() => {
+                format!("{route}{}", self.consul.agent().await.map_err(SourceError::new)?.node_name)
+            }
+            _ => format!("{route}{name}"),
+        };
+        let parameters = [
+            Some(("stale", "")),
+            (!datacenter.is_empty()).then_some(("dc", datacenter)),
+            matches!(key, DataKey::KvTree { .. }).then_some(("recurse", "")),
+        ];
+        let parameters = parameters.into_iter().flatten().map(|(name, value)| (name.into(), value.into())).collect();
+        let (consul, key, not_before) = (self.consul.clone(), key.clone(), Instant::now());
+        let query = Query { consul, key, path, parameters, index: 0, not_before };
+        let values = stream::unfold((query, Arc::clone(&self.last_warning)), |(mut query, last_warning)| async move {
+            let value = query.next().await.inspect_err(|error| warn(&last_warning, &query.path, error));
+            Some((value.map_err(SourceError::new), (query, last_warning)))
+        });
+        Ok(values.boxed())
+    }
+}
+
+impl Query {
+    /// Waits for the next value. It equals the last one if the query timed out.
+    async fn next(&mut self) -> Result<DataValue, ConsulError> {
+        sleep_until(self.not_before).await;
+        self.not_before = Instant::now() + MIN_QUERY_INTERVAL;
+        let mut request = self.consul.request(Method::GET, &self.path);
+        request.query.clone_from(&self.parameters);
+        if self.index > 0 {
+            request.query.push(("index".into(), self.index.to_string()));
+            request.query.push(("wait".into(), format!("{}s", BLOCKING_WAIT.as_secs())));
+            request.timeout += BLOCKING_WAIT + BLOCKING_WAIT / 16;
+        }
+        let response = self.consul.http.send(request).await?;
+        let index = response.headers.get("x-consul-index").and_then(|index| index.to_str().ok()?.parse::<u64>().ok());
+        // Only a 404 with an index is Consul's own, and not that of a proxy in front of it.
+        let value = match response.status {
+            404 if index.is_some() => DataValue::default(),
+            _ => self.convert(&check_status(response)?).await?,
+        };
+        self.index = index.ok_or(ConsulError::Malformed)?.max(1);
+        Ok(DataValue { index: self.index, ..value })
+    }
+
+    async fn convert(&self, response: &Response) -> Result<DataValue, ConsulError> {
+        Ok(match self.key {
+            DataKey::ConsulService { .. } => wire::instances(parse(response)?),
+            DataKey::ConsulServices => wire::services(parse(response)?),
+            DataKey::ConsulCatalog => self.whole_catalog().await?,
+            DataKey::Nodes => DataValue { nodes: nodes(response)?, ..DataValue::default() },
+            DataKey::Node { .. } => wire::node_services(parse(response)?),
+            _ => DataValue { entries: parse(response)?, ..DataValue::default() },
+        })
+    }
+
+    /// Consul has no query for all instances, so they are read service by service.
+    async fn whole_catalog(&self) -> Result<DataValue, ConsulError> {
+        let get = |path: &str| self.consul.send(self.consul.request(Method::GET, path));
+        let mut value = DataValue { nodes: nodes(&get("catalog/nodes").await?)?, ..DataValue::default() };
+        for service in wire::services(parse(&get("catalog/services").await?)?).services {
+            let response = get(&format!("health/service/{}", service.service_name)).await?;
+            value.instances.extend(wire::instances(parse(&response)?).instances);
+        }
+        Ok(value)
+    }
+}
+
+fn nodes(response: &Response) -> Result<Vec<nomadd_model::CatalogNode>, ConsulError> {
+    Ok(parse::<Vec<wire::Node>>(response)?.into_iter().map(wire::Node::convert).collect())
+}
+
+/// Logs a failure, unless another key has just done so.
+fn warn(last: &Mutex<Option<Instant>>, path: &str, error: &ConsulError) {
+    let mut last = last.lock().unwrap_or_else(PoisonError::into_inner);
+    if last.is_none_or(|last| last.elapsed() >= WARNING_INTERVAL) {
+        *last = Some(Instant::now());
+        tracing::warn!(path, %error, "cannot read from Consul; templates and DNS keep the last answer");
+    }
+}

@@ -1,0 +1,143 @@
+//! Consul's JSON, and its translation into the catalog's types. Pure.
+
+use std::collections::{BTreeMap, HashSet};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use nomadd_model::spec::ServiceWeights;
+use nomadd_model::{
+    CatalogNode, CheckState, DataValue, InstanceCheck, NodeId, Provider, ServiceExtras, ServiceInstance,
+    ServiceRegistrationStub, Text, noun,
+};
+use sha2::{Digest as _, Sha256};
+
+noun! {
+    /// An entry of `/v1/health/service/NAME`.
+    pub struct HealthEntry {
+        pub node: Node = "Node",
+        pub service: Service = "Service",
+        pub checks: Vec<Check> = "Checks",
+    }
+
+    /// The body of `/v1/catalog/node/NAME`.
+    pub struct NodeServices {
+        pub node: Option<Node> = "Node",
+        pub services: BTreeMap<String, Service> = "Services",
+    }
+
+    /// A node of the catalog.
+    pub struct Node {
+        pub id: String = "ID",
+        pub name: Text = "Node",
+        pub address: Text = "Address",
+        pub datacenter: Text = "Datacenter",
+        pub meta: BTreeMap<Text, Text> = "Meta",
+    }
+
+    /// An instance of a service.
+    pub struct Service {
+        pub id: Text = "ID",
+        pub name: Text = "Service",
+        pub tags: Vec<Text> = "Tags",
+        pub address: Text = "Address",
+        pub port: u16 = "Port",
+        pub meta: BTreeMap<String, String> = "Meta",
+        pub tagged_addresses: BTreeMap<String, Address> = "TaggedAddresses",
+        pub weights: Option<ServiceWeights> = "Weights",
+    }
+
+    /// A tagged address of a service.
+    pub struct Address {
+        pub address: String = "Address",
+        pub port: u16 = "Port",
+    }
+
+    /// A check of an instance, or of its node.
+    pub struct Check {
+        pub name: Text = "Name",
+        pub kind: Text = "Type",
+        pub status: String = "Status",
+        pub output: Text = "Output",
+        pub service_id: Text = "ServiceID",
+    }
+}
+
+impl Node {
+    /// The node's checks are listed with each instance, so it always counts as alive. External nodes have no ID of their own.
+    pub fn convert(self) -> CatalogNode {
+        let Self { id, name, address, datacenter, meta } = self;
+        let derived =
+            || NodeId::from_random(Sha256::digest(name.as_bytes()).first_chunk().copied().unwrap_or_default());
+        let id = id.parse().ok().filter(|id| *id != NodeId::default()).unwrap_or_else(derived);
+        CatalogNode { id, name, address, datacenter, meta, alive: true }
+    }
+}
+
+impl Service {
+    fn convert(self, node: &CatalogNode, checks: Vec<Check>) -> Arc<ServiceInstance> {
+        let Self { id, name, tags, address, port, meta, tagged_addresses, weights } = self;
+        let tagged_addresses = tagged_addresses.into_iter().map(|(tag, address)| (tag, address.join())).collect();
+        let check = |Check { name, kind, status, output, service_id: _ }| InstanceCheck {
+            name,
+            kind,
+            state: status.parse().unwrap_or(CheckState::Critical),
+            output,
+        };
+        Arc::new(ServiceInstance {
+            id,
+            name,
+            provider: Provider::Consul,
+            node_id: node.id,
+            datacenter: node.datacenter.clone(),
+            address,
+            port,
+            tags,
+            extras: Some(Box::new(ServiceExtras { meta, tagged_addresses, weights })),
+            checks: checks.into_iter().map(check).collect(),
+            ..ServiceInstance::default()
+        })
+    }
+}
+
+impl Address {
+    /// Splits `IP` or `IP:PORT`.
+    pub fn split(text: &str) -> Self {
+        match text.parse::<SocketAddr>() {
+            Ok(socket) => Self { address: socket.ip().to_string(), port: socket.port() },
+            Err(_) => Self { address: text.to_owned(), port: 0 },
+        }
+    }
+
+    fn join(self) -> String {
+        let ip = self.address.parse::<IpAddr>().ok().filter(|_| self.port != 0);
+        ip.map_or(self.address, |ip| SocketAddr::new(ip, self.port).to_string())
+    }
+}
+
+pub fn instances(entries: Vec<HealthEntry>) -> DataValue {
+    let (mut value, mut seen) = (DataValue::default(), HashSet::new());
+    for HealthEntry { node, service, checks } in entries {
+        let node = node.convert();
+        value.instances.push(service.convert(&node, checks));
+        if seen.insert(node.id) {
+            value.nodes.push(node);
+        }
+    }
+    value
+}
+
+pub fn node_services(NodeServices { node, services }: NodeServices) -> DataValue {
+    let Some(node) = node.map(Node::convert) else { return DataValue::default() };
+    let instances = services.into_values().map(|service| service.convert(&node, Vec::new())).collect();
+    DataValue { instances, nodes: vec![node], ..DataValue::default() }
+}
+
+pub fn services(tags: BTreeMap<String, Option<Vec<String>>>) -> DataValue {
+    let stub = |(name, tags): (String, Option<Vec<String>>)| {
+        // Consul lists the tags in a different order each time.
+        let mut tags = tags.unwrap_or_default();
+        tags.sort_unstable();
+        ServiceRegistrationStub { service_name: name, tags }
+    };
+    DataValue { services: tags.into_iter().map(stub).collect(), ..DataValue::default() }
+}

@@ -1,0 +1,85 @@
+//! `key`, `keyExists`, `keyOrDefault`, `ls`, `safeLs`, `tree` and `safeTree`: the key-value store.
+
+use nomadd_model::{DataKey, KvEntry, MAX_KV_KEY_BYTES, Text};
+
+use super::consul::{check_parameters, in_datacenter};
+use super::{WhenEmpty, cut};
+use crate::error::{CallResult, fail};
+use crate::functions::Call;
+use crate::value::Value;
+
+/// Which keys below a prefix a listing has.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Depth {
+    Children,
+    All,
+}
+
+/// Parses `path[?ns=x][@dc]` into the path and the name to subscribe to.
+fn query<'a>(call: &Call<'a>) -> CallResult<(&'a str, Text)> {
+    let (path, datacenter) = cut(call.str(0)?, '@');
+    let (path, parameters) = cut(path, '?');
+    check_parameters(parameters)?;
+    let path = path.trim_start_matches('/');
+    if path.len() > MAX_KV_KEY_BYTES || path.contains(char::is_control) {
+        fail!("invalid key: a key has at most {MAX_KV_KEY_BYTES} bytes and no control characters");
+    }
+    Ok((path, in_datacenter(call, path, datacenter)))
+}
+
+fn entry<'a>(call: &Call<'a>, kind: &str) -> CallResult<(Option<&'a KvEntry>, String)> {
+    let (path, key) = query(call)?;
+    if path.is_empty() {
+        fail!("the key is empty");
+    }
+    let label = format!("kv.{kind}({key})");
+    Ok((call.pass.read(DataKey::Kv { key }, &label).and_then(|value| value.entries.first()), label))
+}
+
+fn value(entry: &KvEntry) -> Value {
+    Value::from_bytes(entry.value.0.0.clone())
+}
+
+pub(super) fn key(call: &Call<'_>) -> CallResult {
+    let (entry, label) = entry(call, "block")?;
+    if entry.is_none() {
+        call.pass.wait_for(&label);
+    }
+    Ok(entry.map_or("".into(), value))
+}
+
+pub(super) fn exists(call: &Call<'_>) -> CallResult {
+    Ok(entry(call, "get")?.0.is_some().into())
+}
+
+pub(super) fn key_or_default(call: &Call<'_>) -> CallResult {
+    let default = call.str(1)?;
+    Ok(entry(call, "get")?.0.filter(|entry| !entry.value.0.0.is_empty()).map_or(default.into(), value))
+}
+
+/// The prefix is plain text, as in Consul: `a` also matches `ab`.
+pub(super) fn list(call: &Call<'_>, depth: Depth, when_empty: WhenEmpty) -> CallResult {
+    let (path, prefix) = query(call)?;
+    let label = format!("kv.list({prefix})");
+    let entries = call.pass.read(DataKey::KvTree { prefix }, &label).into_iter().flat_map(|value| &value.entries);
+    let pair = |entry: &KvEntry| {
+        let key = entry.key.strip_prefix(path)?.trim_start_matches('/');
+        let is_hidden = if depth == Depth::Children { key.contains('/') } else { key.ends_with('/') };
+        let fields = vec![
+            ("Path", entry.key.as_str().into()),
+            ("Key", key.into()),
+            ("Value", value(entry)),
+            ("CreateIndex", entry.create_index.into()),
+            ("ModifyIndex", entry.modify_index.into()),
+            ("LockIndex", entry.lock_index.into()),
+            ("Flags", entry.flags.into()),
+            ("Session", "".into()),
+        ];
+        (!key.is_empty() && !is_hidden).then(|| Value::record("KeyPair", fields))
+    };
+    let pairs: Vec<Value> = entries.filter_map(pair).collect();
+    if pairs.is_empty() && when_empty == WhenEmpty::Wait {
+        call.pass.wait_for(&label);
+    }
+    Ok(Value::list(pairs))
+}
