@@ -10,9 +10,8 @@ mod care;
 mod devices;
 mod files;
 mod health;
-pub mod keys;
 mod mounts;
-mod options;
+mod remote;
 mod seccomp;
 mod settings;
 mod spec;
@@ -27,15 +26,18 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use nomadd_oci::wire::{Again, Request};
-use nomadd_oci::{Credentials, Digest, Image, Limits, Platform, Progress, Puller, Reference, Secret, Store, root};
+use nomadd_oci::{Credentials, Digest, Image, Limits, Platform, Progress, Puller, Secret, Store, root};
 use nomadd_supervisor::{Handle, ProcessSpec, TaskHandleId};
+pub use nomadd_taskconfig::docker::NAMES;
+use nomadd_taskconfig::docker::image::ImageSource;
+use nomadd_taskconfig::docker::keys;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags};
 use rustix::io::Errno;
 use serde_json::Value;
 
 pub use self::binds::bind_sources;
 use crate::registry::PrepareError;
-use crate::schema::{ConfigError, Reader};
+use crate::schema::Reader;
 use crate::task::TaskContext;
 
 use care::Care;
@@ -44,8 +46,6 @@ pub use settings::DockerConfig;
 
 /// The driver's name.
 pub const NAME: &str = "docker";
-/// All names that mean it.
-pub const NAMES: [&str; 3] = [NAME, "oci", "podman"];
 /// The version of Docker whose jobs are understood: constraints of jobs compare it.
 pub const VERSION: &str = "28.0.0";
 
@@ -65,24 +65,14 @@ pub struct Notice {
     pub image: String,
 }
 
-/// What a task says of where its image comes from.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Wish {
-    reference: Reference,
-    /// The task's own: user and password.
-    own: Option<(String, Secret)>,
-    /// Whether to go on without any when the agent's fail.
-    soft_fail: bool,
-    /// Whether the registry is asked, or the archive read, even when there is an image of that name here.
-    fresh: bool,
-    /// An archive of the task's that it is taken from instead.
-    load: Option<String>,
-    timeout: Option<Duration>,
-}
-
 impl Docker {
     /// Opens the store of images in a directory. Without one, or without the helper, there is no driver, which says why.
     pub fn new(config: &DockerConfig, images: Option<&Path>) -> Self {
+        let helper =
+            nomadd_oci::locate::find().map_err(|places| nomadd_runtime::program::missing("nomadd-image", &places));
+        if let (Err(message), Some(_)) = (&helper, images) {
+            tracing::warn!("containers and artifacts do not work: {message}");
+        }
         let open = || -> Result<Arc<Puller>, String> {
             if !config.enabled {
                 return Err("disabled".to_owned());
@@ -91,12 +81,8 @@ impl Docker {
             if !rustix::process::geteuid().is_root() {
                 return Err("Driver must run as root".to_owned());
             }
-            let helper = nomadd_oci::locate::find().map_err(|places| {
-                let places: Vec<_> = places.iter().map(|path| path.display().to_string()).collect();
-                format!("The helper nomadd-image is not installed: looked for {}", places.join(", "))
-            })?;
             let store = Store::open(images).map_err(|error| chain(&error))?;
-            Ok(Arc::new(Puller::new(helper, store)))
+            Ok(Arc::new(Puller::new(helper?, store)))
         };
         Self { config: config.clone(), puller: open() }
     }
@@ -138,7 +124,7 @@ impl Docker {
         let puller = self.puller(driver)?;
         let read = Reader::of(driver, &keys::KEYS, config)?;
         keys::refuse_absent(&read)?;
-        let wish = Wish::read(&read)?;
+        let wish = ImageSource::read(&read)?;
         let platform = Platform::here();
         let image = wish.reference.familiar();
         if !wish.fresh
@@ -158,15 +144,18 @@ impl Docker {
             None => {
                 tell(Notice { message: "Downloading image".to_owned(), image: image.clone() });
                 let credentials = Credentials {
-                    own: wish.own,
+                    own: wish.own.map(|(user, password)| (user, Secret(password))),
                     file: self.config.auth_file.clone(),
                     helper: self.config.auth_helper.clone(),
                     soft_fail: wish.soft_fail,
                 };
-                let insecure = self.config.insecure_registries.clone();
+                let mut access = self.config.registry_access(wish.reference.registry());
+                if wish.insecure {
+                    access.insecure.push(wish.reference.registry().to_owned());
+                }
                 let patience = self.config.pull_activity_timeout.as_millis();
                 let patience_ms = u64::try_from(patience).unwrap_or(u64::MAX);
-                (Request::Pull { store, reference, platform, credentials, insecure, patience_ms, limits }, None, "pull")
+                (Request::Pull { store, reference, platform, credentials, access, patience_ms, limits }, None, "pull")
             }
         };
         let mut progress = Teller::new(image.clone());
@@ -193,6 +182,7 @@ impl Docker {
         let digest = task.image.take().ok_or_else(gone)?;
         let image: Image = store.image(&digest, &Platform::here()).map_err(|error| host(&error))?.ok_or_else(gone)?;
         let id = task.id.cgroup_name();
+        remote::unmount_all(store, &id).map_err(|error| host(&error))?;
         let made = root::make(store, &id, &image, puller.helper(), root::Layering::Overlay);
         let made = made.map_err(|error| host(&error))?;
         drop(hold);
@@ -235,9 +225,11 @@ impl Docker {
     }
 
     fn release(&self, id: &str) {
-        if let Ok(puller) = &self.puller
-            && let Err(error) = root::release(puller.store(), id)
-        {
+        let Ok(puller) = &self.puller else { return };
+        if let Err(error) = remote::unmount_all(puller.store(), id) {
+            // The root stays too, so that the next sweep tries again.
+            tracing::warn!(%error, id, "cannot unmount a volume of a container");
+        } else if let Err(error) = root::release(puller.store(), id) {
             tracing::warn!(error = chain(&error), id, "cannot remove the root of a container");
         }
     }
@@ -283,57 +275,6 @@ impl Docker {
     fn puller(&self, driver: &str) -> Result<&Arc<Puller>, PrepareError> {
         self.puller.as_ref().map_err(|_| PrepareError::NoDriver { driver: driver.to_owned(), hint: None })
     }
-}
-
-impl Wish {
-    fn read(config: &Reader<'_>) -> Result<Self, ConfigError> {
-        let name = config.text("image");
-        let reference =
-            Reference::parse(&name).map_err(|error| config.error("image", &format!("is wrong: {error}")))?;
-        let mut own = None;
-        for auth in config.blocks("auth", &keys::AUTH)? {
-            let (user, server) = (auth.text("username"), auth.text("server_address"));
-            if !server.is_empty() && !is_server(&server, reference.registry()) {
-                let reason = format!("is for {server:?}, and the image is of {:?}", reference.registry());
-                return Err(config.error("auth.server_address", &reason));
-            }
-            own = (!user.is_empty()).then(|| (user, Secret(auth.text("password"))));
-        }
-        let policy = config.text("image_pull_policy");
-        let fresh = match policy.as_str() {
-            "" | "missing" => false,
-            "always" | "newer" => true,
-            other => {
-                let reason = format!("is {other:?}; missing, always and newer are known");
-                return Err(config.error("image_pull_policy", &reason));
-            }
-        };
-        let usual = policy.is_empty() && reference.is_moving();
-        let load = Some(config.text("load")).filter(|path| !path.is_empty());
-        // By its tag the image here is the registry's; by a digest it is the same one.
-        let is_other = load.is_some() && reference.digest().is_none();
-        Ok(Self {
-            own,
-            soft_fail: config.is_true("auth_soft_fail"),
-            fresh: fresh || usual || is_other || config.is_true("force_pull"),
-            load,
-            timeout: config.time("image_pull_timeout"),
-            reference,
-        })
-    }
-}
-
-/// Checks a task's configuration as it was written.
-pub fn check(driver: &str, config: &Value) -> Result<(), ConfigError> {
-    options::check(&Reader::as_written(driver, &keys::KEYS, config)?)
-}
-
-/// Whether a server's address in `auth` is the registry of an image.
-fn is_server(server: &str, registry: &str) -> bool {
-    let bare = server.strip_prefix("https://").or_else(|| server.strip_prefix("http://")).unwrap_or(server);
-    let host = bare.split('/').next().unwrap_or(bare);
-    let hub = ["docker.io", "index.docker.io", "registry-1.docker.io", "hub.docker.com"];
-    host.eq_ignore_ascii_case(registry) || (hub.contains(&host) && hub.contains(&registry))
 }
 
 /// Opens a file that a job names: found by the kernel beneath the task's directory, as Nomad below `local` first, or, as
@@ -425,18 +366,7 @@ impl Teller {
 mod tests {
     use std::io::Read as _;
 
-    use serde_json::json;
-
     use super::*;
-
-    #[test]
-    fn an_archive_is_read_whatever_the_host_has_by_its_images_tag() {
-        let fresh = |config: Value| Wish::read(&Reader::of(NAME, &keys::KEYS, &config).unwrap()).unwrap().fresh;
-        assert!(fresh(json!({"image": "redis:7", "load": "image.tar"})));
-        assert!(!fresh(json!({"image": "redis:7"})));
-        let pinned = format!("redis@{}", Digest::of(b"x"));
-        assert!(!fresh(json!({"image": pinned, "load": "image.tar"})));
-    }
 
     #[test]
     fn a_file_is_found_in_the_tasks_folder_or_in_the_shared_one_and_nowhere_else() {

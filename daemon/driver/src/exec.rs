@@ -2,20 +2,15 @@
 //! own mount, process and IPC namespaces. Nomad copies the host's files into each root; what a task sees is the same.
 
 use nomadd_supervisor::ProcessSpec;
+pub use nomadd_taskconfig::isolation::EXEC_KEYS as KEYS;
 
-use crate::isolation::{self, Isolation, IsolationConfig, Program, key};
+use crate::isolation::{Isolation, IsolationConfig, Program};
 use crate::registry::PrepareError;
-use crate::schema::{ConfigError, Key, Kind, Need, Reader};
+use crate::schema::{ConfigError, Reader};
 use crate::task::TaskContext;
 
 /// The driver's name.
 pub const NAME: &str = "exec";
-
-/// What a task's `config` may hold.
-pub const KEYS: [Key; 19] = isolation::beside::<2, 10, 19>([
-    Key { name: "command", kind: Kind::Text, need: Need::Required },
-    key("args", Kind::Texts),
-]);
 
 /// The driver with its configuration checked.
 #[derive(Debug)]
@@ -39,6 +34,7 @@ impl Exec {
 #[cfg(test)]
 mod tests {
     use nomadd_supervisor::container::{Access, Network, NewPrivileges, Pivot, Share};
+    use nomadd_taskconfig::isolation;
     use serde_json::{Value, json};
 
     use super::*;

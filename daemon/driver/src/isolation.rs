@@ -4,18 +4,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fs;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use nomadd_supervisor::container::{
-    Access, CAPABILITIES, ContainerSpec, ContainerUser, DEFAULT_CAPABILITIES, Mount, MountFlags, Network,
-    NewPrivileges, Pivot, Seccomp, Share, capability_name,
+    Access, ContainerSpec, ContainerUser, DEFAULT_CAPABILITIES, Mount, MountFlags, Network, NewPrivileges, Pivot,
+    Seccomp, Share,
 };
 use nomadd_supervisor::{ProcessSpec, users};
+use nomadd_taskconfig::capability;
+use nomadd_taskconfig::isolation::{Mode, check, is_plain, mode, named_capabilities, work_dir};
+use nomadd_taskconfig::resources::Wanted;
 
 use crate::denied::Denied;
 use crate::registry::PrepareError;
-use crate::resources::{self, Wanted};
-use crate::schema::{ConfigError, Key, Kind, Need, Reader};
+use crate::resources;
+use crate::schema::{ConfigError, Reader};
 use crate::task::{TaskContext, TaskVolume};
 
 /// What of the host is in a task's root where the agent's `chroot_env` says nothing.
@@ -41,79 +44,6 @@ const LIKE_ROOT: &[&str] = &[
     "CAP_SETGID",
     "CAP_SETUID",
 ];
-
-/// The keys of a task's `config` that say how it is isolated.
-pub(crate) const fn key(name: &'static str, kind: Kind) -> Key {
-    Key { name, kind, need: Need::Optional }
-}
-
-/// The keys that isolated tasks have beside their program's.
-const OWN: [Key; 8] = [
-    key("pid_mode", Kind::Text),
-    key("ipc_mode", Kind::Text),
-    key("cap_add", Kind::Texts),
-    key("cap_drop", Kind::Texts),
-    key("work_dir", Kind::Text),
-    key("dynamic_user", Kind::Truth),
-    key("no_new_privileges", Kind::Truth),
-    key("seccomp", Kind::Text),
-];
-
-/// A program's keys with those of every isolated task.
-pub(crate) const fn beside<const PROGRAM: usize, const HERE: usize, const ALL: usize>(
-    program: [Key; PROGRAM],
-) -> [Key; ALL] {
-    assert!(HERE == PROGRAM + OWN.len(), "the length is that of both");
-    let mut all = [OWN[0]; HERE];
-    let mut at = 0;
-    while at < HERE {
-        all[at] = if at < PROGRAM { program[at] } else { OWN[at - PROGRAM] };
-        at += 1;
-    }
-    resources::beside(all)
-}
-
-/// Checks what nothing of the host and the agent is needed for.
-pub(crate) fn check(config: &Reader<'_>) -> Result<Wanted, ConfigError> {
-    let seccomp = config.text("seccomp");
-    if !matches!(seccomp.as_str(), "" | "default" | "unconfined") {
-        return Err(config.error("seccomp", &format!("must be \"default\" or \"unconfined\", not {seccomp:?}")));
-    }
-    for key in ["pid_mode", "ipc_mode"] {
-        mode(config, key)?;
-    }
-    for key in ["cap_add", "cap_drop"] {
-        named_capabilities(config, key)?;
-    }
-    work_dir(config)?;
-    Wanted::read(config)
-}
-
-/// Whose namespace of a kind the task asks for, if it says so.
-fn mode(config: &Reader<'_>, key: &str) -> Result<Option<Mode>, ConfigError> {
-    let word = config.text(key);
-    let mode = Mode::of(&word);
-    match word.is_empty() || mode.is_some() {
-        true => Ok(mode),
-        false => Err(config.error(key, &format!("must be \"private\" or \"host\", not {word:?}"))),
-    }
-}
-
-fn named_capabilities(config: &Reader<'_>, key: &str) -> Result<BTreeSet<&'static str>, ConfigError> {
-    capabilities(&config.texts(key)).map_err(|reason| config.error(key, &reason))
-}
-
-/// Where the task starts, inside.
-fn work_dir(config: &Reader<'_>) -> Result<PathBuf, ConfigError> {
-    match config.text("work_dir") {
-        path if path.is_empty() => Ok("/".into()),
-        path if Path::new(&path).is_absolute() => Ok(path.into()),
-        path => {
-            let reason = format!("must be an absolute path inside the task's root, not {path:?}");
-            Err(config.error("work_dir", &reason))
-        }
-    }
-}
 
 /// `plugin "exec" { config { … } }` of the agent, and `plugin "java"`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -148,30 +78,6 @@ pub(crate) struct Isolation {
     root: Vec<(PathBuf, PathBuf)>,
 }
 
-/// Whether a namespace is the task's own.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Mode {
-    Private,
-    Host,
-}
-
-impl Mode {
-    fn of(word: &str) -> Option<Self> {
-        match word {
-            "private" => Some(Self::Private),
-            "host" => Some(Self::Host),
-            _ => None,
-        }
-    }
-
-    fn share(self) -> Share {
-        match self {
-            Self::Private => Share::Own,
-            Self::Host => Share::Host,
-        }
-    }
-}
-
 /// The program of an isolated task and its arguments.
 pub(crate) struct Program {
     /// A path inside the root, or a name.
@@ -204,7 +110,7 @@ impl Isolation {
         };
         let allowed = match allow_caps {
             None => DEFAULT_CAPABILITIES.into(),
-            Some(names) => capabilities(names).map_err(|reason| error("allow_caps", reason))?,
+            Some(names) => capability::read(names).map_err(|reason| error("allow_caps", reason))?,
         };
         let entries: Vec<(PathBuf, PathBuf)> = if chroot_env.is_empty() {
             DEFAULT_ROOT.map(|path| (path.into(), path.into())).into()
@@ -253,7 +159,7 @@ impl Isolation {
             signal_of: _,
             kill_timeout,
         } = task;
-        let rlimits = self.check(config)?.apply(config, &mut limits)?;
+        let rlimits = resources::apply(self.check(config)?, config, &mut limits)?;
         let user = match (user.filter(|user| !user.is_empty()), config.is_true("dynamic_user")) {
             (Some(user), true) => {
                 let reason = format!("must not be set beside user = {user:?} of the task");
@@ -273,8 +179,8 @@ impl Isolation {
         };
         let working_directory = work_dir(config)?;
         let mut container = ContainerSpec::new(&task_directory);
-        container.namespaces.pid = mode(config, "pid_mode")?.unwrap_or(self.pid).share();
-        container.namespaces.ipc = mode(config, "ipc_mode")?.unwrap_or(self.ipc).share();
+        container.namespaces.pid = share(mode(config, "pid_mode")?.unwrap_or(self.pid));
+        container.namespaces.ipc = share(mode(config, "ipc_mode")?.unwrap_or(self.ipc));
         container.namespaces.uts = Share::Host;
         if let Some(name) = network.hostname {
             container.namespaces.uts = Share::Own;
@@ -428,31 +334,16 @@ pub(crate) fn outermost_first(mounts: &mut [Mount]) {
     mounts.sort_by_key(|mount| mount.target.components().count());
 }
 
-/// Whether a path is absolute, below `/`, without `..` and without a zero byte: the executor is told mounts as fields with one in
-/// between, so that such a path would say where the mount comes from as well.
-pub(crate) fn is_plain(path: &Path) -> bool {
-    let mut parts = path.components();
-    parts.next() == Some(Component::RootDir)
-        && parts.clone().next().is_some()
-        && parts.all(|part| matches!(part, Component::Normal(_)))
-        && !path.as_os_str().as_encoded_bytes().contains(&0)
+/// A namespace mode in the supervisor's form.
+pub(crate) fn share(mode: Mode) -> Share {
+    match mode {
+        Mode::Private => Share::Own,
+        Mode::Host => Share::Host,
+    }
 }
 
 fn is_all(name: &str) -> bool {
     name.eq_ignore_ascii_case("all")
-}
-
-/// Full names of capabilities, `all` for each of them.
-fn capabilities(names: &[String]) -> Result<BTreeSet<&'static str>, String> {
-    let mut found = BTreeSet::new();
-    for name in names.iter().filter(|name| !name.is_empty()) {
-        if is_all(name) {
-            found.extend(CAPABILITIES);
-        } else {
-            found.insert(capability_name(name).ok_or_else(|| format!("holds {name:?}, which is no capability"))?);
-        }
-    }
-    Ok(found)
 }
 
 #[cfg(test)]

@@ -6,23 +6,15 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use nomadd_supervisor::{ProcessSpec, program};
+pub use nomadd_taskconfig::isolation::JAVA_KEYS as KEYS;
 
-use crate::isolation::{self, Isolation, IsolationConfig, Program, key};
+use crate::isolation::{Isolation, IsolationConfig, Program};
 use crate::registry::PrepareError;
-use crate::schema::{ConfigError, Key, Kind, Reader};
+use crate::schema::{ConfigError, Reader};
 use crate::task::TaskContext;
 
 /// The driver's name.
 pub const NAME: &str = "java";
-
-/// What a task's `config` may hold.
-pub const KEYS: [Key; 22] = isolation::beside::<5, 13, 22>([
-    key("class", Kind::Text),
-    key("class_path", Kind::Text),
-    key("jar_path", Kind::Text),
-    key("jvm_options", Kind::Texts),
-    key("args", Kind::Texts),
-]);
 
 /// The program that runs classes.
 const JAVA: &str = "java";

@@ -13,7 +13,6 @@ pub mod qemu;
 pub mod raw_exec;
 pub mod registry;
 mod resources;
-pub mod schema;
 pub mod task;
 #[cfg(test)]
 mod testing;
@@ -22,7 +21,9 @@ pub use docker::DockerConfig;
 pub use isolation::IsolationConfig;
 pub use mock::MockSpec;
 pub use nomadd_oci::Digest as ImageDigest;
+pub use nomadd_oci::artifact;
 pub use nomadd_oci::store::remove_tree;
+pub use nomadd_taskconfig::schema;
 pub use qemu::QemuConfig;
 pub use raw_exec::RawExecConfig;
 pub use registry::{Capabilities, DriverConfig, Fingerprint, Launch, PrepareError, Registry};

@@ -12,38 +12,15 @@ use nomadd_supervisor::{
     ExecError, ExecRequest, ExecSession, ExitStatus, Handle, LogSpec, Process, SignalError, StartError, StatsError,
     TaskHandleId, Trouble, Usage,
 };
+use nomadd_taskconfig::mock::KEYS;
 use serde_json::Value;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::schema::{ConfigError, Key, Kind, Need, Reader};
+use crate::schema::{ConfigError, Reader};
 
 /// The driver's name.
 pub const NAME: &str = "mock_driver";
-
-const fn key(name: &'static str, kind: Kind) -> Key {
-    Key { name, kind, need: Need::Optional }
-}
-
-/// What a task's `config` may hold.
-pub const KEYS: [Key; 16] = [
-    key("start_error", Kind::Text),
-    key("start_error_recoverable", Kind::Truth),
-    key("start_block_for", Kind::Time),
-    key("kill_after", Kind::Time),
-    key("plugin_exit_after", Kind::Time),
-    key("run_for", Kind::Time),
-    key("exit_code", Kind::Number),
-    key("exit_signal", Kind::Number),
-    key("exit_err_msg", Kind::Text),
-    key("signal_error", Kind::Text),
-    key("stdout_string", Kind::Text),
-    key("stdout_repeat", Kind::Number),
-    key("stdout_repeat_duration", Kind::Time),
-    key("stderr_string", Kind::Text),
-    key("stderr_repeat", Kind::Number),
-    key("stderr_repeat_duration", Kind::Time),
-];
 
 /// A task that pretends.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -11,35 +11,17 @@ use std::path::{Path, PathBuf};
 
 use nomadd_supervisor::container::Access;
 use nomadd_supervisor::{Handle, Limits, ProcessSpec, program};
+use nomadd_taskconfig::qemu::{Hardware, KEYS, check, guest_port};
 
 use crate::registry::PrepareError;
-use crate::schema::{ConfigError, Key, Kind, Need, Reader};
+use crate::schema::{ConfigError, Reader};
 use crate::task::{TaskContext, TaskVolume};
 
 /// The driver's name.
 pub const NAME: &str = "qemu";
 
-const fn key(name: &'static str, kind: Kind) -> Key {
-    Key { name, kind, need: Need::Optional }
-}
-
-/// What a task's `config` may hold.
-pub const KEYS: [Key; 9] = [
-    Key { name: "image_path", kind: Kind::Text, need: Need::Required },
-    key("emulator", Kind::Text),
-    key("machine_type", Kind::Text),
-    key("drive_interface", Kind::Text),
-    key("accelerator", Kind::Text),
-    key("graceful_shutdown", Kind::Truth),
-    key("guest_agent", Kind::Truth),
-    key("args", Kind::Texts),
-    key("port_map", Kind::Map),
-];
-
 /// The emulator where the job names none.
 const EMULATOR: &str = "qemu-system-x86_64";
-/// How a disk may hang on the machine.
-const INTERFACES: [&str; 8] = ["ide", "scsi", "sd", "mtd", "floppy", "pflash", "virtio", "none"];
 /// The emulator's flags that no value follows.
 const WITHOUT_VALUE: &str = "S audio-help daemonize enable-fips enable-kvm enable-sync-profile full-screen h help \
     mem-prealloc no-acpi no-fd-bootchk no-hpet no-quit no-reboot no-shutdown no-user-config nodefaults nographic \
@@ -212,39 +194,6 @@ impl Qemu {
         }
         Ok(())
     }
-}
-
-/// What a machine is made of, in the emulator's words.
-pub struct Hardware {
-    accelerator: String,
-    machine: String,
-    interface: String,
-}
-
-/// Checks what nothing of the host and the agent is needed for.
-pub fn check(config: &Reader<'_>) -> Result<Hardware, ConfigError> {
-    let or = |key: &str, usual: &str| match config.text(key) {
-        text if text.is_empty() => usual.to_owned(),
-        text => text,
-    };
-    let plain = |key: &'static str, value: String| {
-        let is_plain = value.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
-        if is_plain { Ok(value) } else { Err(config.error(key, &format!("must be one word, not {value:?}"))) }
-    };
-    let accelerator = plain("accelerator", or("accelerator", "tcg"))?;
-    let machine = plain("machine_type", or("machine_type", "pc"))?;
-    let interface = or("drive_interface", "ide");
-    if !INTERFACES.contains(&interface.as_str()) {
-        return Err(config.error("drive_interface", &format!("must be one of {INTERFACES:?}, not {interface:?}")));
-    }
-    for (label, guest) in config.map("port_map") {
-        guest_port(config, &label, &guest)?;
-    }
-    Ok(Hardware { accelerator, machine, interface })
-}
-
-fn guest_port(config: &Reader<'_>, label: &str, port: &str) -> Result<u16, ConfigError> {
-    port.parse().map_err(|_| config.error("port_map", &format!("leads {label:?} to {port:?}, which is no port")))
 }
 
 /// What the emulator is told of the format of an image that a job brings; `None` for one that names other files. It would open

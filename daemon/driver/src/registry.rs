@@ -9,12 +9,12 @@ use serde_json::Value;
 
 use crate::docker::{self, Docker, DockerConfig, Notice};
 use crate::exec::{self, Exec};
-use crate::isolation::{self, IsolationConfig};
+use crate::isolation::IsolationConfig;
 use crate::java::{self, Java};
 use crate::mock::{self, MockSpec};
 use crate::qemu::{self, Qemu, QemuConfig};
 use crate::raw_exec::{self, RawExec, RawExecConfig};
-use crate::schema::{self, ConfigError, Key, Reader, closest};
+use crate::schema::{ConfigError, closest};
 use crate::task::TaskContext;
 
 /// Drivers that Nomad has and this build or this host may not have.
@@ -442,48 +442,14 @@ fn no_isolation() -> Option<&'static str> {
     (!mounts_by_descriptor()).then_some("Driver needs Linux 5.12 or later")
 }
 
-/// Why a task is refused at its registration.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ValidateError {
-    /// There is no such driver, but one whose name is nearly the same.
-    #[error("driver {driver:?} is not known; did you mean {hint:?}?")]
-    Driver {
-        /// As the job wrote it.
-        driver: String,
-        /// What was likely meant.
-        hint: String,
-    },
-    /// The configuration is wrong.
-    #[error(transparent)]
-    Config(#[from] ConfigError),
-}
-
-/// Checks a task's configuration as it was written, before interpolation, whatever drivers this node offers: the server
-/// asks it at registration. A driver of another system is not known here and passes, unless its name looks misspelt.
-pub fn validate_config(driver: &str, config: &Value) -> Result<(), ValidateError> {
-    let isolated = |keys: &[Key]| isolation::check(&Reader::as_written(driver, keys, config)?).map(drop);
-    let checked = match driver {
-        qemu::NAME => qemu::check(&Reader::as_written(driver, &qemu::KEYS, config)?).map(drop),
-        raw_exec::NAME => raw_exec::check(&Reader::as_written(driver, &raw_exec::KEYS, config)?).map(drop),
-        exec::NAME => isolated(&exec::KEYS),
-        java::NAME => isolated(&java::KEYS),
-        mock::NAME => schema::check(driver, &mock::KEYS, config),
-        name if docker::NAMES.contains(&name) => docker::check(driver, config),
-        _ => {
-            let others = [exec::NAME, java::NAME, mock::NAME, qemu::NAME, raw_exec::NAME];
-            match closest(driver, docker::NAMES.into_iter().chain(others)) {
-                Some(hint) => return Err(ValidateError::Driver { driver: driver.to_owned(), hint }),
-                None => Ok(()),
-            }
-        }
-    };
-    Ok(checked?)
+/// Checks a task's configuration as it was written, whatever drivers this node offers, and drops the warnings.
+pub fn validate_config(driver: &str, config: &Value) -> Result<(), nomadd_taskconfig::ValidateError> {
+    nomadd_taskconfig::check(driver, config).map(drop)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
 
     fn registry(raw_exec: Switch) -> Registry {
         let raw_exec = RawExecConfig { enabled: raw_exec == Switch::On, ..RawExecConfig::default() };
@@ -515,30 +481,5 @@ mod tests {
         assert_eq!(has(&[], "docker"), [false, false, false, true]);
         assert_eq!(has(&[], "podman"), [true, true, false, true]);
         assert_eq!(has(&["podman", "exec"], "docker"), [false, false, true, true], "one that is allowed by name");
-    }
-
-    #[test]
-    fn configurations_are_checked_whether_or_not_the_driver_is_here() {
-        assert!(validate_config("raw_exec", &json!({"command": "x", "args": ["y"]})).is_ok());
-        let error = validate_config("raw_exec", &json!({"commnad": "x"})).unwrap_err().to_string();
-        assert!(error.ends_with("did you mean \"command\"?"), "{error}");
-        assert!(validate_config("exec", &json!({"command": "x", "cap_drop": ["all"]})).is_ok());
-        assert!(validate_config("java", &json!({"jar_path": "x", "comand": "y"})).is_err());
-        assert!(validate_config("mock_driver", &json!({"run_for": "10s", "exit_code": 1})).is_ok());
-        assert!(validate_config("docker", &json!({"image": "x"})).is_ok());
-        assert!(validate_config("docker", &json!({"image": "x", "runtime": "${NOMAD_META_runtime}"})).is_ok());
-        let error = validate_config("oci", &json!({"image": "x", "runtime": "kata"})).unwrap_err().to_string();
-        assert!(error.contains("\"runtime\" of driver \"oci\" is \"kata\""), "{error}");
-    }
-
-    #[test]
-    fn a_misspelt_driver_is_refused_and_a_foreign_one_is_not() {
-        for (driver, hint) in [("dokcer", "docker"), ("rawexec", "raw_exec"), ("Java", "java")] {
-            let error = validate_config(driver, &json!({"x": 1})).unwrap_err().to_string();
-            assert_eq!(error, format!("driver {driver:?} is not known; did you mean {hint:?}?"));
-        }
-        for driver in ["somebody-elses", "ecs", "lxc", "containerd-driver"] {
-            assert_eq!(validate_config(driver, &json!({"x": 1})), Ok(()));
-        }
     }
 }

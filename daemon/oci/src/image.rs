@@ -192,7 +192,9 @@ impl Manifest {
         let of = |entry: &&Descriptor| {
             entry.platform.as_ref().is_some_and(|is| is.os == platform.os && is.architecture == platform.architecture)
         };
-        if let Some(entry) = self.manifests.iter().find(of) {
+        if let Some(entry) =
+            self.manifests.iter().filter(of).min_by_key(|entry| entry.platform.as_ref().map(Platform::level))
+        {
             return Ok(entry);
         }
         // An index of one that does not say for what it is: its configuration does.
@@ -261,7 +263,7 @@ mod tests {
     use super::*;
 
     fn amd64() -> Platform {
-        Platform { os: "linux".into(), architecture: "amd64".into() }
+        Platform { os: "linux".into(), architecture: "amd64".into(), variant: String::new() }
     }
 
     fn index(platforms: &[&str]) -> Manifest {

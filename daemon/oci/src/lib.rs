@@ -4,17 +4,17 @@
 //! unpacks, so that nothing from outside is parsed in the daemon. Knows no jobs; `driver` calls it. Blocking but for
 //! `puller`: its callers use threads that may block.
 
-pub mod digest;
+pub mod artifact;
 pub mod image;
 pub mod locate;
 pub mod puller;
-pub mod reference;
 pub mod root;
 pub mod store;
 pub mod wire;
 
 pub use digest::Digest;
 pub use image::{Image, ImageConfig};
+pub use nomadd_taskconfig::{digest, reference};
 pub use puller::{PullError, Puller};
 pub use reference::{Reference, ReferenceError};
 pub use root::{Root, RootError};

@@ -348,7 +348,7 @@ mod tests {
     use std::time::Duration;
 
     fn amd64() -> Platform {
-        Platform { os: "linux".into(), architecture: "amd64".into() }
+        Platform { os: "linux".into(), architecture: "amd64".into(), variant: String::new() }
     }
 
     /// Puts an image of one layer into a store.

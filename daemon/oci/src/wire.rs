@@ -19,6 +19,9 @@ pub struct Platform {
     pub os: String,
     /// `amd64`, `arm64`, ….
     pub architecture: String,
+    /// The level of the architecture, such as `v3`; empty for its baseline.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub variant: String,
 }
 
 impl Platform {
@@ -31,7 +34,13 @@ impl Platform {
             "powerpc64" => "ppc64le",
             other => other,
         };
-        Self { os: "linux".to_owned(), architecture: architecture.to_owned() }
+        Self { os: "linux".to_owned(), architecture: architecture.to_owned(), variant: String::new() }
+    }
+
+    /// Orders the variants of an architecture by what they demand of a processor; the baseline is the lowest.
+    pub fn level(&self) -> Vec<u32> {
+        let numbers = self.variant.trim_start_matches('v').split('.').filter(|number| !number.is_empty());
+        numbers.map(|number| number.parse().unwrap_or(u32::MAX)).collect()
     }
 }
 
@@ -63,6 +72,17 @@ pub struct Credentials {
     pub helper: Option<String>,
     /// Whether to go on without any when file or helper fail.
     pub soft_fail: bool,
+}
+
+/// How a registry is reached.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RegistryAccess {
+    /// Registries that may speak plain HTTP and whose certificates are not checked: `HOST`, `HOST:PORT` or `ADDRESS/BITS`.
+    pub insecure: Vec<String>,
+    /// Directories with a subdirectory `HOST[:PORT]` of certificates for each registry.
+    pub certs_dirs: Vec<PathBuf>,
+    /// The URLs of mirrors, which are tried in order before the registry.
+    pub mirrors: Vec<String>,
 }
 
 /// What an image may hold at most.
@@ -97,8 +117,8 @@ pub enum Request {
         platform: Platform,
         /// Where credentials come from.
         credentials: Credentials,
-        /// Registries without TLS: `HOST`, `HOST:PORT` or `ADDRESS/BITS`, besides those of this host.
-        insecure: Vec<String>,
+        /// How its registry is reached.
+        access: RegistryAccess,
         /// After how many milliseconds without a byte a registry is given up.
         patience_ms: u64,
         /// What it may hold.

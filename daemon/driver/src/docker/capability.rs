@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use nomadd_supervisor::container::{CAPABILITIES, DEFAULT_CAPABILITIES, capability_name};
+use nomadd_supervisor::container::{CAPABILITIES, DEFAULT_CAPABILITIES};
+pub use nomadd_taskconfig::capability::read;
 
 /// Every capability there is.
 const EVERY: &str = "all";
@@ -15,20 +16,6 @@ pub fn usually_allowed() -> BTreeSet<&'static str> {
 /// Every capability, as the kernel calls them.
 pub fn every() -> BTreeSet<String> {
     CAPABILITIES.map(str::to_owned).into()
-}
-
-/// Full names of capabilities in any form; `all` is each of them. A clause when one is none.
-pub fn read(names: &[String]) -> Result<BTreeSet<&'static str>, String> {
-    let mut found = BTreeSet::new();
-    for name in names.iter().filter(|name| !name.is_empty()) {
-        match name.eq_ignore_ascii_case(EVERY) {
-            true => found.extend(CAPABILITIES),
-            false => {
-                found.insert(capability_name(name).ok_or_else(|| format!("holds {name:?}, which is no capability"))?);
-            }
-        }
-    }
-    Ok(found)
 }
 
 /// The capabilities of a container; a clause when the job wants what it may not have.
@@ -51,6 +38,11 @@ pub fn choose(allow: &BTreeSet<&'static str>, add: &[String], drop: &[String]) -
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn registration_knows_the_capabilities_that_the_executor_knows() {
+        assert_eq!(nomadd_taskconfig::capability::ALL, CAPABILITIES);
+    }
 
     #[test]
     fn a_job_gets_what_it_wants_within_what_is_allowed() {

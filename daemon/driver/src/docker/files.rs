@@ -8,6 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::path::{Path, PathBuf};
 
 use nomadd_supervisor::container::{Access, Mount};
+use nomadd_taskconfig::docker::names;
 
 use crate::schema::{ConfigError, Reader};
 
@@ -21,51 +22,22 @@ const GATEWAY: &str = "_gateway";
 const HOSTS: &str =
     "127.0.0.1 localhost\n::1 localhost ip6-localhost ip6-loopback\nff02::1 ip6-allnodes\nff02::2 ip6-allrouters\n";
 
-/// What the task's config says of names.
+/// The name files of one container.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Names {
-    /// Lines for `/etc/hosts`.
-    hosts: Vec<(IpAddr, String)>,
-    servers: Vec<String>,
-    searches: Vec<String>,
-    options: Vec<String>,
-}
+pub struct Names(names::Names);
 
 impl Names {
-    /// Reads `extra_hosts` (`NAME:ADDRESS`) and `dns_*`; `gateway` is what `host-gateway` means.
+    /// Reads `extra_hosts` and `dns_*`; `gateway` is what `host-gateway` means.
     pub fn read(config: &Reader<'_>, gateway: Option<IpAddr>) -> Result<Self, ConfigError> {
-        let mut names = Self {
-            hosts: Vec::new(),
-            servers: config.texts("dns_servers"),
-            searches: config.texts("dns_search_domains"),
-            options: config.texts("dns_options"),
-        };
-        for text in config.texts("extra_hosts") {
-            let refuse = |reason: &str| Err(config.error("extra_hosts", &format!("holds {text:?}, {reason}")));
-            let Some((name, address)) = text.split_once([':', '=']) else { return refuse("which is not NAME:ADDRESS") };
-            let address = match (address, gateway) {
-                ("host-gateway", Some(gateway)) => gateway,
-                ("host-gateway", None) => {
-                    return refuse("and the container's network has no gateway to the host; name the address");
-                }
-                (address, _) => match address.trim_matches(['[', ']']).parse() {
-                    Ok(address) => address,
-                    Err(_) => return refuse("whose second part is no address"),
-                },
-            };
-            if !is_word(name) {
-                return refuse("whose first part is no name of a host");
-            }
-            names.hosts.push((address, name.to_owned()));
+        names::Names::read(config, gateway).map(Self)
+    }
+
+    /// Uses the agent's name servers unless the task names its own.
+    pub fn or_servers(mut self, servers: &[String]) -> Self {
+        if self.0.servers.is_empty() {
+            self.0.servers = servers.to_vec();
         }
-        for (key, words) in
-            [("dns_servers", &names.servers), ("dns_search_domains", &names.searches), ("dns_options", &names.options)]
-        {
-            if let Some(bad) = words.iter().find(|word| !is_word(word)) {
-                return Err(config.error(key, &format!("holds {bad:?}, which is more than one word")));
-            }
-        }
-        Ok(names)
+        self
     }
 
     /// The content of `/etc/hosts`; `own` is what the container's name means where nothing else says it.
@@ -78,7 +50,7 @@ impl Names {
             let short = hostname.split_once('.').map(|(short, _)| format!(" {short}")).unwrap_or_default();
             text.push_str(&format!("{own} {hostname}{short}\n"));
         }
-        for (address, name) in &self.hosts {
+        for (address, name) in &self.0.hosts {
             text.push_str(&format!("{address} {name}\n"));
         }
         text
@@ -86,7 +58,7 @@ impl Names {
 
     /// The content of `/etc/resolv.conf`: what the task says instead of what is there.
     fn resolv_conf(&self, base: &str) -> String {
-        let Self { servers, searches, options, .. } = self;
+        let names::Names { servers, searches, options, .. } = &self.0;
         let replaced = |line: &str| match line.split_ascii_whitespace().next() {
             Some("nameserver") => !servers.is_empty(),
             Some("search" | "domain") => !searches.is_empty(),
@@ -175,14 +147,10 @@ fn address_of(hosts: &str, name: &str) -> Option<IpAddr> {
     hosts.lines().find_map(named)
 }
 
-fn is_word(text: &str) -> bool {
-    !text.is_empty() && !text.chars().any(|letter| letter.is_whitespace() || letter.is_control())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::docker::keys::KEYS;
+    use nomadd_taskconfig::docker::keys::KEYS;
     use serde_json::{Value, json};
 
     fn names(mut config: Value, gateway: Option<IpAddr>) -> Result<Names, String> {

@@ -1,6 +1,5 @@
-//! What a container sees of the host: `volumes`, `mount` and `mounts` of the task's config. `read` takes them as they are
-//! written, `Places` finds them on the host: its own paths and volumes with names only where the operator allows them, paths
-//! within the task's own directory and the one that its allocation's tasks share always, found by the kernel beneath them.
+//! Finds the sources of a container's mounts on the host. The host's own paths and named volumes need the operator's consent.
+//! Paths in the task's directory and in the allocation's shared one never do, and the kernel resolves them beneath those.
 
 use std::io;
 use std::os::fd::{AsRawFd as _, OwnedFd};
@@ -8,56 +7,8 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Component, Path, PathBuf};
 
 use nomadd_supervisor::container::{Access, Mount, MountFlags, Propagation, Recursion, Source};
+use nomadd_taskconfig::docker::mounts::{HostPath, MountConfig, MountSource, Sharing, Tmpfs};
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags};
-
-use super::keys;
-use crate::schema::{ConfigError, Reader};
-
-/// What a container is to see.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Wanted {
-    /// A file system in memory.
-    Memory(Mount),
-    /// A path of the task's or the host's.
-    Path {
-        /// Which one.
-        path: HostPath,
-        /// Where in the container.
-        target: PathBuf,
-        /// Whether it may be written.
-        access: Access,
-        /// Whether later mounts pass.
-        propagation: Propagation,
-    },
-    /// A volume with a name, kept by this agent.
-    Volume {
-        /// Its name.
-        name: String,
-        /// Where in the container.
-        target: PathBuf,
-        /// Whether it may be written.
-        access: Access,
-        /// Whether it begins with what the image has there.
-        copy: bool,
-    },
-}
-
-/// A path as a job writes it: relative to its task's directory, or absolute.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HostPath {
-    text: String,
-    missing: Missing,
-    recursion: Recursion,
-}
-
-/// What is done where there is nothing.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Missing {
-    /// A folder is made, as Docker does it.
-    Make,
-    /// The task does not start.
-    Refuse,
-}
 
 /// Where host paths come from, and whether they are allowed.
 pub struct Places<'a> {
@@ -71,147 +22,36 @@ pub struct Places<'a> {
     pub volumes: bool,
 }
 
-/// All mounts of a config, in its order, each with the key that names it.
-pub fn read(config: &Reader<'_>) -> Result<Vec<(&'static str, Wanted)>, ConfigError> {
-    let mut wanted = Vec::new();
-    let has_driver = !config.text("volume_driver").is_empty();
-    for text in config.texts("volumes") {
-        wanted.push(("volumes", volume(&text, has_driver).map_err(|reason| config.error("volumes", &reason))?));
-    }
-    for text in config.texts("tmpfs") {
-        let target = target(&text).map_err(|reason| config.error("tmpfs", &reason))?;
-        wanted.push(("tmpfs", Wanted::Memory(tmpfs(target, Access::ReadWrite, None, None))));
-    }
-    for key in ["mounts", "mount"] {
-        for mount in config.blocks(key, &keys::MOUNT)? {
-            wanted.push((key, block(&mount).map_err(|reason| config.error(key, &reason))?));
-        }
-    }
-    Ok(wanted)
-}
-
-/// `HOST:CONTAINER[:OPTIONS]`. Where the task names a driver for volumes, a source without a slash is the name of one.
-fn volume(text: &str, has_driver: bool) -> Result<Wanted, String> {
-    let mut parts = text.split(':');
-    let (Some(source), Some(inside), options, None) = (parts.next(), parts.next(), parts.next(), parts.next()) else {
-        return Err(format!("holds {text:?}, which is not HOST:CONTAINER or HOST:CONTAINER:OPTIONS"));
+/// The mount that a configuration asks for, from a source that has been found.
+pub fn mount(config: &MountConfig, source: Source) -> Mount {
+    let MountConfig { source: wanted, target, readonly, nosuid, noexec } = config;
+    let propagation = match wanted {
+        MountSource::Path(HostPath { sharing: Sharing::Slave, .. }) => Propagation::HostToTask,
+        MountSource::Path(HostPath { sharing: Sharing::Shared, .. }) => Propagation::Bidirectional,
+        _ => Propagation::Private,
     };
-    let target = target(inside)?;
-    let (mut access, mut propagation, mut recursion) = (Access::ReadWrite, Propagation::Private, Recursion::Below);
-    let mut copy = true;
-    for option in options.into_iter().flat_map(|options| options.split(',')) {
-        match option {
-            "ro" => access = Access::ReadOnly,
-            // Labels of SELinux, which is not used here; and what is so anyway.
-            "" | "rw" | "z" | "Z" | "rprivate" | "cached" | "delegated" | "consistent" => {}
-            "nocopy" => copy = false,
-            "private" => recursion = Recursion::Only,
-            "rslave" | "slave" => propagation = Propagation::HostToTask,
-            "rshared" | "shared" => propagation = Propagation::Bidirectional,
-            other => {
-                return Err(format!(
-                    "has the option {other:?} in {text:?}; ro, rw, private, slave and shared are known"
-                ));
-            }
-        }
-    }
-    if has_driver && !source.contains('/') {
-        return Ok(Wanted::Volume { name: volume_name(source)?, target, access, copy });
-    }
-    let path = host_path(source, Missing::Make, recursion)?;
-    Ok(Wanted::Path { path, target, access, propagation })
-}
-
-/// The name of a volume.
-fn volume_name(source: &str) -> Result<String, String> {
-    let letter = |letter: char| letter.is_ascii_alphanumeric() || matches!(letter, '_' | '.' | '-');
-    if !(1..=200).contains(&source.len()) || !source.chars().all(letter) || source.starts_with(['.', '-']) {
-        return Err(format!(
-            "has the source {source:?}; a volume's name is up to 200 letters, digits, '_', '.' and '-'"
-        ));
-    }
-    Ok(source.to_owned())
-}
-
-/// A `mount` block.
-fn block(mount: &Reader<'_>) -> Result<Wanted, String> {
-    let target = target(&mount.text("target"))?;
-    let access = if mount.is_true("readonly") { Access::ReadOnly } else { Access::ReadWrite };
-    let source = mount.text("source");
-    let text = |error: ConfigError| error.to_string();
-    match mount.text("type").as_str() {
-        "bind" => {
-            let mut propagation = Propagation::Private;
-            for options in mount.blocks("bind_options", &keys::BIND).map_err(text)? {
-                propagation = match options.text("propagation").as_str() {
-                    "" | "private" | "rprivate" => Propagation::Private,
-                    "slave" | "rslave" => Propagation::HostToTask,
-                    "shared" | "rshared" => Propagation::Bidirectional,
-                    other => return Err(format!("has the propagation {other:?}; private, slave and shared are known")),
-                };
-            }
-            let path = host_path(&source, Missing::Refuse, Recursion::Below)?;
-            Ok(Wanted::Path { path, target, access, propagation })
-        }
-        "tmpfs" => {
-            let (mut size, mut mode) = (None, None);
-            for options in mount.blocks("tmpfs_options", &keys::TMPFS).map_err(text)? {
-                let positive = |key| match options.number(key).map(u64::try_from) {
-                    None | Some(Ok(0)) => Ok(None),
-                    Some(Ok(number)) => Ok(Some(number)),
-                    Some(Err(_)) => Err(format!("has a negative {key} in tmpfs_options")),
-                };
-                (size, mode) = (positive("size")?, positive("mode")?);
-            }
-            Ok(Wanted::Memory(tmpfs(target, access, size, mode.and_then(|mode| u32::try_from(mode).ok()))))
-        }
-        "volume" | "" => {
-            let mut copy = true;
-            for options in mount.blocks("volume_options", &keys::VOLUME).map_err(text)? {
-                copy = !options.is_true("no_copy");
-                for driver in options.blocks("driver_config", &keys::VOLUME_DRIVER).map_err(text)? {
-                    let name = driver.text("name");
-                    if !matches!(name.as_str(), "" | "local") || !driver.map("options").is_empty() {
-                        return Err(format!(
-                            "asks for the volume driver {name:?} or its options, and there are none of Docker's here; use a volume block"
-                        ));
-                    }
-                }
-            }
-            Ok(Wanted::Volume { name: volume_name(&source)?, target, access, copy })
-        }
-        other => Err(format!("has the type {other:?}; bind, tmpfs and volume are known")),
+    let access = if *readonly { Access::ReadOnly } else { Access::ReadWrite };
+    Mount {
+        target: target.clone(),
+        source,
+        access,
+        propagation,
+        flags: MountFlags { nosuid: *nosuid, noexec: *noexec },
     }
 }
 
-fn tmpfs(target: PathBuf, access: Access, size: Option<u64>, mode: Option<u32>) -> Mount {
-    let source = Source::Tmpfs { size, mode: mode.unwrap_or(0o1777), uid: 0, gid: 0 };
-    let flags = MountFlags { nosuid: true, noexec: false };
-    Mount { target, source, access, propagation: Propagation::Private, flags }
-}
-
-fn target(text: &str) -> Result<PathBuf, String> {
-    let path = Path::new(text);
-    match path.is_absolute() && !text.contains('\0') && path.components().count() > 1 {
-        true => Ok(path.to_owned()),
-        false => Err(format!("has the target {text:?}, which is no absolute path below / of the container")),
-    }
-}
-
-fn host_path(text: &str, missing: Missing, recursion: Recursion) -> Result<HostPath, String> {
-    match text.is_empty() || text.contains('\0') {
-        true => Err(format!("names no source: {text:?}")),
-        false => Ok(HostPath { text: text.to_owned(), missing, recursion }),
-    }
+/// The source of a file system in memory.
+pub fn tmpfs(Tmpfs { size, mode, uid, gid }: Tmpfs) -> Source {
+    Source::Tmpfs { size, mode: mode.unwrap_or(0o1777), uid, gid }
 }
 
 impl Places<'_> {
     /// Where a path is; a clause when it may not be mounted or is not there.
     pub fn find(&self, path: &HostPath) -> Result<Source, String> {
-        let HostPath { text, missing, recursion } = path;
+        let HostPath { text, create, recursive, sharing: _ } = path;
         // What is absolute stays so.
         let path = self.task_directory.join(text);
-        let make = *missing == Missing::Make;
+        let make = *create;
         let plain = super::binds::normalize(&path);
         // What is within its directories is found there, whatever links its tasks have put in the way.
         if self.is_own(&plain) {
@@ -230,7 +70,7 @@ impl Places<'_> {
             made.map_err(|error| format!("names {text:?}, which cannot be made: {error}"))?;
         }
         std::fs::metadata(&path).map_err(|error| format!("names {text:?} of the host: {error}"))?;
-        Ok(Source::Bind { path, recursion: *recursion })
+        Ok(Source::Bind { path, recursion: if *recursive { Recursion::Below } else { Recursion::Only } })
     }
 
     /// Whether a path is in what the task may write to anyway. The directories around that are not: who can write there can
@@ -287,7 +127,16 @@ fn make_within(root: &Path, inner: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::schema::Reader;
+    use nomadd_taskconfig::docker::{keys, mounts};
     use serde_json::{Value, json};
+
+    /// A mount whose source is found, or a volume that the agent would still have to make.
+    #[derive(Debug, PartialEq)]
+    enum Wanted {
+        Found(Mount),
+        Volume { name: String, target: PathBuf, access: Access, copy: bool },
+    }
 
     fn allocation() -> PathBuf {
         std::env::temp_dir().join(format!("nomadd-mounts-{}", std::process::id()))
@@ -306,20 +155,26 @@ mod tests {
         config["image"] = json!("x");
         let places = Places { allocation: &directory, task_directory: &task, alloc_directory: &shared, volumes };
         let read = Reader::of("docker", &keys::KEYS, &config).unwrap();
-        let read = super::read(&read).map_err(|error| error.to_string())?;
+        let read = mounts::read(&read).map_err(|error| error.to_string())?;
         read.into_iter().map(|(_, wanted)| find(wanted, &places)).collect()
     }
 
     /// A path of the host in the form of a mount.
-    fn find(wanted: Wanted, places: &Places<'_>) -> Result<Wanted, String> {
-        let Wanted::Path { path, target, access, propagation } = wanted else { return Ok(wanted) };
-        let source = places.find(&path)?;
-        Ok(Wanted::Memory(Mount { target, source, access, propagation, flags: MountFlags::default() }))
+    fn find(wanted: MountConfig, places: &Places<'_>) -> Result<Wanted, String> {
+        Ok(match &wanted.source {
+            MountSource::Path(path) => Wanted::Found(mount(&wanted, places.find(path)?)),
+            MountSource::Tmpfs(options) => Wanted::Found(mount(&wanted, tmpfs(*options))),
+            MountSource::Volume { name, copy } => {
+                let Mount { target, access, .. } = mount(&wanted, Source::Proc);
+                Wanted::Volume { name: name.clone().unwrap(), target, access, copy: *copy }
+            }
+            other => panic!("{other:?}"),
+        })
     }
 
     fn only(config: Value, volumes: bool) -> Mount {
         match all(config, volumes).unwrap().pop().unwrap() {
-            Wanted::Memory(mount) => mount,
+            Wanted::Found(mount) => mount,
             other => panic!("{other:?}"),
         }
     }
@@ -348,7 +203,7 @@ mod tests {
         };
         let expected = [volume("db", "/db", Access::ReadWrite, true), volume("fresh", "/x", Access::ReadOnly, false)];
         assert_eq!(found[..2], expected);
-        assert!(matches!(&found[2], Wanted::Memory(Mount { source: Source::Bind { .. }, .. })));
+        assert!(matches!(&found[2], Wanted::Found(Mount { source: Source::Bind { .. }, .. })));
         assert!(matches!(only(json!({"volumes": ["db:/db"]}), true).source, Source::BindBeneath { .. }));
     }
 
@@ -388,6 +243,9 @@ mod tests {
             false,
         );
         assert_eq!(mount.source, Source::Tmpfs { size: Some(100), mode: 0o700, uid: 0, gid: 0 });
+        let mount = only(json!({"tmpfs": ["/scratch:rw,noexec,size=16m,mode=700,uid=7"]}), false);
+        assert_eq!(mount.source, Source::Tmpfs { size: Some(16 << 20), mode: 0o700, uid: 7, gid: 0 });
+        assert!(mount.flags.noexec && mount.target == Path::new("/scratch"));
         let volume =
             all(json!({"mount": [{"type": "volume", "source": "db", "target": "/db", "readonly": true}]}), false);
         let expected = Wanted::Volume { name: "db".into(), target: "/db".into(), access: Access::ReadOnly, copy: true };

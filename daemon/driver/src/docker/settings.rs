@@ -4,10 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use nomadd_oci::wire::RegistryAccess;
 use serde_json::Value;
 
 use super::capability;
-use crate::schema::{ConfigError, Key, Kind, Need, Reader};
+use crate::schema::{ConfigError, Key, Kind, Reader, key};
+
+/// The settings of a Docker that ran on this host, whose mirrors and volumes still count.
+pub(super) const DOCKER_SETTINGS: &str = "/etc/docker/daemon.json";
 
 /// The plugin's settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,8 +48,14 @@ pub struct DockerConfig {
     pub extra_labels: Vec<String>,
     /// The host's namespaces that jobs may ask for, by kind; a kind that is not there may.
     pub allowed_modes: BTreeMap<String, Vec<String>>,
-    /// Registries without TLS, besides those of this host.
+    /// Registries that may speak plain HTTP, and whose certificates are not checked.
     pub insecure_registries: Vec<String>,
+    /// Mirrors as (registry, URL). Without the key, those of Docker's `daemon.json` are used.
+    pub registry_mirrors: Option<Vec<(String, String)>>,
+    /// Directories with a subdirectory of certificates for each registry.
+    pub certs_dirs: Vec<PathBuf>,
+    /// The name servers of containers that name none.
+    pub dns_servers: Vec<String>,
 }
 
 impl Default for DockerConfig {
@@ -68,17 +78,18 @@ impl Default for DockerConfig {
             extra_labels: Vec::new(),
             allowed_modes: BTreeMap::new(),
             insecure_registries: Vec::new(),
+            registry_mirrors: None,
+            certs_dirs: vec!["/etc/docker/certs.d".into(), "/etc/containers/certs.d".into()],
+            dns_servers: Vec::new(),
         }
     }
 }
 
-const fn key(name: &'static str, kind: Kind) -> Key {
-    Key { name, kind, need: Need::Optional }
-}
-
 const AUTH: [Key; 2] = [key("config", Kind::Text), key("helper", Kind::Text)];
 const TLS: [Key; 3] = [key("cert", Kind::Text), key("key", Kind::Text), key("ca", Kind::Text)];
-const LOGGING: [Key; 2] = [key("type", Kind::Text), key("config", Kind::Map)];
+const LOGGING: [Key; 4] =
+    [key("type", Kind::Text), key("config", Kind::Map), key("driver", Kind::Text), key("options", Kind::Map)];
+const SOCKET: [Key; 2] = [key("name", Kind::Text), key("socket_path", Kind::Text)];
 const DANGLING: [Key; 4] = [
     key("enabled", Kind::Truth),
     key("dry_run", Kind::Truth),
@@ -95,7 +106,7 @@ const GC: [Key; 5] = [
 const VOLUMES: [Key; 2] = [key("enabled", Kind::Truth), key("selinuxlabel", Kind::Text)];
 const MODES: [Key; 4] =
     [key("pid", Kind::Texts), key("ipc", Kind::Texts), key("userns", Kind::Texts), key("uts", Kind::Texts)];
-const KEYS: [Key; 26] = [
+const KEYS: [Key; 30] = [
     key("enabled", Kind::Truth),
     key("allow_caps", Kind::Texts),
     key("allow_privileged", Kind::Truth),
@@ -116,6 +127,10 @@ const KEYS: [Key; 26] = [
     key("oom_score_adj", Kind::Number),
     key("pids_limit", Kind::Number),
     key("pull_activity_timeout", Kind::Time),
+    key("registry_mirrors", Kind::Texts),
+    key("certs_dirs", Kind::Texts),
+    key("dns_servers", Kind::Texts),
+    key("socket", Kind::Blocks(&SOCKET)),
     key("socket_path", Kind::Text),
     key("tls", Kind::Blocks(&TLS)),
     key("volumes", Kind::Blocks(&VOLUMES)),
@@ -145,7 +160,7 @@ impl DockerConfig {
             warnings
                 .push(format!("plugin {driver:?}: config key {key:?} has no effect: there is no Docker daemon here"));
         }
-        if let Some(key) = ["endpoint", "socket_path", "tls"].into_iter().find(|key| read.has(key)) {
+        if let Some(key) = ["endpoint", "socket", "socket_path", "tls"].into_iter().find(|key| read.has(key)) {
             let reason = "names a daemon for containers, and this agent runs them itself: remove it to start";
             return Err(read.error(key, reason));
         }
@@ -182,22 +197,24 @@ impl DockerConfig {
         for volumes in read.blocks("volumes", &VOLUMES)? {
             config.volumes = volumes.is_true("enabled");
             if !volumes.text("selinuxlabel").is_empty() {
-                return Err(read.error("volumes.selinuxlabel", "is not supported: remove it to start"));
+                let text = "config key \"volumes.selinuxlabel\" has no effect: containers get no SELinux labels, so their volumes need none";
+                warnings.push(format!("plugin {driver:?}: {text}"));
             }
         }
         for logging in read.blocks("logging", &LOGGING)? {
-            let kind = logging.text("type");
+            let kind = logging.text(if logging.has("type") { "type" } else { "driver" });
             match kind.as_str() {
-                "" | "json-file" | "journald" | "local" => {}
+                "" | "json-file" | "journald" | "local" | "nomad" => {}
                 "none" => config.disable_log_collection = true,
                 _ => {
                     let reason = format!("is {kind:?}; json-file, journald and none are known");
                     return Err(read.error("logging.type", &reason));
                 }
             }
-            if !logging.map("config").is_empty() {
-                let text =
-                    "config key \"logging.config\" has no effect: the logs block of a task says how its files rotate";
+            for key in ["config", "options"].into_iter().filter(|key| !logging.map(key).is_empty()) {
+                let text = format!(
+                    "config key \"logging.{key}\" has no effect: the logs block of a task says how its files rotate"
+                );
                 warnings.push(format!("plugin {driver:?}: {text}"));
             }
         }
@@ -213,6 +230,19 @@ impl DockerConfig {
         config.oom_score_adj = read.number("oom_score_adj").unwrap_or(0);
         config.extra_labels = read.texts("extra_labels");
         config.insecure_registries = read.texts("insecure_registries");
+        if read.has("registry_mirrors") {
+            let wrong =
+                "must hold URLs like \"https://mirror.example\" for Docker Hub, or \"ghcr.io=https://mirror.example\"";
+            let all: Option<Vec<_>> = read.texts("registry_mirrors").iter().map(|text| mirror(text)).collect();
+            config.registry_mirrors = Some(all.ok_or_else(|| read.error("registry_mirrors", wrong))?);
+        }
+        if read.has("certs_dirs") {
+            config.certs_dirs = read.texts("certs_dirs").into_iter().map(PathBuf::from).collect();
+        }
+        config.dns_servers = read.texts("dns_servers");
+        if let Some(other) = config.dns_servers.iter().find(|server| server.parse::<std::net::IpAddr>().is_err()) {
+            return Err(read.error("dns_servers", &format!("holds {other:?}, which is no IP address")));
+        }
         for modes in read.blocks("allowed_modes", &MODES)? {
             for kind in ["pid", "ipc", "userns", "uts"].into_iter().filter(|kind| modes.has(kind)) {
                 config.allowed_modes.insert(kind.to_owned(), modes.texts(kind));
@@ -220,6 +250,30 @@ impl DockerConfig {
         }
         Ok((config, warnings))
     }
+
+    /// How a registry is reached.
+    pub(super) fn registry_access(&self, registry: &str) -> RegistryAccess {
+        let all = self
+            .registry_mirrors
+            .clone()
+            .unwrap_or_else(|| dockers_mirrors(&std::fs::read(DOCKER_SETTINGS).unwrap_or_default()));
+        let mirrors = all.into_iter().filter(|(of, _)| of == registry).map(|(_, url)| url).collect();
+        RegistryAccess { insecure: self.insecure_registries.clone(), certs_dirs: self.certs_dirs.clone(), mirrors }
+    }
+}
+
+/// Reads `URL` or `REGISTRY=URL`.
+fn mirror(text: &str) -> Option<(String, String)> {
+    let (registry, url) = text.split_once('=').unwrap_or(("docker.io", text));
+    let rest = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://"))?;
+    let is_plain = !rest.is_empty() && !rest.starts_with('/') && !rest.contains(['@', '?', '#', ' ']);
+    is_plain.then(|| (registry.to_ascii_lowercase(), url.trim_end_matches('/').to_owned()))
+}
+
+fn dockers_mirrors(settings: &[u8]) -> Vec<(String, String)> {
+    let settings = settings.strip_prefix("\u{feff}".as_bytes()).unwrap_or(settings);
+    let settings: Value = serde_json::from_slice(settings).unwrap_or_default();
+    settings["registry-mirrors"].as_array().into_iter().flatten().filter_map(|url| mirror(url.as_str()?)).collect()
 }
 
 fn positive(read: &Reader<'_>, key: &str) -> Result<Option<u64>, ConfigError> {
@@ -251,6 +305,19 @@ mod tests {
     }
 
     #[test]
+    fn mirrors_are_per_registry_and_a_selinux_label_is_a_warning() {
+        let mirrors = ["https://hub.example/", "ghcr.io=http://cache.example:5000"];
+        let settings = json!({"registry_mirrors": mirrors, "volumes": {"selinuxlabel": "z"}});
+        let (config, warnings) = DockerConfig::read("docker", &settings).unwrap();
+        assert_eq!(config.registry_access("docker.io").mirrors, ["https://hub.example"]);
+        assert_eq!(config.registry_access("ghcr.io").mirrors, ["http://cache.example:5000"]);
+        assert!(config.registry_access("quay.io").mirrors.is_empty());
+        assert!(matches!(&warnings[..], [only] if only.contains("selinuxlabel")), "{warnings:?}");
+        let dockers = dockers_mirrors(br#"{"registry-mirrors": ["https://hub.example"]}"#);
+        assert_eq!(dockers, [("docker.io".to_owned(), "https://hub.example".to_owned())]);
+    }
+
+    #[test]
     fn what_is_not_in_force_stops_the_agent() {
         for (settings, reason) in [
             (
@@ -263,7 +330,7 @@ mod tests {
             (json!({"allow_caps": ["net_rwa"]}), "holds \"net_rwa\", which is no capability"),
             (json!({"logging": {"type": "syslog"}}), "is \"syslog\"; json-file"),
             (json!({"allow_priviliged": true}), "did you mean \"allow_privileged\""),
-            (json!({"volumes": {"selinuxlabel": "z"}}), "is not supported"),
+            (json!({"registry_mirrors": ["mirror.example"]}), "must hold URLs like"),
         ] {
             let error = DockerConfig::read("docker", &settings).unwrap_err().to_string();
             assert!(error.contains(reason), "{error}");

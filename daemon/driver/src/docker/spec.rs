@@ -6,20 +6,23 @@ use std::path::{Path, PathBuf};
 
 use nomadd_oci::{ImageConfig, Store};
 use nomadd_supervisor::container::{
-    Access, ContainerSpec, ContainerUser, Device, Init, Mount, Network, NewPrivileges, Privileged, Propagation,
-    Recursion, Seccomp, Share, Source, Streams, task_mounts,
+    Access, ContainerSpec, ContainerUser, DEFAULT_APPARMOR_PROFILE, Device, Init, Mount, Network, NewPrivileges,
+    Privileged, Propagation, Recursion, Seccomp, Share, Source, Streams, is_apparmor_profile_loaded, task_mounts,
 };
 use nomadd_supervisor::{Limits, ProcessSpec, Rlimit, signals};
+use nomadd_taskconfig::docker::mounts::{MountConfig, MountSource, read as read_mounts};
+use nomadd_taskconfig::docker::options::{self, NetworkMode, ParameterOf};
+use nomadd_taskconfig::docker::{keys, podman};
+use nomadd_taskconfig::isolation::is_plain;
+use nomadd_taskconfig::resources;
 
 use super::care::{self, Care};
 use super::files::{self, Names};
-use super::mounts::{self, Places, Wanted};
-use super::options::{self, NetworkMode, ParameterOf};
+use super::mounts::{self, Places};
 use super::settings::DockerConfig;
-use super::{capability, devices, keys, seccomp, user, volume};
-use crate::isolation::{is_plain, outermost_first, volume_mounts};
+use super::{capability, devices, remote, seccomp, user, volume};
+use crate::isolation::{self, outermost_first, volume_mounts};
 use crate::registry::PrepareError;
-use crate::resources;
 use crate::schema::Reader;
 use crate::task::{SignalOf, TaskContext};
 
@@ -27,6 +30,8 @@ use crate::task::{SignalOf, TaskContext};
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// The capability to listen on ports below 1024.
 const ALL_PORTS: &str = "CAP_NET_BIND_SERVICE";
+/// The device of VPNs. Their images create it with mknod, and such a node cannot be opened here.
+const TUN: &str = "/dev/net/tun";
 
 /// What a process is made of.
 pub struct Making<'a> {
@@ -60,7 +65,10 @@ impl Making<'_> {
             kill_timeout,
         } = task;
         let config = self.config;
-        let wanted = user.filter(|user| !user.is_empty()).unwrap_or_else(|| self.image.user.clone());
+        let wanted = user
+            .filter(|user| !user.is_empty())
+            .or(podman::kept_user(config)?)
+            .unwrap_or_else(|| self.image.user.clone());
         let found = user::find(self.root, &wanted, &config.texts("group_add"))
             .map_err(|reason| PrepareError::User { user: wanted.clone(), reason })?;
 
@@ -79,7 +87,8 @@ impl Making<'_> {
             (false, false) => Streams::Logged,
         };
         container.sysctl = self.sysctl(&container)?;
-        container.devices = self.devices()?;
+        container.devices = self.devices(&container)?;
+        container.apparmor = self.apparmor()?;
         if let Some(size) = options::positive(config, "shm_size")? {
             container.shm_size = size;
         }
@@ -90,7 +99,8 @@ impl Making<'_> {
         let allocation = alloc_directory.parent().unwrap_or(&alloc_directory);
         let mut own = task_mounts(allocation, &task_directory, &alloc_directory);
         let beside = self.root.parent().unwrap_or(self.root);
-        let names = Names::read(config, files::gateway(&network.files, host_network))?;
+        let names =
+            Names::read(config, files::gateway(&network.files, host_network))?.or_servers(&self.settings.dns_servers);
         let address = (!host_network).then_some(network.address.as_str());
         let files = names.write(beside, &network.files, &hostname, address);
         let files = files.map_err(|error| self.host_error("write its /etc/hosts", &error))?;
@@ -101,8 +111,8 @@ impl Making<'_> {
             volumes: self.settings.volumes,
         };
         let mut asked = Vec::new();
-        for (key, wanted) in mounts::read(config)? {
-            asked.push(self.mount(key, wanted, &places)?);
+        for (number, (key, wanted)) in read_mounts(config)?.into_iter().enumerate() {
+            asked.push(self.mount(key, &wanted, &places, (&id.cgroup_name(), number))?);
         }
         asked.extend(volume_mounts(volumes)?);
         // They lie over those of an /etc that the job brings, as in Docker; in one that may only be read they may have no place.
@@ -220,7 +230,7 @@ impl Making<'_> {
     fn namespaces(&self, container: &mut ContainerSpec, prepared: Option<PathBuf>) -> Result<(), PrepareError> {
         let config = self.config;
         let share = |key: &'static str, plugin: &str| {
-            let share = options::share(config, key)?;
+            let share = isolation::share(options::share(config, key)?);
             let allowed = self.settings.allowed_modes.get(plugin);
             if share == Share::Host && allowed.is_some_and(|allowed| !allowed.iter().any(|mode| mode == "host")) {
                 return Err(config.error(key, "is \"host\", which the agent's allowed_modes does not allow"));
@@ -352,8 +362,34 @@ impl Making<'_> {
         wanted.collect()
     }
 
-    fn devices(&self) -> Result<Vec<Device>, PrepareError> {
-        let mut devices = options::devices(self.config)?;
+    /// The profile that the task names, or else the packaged one on hosts that have loaded it.
+    fn apparmor(&self) -> Result<Option<String>, PrepareError> {
+        match options::apparmor(self.config) {
+            Some(name) if name == "unconfined" => Ok(None),
+            Some(name) if is_apparmor_profile_loaded(&name) => Ok(Some(name)),
+            Some(name) => {
+                let key = if self.config.has("apparmor_profile") { "apparmor_profile" } else { "security_opt" };
+                let reason = format!(
+                    "names the AppArmor profile {name:?}, which this host has not loaded: load it with apparmor_parser"
+                );
+                Err(self.config.error(key, &reason).into())
+            }
+            None if self.config.is_true("privileged") => Ok(None),
+            None => {
+                Ok(is_apparmor_profile_loaded(DEFAULT_APPARMOR_PROFILE).then(|| DEFAULT_APPARMOR_PROFILE.to_owned()))
+            }
+        }
+    }
+
+    fn devices(&self, container: &ContainerSpec) -> Result<Vec<Device>, PrepareError> {
+        let device = |(host, target): (String, String)| Device { host: host.into(), target: target.into() };
+        let mut devices: Vec<_> = options::devices(self.config)?.into_iter().map(device).collect();
+        let manages_own_network =
+            container.capabilities.contains("CAP_NET_ADMIN") && container.namespaces.network != Network::Host;
+        let has_tun = devices.iter().any(|device| Path::new(TUN).starts_with(&device.target));
+        if manages_own_network && !has_tun && Path::new(TUN).exists() {
+            devices.push(Device { host: TUN.into(), target: TUN.into() });
+        }
         for device in &mut devices {
             // Without links, so that the executor opens what is checked here: tasks can turn those in the host's /dev/shm.
             device.host = std::fs::canonicalize(&device.host).map_err(|_| {
@@ -378,22 +414,41 @@ impl Making<'_> {
         Ok(devices)
     }
 
-    fn mount(&self, key: &str, wanted: Wanted, places: &Places<'_>) -> Result<Mount, PrepareError> {
+    /// One mount of the task's configuration, which is the `number`th of the container `id`.
+    fn mount(
+        &self,
+        key: &str,
+        wanted: &MountConfig,
+        places: &Places<'_>,
+        (id, number): (&str, usize),
+    ) -> Result<Mount, PrepareError> {
         let refuse = |reason: String| self.config.error(key, &reason);
-        let mount = match wanted {
-            Wanted::Memory(mount) => mount,
-            Wanted::Path { path, target, access, propagation } => {
-                let source = places.find(&path).map_err(refuse)?;
-                Mount { target, source, access, propagation, flags: Default::default() }
-            }
-            Wanted::Volume { name, target, access, copy } => {
+        let from = |copy: bool| copy.then_some(wanted.target.as_path());
+        let bind = |path: std::io::Result<PathBuf>| match path {
+            Ok(path) => Ok(Source::Bind { path, recursion: Recursion::Below }),
+            Err(error) => Err(self.host_error("make its volume", &error)),
+        };
+        let source = match &wanted.source {
+            MountSource::Tmpfs(options) => mounts::tmpfs(*options),
+            MountSource::Path(path) => places.find(path).map_err(refuse)?,
+            MountSource::Volume { name: Some(name), copy } => {
                 places.allow(&format!("the volume {name:?}")).map_err(refuse)?;
-                let from = copy.then_some(target.as_path());
-                let path = volume::open(self.store, &name, self.root, from, self.helper);
-                let path = path.map_err(|error| self.host_error("make its volume", &error))?;
-                Mount::bind(path, target, access)
+                bind(volume::open(self.store, name, self.root, from(*copy), self.helper))?
+            }
+            MountSource::Volume { name: None, copy } => {
+                let path = self.root.with_file_name(format!("mount.{number}"));
+                bind(volume::anonymous(&path, self.root, from(*copy), self.helper).map(|()| path))?
+            }
+            MountSource::Filesystem { filesystem, copy } => {
+                places.allow(&format!("the file system {:?}", filesystem.device)).map_err(refuse)?;
+                let from = from(*copy && !wanted.readonly);
+                let mounted = remote::mount(self.store, id, number, filesystem);
+                bind(
+                    mounted.and_then(|path| volume::fill_if_empty(&path, self.root, from, self.helper).map(|()| path)),
+                )?
             }
         };
+        let mount = mounts::mount(wanted, source);
         // A volume may have a disk of its own, too.
         if let Source::Bind { path, .. } = &mount.source
             && let Some(missing) = nomadd_runtime::mounts::missing(path)
@@ -416,7 +471,7 @@ impl Making<'_> {
                 continue;
             }
             let path = beside.join(format!("volume.{number}"));
-            let made = volume::anonymous(&path, self.root, &target, self.helper);
+            let made = volume::anonymous(&path, self.root, Some(&target), self.helper);
             made.map_err(|error| self.host_error("make a volume of its image", &error))?;
             let source = Source::Bind { path, recursion: Recursion::Only };
             let propagation = Propagation::Private;
@@ -432,13 +487,18 @@ impl Making<'_> {
             let reason = format!("{}, and the agent's allow_caps does not hold CAP_SYS_NICE", resources::OUTRANKS);
             return Err(self.config.error("ulimit", &reason).into());
         }
-        Ok(limits)
+        Ok(crate::resources::rlimits(limits))
     }
 
     fn limits(&self, limits: &mut Limits) -> Result<(), PrepareError> {
         let config = self.config;
         if let Some(hard) = options::positive(config, "memory_hard_limit")? {
             limits.memory_max_bytes = Some(hard << 20);
+        }
+        if let Some(reserved) = options::positive(config, "memory_reservation")? {
+            // It lowers what the kernel protects for the task, and leaves the hard limit where it is.
+            limits.memory_max_bytes = Some(limits.hard_memory().unwrap_or(0));
+            limits.memory_bytes = Some(limits.memory_bytes.map_or(reserved, |asked| asked.min(reserved)));
         }
         if let Some(cores) = options::cores(config)? {
             if limits.cores.is_some() {
@@ -448,7 +508,7 @@ impl Making<'_> {
             limits.cores = Some(cores);
         }
         let most = Some(self.settings.pids_limit).filter(|most| *most > 0);
-        limits.pids = options::positive(config, "pids_limit")?.or(most);
+        limits.pids = options::pids_limit(config)?.or(most);
         if let (Some(most), Some(wanted)) = (most, limits.pids.filter(|wanted| Some(*wanted) > most)) {
             let reason = format!("is {wanted}, and the agent's pids_limit is {most}");
             return Err(config.error("pids_limit", &reason).into());

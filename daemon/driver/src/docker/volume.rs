@@ -12,8 +12,7 @@ use rustix::fs::{CWD, Mode, OFlags, ResolveFlags};
 use serde_json::Value;
 use std::os::fd::AsRawFd as _;
 
-/// What Docker is told by its operator.
-const SETTINGS: &str = "/etc/docker/daemon.json";
+use super::settings::DOCKER_SETTINGS;
 
 /// The directory of a volume, which is made if there is none. `root` is that of the container, `copy` where in it the
 /// content of a new one comes from.
@@ -27,7 +26,7 @@ pub fn open(store: &Store, name: &str, root: &Path, copy: Option<&Path>, helper:
     if path.is_dir() {
         return Ok(path);
     }
-    if let Some(before) = left_behind(&dockers(&json(Path::new(SETTINGS))), name) {
+    if let Some(before) = left_behind(&dockers(&json(Path::new(DOCKER_SETTINGS))), name) {
         return Err(io::Error::other(format!(
             "the files of the volume {name:?} are in {}, where Docker had them, and belong in {}: move or mount that folder there while nothing uses it, or make an empty one to begin without them",
             before.display(),
@@ -71,10 +70,19 @@ fn left_behind(volumes: &Path, name: &str) -> Option<PathBuf> {
     fs::read_dir(&files).is_ok_and(|mut found| found.next().is_some()).then_some(files)
 }
 
-/// A folder for a volume that the image itself names, with what the image has there.
-pub fn anonymous(path: &Path, root: &Path, target: &Path, helper: &Path) -> io::Result<()> {
+/// A directory for a volume without a name, with what the image has there.
+pub fn anonymous(path: &Path, root: &Path, copy: Option<&Path>, helper: &Path) -> io::Result<()> {
     nomadd_oci::store::remove_tree(path)?;
     fs::DirBuilder::new().mode(0o755).create(path)?;
+    fill_if_empty(path, root, copy, helper)
+}
+
+/// Copies what the image has at `copy` into a directory that is empty and can be written.
+pub fn fill_if_empty(path: &Path, root: &Path, copy: Option<&Path>, helper: &Path) -> io::Result<()> {
+    let Some(target) = copy else { return Ok(()) };
+    if rustix::fs::access(path, rustix::fs::Access::WRITE_OK).is_err() || fs::read_dir(path)?.next().is_some() {
+        return Ok(());
+    }
     fill(path, root, target.strip_prefix("/").unwrap_or(target), helper)
 }
 

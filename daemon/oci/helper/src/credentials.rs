@@ -7,9 +7,7 @@ use std::process::{Command, Stdio};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use nomadd_oci::Reference;
 use nomadd_oci::wire::{Credentials, Secret};
-use oci_client::secrets::RegistryAuth;
 use serde::Deserialize;
 
 use crate::process::Failure;
@@ -20,6 +18,19 @@ const MOST: u64 = 1 << 20;
 const TOKEN: &str = "<token>";
 /// What programs that keep credentials say when they have none for a registry.
 const NOBODY: &str = "credentials not found in native keychain";
+
+/// Who we are to a registry.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RegistryAuth {
+    /// Nobody.
+    Anonymous,
+    /// A user with a password.
+    Basic(String, Secret),
+    /// An OAuth 2 refresh token, which the registry's token service exchanges for an access token.
+    IdentityToken(Secret),
+    /// An access token for the registry itself.
+    Bearer(Secret),
+}
 
 #[derive(Deserialize, Default)]
 #[serde(rename_all = "camelCase", default)]
@@ -35,6 +46,8 @@ struct Login {
     auth: Secret,
     username: String,
     password: Secret,
+    identitytoken: Secret,
+    registrytoken: Secret,
 }
 
 #[derive(Deserialize)]
@@ -44,30 +57,28 @@ struct Kept {
     secret: Secret,
 }
 
-/// The credentials for an image's registry.
-pub fn find(credentials: &Credentials, reference: &Reference) -> Result<RegistryAuth, Failure> {
+/// The credentials for a registry, `HOST` or `HOST:PORT`.
+pub fn find(credentials: &Credentials, registry: &str) -> Result<RegistryAuth, Failure> {
     let Credentials { own, file, helper, soft_fail } = credentials;
     if let Some((user, Secret(password))) = own {
-        return Ok(RegistryAuth::Basic(user.clone(), password.clone()));
+        return Ok(RegistryAuth::Basic(user.clone(), Secret(password.clone())));
     }
-    let in_file = file.as_ref().map_or(Ok(None), |file| of_file(file, reference));
+    let in_file = file.as_ref().map_or(Ok(None), |file| of_file(file, registry));
     let found = match (in_file, helper) {
-        (Ok(None), Some(helper)) => of_program(helper, &keys(reference)[0]),
+        (Ok(None), Some(helper)) => of_program(helper, &keys(registry)[0]),
         (in_file, _) => in_file,
     };
     match found {
         Ok(found) => Ok(found.unwrap_or(RegistryAuth::Anonymous)),
         Err(_) if *soft_fail => Ok(RegistryAuth::Anonymous),
         Err(reason) => Err(Failure::worthwhile(format!(
-            "the credentials for {} cannot be found: {reason}; repair that, or set auth_soft_fail to go on without any",
-            reference.registry()
+            "the credentials for {registry} cannot be found: {reason}; repair that, or set auth_soft_fail to go on without any"
         ))),
     }
 }
 
 /// What a registry is called in such files.
-fn keys(reference: &Reference) -> Vec<String> {
-    let registry = reference.registry();
+fn keys(registry: &str) -> Vec<String> {
     match registry {
         "docker.io" => ["https://index.docker.io/v1/", "docker.io", "index.docker.io", "https://index.docker.io/v1"]
             .map(str::to_owned)
@@ -78,28 +89,34 @@ fn keys(reference: &Reference) -> Vec<String> {
     }
 }
 
-fn of_file(path: &Path, reference: &Reference) -> Result<Option<RegistryAuth>, String> {
+fn of_file(path: &Path, registry: &str) -> Result<Option<RegistryAuth>, String> {
     let fail = |reason: &dyn std::fmt::Display| format!("{}: {reason}", path.display());
     let mut text = String::new();
     let file = std::fs::File::open(path).map_err(|error| fail(&error))?;
     file.take(MOST).read_to_string(&mut text).map_err(|error| fail(&error))?;
     // What serde says of a text that it cannot read may cite it; only the place is told.
     let of_place = |error: serde_json::Error| fail(&format!("line {} is not as Docker writes it", error.line()));
-    let config: ConfigFile = serde_json::from_str(&text).map_err(of_place)?;
-    let keys = keys(reference);
+    let config: ConfigFile = serde_json::from_str(text.trim_start_matches('\u{feff}')).map_err(of_place)?;
+    let keys = keys(registry);
     if let Some((key, helper)) = keys.iter().find_map(|key| config.cred_helpers.get_key_value(key)) {
         return of_program(helper, key);
     }
     if let Some(login) = keys.iter().find_map(|key| config.auths.get(key)) {
-        let Login { auth: Secret(auth), username, password: Secret(password) } = login;
+        let Login { auth: Secret(auth), username, password: Secret(password), identitytoken, registrytoken } = login;
+        if !registrytoken.0.is_empty() {
+            return Ok(Some(RegistryAuth::Bearer(registrytoken.clone())));
+        }
+        if !identitytoken.0.is_empty() {
+            return Ok(Some(RegistryAuth::IdentityToken(identitytoken.clone())));
+        }
         if !username.is_empty() {
-            return Ok(Some(RegistryAuth::Basic(username.clone(), password.clone())));
+            return Ok(Some(RegistryAuth::Basic(username.clone(), Secret(password.clone()))));
         }
         if !auth.is_empty() {
             let both = STANDARD.decode(auth).ok().and_then(|bytes| String::from_utf8(bytes).ok());
             let both = both.as_deref().and_then(|text| text.split_once(':'));
             let (user, password) = both.ok_or_else(|| fail(&"an auth is not base64 of USER:PASSWORD"))?;
-            return Ok(Some(RegistryAuth::Basic(user.to_owned(), password.trim_end_matches('\0').to_owned())));
+            return Ok(Some(RegistryAuth::Basic(user.to_owned(), Secret(password.trim_end_matches('\0').to_owned()))));
         }
     }
     match config.creds_store.as_str() {
@@ -137,34 +154,36 @@ fn of_program(name: &str, registry: &str) -> Result<Option<RegistryAuth>, String
     let Kept { username, secret: Secret(secret) } =
         serde_json::from_str(&text).map_err(|_| fail(&"its answer has no Username and Secret"))?;
     Ok(Some(match username == TOKEN {
-        true => RegistryAuth::Bearer(secret),
-        false => RegistryAuth::Basic(username, secret),
+        true => RegistryAuth::IdentityToken(Secret(secret)),
+        false => RegistryAuth::Basic(username, Secret(secret)),
     }))
 }
 
 #[cfg(test)]
 mod tests {
+    use nomadd_oci::Reference;
+
     use super::*;
 
     fn check(config: &str, image: &str, expected: Result<RegistryAuth, &str>) {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), config).unwrap();
         let credentials = Credentials { file: Some(file.path().to_owned()), ..Credentials::default() };
-        let found = find(&credentials, &Reference::parse(image).unwrap());
+        let found = find(&credentials, Reference::parse(image).unwrap().registry());
         match expected {
             Ok(expected) => assert_eq!(found.unwrap(), expected),
             Err(part) => {
                 let Failure { reason, .. } = found.unwrap_err();
                 assert!(reason.contains(part) && !reason.contains("hunter2"), "{reason}");
                 let soft = Credentials { soft_fail: true, ..credentials };
-                assert_eq!(find(&soft, &Reference::parse(image).unwrap()).unwrap(), RegistryAuth::Anonymous);
+                assert_eq!(find(&soft, Reference::parse(image).unwrap().registry()).unwrap(), RegistryAuth::Anonymous);
             }
         }
     }
 
     #[test]
     fn dockers_file_is_understood_and_its_secrets_are_not_told() {
-        let basic = |user: &str, password: &str| Ok(RegistryAuth::Basic(user.to_owned(), password.to_owned()));
+        let basic = |user: &str, password: &str| Ok(RegistryAuth::Basic(user.to_owned(), Secret(password.to_owned())));
         let auth = STANDARD.encode("me:hunter2:x");
         let hub = format!(r#"{{"auths":{{"https://index.docker.io/v1/":{{"auth":"{auth}"}}}}}}"#);
         check(&hub, "redis", basic("me", "hunter2:x"));

@@ -13,6 +13,8 @@ const LONGEST: Duration = Duration::from_secs(15);
 
 /// How often a registry is asked for the first thing of an image.
 const FIRST_TRIES: u32 = 3;
+/// The same where it limits our rate, which passes: the pauses add up to 25 s.
+const THROTTLED_TRIES: u32 = 7;
 
 /// Why a registry has not sent something.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,11 +23,13 @@ pub struct Fault {
     pub failure: Failure,
     /// Whether the registry says that there is no such thing, or none for us.
     pub is_refusal: bool,
+    /// How long it asks us to wait, where it limits our rate; zero if it names no time.
+    pub retry_after: Option<Duration>,
 }
 
 impl From<Failure> for Fault {
     fn from(failure: Failure) -> Self {
-        Self { failure, is_refusal: false }
+        Self { failure, is_refusal: false, retry_after: None }
     }
 }
 
@@ -35,10 +39,11 @@ impl Fault {
     /// `has_begun` says whether the registry has sent the image's manifest, `tries` how often it was asked in vain since it
     /// sent this one thing's last byte, `idle` how long nothing at all has come, and `patience` how long that may be.
     pub fn pause(self, has_begun: bool, tries: u32, idle: Duration, patience: Duration) -> Result<Duration, Failure> {
-        let Self { failure, is_refusal } = self;
+        let Self { failure, is_refusal, retry_after } = self;
         // Who cannot log in is told at once. Later it is the login service that may be out of order for a moment. Before anything has
         // come nothing is lost by giving up, and other images wait for the place.
-        let is_final = failure.again == Again::Pointless || (!has_begun && (is_refusal || tries >= FIRST_TRIES));
+        let first_tries = if retry_after.is_some() { THROTTLED_TRIES } else { FIRST_TRIES };
+        let is_final = failure.again == Again::Pointless || (!has_begun && (is_refusal || tries >= first_tries));
         let failure = match is_refusal && has_begun {
             true => Failure::worthwhile(
                 "the registry has sent the image's manifest and refuses what that names: its tag may have moved, or the credentials expired, during the pull",
@@ -46,8 +51,9 @@ impl Fault {
             false => failure,
         };
         let pause = (FIRST * 2_u32.saturating_pow(tries.saturating_sub(1))).min(LONGEST);
+        let pause = pause.max(retry_after.unwrap_or_default());
         // A connection may be dead while its registry is well: a new one is tried however long that took.
-        match is_final || (tries > 1 && idle + pause > patience) {
+        match is_final || ((tries > 1 || retry_after.is_some()) && idle + pause > patience) {
             true => Err(failure),
             false => Ok(pause),
         }
@@ -83,8 +89,8 @@ mod tests {
 
     #[test]
     fn a_refusal_is_final_only_before_anything_has_come() {
-        let absent = Fault { failure: Failure::pointless("no such image"), is_refusal: true };
-        let login = Fault { failure: Failure::worthwhile("who are you"), is_refusal: true };
+        let absent = Fault { failure: Failure::pointless("no such image"), is_refusal: true, retry_after: None };
+        let login = Fault { failure: Failure::worthwhile("who are you"), is_refusal: true, retry_after: None };
         let pause = |fault: &Fault, has_begun| fault.clone().pause(has_begun, 1, Duration::ZERO, PATIENCE);
         for fault in [&absent, &login] {
             assert_eq!(pause(fault, false), Err(fault.failure.clone()));

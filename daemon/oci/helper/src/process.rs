@@ -84,3 +84,8 @@ pub fn fail(Failure { reason, again }: Failure) {
         reason.chars().map(|letter| if letter.is_control() { ' ' } else { letter }).take(2000).collect();
     say(&Event::Failed { reason, again });
 }
+
+/// The beginning of what a server has said, as one line.
+pub fn excerpt(text: &str) -> String {
+    text.chars().filter(|letter| !letter.is_control()).take(200).collect()
+}

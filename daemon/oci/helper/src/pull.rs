@@ -3,6 +3,7 @@
 //! has come for as long as the request allows.
 
 use std::cell::{Cell, RefCell};
+use std::hash::{BuildHasher as _, RandomState};
 use std::io::{BufRead as _, Read as _};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use std::time::Duration;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use nomadd_oci::image::{Descriptor, MOST_BYTES, Manifest, read_config};
 use nomadd_oci::store::Hold;
-use nomadd_oci::wire::{Credentials, Event, LONGEST, Limits, Platform, Progress, Request};
+use nomadd_oci::wire::{Credentials, Event, LONGEST, Limits, Platform, Progress, RegistryAccess, Request};
 use nomadd_oci::{Digest, Reference, Store};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -20,7 +21,7 @@ use crate::credentials;
 use crate::fault::Fault;
 use crate::layer::Incoming;
 use crate::process::{self, Failure};
-use crate::registry::Registry;
+use crate::registry::{Endpoint, Registry};
 
 /// How many layers come at a time.
 const AT_A_TIME: usize = 3;
@@ -44,7 +45,7 @@ fn run(finished: &Arc<AtomicBool>) -> Result<(), Failure> {
     process::limit().map_err(Failure::host)?;
     let mut line = String::new();
     std::io::stdin().lock().take(LONGEST as u64).read_line(&mut line).map_err(Failure::host)?;
-    let Request::Pull { store, reference, platform, credentials, insecure, patience_ms, limits } =
+    let Request::Pull { store, reference, platform, credentials, access, patience_ms, limits } =
         serde_json::from_str(&line).map_err(Failure::host)?
     else {
         return Err(Failure::pointless("the request is not one to pull"));
@@ -58,7 +59,7 @@ fn run(finished: &Arc<AtomicBool>) -> Result<(), Failure> {
     let runtime = builder.enable_all().build().map_err(Failure::host)?;
     let (has_begun, came, told) = (Cell::new(false), Cell::new(Instant::now()), RefCell::default());
     let pull = Pull { store: &store, reference: &reference, platform, patience, limits, has_begun, came, told };
-    let here = runtime.block_on(pull.all(&credentials, &insecure));
+    let here = runtime.block_on(pull.all(&credentials, &access));
     // A thread of it may wait for a layer that another helper pulls, which holds up nobody who has failed.
     runtime.shutdown_background();
     let here = here?;
@@ -110,10 +111,32 @@ struct Told {
 }
 
 impl Pull<'_> {
-    /// Brings what is missing of the image.
-    async fn all(&self, credentials: &Credentials, insecure: &[String]) -> Result<Here, Failure> {
-        let auth = credentials::find(credentials, self.reference)?;
-        let registry = Registry::connect(self.reference, auth, insecure, self.patience).await?;
+    /// Brings what is missing of the image from the first mirror that has it, or else from its registry.
+    async fn all(&self, credentials: &Credentials, access: &RegistryAccess) -> Result<Here, Failure> {
+        let mut refusals = String::new();
+        // A job's own password is for its registry alone.
+        let of_agent = Credentials { own: None, soft_fail: true, ..credentials.clone() };
+        for mirror in &access.mirrors {
+            match self.pull_from(Endpoint::mirror(mirror), &of_agent, access).await {
+                Ok(here) => return Ok(here),
+                Err(failure) => refusals.push_str(&format!("; the mirror {mirror} failed too: {}", failure.reason)),
+            }
+        }
+        let pulled = self.pull_from(Endpoint::registry(self.reference.registry()), credentials, access).await;
+        pulled.map_err(|Failure { reason, again }| Failure { reason: reason + &refusals, again })
+    }
+
+    async fn pull_from(
+        &self,
+        endpoint: Endpoint,
+        credentials: &Credentials,
+        access: &RegistryAccess,
+    ) -> Result<Here, Failure> {
+        self.has_begun.set(false);
+        self.came.set(Instant::now());
+        self.told.take();
+        let auth = credentials::find(credentials, &endpoint.name)?;
+        let registry = Registry::connect(endpoint, self.reference, auth, access, self.patience).await?;
         if let Some(here) = self.unchanged(&registry).await {
             return Ok(here);
         }
@@ -194,8 +217,6 @@ impl Pull<'_> {
         while let Some(more) = self.patiently(stream.next()).await? {
             match more {
                 Ok(more) => bytes.extend_from_slice(&more),
-                // The client's own check of the digest: it is told in our words below.
-                Err(_) if bytes.len() as u64 == of.size => break,
                 Err(error) => return Err(Failure::host(error).into()),
             }
             if bytes.len() as u64 > of.size {
@@ -226,7 +247,10 @@ impl Pull<'_> {
     async fn pause(&self, fault: Fault, tries: &mut u32) -> Result<(), Failure> {
         *tries += 1;
         let idle = self.came.get().elapsed();
-        sleep(fault.pause(self.has_begun.get(), *tries, idle, self.patience)?).await;
+        let pause = fault.pause(self.has_begun.get(), *tries, idle, self.patience)?;
+        // Nodes that a registry has turned away together must not come back together.
+        let jitter = RandomState::new().hash_one(*tries) % 250;
+        sleep(pause + pause * jitter as u32 / 1000).await;
         Ok(())
     }
 
@@ -274,7 +298,6 @@ impl Pull<'_> {
                 |error| Failure::worthwhile(format!("the registry's connection broke: {}", process::chain(&error)));
             let bytes = match bytes {
                 Ok(bytes) => bytes,
-                // The client's own check of the digest: it is told in our words when all is there.
                 Err(_) if incoming.taken >= layer.size => break,
                 Err(error) => return Err(broken(error).into()),
             };

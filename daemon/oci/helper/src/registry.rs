@@ -1,228 +1,224 @@
-//! One registry by `oci-client`: who we are to it, with or without TLS, and what its errors mean to people. Bodies of its
-//! errors are not repeated beyond its own words: a redirect could make us read them from somewhere else.
+//! The client of one repository in a registry or mirror, by the OCI distribution specification.
 
-use std::error::Error as _;
+mod errors;
+mod login;
+
+use std::cell::RefCell;
 use std::net::IpAddr;
 use std::pin::Pin;
-use std::str::FromStr as _;
 use std::time::Duration;
 
-use futures_util::Stream;
+use futures_util::{Stream, TryStreamExt as _};
 use ipnet::IpNet;
-use nomadd_oci::wire::Again;
+use nomadd_oci::image::MOST_BYTES;
+use nomadd_oci::wire::RegistryAccess;
 use nomadd_oci::{Digest, Reference};
-use oci_client::client::{BlobResponse, ClientConfig, ClientProtocol};
-use oci_client::errors::{OciDistributionError as Error, OciErrorCode as Code};
-use oci_client::manifest::OciDescriptor;
-use oci_client::secrets::RegistryAuth;
-use oci_client::{Client, RegistryOperation};
+use reqwest::header::{ACCEPT, AUTHORIZATION, HeaderValue, RANGE};
+use reqwest::{Client, Method, Response, StatusCode};
 
+use self::login::Challenge;
+use crate::credentials::RegistryAuth;
 use crate::fault::Fault;
-use crate::process::{Failure, chain};
+use crate::process::Failure;
+use crate::tls::{self, Trust};
 
 /// How long a connection may take to come about.
-const CONNECT_WITHIN: Duration = Duration::from_secs(20);
-/// What manifests may be.
-const MANIFESTS: [&str; 4] = [
-    "application/vnd.oci.image.manifest.v1+json",
-    "application/vnd.oci.image.index.v1+json",
-    "application/vnd.docker.distribution.manifest.v2+json",
-    "application/vnd.docker.distribution.manifest.list.v2+json",
-];
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
+/// The media types of manifests.
+const MANIFESTS: &str = "application/vnd.oci.image.manifest.v1+json, application/vnd.oci.image.index.v1+json, \
+    application/vnd.docker.distribution.manifest.v2+json, application/vnd.docker.distribution.manifest.list.v2+json";
 
 /// Bytes of a blob as they come.
 pub type Bytes = Pin<Box<dyn Stream<Item = Result<bytes::Bytes, std::io::Error>>>>;
 
+/// Where images are asked for.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Endpoint {
+    /// `HOST` or `HOST:PORT`, as credentials, `certs.d` and messages name it.
+    pub name: String,
+    /// The URL before the repository's name, which ends in `/v2/`.
+    api: String,
+    /// What a mirror puts before the names of repositories, such as a Harbor project.
+    prefix: String,
+    is_mirror: bool,
+}
+
+impl Endpoint {
+    /// The registry of an image's name. Docker Hub is asked at the host that Docker asks, which firewalls allow.
+    pub fn registry(name: &str) -> Self {
+        let host = if name == "docker.io" { "registry-1.docker.io" } else { name };
+        Self { name: name.to_owned(), api: format!("https://{host}/v2/"), prefix: String::new(), is_mirror: false }
+    }
+
+    /// A mirror at `SCHEME://HOST[/PREFIX]`.
+    pub fn mirror(url: &str) -> Self {
+        let (scheme, rest) = url.split_once("://").unwrap_or(("https", url));
+        let (name, path) = rest.split_once('/').unwrap_or((rest, ""));
+        let parts = path.split('/').filter(|part| !part.is_empty()).skip_while(|part| *part == "v2");
+        let prefix = parts.map(|part| format!("{part}/")).collect();
+        Self { name: name.to_owned(), api: format!("{scheme}://{name}/v2/"), prefix, is_mirror: true }
+    }
+}
+
 /// A registry, for one repository of it.
 pub struct Registry {
     client: Client,
-    reference: oci_client::Reference,
+    endpoint: Endpoint,
+    reference: Reference,
+    repository: String,
     auth: RegistryAuth,
+    authorization: RefCell<Option<HeaderValue>>,
 }
 
 impl Registry {
-    /// Finds out whether it speaks TLS, and introduces us.
+    /// Finds out whether it speaks TLS, and logs in.
     pub async fn connect(
+        mut endpoint: Endpoint,
         reference: &Reference,
         auth: RegistryAuth,
-        insecure: &[String],
+        access: &RegistryAccess,
         patience: Duration,
     ) -> Result<Self, Failure> {
-        // Only ring is compiled in; the second one to set it is told so.
-        drop(rustls::crypto::ring::default_provider().install_default());
-        let host = reference.registry();
-        let full = reference.to_string();
-        let named = oci_client::Reference::from_str(&full)
-            .map_err(|error| Failure::pointless(format!("{full:?} is not the name of an image: {error}")))?;
-        let secure =
-            Self { client: client(ClientProtocol::Https, patience)?, reference: named.clone(), auth: auth.clone() };
-        let refused = match secure.introduce().await {
-            Ok(()) => return Ok(secure),
-            Err(error) => error,
-        };
-        // No TLS at all: then plain HTTP, where the operator or Docker's own rule for this host allows it. A certificate that
-        // is not to be trusted is TLS.
-        let is_tls = chain(&refused).contains("certificate");
-        if !matches!(refused, Error::RequestError(_)) || is_tls || !may_be_plain(host, insecure) {
-            return Err(of(refused, host));
+        let name = endpoint.name.clone();
+        let mut trust = Trust::new(is_named(&name, &access.insecure));
+        for directory in &access.certs_dirs {
+            trust.add_directory(&directory.join(&name))?;
         }
-        let plain = Self { client: client(ClientProtocol::Http, patience)?, reference: named, auth };
-        plain.introduce().await.map_err(|error| of(error, host))?;
-        Ok(plain)
-    }
-
-    async fn introduce(&self) -> Result<(), Error> {
-        self.client.auth(&self.reference, &self.auth, RegistryOperation::Pull).await.map(drop)
+        let client = trust.client()?.read_timeout(patience).connect_timeout(CONNECT_TIMEOUT.min(patience));
+        let client = client.build().map_err(Failure::host)?;
+        let mut answer = client.get(&endpoint.api).send().await;
+        // A server that has sent a certificate or an alert speaks TLS, and is not asked again without it.
+        let has_no_tls =
+            |error| tls::tls_error(error).is_none_or(|error| matches!(error, rustls::Error::InvalidMessage(_)));
+        if answer.as_ref().is_err_and(has_no_tls)
+            && endpoint.api.starts_with("https")
+            && may_be_plain(&name, &access.insecure)
+        {
+            endpoint.api = endpoint.api.replacen("https", "http", 1);
+            answer = client.get(&endpoint.api).send().await;
+        }
+        let answer = answer.map_err(|error| errors::of_request(&error, &name))?;
+        let repository = format!("{}{}", endpoint.prefix, reference.repository());
+        let registry = Self {
+            client,
+            endpoint,
+            reference: reference.clone(),
+            repository,
+            auth,
+            authorization: RefCell::default(),
+        };
+        registry.log_in(&answer).await?;
+        Ok(registry)
     }
 
     /// The digest of the manifest or index that the image's name means now, if the registry says it.
     pub async fn digest(&self) -> Option<Digest> {
-        let said = self.client.fetch_manifest_digest(&self.reference, &self.auth).await.ok()?;
-        Digest::parse(&said).ok()
+        let response = self.request(Method::HEAD, &self.manifest_path(None), 0).await.ok()?;
+        Digest::parse(response.headers().get("docker-content-digest")?.to_str().ok()?).ok()
     }
 
     /// A manifest or index: by its digest, or by what the image is called.
     pub async fn manifest(&self, digest: Option<&Digest>) -> Result<Vec<u8>, Fault> {
-        let reference = match digest {
-            Some(digest) => self.reference.clone_with_digest(digest.to_string()),
-            None => self.reference.clone(),
-        };
-        let pulled = self.client.pull_manifest_raw(&reference, &self.auth, &MANIFESTS).await;
-        let (bytes, _) = pulled.map_err(|error| self.fault(error))?;
-        if bytes.len() as u64 > nomadd_oci::image::MOST_BYTES {
-            let reason = format!("its manifest of {} bytes is longer than 1 MB", bytes.len());
-            return Err(Failure::pointless(reason).into());
-        }
+        let response = self.request(Method::GET, &self.manifest_path(digest), 0).await?;
+        let body = tls::read_body(response, MOST_BYTES).await.map_err(|error| self.failure(&error))?;
+        let bytes = body.ok_or_else(|| {
+            Failure::pointless(
+                "its manifest is longer than 1 MB, and does not fit into the memory that a pull may use for it",
+            )
+        })?;
         match digest {
             Some(digest) if Digest::of(&bytes) != *digest => {
                 Err(Failure::pointless(format!("the registry sent another manifest than {digest}")).into())
             }
-            _ => Ok(bytes.into()),
+            _ => Ok(bytes),
         }
     }
 
-    /// A blob from `offset` on; the second is false when it comes from its beginning all the same.
+    /// A blob from `offset` on; the second is false when it comes from its beginning all the same. The URLs that a manifest
+    /// may name for a blob are never asked.
     pub async fn blob(&self, digest: &Digest, offset: u64) -> Result<(Bytes, bool), Fault> {
-        // Without the addresses that a manifest may name for it: they are a stranger's.
-        let descriptor = OciDescriptor { digest: digest.to_string(), ..OciDescriptor::default() };
-        let response = self.client.pull_blob_stream_partial(&self.reference, &descriptor, offset, None).await;
-        match response.map_err(|error| self.fault(error))? {
-            BlobResponse::Partial(stream) => Ok((stream.stream, true)),
-            BlobResponse::Full(stream) => Ok((stream.stream, false)),
+        let response = self.request(Method::GET, &format!("blobs/{digest}"), offset).await?;
+        let continues = response.status() == StatusCode::PARTIAL_CONTENT;
+        Ok((Box::pin(response.bytes_stream().map_err(|error| std::io::Error::other(error.without_url()))), continues))
+    }
+
+    fn manifest_path(&self, digest: Option<&Digest>) -> String {
+        match digest.or(self.reference.digest()) {
+            Some(digest) => format!("manifests/{digest}"),
+            None => format!("manifests/{}", self.reference.tag().unwrap_or(nomadd_oci::reference::LATEST)),
         }
     }
 
-    fn fault(&self, error: Error) -> Fault {
-        Fault { is_refusal: is_refusal(&error), failure: of(error, self.reference.registry()) }
+    /// Sends a request, and sends it once more after a new login if the token has expired.
+    async fn request(&self, method: Method, path: &str, offset: u64) -> Result<Response, Fault> {
+        let mut response = self.send(method.clone(), path, offset).await?;
+        // A challenge from where a redirect has led must not get our credentials.
+        let is_registrys =
+            reqwest::Url::parse(&self.endpoint.api).is_ok_and(|api| api.origin() == response.url().origin());
+        if response.status() == StatusCode::UNAUTHORIZED && is_registrys && self.log_in(&response).await? {
+            response = self.send(method, path, offset).await?;
+        }
+        match response.status().is_success() {
+            true => Ok(response),
+            false => Err(errors::of_response(response, &self.endpoint.name).await),
+        }
+    }
+
+    async fn send(&self, method: Method, path: &str, offset: u64) -> Result<Response, Failure> {
+        let mut request = self.client.request(method, format!("{}{}/{path}", self.endpoint.api, self.repository));
+        // A mirror of several registries learns from containerd's parameter which one is meant.
+        if self.endpoint.is_mirror {
+            request = request.query(&[("ns", self.reference.registry())]);
+        }
+        if path.starts_with("manifests/") {
+            request = request.header(ACCEPT, MANIFESTS);
+        }
+        if offset > 0 {
+            request = request.header(RANGE, format!("bytes={offset}-"));
+        }
+        // reqwest removes this header when a redirect leads to another host.
+        if let Some(authorization) = self.authorization.borrow().clone() {
+            request = request.header(AUTHORIZATION, authorization);
+        }
+        request.send().await.map_err(|error| self.failure(&error))
+    }
+
+    /// Answers the challenge of a response, and returns whether there is an answer.
+    async fn log_in(&self, response: &Response) -> Result<bool, Failure> {
+        let Some(challenge) = Challenge::of(response.headers()) else { return Ok(false) };
+        let authorization = challenge.answer(&self.client, &self.auth, &self.repository, &self.endpoint.name).await?;
+        let has_answer = authorization.is_some();
+        self.authorization.replace(authorization);
+        Ok(has_answer)
+    }
+
+    fn failure(&self, error: &reqwest::Error) -> Failure {
+        errors::of_request(error, &self.endpoint.name)
     }
 }
 
-fn client(protocol: ClientProtocol, patience: Duration) -> Result<Client, Failure> {
-    let config = ClientConfig {
-        protocol,
-        read_timeout: Some(patience),
-        connect_timeout: Some(CONNECT_WITHIN.min(patience)),
-        user_agent: concat!("nomadd/", env!("CARGO_PKG_VERSION")),
-        ..ClientConfig::default()
-    };
-    Client::try_from(config).map_err(Failure::host)
+fn host_of(registry: &str) -> &str {
+    match registry.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
+        Some((host, _)) => host,
+        None => registry.split_once(':').map_or(registry, |(host, _)| host),
+    }
+}
+
+/// Whether the operator lists a registry as insecure.
+fn is_named(registry: &str, insecure: &[String]) -> bool {
+    let host = host_of(registry);
+    insecure.iter().any(|entry| match entry.parse::<IpNet>() {
+        Ok(net) => host.parse::<IpAddr>().is_ok_and(|address| net.contains(&address)),
+        Err(_) => entry == registry || entry == host,
+    })
 }
 
 /// Whether a registry may be spoken to without TLS: it is on this host, or the operator says so.
 fn may_be_plain(registry: &str, insecure: &[String]) -> bool {
-    let host = match registry.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
-        Some((host, _)) => host,
-        None => registry.split_once(':').map_or(registry, |(host, _)| host),
-    };
-    let address = host.parse::<IpAddr>().ok();
-    let is_named = |entry: &String| match entry.parse::<IpNet>() {
-        Ok(net) => address.is_some_and(|address| net.contains(&address)),
-        Err(_) => entry == registry || entry == host,
-    };
-    host == "localhost" || address.is_some_and(|address| address.is_loopback()) || insecure.iter().any(is_named)
-}
-
-/// Whether a registry says that there is no such thing, or none for us.
-fn is_refusal(error: &Error) -> bool {
-    match error {
-        Error::RegistryError { envelope, .. } => envelope.errors.first().is_some_and(|error| {
-            let absent = [Code::ManifestUnknown, Code::NameUnknown, Code::NotFound, Code::BlobUnknown];
-            absent.contains(&error.code) || [Code::Unauthorized, Code::Denied].contains(&error.code)
-        }),
-        Error::ServerError { code, .. } => [403, 404].contains(code),
-        Error::UnauthorizedError { .. } | Error::AuthenticationFailure(_) => true,
-        _ => false,
-    }
-}
-
-/// What an error means to people.
-fn of(error: Error, host: &str) -> Failure {
-    let words = |text: &str| text.chars().filter(|letter| !letter.is_control()).take(200).collect::<String>();
-    match error {
-        Error::RegistryError { envelope, .. } => {
-            let first = envelope.errors.first();
-            let said = first.map(|error| words(&error.message)).unwrap_or_default();
-            match first.map(|error| &error.code) {
-                Some(Code::ManifestUnknown | Code::NameUnknown | Code::NotFound | Code::BlobUnknown) => {
-                    Failure::pointless(format!(
-                        "the registry {host} has no such image ({said}); check its name and tag"
-                    ))
-                }
-                Some(Code::Unauthorized | Code::Denied) => Failure::pointless(denied(host)),
-                Some(Code::Toomanyrequests) => {
-                    Failure::worthwhile(format!("the registry {host} has had too many requests ({said})"))
-                }
-                _ => Failure::worthwhile(format!("the registry {host} refuses: {said}")),
-            }
-        }
-        // Also what follows when the service that gives tokens is out of order: nothing tells it from a wrong password.
-        Error::UnauthorizedError { .. } | Error::AuthenticationFailure(_) => Failure::worthwhile(denied(host)),
-        Error::ServerError { code: 404, .. } => {
-            Failure::pointless(format!("the registry {host} has no such image; check its name and tag"))
-        }
-        Error::ServerError { code: 403, .. } => Failure::pointless(denied(host)),
-        Error::ServerError { code, .. } => {
-            Failure::worthwhile(format!("the registry {host} answered with status {code}"))
-        }
-        Error::DigestError(error) => {
-            Failure::pointless(format!("the registry {host} sent something else than was asked for: {error}"))
-        }
-        Error::RequestError(error) => {
-            let all = chain(&error);
-            let what = match () {
-                () if error.is_timeout() => "does not answer",
-                () if error.is_redirect() => "leads elsewhere without end",
-                () if all.contains("certificate") => "has a certificate that this host does not trust",
-                // What rustls says of plain text.
-                () if all.contains("corrupt message") => {
-                    return Failure::pointless(format!(
-                        "the registry {host} speaks no TLS; if it may go without, name it in insecure_registries of the agent's plugin \"docker\" block"
-                    ));
-                }
-                () => "cannot be reached",
-            };
-            // The address is said already, and may hold what is secret; the innermost cause says most.
-            let mut cause = error.source();
-            let mut reason = String::new();
-            while let Some(inner) = cause {
-                reason = inner.to_string();
-                cause = inner.source();
-            }
-            let reason = words(&reason);
-            let reason = if reason.is_empty() { reason } else { format!(": {reason}") };
-            Failure { reason: format!("the registry {host} {what}{reason}"), again: Again::Worthwhile }
-        }
-        Error::RegistryTokenDecodeError(_) => {
-            Failure::worthwhile(format!("the registry {host} gave a token that cannot be read"))
-        }
-        error => Failure::pointless(format!("the registry {host}: {}", words(&chain(&error)))),
-    }
-}
-
-fn denied(host: &str) -> String {
-    format!(
-        "the registry {host} does not let us have it: the image does not exist, user and password are missing or wrong, or the registry's login service is out of order; see auth of the job's config and of the agent's plugin block"
-    )
+    let host = host_of(registry);
+    host == "localhost"
+        || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+        || is_named(registry, insecure)
 }
 
 #[cfg(test)]
@@ -247,5 +243,15 @@ mod tests {
         ] {
             assert_eq!(may_be_plain(registry, &insecure), expected, "{registry}");
         }
+    }
+
+    #[test]
+    fn docker_hub_is_asked_where_docker_asks_and_a_mirrors_path_goes_before_the_repository() {
+        assert_eq!(Endpoint::registry("docker.io").api, "https://registry-1.docker.io/v2/");
+        let mirror = Endpoint::mirror("http://cache.example:81/v2/hub");
+        assert_eq!(
+            (&*mirror.name, &*mirror.api, &*mirror.prefix),
+            ("cache.example:81", "http://cache.example:81/v2/", "hub/")
+        );
     }
 }

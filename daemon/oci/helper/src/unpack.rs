@@ -19,6 +19,7 @@ use rustix::fs::{AtFlags, CWD, FileType, Gid, Mode, OFlags, Timespec, Timestamps
 use crate::archive::{Archive, Entry, Kind, TarError};
 use crate::process::{self, Failure};
 use crate::space::{self, Space};
+use crate::zstd::Zstandard;
 
 /// The longest name of an entry, in bytes, as the kernel takes it.
 const LONGEST_PATH: usize = 4095;
@@ -59,37 +60,15 @@ fn unpack(input: impl Read, limits: &Limits) -> Result<(u64, u64), Failure> {
     let start = input.fill_buf().map_err(Failure::host)?;
     match start {
         [0x1f, 0x8b, ..] => unpacking.all(flate2::bufread::MultiGzDecoder::new(&mut input))?,
-        [0x28, 0xb5, 0x2f, 0xfd, ..] => unpacking.all(Zstandard(&mut input, None))?,
+        [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => {
+            unpacking.all(Zstandard::new(&mut input))?
+        }
         _ => unpacking.all(&mut input)?,
     }
     unpacking.finish()?;
     // Who writes shall not meet a closed pipe: what follows the end is part of the digest.
     io::copy(&mut input, &mut io::sink()).map_err(Failure::host)?;
     Ok((unpacking.bytes, unpacking.entries))
-}
-
-/// All frames of a zstd stream, one after the other.
-struct Zstandard<'a, R: Read>(&'a mut BufReader<R>, Option<Box<ruzstd::decoding::FrameDecoder>>);
-
-impl<R: Read> Read for Zstandard<'_, R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
-        let decoder = self.1.get_or_insert_with(|| Box::new(FrameDecoder::new()));
-        loop {
-            let read = decoder.read(buffer)?;
-            if read > 0 || buffer.is_empty() {
-                return Ok(read);
-            }
-            if decoder.is_finished() {
-                if self.0.fill_buf()?.is_empty() {
-                    return Ok(0);
-                }
-                decoder.reset(&mut *self.0).map_err(io::Error::other)?;
-            }
-            let wanted = BlockDecodingStrategy::UptoBytes(buffer.len().max(128 << 10));
-            decoder.decode_blocks(&mut *self.0, wanted).map_err(io::Error::other)?;
-        }
-    }
 }
 
 struct Unpacking<'a> {
@@ -294,7 +273,7 @@ fn damaged(error: TarError) -> Failure {
 }
 
 /// A path as people read it: one line, not too long.
-fn shown(path: &Path) -> String {
+pub fn shown(path: &Path) -> String {
     let text = path.to_string_lossy();
     let cut: String = text.chars().take(200).collect();
     format!("{cut:?}{}", if cut.len() < text.len() { "…" } else { "" })
@@ -302,6 +281,11 @@ fn shown(path: &Path) -> String {
 
 /// The name of an entry as a path from `/`; refuses what would lead out of it, or what no file can be called.
 fn inside(name: &[u8]) -> Result<PathBuf, String> {
+    path_inside(name, "image")
+}
+
+/// The same for an entry of any archive; `whole` is what messages call the archive.
+pub fn path_inside(name: &[u8], whole: &str) -> Result<PathBuf, String> {
     let refuse =
         |reason: &str| Err(format!("its entry {} is refused: {reason}", shown(Path::new(OsStr::from_bytes(name)))));
     if name.len() > LONGEST_PATH {
@@ -310,7 +294,7 @@ fn inside(name: &[u8]) -> Result<PathBuf, String> {
     let mut path = PathBuf::from("/");
     for (depth, part) in name.split(|byte| *byte == b'/').filter(|part| !matches!(*part, b"" | b".")).enumerate() {
         match part {
-            b".." => return refuse("its name leads out of the image"),
+            b".." => return refuse(&format!("its name leads out of the {whole}")),
             part if part.contains(&0) => return refuse("its name has a zero byte"),
             part if part.len() > LONGEST_NAME => return refuse("a part of its name is longer than 255 bytes"),
             _ if depth >= DEEPEST => return refuse("it is more than 512 folders deep"),
@@ -375,7 +359,12 @@ fn hide_below(folder: &Path) -> Result<(), Problem> {
 fn attributes(entry: &Entry) -> Result<Vec<(CString, &[u8])>, Problem> {
     let mut wanted = Vec::new();
     for (name, value) in &entry.attributes {
-        if name.starts_with(b"trusted.overlay.") || name.starts_with(b"user.overlay.") {
+        // Rootless Podman and Buildah leave these notes of the overlay that they build on. They are not written.
+        let is_residue = matches!(&name[..], b"trusted.overlay.origin" | b"trusted.overlay.impure");
+        if is_residue || name.starts_with(b"user.overlay.") {
+            continue;
+        }
+        if name.starts_with(b"trusted.overlay.") {
             return Err(Problem::Bad("it has attributes of overlayfs itself"));
         }
         let is_wanted = name.starts_with(b"user.") || name == b"security.capability";

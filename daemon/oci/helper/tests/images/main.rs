@@ -3,6 +3,7 @@
 
 #![expect(clippy::unwrap_used, clippy::expect_used, reason = "in tests a panic is the report")]
 
+mod artifacts;
 mod bench;
 mod build;
 mod fake;
@@ -10,4 +11,7 @@ mod hostile;
 mod load;
 mod network;
 mod pull;
+mod registries;
+mod sources;
 mod support;
+mod web;

@@ -22,6 +22,11 @@ pub struct Registry {
 
 impl Registry {
     pub fn new(folder: &Path, tls: Option<(&Path, &Path)>) -> Self {
+        Self::with(folder, tls, "")
+    }
+
+    /// The same with more lines at the end of its configuration.
+    pub fn with(folder: &Path, tls: Option<(&Path, &Path)>, more: &str) -> Self {
         // Below those that the kernel gives to connections: nobody takes it between the look and the use.
         static NEXT: AtomicU16 = AtomicU16::new(19_000);
         let mut ports = std::iter::repeat_with(|| NEXT.fetch_add(1, Ordering::Relaxed));
@@ -31,7 +36,7 @@ impl Registry {
             tls.map(|(cert, key)| format!("  tls:\n    certificate: {}\n    key: {}\n", cert.display(), key.display()));
         let storage = folder.join("registry");
         let config = format!(
-            "version: 0.1\nlog:\n  level: error\nstorage:\n  filesystem:\n    rootdirectory: {}\nhttp:\n  addr: {address}\n{}",
+            "version: 0.1\nlog:\n  level: error\nstorage:\n  filesystem:\n    rootdirectory: {}\nhttp:\n  addr: {address}\n{}{more}",
             storage.display(),
             tls.unwrap_or_default()
         );

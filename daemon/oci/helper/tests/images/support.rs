@@ -8,7 +8,7 @@ use std::process::Command;
 use std::time::{Duration, Instant, SystemTime};
 
 use nomadd_oci::store::Policy;
-use nomadd_oci::wire::Request;
+use nomadd_oci::wire::{RegistryAccess, Request};
 use nomadd_oci::{Credentials, Digest, Image, Limits, Platform, Progress, PullError, Puller, Reference, Store};
 
 /// Longer than anything takes here.
@@ -25,7 +25,7 @@ pub struct Place {
 pub struct Wish {
     pub name: String,
     pub credentials: Credentials,
-    pub insecure: Vec<String>,
+    pub access: RegistryAccess,
     pub patience: Duration,
     pub limits: Limits,
     pub fresh: bool,
@@ -37,7 +37,7 @@ impl Wish {
         Self {
             name: name.into(),
             credentials: Credentials::default(),
-            insecure: Vec::new(),
+            access: RegistryAccess::default(),
             patience: Duration::from_secs(60),
             limits,
             fresh: true,
@@ -73,13 +73,13 @@ impl Place {
     }
 
     pub async fn wish(&self, wish: Wish, progress: impl FnMut(Progress)) -> Result<Digest, PullError> {
-        let Wish { name, credentials, insecure, patience, limits, fresh } = wish;
+        let Wish { name, credentials, access, patience, limits, fresh } = wish;
         let request = Request::Pull {
             store: self.store.root().to_owned(),
             reference: Reference::parse(&name).unwrap().to_string(),
             platform: Platform::here(),
             credentials,
-            insecure,
+            access,
             patience_ms: patience.as_millis() as u64,
             limits,
         };

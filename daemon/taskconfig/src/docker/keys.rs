@@ -1,18 +1,15 @@
 //! What a task's `config` of the docker driver may hold, as Nomad's driver knows it; and the keys that name something
 //! this one has not, each with the sentence that says why.
 
-use crate::schema::{ConfigError, Key, Kind, Need, Reader};
-
-const fn key(name: &'static str, kind: Kind) -> Key {
-    Key { name, kind, need: Need::Optional }
-}
+use crate::schema::{ConfigError, Key, Kind, Need, Reader, key};
 
 /// `auth`.
-pub const AUTH: [Key; 4] = [
+pub const AUTH: [Key; 5] = [
     key("username", Kind::Text),
     key("password", Kind::Text),
     key("email", Kind::Text),
     key("server_address", Kind::Text),
+    key("tls_verify", Kind::Truth),
 ];
 /// `devices`.
 pub const DEVICES: [Key; 3] = [
@@ -21,7 +18,8 @@ pub const DEVICES: [Key; 3] = [
     key("cgroup_permissions", Kind::Text),
 ];
 /// `logging`.
-pub const LOGGING: [Key; 3] = [key("type", Kind::Text), key("driver", Kind::Text), key("config", Kind::Map)];
+pub const LOGGING: [Key; 4] =
+    [key("type", Kind::Text), key("driver", Kind::Text), key("config", Kind::Map), key("options", Kind::Map)];
 /// `mount` and `mounts`.
 pub const MOUNT: [Key; 7] = [
     key("type", Kind::Text),
@@ -45,7 +43,7 @@ pub const VOLUME_DRIVER: [Key; 2] = [key("name", Kind::Text), key("options", Kin
 pub const HEALTHCHECKS: [Key; 1] = [key("disable", Kind::Truth)];
 
 /// All keys.
-pub const KEYS: [Key; 61] = [
+pub const KEYS: [Key; 74] = [
     Key { name: "image", kind: Kind::Text, need: Need::Required },
     key("advertise_ipv6_address", Kind::Truth),
     key("args", Kind::Texts),
@@ -59,7 +57,7 @@ pub const KEYS: [Key; 61] = [
     key("cpu_cfs_period", Kind::Number),
     key("cpu_hard_limit", Kind::Truth),
     key("cpuset_cpus", Kind::Text),
-    key("devices", Kind::Blocks(&DEVICES)),
+    key("devices", Kind::BlocksOrTexts(&DEVICES)),
     key("dns_options", Kind::Texts),
     key("dns_search_domains", Kind::Texts),
     key("dns_servers", Kind::Texts),
@@ -94,7 +92,7 @@ pub const KEYS: [Key; 61] = [
     key("readonly_rootfs", Kind::Truth),
     key("runtime", Kind::Text),
     key("security_opt", Kind::Texts),
-    key("shm_size", Kind::Number),
+    key("shm_size", Kind::Size),
     key("storage_opt", Kind::Map),
     key("sysctl", Kind::Map),
     key("tty", Kind::Truth),
@@ -104,7 +102,20 @@ pub const KEYS: [Key; 61] = [
     key("volume_driver", Kind::Text),
     key("volumes", Kind::Texts),
     key("work_dir", Kind::Text),
-    // Keys of podman's driver for the same.
+    // Keys of podman's driver.
+    key("apparmor_profile", Kind::Text),
+    key("arch", Kind::Text),
+    key("init_path", Kind::Text),
+    key("memory_reservation", Kind::Size),
+    key("memory_swap", Kind::Size),
+    key("memory_swappiness", Kind::Number),
+    key("os", Kind::Text),
+    key("selinux_opts", Kind::Texts),
+    key("socket", Kind::Text),
+    key("static_ips", Kind::Texts),
+    key("static_macs", Kind::Texts),
+    key("userns", Kind::Text),
+    key("variant", Kind::Text),
     key("image_pull_policy", Kind::Text),
     key("tmpfs", Kind::Texts),
     key("working_dir", Kind::Text),
@@ -114,7 +125,7 @@ pub const KEYS: [Key; 61] = [
 const ABSENT_TEXTS: [(&str, &str); 5] = [
     ("ipv4_address", "is not supported: the addresses of a group's network are given by its CNI configuration"),
     ("ipv6_address", "is not supported: the addresses of a group's network are given by its CNI configuration"),
-    ("isolation", "is for Windows"),
+    ("isolation", "is for Windows: leave it out"),
     ("mac_address", "is not supported: leave it out, the network gives one"),
     ("volume_driver", "is not supported: there are no volume plugins of Docker here; use a volume block"),
 ];
@@ -146,7 +157,10 @@ pub fn refuse_absent(config: &Reader<'_>) -> Result<(), ConfigError> {
         );
     }
     if !config.map("storage_opt").is_empty() {
-        return Err(config.error("storage_opt", "is not supported: roots are overlays of the host's file system"));
+        return Err(config.error(
+            "storage_opt",
+            "is not supported: roots are overlays of the host's file system; put data that needs a quota on a volume",
+        ));
     }
     let runtime = config.text("runtime");
     if !matches!(runtime.as_str(), "" | "runc" | "crun" | "youki") {
@@ -157,17 +171,20 @@ pub fn refuse_absent(config: &Reader<'_>) -> Result<(), ConfigError> {
         let known = ["no-new-privileges", "seccomp=unconfined", "apparmor=unconfined", "label=disable"];
         let switch = ["no-new-privileges=true", "no-new-privileges=false"];
         let plain = option.replacen(':', "=", 1);
-        let profile = plain.strip_prefix("seccomp=").is_some_and(|file| !file.is_empty());
+        let profile =
+            ["seccomp=", "apparmor="].iter().any(|key| plain.strip_prefix(key).is_some_and(|name| !name.is_empty()));
         if !profile && !known.contains(&&*plain) && !switch.contains(&&*plain) {
             let known = known.join(", ");
-            let reason = format!("holds {option:?}; known are {known}, no-new-privileges=false and seccomp=FILE");
+            let reason = format!(
+                "holds {option:?}; known are {known}, no-new-privileges=false, apparmor=PROFILE and seccomp=FILE"
+            );
             return Err(config.error("security_opt", &reason));
         }
     }
     for logging in config.blocks("logging", &LOGGING)? {
         for key in ["type", "driver"] {
             let kind = logging.text(key);
-            if !matches!(kind.as_str(), "" | "none" | "json-file" | "local" | "journald") {
+            if !matches!(kind.as_str(), "" | "none" | "json-file" | "local" | "journald" | "nomad") {
                 let reason = format!(
                     "names the log driver {kind:?}; output goes to the task's log files and the journal, or nowhere with \"none\""
                 );

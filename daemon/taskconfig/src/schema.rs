@@ -20,6 +20,11 @@ pub struct Key {
     pub need: Need,
 }
 
+/// An optional key.
+pub const fn key(name: &'static str, kind: Kind) -> Key {
+    Key { name, kind, need: Need::Optional }
+}
+
 /// Whether a key must be there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Need {
@@ -46,6 +51,10 @@ pub enum Kind {
     Map,
     /// A block with keys of its own, or several.
     Blocks(&'static [Key]),
+    /// A list in which each item is a block, as Docker's driver has it, or a text, as Podman's has it.
+    BlocksOrTexts(&'static [Key]),
+    /// A number of bytes, also as a text with a unit such as `64m`.
+    Size,
 }
 
 impl Kind {
@@ -58,6 +67,8 @@ impl Kind {
             Self::Texts => "a list of texts",
             Self::Map => "a map of texts",
             Self::Blocks(_) => "a block",
+            Self::BlocksOrTexts(_) => "blocks or a list of texts",
+            Self::Size => "a number of bytes or a size like \"64m\"",
         }
     }
 }
@@ -142,9 +153,10 @@ impl<'a> Reader<'a> {
             if value.is_null() {
                 continue;
             }
-            if let Kind::Blocks(keys) = key.kind {
+            if let Kind::Blocks(keys) | Kind::BlocksOrTexts(keys) = key.kind {
+                let takes_texts = matches!(key.kind, Kind::BlocksOrTexts(_));
                 for block in items(value) {
-                    if phase == Phase::AsWritten && block.as_str().is_some_and(is_open) {
+                    if block.as_str().is_some_and(|text| takes_texts || phase == Phase::AsWritten && is_open(text)) {
                         continue;
                     }
                     // Its errors name the key within the block, and this key before it.
@@ -193,6 +205,16 @@ impl<'a> Reader<'a> {
         self.values.get(key).and_then(|value| number(value))
     }
 
+    /// A number of bytes, if it is there.
+    pub fn size(&self, key: &str) -> Option<i64> {
+        self.values.get(key).and_then(|value| size(value))
+    }
+
+    /// Whether it is written and false.
+    pub fn is_false(&self, key: &str) -> bool {
+        self.values.get(key).and_then(|value| truth(value)) == Some(false)
+    }
+
     /// Whether it is true; false if absent.
     pub fn is_true(&self, key: &str) -> bool {
         self.values.get(key).and_then(|value| truth(value)).unwrap_or(false)
@@ -206,14 +228,14 @@ impl<'a> Reader<'a> {
     /// A list of texts.
     pub fn texts(&self, key: &str) -> Vec<String> {
         let all = self.values.get(key).into_iter().flat_map(|value| items(value));
-        all.filter(|item| !self.is_open(item)).map(text).collect()
+        all.filter(|item| !item.is_object() && !self.is_open(item)).map(text).collect()
     }
 
     /// Blocks with keys of their own, which must be those that the schema names.
     pub fn blocks(&self, key: &str, keys: &[Key]) -> Result<Vec<Reader<'a>>, ConfigError> {
         let all = self.values.get(key).into_iter().flat_map(|value| items(value));
         // What a block means hangs on all of its keys.
-        let known = all.filter(|block| !self.is_open(block));
+        let known = all.filter(|block| block.is_object() && !self.is_open(block));
         known.map(|block| Reader::new(&self.driver, keys, block, self.phase)).collect()
     }
 
@@ -233,7 +255,7 @@ impl<'a> Reader<'a> {
 }
 
 /// Whether a text is still to be interpolated.
-fn is_open(text: &str) -> bool {
+pub(crate) fn is_open(text: &str) -> bool {
     text.contains("${")
 }
 
@@ -261,6 +283,8 @@ fn fits(kind: Kind, value: &Value, phase: Phase) -> bool {
         Kind::Texts => plain(value) || value.as_array().is_some_and(|list| list.iter().all(plain)),
         Kind::Map => flat(value) || value.as_array().is_some_and(|list| list.iter().all(flat)),
         Kind::Blocks(_) => items(value).all(Value::is_object),
+        Kind::BlocksOrTexts(_) => items(value).all(|item| item.is_object() || item.is_string()),
+        Kind::Size => value.as_str() == Some("") || size(value).is_some(),
     }
 }
 
@@ -288,6 +312,25 @@ fn number(value: &Value) -> Option<i64> {
             (float.fract() == 0.0 && float.abs() < 9e15).then_some(float as i64)
         }),
     }
+}
+
+fn size(value: &Value) -> Option<i64> {
+    number(value).or_else(|| parse_size(value.as_str()?))
+}
+
+/// Reads `64m`, `1g` or `512KiB`. As in Docker and Podman, units are powers of 1024.
+pub fn parse_size(text: &str) -> Option<i64> {
+    let text = text.trim().to_ascii_lowercase();
+    let digits = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
+    let shift = match &text[digits.len()..] {
+        "" | "b" => 0,
+        "k" | "kb" | "kib" => 10,
+        "m" | "mb" | "mib" => 20,
+        "g" | "gb" | "gib" => 30,
+        "t" | "tb" | "tib" => 40,
+        _ => return None,
+    };
+    digits.trim_end().parse::<i64>().ok()?.checked_mul(1 << shift)
 }
 
 fn truth(value: &Value) -> Option<bool> {

@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use nomadd_supervisor::container::{Device, Share};
-
-use super::files::Names;
-use super::{Wish, capability, keys, mounts};
-use crate::resources;
+use super::image::ImageSource;
+use super::names::Names;
+use super::{keys, mounts, podman};
+use crate::isolation::Mode;
 use crate::schema::{ConfigError, Reader};
+use crate::{capability, resources};
 
 /// The network that a task asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,12 +27,13 @@ pub fn check(config: &Reader<'_>) -> Result<(), ConfigError> {
     keys::refuse_absent(config)?;
     // One that is still to be interpolated is not there yet.
     if !config.text("image").is_empty() {
-        Wish::read(config)?;
+        ImageSource::read(config)?;
     }
     for key in ["pid_mode", "ipc_mode", "uts_mode", "cgroupns"] {
         share(config, key)?;
     }
     users(config)?;
+    podman::check(config)?;
     network_mode(config)?;
     hostname(config)?;
     for key in ["cap_add", "cap_drop"] {
@@ -46,17 +47,18 @@ pub fn check(config: &Reader<'_>) -> Result<(), ConfigError> {
     cpu_period(config)?;
     cores(config)?;
     oom_score_adj(config)?;
-    for key in ["shm_size", "memory_hard_limit", "pids_limit"] {
+    for key in ["shm_size", "memory_reservation", "memory_hard_limit"] {
         positive(config, key)?;
     }
+    pids_limit(config)?;
     resources::ulimit(config).map(drop)
 }
 
 /// Whose namespace of a kind it is.
-pub fn share(config: &Reader<'_>, key: &str) -> Result<Share, ConfigError> {
+pub fn share(config: &Reader<'_>, key: &str) -> Result<Mode, ConfigError> {
     match config.text(key).as_str() {
-        "" | "private" | "shareable" => Ok(Share::Own),
-        "host" => Ok(Share::Host),
+        "" | "private" | "shareable" => Ok(Mode::Private),
+        "host" => Ok(Mode::Host),
         other => Err(config.error(key, &format!("is {other:?}; \"host\" and \"private\" are known"))),
     }
 }
@@ -137,12 +139,21 @@ pub fn of_host(config: &Reader<'_>, name: &str) -> ConfigError {
     config.error("sysctl", &reason)
 }
 
-/// `devices`.
-pub fn devices(config: &Reader<'_>) -> Result<Vec<Device>, ConfigError> {
+/// `devices`, as blocks or as `HOST[:CONTAINER][:PERMISSIONS]`: each with its path on the host and inside.
+pub fn devices(config: &Reader<'_>) -> Result<Vec<(String, String)>, ConfigError> {
+    let blocks = config.blocks("devices", &keys::DEVICES)?.into_iter();
+    let blocks = blocks.map(|device| ["host_path", "container_path", "cgroup_permissions"].map(|key| device.text(key)));
+    let texts = config.texts("devices").into_iter().map(|text| {
+        let (host, rest) = text.split_once(':').unwrap_or((&text, ""));
+        let (inside, permissions) = match rest.split_once(':') {
+            Some(both) => both,
+            None if rest.contains('/') => (rest, ""),
+            None => ("", rest),
+        };
+        [host, inside, permissions].map(str::to_owned)
+    });
     let mut devices = Vec::new();
-    for device in config.blocks("devices", &keys::DEVICES)? {
-        let (host, inside) = (device.text("host_path"), device.text("container_path"));
-        let permissions = device.text("cgroup_permissions");
+    for [host, inside, permissions] in blocks.chain(texts) {
         // What a container makes with mknod never works, so that m is neither given nor missed.
         let mut letters: Vec<char> = permissions.chars().filter(|letter| *letter != 'm').collect();
         letters.sort_unstable();
@@ -156,7 +167,7 @@ pub fn devices(config: &Reader<'_>) -> Result<Vec<Device>, ConfigError> {
             let reason = format!("names {host:?} as {inside:?}; both must be below /dev");
             return Err(config.error("devices", &reason));
         }
-        devices.push(Device { host: host.into(), target: inside.into() });
+        devices.push((host, inside));
     }
     Ok(devices)
 }
@@ -198,9 +209,21 @@ pub fn oom_score_adj(config: &Reader<'_>) -> Result<Option<i64>, ConfigError> {
     }
 }
 
+/// The AppArmor profile that the task names, which may be `unconfined`.
+pub fn apparmor(config: &Reader<'_>) -> Option<String> {
+    let named = |option: &String| Some(option.strip_prefix("apparmor")?.strip_prefix(['=', ':'])?.to_owned());
+    let option = config.texts("security_opt").iter().rev().find_map(named);
+    option.or_else(|| Some(config.text("apparmor_profile")).filter(|name| !name.is_empty()))
+}
+
+/// `pids_limit`; as in Docker and Podman, -1 asks for none.
+pub fn pids_limit(config: &Reader<'_>) -> Result<Option<u64>, ConfigError> {
+    if config.number("pids_limit") == Some(-1) { Ok(None) } else { positive(config, "pids_limit") }
+}
+
 /// A number that is set and more than zero.
 pub fn positive(config: &Reader<'_>, key: &str) -> Result<Option<u64>, ConfigError> {
-    let Some(number) = config.number(key) else { return Ok(None) };
+    let Some(number) = config.size(key) else { return Ok(None) };
     match u64::try_from(number) {
         Ok(number) => Ok(Some(number).filter(|number| *number > 0)),
         Err(_) => Err(config.error(key, &format!("must not be negative, but is {number}"))),
@@ -217,7 +240,7 @@ mod tests {
         if config.get("image").is_none() {
             config["image"] = json!("x");
         }
-        check("docker", &config).map_err(|error| error.to_string())
+        check("docker", &config).map(drop).map_err(|error| error.to_string())
     }
 
     #[test]

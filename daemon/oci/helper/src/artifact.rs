@@ -1,0 +1,180 @@
+//! `nomadd-image artifact`: puts one artifact in place.
+//!
+//! This process keeps the agent's rights and reads nothing that comes from outside. It makes a staging directory, lets a
+//! confined child download and unpack into it (`download`), and moves the result to the destination (`install`). The staging
+//! directory is removed however that ends, so a failure leaves the destination as it was.
+
+mod confine;
+pub mod download;
+mod extract;
+mod git;
+mod http;
+mod install;
+mod s3;
+mod staging;
+mod transfer;
+
+use std::io::{self, BufRead, BufReader, Read as _, Write as _};
+use std::os::unix::process::CommandExt as _;
+use std::process::{Child, Command, ExitCode, Stdio};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
+use std::time::{Duration, Instant};
+
+use nomadd_oci::artifact::{ArtifactConfig, ArtifactEvent, ArtifactRequest};
+use nomadd_oci::wire::LONGEST;
+use nomadd_taskconfig::artifact::{Getter, Source};
+use rustix::process::{Pid, Signal};
+
+use self::install::Destination;
+use self::staging::Staging;
+use crate::process::Failure;
+
+/// How long unpacking may go on after the download's own timeout.
+const UNPACK_GRACE: Duration = Duration::from_secs(60);
+/// What the child leaves in the staging directory: the destination's content, a file or a directory.
+const RESULT: &str = "result";
+
+/// What the threads that read pipes report.
+enum Message {
+    Event(ArtifactEvent),
+    ChildEnded,
+    Cancelled,
+}
+
+/// Reads a request from standard input, and reports on standard output.
+pub fn main() -> ExitCode {
+    match run() {
+        Ok(()) => {
+            report(&ArtifactEvent::Done);
+            ExitCode::SUCCESS
+        }
+        Err(Failure { reason, again }) => {
+            let reason =
+                reason.chars().map(|letter| if letter.is_control() { ' ' } else { letter }).take(1000).collect();
+            report(&ArtifactEvent::Failed { reason, again });
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn run() -> Result<(), Failure> {
+    // A signal for the agent's terminal must not end this process before it has cleaned up. It fails only for a session leader.
+    rustix::process::setpgid(None, None).unwrap_or_default();
+    let (request, source) = read_request()?;
+    let ArtifactRequest { artifact, config } = &request;
+    let destination = Destination::new(&artifact.root, &artifact.destination)?;
+    let staging = Staging::new(&artifact.root).map_err(|error| disk_failure(&error))?;
+    let (sender, messages) = mpsc::sync_channel(16);
+    let child = Download::start(&request, &staging, sender.clone()).map_err(Failure::host)?;
+    std::thread::spawn(move || {
+        wait_for_end_of_input();
+        drop(sender.send(Message::Cancelled));
+    });
+    let downloaded = follow(&messages, timeout(config, source.getter));
+    // Nothing may write to the staging directory while it is inspected.
+    drop(child);
+    downloaded?;
+    install::install(&staging.path().join(RESULT), &destination, artifact.owner, config)
+}
+
+fn read_request() -> Result<(ArtifactRequest, Source), Failure> {
+    // The message of serde can quote the request, which holds credentials.
+    let request: ArtifactRequest =
+        read_line(&mut io::stdin().lock()).ok_or_else(|| Failure::pointless("the request cannot be read"))?;
+    let artifact = &request.artifact;
+    let source = Source::parse(&artifact.source, &artifact.options, &artifact.mode);
+    let source = source.map_err(|error| Failure::pointless(error.to_string()))?;
+    Ok((request, source))
+}
+
+fn read_line<T: serde::de::DeserializeOwned>(reader: &mut impl BufRead) -> Option<T> {
+    let mut line = Vec::new();
+    reader.take(LONGEST as u64).read_until(b'\n', &mut line).ok()?;
+    serde_json::from_slice(&line).ok()
+}
+
+/// Returns when the process that started this one closes the pipe or ends.
+fn wait_for_end_of_input() {
+    drop(io::copy(&mut io::stdin(), &mut io::sink()));
+}
+
+/// Writes one event. A reader that has gone is noticed by the end of the input.
+fn report(event: &ArtifactEvent) {
+    let line = serde_json::to_string(event).unwrap_or_default();
+    drop(writeln!(io::stdout(), "{line}"));
+}
+
+/// The longest time for a download, with the key that sets it.
+fn timeout(config: &ArtifactConfig, getter: Getter) -> Option<(Duration, &'static str)> {
+    let (limit, key) = match getter {
+        Getter::Http => (config.http_read_timeout, "http_read_timeout"),
+        Getter::Git => (config.git_timeout, "git_timeout"),
+        Getter::S3 => (config.s3_timeout, "s3_timeout"),
+    };
+    (!limit.is_zero()).then_some((limit, key))
+}
+
+fn timed_out((limit, key): (Duration, &str)) -> Failure {
+    Failure::worthwhile(format!("it did not finish within {limit:?} (client.artifact.{key})"))
+}
+
+fn disk_failure(error: &io::Error) -> Failure {
+    Failure::worthwhile(match error.kind() {
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+            "the disk of the allocation's directory is full".to_owned()
+        }
+        _ => format!("it cannot be written: {error}"),
+    })
+}
+
+/// Passes progress on until the child has finished.
+fn follow(messages: &Receiver<Message>, timeout: Option<(Duration, &str)>) -> Result<(), Failure> {
+    let started = Instant::now();
+    let (limit, key) = timeout.unwrap_or((Duration::MAX, ""));
+    loop {
+        match messages.recv_timeout(limit.saturating_add(UNPACK_GRACE).saturating_sub(started.elapsed())) {
+            Ok(Message::Event(ArtifactEvent::Done)) => return Ok(()),
+            Ok(Message::Event(ArtifactEvent::Failed { reason, again })) => return Err(Failure { reason, again }),
+            Ok(Message::Event(progress)) => report(&progress),
+            Ok(Message::Cancelled) => return Err(Failure::worthwhile("it was cancelled")),
+            Ok(Message::ChildEnded) | Err(RecvTimeoutError::Disconnected) => {
+                return Err(Failure::worthwhile(
+                    "the process that downloads it ended without an answer; it may use 512 MB of memory",
+                ));
+            }
+            Err(RecvTimeoutError::Timeout) => return Err(timed_out((limit, key))),
+        }
+    }
+}
+
+/// The confined child. Dropping it kills its process group, which includes git.
+struct Download(Child);
+
+impl Download {
+    fn start(request: &ArtifactRequest, staging: &Staging, messages: SyncSender<Message>) -> io::Result<Self> {
+        // Orphans of the child become children of this process, which can then wait for them.
+        rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
+        let mut command = Command::new("/proc/self/exe");
+        command.arg0("nomadd-image").arg("artifact-download").current_dir(staging.path()).env("TMPDIR", staging.path());
+        let mut child = Self(command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?);
+        let (Some(stdin), Some(stdout)) = (&mut child.0.stdin, child.0.stdout.take()) else {
+            return Err(io::ErrorKind::BrokenPipe.into());
+        };
+        writeln!(stdin, "{}", serde_json::to_string(request)?)?;
+        std::thread::spawn(move || {
+            let mut stdout = BufReader::new(stdout);
+            while read_line(&mut stdout).is_some_and(|event| messages.send(Message::Event(event)).is_ok()) {}
+            drop(messages.send(Message::ChildEnded));
+        });
+        Ok(child)
+    }
+}
+
+impl Drop for Download {
+    fn drop(&mut self) {
+        let group = Pid::from_child(&self.0);
+        // The child is not reaped yet, so the group's id is still its own.
+        rustix::process::kill_process_group(group, Signal::KILL).unwrap_or_default();
+        while rustix::process::waitpgid(group, rustix::process::WaitOptions::empty()).is_ok() {}
+    }
+}

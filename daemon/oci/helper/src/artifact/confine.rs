@@ -1,0 +1,134 @@
+//! Takes rights from the process that downloads an artifact: all capabilities, and by Landlock all files but its staging
+//! directory and what TLS, the resolver, git and ssh read. On kernels without Landlock only the capabilities go.
+
+use std::path::{Path, PathBuf};
+
+use caps::CapSet;
+use landlock::{
+    ABI, Access as _, AccessFs, AccessNet, BitFlags, PathBeneath, PathFd, Ruleset, RulesetAttr as _,
+    RulesetCreatedAttr as _, RulesetError, Scope,
+};
+use nomadd_oci::artifact::ArtifactConfig;
+
+use crate::process::Failure;
+
+/// The newest version of Landlock whose rights are used.
+const VERSION: ABI = ABI::V6;
+/// Programs, libraries and the settings that they need. Private keys below `/etc/ssl`, `/etc/pki` and `/etc/ssh` stay out.
+const SYSTEM: [&str; 32] = [
+    "/bin",
+    "/lib",
+    "/lib64",
+    "/usr",
+    "/nix/store",
+    "/dev/urandom",
+    "/etc/ca-certificates",
+    "/etc/crypto-policies",
+    "/etc/gai.conf",
+    "/etc/gitattributes",
+    "/etc/gitconfig",
+    "/etc/gnutls",
+    "/etc/group",
+    "/etc/host.conf",
+    "/etc/hosts",
+    "/etc/ld.so.cache",
+    "/etc/localtime",
+    "/etc/nsswitch.conf",
+    "/etc/passwd",
+    "/etc/pki/ca-trust",
+    "/etc/pki/tls/certs",
+    "/etc/pki/tls/openssl.cnf",
+    "/etc/resolv.conf",
+    "/etc/services",
+    "/etc/ssh/ssh_config",
+    "/etc/ssh/ssh_config.d",
+    "/etc/ssh/ssh_known_hosts",
+    "/etc/ssl/cert.pem",
+    "/etc/ssl/certs",
+    "/etc/ssl/openssl.cnf",
+    "/var/lib/ca-certificates",
+    "/var/lib/sss/mc",
+];
+/// What is read in the agent's home directory.
+const HOME: [&str; 6] = [".aws/credentials", ".config/git", ".git-credentials", ".gitconfig", ".netrc", ".ssh"];
+/// Variables that name files to read.
+const VARIABLES: [&str; 4] = ["SSL_CERT_FILE", "SSL_CERT_DIR", "GIT_SSL_CAINFO", "AWS_SHARED_CREDENTIALS_FILE"];
+
+type Rule = (PathBuf, BitFlags<AccessFs>);
+
+/// Confines this thread, and the threads and processes that it starts, for the download.
+pub fn for_download(config: &ArtifactConfig) -> Result<(), Failure> {
+    let read = AccessFs::from_read(VERSION);
+    let mut rules =
+        vec![staging(), ("/dev/null".into(), AccessFs::ReadFile | AccessFs::WriteFile | AccessFs::Truncate)];
+    let home = std::env::var_os("HOME").into_iter().flat_map(|home| HOME.map(|name| Path::new(&home).join(name)));
+    let named = VARIABLES.into_iter().filter_map(std::env::var_os).map(PathBuf::from);
+    rules.extend(SYSTEM.map(PathBuf::from).into_iter().chain(home).chain(named).map(|path| (path, read)));
+    for text in &config.filesystem_isolation_extra_paths {
+        let wrong = || {
+            format!("client.artifact.filesystem_isolation_extra_paths holds {text:?}, which is not like \"d:r:/path\"")
+        };
+        rules.push(extra_path(text).ok_or_else(|| Failure::worthwhile(wrong()))?);
+    }
+    if !config.disable_filesystem_isolation {
+        restrict(Ruleset::default(), rules).map_err(failed)?;
+    }
+    // Landlock has set no_new_privs, so a program that root executes does not get them back.
+    for set in [CapSet::Effective, CapSet::Permitted, CapSet::Inheritable] {
+        caps::clear(None, set).map_err(failed)?;
+    }
+    Ok(())
+}
+
+/// Leaves only the staging directory, and no TCP, before an archive is read.
+pub fn for_extraction(config: &ArtifactConfig) -> Result<(), Failure> {
+    if config.disable_filesystem_isolation {
+        return Ok(());
+    }
+    let offline = Ruleset::default().handle_access(AccessNet::from_all(VERSION));
+    offline.and_then(|ruleset| restrict(ruleset, vec![staging()])).map_err(failed)
+}
+
+fn staging() -> Rule {
+    (".".into(), AccessFs::from_all(VERSION) & !(AccessFs::MakeChar | AccessFs::MakeBlock | AccessFs::Execute))
+}
+
+fn restrict(ruleset: Ruleset, rules: Vec<Rule>) -> Result<(), RulesetError> {
+    let mut ruleset = ruleset.handle_access(AccessFs::from_all(VERSION))?.scope(Scope::Signal)?.create()?;
+    for (path, access) in rules {
+        // Hosts differ in which of the paths they have.
+        let Ok(found) = PathFd::new(&path) else { continue };
+        let access = if path.is_dir() { access } else { access & AccessFs::from_file(VERSION) };
+        if !access.is_empty() {
+            ruleset = ruleset.add_rule(PathBeneath::new(found, access))?;
+        }
+    }
+    ruleset.restrict_self().map(drop)
+}
+
+/// Reads `KIND:RIGHTS:PATH`, where the kind is `d` or `f` and the rights are of `rwxc`.
+fn extra_path(text: &str) -> Option<Rule> {
+    let (rights, path) = text.strip_prefix(['d', 'f'])?.strip_prefix(':')?.split_once(':')?;
+    let mut access = BitFlags::empty();
+    for right in rights.chars() {
+        access |= match right {
+            'r' => AccessFs::ReadFile | AccessFs::ReadDir,
+            'w' => AccessFs::WriteFile | AccessFs::Truncate,
+            'x' => AccessFs::Execute.into(),
+            'c' => {
+                AccessFs::MakeReg
+                    | AccessFs::MakeDir
+                    | AccessFs::MakeSym
+                    | AccessFs::RemoveFile
+                    | AccessFs::RemoveDir
+                    | AccessFs::Refer
+            }
+            _ => return None,
+        };
+    }
+    path.starts_with('/').then(|| (path.into(), access))
+}
+
+fn failed(error: impl std::fmt::Display) -> Failure {
+    Failure::worthwhile(format!("its download cannot be confined: {error}"))
+}

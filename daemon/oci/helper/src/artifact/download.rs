@@ -1,0 +1,220 @@
+//! `nomadd-image artifact-download`: the confined child that downloads, verifies and unpacks. Its working directory is the
+//! staging directory, and it leaves the destination's content there as `result`.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use nomadd_oci::artifact::{ArtifactEvent, ArtifactRequest};
+use nomadd_taskconfig::artifact::{Checksum, Format, Getter, Mode, Source, Sum, decode};
+use rustix::process::Signal;
+
+use super::transfer::{self, Transfer};
+use super::{RESULT, confine, disk_failure, extract, git, http, s3};
+use crate::process::{self, Failure};
+
+/// A download that is one file.
+pub const FILE: &str = "download";
+/// A download that is a directory, or what an archive holds.
+pub const TREE: &str = "tree";
+
+/// What a getter has brought.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Fetched {
+    /// [`FILE`].
+    File,
+    /// [`TREE`].
+    Tree,
+}
+
+/// Reads the request from standard input, and reports on standard output.
+pub fn main() -> ExitCode {
+    let done = super::read_request().and_then(|(request, source)| {
+        run(&request, &source)
+            .map_err(|Failure { reason, again }| Failure { reason: scrub(reason, &request, &source), again })
+    });
+    super::report(&match done {
+        Ok(()) => ArtifactEvent::Done,
+        Err(Failure { reason, again }) => ArtifactEvent::Failed { reason, again },
+    });
+    ExitCode::SUCCESS
+}
+
+fn run(request: &ArtifactRequest, source: &Source) -> Result<(), Failure> {
+    let config = &request.config;
+    // git would inherit the limit, and needs more for large repositories.
+    if source.getter != Getter::Git {
+        process::limit().map_err(Failure::host)?;
+    }
+    rustix::process::umask(rustix::fs::Mode::from(0o022));
+    confine::for_download(config)?;
+    std::thread::spawn(|| {
+        // The parent was killed, and nobody else would end git.
+        super::wait_for_end_of_input();
+        rustix::process::kill_current_process_group(Signal::KILL).unwrap_or_default();
+    });
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Failure::host)?;
+    let fetched = runtime.block_on(async {
+        match super::timeout(config, source.getter) {
+            Some(limit) => {
+                tokio::time::timeout(limit.0, fetch(request, source)).await.unwrap_or(Err(super::timed_out(limit)))
+            }
+            None => fetch(request, source).await,
+        }
+    });
+    runtime.shutdown_background();
+    let mut fetched = fetched?;
+    if let Some(format) = source.format {
+        confine::for_extraction(config)?;
+        extract::extract(format, config)?;
+        fetched = if matches!(format, Format::Single(_)) { Fetched::File } else { Fetched::Tree };
+    }
+    arrange(source, fetched)
+}
+
+async fn fetch(request: &ArtifactRequest, source: &Source) -> Result<Fetched, Failure> {
+    if source.getter == Getter::Git {
+        return git::clone(request, source).await.map(|()| Fetched::Tree);
+    }
+    let client = http::client(request.artifact.insecure)?;
+    let expected = match &source.checksum {
+        None => None,
+        Some(Checksum::Sum(sum)) => Some(sum.clone()),
+        Some(Checksum::List(url)) => {
+            let list = http::checksum_list(&client, url, request, source).await?;
+            let missing = || Failure::worthwhile(format!("its list of checksums has none for {:?}", source.basename));
+            Some(Sum::find(&list, &source.basename).ok_or_else(missing)?)
+        }
+    };
+    let mut transfer = Transfer::new(&request.config)?;
+    let fetched = match source.getter {
+        Getter::S3 => s3::fetch(&client, request, source, &mut transfer).await?,
+        _ => http::fetch(&client, request, source, &mut transfer).await.map(|()| Fetched::File)?,
+    };
+    expected.map_or(Ok(()), |sum| transfer::verify(Path::new(FILE), &sum))?;
+    Ok(fetched)
+}
+
+/// Makes [`RESULT`] of what was fetched, as the mode and the subdirectory say.
+fn arrange(source: &Source, fetched: Fetched) -> Result<(), Failure> {
+    let failed = |error| disk_failure(&error);
+    let mut path = PathBuf::from(if fetched == Fetched::File { FILE } else { TREE });
+    for pattern in &source.subdirectory {
+        let mut found = children(&path)
+            .filter(|child| child.file_name().is_some_and(|name| matches(pattern, &name.to_string_lossy())));
+        path = match (found.next(), found.next()) {
+            (Some(only), None) => only,
+            (None, _) => {
+                return Err(Failure::worthwhile(format!("subdir {:?} not found", source.subdirectory.join("/"))));
+            }
+            _ => {
+                return Err(Failure::worthwhile(format!(
+                    "subdir {:?} matches multiple paths",
+                    source.subdirectory.join("/")
+                )));
+            }
+        };
+    }
+    while source.mode == Mode::File && is_directory(&path) {
+        let mut found = children(&path);
+        path = match (found.next(), found.next()) {
+            (Some(only), None) => only,
+            _ => {
+                return Err(Failure::worthwhile(
+                    "with mode = \"file\" it must hold exactly one file; use mode = \"any\"",
+                ));
+            }
+        };
+    }
+    if source.mode == Mode::File || is_directory(&path) {
+        return relocate(&path, Path::new(RESULT)).map_err(failed);
+    }
+    let own = path.file_name().filter(|_| fetched == Fetched::Tree).map(|name| name.to_string_lossy());
+    let name = source.filename.as_deref().or(own.as_deref()).unwrap_or(source.file_name());
+    if matches!(name, "" | "." | "..") || name.contains('/') {
+        return Err(Failure::pointless("the URL does not end in the name of a file; set the option filename"));
+    }
+    fs::create_dir(RESULT).and_then(|()| relocate(&path, &Path::new(RESULT).join(name))).map_err(failed)
+}
+
+/// Renames, or copies where the first version of Landlock forbids moving between directories.
+fn relocate(from: &Path, to: &Path) -> std::io::Result<()> {
+    match fs::rename(from, to) {
+        Err(error) if error.kind() == std::io::ErrorKind::CrossesDevices => {}
+        other => return other,
+    }
+    if from.is_symlink() {
+        return std::os::unix::fs::symlink(fs::read_link(from)?, to);
+    }
+    if !from.is_dir() {
+        return fs::copy(from, to).and_then(|_| fs::remove_file(from));
+    }
+    fs::create_dir(to)?;
+    let names: Vec<_> = fs::read_dir(from)?.map(|entry| Ok(entry?.file_name())).collect::<std::io::Result<_>>()?;
+    names.iter().try_for_each(|name| relocate(&from.join(name), &to.join(name)))
+}
+
+fn is_directory(path: &Path) -> bool {
+    fs::symlink_metadata(path).is_ok_and(|metadata| metadata.is_dir())
+}
+
+/// What is in a directory. A link has no children.
+pub fn children(path: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    is_directory(path)
+        .then(|| fs::read_dir(path).ok())
+        .flatten()
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path())
+}
+
+/// Whether a name fits a pattern in which `*` stands for any characters and `?` for one.
+fn matches(pattern: &str, name: &str) -> bool {
+    let name: Vec<char> = name.chars().collect();
+    // Whether the pattern so far fits the first so many characters.
+    let mut fits = vec![false; name.len() + 1];
+    fits[0] = true;
+    for wanted in pattern.chars() {
+        if wanted == '*' {
+            (1..fits.len()).for_each(|end| fits[end] |= fits[end - 1]);
+        } else {
+            (1..fits.len())
+                .rev()
+                .for_each(|end| fits[end] = fits[end - 1] && (wanted == '?' || wanted == name[end - 1]));
+            fits[0] = false;
+        }
+    }
+    fits[name.len()]
+}
+
+/// Removes credentials from a message, in case a server or git has repeated them.
+fn scrub(reason: String, request: &ArtifactRequest, source: &Source) -> String {
+    let url = reqwest::Url::parse(&source.url).ok();
+    let password =
+        url.as_ref().map(|url| url.password().unwrap_or(if url.scheme() == "ssh" { "" } else { url.username() }));
+    let of_url = password.into_iter().flat_map(|password| [password.to_owned(), decode(password)]);
+    let options =
+        ["sshkey", "aws_access_key_secret", "aws_access_token"].into_iter().filter_map(|name| source.options.get(name));
+    let headers = request.artifact.headers.values().filter_map(|value| value.split(' ').next_back()).map(str::to_owned);
+    let secrets = of_url.chain(options.cloned()).chain(headers).filter(|secret| secret.len() >= 6);
+    secrets.fold(reason, |reason, secret| reason.replace(&secret, "***"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn patterns_match_whole_names() {
+        for (pattern, name, expected) in [
+            ("*", "a", true),
+            ("app-*", "app-1.2", true),
+            ("a?c", "abc", true),
+            ("a*c", "abd", false),
+            ("a", "ab", false),
+        ] {
+            assert_eq!(matches(pattern, name), expected, "{pattern} {name}");
+        }
+    }
+}

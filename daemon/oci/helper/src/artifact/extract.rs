@@ -1,0 +1,217 @@
+//! Unpacks a download within the client's limits. Modes and times are kept, but no owners and no set-id bits.
+//!
+//! Nothing is ever written through a symbolic link. Where links lead is checked afterwards, by the parent process.
+
+use std::ffi::OsStr;
+use std::fs::{self, File, Permissions};
+use std::io::{self, BufReader, Read, Write as _};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use nomadd_oci::artifact::ArtifactConfig;
+use nomadd_taskconfig::artifact::{Compression, Format};
+
+use super::download::{FILE, TREE};
+use super::{disk_failure, transfer};
+use crate::archive::{Archive, Kind};
+use crate::process::Failure;
+use crate::space::{self, Space};
+use crate::unpack::{path_inside, shown};
+use crate::zstd::Zstandard;
+
+/// The longest target of a link, in bytes.
+const MAX_TARGET: u64 = 4096;
+/// What a tar archive may spend on the headers of one entry, on average, and on padding at its end.
+const HEADER_ALLOWANCE: u64 = 16 << 10;
+
+/// Replaces [`FILE`] by its content, or for an archive by [`TREE`].
+pub fn extract(format: Format, config: &ArtifactConfig) -> Result<(), Failure> {
+    let failed = |error| disk_failure(&error);
+    let input = BufReader::with_capacity(256 << 10, File::open(FILE).map_err(failed)?);
+    fs::remove_file(FILE).and_then(|()| fs::create_dir(TREE)).map_err(failed)?;
+    let mut writer = Writer { config, space: transfer::space()?, bytes: 0, entries: 0, buffer: vec![0; 256 << 10] };
+    match format {
+        Format::Single(compression) => writer.file(Path::new(FILE), decompress(input, Some(compression)), 0o644, None),
+        Format::Tar(compression) => writer.tar(decompress(input, compression)),
+        Format::Zip => writer.zip(input),
+    }
+}
+
+/// The name of an entry as a relative path without `..`.
+pub fn entry_path(name: &[u8]) -> Result<PathBuf, Failure> {
+    Ok(path_inside(name, "artifact").map_err(Failure::worthwhile)?.components().skip(1).collect())
+}
+
+/// Fails if there are more files than the client allows.
+pub fn check_count(count: u64, limit: u64) -> Result<(), Failure> {
+    match limit > 0 && count > limit {
+        true => Err(Failure::worthwhile(format!(
+            "it contains too many files: {count} > {limit} (client.artifact.decompression_file_count_limit)"
+        ))),
+        false => Ok(()),
+    }
+}
+
+fn decompress(input: BufReader<File>, compression: Option<Compression>) -> Box<dyn Read> {
+    match compression {
+        None => Box::new(input),
+        Some(Compression::Gzip) => Box::new(flate2::bufread::MultiGzDecoder::new(input)),
+        Some(Compression::Bzip2) => Box::new(bzip2::bufread::MultiBzDecoder::new(input)),
+        Some(Compression::Xz) => Box::new(lzma_rust2::XzReader::new_mem_limit(input, true, 256 << 10)),
+        Some(Compression::Zstd) => Box::new(Zstandard::new(input)),
+    }
+}
+
+fn damaged(error: impl std::fmt::Display) -> Failure {
+    Failure::worthwhile(format!(
+        "it cannot be unpacked: {error}; if it is of another format, name that with the option archive"
+    ))
+}
+
+fn refused(path: &Path, reason: &str) -> Failure {
+    Failure::worthwhile(format!("its entry {} is refused: {reason}", shown(path)))
+}
+
+fn time(seconds: i64) -> Option<SystemTime> {
+    SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(seconds.try_into().ok()?))
+}
+
+struct Writer<'a> {
+    config: &'a ArtifactConfig,
+    space: Space,
+    bytes: u64,
+    entries: u64,
+    buffer: Vec<u8>,
+}
+
+impl Writer<'_> {
+    fn tar(&mut self, input: impl Read) -> Result<(), Failure> {
+        // Headers and padding are written nowhere, and could still expand without end.
+        let ArtifactConfig { decompression_size_limit: bytes, decompression_file_count_limit: files, .. } =
+            *self.config;
+        let headers = if files == 0 { u64::MAX } else { files.saturating_add(64).saturating_mul(HEADER_ALLOWANCE) };
+        let mut input = input.take(if bytes == 0 { u64::MAX } else { bytes.saturating_add(headers) });
+        let unpacked = self.tar_entries(&mut input).and_then(|()| {
+            // The checksum of a compressed stream is at its end.
+            io::copy(&mut input, &mut io::sink()).map(drop).map_err(damaged)
+        });
+        if input.limit() == 0 {
+            return transfer::check_size(u64::MAX, bytes, "decompression_size_limit");
+        }
+        unpacked
+    }
+
+    fn tar_entries(&mut self, input: impl Read) -> Result<(), Failure> {
+        let mut archive = Archive::new(input);
+        while let Some(entry) = archive.next().map_err(damaged)? {
+            let name = entry_path(&entry.path)?;
+            let path = self.prepare(&name, entry.kind == Kind::Folder)?;
+            match entry.kind {
+                Kind::Folder => directory(&path, entry.mode)?,
+                Kind::File => self.file(&path, archive.content(), entry.mode, time(entry.seconds))?,
+                Kind::Symlink => link(&name, &entry.link)?,
+                Kind::HardLink => {
+                    let target = Path::new(TREE).join(entry_path(&entry.link)?);
+                    if target.ancestors().any(Path::is_symlink) || !target.is_file() {
+                        return Err(refused(&name, "it is a hard link to what is no file of the archive"));
+                    }
+                    // A copy counts against the limits as it would when the artifact is moved to another file system.
+                    let original = File::open(&target).map_err(|error| disk_failure(&error))?;
+                    self.file(&path, original, entry.mode, time(entry.seconds))?;
+                }
+                Kind::Character | Kind::Block | Kind::Fifo => return Err(refused(&name, "it is a device or a pipe")),
+            }
+        }
+        Ok(())
+    }
+
+    fn zip(&mut self, input: BufReader<File>) -> Result<(), Failure> {
+        let mut archive = zip::ZipArchive::new(input).map_err(damaged)?;
+        check_count(archive.len() as u64, self.config.decompression_file_count_limit)?;
+        for index in 0..archive.len() {
+            let entry = archive.by_index(index).map_err(damaged)?;
+            // Some Windows tools separate with backslashes, and others write UTF-8 without saying so.
+            let name = std::str::from_utf8(entry.name_raw()).map(Into::into).or_else(|_| entry.name());
+            let name = name.map_err(damaged)?.replace('\\', "/");
+            let (is_directory, name) = (name.ends_with('/'), entry_path(name.as_bytes())?);
+            let path = self.prepare(&name, is_directory)?;
+            let mode = entry.unix_mode().filter(|mode| mode & 0o777 != 0);
+            if is_directory {
+                directory(&path, mode.filter(|mode| mode & 0o100 != 0).unwrap_or(0o755))?;
+            } else if entry.is_symlink() {
+                let mut target = Vec::new();
+                entry.take(MAX_TARGET).read_to_end(&mut target).map_err(damaged)?;
+                link(&name, &target)?;
+            } else {
+                let modified = entry.last_modified().and_then(|at| {
+                    let (year, month, day, hour, minute, second) =
+                        (at.year(), at.month(), at.day(), at.hour(), at.minute(), at.second());
+                    let text = format!("{year}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}Z");
+                    time(text.parse::<jiff::Timestamp>().ok()?.as_second())
+                });
+                self.file(&path, entry, mode.unwrap_or(0o644), modified)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Counts an entry, creates the directories above it, and removes an earlier entry of its name. Returns its path.
+    fn prepare(&mut self, name: &Path, is_directory: bool) -> Result<PathBuf, Failure> {
+        let failed = |error| disk_failure(&error);
+        self.count()?;
+        let mut path = PathBuf::from(TREE);
+        for part in name.parent().unwrap_or(Path::new("")) {
+            path.push(part);
+            match fs::symlink_metadata(&path) {
+                Ok(there) if there.is_dir() => {}
+                Ok(_) => return Err(refused(name, "it lies below a link or a file")),
+                Err(_) => self.count().and_then(|()| fs::create_dir(&path).map_err(failed))?,
+            }
+        }
+        path.extend(name.file_name());
+        match fs::symlink_metadata(&path) {
+            Ok(there) if there.is_dir() && !is_directory => return Err(refused(name, "a directory has its name")),
+            Ok(there) if !there.is_dir() => fs::remove_file(&path).map_err(failed)?,
+            _ => {}
+        }
+        Ok(path)
+    }
+
+    fn count(&mut self) -> Result<(), Failure> {
+        self.entries += 1;
+        check_count(self.entries, self.config.decompression_file_count_limit)?;
+        self.space.take(space::ENTRY).map_err(|error| disk_failure(&error))
+    }
+
+    /// Counts the bytes that really come, whatever a header has announced.
+    fn file(
+        &mut self,
+        path: &Path,
+        mut content: impl Read,
+        mode: u32,
+        modified: Option<SystemTime>,
+    ) -> Result<(), Failure> {
+        let failed = |error| disk_failure(&error);
+        let mut file = File::create_new(path).map_err(failed)?;
+        while let read @ 1.. = content.read(&mut self.buffer).map_err(damaged)? {
+            self.bytes += read as u64;
+            transfer::check_size(self.bytes, self.config.decompression_size_limit, "decompression_size_limit")?;
+            file.write_all(&self.buffer[..read]).and_then(|()| self.space.take(read as u64)).map_err(failed)?;
+        }
+        file.set_permissions(Permissions::from_mode(mode & 0o777 | 0o400)).map_err(failed)?;
+        modified.map_or(Ok(()), |modified| file.set_modified(modified)).map_err(failed)
+    }
+}
+
+/// Its owner keeps all rights to a directory, which is still to be filled and moved.
+fn directory(path: &Path, mode: u32) -> Result<(), Failure> {
+    let made =
+        fs::create_dir_all(path).and_then(|()| fs::set_permissions(path, Permissions::from_mode(mode & 0o777 | 0o700)));
+    made.map_err(|error| disk_failure(&error))
+}
+
+fn link(name: &Path, target: &[u8]) -> Result<(), Failure> {
+    symlink(OsStr::from_bytes(target), Path::new(TREE).join(name)).map_err(|error| refused(name, &error.to_string()))
+}

@@ -1,0 +1,160 @@
+//! Downloads over HTTP and HTTPS. Headers and credentials go only to the origin that the source names.
+
+use std::path::Path;
+use std::time::Duration;
+
+use nomadd_oci::artifact::ArtifactRequest;
+use nomadd_taskconfig::artifact::{Source, SourceError, decode};
+use reqwest::header::{ACCEPT, AUTHORIZATION, HeaderMap, HeaderName, HeaderValue, LOCATION, USER_AGENT};
+use reqwest::{Client, Response, Url};
+
+use super::download::FILE;
+use super::transfer::Transfer;
+use crate::process::Failure;
+use crate::tls::{self, Trust};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a server may send nothing.
+pub const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
+const MAX_REDIRECTS: usize = 10;
+/// The longest list of checksums, in bytes.
+const MAX_LIST: u64 = 4 << 20;
+
+/// A client that follows no redirects by itself.
+pub fn client(insecure: bool) -> Result<Client, Failure> {
+    let builder = Trust::new(insecure).client()?.connect_timeout(CONNECT_TIMEOUT).read_timeout(IDLE_TIMEOUT);
+    builder.redirect(reqwest::redirect::Policy::none()).build().map_err(|error| failure(&error))
+}
+
+/// Downloads the source to [`FILE`].
+pub async fn fetch(
+    client: &Client,
+    request: &ArtifactRequest,
+    source: &Source,
+    transfer: &mut Transfer,
+) -> Result<(), Failure> {
+    let url = parse(&source.url)?;
+    let response = get(client, url.clone(), &url, &headers(request)?).await?;
+    transfer.announce(response.content_length())?;
+    transfer.save(response, Path::new(FILE)).await
+}
+
+/// Downloads the list that the option `checksum` names.
+pub async fn checksum_list(
+    client: &Client,
+    url: &str,
+    request: &ArtifactRequest,
+    source: &Source,
+) -> Result<Vec<u8>, Failure> {
+    let read = async {
+        let response = get(client, parse(url)?, &parse(&source.url)?, &headers(request)?).await?;
+        let body = tls::read_body(response, MAX_LIST).await.map_err(|error| failure(&error))?;
+        body.ok_or_else(|| Failure::worthwhile("it is longer than 4 MiB"))
+    };
+    read.await
+        .map_err(|Failure { reason, again }| Failure { reason: format!("its list of checksums: {reason}"), again })
+}
+
+/// Parses a URL. The error does not repeat it.
+pub fn parse(url: &str) -> Result<Url, Failure> {
+    Url::parse(url).map_err(|error| Failure::pointless(format!("{}: {error}", SourceError::Malformed)))
+}
+
+/// The headers of the `artifact` block. Space around a value is dropped, such as the line end of a token from a file.
+pub fn headers(request: &ArtifactRequest) -> Result<HeaderMap, Failure> {
+    let header =
+        |(name, value): (&String, &String)| match (HeaderName::try_from(name), HeaderValue::try_from(value.trim())) {
+            (Ok(name), Ok(value)) => Ok((name, value)),
+            _ => Err(Failure::pointless(format!("its header {name:?} has characters that HTTP does not allow"))),
+        };
+    request.artifact.headers.iter().map(header).collect()
+}
+
+/// The user and password in a URL.
+pub fn credentials(url: &Url) -> Option<(String, String)> {
+    let (user, password) = (decode(url.username()), decode(url.password().unwrap_or_default()));
+    (!user.is_empty() || !password.is_empty()).then_some((user, password))
+}
+
+/// Follows redirects to a successful response. `headers` and the credentials of `source` are for the origin of `source`.
+async fn get(client: &Client, mut url: Url, source: &Url, headers: &HeaderMap) -> Result<Response, Failure> {
+    let netrc = std::env::var_os("HOME").and_then(|home| std::fs::read(Path::new(&home).join(".netrc")).ok());
+    let netrc = String::from_utf8_lossy(&netrc.unwrap_or_default()).into_owned();
+    for _ in 0..=MAX_REDIRECTS {
+        let is_upgrade =
+            url.scheme() == "https" && url.host() == source.host() && (url.port(), source.port()) == (None, None);
+        let is_home = url.origin() == source.origin() || is_upgrade;
+        let allowed = headers.iter().filter(|(name, _)| is_home || [ACCEPT, USER_AGENT].contains(name));
+        let allowed: HeaderMap = allowed.map(|(name, value)| (name.clone(), value.clone())).collect();
+        let login = credentials(&url)
+            .or_else(|| credentials(source).filter(|_| is_home))
+            .or_else(|| netrc_login(&netrc, url.host_str()?, url.port()))
+            .filter(|_| !allowed.contains_key(AUTHORIZATION));
+        // Only URLs without a host refuse this, and the request then fails anyway.
+        url.set_username("").and(url.set_password(None)).unwrap_or_default();
+        let mut request = client.get(url.clone()).headers(allowed);
+        if let Some((user, password)) = login {
+            request = request.basic_auth(user, Some(password));
+        }
+        let response = request.send().await.map_err(|error| failure(&error))?;
+        let status = response.status();
+        let next =
+            response.headers().get(LOCATION).and_then(|to| url.join(&String::from_utf8_lossy(to.as_bytes())).ok());
+        match next.filter(|next| status.is_redirection() && matches!(next.scheme(), "http" | "https")) {
+            Some(next) => url = next,
+            None if status.is_success() => return Ok(response),
+            None => return Err(Failure::worthwhile(format!("bad response code: {}", status.as_u16()))),
+        }
+    }
+    Err(Failure::worthwhile(format!("stopped after {MAX_REDIRECTS} redirects")))
+}
+
+/// The login for a host in a `.netrc`. The `default` entry is not used, because jobs choose the host.
+fn netrc_login(netrc: &str, host: &str, port: Option<u16>) -> Option<(String, String)> {
+    let lines = netrc.trim_start_matches('\u{feff}').lines().filter(|line| !line.trim_start().starts_with('#'));
+    let mut words = lines.flat_map(str::split_whitespace);
+    let (mut is_ours, mut user, mut password) = (false, "", "");
+    while let Some(word) = words.next() {
+        match word {
+            "machine" | "default" if is_ours => break,
+            "machine" => {
+                is_ours = words
+                    .next()
+                    .is_some_and(|name| name == host || port.is_some_and(|port| name == format!("{host}:{port}")))
+            }
+            "login" => user = words.next().filter(|_| is_ours).unwrap_or(user),
+            "password" => password = words.next().filter(|_| is_ours).unwrap_or(password),
+            _ => {}
+        }
+    }
+    is_ours.then(|| (user.to_owned(), password.to_owned()))
+}
+
+/// What a failed request means to people, without its URL.
+pub fn failure(error: &reqwest::Error) -> Failure {
+    let cause = tls::root_cause(error);
+    Failure::worthwhile(match tls::tls_error(error) {
+        Some(rustls::Error::InvalidCertificate(_)) => {
+            format!(
+                "the server's certificate is not trusted: {cause}; add its CA to the host's, or set insecure = true"
+            )
+        }
+        Some(rustls::Error::InvalidMessage(_)) => "the server speaks no TLS; write http:// in the source".to_owned(),
+        _ if error.is_connect() => format!("the server cannot be reached: {cause}"),
+        _ if error.is_timeout() => format!("the server has sent nothing for {} s", IDLE_TIMEOUT.as_secs()),
+        _ => format!("the connection broke: {cause}"),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_netrc_gives_the_login_of_the_named_host_alone() {
+        let netrc = "\u{feff}machine a login x password machine\r\n# machine c\r\nmachine b:81\r\n login y\r\n password z\r\ndefault login d password e";
+        assert_eq!(netrc_login(netrc, "a", None), Some(("x".into(), "machine".into())));
+        assert_eq!(netrc_login(netrc, "b", Some(81)), Some(("y".into(), "z".into())));
+        assert_eq!(netrc_login(netrc, "c", None), None);
+    }
+}

@@ -1,0 +1,220 @@
+//! Inspects a staged artifact and moves it to its destination.
+//!
+//! Running tasks can write to the destination, so every step there is relative to an open directory, and no link is followed
+//! out of the allocation's directory.
+
+use std::ffi::OsStr;
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::{MetadataExt as _, lchown};
+use std::path::{Component, Path, PathBuf};
+
+use nomadd_oci::artifact::ArtifactConfig;
+use rustix::fs::{AtFlags, CWD, FileType, Gid, Mode, OFlags, ResolveFlags, Uid};
+use rustix::io::Errno;
+
+use super::disk_failure;
+use crate::process::Failure;
+use crate::unpack::shown;
+
+const DIRECTORY: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
+
+type Owner = Option<(u32, u32)>;
+
+/// A path below the allocation's directory.
+pub struct Destination {
+    root: OwnedFd,
+    path: PathBuf,
+}
+
+impl Destination {
+    /// Refuses a path that leads out by its text. Links are checked when it is opened.
+    pub fn new(root: &Path, written: &Path) -> Result<Self, Failure> {
+        let mut path = PathBuf::new();
+        for part in written.strip_prefix(root).unwrap_or(written).components() {
+            match part {
+                Component::Normal(name) => path.push(name),
+                Component::CurDir => {}
+                Component::ParentDir if path.pop() => {}
+                _ => return Err(escapes()),
+            }
+        }
+        if path.as_os_str().is_empty() {
+            return Err(escapes());
+        }
+        let root =
+            rustix::fs::openat(CWD, root, DIRECTORY, Mode::empty()).map_err(|error| disk_failure(&error.into()))?;
+        Ok(Self { root, path })
+    }
+
+    /// Opens a directory below the root, and creates what is missing of it.
+    fn open(&self, path: &Path, owner: Owner) -> io::Result<OwnedFd> {
+        let (mut directory, mut so_far) = (self.root.try_clone()?, PathBuf::new());
+        for name in path {
+            so_far.push(name);
+            match rustix::fs::mkdirat(&directory, name, Mode::from(0o755)) {
+                Ok(()) => {
+                    let made = rustix::fs::openat(&directory, name, DIRECTORY | OFlags::NOFOLLOW, Mode::empty())?;
+                    rustix::fs::fchmod(&made, Mode::from(0o755))?;
+                    set_owner(&made, owner)?;
+                    directory = made;
+                }
+                Err(Errno::EXIST) => directory = open_beneath(&self.root, &so_far, DIRECTORY)?,
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(directory)
+    }
+}
+
+/// Moves `staged`, a file or a directory, to the destination. A directory is merged into one that is there.
+pub fn install(staged: &Path, destination: &Destination, owner: Owner, config: &ArtifactConfig) -> Result<(), Failure> {
+    let kind = fs::symlink_metadata(staged).map_err(|error| disk_failure(&error))?.file_type();
+    if kind.is_symlink() {
+        return Err(Failure::worthwhile("what the source selects is a symbolic link; name what it leads to"));
+    }
+    inspect(staged, owner, config)?;
+    let Destination { path, .. } = destination;
+    let moved = || {
+        if kind.is_dir() {
+            let directory = destination.open(path, owner)?;
+            check_conflicts(staged, &directory)?;
+            set_owner(&directory, owner)?;
+            return merge(staged, &directory);
+        }
+        let directory = destination.open(path.parent().unwrap_or(Path::new("")), owner)?;
+        move_entry(staged, &directory, path.file_name().unwrap_or_default())
+    };
+    moved().map_err(|error| match error.kind() {
+        io::ErrorKind::CrossesDevices => escapes(),
+        io::ErrorKind::IsADirectory => Failure::worthwhile(format!(
+            "a directory is where its file belongs in {}; with mode = \"file\" the destination names the file: {error}",
+            shown(path)
+        )),
+        io::ErrorKind::StorageFull => Failure::worthwhile(format!("its destination {} is full", shown(path))),
+        _ => Failure::worthwhile(format!("it cannot be moved to {}: {error}", shown(path))),
+    })
+}
+
+fn escapes() -> Failure {
+    Failure::pointless("artifact destination path escapes alloc directory")
+}
+
+fn open_beneath(root: &OwnedFd, path: &Path, flags: OFlags) -> rustix::io::Result<OwnedFd> {
+    let open =
+        || rustix::fs::openat2(root, path, flags, Mode::empty(), ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS);
+    // The kernel asks to try again when anything on the host was renamed meanwhile.
+    std::iter::repeat_with(open).take(64).find(|found| !matches!(found, Err(Errno::AGAIN))).unwrap_or(Err(Errno::AGAIN))
+}
+
+fn set_owner(file: impl std::os::fd::AsFd, owner: Owner) -> io::Result<()> {
+    let Some((uid, gid)) = owner else { return Ok(()) };
+    Ok(rustix::fs::fchown(file, Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)))?)
+}
+
+/// Refuses links that lead out and whatever only a subverted download could have made, and sets the owner.
+fn inspect(top: &Path, owner: Owner, config: &ArtifactConfig) -> Result<(), Failure> {
+    let failed = |error: io::Error| disk_failure(&error);
+    let mut pending = vec![top.to_owned()];
+    while let Some(path) = pending.pop() {
+        let metadata = fs::symlink_metadata(&path).map_err(failed)?;
+        let inside = path.strip_prefix(top).unwrap_or(&path);
+        if metadata.is_dir() {
+            for entry in fs::read_dir(&path).map_err(failed)? {
+                pending.push(entry.map_err(failed)?.path());
+            }
+        } else if metadata.is_symlink() {
+            let target = fs::read_link(&path).map_err(failed)?;
+            if !config.disable_artifact_inspection && !stays_inside(top, inside, &target) {
+                return Err(Failure::worthwhile(format!(
+                    "artifact includes symlink that resolves outside of sandbox: {} leads to {}",
+                    shown(inside),
+                    shown(&target)
+                )));
+            }
+        } else if !metadata.is_file() || metadata.mode() & 0o6000 != 0 {
+            return Err(Failure::worthwhile(format!("its entry {} is a special or set-id file", shown(inside))));
+        }
+        if let Some((uid, gid)) = owner {
+            lchown(&path, Some(uid), Some(gid)).map_err(failed)?;
+        }
+    }
+    Ok(())
+}
+
+/// Whether a link stays below `top`. One that only climbs at its beginning, and no higher than the top, does so whatever it
+/// names. Any other must resolve now, since a missing directory could be supplied later as a link.
+fn stays_inside(top: &Path, link: &Path, target: &Path) -> bool {
+    let parts = || target.components().filter(|part| *part != Component::CurDir);
+    let climbs = parts().take_while(|part| *part == Component::ParentDir).count();
+    if parts().skip(climbs).all(|part| matches!(part, Component::Normal(_))) {
+        return climbs < link.components().count();
+    }
+    let top = rustix::fs::openat(CWD, top, DIRECTORY, Mode::empty());
+    top.and_then(|top| open_beneath(&top, link, OFlags::PATH | OFlags::CLOEXEC)).is_ok()
+}
+
+fn is_directory(at: &OwnedFd, name: &OsStr) -> bool {
+    let found = rustix::fs::statat(at, name, AtFlags::SYMLINK_NOFOLLOW);
+    found.is_ok_and(|found| FileType::from_raw_mode(found.st_mode) == FileType::Directory)
+}
+
+/// Fails before anything is moved if a file would have to replace a directory.
+fn check_conflicts(from: &Path, to: &OwnedFd) -> io::Result<()> {
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        let name = entry.file_name();
+        if !is_directory(to, &name) {
+            continue;
+        }
+        if !entry.file_type()?.is_dir() {
+            return Err(io::Error::other(format!("it has a file {name:?} where there is a directory")));
+        }
+        check_conflicts(&entry.path(), &rustix::fs::openat(to, &name, DIRECTORY | OFlags::NOFOLLOW, Mode::empty())?)?;
+    }
+    Ok(())
+}
+
+fn merge(from: &Path, to: &OwnedFd) -> io::Result<()> {
+    let names: Vec<_> = fs::read_dir(from)?.map(|entry| Ok(entry?.file_name())).collect::<io::Result<_>>()?;
+    names.iter().try_for_each(|name| move_entry(&from.join(name), to, name))
+}
+
+fn move_entry(from: &Path, to: &OwnedFd, name: &OsStr) -> io::Result<()> {
+    let metadata = fs::symlink_metadata(from)?;
+    let open = || rustix::fs::openat(to, name, DIRECTORY | OFlags::NOFOLLOW, Mode::empty());
+    if metadata.is_dir() && is_directory(to, name) {
+        return merge(from, &open()?);
+    }
+    let unlink = || match rustix::fs::unlinkat(to, name, AtFlags::empty()) {
+        Err(Errno::NOENT) => Ok(()),
+        other => other,
+    };
+    match rustix::fs::renameat(CWD, from, to, name) {
+        Ok(()) => return Ok(()),
+        // Another artifact of the task has just brought a directory of this name.
+        Err(Errno::NOTEMPTY | Errno::EXIST) => return merge(from, &open()?),
+        // A file is in the way of a directory, or the destination is another file system, as `secrets` is.
+        Err(Errno::NOTDIR | Errno::XDEV) => unlink()?,
+        Err(error) => return Err(error.into()),
+    }
+    let (owner, mode) = ((metadata.uid(), metadata.gid()), Mode::from_raw_mode(metadata.mode()));
+    if metadata.is_symlink() {
+        return Ok(rustix::fs::symlinkat(fs::read_link(from)?, to, name)?);
+    }
+    let copy = if metadata.is_dir() {
+        rustix::fs::mkdirat(to, name, Mode::from(0o700))?;
+        let directory = open()?;
+        merge(from, &directory)?;
+        File::from(directory)
+    } else {
+        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+        let mut file = File::from(rustix::fs::openat(to, name, flags, Mode::from(0o600))?);
+        io::copy(&mut File::open(from)?, &mut file).inspect_err(|_| unlink().unwrap_or_default())?;
+        file
+    };
+    set_owner(&copy, Some(owner))?;
+    rustix::fs::fchmod(&copy, mode)?;
+    copy.set_modified(metadata.modified()?)
+}

@@ -1,0 +1,235 @@
+//! Downloads an object, or all objects below a prefix, from S3 or a compatible store.
+
+mod sign;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use nomadd_oci::artifact::ArtifactRequest;
+use nomadd_taskconfig::artifact::{Mode, Source, decode, encode};
+use reqwest::{Client, Response, StatusCode, Url};
+
+use self::sign::Keys;
+use super::download::{FILE, Fetched, TREE};
+use super::transfer::Transfer;
+use super::{disk_failure, extract, http};
+use crate::process::{Failure, excerpt};
+use crate::tls;
+
+/// The longest listing or error that is read, in bytes.
+const MAX_DOCUMENT: u64 = 16 << 20;
+
+/// Downloads the source to [`FILE`] or [`TREE`].
+pub async fn fetch(
+    client: &Client,
+    request: &ArtifactRequest,
+    source: &Source,
+    transfer: &mut Transfer,
+) -> Result<Fetched, Failure> {
+    let (address, key) = Address::parse(&http::parse(&source.url)?)?;
+    let region = source.options.get("region").cloned().or(address.region).or_else(|| std::env::var("AWS_REGION").ok());
+    let region = region.unwrap_or_else(|| "us-east-1".to_owned());
+    let bucket = Bucket {
+        client,
+        url: address.bucket,
+        region,
+        keys: Keys::find(&source.options)?,
+        headers: http::headers(request)?,
+    };
+    let version = source.options.get("version");
+    let is_object =
+        source.format.is_some() || source.checksum.is_some() || source.mode == Mode::File || version.is_some();
+    let mut refusal = None;
+    // The object is asked for first, because many keys may read but not list.
+    if is_object || (source.mode == Mode::Any && !key.is_empty() && !key.ends_with('/')) {
+        let response = bucket.get(&key, version.map(|version| ("versionId", version.as_str()))).await?;
+        if response.status().is_success() {
+            transfer.announce(response.content_length())?;
+            return transfer.save(response, Path::new(FILE)).await.map(|()| Fetched::File);
+        }
+        let is_final = is_object || ![StatusCode::NOT_FOUND, StatusCode::FORBIDDEN].contains(&response.status());
+        let failure = bucket.refusal(response).await;
+        if is_final {
+            return Err(failure);
+        }
+        refusal = Some(failure);
+    }
+    let prefix = if key.is_empty() || key.ends_with('/') { key } else { format!("{key}/") };
+    let objects = bucket.list(&prefix, request.config.decompression_file_count_limit).await?;
+    if objects.is_empty() {
+        return Err(
+            refusal.unwrap_or_else(|| Failure::worthwhile(format!("the bucket has no objects below {prefix:?}")))
+        );
+    }
+    transfer.announce(Some(objects.values().copied().fold(0, u64::saturating_add)))?;
+    for key in objects.keys() {
+        let path = Path::new(TREE).join(extract::entry_path(key.strip_prefix(&prefix).unwrap_or(key).as_bytes())?);
+        std::fs::create_dir_all(path.parent().unwrap_or(&path)).map_err(|error| disk_failure(&error))?;
+        transfer.save(bucket.get_successfully(key, None).await?, &path).await?;
+    }
+    Ok(Fetched::Tree)
+}
+
+/// Where a bucket is.
+#[derive(Debug, PartialEq, Eq)]
+struct Address {
+    /// Its URL, which ends in a slash.
+    bucket: String,
+    region: Option<String>,
+}
+
+impl Address {
+    /// Splits a URL into bucket and key. Only Amazon's host names can hold the bucket and the region.
+    fn parse(url: &Url) -> Result<(Self, String), Failure> {
+        let host = url.host_str().unwrap_or_default();
+        let labels: Vec<&str> =
+            host.strip_suffix(".amazonaws.com").into_iter().flat_map(|name| name.split('.')).collect();
+        let service = labels.iter().rposition(|label| *label == "s3" || label.starts_with("s3-"));
+        let region = service
+            .and_then(|at| labels[at + 1..].last().copied().or(labels[at].strip_prefix("s3-")))
+            .map(str::to_owned);
+        let (origin, path) = (url.origin().ascii_serialization(), url.path().trim_start_matches('/'));
+        if service.is_some_and(|at| at > 0) {
+            return Ok((Self { bucket: format!("{origin}/"), region }, decode(path)));
+        }
+        match path.split_once('/').unwrap_or((path, "")) {
+            ("", _) => Err(Failure::pointless("its URL names no bucket; write s3::https://HOST/BUCKET/KEY")),
+            (bucket, key) => Ok((Self { bucket: format!("{origin}/{bucket}/"), region }, decode(key))),
+        }
+    }
+}
+
+struct Bucket<'a> {
+    client: &'a Client,
+    url: String,
+    region: String,
+    keys: Option<Keys>,
+    headers: reqwest::header::HeaderMap,
+}
+
+impl Bucket<'_> {
+    /// Sends a GET. The parameters must be sorted by name, as the signature has them.
+    async fn get<'a>(
+        &self,
+        key: &str,
+        parameters: impl IntoIterator<Item = (&'a str, &'a str)>,
+    ) -> Result<Response, Failure> {
+        let path: Vec<_> = key.split('/').map(encode).collect();
+        let query: Vec<_> = parameters.into_iter().map(|(name, value)| format!("{name}={}", encode(value))).collect();
+        let mut url = http::parse(&format!("{}{}", self.url, path.join("/")))?;
+        url.set_query(Some(query.join("&")).filter(|query| !query.is_empty()).as_deref());
+        let mut request = self.client.get(url.clone());
+        let text = |value: &reqwest::header::HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
+        let mut headers = self.headers.iter().map(|(name, value)| (name.to_string(), text(value))).collect();
+        if let Some(keys) = &self.keys {
+            let now = jiff::Timestamp::now().to_string();
+            keys.sign(&url, &self.region, &now, &mut headers);
+        }
+        for (name, value) in headers {
+            request = request.header(name, value);
+        }
+        request.send().await.map_err(|error| http::failure(&error))
+    }
+
+    async fn get_successfully<'a>(
+        &self,
+        key: &str,
+        parameters: impl IntoIterator<Item = (&'a str, &'a str)>,
+    ) -> Result<Response, Failure> {
+        let response = self.get(key, parameters).await?;
+        if response.status().is_success() { Ok(response) } else { Err(self.refusal(response).await) }
+    }
+
+    /// The keys below a prefix with their sizes.
+    async fn list(&self, prefix: &str, limit: u64) -> Result<BTreeMap<String, u64>, Failure> {
+        let (mut objects, mut token) = (BTreeMap::new(), None::<String>);
+        loop {
+            let next = token.as_deref().map(|token| ("continuation-token", token));
+            let response =
+                self.get_successfully("", next.into_iter().chain([("list-type", "2"), ("prefix", prefix)])).await?;
+            let page = tls::read_body(response, MAX_DOCUMENT).await.map_err(|error| http::failure(&error))?;
+            let page =
+                page.ok_or_else(|| Failure::worthwhile("a page of the bucket's listing is longer than 16 MiB"))?;
+            let page = String::from_utf8_lossy(&page);
+            for object in page.split("<Contents>").skip(1) {
+                // A key that ends in a slash stands for a directory.
+                if let Some(key) = element(object, "Key").filter(|key| !key.ends_with('/')) {
+                    objects.insert(key, element(object, "Size").and_then(|size| size.parse().ok()).unwrap_or(0));
+                }
+            }
+            extract::check_count(objects.len() as u64, limit)?;
+            let before = std::mem::replace(
+                &mut token,
+                element(&page, "NextContinuationToken").filter(|token| !token.is_empty()),
+            );
+            if token.is_none() {
+                return Ok(objects);
+            }
+            if token == before {
+                return Err(Failure::worthwhile("the bucket's listing repeats itself"));
+            }
+        }
+    }
+
+    /// Explains an error by its code. The rest of the body can hold the key id and the signed request.
+    async fn refusal(&self, response: Response) -> Failure {
+        let status = response.status();
+        let region = response.headers().get("x-amz-bucket-region").and_then(|value| value.to_str().ok()).map(excerpt);
+        let body = tls::read_body(response, MAX_DOCUMENT).await.ok().flatten().unwrap_or_default();
+        let code = element(&String::from_utf8_lossy(&body), "Code").map(|code| format!(" ({})", excerpt(&code)));
+        let advice = match region.filter(|region| *region != self.region) {
+            Some(region) => format!("; the bucket is in {region}: name that region in the source"),
+            None if self.keys.is_none() && status == StatusCode::FORBIDDEN => {
+                "; the request had no credentials: set the options aws_access_key_id and aws_access_key_secret"
+                    .to_owned()
+            }
+            None => String::new(),
+        };
+        Failure::worthwhile(format!("bad response code: {}{}{advice}", status.as_u16(), code.unwrap_or_default()))
+    }
+}
+
+/// The text of the first element of a name. S3's documents have neither attributes there nor CDATA.
+fn element(xml: &str, name: &str) -> Option<String> {
+    let mut parts = xml.split_once(&format!("<{name}>"))?.1.split_once('<')?.0.split('&');
+    let mut text = parts.next()?.to_owned();
+    for part in parts {
+        let (entity, rest) = part.split_once(';')?;
+        text.push(match entity {
+            "amp" => '&',
+            "lt" => '<',
+            "gt" => '>',
+            "quot" => '"',
+            "apos" => '\'',
+            number => char::from_u32(match number.strip_prefix("#x") {
+                Some(digits) => u32::from_str_radix(digits, 16).ok()?,
+                None => number.strip_prefix('#')?.parse().ok()?,
+            })?,
+        });
+        text.push_str(rest);
+    }
+    Some(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bucket_region_and_key_are_found_in_all_forms_of_addresses() {
+        for (bucket, region) in [
+            ("https://s3.amazonaws.com/b/", None),
+            ("https://s3-eu-west-1.amazonaws.com/b/", Some("eu-west-1")),
+            ("https://b.s3.amazonaws.com/", None),
+            ("https://s3-logs.s3.dualstack.us-west-2.amazonaws.com/", Some("us-west-2")),
+            ("http://s3.minio.test:9000/b/", None),
+        ] {
+            let found = Address::parse(&Url::parse(&format!("{bucket}a%20b/c")).unwrap()).unwrap();
+            assert_eq!(
+                found,
+                (Address { bucket: bucket.to_owned(), region: region.map(str::to_owned) }, "a b/c".to_owned())
+            );
+        }
+        assert_eq!(element("<Key>a&amp;b&#34;&#x27;</Key>", "Key").unwrap(), "a&b\"'");
+    }
+}

@@ -1,0 +1,106 @@
+//! The keys for S3, and AWS Signature Version 4. Keys come from the job, the environment or the shared credentials file;
+//! no instance metadata service is ever asked, so a job does not get the node's role.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use nomadd_oci::Digest;
+use reqwest::Url;
+use ring::hmac;
+
+use crate::artifact::transfer::hex;
+use crate::process::Failure;
+
+/// An access key.
+pub struct Keys {
+    id: String,
+    secret: String,
+    token: Option<String>,
+}
+
+impl Keys {
+    /// The first keys that there are. Without any, requests are anonymous.
+    pub fn find(options: &BTreeMap<String, String>) -> Result<Option<Self>, Failure> {
+        let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+        let of_job = Self::read(["aws_access_key_id", "aws_access_key_secret", "aws_access_token"], |name| {
+            options.get(name).cloned()
+        });
+        let profile = options.get("aws_profile");
+        let of_agent = Self::read(["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"], variable);
+        if let Some(keys) = of_job.or(of_agent.filter(|_| profile.is_none())) {
+            return Ok(Some(keys));
+        }
+        let usual = || Some(Path::new(&variable("HOME")?).join(".aws/credentials"));
+        let file = variable("AWS_SHARED_CREDENTIALS_FILE").map(PathBuf::from).or_else(usual);
+        let text = file.and_then(|file| std::fs::read(file).ok()).unwrap_or_default();
+        let named = profile.cloned().or_else(|| variable("AWS_PROFILE"));
+        match (Self::of_profile(&String::from_utf8_lossy(&text), named.as_deref().unwrap_or("default")), named) {
+            (None, Some(name)) => Err(Failure::worthwhile(format!(
+                "the agent's ~/.aws/credentials (UTF-8) has no keys for the profile {name:?}"
+            ))),
+            (keys, _) => Ok(keys),
+        }
+    }
+
+    fn read([id, secret, token]: [&str; 3], get: impl Fn(&str) -> Option<String>) -> Option<Self> {
+        Some(Self { id: get(id)?, secret: get(secret)?, token: get(token) })
+    }
+
+    fn of_profile(text: &str, profile: &str) -> Option<Self> {
+        let header = format!("[{profile}]");
+        let lines =
+            text.trim_start_matches('\u{feff}').lines().map(str::trim).skip_while(|line| *line != header).skip(1);
+        let section = lines.take_while(|line| !line.starts_with('[')).filter_map(|line| line.split_once('='));
+        let values: BTreeMap<_, _> =
+            section.map(|(name, value)| (name.trim().to_ascii_lowercase(), value.trim())).collect();
+        Self::read(["aws_access_key_id", "aws_secret_access_key", "aws_session_token"], |name| {
+            Some((*values.get(name)?).to_owned())
+        })
+    }
+
+    /// Signs a GET and all its `headers`, whose names are in lower case, and adds those of the signature. The URL's path and
+    /// query must be in canonical form, and `now` is a time in UTC as RFC 3339 has it.
+    pub fn sign(&self, url: &Url, region: &str, now: &str, headers: &mut BTreeMap<String, String>) {
+        let time = now.chars().filter(|letter| !matches!(letter, '-' | ':')).take(15).collect::<String>() + "Z";
+        let no_payload = Digest::of(b"").hex();
+        let port = url.port().map(|port| format!(":{port}")).unwrap_or_default();
+        headers.insert("host".to_owned(), format!("{}{port}", url.host_str().unwrap_or_default()));
+        headers.insert("x-amz-content-sha256".to_owned(), no_payload.clone());
+        headers.insert("x-amz-date".to_owned(), time.clone());
+        headers.extend(self.token.clone().map(|token| ("x-amz-security-token".to_owned(), token)));
+        let names = headers.keys().map(String::as_str).collect::<Vec<_>>().join(";");
+        let lines: String = headers.iter().map(|(name, value)| format!("{name}:{value}\n")).collect();
+        let canonical =
+            format!("GET\n{}\n{}\n{lines}\n{names}\n{no_payload}", url.path(), url.query().unwrap_or_default());
+        let scope = [&time[..8], region, "s3", "aws4_request"];
+        let text = format!("AWS4-HMAC-SHA256\n{time}\n{}\n{}", scope.join("/"), Digest::of(canonical.as_bytes()).hex());
+        let mac = |key: Vec<u8>, text: &str| {
+            hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), text.as_bytes()).as_ref().to_vec()
+        };
+        let signature = hex(&mac(scope.into_iter().fold(format!("AWS4{}", self.secret).into_bytes(), mac), &text));
+        let value = format!(
+            "AWS4-HMAC-SHA256 Credential={}/{}, SignedHeaders={names}, Signature={signature}",
+            self.id,
+            scope.join("/")
+        );
+        headers.insert("authorization".to_owned(), value);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The key and the request are the public example "GET Object" of the S3 API reference.
+    #[test]
+    fn the_signature_is_that_of_amazons_example() {
+        let file = "[other]\r\naws_access_key_id=x\r\n[example]\r\naws_access_key_id = AKIAIOSFODNN7EXAMPLE\r\n\
+            aws_secret_access_key = wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY\r\n";
+        let url = Url::parse("https://examplebucket.s3.amazonaws.com/test.txt").unwrap();
+        let mut headers = BTreeMap::from([("range".to_owned(), "bytes=0-9".to_owned())]);
+        Keys::of_profile(file, "example").unwrap().sign(&url, "us-east-1", "2013-05-24T00:00:00.5Z", &mut headers);
+        let expected = "Signature=f0e8bdb87c964420e857bd35b5d6ed310bd44f0170aba48dd91039c6036bdb41";
+        assert!(headers["authorization"].ends_with(expected), "{headers:?}");
+        assert!(Keys::of_profile(file, "other").is_none());
+    }
+}

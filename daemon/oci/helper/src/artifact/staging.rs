@@ -1,0 +1,51 @@
+//! The directory in which an artifact is assembled. It lies in the allocation's directory, so that the result can be renamed
+//! into place and goes with the allocation in any case.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use nomadd_oci::store::remove_tree;
+
+const PREFIX: &str = ".artifact-";
+
+/// A locked directory that is removed when dropped.
+pub struct Staging {
+    path: PathBuf,
+    _lock: File,
+}
+
+impl Staging {
+    /// Makes one, and removes those of helpers that were killed.
+    pub fn new(root: &Path) -> io::Result<Self> {
+        // While the root is locked, no other helper is between making its directory and locking it.
+        let turn = File::open(root)?;
+        turn.lock()?;
+        for entry in fs::read_dir(root)? {
+            let entry = entry?;
+            let name = entry.file_name();
+            let is_staging =
+                name.to_str().and_then(|name| name.strip_prefix(PREFIX)).is_some_and(|id| id.parse::<u32>().is_ok());
+            if is_staging && File::open(entry.path()).is_ok_and(|directory| directory.try_lock().is_ok()) {
+                remove_tree(&entry.path())?;
+            }
+        }
+        let path = fs::canonicalize(root)?.join(format!("{PREFIX}{}", std::process::id()));
+        fs::DirBuilder::new().mode(0o700).create(&path)?;
+        let lock = File::open(&path)?;
+        lock.lock()?;
+        Ok(Self { path, _lock: lock })
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+}
+
+impl Drop for Staging {
+    fn drop(&mut self) {
+        // What cannot be removed now goes with the next artifact or with the allocation.
+        drop(remove_tree(&self.path));
+    }
+}

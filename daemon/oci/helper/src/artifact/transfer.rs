@@ -1,0 +1,113 @@
+//! Writes responses to files within the client's limits, reports progress, and verifies checksums.
+
+use std::fs::File;
+use std::io::{Read as _, Write as _};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use nomadd_oci::artifact::{ArtifactConfig, ArtifactEvent, ArtifactProgress};
+use nomadd_taskconfig::artifact::{Algorithm, Sum};
+use reqwest::Response;
+use sha2::digest::DynDigest;
+
+use super::{disk_failure, http};
+use crate::process::Failure;
+use crate::space::Space;
+
+/// The bytes that an artifact leaves free on its disk.
+const KEEP_FREE: u64 = 64 << 20;
+/// When progress is first reported. Each pause is twice as long, so that a long download does not push out other events.
+const FIRST_REPORT: Duration = Duration::from_secs(2);
+
+/// The disk of the staging directory.
+pub fn space() -> Result<Space, Failure> {
+    File::open(".").map(|directory| Space::of(directory, KEEP_FREE)).map_err(|error| disk_failure(&error))
+}
+
+/// Fails if an amount is above a limit of the client. A limit of zero is none.
+pub fn check_size(bytes: u64, limit: u64, key: &str) -> Result<(), Failure> {
+    match limit > 0 && bytes > limit {
+        true => Err(Failure::worthwhile(format!("it is larger than {limit} bytes (client.artifact.{key})"))),
+        false => Ok(()),
+    }
+}
+
+/// Reports progress ever more rarely.
+pub struct Reporter {
+    last: Instant,
+    pause: Duration,
+}
+
+impl Reporter {
+    pub fn new() -> Self {
+        Self { last: Instant::now(), pause: FIRST_REPORT }
+    }
+
+    pub fn update(&mut self, progress: ArtifactProgress) {
+        if self.last.elapsed() >= self.pause {
+            (self.last, self.pause) = (Instant::now(), self.pause * 2);
+            super::report(&ArtifactEvent::Progress(progress));
+        }
+    }
+}
+
+/// The download of one artifact, which may be several responses.
+pub struct Transfer {
+    limit: u64,
+    progress: ArtifactProgress,
+    reporter: Reporter,
+    space: Space,
+}
+
+impl Transfer {
+    pub fn new(config: &ArtifactConfig) -> Result<Self, Failure> {
+        Ok(Self {
+            limit: config.http_max_size,
+            progress: ArtifactProgress::default(),
+            reporter: Reporter::new(),
+            space: space()?,
+        })
+    }
+
+    /// Notes the size of the whole, and refuses at once what is too large.
+    pub fn announce(&mut self, total: Option<u64>) -> Result<(), Failure> {
+        self.progress.total = total;
+        check_size(total.unwrap_or(0), self.limit, "http_max_size")
+    }
+
+    /// Writes the body of a response to a new file.
+    pub async fn save(&mut self, mut response: Response, path: &Path) -> Result<(), Failure> {
+        let failed = |error| disk_failure(&error);
+        let mut file = File::create_new(path).map_err(failed)?;
+        while let Some(chunk) = response.chunk().await.map_err(|error| http::failure(&error))? {
+            self.progress.bytes += chunk.len() as u64;
+            check_size(self.progress.bytes, self.limit, "http_max_size")?;
+            file.write_all(&chunk).and_then(|()| self.space.take(chunk.len() as u64)).map_err(failed)?;
+            self.reporter.update(self.progress);
+        }
+        Ok(())
+    }
+}
+
+/// Checks a file against its sum.
+pub fn verify(path: &Path, sum: &Sum) -> Result<(), Failure> {
+    let mut hash: Box<dyn DynDigest> = match sum.algorithm {
+        Algorithm::Md5 => Box::new(md5::Md5::default()),
+        Algorithm::Sha1 => Box::new(sha1::Sha1::default()),
+        Algorithm::Sha256 => Box::new(sha2::Sha256::default()),
+        Algorithm::Sha512 => Box::new(sha2::Sha512::default()),
+    };
+    let (mut file, mut buffer) = (File::open(path).map_err(Failure::host)?, vec![0; 256 << 10]);
+    while let read @ 1.. = file.read(&mut buffer).map_err(Failure::host)? {
+        hash.update(&buffer[..read]);
+    }
+    match hex(&hash.finalize()) {
+        found if found == sum.hex => Ok(()),
+        found => Err(Failure::worthwhile(format!("checksums did not match: expected {}, got {found}", sum.hex))),
+    }
+}
+
+/// Bytes as lower-case hexadecimal digits.
+pub fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}

@@ -1,0 +1,137 @@
+//! Answers a registry's `WWW-Authenticate` challenge: with a password, or with a token from its token service.
+
+use std::collections::BTreeMap;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use nomadd_oci::Secret;
+use nomadd_taskconfig::artifact::encode;
+use reqwest::Client;
+use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderValue, WWW_AUTHENTICATE};
+use serde_json::Value;
+
+use super::errors;
+use crate::credentials::RegistryAuth;
+use crate::process::Failure;
+use crate::tls;
+
+/// The longest answer of a token service, in bytes.
+const MAX_ANSWER: u64 = 1 << 20;
+
+/// How a registry wants to be told who we are.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Challenge {
+    /// By user and password.
+    Basic,
+    /// By a token from the service at `realm`.
+    Bearer { realm: String, service: Option<String> },
+}
+
+impl Challenge {
+    /// The challenge of a response. A token is preferred where it offers both.
+    pub fn of(headers: &HeaderMap) -> Option<Self> {
+        let mut all = headers.get_all(WWW_AUTHENTICATE).iter().filter_map(|value| value.to_str().ok()).peekable();
+        all.peek()?;
+        Some(all.find_map(Self::bearer).unwrap_or(Self::Basic))
+    }
+
+    fn bearer(text: &str) -> Option<Self> {
+        let mut rest = &text[text.to_ascii_lowercase().find("bearer ")? + "bearer ".len()..];
+        let mut parameters = BTreeMap::new();
+        while let Some((name, after)) = rest.split_once('=') {
+            let (value, after) = match after.trim_start().strip_prefix('"') {
+                Some(quoted) => quoted.split_once('"')?,
+                None => after.split_once(',').unwrap_or((after, "")),
+            };
+            parameters
+                .entry(name.trim_matches([' ', ',']).to_ascii_lowercase())
+                .or_insert_with(|| value.trim().to_owned());
+            rest = after;
+        }
+        Some(Self::Bearer { realm: parameters.remove("realm")?, service: parameters.remove("service") })
+    }
+
+    /// The value of the `Authorization` header for pulls from a repository, if we have one.
+    pub async fn answer(
+        &self,
+        client: &Client,
+        auth: &RegistryAuth,
+        repository: &str,
+        registry: &str,
+    ) -> Result<Option<HeaderValue>, Failure> {
+        let text = match (self, auth) {
+            (_, RegistryAuth::Bearer(Secret(token))) => format!("Bearer {token}"),
+            (Self::Basic, RegistryAuth::Basic(user, Secret(password))) => {
+                format!("Basic {}", STANDARD.encode(format!("{user}:{password}")))
+            }
+            (Self::Basic, _) => return Ok(None),
+            (Self::Bearer { realm, service }, _) => {
+                let scope = format!("repository:{repository}:pull");
+                let mut parameters = vec![("scope", scope.as_str())];
+                parameters.extend(service.as_deref().map(|service| ("service", service)));
+                format!("Bearer {}", fetch_token(client, realm, parameters, auth, registry).await?)
+            }
+        };
+        let mut value = HeaderValue::try_from(text).map_err(|_| unreadable(registry))?;
+        value.set_sensitive(true);
+        Ok(Some(value))
+    }
+}
+
+async fn fetch_token<'a>(
+    client: &Client,
+    realm: &str,
+    mut parameters: Vec<(&str, &'a str)>,
+    auth: &'a RegistryAuth,
+    registry: &str,
+) -> Result<String, Failure> {
+    let request = match auth {
+        RegistryAuth::IdentityToken(Secret(token)) => {
+            parameters.extend([("grant_type", "refresh_token"), ("client_id", "nomadd"), ("refresh_token", token)]);
+            let form: Vec<_> = parameters.iter().map(|(name, value)| format!("{name}={}", encode(value))).collect();
+            client.post(realm).header(CONTENT_TYPE, "application/x-www-form-urlencoded").body(form.join("&"))
+        }
+        RegistryAuth::Basic(user, Secret(password)) => {
+            client.get(realm).query(&parameters).basic_auth(user, Some(password))
+        }
+        _ => client.get(realm).query(&parameters),
+    };
+    let failed = |error| errors::of_request(&error, registry);
+    let response = request.send().await.map_err(failed)?;
+    if !response.status().is_success() {
+        // Token services do not tell reliably whether the password or they themselves are at fault.
+        return Err(Failure::worthwhile(errors::denied(registry)));
+    }
+    let body = tls::read_body(response, MAX_ANSWER).await.map_err(failed)?.unwrap_or_default();
+    let answer: Value = serde_json::from_slice(&body).unwrap_or_default();
+    let token =
+        ["token", "access_token"].into_iter().find_map(|key| answer[key].as_str().filter(|token| !token.is_empty()));
+    token.map(str::to_owned).ok_or_else(|| unreadable(registry))
+}
+
+fn unreadable(registry: &str) -> Failure {
+    Failure::worthwhile(format!("the registry {registry} gave a token that cannot be read"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn challenges_are_read_with_and_without_quotes() {
+        let bearer = |service: Option<&str>| Challenge::Bearer {
+            realm: "https://a/t?x=1,2".into(),
+            service: service.map(Into::into),
+        };
+        for (text, expected) in [
+            (r#"Bearer realm="https://a/t?x=1,2",service="r",scope="repository:a:pull,push""#, bearer(Some("r"))),
+            (r#"bearer Service=r, realm="https://a/t?x=1,2""#, bearer(Some("r"))),
+            (r#"Basic realm="x", Bearer realm="https://a/t?x=1,2""#, bearer(None)),
+            (r#"Basic realm="x""#, Challenge::Basic),
+        ] {
+            let headers = HeaderMap::from_iter([(WWW_AUTHENTICATE, HeaderValue::from_static(text))]);
+            assert_eq!(Challenge::of(&headers), Some(expected), "{text}");
+        }
+        assert_eq!(Challenge::of(&HeaderMap::new()), None);
+    }
+}

@@ -1,0 +1,192 @@
+//! HTTP clients, and the certificates that they trust: the host's, and a registry's own from `certs.d`.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::pem::{self, PemObject as _};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+
+use crate::process::Failure;
+
+/// What a client trusts beside the host's certificates, and how it identifies itself.
+#[derive(Default)]
+pub struct Trust {
+    /// Accepts every certificate.
+    pub insecure: bool,
+    certificates: Vec<CertificateDer<'static>>,
+    identity: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
+}
+
+impl Trust {
+    /// Trusts the host's certificates, or with `insecure` all.
+    pub fn new(insecure: bool) -> Self {
+        Self { insecure, ..Self::default() }
+    }
+
+    /// Adds a directory in Docker's layout, if it exists: CAs as `*.crt`, a client certificate as `NAME.cert` with `NAME.key`.
+    pub fn add_directory(&mut self, directory: &Path) -> Result<(), Failure> {
+        let mut paths: Vec<PathBuf> =
+            std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
+        paths.sort();
+        for path in paths {
+            match path.extension().and_then(|extension| extension.to_str()) {
+                Some("crt") => self.certificates.extend(read_certificates(&path)?),
+                Some("cert") if self.identity.is_none() => {
+                    let key = path.with_extension("key");
+                    let key = read_pem(&key, "private key", PrivateKeyDer::from_pem_slice)?;
+                    self.identity = Some((read_certificates(&path)?, key));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// The beginning of a client with this trust.
+    pub fn client(self) -> Result<reqwest::ClientBuilder, Failure> {
+        let Self { insecure, certificates, identity } = self;
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let algorithms = provider.signature_verification_algorithms;
+        let verifier = Arc::new(Verifier { insecure, certificates, trusted: OnceLock::new(), algorithms });
+        let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+        let builder = builder.map_err(Failure::host)?.dangerous().with_custom_certificate_verifier(verifier);
+        let config = match identity {
+            Some((chain, key)) => builder.with_client_auth_cert(chain, key).map_err(|error| {
+                Failure::worthwhile(format!("the client certificate in certs.d cannot be used: {error}"))
+            })?,
+            None => builder.with_no_client_auth(),
+        };
+        let agent = concat!("nomadd/", env!("CARGO_PKG_VERSION"));
+        Ok(reqwest::Client::builder().tls_backend_preconfigured(config).user_agent(agent).referer(false))
+    }
+}
+
+fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Failure> {
+    read_pem(path, "certificate", |text| {
+        let all: Vec<_> = CertificateDer::pem_slice_iter(text).collect::<Result<_, _>>()?;
+        if all.is_empty() { Err(pem::Error::NoItemsFound) } else { Ok(all) }
+    })
+}
+
+fn read_pem<T>(path: &Path, what: &str, parse: impl Fn(&[u8]) -> Result<T, pem::Error>) -> Result<T, Failure> {
+    let name = path.display();
+    let text = std::fs::read(path).map_err(|error| Failure::worthwhile(format!("cannot read {name}: {error}")))?;
+    // The parser's own message can quote the file, which may be a key.
+    parse(text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text)).map_err(|_| {
+        Failure::worthwhile(format!("{name} holds no {what} in PEM format; save it as ASCII text with its BEGIN line"))
+    })
+}
+
+/// Verifies as webpki does, and also accepts a trusted certificate that a server presents as its own.
+///
+/// `openssl req -x509` marks a self-signed certificate as a CA. Go and OpenSSL accept it from a server, and webpki does not.
+#[derive(Debug)]
+struct Verifier {
+    insecure: bool,
+    certificates: Vec<CertificateDer<'static>>,
+    /// Loaded at the first handshake, so that plain HTTP needs no CA certificates on the host.
+    trusted: OnceLock<(Vec<CertificateDer<'static>>, RootCertStore)>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        presented: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        _ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        if self.insecure {
+            return Ok(ServerCertVerified::assertion());
+        }
+        let (all, roots) = self.trusted.get_or_init(|| {
+            let all = [rustls_native_certs::load_native_certs().certs, self.certificates.clone()].concat();
+            let mut roots = RootCertStore::empty();
+            roots.add_parsable_certificates(all.iter().cloned());
+            (all, roots)
+        });
+        let parsed = ParsedCertificate::try_from(presented)?;
+        match verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, self.algorithms.all) {
+            Ok(()) => {}
+            // webpki has checked the dates by the time it objects to the CA flag.
+            Err(Error::InvalidCertificate(CertificateError::Other(other)))
+                if matches!(other.0.downcast_ref(), Some(webpki::Error::CaUsedAsEndEntity)) =>
+            {
+                if !all.iter().any(|trusted| trusted.as_ref() == presented.as_ref()) {
+                    return Err(CertificateError::UnknownIssuer.into());
+                }
+            }
+            Err(error) => return Err(error),
+        }
+        verify_server_name(&parsed, name).map(|()| ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        match self.insecure {
+            // Old self-signed certificates (X.509 version 1) cannot even be parsed for their key.
+            true => Ok(HandshakeSignatureValid::assertion()),
+            false => verify_tls12_signature(message, certificate, signature, &self.algorithms),
+        }
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        match self.insecure {
+            true => Ok(HandshakeSignatureValid::assertion()),
+            false => verify_tls13_signature(message, certificate, signature, &self.algorithms),
+        }
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
+
+/// The TLS error behind a failed request, if there is one.
+pub fn tls_error(error: &reqwest::Error) -> Option<&Error> {
+    let mut cause: &(dyn std::error::Error + 'static) = error;
+    loop {
+        if let Some(found) = cause.downcast_ref::<Error>() {
+            return Some(found);
+        }
+        // `source` of an I/O error skips the error that it wraps.
+        cause = match cause.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref) {
+            Some(inner) => inner,
+            None => cause.source()?,
+        };
+    }
+}
+
+/// The innermost cause of a failed request. It leaves out the URL, which may hold a secret.
+pub fn root_cause(error: &reqwest::Error) -> String {
+    let causes = std::iter::successors(std::error::Error::source(error), |cause| cause.source());
+    causes.last().map_or_else(|| "the request failed".to_owned(), |cause| crate::process::excerpt(&cause.to_string()))
+}
+
+/// Reads a body that is kept in memory; `None` if it is longer than `limit` bytes.
+pub async fn read_body(mut response: reqwest::Response, limit: u64) -> reqwest::Result<Option<Vec<u8>>> {
+    let mut body = Vec::new();
+    while let Some(chunk) = response.chunk().await? {
+        if (body.len() + chunk.len()) as u64 > limit {
+            return Ok(None);
+        }
+        body.extend_from_slice(&chunk);
+    }
+    Ok(Some(body))
+}

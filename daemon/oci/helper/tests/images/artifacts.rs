@@ -1,0 +1,303 @@
+//! Artifacts over HTTP by the real helper: files, archives, checksums, limits, and what a failure leaves behind.
+
+use std::fs;
+use std::io::{Read as _, Write as _};
+use std::os::unix::fs::{MetadataExt as _, symlink};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use nomadd_oci::Digest;
+use nomadd_oci::artifact::{Artifact, ArtifactConfig, ArtifactError, fetch_with};
+
+use crate::build::{Layer, gzip};
+use crate::support::{LIMIT, describe, run};
+use crate::web::{Web, reply};
+
+pub const HELPER: &str = env!("CARGO_BIN_EXE_nomadd-image");
+
+/// An allocation's directory with the task `t`.
+pub struct Allocation {
+    pub folder: tempfile::TempDir,
+    pub config: ArtifactConfig,
+    pub helper: PathBuf,
+}
+
+impl Allocation {
+    pub fn new() -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        fs::create_dir_all(folder.path().join("alloc/t/local")).unwrap();
+        Self { folder, config: ArtifactConfig::default(), helper: HELPER.into() }
+    }
+
+    pub fn local(&self, path: &str) -> PathBuf {
+        self.folder.path().join("alloc/t/local").join(path)
+    }
+
+    pub fn read(&self, path: &str) -> String {
+        fs::read_to_string(self.local(path))
+            .unwrap_or_else(|error| panic!("{path}: {error}: {:#?}", describe(self.folder.path())))
+    }
+
+    /// An artifact for a directory below `local`.
+    pub fn artifact(&self, source: &str, destination: &str, options: &[(&str, &str)]) -> Artifact {
+        Artifact {
+            source: source.to_owned(),
+            options: options.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect(),
+            root: self.folder.path().join("alloc"),
+            destination: Path::new("t/local").join(destination),
+            ..Artifact::default()
+        }
+    }
+
+    pub async fn fetch(&self, artifact: &Artifact) -> Result<(), ArtifactError> {
+        fetch_with(&self.helper, artifact, &self.config, |_| ()).await
+    }
+
+    pub async fn get(&self, source: &str, destination: &str, options: &[(&str, &str)]) {
+        self.fetch(&self.artifact(source, destination, options)).await.unwrap();
+        assert!(!self.has_staging());
+    }
+
+    /// The artifact fails for this reason, without a secret in the message and without a trace.
+    pub async fn refuses(&self, artifact: &Artifact, reason: &str) {
+        let before = describe(self.folder.path());
+        let error = self.fetch(artifact).await.expect_err(reason).to_string();
+        assert!(error.contains(reason) && !error.contains("hunter2"), "{error}");
+        assert_eq!(describe(self.folder.path()), before, "{error}");
+    }
+
+    fn has_staging(&self) -> bool {
+        fs::read_dir(self.folder.path().join("alloc")).unwrap().count() > 1
+    }
+}
+
+#[tokio::test]
+async fn a_file_lands_where_mode_and_options_say() {
+    let (allocation, web) = (Allocation::new(), Web::files([("/a%20b.txt", b"text".to_vec())]));
+    let url = web.url("/a%20b.txt");
+    allocation.get(&format!("{url}?sig=%2f&filename=named"), "", &[("v", "1 2")]).await;
+    assert_eq!((allocation.read("named"), web.requests()[0].query.as_str()), ("text".to_owned(), "sig=%2f&v=1%202"));
+    allocation.get(&url, "deep/er", &[]).await;
+    assert_eq!(fs::metadata(allocation.local("deep/er/a b.txt")).unwrap().mode() & 0o777, 0o644);
+    let file = Artifact { mode: "file".into(), owner: Some((33, 34)), ..allocation.artifact(&url, "own/file", &[]) };
+    allocation.fetch(&file).await.unwrap();
+    let owners = ["own/file", "own", ""]
+        .map(|path| fs::metadata(allocation.local(path)).map(|it| (it.uid(), it.gid())).unwrap());
+    assert_eq!(owners, [(33, 34), (33, 34), (0, 0)]);
+    allocation
+        .refuses(&Artifact { destination: "t/local/deep".into(), ..file }, "the destination names the file")
+        .await;
+    allocation.refuses(&allocation.artifact(&web.url("/none?token=hunter2"), "x", &[]), "bad response code: 404").await;
+}
+
+#[tokio::test]
+async fn archives_of_the_usual_tools_are_unpacked_with_modes_times_and_inner_links() {
+    let allocation = Allocation::new();
+    let made = tempfile::tempdir().unwrap();
+    let script = "set -e; cd $0; mkdir -p app-1/bin app-1/empty; echo tool > app-1/bin/tool; chmod 4755 app-1/bin/tool
+        touch -d @1000000000 app-1/bin/tool; ln -s ../bin/tool app-1/bin/alias; ln app-1/bin/tool app-1/hard; echo x > 'app-1/grüß e'
+        tar cf a.tar app-1; tar czf a.tgz ./app-1; tar cjf a.tar.bz2 app-1; tar cJf a.tar.xz app-1; tar --zstd -cf a.tar.zst app-1
+        TZ=UTC zip -qry a.zip app-1; echo one > one; for tool in gzip bzip2 xz 'zstd -q'; do $tool -k one; done; tar cf one.tar one";
+    run("sh", &["-c", script, made.path().to_str().unwrap()]);
+    let folder = made.path().to_owned();
+    let web = Web::new(move |request, stream| reply(stream, 200, "", &fs::read(folder.join(&request.path[1..]))?));
+    for name in ["a.tar", "a.tgz", "a.tar.bz2", "a.tar.xz", "a.tar.zst", "a.zip"] {
+        allocation.get(&web.url(&format!("/{name}//app-*")), name, &[]).await;
+        let tool = fs::metadata(allocation.local(name).join("bin/tool")).unwrap();
+        assert_eq!((tool.mode() & 0o7777, tool.mtime()), (0o755, 1_000_000_000), "{name}");
+        let contents = ["bin/alias", "hard", "grüß e"].map(|path| allocation.read(&format!("{name}/{path}")));
+        assert_eq!(contents, ["tool\n", "tool\n", "x\n"]);
+        assert!(allocation.local(name).join("empty").is_dir() && allocation.local(name).join("bin/alias").is_symlink());
+    }
+    for name in ["one.gz", "one.bz2", "one.xz", "one.zst"] {
+        allocation.get(&web.url(&format!("/{name}")), name, &[]).await;
+        assert_eq!(allocation.read(&format!("{name}/one")), "one\n");
+    }
+    allocation.get(&web.url("/a.zip"), "", &[("archive", "false"), ("filename", "kept.zip")]).await;
+    assert_eq!(fs::read(allocation.local("kept.zip")).unwrap(), fs::read(made.path().join("a.zip")).unwrap());
+    let as_file = |name: &str| Artifact { mode: "file".into(), ..allocation.artifact(&web.url(name), "single", &[]) };
+    allocation.refuses(&as_file("/a.tar"), "exactly one file").await;
+    allocation.fetch(&as_file("/one.tar")).await.unwrap();
+    assert_eq!(allocation.read("single"), "one\n");
+    allocation
+        .refuses(&allocation.artifact(&web.url("/a.tar//nothing"), "x", &[]), "subdir \"nothing\" not found")
+        .await;
+    allocation.refuses(&allocation.artifact(&web.url("/one"), "x", &[("archive", "zip")]), "cannot be unpacked").await;
+}
+
+#[tokio::test]
+async fn an_archive_is_merged_into_its_destination_also_on_another_file_system() {
+    let allocation = Allocation::new();
+    let archive =
+        Layer::new().file("d/new", b"new").file("d/old", b"replaced").symlink("d/link", "new").file("e/f", b"f").gzip();
+    let web = Web::files([("/a.tgz", archive), ("/clash.tgz", Layer::new().file("a", b"x").file("d", b"x").gzip())]);
+    let memory = allocation.local("memory");
+    fs::create_dir(&memory).unwrap();
+    rustix::mount::mount("tmpfs", &memory, "tmpfs", rustix::mount::MountFlags::empty(), None).unwrap();
+    let mut results = Vec::new();
+    for destination in ["disk", "memory"] {
+        fs::create_dir_all(allocation.local(destination).join("d")).unwrap();
+        ["d/old", "d/kept"]
+            .iter()
+            .for_each(|path| fs::write(allocation.local(destination).join(path), "kept").unwrap());
+        let fetched = allocation.fetch(&allocation.artifact(&web.url("/a.tgz"), destination, &[])).await;
+        let read = |path| fs::read_to_string(allocation.local(destination).join(path)).unwrap_or_default();
+        results.push((fetched, ["d/link", "d/old", "d/kept", "e/f"].map(read).join(" ")));
+    }
+    rustix::mount::unmount(&memory, rustix::mount::UnmountFlags::DETACH).unwrap();
+    assert_eq!(results, vec![(Ok(()), "new replaced kept f".to_owned()); 2]);
+    allocation.refuses(&allocation.artifact(&web.url("/clash.tgz"), "disk", &[]), "where there is a directory").await;
+}
+
+#[tokio::test]
+async fn checksums_cover_the_download() {
+    let allocation = Allocation::new();
+    let sum = Digest::of(b"abc").hex();
+    let web = Web::files([
+        ("/f", b"abc".to_vec()),
+        ("/SUMS", format!("{}  g\r\n{sum}  f\r\n", "0".repeat(64)).into_bytes()),
+        ("/g", b"abc".to_vec()),
+    ]);
+    let (sha256, list) = (format!("sha256:{}", sum.to_uppercase()), format!("file:{}", web.url("/SUMS")));
+    for checksum in
+        [&sha256, &sum, &list, "md5:900150983cd24fb0d6963f7d28e17f72", "sha1:a9993e364706816aba3e25717850c26c9cd0d89d"]
+    {
+        allocation.get(&web.url("/f"), "", &[("checksum", checksum)]).await;
+    }
+    for checksum in [format!("sha512:{}", "0".repeat(128)), list] {
+        allocation
+            .refuses(&allocation.artifact(&web.url("/g"), "new", &[("checksum", &checksum)]), "checksums did not match")
+            .await;
+    }
+}
+
+#[tokio::test]
+async fn headers_and_passwords_go_to_the_sources_origin_alone() {
+    let (allocation, other) = (Allocation::new(), Web::files([("/f", b"there".to_vec())]));
+    let target = other.url("/f");
+    let web = Web::new(move |request, stream| match request.path.as_str() {
+        "/f" => reply(stream, 302, "Location: /next\r\n", b""),
+        "/next" => reply(stream, 307, &format!("Location: {target}\r\n"), b""),
+        _ => reply(stream, 302, "Location: /loop\r\n", b""),
+    });
+    let mut artifact = allocation.artifact(&format!("http://me:hunter2@{}/f?key=hunter2", web.address), "", &[]);
+    artifact.headers.insert("X-Token".into(), "hunter2\n".into());
+    allocation.fetch(&artifact).await.unwrap();
+    assert_eq!((allocation.read("f"), web.requests().len()), ("there".to_owned(), 2));
+    for request in web.requests() {
+        assert_eq!((request.header("x-token"), request.header("authorization")), ("hunter2", "Basic bWU6aHVudGVyMg=="));
+    }
+    let elsewhere = format!("{:?}", other.requests());
+    assert!(!elsewhere.contains("hunter2") && !elsewhere.contains("authorization"), "{elsewhere}");
+    artifact.source = artifact.source.replace("/f?", "/loop?");
+    allocation.refuses(&artifact, "stopped after 10 redirects").await;
+    artifact.headers.insert("X-Token".into(), "hunter2\r\nOther: x".into());
+    allocation.refuses(&artifact, "characters that HTTP does not allow").await;
+}
+
+/// `/endless` never ends, `/cut` ends early, `/huge` announces a terabyte, and all others hang.
+fn misbehaving() -> Web {
+    Web::new(|request, stream| match request.path.as_str() {
+        "/endless" => {
+            stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n")?;
+            loop {
+                stream.write_all(&[0; 1 << 16])?;
+            }
+        }
+        "/cut" => stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\nshort"),
+        path => {
+            let length = if path == "/huge" { 1_u64 << 40 } else { 100 };
+            write!(stream, "HTTP/1.1 200 OK\r\nContent-Length: {length}\r\n\r\nsome")?;
+            stream.read(&mut [0]).map(drop)
+        }
+    })
+}
+
+#[tokio::test]
+async fn a_download_that_hangs_has_no_end_or_is_cut_off_fails_and_leaves_nothing() {
+    let (mut allocation, web) = (Allocation::new(), misbehaving());
+    allocation.config.http_max_size = 1 << 20;
+    for (path, reason) in
+        [("/endless", "larger than 1048576 bytes"), ("/huge", "http_max_size"), ("/cut", "the connection broke")]
+    {
+        allocation.refuses(&allocation.artifact(&web.url(path), "new", &[]), reason).await;
+    }
+    (allocation.config.http_read_timeout, allocation.config.git_timeout) =
+        (Duration::from_millis(300), Duration::from_millis(300));
+    allocation
+        .refuses(
+            &allocation.artifact(&web.url("/hang"), "new", &[]),
+            "within 300ms (client.artifact.http_read_timeout)",
+        )
+        .await;
+    allocation.refuses(&allocation.artifact(&format!("git::{}", web.url("/hang")), "new", &[]), "git_timeout").await;
+}
+
+#[tokio::test]
+async fn a_long_download_reports_progress_and_one_that_is_cancelled_leaves_nothing() {
+    let allocation = Allocation::new();
+    let web = Web::new(|_, stream| {
+        stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 5000000\r\n\r\n")?;
+        loop {
+            stream.write_all(&[0; 10])?;
+            std::thread::sleep(Duration::from_millis(50));
+        }
+    });
+    let (sender, mut reports) = tokio::sync::mpsc::channel(8);
+    let artifact = allocation.artifact(&web.url("/slow"), "new", &[]);
+    tokio::select! {
+        ended = fetch_with(HELPER.as_ref(), &artifact, &allocation.config, |so_far| sender.try_send(so_far).unwrap()) => panic!("{ended:?}"),
+        report = reports.recv() => assert_eq!(report.unwrap().to_string(), "0.0 of 5.0 MB"),
+    }
+    let cleaned = async {
+        while allocation.has_staging() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(LIMIT, cleaned).await.unwrap();
+    assert!(!allocation.local("new").exists());
+}
+
+#[tokio::test]
+async fn archives_that_expand_without_bound_or_lead_outside_are_refused() {
+    let mut allocation = Allocation::new();
+    (allocation.config.decompression_size_limit, allocation.config.decompression_file_count_limit) = (1 << 20, 5);
+    let outside = allocation.folder.path().join("outside");
+    fs::create_dir(&outside).unwrap();
+    let zeros = vec![0; 4 << 20];
+    let mut zip = zip::ZipWriter::new(std::io::Cursor::new(Vec::new()));
+    zip.start_file("..\\outside\\x", zip::write::SimpleFileOptions::default()).unwrap();
+    let through = Layer::new().symlink("a", outside.to_str().unwrap()).file("a/x", b"x");
+    for (name, bytes, reason) in [
+        ("/a.tgz", Layer::new().file("big", &zeros).gzip(), "decompression_size_limit"),
+        ("/a.gz", gzip(&zeros), "decompression_size_limit"),
+        ("/a.tgz", gzip(&[Layer::new().file("a", b"x").tar(), zeros.clone()].concat()), "decompression_size_limit"),
+        ("/a.tgz", Layer::new().file("a/b/c/d/e/f", b"x").gzip(), "too many files: 6 > 5"),
+        ("/a.tgz", Layer::new().file("../x", b"x").gzip(), "leads out of the artifact"),
+        ("/a.zip", zip.finish().unwrap().into_inner(), "leads out of the artifact"),
+        ("/a.tgz", Layer::new().symlink("a", "/etc").gzip(), "resolves outside of sandbox"),
+        ("/a.tgz", Layer::new().symlink("d/a", "../..").gzip(), "resolves outside of sandbox"),
+        ("/a.tgz", Layer::new().symlink("d/up", "..").symlink("a", "d/up/..").gzip(), "resolves outside of sandbox"),
+        ("/a.tgz", through.gzip(), "it lies below a link"),
+        ("/a.tgz", Layer::new().link("a", "/etc/passwd").gzip(), "hard link to what is no file of the archive"),
+        ("/a.tgz", Layer::new().device("null", 1, 3).gzip(), "a device or a pipe"),
+        ("/a.tgz", Layer::new().file("a", b"x").gzip().split_last().unwrap().1.to_vec(), "cannot be unpacked"),
+    ] {
+        allocation.refuses(&allocation.artifact(&Web::files([(name, bytes)]).url(name), "new", &[]), reason).await;
+    }
+}
+
+#[tokio::test]
+async fn a_destination_stays_in_the_allocation_whatever_links_a_task_has_made() {
+    let (allocation, web) = (Allocation::new(), Web::files([("/f", b"x".to_vec())]));
+    let outside = allocation.folder.path().join("outside");
+    fs::create_dir(&outside).unwrap();
+    symlink(&outside, allocation.local("absolute")).unwrap();
+    symlink("../../../outside", allocation.local("relative")).unwrap();
+    for destination in ["absolute", "relative/below", "../../../outside", outside.to_str().unwrap()] {
+        allocation.refuses(&allocation.artifact(&web.url("/f"), destination, &[]), "escapes alloc directory").await;
+    }
+    symlink(outside.join("f"), allocation.local("f")).unwrap();
+    allocation.get(&web.url("/f"), "", &[]).await;
+    assert!(!allocation.local("f").is_symlink() && !outside.join("f").exists());
+}

@@ -1,0 +1,215 @@
+//! Registries and images as they really are: private certificates, mirrors, identity tokens, rate limits, rootless builders.
+
+use std::fs;
+use std::path::Path;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use nomadd_oci::artifact::Artifact;
+use nomadd_oci::{Digest, Platform, Secret};
+use serde_json::json;
+
+use crate::artifacts::Allocation;
+use crate::build::{Layer, Made, image, layout, of};
+use crate::fake::{Answer, Fake, blob};
+use crate::pull::Registry;
+use crate::support::{Place, Wish, reason, run};
+use crate::web::{Request, Web, reply};
+
+fn small() -> Made {
+    of(Layer::new().file("a", b"x"))
+}
+
+/// What a registry that holds one image answers.
+fn content(made: &Made, request: &Request) -> Vec<u8> {
+    let is_meant = |bytes: &&Vec<u8>| request.path.ends_with(&Digest::of(bytes).hex());
+    made.layers.iter().chain([&made.config]).find(is_meant).unwrap_or(&made.manifest).clone()
+}
+
+/// Makes `NAME.cert` and `NAME.key` as the registry's guide does, which marks the certificate as a CA, or signed by `ca`.
+fn certificate(folder: &Path, name: &str, address: &str, ca: Option<&str>) {
+    let signed =
+        ca.map(|ca| format!("-CA {ca}.cert -CAkey {ca}.key -addext basicConstraints=CA:FALSE")).unwrap_or_default();
+    let make = format!(
+        "cd $0 && openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN={name} \
+        -addext subjectAltName=IP:{address} {signed} -keyout {name}.key -out {name}.cert"
+    );
+    run("sh", &["-c", &make, folder.to_str().unwrap()]);
+}
+
+#[tokio::test]
+async fn a_self_signed_registry_works_by_certs_d_or_when_it_is_named_insecure() {
+    let place = Place::new();
+    let at = |name: &str| place.path(name);
+    certificate(place.folder.path(), "own", "127.0.0.1", None);
+    certificate(place.folder.path(), "other", "127.0.0.1", None);
+    let registry = Registry::new(place.folder.path(), Some((&at("own.cert"), &at("own.key"))));
+    let name = registry.push(&layout(&at("layout"), &small(), "1"), "1", "image:1");
+    let pull = |name: &str| {
+        let mut wish = Wish::of(name);
+        wish.access.certs_dirs = vec![at("none"), at("certs.d")];
+        place.wish(wish, |_| ())
+    };
+    let trust = |address: &str, text: &[u8]| {
+        fs::create_dir_all(at("certs.d").join(address)).unwrap();
+        fs::write(at("certs.d").join(address).join("ca.crt"), text).unwrap();
+    };
+    trust(&registry.address, &fs::read(at("other.cert")).unwrap());
+    let said = reason(pull(&name).await);
+    assert!(said.contains(&format!("/etc/docker/certs.d/{}/ca.crt", registry.address)), "{said}");
+    trust(&registry.address, b"no certificate");
+    assert!(reason(pull(&name).await).contains("ca.crt holds no certificate in PEM format"));
+    let own = format!("\u{feff}{}", fs::read_to_string(at("own.cert")).unwrap().replace('\n', "\r\n"));
+    trust(&registry.address, own.as_bytes());
+    pull(&name).await.unwrap();
+    trust(&registry.address.replace("127.0.0.1", "localhost"), own.as_bytes());
+    let said = reason(pull(&name.replace("127.0.0.1", "localhost")).await);
+    assert!(said.contains("not valid for name"), "{said}");
+    let mut wish = Wish::of(&name);
+    wish.access.insecure = vec![registry.address.clone()];
+    place.wish(wish, |_| ()).await.unwrap();
+
+    let allocation = Allocation::new();
+    let artifact = allocation.artifact(&format!("https://{}/v2/image/tags/list", registry.address), "", &[]);
+    allocation.refuses(&artifact, "or set insecure = true").await;
+    allocation.fetch(&Artifact { insecure: true, ..artifact }).await.unwrap();
+    assert!(allocation.read("list").contains("\"tags\""));
+}
+
+#[tokio::test]
+async fn a_registry_of_a_private_ca_gets_the_client_certificate_from_certs_d() {
+    let place = Place::new();
+    let (folder, at) = (place.folder.path(), |name: &str| place.path(name));
+    certificate(folder, "ca", "127.0.0.9", None);
+    certificate(folder, "server", "127.0.0.1", Some("ca"));
+    certificate(folder, "client", "127.0.0.1", Some("ca"));
+    Registry::new(folder, None).push(&layout(&at("layout"), &small(), "1"), "1", "image:1");
+    let registry = Registry::with(
+        folder,
+        Some((&at("server.cert"), &at("server.key"))),
+        &format!("    clientcas: [{}]\n", at("ca.cert").display()),
+    );
+    let own = at("certs.d").join(&registry.address);
+    fs::create_dir_all(&own).unwrap();
+    fs::copy(at("ca.cert"), own.join("ca.crt")).unwrap();
+    let pull = || {
+        let mut wish = Wish::of(format!("{}/image:1", registry.address));
+        wish.access.certs_dirs = vec![at("certs.d")];
+        place.wish(wish, |_| ())
+    };
+    pull().await.expect_err("it wants a client certificate");
+    for name in ["client.cert", "client.key"] {
+        fs::copy(at(name), own.join(name)).unwrap();
+    }
+    pull().await.unwrap();
+}
+
+#[tokio::test]
+async fn mirrors_are_tried_in_order_without_the_jobs_password_and_then_the_registry() {
+    let (place, upstream, empty) = (Place::new(), Fake::new(), Web::files([]));
+    let made = small();
+    let name = upstream.put("app", &made);
+    let mirror = Web::new(move |request, stream| match request.path.as_str() {
+        "/v2/" => reply(stream, 401, "WWW-Authenticate: Basic realm=\"x\"\r\n", b""),
+        _ => reply(stream, 200, "", &content(&made, request)),
+    });
+    let pull = |name: &str, mirrors: Vec<String>| {
+        let mut wish = Wish::of(name);
+        (wish.access.mirrors, wish.credentials.own) = (mirrors, Some(("me".into(), Secret("hunter2".into()))));
+        place.wish(wish, |_| ())
+    };
+    pull(&name, vec![empty.url(""), mirror.url("/project")]).await.unwrap();
+    assert!(upstream.headers().is_empty() && !empty.requests().is_empty());
+    assert!(mirror.requests().iter().all(|request| request.header("authorization").is_empty()));
+    assert_eq!(mirror.requests()[1].path, "/v2/project/app/manifests/1");
+    pull(&name, vec![empty.url("")]).await.unwrap();
+    assert!(!upstream.headers().is_empty());
+    let said = reason(pull(&name.replace("/app", "/none"), vec![empty.url("")]).await);
+    assert!(
+        said.contains("has no such image") && said.contains(&format!("the mirror {} failed too", empty.url(""))),
+        "{said}"
+    );
+}
+
+#[tokio::test]
+async fn an_identity_token_is_exchanged_and_an_access_token_that_expires_is_renewed() {
+    let (place, made, issued) = (Place::new(), small(), AtomicUsize::new(0));
+    let web = Web::new(move |request, stream| {
+        let form = String::from_utf8_lossy(&request.body);
+        let is_exchange = request.method == "POST"
+            && form.contains("grant_type=refresh_token")
+            && form.contains("refresh_token=hunter2%2B");
+        let challenge =
+            format!("WWW-Authenticate: Bearer realm=\"http://{}/token\",service=\"r\"\r\n", request.header("host"));
+        // The first access token is good for the manifest alone.
+        let valid = if request.path.contains("/blobs/") { "Bearer 1" } else { "Bearer 0" };
+        match request.path.as_str() {
+            "/token" if is_exchange => reply(
+                stream,
+                200,
+                "",
+                json!({"access_token": issued.fetch_add(1, Ordering::SeqCst).to_string()}).to_string().as_bytes(),
+            ),
+            _ if request.header("authorization") == valid => reply(stream, 200, "", &content(&made, request)),
+            _ => reply(stream, 401, &challenge, b""),
+        }
+    });
+    let pull = |token: &str| {
+        let login = json!({"auth": "MDAwMDo=", "identitytoken": token});
+        fs::write(place.path("config.json"), json!({"auths": {&web.address: login}}).to_string()).unwrap();
+        let mut wish = Wish::of(format!("{}/app:1", web.address));
+        wish.credentials.file = Some(place.path("config.json"));
+        place.wish(wish, |_| ())
+    };
+    let said = reason(pull("hunter2").await);
+    assert!(said.contains("missing or wrong") && !said.contains("hunter2"), "{said}");
+    pull("hunter2+").await.unwrap();
+}
+
+#[tokio::test]
+async fn a_rate_limit_is_waited_out() {
+    let (place, made, asked) = (Place::new(), small(), AtomicUsize::new(0));
+    let web = Web::new(move |request, stream| {
+        match request.path.contains("/manifests/") && asked.fetch_add(1, Ordering::SeqCst) < 3 {
+            true => reply(stream, 429, "Retry-After: 0\r\n", b""),
+            false if request.path.contains("/spent/") => reply(stream, 429, "Retry-After: 21600\r\n", b""),
+            false => reply(stream, 200, "", &content(&made, request)),
+        }
+    });
+    place.pull(&format!("{}/app:1", web.address)).await.unwrap();
+    assert!(reason(place.pull(&format!("{}/spent:1", web.address)).await).contains("too many requests"));
+}
+
+#[tokio::test]
+async fn layers_of_rootless_builders_and_of_zstd_chunked_are_unpacked() {
+    let (place, fake) = (Place::new(), Fake::new());
+    let layer = Layer::new()
+        .attribute("user.overlay.impure", b"y")
+        .folder("etc")
+        .attribute("user.overlay.origin", b"")
+        .file("etc/a", b"x");
+    let tar = layer.tar();
+    // Without the two empty blocks at its end, the frames that follow are read.
+    fs::write(place.path("layer"), &tar[..tar.len() - 1024]).unwrap();
+    run("zstd", &["-q", place.path("layer").to_str().unwrap()]);
+    let skippable = [0x50, 0x2a, 0x4d, 0x18, 2, 0, 0, 0, b'{', b'}'];
+    let bytes = [&skippable[..], &fs::read(place.path("layer.zst")).unwrap(), &skippable].concat();
+    let made = image(vec![bytes], "application/vnd.oci.image.layer.v1.tar+zstd", json!({}));
+    let manifest = place.pull(&fake.put("built", &made)).await.unwrap();
+    let etc = place.image(&manifest).directories[0].join("etc");
+    assert_eq!(fs::read(etc.join("a")).unwrap(), b"x");
+    assert!(rustix::fs::lgetxattr(&etc, "user.overlay.impure", &mut [0; 8][..]).is_err());
+}
+
+#[tokio::test]
+async fn of_several_variants_the_baseline_is_pulled() {
+    let (place, fake) = (Place::new(), Fake::new());
+    let [high, low] = ["high", "low"].map(|name| of(Layer::new().file(name, b"x")));
+    let name = [&high, &low].map(|made| fake.put("many", made))[1].clone();
+    let entry = |made: &Made, variant: &str| json!({"digest": Digest::of(&made.manifest), "size": made.manifest.len(), "platform": Platform { variant: variant.into(), ..Platform::here() }});
+    for baseline in ["", "v2"] {
+        let index = json!({"schemaVersion": 2, "manifests": [entry(&high, "v4"), entry(&low, baseline)]});
+        fake.answer("/v2/many/manifests/1", Answer::Bytes(index.to_string().into_bytes()));
+        assert_eq!(place.pull(&name).await.unwrap(), Digest::of(&low.manifest));
+    }
+    assert_eq!(fake.asked(&blob("many", &high.layers[0])), 0);
+}

@@ -1,0 +1,198 @@
+//! Artifacts from a git server and from an S3 store that verifies signatures, and the confinement of their download.
+
+use std::fs;
+use std::io::Write as _;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use nomadd_oci::Digest;
+use nomadd_oci::artifact::Artifact;
+use nomadd_taskconfig::artifact::decode;
+use ring::hmac;
+
+use crate::artifacts::{Allocation, HELPER};
+use crate::build::Layer;
+use crate::support::{run, script};
+use crate::web::{Request, Web, reply};
+
+/// Serves the repositories of a directory by `git http-backend`, to `me` with the password `hunter2`.
+fn git_server(folder: &Path) -> Web {
+    let folder = folder.to_owned();
+    Web::new(move |request, stream| {
+        if request.header("authorization") != "Basic bWU6aHVudGVyMg==" {
+            return reply(stream, 401, "WWW-Authenticate: Basic realm=\"git\"\r\n", b"");
+        }
+        let mut child = Command::new("git")
+            .arg("http-backend")
+            .env("GIT_PROJECT_ROOT", &folder)
+            .envs([("GIT_HTTP_EXPORT_ALL", "1"), ("REQUEST_METHOD", &request.method), ("PATH_INFO", &request.path)])
+            .envs([("QUERY_STRING", request.query.as_str()), ("CONTENT_TYPE", request.header("content-type"))])
+            .env("GIT_PROTOCOL", request.header("git-protocol"))
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()?;
+        child.stdin.take().unwrap().write_all(&request.body)?;
+        stream.write_all(&[b"HTTP/1.1 200 OK\r\nConnection: close\r\n", &child.wait_with_output()?.stdout[..]].concat())
+    })
+}
+
+#[tokio::test]
+async fn a_repository_is_cloned_at_its_ref_with_submodules_and_without_its_password() {
+    let (allocation, repositories) = (Allocation::new(), tempfile::tempdir().unwrap());
+    let made = "set -e; cd $0; git() { command git -c user.name=t -c user.email=t@example.test -c protocol.file.allow=always \"$@\"; }
+        new() { git init -qb main $1; cd $1; }; save() { git add -A; git commit -qm x; }
+        (new lib; echo lib > file; save); (new linked; ln -s /etc out; save); (new local; git submodule -q add $0/lib lib; save)
+        new app; mkdir conf; echo one > conf/v; save; git tag v1; git rev-parse HEAD
+        git checkout -qb next; echo next > conf/v; save; git checkout -q main; echo two > conf/v; git submodule -q add ../lib lib; save";
+    let commit = run("sh", &["-c", made, repositories.path().to_str().unwrap()]);
+    let web = git_server(repositories.path());
+    let url = format!("git::http://me:hunter2@{}", web.address);
+    allocation.get(&format!("{url}/app"), "", &[]).await;
+    assert_eq!([allocation.read("conf/v"), allocation.read("lib/file")], ["two\n", "lib\n"]);
+    assert!(!allocation.read(".git/config").contains("hunter2") && !allocation.read(".git/config").contains("bWU6"));
+    for (name, expected) in [("v1", "one\n"), ("next", "next\n"), (commit.trim(), "one\n")] {
+        for depth in ["0", "1"] {
+            allocation
+                .get(&format!("{url}/app//conf?ref={name}"), &format!("{name}{depth}"), &[("depth", depth)])
+                .await;
+            assert_eq!(allocation.read(&format!("{name}{depth}/v")), expected);
+        }
+    }
+    for (source, reason) in [
+        (format!("{url}/app?ref=none"), "git failed"),
+        (format!("git::http://me:hunter2x@{}/app", web.address), "git failed"),
+        (format!("{url}/linked"), "resolves outside of sandbox"),
+        (format!("{url}/local"), "git failed"),
+    ] {
+        allocation.refuses(&allocation.artifact(&source, "new", &[]), reason).await;
+    }
+}
+
+#[tokio::test]
+async fn a_download_has_no_capabilities_and_sees_only_what_the_client_allows() {
+    let (mut allocation, tools) = (Allocation::new(), tempfile::tempdir().unwrap());
+    let (secret, written) = (allocation.folder.path().join("secret"), allocation.local("written"));
+    fs::write(&secret, "visible").unwrap();
+    // In the place of git, this notes what git could do.
+    let (secret, written_path) = (secret.display(), written.display());
+    let probe = format!(
+        "mkdir tree; echo \"$*\" > tree/arguments; cat {secret} > tree/secret; echo x > {written_path}; touch tree/file; chown 1 tree/file; cp sshkey tree; true"
+    );
+    script(&tools.path().join("git"), &probe);
+    allocation.helper = tools.path().join("helper");
+    script(&allocation.helper, &format!("PATH={}:$PATH exec {HELPER} \"$@\"", tools.path().display()));
+    allocation.config.filesystem_isolation_extra_paths = vec![format!("d:rx:{}", tools.path().display())];
+    let source = "git::https://me:hunter2@git.example.test/r";
+    allocation.get(source, "a", &[("sshkey", "aHVudGVyMg==")]).await;
+    assert_eq!(allocation.read("a/arguments"), "clone --quiet -- https://git.example.test/r tree\n");
+    assert_eq!(allocation.read("a/sshkey"), "hunter2\n");
+    assert_eq!(std::os::unix::fs::MetadataExt::uid(&fs::metadata(allocation.local("a/file")).unwrap()), 0);
+    let required =
+        landlock::Compatible::set_compatibility(landlock::Ruleset::default(), landlock::CompatLevel::HardRequirement);
+    if landlock::RulesetAttr::handle_access(required, landlock::AccessFs::Execute).is_err() {
+        return nomadd_kept::skip("the kernel has no Landlock");
+    }
+    assert!(allocation.read("a/secret").is_empty() && !written.exists());
+    allocation.config.filesystem_isolation_extra_paths.push(format!("f:r:{secret}"));
+    allocation.get(source, "b", &[]).await;
+    assert_eq!(allocation.read("b/secret"), "visible");
+}
+
+/// Checks a request's Signature Version 4 as a store does, for the key `id` with the secret `hunter2`.
+fn is_signed(request: &Request) -> Option<bool> {
+    let fields = request.header("authorization").strip_prefix("AWS4-HMAC-SHA256 Credential=id/")?;
+    let (scope, fields) = fields.split_once(", SignedHeaders=")?;
+    let (names, signature) = fields.split_once(", Signature=")?;
+    let mut query: Vec<&str> = request.query.split('&').collect();
+    query.sort_unstable();
+    let headers: String = names.split(';').map(|name| format!("{name}:{}\n", request.header(name))).collect();
+    let canonical =
+        ["GET", &request.path, &query.join("&"), &headers, names, request.header("x-amz-content-sha256")].join("\n");
+    let text =
+        ["AWS4-HMAC-SHA256", request.header("x-amz-date"), scope, &Digest::of(canonical.as_bytes()).hex()].join("\n");
+    let mut key = b"AWS4hunter2".to_vec();
+    for part in scope.split('/').chain([text.as_str()]) {
+        key = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), part.as_bytes()).as_ref().to_vec();
+    }
+    let covers_all = request.headers.keys().all(|name| !name.starts_with("x-amz-") || names.contains(name));
+    Some(
+        covers_all
+            && scope.ends_with("/eu-north-1/s3/aws4_request")
+            && Digest::from(<[u8; 32]>::try_from(key).ok()?).hex() == signature,
+    )
+}
+
+/// The bucket `b`, which lists one key on each page.
+fn s3_server() -> Web {
+    let archive = Layer::new().file("inner", b"unpacked").gzip();
+    let keys = ["a.tgz", "dir/", "dir/a&b +ü", "dir/sub/c", "directory", "up/../x"];
+    Web::new(move |request, stream| {
+        if is_signed(request) != Some(true) {
+            return reply(
+                stream,
+                403,
+                "",
+                b"<Error><Code>SignatureDoesNotMatch</Code><Message>hunter2</Message></Error>",
+            );
+        }
+        let parameter = |name: &str| {
+            request.query.split('&').find_map(|pair| pair.strip_prefix(name)).map(decode).unwrap_or_default()
+        };
+        match decode(request.path.strip_prefix("/b/").unwrap()).as_str() {
+            "" => {
+                let (prefix, after) = (parameter("prefix="), parameter("continuation-token="));
+                let next = keys
+                    .iter()
+                    .find(|key| key.starts_with(&prefix) && **key > after.as_str())
+                    .map(|key| key.replace('&', "&amp;"));
+                let entry = next.map(|key| {
+                    format!("<NextContinuationToken>{key}</NextContinuationToken><Contents><Key>{key}</Key></Contents>")
+                });
+                reply(
+                    stream,
+                    200,
+                    "",
+                    format!("<ListBucketResult>{}</ListBucketResult>", entry.unwrap_or_default()).as_bytes(),
+                )
+            }
+            "a.tgz" => reply(stream, 200, "", &archive),
+            key if keys.contains(&key) => {
+                reply(stream, 200, "", format!("{key}{}", parameter("versionId=")).as_bytes())
+            }
+            _ => reply(stream, 404, "", b"<Error><Code>NoSuchKey</Code></Error>"),
+        }
+    })
+}
+
+#[tokio::test]
+async fn objects_and_prefixes_come_from_a_store_that_verifies_the_signature() {
+    let (mut allocation, web) = (Allocation::new(), s3_server());
+    // The keys of whoever runs the tests stay out of it.
+    allocation.helper = allocation.folder.path().join("helper");
+    script(&allocation.helper, &format!("HOME={} exec {HELPER} \"$@\"", allocation.folder.path().display()));
+    let source = |key: &str| format!("s3::{}?region=eu-north-1", web.url(&format!("/b/{key}")));
+    let keys = [("aws_access_key_id", "id"), ("aws_access_key_secret", "hunter2"), ("aws_access_token", "session")];
+    allocation.get(&source("a.tgz"), "", &keys).await;
+    allocation.get(&(source("directory") + "&version=7"), "", &keys).await;
+    allocation.get(&source("dir"), "all", &keys).await;
+    let contents = ["inner", "directory", "all/a&b +ü", "all/sub/c"].map(|path| allocation.read(path));
+    assert_eq!(contents, ["unpacked", "directory7", "dir/a&b +ü", "dir/sub/c"]);
+    assert_eq!(fs::read_dir(allocation.local("all")).unwrap().count(), 2);
+    assert!(web.requests().iter().all(|request| request.header("x-amz-security-token") == "session"));
+    let artifact =
+        |key: &str, options: &[(&str, &str)]| -> Artifact { allocation.artifact(&source(key), "new", options) };
+    allocation.refuses(&artifact("none", &keys), "404 (NoSuchKey)").await;
+    allocation.refuses(&artifact("up", &keys), "leads out of the artifact").await;
+    allocation
+        .refuses(&artifact("a.tgz", &[keys[0], ("aws_access_key_secret", "hunter2x")]), "403 (SignatureDoesNotMatch)")
+        .await;
+    allocation.refuses(&artifact("a.tgz", &[]), "the request had no credentials").await;
+    allocation.refuses(&artifact("a.tgz", &[("aws_profile", "ci")]), "no keys for the profile \"ci\"").await;
+    fs::create_dir(allocation.folder.path().join(".aws")).unwrap();
+    fs::write(
+        allocation.folder.path().join(".aws/credentials"),
+        "[ci]\naws_access_key_id=id\naws_secret_access_key=hunter2\n",
+    )
+    .unwrap();
+    allocation.get(&source("a.tgz"), "profile", &[("aws_profile", "ci")]).await;
+}

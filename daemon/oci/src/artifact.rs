@@ -1,0 +1,230 @@
+//! Artifacts: runs the helper `nomadd-image`, which downloads and unpacks one in a confined process and moves the result
+//! into the allocation's directory. The daemon itself opens no connection and no archive.
+//!
+//! The request travels through a pipe because it may hold credentials. When that pipe closes, the helper ends the download
+//! and removes what it has written, so dropping the future of [`fetch`] cancels it, and so does the end of the agent.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::process::Command;
+
+use crate::wire::{Again, LONGEST};
+
+/// The variables of the agent that the helper always gets.
+const INHERITED: [&str; 4] = ["PATH", "HOME", "SSL_CERT_FILE", "SSL_CERT_DIR"];
+
+/// The client's `artifact` block. A limit or timeout of zero is none.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ArtifactConfig {
+    /// How long a download over HTTP may take.
+    pub http_read_timeout: Duration,
+    /// How long a clone may take.
+    pub git_timeout: Duration,
+    /// How long a download from S3 may take.
+    pub s3_timeout: Duration,
+    /// The most bytes of a download over HTTP or from S3.
+    pub http_max_size: u64,
+    /// The most bytes of an unpacked archive or of a clone.
+    pub decompression_size_limit: u64,
+    /// The most files and directories of an archive.
+    pub decompression_file_count_limit: u64,
+    /// Runs the download without Landlock.
+    pub disable_filesystem_isolation: bool,
+    /// More paths that the download may use, such as `d:r:/etc/company` or `f:rx:/opt/bin/askpass`.
+    pub filesystem_isolation_extra_paths: Vec<String>,
+    /// Accepts symbolic links that lead out of the artifact.
+    pub disable_artifact_inspection: bool,
+    /// The names of further variables of the agent that the download gets.
+    pub set_environment_variables: Vec<String>,
+}
+
+impl Default for ArtifactConfig {
+    fn default() -> Self {
+        let timeout = Duration::from_secs(30 * 60);
+        Self {
+            http_read_timeout: timeout,
+            git_timeout: timeout,
+            s3_timeout: timeout,
+            http_max_size: 100_000_000_000,
+            decompression_size_limit: 100_000_000_000,
+            decompression_file_count_limit: 4096,
+            disable_filesystem_isolation: false,
+            filesystem_isolation_extra_paths: Vec::new(),
+            disable_artifact_inspection: false,
+            set_environment_variables: Vec::new(),
+        }
+    }
+}
+
+/// One `artifact` block, with all variables interpolated.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Artifact {
+    /// `[GETTER::]URL[//SUBDIRECTORY][?OPTIONS]`.
+    pub source: String,
+    /// Options, which replace those of the same name in the source.
+    pub options: BTreeMap<String, String>,
+    /// Headers of HTTP requests.
+    pub headers: BTreeMap<String, String>,
+    /// `any` (or empty), `file` or `dir`.
+    pub mode: String,
+    /// Skips the check of the server's certificate.
+    pub insecure: bool,
+    /// The allocation's directory. Nothing outside it is written.
+    pub root: PathBuf,
+    /// The destination, relative to `root`.
+    pub destination: PathBuf,
+    /// The user and group that get the files.
+    pub owner: Option<(u32, u32)>,
+}
+
+impl Artifact {
+    /// The source without credentials and query, for events and logs.
+    pub fn display_source(&self) -> String {
+        nomadd_taskconfig::artifact::redact(&self.source)
+    }
+}
+
+impl fmt::Debug for Artifact {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut fields = f.debug_struct("Artifact");
+        fields.field("source", &self.display_source()).field("destination", &self.destination).finish_non_exhaustive()
+    }
+}
+
+/// How far a download is. It is reported after two seconds, and then ever more rarely.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ArtifactProgress {
+    /// The bytes that have arrived.
+    pub bytes: u64,
+    /// The size, if the server has announced it.
+    pub total: Option<u64>,
+}
+
+impl fmt::Display for ArtifactProgress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let megabytes = |bytes: u64| bytes as f64 / 1e6;
+        match self.total {
+            Some(total) => write!(f, "{:.1} of {:.1} MB", megabytes(self.bytes), megabytes(total)),
+            None => write!(f, "{:.1} MB", megabytes(self.bytes)),
+        }
+    }
+}
+
+/// What the helper reads from its standard input.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ArtifactRequest {
+    /// What to fetch.
+    pub artifact: Artifact,
+    /// Within which limits.
+    pub config: ArtifactConfig,
+}
+
+/// One line of the helper's standard output.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ArtifactEvent {
+    /// The download goes on.
+    Progress(ArtifactProgress),
+    /// The files are in place.
+    Done,
+    /// The download has failed, and its files are removed.
+    Failed {
+        /// The cause, without credentials.
+        reason: String,
+        /// Whether another attempt can succeed.
+        again: Again,
+    },
+}
+
+/// Why an artifact is not there. The text holds no credentials.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("failed to download artifact {artifact:?}: {reason}")]
+pub struct ArtifactError {
+    /// The source, without credentials.
+    pub artifact: String,
+    /// The cause.
+    pub reason: String,
+    /// False where the `artifact` block itself is wrong, so that a restart cannot help.
+    pub recoverable: bool,
+}
+
+/// Downloads an artifact into its destination. After a failure the destination is as it was.
+pub async fn fetch(
+    artifact: &Artifact,
+    config: &ArtifactConfig,
+    progress: impl FnMut(ArtifactProgress),
+) -> Result<(), ArtifactError> {
+    match crate::locate::find() {
+        Ok(helper) => fetch_with(&helper, artifact, config, progress).await,
+        Err(tried) => Err(ArtifactError {
+            artifact: artifact.display_source(),
+            reason: nomadd_runtime::program::missing("nomadd-image", &tried),
+            recoverable: true,
+        }),
+    }
+}
+
+/// The same as [`fetch`], with the path of the helper.
+pub async fn fetch_with(
+    helper: &Path,
+    artifact: &Artifact,
+    config: &ArtifactConfig,
+    progress: impl FnMut(ArtifactProgress),
+) -> Result<(), ArtifactError> {
+    let request = ArtifactRequest { artifact: artifact.clone(), config: config.clone() };
+    let (reason, again) = match run(helper, &request, progress).await {
+        Ok(None) => return Ok(()),
+        Ok(Some(failure)) => failure,
+        Err(error) => (format!("the helper {} failed: {error}", helper.display()), Again::Worthwhile),
+    };
+    Err(ArtifactError { artifact: artifact.display_source(), reason, recoverable: again == Again::Worthwhile })
+}
+
+/// Returns the failure that the helper reports, if any.
+async fn run(
+    helper: &Path,
+    request: &ArtifactRequest,
+    mut progress: impl FnMut(ArtifactProgress),
+) -> io::Result<Option<(String, Again)>> {
+    let mut line = serde_json::to_vec(request)?;
+    line.push(b'\n');
+    if line.len() > LONGEST {
+        return Ok(Some(("its source, options and headers are longer than 256 KiB".to_owned(), Again::Pointless)));
+    }
+    let names = INHERITED.into_iter().chain(request.config.set_environment_variables.iter().map(String::as_str));
+    let mut child = Command::new(helper)
+        .arg("artifact")
+        .env_clear()
+        .envs(names.filter_map(|name| Some((name, std::env::var_os(name)?))))
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null())
+        .spawn()?;
+    let (Some(mut stdin), Some(stdout)) = (child.stdin.take(), child.stdout.take()) else {
+        return Err(io::ErrorKind::BrokenPipe.into());
+    };
+    stdin.write_all(&line).await?;
+    let mut stdout = BufReader::new(stdout);
+    loop {
+        line.clear();
+        if (&mut stdout).take(LONGEST as u64).read_until(b'\n', &mut line).await? == 0 {
+            return Err(io::Error::other(format!("it ended without an answer ({})", child.wait().await?)));
+        }
+        let failure = match serde_json::from_slice(&line)? {
+            ArtifactEvent::Progress(so_far) => {
+                progress(so_far);
+                continue;
+            }
+            ArtifactEvent::Done => None,
+            ArtifactEvent::Failed { reason, again } => Some((reason, again)),
+        };
+        child.wait().await?;
+        return Ok(failure);
+    }
+}

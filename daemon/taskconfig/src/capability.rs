@@ -1,0 +1,67 @@
+//! The names of Linux capabilities, as `cap_add`, `cap_drop` and `allow_caps` take them.
+
+use std::collections::BTreeSet;
+
+/// All capabilities, in the order of their numbers.
+pub const ALL: [&str; 41] = [
+    "CAP_CHOWN",
+    "CAP_DAC_OVERRIDE",
+    "CAP_DAC_READ_SEARCH",
+    "CAP_FOWNER",
+    "CAP_FSETID",
+    "CAP_KILL",
+    "CAP_SETGID",
+    "CAP_SETUID",
+    "CAP_SETPCAP",
+    "CAP_LINUX_IMMUTABLE",
+    "CAP_NET_BIND_SERVICE",
+    "CAP_NET_BROADCAST",
+    "CAP_NET_ADMIN",
+    "CAP_NET_RAW",
+    "CAP_IPC_LOCK",
+    "CAP_IPC_OWNER",
+    "CAP_SYS_MODULE",
+    "CAP_SYS_RAWIO",
+    "CAP_SYS_CHROOT",
+    "CAP_SYS_PTRACE",
+    "CAP_SYS_PACCT",
+    "CAP_SYS_ADMIN",
+    "CAP_SYS_BOOT",
+    "CAP_SYS_NICE",
+    "CAP_SYS_RESOURCE",
+    "CAP_SYS_TIME",
+    "CAP_SYS_TTY_CONFIG",
+    "CAP_MKNOD",
+    "CAP_LEASE",
+    "CAP_AUDIT_WRITE",
+    "CAP_AUDIT_CONTROL",
+    "CAP_SETFCAP",
+    "CAP_MAC_OVERRIDE",
+    "CAP_MAC_ADMIN",
+    "CAP_SYSLOG",
+    "CAP_WAKE_ALARM",
+    "CAP_BLOCK_SUSPEND",
+    "CAP_AUDIT_READ",
+    "CAP_PERFMON",
+    "CAP_BPF",
+    "CAP_CHECKPOINT_RESTORE",
+];
+
+/// The full names of capabilities written in any letter case, with or without `CAP_`; `all` is each of them.
+///
+/// # Errors
+/// A clause that follows the key, for a name that is no capability.
+pub fn read(names: &[String]) -> Result<BTreeSet<&'static str>, String> {
+    let mut found = BTreeSet::new();
+    for name in names.iter().filter(|name| !name.is_empty()) {
+        if name.eq_ignore_ascii_case("all") {
+            found.extend(ALL);
+            continue;
+        }
+        let upper = name.trim().to_ascii_uppercase();
+        let bare = upper.strip_prefix("CAP_").unwrap_or(&upper);
+        let known = ALL.into_iter().find(|known| known.strip_prefix("CAP_") == Some(bare));
+        found.insert(known.ok_or_else(|| format!("holds {name:?}, which is no capability"))?);
+    }
+    Ok(found)
+}

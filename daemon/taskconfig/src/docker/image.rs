@@ -1,0 +1,93 @@
+//! Where the image of a container comes from.
+
+use std::time::Duration;
+
+use super::keys;
+use crate::reference::Reference;
+use crate::schema::{ConfigError, Reader};
+
+/// What a task says of where its image comes from.
+#[derive(Clone, PartialEq, Eq)]
+pub struct ImageSource {
+    /// The image.
+    pub reference: Reference,
+    /// The task's own: user and password.
+    pub own: Option<(String, String)>,
+    /// Whether to go on without any when the agent's fail.
+    pub soft_fail: bool,
+    /// Whether the registry is asked, or the archive read, even when there is an image of that name here.
+    pub fresh: bool,
+    /// An archive of the task's that it is taken from instead.
+    pub load: Option<String>,
+    /// Whether the registry's certificate is accepted unchecked, by `auth { tls_verify = false }`.
+    pub insecure: bool,
+    /// How long the pull may take.
+    pub timeout: Option<Duration>,
+}
+
+impl ImageSource {
+    /// Reads and checks the keys that concern the image.
+    pub fn read(config: &Reader<'_>) -> Result<Self, ConfigError> {
+        let name = config.text("image");
+        let reference =
+            Reference::parse(&name).map_err(|error| config.error("image", &format!("is wrong: {error}")))?;
+        let (mut own, mut insecure) = (None, false);
+        for auth in config.blocks("auth", &keys::AUTH)? {
+            let (user, server) = (auth.text("username"), auth.text("server_address"));
+            if !server.is_empty() && !is_server(&server, reference.registry()) {
+                let reason = format!("is for {server:?}, and the image is of {:?}", reference.registry());
+                return Err(config.error("auth.server_address", &reason));
+            }
+            insecure = auth.is_false("tls_verify");
+            own = (!user.is_empty()).then(|| (user, auth.text("password")));
+        }
+        let policy = config.text("image_pull_policy");
+        let fresh = match policy.as_str() {
+            "" | "missing" => false,
+            "always" | "newer" => true,
+            other => {
+                let reason = format!("is {other:?}; missing, always and newer are known");
+                return Err(config.error("image_pull_policy", &reason));
+            }
+        };
+        let usual = policy.is_empty() && reference.is_moving();
+        let load = Some(config.text("load")).filter(|path| !path.is_empty());
+        // By its tag the image here is the registry's; by a digest it is the same one.
+        let is_other = load.is_some() && reference.digest().is_none();
+        Ok(Self {
+            own,
+            insecure,
+            soft_fail: config.is_true("auth_soft_fail"),
+            fresh: fresh || usual || is_other || config.is_true("force_pull"),
+            load,
+            timeout: config.time("image_pull_timeout"),
+            reference,
+        })
+    }
+}
+
+/// Whether a server's address in `auth` is the registry of an image.
+fn is_server(server: &str, registry: &str) -> bool {
+    let bare = server.strip_prefix("https://").or_else(|| server.strip_prefix("http://")).unwrap_or(server);
+    let host = bare.split('/').next().unwrap_or(bare);
+    let hub = ["docker.io", "index.docker.io", "registry-1.docker.io", "hub.docker.com"];
+    host.eq_ignore_ascii_case(registry) || (hub.contains(&host) && hub.contains(&registry))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::digest::Digest;
+
+    #[test]
+    fn an_archive_is_read_whatever_the_host_has_by_its_images_tag() {
+        let fresh =
+            |config: Value| ImageSource::read(&Reader::of("docker", &keys::KEYS, &config).unwrap()).unwrap().fresh;
+        assert!(fresh(json!({"image": "redis:7", "load": "image.tar"})));
+        assert!(!fresh(json!({"image": "redis:7"})));
+        let pinned = format!("redis@{}", Digest::of(b"x"));
+        assert!(!fresh(json!({"image": pinned, "load": "image.tar"})));
+    }
+}

@@ -1,0 +1,296 @@
+//! Reads `volumes`, `tmpfs`, `mount` and `mounts`. The driver finds their sources on the host.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use super::keys;
+use crate::schema::{ConfigError, Reader, parse_size};
+
+/// One mount of a container.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MountConfig {
+    /// What is mounted.
+    pub source: MountSource,
+    /// Where, in the container.
+    pub target: PathBuf,
+    /// Whether it may only be read.
+    pub readonly: bool,
+    /// Whether set-user-id bits are ignored on it.
+    pub nosuid: bool,
+    /// Whether nothing on it can be executed.
+    pub noexec: bool,
+}
+
+/// What is mounted.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum MountSource {
+    /// A file system in memory.
+    Tmpfs(Tmpfs),
+    /// A path of the task or the host.
+    Path(HostPath),
+    /// A directory that the agent keeps.
+    Volume {
+        /// Its name. Without one it goes with the container.
+        name: Option<String>,
+        /// Whether it begins with what the image has at the target.
+        copy: bool,
+    },
+    /// A file system that Docker's `local` volume driver would mount, such as an NFS export.
+    Filesystem {
+        /// What to mount.
+        filesystem: Filesystem,
+        /// Whether an empty one gets what the image has at the target.
+        copy: bool,
+    },
+}
+
+/// The options of a file system in memory.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Tmpfs {
+    /// The most bytes.
+    pub size: Option<u64>,
+    /// The mode of its root.
+    pub mode: Option<u32>,
+    /// The owner of its root.
+    pub uid: u32,
+    /// The group of its root.
+    pub gid: u32,
+}
+
+/// The source of a bind mount.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HostPath {
+    /// Absolute, or relative to the task's directory.
+    pub text: String,
+    /// Whether a missing one is created as a directory, as Docker does for `volumes`.
+    pub create: bool,
+    /// Whether the mounts below it come along.
+    pub recursive: bool,
+    /// Which later mounts pass.
+    pub sharing: Sharing,
+}
+
+/// The propagation of a bind mount, in the kernel's terms.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Sharing {
+    /// None pass.
+    Private,
+    /// The host's appear in the container.
+    Slave,
+    /// They pass both ways.
+    Shared,
+}
+
+/// The arguments of mount(2).
+#[derive(Clone, PartialEq, Eq)]
+pub struct Filesystem {
+    /// Such as `nfs`.
+    pub kind: String,
+    /// Such as `:/export`.
+    pub device: String,
+    /// Options separated by commas. Those of CIFS hold a password.
+    pub options: String,
+}
+
+impl fmt::Debug for Filesystem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Filesystem").field("kind", &self.kind).field("device", &self.device).finish_non_exhaustive()
+    }
+}
+
+/// All mounts of a configuration in their order, each with the key that names it.
+pub fn read(config: &Reader<'_>) -> Result<Vec<(&'static str, MountConfig)>, ConfigError> {
+    let mut all = Vec::new();
+    let has_driver = !config.text("volume_driver").is_empty();
+    for text in config.texts("volumes") {
+        all.push(("volumes", volume(&text, has_driver).map_err(|reason| config.error("volumes", &reason))?));
+    }
+    for text in config.texts("tmpfs") {
+        all.push(("tmpfs", tmpfs(&text).map_err(|reason| config.error("tmpfs", &reason))?));
+    }
+    for key in ["mounts", "mount"] {
+        for mount in config.blocks(key, &keys::MOUNT)? {
+            all.push((key, block(&mount).map_err(|reason| config.error(key, &reason))?));
+        }
+    }
+    Ok(all)
+}
+
+impl MountConfig {
+    fn new(source: MountSource, inside: &str) -> Result<Self, String> {
+        let nosuid = matches!(source, MountSource::Tmpfs(_));
+        Ok(Self { source, target: target(inside)?, readonly: false, nosuid, noexec: false })
+    }
+
+    /// Applies an option that every kind of mount takes, and returns whether it is one.
+    fn set_flag(&mut self, option: &str) -> bool {
+        match option {
+            "ro" | "rw" => self.readonly = option == "ro",
+            "nosuid" | "suid" => self.nosuid = option == "nosuid",
+            "noexec" | "exec" => self.noexec = option == "noexec",
+            // Device nodes work on no mount of an unprivileged container.
+            "" | "nodev" => {}
+            _ => return false,
+        }
+        true
+    }
+}
+
+/// `HOST:CONTAINER[:OPTIONS]`. Where the task names a driver for volumes, a source without a slash is the name of one.
+fn volume(text: &str, has_driver: bool) -> Result<MountConfig, String> {
+    let mut parts = text.split(':');
+    let (Some(source), Some(inside), options) = (parts.next(), parts.next(), parts.next()) else {
+        return Err(format!("holds {text:?}, which is not HOST:CONTAINER or HOST:CONTAINER:OPTIONS"));
+    };
+    let mut path = HostPath { create: true, ..host_path(source)? };
+    let mut mount = MountConfig::new(MountSource::Path(path.clone()), inside)?;
+    let mut copy = true;
+    for option in options.unwrap_or_default().split(',') {
+        match option {
+            flag if mount.set_flag(flag) => {}
+            // These set SELinux labels, which containers do not have here, or ask for what happens anyway.
+            "z" | "Z" | "rprivate" | "rbind" | "cached" | "delegated" | "consistent" => {}
+            "nocopy" | "copy" => copy = option == "copy",
+            "private" | "bind" => path.recursive = false,
+            "rslave" | "slave" => path.sharing = Sharing::Slave,
+            "rshared" | "shared" => path.sharing = Sharing::Shared,
+            "U" => {
+                return Err(format!(
+                    "has the option \"U\" in {text:?}, and no owners are changed: use chown in a prestart task"
+                ));
+            }
+            other => {
+                return Err(format!(
+                    "has the option {other:?} in {text:?}; ro, rw, noexec, nosuid, private, slave and shared are known"
+                ));
+            }
+        }
+    }
+    mount.source = match has_driver && !source.contains('/') {
+        true => MountSource::Volume { name: Some(volume_name(source)?), copy },
+        false => MountSource::Path(path),
+    };
+    Ok(mount)
+}
+
+/// `CONTAINER[:OPTIONS]`.
+fn tmpfs(text: &str) -> Result<MountConfig, String> {
+    let (inside, options) = text.split_once(':').unwrap_or((text, ""));
+    let mut tmpfs = Tmpfs::default();
+    let mut mount = MountConfig::new(MountSource::Tmpfs(tmpfs), inside)?;
+    for option in options.split(',') {
+        let wrong = || {
+            format!("has the option {option:?} in {text:?}; ro, noexec, size=16m, mode=1777, uid=0 and gid=0 are known")
+        };
+        match option.split_once('=') {
+            None if mount.set_flag(option) || matches!(option, "notmpcopyup" | "rprivate") => {}
+            Some(("size", size)) => {
+                let size = parse_size(size).and_then(|size| u64::try_from(size).ok()).ok_or_else(wrong)?;
+                tmpfs.size = Some(size).filter(|size| *size > 0);
+            }
+            Some(("mode", mode)) => {
+                tmpfs.mode = Some(u32::from_str_radix(mode, 8).ok().filter(|mode| *mode <= 0o7777).ok_or_else(wrong)?);
+            }
+            Some(("uid", id)) => tmpfs.uid = id.parse().map_err(|_| wrong())?,
+            Some(("gid", id)) => tmpfs.gid = id.parse().map_err(|_| wrong())?,
+            _ => return Err(wrong()),
+        }
+    }
+    Ok(MountConfig { source: MountSource::Tmpfs(tmpfs), ..mount })
+}
+
+/// A `mount` block.
+fn block(mount: &Reader<'_>) -> Result<MountConfig, String> {
+    let source = mount.text("source");
+    let blocks = |key, keys| mount.blocks(key, keys).map_err(|error| error.to_string());
+    let source = match mount.text("type").as_str() {
+        "bind" => {
+            let mut path = host_path(&source)?;
+            for options in blocks("bind_options", &keys::BIND)? {
+                path.sharing = match options.text("propagation").as_str() {
+                    "" | "private" | "rprivate" => Sharing::Private,
+                    "slave" | "rslave" => Sharing::Slave,
+                    "shared" | "rshared" => Sharing::Shared,
+                    other => return Err(format!("has the propagation {other:?}; private, slave and shared are known")),
+                };
+            }
+            MountSource::Path(path)
+        }
+        "tmpfs" => {
+            let mut tmpfs = Tmpfs::default();
+            for options in blocks("tmpfs_options", &keys::TMPFS)? {
+                let positive = |key| match options.number(key).map(u64::try_from) {
+                    None | Some(Ok(0)) => Ok(None),
+                    Some(Ok(number)) => Ok(Some(number)),
+                    Some(Err(_)) => Err(format!("has a negative {key} in tmpfs_options")),
+                };
+                tmpfs.size = positive("size")?;
+                tmpfs.mode = positive("mode")?.and_then(|mode| u32::try_from(mode).ok());
+            }
+            MountSource::Tmpfs(tmpfs)
+        }
+        "volume" | "" => {
+            let name = (!source.is_empty()).then(|| volume_name(&source)).transpose()?;
+            let (mut copy, mut given) = (true, BTreeMap::new());
+            for options in blocks("volume_options", &keys::VOLUME)? {
+                copy = !options.is_true("no_copy");
+                for driver in
+                    options.blocks("driver_config", &keys::VOLUME_DRIVER).map_err(|error| error.to_string())?
+                {
+                    let name = driver.text("name");
+                    if !matches!(name.as_str(), "" | "local") {
+                        return Err(format!(
+                            "asks for the volume driver {name:?}, and there are no volume plugins of Docker here; use a volume block"
+                        ));
+                    }
+                    given = driver.map("options");
+                }
+            }
+            match given.is_empty() {
+                true => MountSource::Volume { name, copy },
+                false => MountSource::Filesystem { filesystem: filesystem(given)?, copy },
+            }
+        }
+        other => return Err(format!("has the type {other:?}; bind, tmpfs and volume are known")),
+    };
+    Ok(MountConfig { readonly: mount.is_true("readonly"), ..MountConfig::new(source, &mount.text("target"))? })
+}
+
+/// The options of the volume driver `local`.
+fn filesystem(mut given: BTreeMap<String, String>) -> Result<Filesystem, String> {
+    let [kind, device, options] = ["type", "device", "o"].map(|name| given.remove(name).unwrap_or_default());
+    if let Some(other) = given.keys().next() {
+        return Err(format!("has the option {other:?} for the volume driver \"local\"; type, device and o are known"));
+    }
+    if kind.is_empty() || device.is_empty() {
+        return Err("needs both type and device in the options of the volume driver \"local\"".to_owned());
+    }
+    Ok(Filesystem { kind, device, options })
+}
+
+fn host_path(text: &str) -> Result<HostPath, String> {
+    match text.is_empty() || text.contains('\0') {
+        true => Err(format!("names no source: {text:?}")),
+        false => Ok(HostPath { text: text.to_owned(), create: false, recursive: true, sharing: Sharing::Private }),
+    }
+}
+
+/// The name of a volume.
+fn volume_name(source: &str) -> Result<String, String> {
+    let letter = |letter: char| letter.is_ascii_alphanumeric() || matches!(letter, '_' | '.' | '-');
+    if !(1..=200).contains(&source.len()) || !source.chars().all(letter) || source.starts_with(['.', '-']) {
+        return Err(format!(
+            "has the source {source:?}; a volume's name is up to 200 letters, digits, '_', '.' and '-'"
+        ));
+    }
+    Ok(source.to_owned())
+}
+
+fn target(text: &str) -> Result<PathBuf, String> {
+    let path = Path::new(text);
+    match path.is_absolute() && !text.contains('\0') && path.components().count() > 1 {
+        true => Ok(path.to_owned()),
+        false => Err(format!("has the target {text:?}, which is no absolute path below / of the container")),
+    }
+}

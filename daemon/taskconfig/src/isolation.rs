@@ -1,0 +1,118 @@
+//! The keys of the `exec` and `java` drivers: their programs' and those that say how a task is isolated.
+
+use std::collections::BTreeSet;
+use std::path::{Component, Path, PathBuf};
+
+use crate::capability;
+use crate::resources::{self, Wanted};
+use crate::schema::{ConfigError, Key, Kind, Need, Reader, key};
+
+/// What the `config` of an exec task may hold.
+pub const EXEC_KEYS: [Key; 19] =
+    beside::<2, 10, 19>([Key { name: "command", kind: Kind::Text, need: Need::Required }, key("args", Kind::Texts)]);
+
+/// What the `config` of a java task may hold.
+pub const JAVA_KEYS: [Key; 22] = beside::<5, 13, 22>([
+    key("class", Kind::Text),
+    key("class_path", Kind::Text),
+    key("jar_path", Kind::Text),
+    key("jvm_options", Kind::Texts),
+    key("args", Kind::Texts),
+]);
+
+/// Whether a namespace is the task's own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Mode {
+    /// The task has its own.
+    Private,
+    /// It shares the host's.
+    Host,
+}
+
+impl Mode {
+    /// Reads `private` or `host`.
+    pub fn of(word: &str) -> Option<Self> {
+        match word {
+            "private" => Some(Self::Private),
+            "host" => Some(Self::Host),
+            _ => None,
+        }
+    }
+}
+
+/// The keys that isolated tasks have beside their program's.
+const OWN: [Key; 8] = [
+    key("pid_mode", Kind::Text),
+    key("ipc_mode", Kind::Text),
+    key("cap_add", Kind::Texts),
+    key("cap_drop", Kind::Texts),
+    key("work_dir", Kind::Text),
+    key("dynamic_user", Kind::Truth),
+    key("no_new_privileges", Kind::Truth),
+    key("seccomp", Kind::Text),
+];
+
+/// A program's keys with those of every isolated task.
+const fn beside<const PROGRAM: usize, const HERE: usize, const ALL: usize>(program: [Key; PROGRAM]) -> [Key; ALL] {
+    assert!(HERE == PROGRAM + OWN.len(), "the length is that of both");
+    let mut all = [OWN[0]; HERE];
+    let mut at = 0;
+    while at < HERE {
+        all[at] = if at < PROGRAM { program[at] } else { OWN[at - PROGRAM] };
+        at += 1;
+    }
+    resources::beside(all)
+}
+
+/// Checks what nothing of the host and the agent is needed for.
+pub fn check(config: &Reader<'_>) -> Result<Wanted, ConfigError> {
+    let seccomp = config.text("seccomp");
+    if !matches!(seccomp.as_str(), "" | "default" | "unconfined") {
+        return Err(config.error("seccomp", &format!("must be \"default\" or \"unconfined\", not {seccomp:?}")));
+    }
+    for key in ["pid_mode", "ipc_mode"] {
+        mode(config, key)?;
+    }
+    for key in ["cap_add", "cap_drop"] {
+        named_capabilities(config, key)?;
+    }
+    work_dir(config)?;
+    Wanted::read(config)
+}
+
+/// Whose namespace of a kind the task asks for, if it says so.
+pub fn mode(config: &Reader<'_>, key: &str) -> Result<Option<Mode>, ConfigError> {
+    let word = config.text(key);
+    let mode = Mode::of(&word);
+    match word.is_empty() || mode.is_some() {
+        true => Ok(mode),
+        false => Err(config.error(key, &format!("must be \"private\" or \"host\", not {word:?}"))),
+    }
+}
+
+/// The capabilities that a key names.
+pub fn named_capabilities(config: &Reader<'_>, key: &str) -> Result<BTreeSet<&'static str>, ConfigError> {
+    capability::read(&config.texts(key)).map_err(|reason| config.error(key, &reason))
+}
+
+/// Where the task starts, inside.
+pub fn work_dir(config: &Reader<'_>) -> Result<PathBuf, ConfigError> {
+    match config.text("work_dir") {
+        path if path.is_empty() => Ok("/".into()),
+        path if Path::new(&path).is_absolute() => Ok(path.into()),
+        path => {
+            let reason = format!("must be an absolute path inside the task's root, not {path:?}");
+            Err(config.error("work_dir", &reason))
+        }
+    }
+}
+
+/// Whether a path is absolute, below `/`, without `..` and without a zero byte: the executor is told mounts as fields with one in
+/// between, so that such a path would say where the mount comes from as well.
+pub fn is_plain(path: &Path) -> bool {
+    let mut parts = path.components();
+    parts.next() == Some(Component::RootDir)
+        && parts.clone().next().is_some()
+        && parts.all(|part| matches!(part, Component::Normal(_)))
+        && !path.as_os_str().as_encoded_bytes().contains(&0)
+}

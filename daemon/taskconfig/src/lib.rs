@@ -1,0 +1,95 @@
+//! Reads and checks what a task says to its driver (`config`) and where its artifacts come from, without I/O.
+//!
+//! The same readers serve `job validate` without an agent, registration, and the start of a task, so that a mistake is found
+//! before it replaces a version that works. `nomadd-driver` adds what needs the host and the agent's settings.
+
+pub mod artifact;
+pub mod capability;
+pub mod digest;
+pub mod docker;
+pub mod isolation;
+pub mod mock;
+pub mod qemu;
+pub mod raw_exec;
+pub mod reference;
+pub mod resources;
+pub mod schema;
+
+use serde_json::Value;
+
+pub use schema::ConfigError;
+use schema::{Key, Reader, closest};
+
+/// The drivers that run processes.
+const PROCESS_DRIVERS: [&str; 5] = ["exec", "java", "mock_driver", "qemu", "raw_exec"];
+/// Plugins of Nomad whose names look like a misspelling of a built-in driver.
+const SIMILAR_PLUGINS: [&str; 1] = ["exec2"];
+
+/// Why a task is refused at its registration.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ValidateError {
+    /// There is no such driver, but one whose name is nearly the same.
+    #[error("driver {driver:?} is not known; did you mean {hint:?}?")]
+    Driver {
+        /// As the job wrote it.
+        driver: String,
+        /// What was likely meant.
+        hint: String,
+    },
+    /// The configuration is wrong.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+}
+
+/// Checks a task's configuration as it was written, before interpolation, and returns warnings about keys that have
+/// no effect or another one than in Nomad. An unknown driver passes, unless its name looks misspelt.
+pub fn check(driver: &str, config: &Value) -> Result<Vec<String>, ValidateError> {
+    let read = |keys: &[Key]| Reader::as_written(driver, keys, config);
+    match driver {
+        "qemu" => drop(qemu::check(&read(&qemu::KEYS)?)?),
+        "raw_exec" => drop(raw_exec::check(&read(&raw_exec::KEYS)?)?),
+        "exec" => drop(isolation::check(&read(&isolation::EXEC_KEYS)?)?),
+        "java" => drop(isolation::check(&read(&isolation::JAVA_KEYS)?)?),
+        "mock_driver" => schema::check(driver, &mock::KEYS, config)?,
+        name if docker::NAMES.contains(&name) => return Ok(docker::check(driver, config)?),
+        name if SIMILAR_PLUGINS.contains(&name) => {}
+        _ => {
+            if let Some(hint) = closest(driver, docker::NAMES.into_iter().chain(PROCESS_DRIVERS)) {
+                return Err(ValidateError::Driver { driver: driver.to_owned(), hint });
+            }
+        }
+    }
+    Ok(Vec::new())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn configurations_are_checked_whether_or_not_the_driver_is_here() {
+        assert!(check("raw_exec", &json!({"command": "x", "args": ["y"]})).is_ok());
+        let error = check("raw_exec", &json!({"commnad": "x"})).unwrap_err().to_string();
+        assert!(error.ends_with("did you mean \"command\"?"), "{error}");
+        assert!(check("exec", &json!({"command": "x", "cap_drop": ["all"]})).is_ok());
+        assert!(check("java", &json!({"jar_path": "x", "comand": "y"})).is_err());
+        assert!(check("mock_driver", &json!({"run_for": "10s", "exit_code": 1})).is_ok());
+        assert!(check("docker", &json!({"image": "x"})).is_ok());
+        assert!(check("docker", &json!({"image": "x", "runtime": "${NOMAD_META_runtime}"})).is_ok());
+        let error = check("oci", &json!({"image": "x", "runtime": "kata"})).unwrap_err().to_string();
+        assert!(error.contains("\"runtime\" of driver \"oci\" is \"kata\""), "{error}");
+    }
+
+    #[test]
+    fn a_misspelt_driver_is_refused_and_a_foreign_one_is_not() {
+        for (driver, hint) in [("dokcer", "docker"), ("rawexec", "raw_exec"), ("Java", "java")] {
+            let error = check(driver, &json!({"x": 1})).unwrap_err().to_string();
+            assert_eq!(error, format!("driver {driver:?} is not known; did you mean {hint:?}?"));
+        }
+        for driver in ["somebody-elses", "ecs", "lxc", "containerd-driver", "exec2"] {
+            assert_eq!(check(driver, &json!({"x": 1})), Ok(Vec::new()));
+        }
+    }
+}
