@@ -12,6 +12,8 @@ use serde_json::{Map, Value, json};
 
 /// The version of CNI that the bridge's plugins are spoken to in: what the reference plugins have understood since 1.0.
 const BRIDGE_VERSION: &str = "1.0.0";
+/// The versions of CNI whose operations are all implemented, the lowest first.
+const VERSIONS: [&str; 4] = ["0.3.0", "0.3.1", "0.4.0", "1.0.0"];
 /// A configuration file is never that long, in bytes.
 const LONGEST_FILE: u64 = 1 << 20;
 /// No network has more plugins.
@@ -22,6 +24,9 @@ const MOST_FILES: usize = 256;
 const ENDINGS: [&str; 3] = ["conf", "conflist", "json"];
 /// The chain of iptables in which operators allow or forbid what goes through the bridge.
 pub const ADMIN_CHAIN: &str = "NOMAD-ADMIN";
+
+/// The configuration of a plugin or of a list.
+type Plugin = Map<String, Value>;
 
 /// The bridge that allocations share.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -151,10 +156,13 @@ impl Configuration {
 
     /// Reads a file's content: a list of plugins, or one.
     pub fn parse(text: &[u8]) -> Result<Self, String> {
-        let value: Value = serde_json::from_slice(text).map_err(|error| error.to_string())?;
-        let Value::Object(top) = value else { return Err("it is not a JSON object".to_owned()) };
+        Self::assemble(object(text)?, |_| Ok(Vec::new()))
+    }
+
+    /// The same, with the plugins that `beside` finds for the network's name after those of the list.
+    fn assemble(top: Plugin, beside: impl FnOnce(&str) -> Result<Vec<Plugin>, String>) -> Result<Self, String> {
         let text = |key: &str| top.get(key).and_then(Value::as_str).unwrap_or_default().to_owned();
-        let (name, version) = (text("name"), text("cniVersion"));
+        let (name, version) = (text("name"), highest_version(&top).unwrap_or_else(|| text("cniVersion")));
         if name.is_empty() {
             return Err("\"name\" is missing".to_owned());
         }
@@ -162,13 +170,19 @@ impl Configuration {
         if matches!(version.as_str(), "" | "0.1.0" | "0.2.0") {
             return Err(format!("cniVersion {version:?} is too old: 0.3.0 or later is expected"));
         }
-        let plugins: Vec<Map<String, Value>> = match top.get("plugins") {
+        let is_single = top.contains_key("type") && !top.contains_key("plugins");
+        let is_closed = is_single || top.get("loadOnlyInlinedPlugins") == Some(&Value::Bool(true));
+        let mut plugins: Vec<Plugin> = match top.get("plugins") {
             Some(Value::Array(plugins)) => {
                 plugins.iter().map(|plugin| plugin.as_object().cloned().unwrap_or_default()).collect()
             }
             Some(_) => return Err("\"plugins\" is not a list".to_owned()),
-            None => vec![top],
+            None if is_single => vec![top],
+            None => Vec::new(),
         };
+        if !is_closed {
+            plugins.extend(beside(&name)?);
+        }
         if plugins.is_empty() || plugins.len() > MOST_PLUGINS {
             return Err(format!("it has {} plugins; 1 to {MOST_PLUGINS} are expected", plugins.len()));
         }
@@ -183,6 +197,39 @@ impl Configuration {
         }
         Ok(Self { name, version, plugins })
     }
+}
+
+/// The highest of `cniVersion` and `cniVersions` that is spoken here, as the specification demands.
+fn highest_version(top: &Plugin) -> Option<String> {
+    let listed = top.get("cniVersions").and_then(Value::as_array).into_iter().flatten();
+    let offered: Vec<&str> = listed.chain(top.get("cniVersion")).filter_map(Value::as_str).collect();
+    VERSIONS.into_iter().rfind(|version| offered.contains(version)).map(str::to_owned)
+}
+
+fn object(text: &[u8]) -> Result<Plugin, String> {
+    let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
+    match serde_json::from_slice(text).map_err(|error| error.to_string())? {
+        Value::Object(object) => Ok(object),
+        _ => Err("it is not a JSON object".to_owned()),
+    }
+}
+
+/// The plugins in `FOLDER/NETWORK/*.conf`, by the files' names.
+fn plugins_beside(folder: &Path, network: &str) -> Result<Vec<Plugin>, String> {
+    if network.contains('/') || network.starts_with('.') {
+        return Ok(Vec::new());
+    }
+    let paths = fs::read_dir(folder.join(network)).into_iter().flatten().flatten().map(|entry| entry.path());
+    let mut paths: Vec<PathBuf> =
+        paths.filter(|path| path.extension() == Some("conf".as_ref())).take(MOST_FILES).collect();
+    paths.sort();
+    let read = |path: &PathBuf| {
+        let mut text = Vec::new();
+        let read = fs::File::open(path).and_then(|file| file.take(LONGEST_FILE).read_to_end(&mut text));
+        let plugin = read.map_err(|error| error.to_string()).and_then(|_| object(&text));
+        plugin.map_err(|reason| format!("its plugin {}: {reason}", path.display()))
+    };
+    paths.iter().map(read).collect()
 }
 
 /// The program of a plugin.
@@ -230,7 +277,9 @@ pub fn all(folder: &Path) -> Result<(Vec<Configuration>, Vec<ConfigurationError>
                 let reason = format!("it is longer than {LONGEST_FILE} bytes");
                 Err(ConfigurationError::Malformed { path, reason })
             }
-            Ok(_) => Configuration::parse(&text).map_err(|reason| ConfigurationError::Malformed { path, reason }),
+            Ok(_) => object(&text)
+                .and_then(|top| Configuration::assemble(top, |name| plugins_beside(folder, name)))
+                .map_err(|reason| ConfigurationError::Malformed { path, reason }),
         };
         match parsed {
             // As elsewhere the first file of a name counts.
@@ -293,6 +342,25 @@ mod tests {
             let error = Configuration::parse(text).unwrap_err();
             assert!(error.contains(expected), "{error}");
         }
+    }
+
+    #[test]
+    fn the_highest_common_version_is_spoken_and_plugins_beside_a_list_follow_its_own() {
+        let folder = tempfile::tempdir().unwrap();
+        fs::create_dir(folder.path().join("mine")).unwrap();
+        let write = |name: &str, value: Value| fs::write(folder.path().join(name), value.to_string()).unwrap();
+        write("mine/20.conf", json!({"type": "portmap"}));
+        write("mine/10.conf", json!({"type": "tuning"}));
+        let mut list = json!({"name": "mine", "cniVersion": "0.3.1", "cniVersions": ["9.0.0", "1.0.0", "0.4.0"], "plugins": [{"type": "ptp"}]});
+        write("mine.conflist", list.clone());
+        let found = find(folder.path(), "mine").unwrap();
+        assert_eq!(
+            (found.version.as_str(), found.plugins.iter().map(type_of).collect()),
+            ("1.0.0", vec!["ptp", "tuning", "portmap"])
+        );
+        list["loadOnlyInlinedPlugins"] = json!(true);
+        write("mine.conflist", list);
+        assert_eq!(find(folder.path(), "mine").unwrap().plugins.len(), 1);
     }
 
     #[test]
