@@ -77,6 +77,25 @@ impl Default for Pace {
 }
 
 impl Pace {
+    /// For the host pool, which may have thousands of members and should cost each of them little.
+    pub fn hosts() -> Self {
+        Self {
+            probe: Duration::from_millis(1500),
+            round_trip: Duration::from_millis(500),
+            suspicion: Duration::from_secs(4),
+            gossip: Duration::from_millis(500),
+            sync: Duration::from_secs(60),
+            reconnect: Duration::from_secs(30),
+            members: 10_000,
+            ..Self::default()
+        }
+    }
+
+    /// The largest message over TCP, in bytes. It has to hold the whole member list.
+    pub(crate) fn max_message(&self) -> usize {
+        self.members.saturating_mul(400).max(2 * 1024 * 1024)
+    }
+
     /// For tests on one host: everything five to ten times as fast.
     pub fn quick() -> Self {
         Self {

@@ -4,6 +4,7 @@
 //! lists that are exchanged over TCP (`core/exchange.rs`, `core/merge.rs`) and a member's own life (`core/life.rs`).
 //! `room.rs` runs it over sockets, `simulation.rs` over a made-up network.
 
+mod echo;
 mod exchange;
 pub mod life;
 mod merge;
@@ -38,9 +39,11 @@ use crate::wire::{Request, Taken, Version, decode, encode};
 /// The most bytes of a datagram; what every path on the way carries whole.
 pub const PACKET_MOST: usize = 1400;
 /// Kind and count before foca's bytes.
-const ENVELOPE: usize = 9;
+pub const ENVELOPE: usize = 9;
 const FOCA: u8 = 1;
 const TAKEN: u8 = 2;
+const ECHO_REQUEST: u8 = 3;
+const ECHO_REPLY: u8 = 4;
 
 /// Now, twice: for spans and for people.
 #[derive(Clone, Copy, Debug)]
@@ -119,6 +122,8 @@ pub struct Core {
     conflict: Option<String>,
     /// When names were last told that they are taken.
     told: Option<Duration>,
+    /// The addresses that an echo request went to, and whether each has replied.
+    echoes: BTreeMap<SocketAddr, bool>,
 }
 
 impl Core {
@@ -153,6 +158,7 @@ impl Core {
             suspicions: 0,
             conflict: None,
             told: None,
+            echoes: BTreeMap::new(),
             identity: identity.clone(),
             pace,
         };
@@ -227,6 +233,7 @@ impl Core {
             _ if packet.len() > PACKET_MOST - seal::OVERHEAD => self.dropped.oversized += 1,
             Some(([FOCA, count @ ..], data)) => self.foca_packet(now, u64::from_be_bytes(*count), data),
             Some(([TAKEN, ..], data)) => self.taken(now, data),
+            Some(([kind @ (ECHO_REQUEST | ECHO_REPLY), ..], data)) => self.echo_packet(*kind, data),
             _ => self.dropped.malformed += 1,
         }
     }

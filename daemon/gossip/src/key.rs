@@ -7,7 +7,7 @@ use std::fmt;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use ring::{aead, hkdf};
+use ring::{aead, hkdf, hmac};
 
 use crate::error::KeyError;
 
@@ -27,6 +27,11 @@ impl GossipKey {
     /// The key itself as base64, for the operator's eyes and the keyring file.
     pub fn to_base64(&self) -> String {
         STANDARD.encode(&self.0)
+    }
+    /// The host pool's counterpart of this key of the servers' pool. It does not reveal this key.
+    pub(crate) fn for_host_pool(&self) -> Self {
+        let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.0), b"nomadd host pool 1");
+        Self(tag.as_ref().to_vec())
     }
 }
 

@@ -23,6 +23,8 @@ pub struct Keyring(Arc<Shared>);
 
 struct Shared {
     file: Option<PathBuf>,
+    /// Whether only `replace` changes the keys, and the keyring commands of members do not.
+    managed: bool,
     /// Held while the file is written, so that two changes do not cross.
     changing: Mutex<()>,
     ciphers: RwLock<Vec<Arc<Cipher>>>,
@@ -68,8 +70,33 @@ impl Keyring {
         }
     }
 
+    /// A ring that follows the keys which the servers hand out.
+    pub(crate) fn managed(keys: Vec<GossipKey>) -> Result<Self, KeyringError> {
+        let ring = Self(Arc::new(Shared {
+            file: None,
+            managed: true,
+            changing: Mutex::default(),
+            ciphers: RwLock::default(),
+        }));
+        ring.replace(keys)?;
+        Ok(ring)
+    }
+
+    pub(crate) fn is_managed(&self) -> bool {
+        self.0.managed
+    }
+
+    /// Replaces all keys; the first one becomes the primary key.
+    pub(crate) fn replace(&self, keys: Vec<GossipKey>) -> Result<(), KeyringError> {
+        self.change(|ciphers| {
+            *ciphers =
+                keys.into_iter().take(KEYS_MOST).map(|key| Cipher::new(key).map(Arc::new)).collect::<Result<_, _>>()?;
+            Ok(())
+        })
+    }
+
     fn of(file: Option<PathBuf>, ciphers: Vec<Arc<Cipher>>) -> Self {
-        Self(Arc::new(Shared { file, changing: Mutex::default(), ciphers: RwLock::new(ciphers) }))
+        Self(Arc::new(Shared { file, managed: false, changing: Mutex::default(), ciphers: RwLock::new(ciphers) }))
     }
 
     /// Every key, the primary one first.

@@ -22,7 +22,6 @@ use arc_swap::ArcSwap;
 use futures_util::future::join_all;
 use nomadd_model::Text;
 use nomadd_runtime::{Runtime, TaskKind, Tasks};
-use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -34,6 +33,7 @@ use crate::error::{ForceLeaveError, KeyringError, StartError, TagsError};
 use crate::identity::Identity;
 use crate::keyring::Keyring;
 use crate::member::{Dropped, JoinReport, KeyringReport, Member, Prune, Stats, Status};
+use crate::sockets::Sockets;
 use crate::wire::{KeyOperation, WireKey};
 
 /// Something to be done with the core, in its task. What comes of it is told once the changes are shown, so that who asked
@@ -43,6 +43,9 @@ type Order = Box<dyn FnOnce(&mut Core, Now) -> Telling + Send>;
 type Telling = Box<dyn FnOnce() + Send>;
 /// Orders that may wait.
 const ORDERS_MOST: usize = 256;
+/// How often an echo request is sent before the other member counts as unreachable, and the wait after each.
+const ECHO_ATTEMPTS: usize = 6;
+const ECHO_WAIT: Duration = Duration::from_millis(150);
 
 /// What the loop last showed.
 struct View {
@@ -68,6 +71,8 @@ struct Room {
     lists: tokio::sync::Mutex<()>,
     /// Held while the known peers are written: those of a member that leaves are forgotten last.
     keeping: tokio::sync::Mutex<()>,
+    /// The answer to a newcomer that asks for the servers. The servers' own pool has none.
+    introduction: ArcSwap<Vec<u8>>,
     counters: Counters,
     counts: Mutex<(Dropped, u64, Option<String>)>,
 }
@@ -102,11 +107,17 @@ impl std::fmt::Debug for Gossip {
 impl Gossip {
     /// Listens, and is a pool of one; members of the last run are looked for in the background. Errors name the setting.
     pub async fn start(config: Config) -> Result<Self, StartError> {
-        let Config { name, bind, mut advertise, tags, keyring, folder, pace, runtime } = config;
+        let sockets = Sockets::bind(config.bind).await?;
+        Self::start_on(config, &sockets).await
+    }
+
+    /// The same on a port that is bound already.
+    pub(crate) async fn start_on(config: Config, sockets: &Sockets) -> Result<Self, StartError> {
+        let Config { name, bind: _, mut advertise, tags, keyring, folder, pace, runtime } = config;
         check_tags(&tags)?;
-        let (listener, socket, bound) = listen_on(bind).await?;
+        let (listener, socket) = sockets.open()?;
         if advertise.port() == 0 {
-            advertise.set_port(bound.port());
+            advertise.set_port(sockets.port());
         }
         if advertise.ip().is_unspecified() || advertise.ip().is_multicast() {
             return Err(StartError::Advertise(advertise));
@@ -145,6 +156,7 @@ impl Gossip {
             changes: watch::Sender::new(core.table().revision()),
             lists: tokio::sync::Mutex::default(),
             keeping: tokio::sync::Mutex::default(),
+            introduction: ArcSwap::default(),
             counters: Counters::default(),
             counts: Mutex::default(),
         });
@@ -164,6 +176,35 @@ impl Gossip {
     /// Everyone that is known, this member included, by name.
     pub fn members(&self) -> Vec<Member> {
         self.0.view.load().members.clone()
+    }
+
+    /// The members that `wanted` selects, by name.
+    pub(crate) fn members_where(&self, mut wanted: impl FnMut(&Member) -> bool) -> Vec<Member> {
+        self.0.view.load().members.iter().filter(|member| wanted(member)).cloned().collect()
+    }
+
+    /// The keys, if the pool is encrypted.
+    pub fn keyring(&self) -> Option<&Keyring> {
+        self.0.keyring.as_ref()
+    }
+
+    pub(crate) fn set_introduction(&self, introduction: Vec<u8>) {
+        self.0.introduction.store(Arc::new(introduction));
+    }
+
+    /// Whether datagrams pass in both directions between this member and the one at `address`.
+    pub(crate) async fn echo(&self, address: SocketAddr) -> bool {
+        let mut replied = false;
+        for _ in 0..ECHO_ATTEMPTS {
+            self.0.with(move |core, _| core.send_echo(address)).await;
+            sleep(ECHO_WAIT).await;
+            replied = self.0.with(move |core, _| core.has_echo(address)).await == Some(true);
+            if replied {
+                break;
+            }
+        }
+        self.0.with(move |core, _| core.forget_echo(address)).await;
+        replied
     }
 
     /// Changes whenever `members` does.
@@ -254,21 +295,5 @@ impl Gossip {
     /// Takes a key that is not in use out of every ring.
     pub async fn keyring_remove(&self, key: &str) -> Result<KeyringReport, KeyringError> {
         keys::everywhere(&self.0, KeyOperation::Remove { key: WireKey(key.to_owned()) }).await
-    }
-}
-
-/// One port for UDP and TCP; port 0 looks for one that is free for both.
-async fn listen_on(address: SocketAddr) -> Result<(TcpListener, UdpSocket, SocketAddr), StartError> {
-    let failed = |protocol| move |source| StartError::Bind { address, protocol, source };
-    let mut attempts = 0;
-    loop {
-        attempts += 1;
-        let listener = nomadd_runtime::listen::bind(address).await.map_err(failed("TCP"))?;
-        let bound = listener.local_addr().map_err(failed("TCP"))?;
-        match UdpSocket::bind(bound).await {
-            Ok(socket) => return Ok((listener, socket, bound)),
-            Err(_) if address.port() == 0 && attempts < 50 => {}
-            Err(source) => return Err(failed("UDP")(source)),
-        }
     }
 }

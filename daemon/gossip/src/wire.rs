@@ -137,7 +137,7 @@ pub enum KeyOperation {
 }
 
 /// A key as base64 inside a sealed frame; prints nothing.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct WireKey(pub String);
 

@@ -14,8 +14,6 @@ use crate::seal::Shut;
 use crate::stream::{Session, StreamError, Told};
 use crate::wire::{Request, Response, decode, encode};
 
-/// The most bytes of a message: the whole list of the largest pool.
-pub const MESSAGE_MOST: usize = 2 * 1024 * 1024;
 /// Questions over one connection.
 pub const QUESTIONS_MOST: usize = 4;
 
@@ -25,7 +23,7 @@ pub async fn exchange(room: &Room, to: SocketAddr, why: Why, request: Request) -
         let mut session = connect(room, to).await?;
         let mut request = request;
         for _ in 0..QUESTIONS_MOST {
-            let answer = ask(&mut session, to, &request).await?;
+            let answer = ask(room, &mut session, to, &request).await?;
             let _turn = room.lists.lock().await;
             let response: Response = decode(&answer).ok_or(JoinError::Foreign { address: to })?;
             match room.with(move |core, now| core.answered(now, why, response)).await.ok_or(JoinError::Stopped)? {
@@ -41,7 +39,7 @@ pub async fn exchange(room: &Room, to: SocketAddr, why: Why, request: Request) -
 /// Asks one question; the core hears nothing of the answer.
 pub async fn question(room: &Room, to: SocketAddr, request: &Request) -> Result<Response, JoinError> {
     bounded(room.pace.exchange, to, async {
-        let answer = ask(&mut connect(room, to).await?, to, request).await?;
+        let answer = ask(room, &mut connect(room, to).await?, to, request).await?;
         decode(&answer).ok_or(JoinError::Foreign { address: to })
     })
     .await
@@ -73,10 +71,15 @@ async fn connect(room: &Room, to: SocketAddr) -> Result<Session<TcpStream>, Join
 }
 
 /// The answer as it came.
-async fn ask(session: &mut Session<TcpStream>, to: SocketAddr, request: &Request) -> Result<Vec<u8>, JoinError> {
+async fn ask(
+    room: &Room,
+    session: &mut Session<TcpStream>,
+    to: SocketAddr,
+    request: &Request,
+) -> Result<Vec<u8>, JoinError> {
     let bytes = encode(request).ok_or(JoinError::Foreign { address: to })?;
     session.send(&bytes).await.map_err(|error| failed(to, error))?;
-    session.receive(MESSAGE_MOST).await.map_err(|error| failed(to, error))
+    session.receive(room.pace.max_message()).await.map_err(|error| failed(to, error))
 }
 
 fn failed(address: SocketAddr, error: StreamError) -> JoinError {

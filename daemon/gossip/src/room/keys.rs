@@ -90,6 +90,10 @@ pub async fn asked(room: &Arc<Room>, from: &Identity, operation: KeyOperation) -
     let Some(keyring) = room.keyring.clone() else {
         return Response::Keyring { keys: Vec::new(), error: Some(KeyringError::NoKeyring.to_string()) };
     };
+    if keyring.is_managed() {
+        let error = "the keys of the host pool follow those of the servers".to_owned();
+        return Response::Keyring { keys: Vec::new(), error: Some(error) };
+    }
     if !matches!(operation, KeyOperation::List {}) {
         let what = match operation {
             KeyOperation::List {} => "list",

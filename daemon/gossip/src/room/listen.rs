@@ -6,8 +6,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-use super::dial::{MESSAGE_MOST, QUESTIONS_MOST};
+use super::dial::QUESTIONS_MOST;
 use super::{Room, keys};
+use crate::hosts::{LOCATE, answer_locate};
 use crate::stream::{Session, StreamError};
 use crate::wire::{Request, Response, decode, encode};
 
@@ -47,12 +48,20 @@ pub async fn serve(room: Arc<Room>, listener: TcpListener) {
 
 async fn connection(room: &Arc<Room>, stream: TcpStream) -> Result<(), StreamError> {
     let _ = stream.set_nodelay(true);
+    let introduction = room.introduction.load_full();
+    if !introduction.is_empty() {
+        let mut first = [0];
+        let Ok(peeked) = timeout(room.pace.exchange / 2, stream.peek(&mut first)).await else { return Ok(()) };
+        if peeked? == 1 && first == [LOCATE] {
+            return Ok(answer_locate(stream, &introduction).await?);
+        }
+    }
     let greeting = Session::accept(stream, room.keyring.clone());
     // A place is not held by one that says nothing.
     let Ok(session) = timeout(room.pace.exchange / 2, greeting).await else { return Ok(()) };
     let mut session = session?;
     for _ in 0..QUESTIONS_MOST {
-        let bytes = match session.receive(MESSAGE_MOST).await {
+        let bytes = match session.receive(room.pace.max_message()).await {
             Ok(bytes) => bytes,
             Err(StreamError::Io(_)) => return Ok(()),
             Err(error) => return Err(error),

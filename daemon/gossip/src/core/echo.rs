@@ -1,0 +1,43 @@
+//! Tests whether datagrams pass in both directions between this member and another, before it joins.
+//!
+//! The reply goes to the advertised address, as all of foca's packets do. A host behind NAT or a firewall never receives it.
+
+use std::net::SocketAddr;
+
+use super::{Core, ECHO_REPLY, ECHO_REQUEST};
+use crate::wire::{decode, encode};
+
+impl Core {
+    /// Asks the member at `to` for a reply.
+    pub fn send_echo(&mut self, to: SocketAddr) {
+        self.echoes.entry(to).or_insert(false);
+        self.send_own_address(to, ECHO_REQUEST);
+    }
+
+    /// Whether the member has replied.
+    pub fn has_echo(&self, from: SocketAddr) -> bool {
+        self.echoes.get(&from) == Some(&true)
+    }
+
+    /// Ends the test.
+    pub fn forget_echo(&mut self, from: SocketAddr) {
+        self.echoes.remove(&from);
+    }
+
+    pub(super) fn echo_packet(&mut self, kind: u8, data: &[u8]) {
+        match (decode::<SocketAddr>(data), kind) {
+            (None, _) => self.dropped.malformed += 1,
+            (Some(from), ECHO_REQUEST) => self.send_own_address(from, ECHO_REPLY),
+            (Some(from), _) => match self.echoes.get_mut(&from) {
+                Some(replied) => *replied = true,
+                None => self.dropped.stale += 1,
+            },
+        }
+    }
+
+    fn send_own_address(&mut self, to: SocketAddr, kind: u8) {
+        if let Some(bytes) = encode(&self.identity.address) {
+            self.send(to, kind, &bytes);
+        }
+    }
+}

@@ -1,0 +1,334 @@
+//! The host pool: every agent of a region, server or client.
+//!
+//! It lists the hosts and tells clients where the servers are. Every node has its key, so nothing that a member says is trusted:
+//! a member counts as a server only with a record that a server has signed. The pool runs once the servers have sent credentials.
+
+mod locate;
+mod messages;
+mod record;
+#[cfg(test)]
+mod tests;
+mod traffic;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use nomadd_model::{Host, Text};
+use nomadd_runtime::{Runtime, TaskKind};
+
+pub use self::locate::{Introduction, locate};
+pub(crate) use self::locate::{LOCATE, answer as answer_locate};
+pub use self::messages::{
+    Credentials, Observation, PoolCredentials, Probe, Push, Sighting, WitnessReport, WitnessRequest,
+};
+pub use self::record::ServerRecord;
+pub use self::traffic::idle_bytes_per_second;
+use crate::{Config, Gossip, GossipKey, Keyring, KeyringError, Member, Pace, Sockets, StartError, Status, TagsError};
+
+/// The node attribute that holds a node's address in the host pool.
+pub const ADDRESS_ATTRIBUTE: &str = "unique.nomadd.gossip_address";
+/// The tag, in the servers' pool, that holds a server's address in the host pool.
+pub const ADDRESS_TAG: &str = "hosts_addr";
+
+const NAME: &str = "n";
+const REGION: &str = "r";
+const DATACENTER: &str = "d";
+const VERSION: &str = "v";
+/// The node ID of a host that runs a client.
+const NODE: &str = "c";
+/// The RPC address of a host that runs a server.
+const RPC: &str = "s";
+const SIGNATURE: &str = "g";
+
+/// Names are cut to this many bytes, since all tags have to fit into one packet.
+const MAX_NAME: usize = 100;
+/// The server records are brought up to date at most this often.
+const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
+
+/// What this agent says about itself.
+#[derive(Clone, Debug)]
+pub struct LocalHost {
+    /// The agent's name.
+    pub name: String,
+    /// Its region.
+    pub region: String,
+    /// Its datacenter.
+    pub datacenter: String,
+    /// Its release.
+    pub version: String,
+    /// The ID of its server, if it runs one.
+    pub server_id: Option<String>,
+    /// The ID of its node, if it runs a client.
+    pub node_id: Option<String>,
+}
+
+impl LocalHost {
+    /// This agent as a row of the host list.
+    pub fn host(&self, address: String) -> Host {
+        Host {
+            id: self.node_id.clone().or_else(|| self.server_id.clone()).unwrap_or_default(),
+            name: self.name.clone(),
+            address,
+            role: role(self.server_id.is_some(), self.node_id.is_some()).to_owned(),
+            status: Status::Alive.as_str().to_owned(),
+            datacenter: self.datacenter.clone(),
+            version: self.version.clone(),
+        }
+    }
+
+    fn member_name(&self) -> Text {
+        self.server_id.as_ref().or(self.node_id.as_ref()).map(|id| id.as_str().into()).unwrap_or_default()
+    }
+
+    fn tags(&self, record: Option<&ServerRecord>) -> BTreeMap<Text, Text> {
+        let cut = |text: &str| Text::from(&text[..text.floor_char_boundary(MAX_NAME)]);
+        let mut tags = BTreeMap::from([
+            (NAME.into(), cut(&self.name)),
+            (REGION.into(), cut(&self.region)),
+            (DATACENTER.into(), cut(&self.datacenter)),
+            (VERSION.into(), cut(&self.version)),
+        ]);
+        tags.extend(self.node_id.as_ref().map(|id| (NODE.into(), id.as_str().into())));
+        if let Some(record) = record {
+            tags.insert(RPC.into(), record.rpc.as_str().into());
+            tags.insert(SIGNATURE.into(), record.signature.as_str().into());
+        }
+        tags
+    }
+}
+
+/// The role of a host, as the host list shows it.
+pub const fn role(is_server: bool, is_client: bool) -> &'static str {
+    match (is_server, is_client) {
+        (true, true) => "server+client",
+        (true, false) => "server",
+        (false, _) => "client",
+    }
+}
+
+/// The state of a member, as the host list shows it.
+pub const fn state(status: Status) -> &'static str {
+    match status {
+        Status::Leaving => Status::Left.as_str(),
+        other => other.as_str(),
+    }
+}
+
+/// Why credentials could not be put to use.
+#[derive(Debug, thiserror::Error)]
+pub enum PoolError {
+    /// A key is invalid.
+    #[error(transparent)]
+    Keys(#[from] KeyringError),
+    /// The pool did not start.
+    #[error(transparent)]
+    Start(#[from] StartError),
+    /// The tags are too large.
+    #[error(transparent)]
+    Tags(#[from] TagsError),
+}
+
+/// This agent's membership of the host pool; a clone shares it.
+#[derive(Clone, Debug)]
+pub struct HostPool(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    local: LocalHost,
+    sockets: Sockets,
+    advertise: SocketAddr,
+    pace: Pace,
+    runtime: Runtime,
+    state: Mutex<State>,
+    /// Held while credentials are applied, which may restart the pool.
+    applying: tokio::sync::Mutex<()>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    gossip: Option<Gossip>,
+    credentials: PoolCredentials,
+    /// Whether each record in the member list verifies. Signatures are too slow to check at every change of the list.
+    verified: BTreeMap<ServerRecord, bool>,
+}
+
+impl HostPool {
+    /// A pool that does not run yet.
+    pub fn new(local: LocalHost, sockets: Sockets, advertise: SocketAddr, pace: Pace, runtime: Runtime) -> Self {
+        let (state, applying) = Default::default();
+        Self(Arc::new(Inner { local, sockets, advertise, pace, runtime, state, applying }))
+    }
+
+    /// Where other members reach this one.
+    pub fn address(&self) -> SocketAddr {
+        self.0.advertise
+    }
+
+    /// The running pool, if there is one.
+    pub fn gossip(&self) -> Option<Gossip> {
+        self.lock().gossip.clone()
+    }
+
+    /// The credentials in use.
+    pub fn credentials(&self) -> PoolCredentials {
+        self.lock().credentials.clone()
+    }
+
+    /// Starts the pool or changes its keys. Switching encryption on or off restarts it.
+    pub async fn apply(&self, mut credentials: PoolCredentials) -> Result<(), PoolError> {
+        let _applying = self.0.applying.lock().await;
+        let keys = credentials.keys.iter().map(|key| GossipKey::from_base64(&key.0)).collect::<Result<Vec<_>, _>>();
+        let keys = keys.map_err(KeyringError::from)?;
+        let own = credentials.server.as_ref().filter(|record| record.member == *self.0.local.member_name());
+        let tags = self.0.local.tags(own);
+        let gossip = match self.gossip() {
+            Some(gossip) if gossip.keyring().is_none() == keys.is_empty() => {
+                if let Some(keyring) = gossip.keyring() {
+                    keyring.replace(keys)?;
+                }
+                gossip.set_tags(tags).await?;
+                gossip
+            }
+            previous => {
+                if let Some(previous) = previous {
+                    previous.stop().await;
+                }
+                self.start(keys, tags).await?
+            }
+        };
+        {
+            let mut state = self.lock();
+            // A server of a new cluster has no root key for a moment.
+            if credentials.verify_keys.is_empty() {
+                credentials.verify_keys.clone_from(&state.credentials.verify_keys);
+            }
+            *state = State { gossip: Some(gossip), credentials, verified: BTreeMap::new() };
+        }
+        self.refresh_introduction();
+        Ok(())
+    }
+
+    /// Joins the seeds that are not known as alive and that datagrams reach in both directions. A host that cannot be reached
+    /// stays out, since it would suspect every member and be suspected by them. Returns whether any seed is a member now.
+    pub async fn join(&self, seeds: &[SocketAddr]) -> bool {
+        let Some(gossip) = self.gossip() else { return false };
+        let alive = gossip.members_where(|member| member.status == Status::Alive && seeds.contains(&member.address));
+        let is_new = |seed: &&SocketAddr| alive.iter().all(|member| member.address != **seed);
+        let new: Vec<SocketAddr> = seeds.iter().filter(is_new).copied().collect();
+        let replies = join_all(new.iter().map(|seed| gossip.echo(*seed))).await;
+        let mut joined = alive.iter().any(|member| member.address != self.0.advertise);
+        for (seed, _) in new.iter().zip(replies).filter(|(_, replied)| *replied) {
+            // The first join usually brings the other seeds with it.
+            if gossip.members_where(|member| member.address == *seed && member.status == Status::Alive).is_empty() {
+                joined |= gossip.join(&[seed.to_string()]).await.joined > 0;
+            }
+        }
+        joined
+    }
+
+    /// The addresses of up to `count` other members that are alive.
+    pub fn peers(&self, count: usize) -> Vec<SocketAddr> {
+        let mut taken = 0;
+        let take = |member: &Member| {
+            let wanted = taken < count && member.status == Status::Alive && member.address != self.0.advertise;
+            taken += usize::from(wanted);
+            wanted
+        };
+        let members = self.gossip().map(|gossip| gossip.members_where(take)).unwrap_or_default();
+        members.into_iter().map(|member| member.address).collect()
+    }
+
+    /// The servers that are alive and have proven their role.
+    pub fn servers(&self) -> Vec<ServerRecord> {
+        self.verified_servers()
+            .into_iter()
+            .filter(|(_, status)| *status == Status::Alive)
+            .map(|(record, _)| record)
+            .collect()
+    }
+
+    /// The other members of this region. One that claims to be a server without proof is not shown as one.
+    pub fn hosts(&self) -> Vec<Host> {
+        let Some(gossip) = self.gossip() else { return Vec::new() };
+        let servers = self.verified_servers();
+        let (own, local_tags) = (self.0.local.member_name(), self.0.local.tags(None));
+        let members =
+            gossip.members_where(|member| member.name != own && member.tags.get(REGION) == local_tags.get(REGION));
+        let host = |member: Member| {
+            let tag = |name: &str| member.tags.get(name).map(ToString::to_string);
+            let is_server = servers.iter().any(|(record, _)| record.member == *member.name);
+            let node = tag(NODE);
+            (is_server || node.is_some()).then(|| Host {
+                role: role(is_server, node.is_some()).to_owned(),
+                id: node.unwrap_or_else(|| member.name.to_string()),
+                name: tag(NAME).unwrap_or_default(),
+                address: member.address.to_string(),
+                status: state(member.status).to_owned(),
+                datacenter: tag(DATACENTER).unwrap_or_default(),
+                version: tag(VERSION).unwrap_or_default(),
+            })
+        };
+        members.into_iter().filter_map(host).collect()
+    }
+
+    async fn start(&self, keys: Vec<GossipKey>, tags: BTreeMap<Text, Text>) -> Result<Gossip, PoolError> {
+        let Inner { local, sockets, advertise, pace, runtime, .. } = &*self.0;
+        let config = Config {
+            name: local.member_name(),
+            bind: *advertise,
+            advertise: *advertise,
+            tags,
+            keyring: if keys.is_empty() { None } else { Some(Keyring::managed(keys)?) },
+            folder: None,
+            pace: pace.clone(),
+            runtime: runtime.clone(),
+        };
+        let gossip = Gossip::start_on(config, sockets).await?;
+        let (pool, mut changes) = (Arc::downgrade(&self.0), gossip.changes());
+        runtime.tasks.spawn(TaskKind::Gossip, async move {
+            while changes.changed().await.is_ok() {
+                let Some(pool) = pool.upgrade() else { return };
+                Self(pool).refresh_introduction();
+                tokio::time::sleep(REFRESH_INTERVAL).await;
+            }
+        });
+        Ok(gossip)
+    }
+
+    fn verified_servers(&self) -> Vec<(ServerRecord, Status)> {
+        let mut state = self.lock();
+        let State { gossip, credentials, verified } = &mut *state;
+        let claims = gossip.as_ref().map(|gossip| gossip.members_where(|member| member.tags.contains_key(RPC)));
+        let known = std::mem::take(verified);
+        let verify = |member: Member| {
+            let record = ServerRecord {
+                region: self.0.local.region.clone(),
+                member: member.name.to_string(),
+                gossip: member.address,
+                rpc: member.tags.get(RPC)?.to_string(),
+                signature: member.tags.get(SIGNATURE)?.to_string(),
+            };
+            let is_valid = known.get(&record).copied().unwrap_or_else(|| record.verify(&credentials.verify_keys));
+            verified.insert(record.clone(), is_valid);
+            is_valid.then_some((record, member.status))
+        };
+        claims.into_iter().flatten().filter_map(verify).collect()
+    }
+
+    /// The server that sent the credentials is included, so that a member without working UDP can introduce it too.
+    fn refresh_introduction(&self) {
+        let mut servers = self.servers();
+        let state = self.lock();
+        servers.extend(state.credentials.server.clone().filter(|record| !servers.contains(record)));
+        if let Some(gossip) = &state.gossip {
+            gossip.set_introduction(Introduction::new(servers).encode());
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,76 @@
+//! Asks any member where the servers are.
+//!
+//! A new client has no key yet, so the question is one byte and the answer is not encrypted. It holds only the servers' addresses.
+
+use std::io;
+use std::time::Duration;
+
+use nomadd_model::Bytes;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+
+use super::ServerRecord;
+use crate::wire::{decode, encode};
+
+/// The first byte of the question and of the answer. The frames of members begin with a zero.
+pub(crate) const LOCATE: u8 = 0xd4;
+/// The most servers in an answer.
+const MAX_SERVERS: usize = 16;
+/// The largest answer, in bytes.
+const MAX_ANSWER: u64 = 16 * 1024;
+/// How long a member may take to answer.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The servers that a member knows.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Introduction {
+    #[serde(default)]
+    servers: Vec<ServerRecord>,
+}
+
+impl Introduction {
+    pub(super) fn new(mut servers: Vec<ServerRecord>) -> Self {
+        servers.truncate(MAX_SERVERS);
+        Self { servers }
+    }
+
+    pub(super) fn encode(&self) -> Vec<u8> {
+        [vec![LOCATE], encode(self).unwrap_or_default()].concat()
+    }
+
+    /// Whether the member knows no server.
+    pub fn is_empty(&self) -> bool {
+        self.servers.is_empty()
+    }
+
+    /// The RPC addresses of the region's servers whose records verify. A client that has never registered has no keys, and trusts
+    /// the member that its operator named.
+    pub fn trusted(self, region: &str, verify_keys: &[Bytes]) -> Vec<String> {
+        let is_trusted =
+            |record: &ServerRecord| record.region == region && (verify_keys.is_empty() || record.verify(verify_keys));
+        self.servers.into_iter().take(MAX_SERVERS).filter(is_trusted).map(|record| record.rpc).collect()
+    }
+}
+
+/// Asks the member at `HOST:PORT`.
+pub async fn locate(address: &str) -> io::Result<Introduction> {
+    let ask = async {
+        let mut stream = TcpStream::connect(address).await?;
+        stream.write_all(&[LOCATE]).await?;
+        stream.shutdown().await?;
+        let mut answer = Vec::new();
+        stream.take(MAX_ANSWER).read_to_end(&mut answer).await?;
+        let introduction = answer.strip_prefix(&[LOCATE]).and_then(decode);
+        introduction.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "this is not an agent's gossip port"))
+    };
+    tokio::time::timeout(TIMEOUT, ask).await?
+}
+
+/// Answers the question, which is waiting in `stream`.
+pub(crate) async fn answer(mut stream: TcpStream, introduction: &[u8]) -> io::Result<()> {
+    // Closing a socket with unread data would reset the connection and lose the answer.
+    stream.read_u8().await?;
+    stream.write_all(introduction).await?;
+    stream.shutdown().await
+}

@@ -1,0 +1,117 @@
+//! What nodes and servers exchange about the host pool. These messages travel over RPC, where the sender is authenticated.
+
+use std::net::SocketAddr;
+
+use nomadd_model::{Bytes, NodeId};
+use serde::{Deserialize, Serialize};
+
+use super::ServerRecord;
+use crate::GossipKey;
+use crate::wire::WireKey;
+
+/// A node's proof of identity.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub struct Credentials {
+    /// The node.
+    pub node: NodeId,
+    /// Its secret.
+    pub secret: [u8; 16],
+}
+
+impl std::fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Credentials").field("node", &self.node).finish_non_exhaustive()
+    }
+}
+
+/// What an agent needs to take part in the host pool.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PoolCredentials {
+    /// The pool's keys, the primary one first. Without any the pool is not encrypted.
+    pub(super) keys: Vec<WireKey>,
+    /// The public keys with which server records verify.
+    pub verify_keys: Vec<Bytes>,
+    /// The server that issued these credentials.
+    pub server: Option<ServerRecord>,
+}
+
+impl PoolCredentials {
+    /// Credentials with one key for each key of the servers' pool, from which that key cannot be recovered.
+    pub fn derive(server_keys: &[GossipKey], verify_keys: Vec<Bytes>, server: Option<ServerRecord>) -> Self {
+        Self { keys: server_keys.iter().map(|key| WireKey::from(&key.for_host_pool())).collect(), verify_keys, server }
+    }
+}
+
+/// What a server sends to a subscribed node.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Push {
+    /// Sent at once, when the credentials change, and periodically.
+    Pool {
+        /// The current credentials.
+        credentials: PoolCredentials,
+        /// Members to join.
+        seeds: Vec<SocketAddr>,
+    },
+    /// Asks the node to act as a witness.
+    Probe {
+        /// Identifies the report.
+        id: u64,
+        /// What to probe.
+        probe: Probe,
+    },
+}
+
+/// A TCP connection attempt to a host's gossip port. The host's kernel answers it, so neither a busy agent nor dropped UDP
+/// makes the host look dead.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Probe {
+    /// The host's gossip address.
+    pub address: SocketAddr,
+    /// The delay of each attempt, in milliseconds.
+    pub attempts_ms: Vec<u16>,
+    /// The time limit of all attempts together, in milliseconds.
+    pub timeout_ms: u16,
+}
+
+/// The result of a probe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Sighting {
+    /// The host accepted the connection.
+    Answers,
+    /// The host refused it, so it is up.
+    Refuses,
+    /// Nothing came back.
+    Silent,
+}
+
+/// A witness's answer to `Push::Probe`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct WitnessReport {
+    /// The witness.
+    pub credentials: Credentials,
+    /// The probe's ID.
+    pub id: u64,
+    /// `None` when the witness could not make the attempt.
+    pub sighting: Option<Sighting>,
+}
+
+/// Asks a server to have its nodes probe a host.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct WitnessRequest {
+    /// The node on that host.
+    pub target: NodeId,
+    /// What to probe.
+    pub probe: Probe,
+    /// The witnesses to ask, or `None` for any few.
+    pub witnesses: Option<Vec<NodeId>>,
+}
+
+/// What one witness saw.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Observation {
+    /// The witness.
+    pub witness: NodeId,
+    /// The result of its probe.
+    pub sighting: Sighting,
+}

@@ -1,0 +1,122 @@
+//! The host pool over loopback sockets.
+
+use nomadd_model::Bytes;
+use ring::signature::{Ed25519KeyPair, KeyPair as _};
+
+use super::*;
+
+fn root_key(seed: u8) -> Ed25519KeyPair {
+    Ed25519KeyPair::from_seed_unchecked(&[seed; 32]).unwrap()
+}
+
+fn server_key(seed: u8) -> GossipKey {
+    use base64::Engine as _;
+    GossipKey::from_base64(&base64::engine::general_purpose::STANDARD.encode([seed; 32])).unwrap()
+}
+
+fn credentials(keys: &[GossipKey], server: Option<ServerRecord>) -> PoolCredentials {
+    PoolCredentials::derive(keys, vec![Bytes(root_key(1).public_key().as_ref().to_vec())], server)
+}
+
+fn record(pool: &HostPool, key: &Ed25519KeyPair) -> Option<ServerRecord> {
+    let name = pool.0.local.member_name();
+    let sign = |message: &[u8]| Some(key.sign(message).as_ref().to_vec());
+    ServerRecord::signed("global", &name, pool.address(), &format!("{name}:4647"), sign)
+}
+
+async fn bound() -> (Sockets, SocketAddr) {
+    let sockets = Sockets::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
+    let address = ([127, 0, 0, 1], sockets.port()).into();
+    (sockets, address)
+}
+
+fn host_on(name: &str, sockets: Sockets, advertise: SocketAddr) -> HostPool {
+    let is_server = name.starts_with("server");
+    let local = LocalHost {
+        name: name.to_owned(),
+        region: "global".to_owned(),
+        datacenter: "dc1".to_owned(),
+        version: "1".to_owned(),
+        server_id: is_server.then(|| name.to_owned()),
+        node_id: (!is_server).then(|| name.to_owned()),
+    };
+    HostPool::new(local, sockets, advertise, Pace::quick(), Runtime::real(1))
+}
+
+async fn host(name: &str) -> HostPool {
+    let (sockets, address) = bound().await;
+    host_on(name, sockets, address)
+}
+
+async fn until(mut condition: impl AsyncFnMut() -> bool) {
+    let wait = async {
+        while !condition().await {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), wait).await.unwrap();
+}
+
+fn roles(pool: &HostPool) -> Vec<String> {
+    pool.hosts().into_iter().map(|host| format!("{} {}", host.name, host.role)).collect()
+}
+
+#[tokio::test]
+async fn only_a_record_signed_with_a_root_key_makes_a_member_a_server() {
+    let keys = [server_key(7)];
+    let [server, client, self_signed, copying] =
+        [host("server").await, host("client").await, host("self-signed").await, host("copying").await];
+    let genuine = record(&server, &root_key(1));
+    server.apply(credentials(&keys, genuine.clone())).await.unwrap();
+    client.apply(credentials(&keys, None)).await.unwrap();
+    self_signed.apply(credentials(&keys, record(&self_signed, &root_key(2)))).await.unwrap();
+    let copy = ServerRecord { member: "copying".to_owned(), ..genuine.clone().unwrap() };
+    copying.apply(credentials(&keys, Some(copy))).await.unwrap();
+    for member in [&self_signed, &copying, &client] {
+        until(async || member.join(&[server.address()]).await).await;
+    }
+    until(async || roles(&client) == ["copying client", "self-signed client", "server server"]).await;
+    assert_eq!(client.servers(), [genuine.unwrap()]);
+
+    // A newcomer needs no key to ask, and a registered client rejects what the root keys did not sign.
+    let verify_keys = client.credentials().verify_keys;
+    let ask = async |pool: &HostPool| locate(&pool.address().to_string()).await.unwrap();
+    until(async || ask(&client).await.trusted("global", &[]) == ["server:4647"]).await;
+    until(async || ask(&self_signed).await.trusted("global", &verify_keys) == ["server:4647"]).await;
+    assert_eq!(ask(&client).await.trusted("other-region", &[]), [""; 0]);
+}
+
+#[tokio::test]
+async fn the_pool_follows_the_servers_keys_and_no_member_can_change_them() {
+    let (first, second) = (host("first").await, host("second").await);
+    assert_ne!(server_key(7).for_host_pool(), server_key(7));
+    first.apply(credentials(&[server_key(7)], None)).await.unwrap();
+    for other_keys in [vec![], vec![server_key(8)]] {
+        second.apply(credentials(&other_keys, None)).await.unwrap();
+        assert!(!second.join(&[first.address()]).await);
+    }
+    second.apply(credentials(&[server_key(7), server_key(8)], None)).await.unwrap();
+    until(async || second.join(&[first.address()]).await).await;
+
+    let report = second.gossip().unwrap().keyring_install(&server_key(9).to_base64()).await.unwrap();
+    assert!(report.errors.contains_key("first"), "{report:?}");
+    assert_eq!(first.gossip().unwrap().keyring().unwrap().keys(), [server_key(7).for_host_pool()]);
+}
+
+#[tokio::test]
+async fn a_host_that_cannot_be_reached_at_its_address_stays_out() {
+    let member = host("member").await;
+    let ((sockets, _), (_unanswered, advertised)) = (bound().await, bound().await);
+    let behind_nat = host_on("behind-nat", sockets, advertised);
+    for pool in [&member, &behind_nat] {
+        pool.apply(credentials(&[], None)).await.unwrap();
+    }
+    assert!(!behind_nat.join(&[member.address()]).await);
+    assert_eq!(member.hosts(), []);
+}
+
+#[test]
+fn idle_traffic_does_not_grow_with_the_pool() {
+    let (small, large) = (idle_bytes_per_second(50).unwrap(), idle_bytes_per_second(1000).unwrap());
+    assert!(small > 100.0 && small < 1000.0 && large < small * 1.1, "{small} {large}");
+}

@@ -1,0 +1,85 @@
+//! Measures the gossip of an idle member of a large host pool, in simulated time.
+//!
+//! One member runs the real state machine with the full member list. The others answer its probes and list exchanges. Every
+//! member is probed as often as it probes, so the traffic that others start equals the traffic that this one starts.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use foca::{Codec as _, Header, Message};
+use nomadd_model::{NodeId, Time};
+
+use super::LocalHost;
+use crate::Pace;
+use crate::codec::Codec;
+use crate::core::{Action, Core, ENVELOPE, Now, Why};
+use crate::identity::Identity;
+use crate::seal::OVERHEAD;
+use crate::wire::{Entry, Request, Response, State, encode};
+
+/// The IPv4 and UDP headers.
+const UDP_HEADERS: usize = 28;
+/// The IPv4 and TCP headers of the twelve segments of an exchange, its two greetings, and the framing of its two messages.
+const TCP_EXCHANGE: usize = 12 * 52 + 2 * (20 + OVERHEAD) + 2 * (5 + OVERHEAD);
+/// The time for the member's own announcements to end.
+const WARM_UP: Duration = Duration::from_secs(120);
+const MEASURED: Duration = Duration::from_secs(600);
+
+/// The bytes per second, sent and received, of an idle client among `members` hosts with encryption on. `None` if the member did
+/// not keep all others as alive, in which case it was not idle.
+pub fn idle_bytes_per_second(members: u32) -> Option<f64> {
+    let now = |at| Now { at, wall: Time(1_700_000_000_000_000_000) };
+    let own = entry(0);
+    let mut core = Core::new(own.identity, own.tags, Pace::hosts(), 1, now(Duration::ZERO));
+    core.answered(now(Duration::ZERO), Why::Join, Response::Entries { entries: (1..members).map(entry).collect() });
+    let (mut bytes, mut count) = (0, 0_u64);
+    while let Some(at) = core.next().filter(|at| *at < WARM_UP + MEASURED) {
+        core.tick(now(at));
+        for action in core.actions() {
+            let size = match action {
+                Action::Send { packet, .. } => {
+                    count += 1;
+                    let reply = acknowledge(&packet, count);
+                    reply.iter().for_each(|reply| core.packet(now(at), reply));
+                    [Some(packet), reply].iter().flatten().map(|packet| packet.len() + OVERHEAD + UDP_HEADERS).sum()
+                }
+                Action::Exchange { request: request @ Request::Digest { .. }, .. } => {
+                    let in_sync = Response::Differs { buckets: Vec::new(), entries: Vec::new() };
+                    encode(&request)?.len() + encode(&in_sync)?.len() + TCP_EXCHANGE
+                }
+                Action::Exchange { .. } => return None,
+                Action::Keep { .. } | Action::Warn(_) => 0,
+            };
+            bytes += if at >= WARM_UP { 2 * size } else { 0 };
+        }
+    }
+    (core.present().len() + 1 == members as usize).then(|| bytes as f64 / MEASURED.as_secs_f64())
+}
+
+fn entry(number: u32) -> Entry {
+    let id = NodeId((u128::from(number) + 1).to_be_bytes()).to_string();
+    let host = LocalHost {
+        name: format!("client-{number}"),
+        region: "global".to_owned(),
+        datacenter: "dc1".to_owned(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        server_id: None,
+        node_id: Some(id),
+    };
+    let address = SocketAddr::from((Ipv4Addr::from(0x0a00_0001 + number), 4649));
+    let identity = Identity { name: host.member_name(), address, generation: 1 };
+    Entry { identity, incarnation: 0, state: State::Alive, since: 0, version: (1, 0), tags: host.tags(None) }
+}
+
+/// The acknowledgement of a ping.
+fn acknowledge(packet: &[u8], count: u64) -> Option<Vec<u8>> {
+    let mut codec = Codec::default();
+    let Header { src, dst, message: Message::Ping(number), .. } = codec.decode_header(packet.get(ENVELOPE..)?).ok()?
+    else {
+        return None;
+    };
+    let mut reply = [packet.get(..1)?, &count.to_be_bytes()].concat();
+    let header = Header { src: dst, src_incarnation: 0, dst: src, message: Message::Ack(number) };
+    codec.encode_header(&header, &mut reply).ok()?;
+    Some(reply)
+}
