@@ -63,16 +63,12 @@ impl Access {
 }
 
 fn is_protected(key: &DataKey) -> bool {
-    match key {
-        DataKey::ConsulService { .. }
-        | DataKey::ConsulServices
-        | DataKey::ConsulCatalog
-        | DataKey::NomadService { .. }
-        | DataKey::NomadServices { .. }
-        | DataKey::Nodes
-        | DataKey::Node { .. } => false,
-        _ => true,
-    }
+    use DataKey::{ConsulCatalog, ConsulService, ConsulServices, Node, Nodes, NomadService, NomadServices};
+    let is_service = matches!(
+        key,
+        ConsulService { .. } | ConsulServices | ConsulCatalog | NomadService { .. } | NomadServices { .. }
+    );
+    !is_service && !matches!(key, Nodes | Node { .. })
 }
 
 /// Decides what a task sees of a value.
