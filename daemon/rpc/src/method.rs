@@ -1,12 +1,12 @@
 //! The methods: their names on the wire, who may call them, whether they are calls or subscriptions, how large a request
 //! may be.
 //!
-//! The listener checks all of that before a `Service` sees a call; the service checks node secrets.
+//! The listener checks all of that before a `Service` sees a call; the service checks node secrets and tokens.
 
 use crate::peer::Role;
 
 macro_rules! methods {
-    ($( $(#[$meta:meta])* $name:ident = $text:literal, $kind:ident, $roles:expr, $limit:expr; )*) => {
+    ($( $(#[$meta:meta])* $name:ident = $text:literal, $kind:ident, $access:ident, $limit:expr; )*) => {
         /// What can be asked of a server (subscriptions included).
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
         pub enum Method { $( $(#[$meta])* $name, )* }
@@ -18,8 +18,8 @@ macro_rules! methods {
             pub const fn as_str(self) -> &'static str { match self { $(Self::$name => $text),* } }
             /// Whether it is a call or a subscription.
             pub const fn kind(self) -> Kind { match self { $(Self::$name => Kind::$kind),* } }
-            /// The roles that may call it.
-            pub const fn roles(self) -> &'static [Role] { match self { $(Self::$name => $roles),* } }
+            /// What its caller must prove.
+            pub const fn access(self) -> Access { match self { $(Self::$name => Access::$access),* } }
             /// The largest request, in bytes.
             pub const fn request_limit(self) -> usize { match self { $(Self::$name => $limit),* } }
             /// The method of a name on the wire.
@@ -37,72 +37,110 @@ pub enum Kind {
     Subscription,
 }
 
-/// Servers run clients, too, and those present the server's certificate.
-const ANY: &[Role] = &[Role::Client, Role::Server];
-const SERVERS: &[Role] = &[Role::Server];
+/// What the caller of a method must prove. Certificates are checked only where mutual TLS is on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Access {
+    /// The certificate of any agent.
+    Agent,
+    /// The certificate of any agent, and the secret of the node that the request names.
+    Node,
+    /// The certificate of any agent, and an ACL token with the capability.
+    Token,
+    /// The certificate of a server of this region.
+    Server,
+    /// The certificate of a server of any region, and a management token.
+    Replication,
+}
+
 const SMALL: usize = 1 << 20;
 const NODE: usize = 8 << 20;
 const LARGE: usize = crate::codec::MAX_MESSAGE;
 
 methods! {
     /// `NodeRegisterRequest` → `NodeRegisterResponse`.
-    NodeRegister = "node-register", Call, ANY, NODE;
+    NodeRegister = "node-register", Call, Node, NODE;
     /// `NodeHeartbeatRequest` → `NodeHeartbeatResponse`.
-    NodeHeartbeat = "node-heartbeat", Call, ANY, SMALL;
+    NodeHeartbeat = "node-heartbeat", Call, Node, SMALL;
     /// `NodeAllocationUpdateRequest` → `NodeAllocationUpdateResponse`; a batch is applied whole before it is answered.
-    NodeUpdateAllocations = "node-update-allocations", Call, ANY, LARGE;
+    NodeUpdateAllocations = "node-update-allocations", Call, Node, LARGE;
     /// `NodeEventsRequest` → `Acknowledged`.
-    NodeEvents = "node-events", Call, ANY, NODE;
+    NodeEvents = "node-events", Call, Node, NODE;
     /// A subscription: `NodeAllocationsRequest` → a stream of `NodeAllocations`.
-    NodeAllocations = "node-allocations", Subscription, ANY, SMALL;
+    NodeAllocations = "node-allocations", Subscription, Node, SMALL;
     /// A subscription: `NodeControlRequest` → a stream of `NodeOrder`; it is how servers reach a node.
-    NodeControl = "node-control", Subscription, ANY, SMALL;
+    NodeControl = "node-control", Subscription, Node, SMALL;
     /// A subscription: `VolumeRelayRequest` → one `VolumeRelayResponse`. It is no call, because a plugin may take longer than a call.
-    VolumeRelay = "volume-relay", Subscription, SERVERS, SMALL;
+    VolumeRelay = "volume-relay", Subscription, Server, SMALL;
     /// Entries of the log, as the raft room encodes them.
-    RaftAppend = "raft-append", Call, SERVERS, LARGE;
+    RaftAppend = "raft-append", Call, Server, LARGE;
     /// A candidate asks for a vote.
-    RaftVote = "raft-vote", Call, SERVERS, SMALL;
+    RaftVote = "raft-vote", Call, Server, SMALL;
     /// A would-be candidate asks whether it would get one.
-    RaftPreVote = "raft-pre-vote", Call, SERVERS, SMALL;
+    RaftPreVote = "raft-pre-vote", Call, Server, SMALL;
     /// A piece of a snapshot.
-    RaftSnapshot = "raft-snapshot", Call, SERVERS, LARGE;
+    RaftSnapshot = "raft-snapshot", Call, Server, LARGE;
     /// The leader hands over.
-    RaftTransfer = "raft-transfer", Call, SERVERS, SMALL;
+    RaftTransfer = "raft-transfer", Call, Server, SMALL;
     /// `ServerHelloRequest` → `ServerHelloResponse`: who are you?
-    ServerHello = "server-hello", Call, ANY, SMALL;
+    ServerHello = "server-hello", Call, Agent, SMALL;
     /// `ReadIndexRequest` → `ReadIndexResponse`: the leader answers an applied index.
-    ReadIndex = "read-index", Call, SERVERS, SMALL;
+    ReadIndex = "read-index", Call, Server, SMALL;
     /// A worker's plan, for the leader's applier.
-    PlanSubmit = "plan-submit", Call, SERVERS, LARGE;
+    PlanSubmit = "plan-submit", Call, Server, LARGE;
     /// A worker asks the leader's broker for an evaluation.
-    EvaluationDequeue = "evaluation-dequeue", Call, SERVERS, SMALL;
+    EvaluationDequeue = "evaluation-dequeue", Call, Server, SMALL;
     /// A worker is done with an evaluation.
-    EvaluationAcknowledge = "evaluation-acknowledge", Call, SERVERS, SMALL;
+    EvaluationAcknowledge = "evaluation-acknowledge", Call, Server, SMALL;
     /// A worker could not process an evaluation.
-    EvaluationRefuse = "evaluation-refuse", Call, SERVERS, SMALL;
+    EvaluationRefuse = "evaluation-refuse", Call, Server, SMALL;
     /// A worker's changed and new evaluations.
-    EvaluationsWrite = "evaluations-write", Call, SERVERS, LARGE;
+    EvaluationsWrite = "evaluations-write", Call, Server, LARGE;
     /// `KeyringWrapRequest` → `KeyringWrapResponse`: the leader wraps the root keys for a new server.
-    KeyringWrap = "keyring-wrap", Call, SERVERS, SMALL;
+    KeyringWrap = "keyring-wrap", Call, Server, SMALL;
     /// `NodeHereRequest` → `NodeHereResponse`: do you hold the control stream of this node?
-    NodeHere = "node-here", Call, SERVERS, SMALL;
+    NodeHere = "node-here", Call, Server, SMALL;
     /// `NodeSilentRequest` → `Acknowledged`: a server tells the leader that a node's stream went silent.
-    NodeSilent = "node-silent", Call, SERVERS, SMALL;
+    NodeSilent = "node-silent", Call, Server, SMALL;
     /// A subscription: `NodeWatchRequest` → a stream of `DataValue`, the current one first.
-    NodeWatch = "node-watch", Subscription, ANY, SMALL;
+    NodeWatch = "node-watch", Subscription, Node, SMALL;
     /// `VolumeClaimRequest` → `VolumeClaimResponse`.
-    VolumeClaim = "volume-claim", Call, ANY, SMALL;
+    VolumeClaim = "volume-claim", Call, Node, SMALL;
     /// `VolumeReleaseRequest` → `Acknowledged`.
-    VolumeRelease = "volume-release", Call, ANY, SMALL;
+    VolumeRelease = "volume-release", Call, Node, SMALL;
     /// `NodeVolumeResult` → `Acknowledged`; sent to the server whose control stream carried the order.
-    NodeVolumeResult = "node-volume-result", Call, ANY, NODE;
+    NodeVolumeResult = "node-volume-result", Call, Node, NODE;
+    /// A subscription: `hosts::Credentials` → a stream of `hosts::Push`: the keys of the host pool, and orders to probe a host.
+    NodeGossip = "node-gossip", Subscription, Node, SMALL;
+    /// `hosts::WitnessReport` → `Acknowledged`; sent to the server that ordered the probe.
+    NodeWitness = "node-witness", Call, Node, SMALL;
+    /// `hosts::Credentials` → `Vec<Host>`: the hosts that this server knows.
+    NodeHosts = "node-hosts", Call, Node, SMALL;
+    /// `hosts::WitnessRequest` → `Vec<hosts::Observation>`: the nodes connected to this server probe a host.
+    WitnessRelay = "witness-relay", Call, Server, SMALL;
+    /// `NodeIdentityRequest` → `NodeIdentityResponse`.
+    NodeSignIdentity = "node-sign-identity", Call, Node, SMALL;
+    /// `Acknowledged` → `Acknowledged`: the leader makes the key that signs identities, unless it exists.
+    SigningKeyEnsure = "signing-key-ensure", Call, Server, SMALL;
+    /// A subscription: `KvReadRequest` → a stream of `KvReadResponse`, the current one first.
+    KvRead = "kv-read", Subscription, Token, SMALL;
+    /// `KvWriteRequest` → `KvWriteResponse`.
+    KvWrite = "kv-write", Call, Token, SMALL;
+    /// A subscription: `AclReplicateRequest` → a stream of `AclReplica`, the current one first.
+    AclReplicate = "acl-replicate", Subscription, Replication, SMALL;
 }
 
 impl Method {
+    /// The roles that may call it. Servers run clients, too, and those present the server's certificate.
+    pub const fn roles(self) -> &'static [Role] {
+        match self.access() {
+            Access::Agent | Access::Node | Access::Token => &[Role::Client, Role::Server],
+            Access::Server | Access::Replication => &[Role::Server],
+        }
+    }
+
     /// Whether servers of other regions may call it.
     pub const fn crosses_regions(self) -> bool {
-        matches!(self, Self::ServerHello)
+        matches!(self.access(), Access::Agent | Access::Replication)
     }
 }
 impl std::fmt::Display for Method {

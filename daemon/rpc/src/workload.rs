@@ -1,10 +1,10 @@
-//! The messages that nodes send on behalf of their tasks: subscriptions to data, and volume claims.
+//! The messages that nodes send on behalf of their tasks: subscriptions to data, identities, KV and volume claims.
 
 use std::collections::BTreeMap;
 
 use nomadd_model::{
-    AllocationId, Bytes, CSIVolume, DataKey, HostVolume, NodeId, Text, VolumeError, VolumeOperation, VolumeOutcome,
-    VolumeUsage, noun,
+    AllocationId, Bytes, CSIVolume, DataKey, HostVolume, KvEntry, KvWrite, NodeId, Redacted, Text, VolumeError,
+    VolumeOperation, VolumeOutcome, VolumeUsage, noun,
 };
 
 use crate::message::NodeSecret;
@@ -15,6 +15,57 @@ noun! {
         pub node_id: NodeId = "NodeID",
         pub secret: NodeSecret = "Secret",
         pub key: DataKey = "Key",
+    }
+
+    /// A node asks for a signed identity of a live allocation that it runs.
+    pub struct NodeIdentityRequest {
+        pub node_id: NodeId = "NodeID",
+        pub secret: NodeSecret = "Secret",
+        pub allocation: AllocationId = "AllocID",
+        /// Empty for the identity of the group.
+        pub task: Text = "Task",
+        /// `default`, the name of one of the task's identities, or `vault_CLUSTER`.
+        pub name: String = "Name",
+    }
+
+    /// A signed workload identity.
+    pub struct NodeIdentityResponse {
+        pub jwt: Redacted<String> = "JWT",
+    }
+
+    /// A refusal that an agent passes on to its HTTP caller.
+    pub struct CallError {
+        pub status: u16 = "Status",
+        pub message: String = "Message",
+    }
+
+    /// An agent reads KV for the holder of a token.
+    pub struct KvReadRequest {
+        pub token: Redacted<String> = "Token",
+        pub key: Text = "Key",
+        /// The key is a prefix.
+        pub recurse: bool = "Recurse",
+    }
+
+    /// The entries that the token may read. A response with an error is the last one.
+    pub struct KvReadResponse {
+        pub index: u64 = "Index",
+        pub entries: Vec<KvEntry> = "Entries",
+        pub error: Option<CallError> = "Error",
+    }
+
+    /// An agent writes KV for the holder of a token.
+    pub struct KvWriteRequest {
+        pub token: Redacted<String> = "Token",
+        pub write: KvWrite = "Write",
+    }
+
+    /// The outcome of a KV write.
+    pub struct KvWriteResponse {
+        pub index: u64 = "Index",
+        /// False if the check-and-set index did not match.
+        pub applied: bool = "Applied",
+        pub error: Option<CallError> = "Error",
     }
 
     /// A node claims a volume for one of its allocations. Repeating it is harmless.

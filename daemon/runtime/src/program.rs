@@ -1,18 +1,34 @@
-//! Where the programs are that stand beside the agent (`nomadd-executor`, `nomadd-image`).
+//! Finds the agent's helper programs (`nomadd-executor`, `nomadd-launcher`, `nomadd-image`).
+//!
+//! Helpers run with the agent's privileges, so a file that another user could replace is never used.
 
-use std::env;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::{env, fs};
 
-/// Finds a program: the file that is named, or one of this name beside this program. Else all places it was looked for at.
+/// Finds a helper: the file that is named, or one of this name near this program. The error lists the places searched.
 pub fn find(name: &str, named: Option<PathBuf>) -> Result<PathBuf, Vec<PathBuf>> {
     let candidates = match named {
         Some(named) => vec![named],
         None => beside(&env::current_exe().unwrap_or_default(), name),
     };
-    match candidates.iter().find(|path| path.is_file()) {
+    match candidates.iter().find(|path| path.is_file() && writable_by_others(path).is_none()) {
         Some(found) => Ok(std::path::absolute(found).unwrap_or_else(|_| found.clone())),
         None => Err(candidates),
     }
+}
+
+/// The message for a helper that [`find`] did not find in `places`, with the way to get it.
+pub fn missing(name: &str, places: &[PathBuf]) -> String {
+    let describe = |place: &PathBuf| match writable_by_others(place).filter(|_| place.is_file()) {
+        Some(open) => format!("{} (ignored, because other users can write to {})", place.display(), open.display()),
+        None => place.display().to_string(),
+    };
+    format!(
+        "the binary {name} is missing; looked for {}; reinstall the nomadd package, or run `cargo install --locked --git {} {name}`",
+        places.iter().map(describe).collect::<Vec<_>>().join(", "),
+        env!("CARGO_PKG_REPOSITORY"),
+    )
 }
 
 /// Beside a program; one directory up (cargo keeps test programs in `deps/`); where a package keeps helpers.
@@ -22,8 +38,31 @@ fn beside(program: &Path, name: &str) -> Vec<PathBuf> {
     vec![directory.join(name), up.join(name), up.join("libexec/nomadd").join(name), up.join("lib/nomadd").join(name)]
 }
 
+/// The file or directory through which another user could replace the helper at `path`, or the link that leads to it.
+fn writable_by_others(path: &Path) -> Option<PathBuf> {
+    // The owner of the agent's own binary already decides what the agent runs, as after `sudo ~/.cargo/bin/nomadd`.
+    let owner = |path: &str| fs::metadata(path).map_or(0, |found| found.uid());
+    let trusted = [0, owner("/proc/self"), owner("/proc/self/exe")];
+    let is_open = |path: &Path, sticky_protects: bool| {
+        let Ok(found) = fs::metadata(path) else { return false };
+        // A group with its owner's number is that user's private group.
+        let others = if found.gid() == found.uid() { 0o002 } else { 0o022 };
+        let is_protected = sticky_protects && found.mode() & 0o1000 != 0;
+        !trusted.contains(&found.uid()) || found.mode() & others != 0 && !is_protected
+    };
+    let entry = path.parent().and_then(|parent| fs::canonicalize(parent).ok()).zip(path.file_name());
+    let paths = entry.map(|(directory, name)| directory.join(name)).into_iter().chain(fs::canonicalize(path).ok());
+    // The sticky bit of /tmp protects a directory in it, but anyone may have put a file there first.
+    let open = |path: PathBuf| {
+        path.ancestors().enumerate().find(|(depth, path)| is_open(path, *depth > 1)).map(|(_, path)| path.to_owned())
+    };
+    paths.filter_map(open).next()
+}
+
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
     use super::*;
 
     #[test]
@@ -39,5 +78,23 @@ mod tests {
         let missing = PathBuf::from("/nowhere/nomadd-executor");
         assert_eq!(find("nomadd-executor", Some(missing.clone())), Err(vec![missing]));
         assert_eq!(find("x", Some("/proc/self/exe".into())), Ok("/proc/self/exe".into()));
+    }
+
+    #[test]
+    fn a_helper_that_others_could_replace_is_ignored_and_the_message_says_why() {
+        let top = env::temp_dir().join(format!("nomadd-program-{}", std::process::id()));
+        let (directory, helper) = (top.join("bin"), top.join("bin/helper"));
+        fs::create_dir_all(&directory).unwrap();
+        fs::write(&helper, "").unwrap();
+        let chmod = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+        for (path, mode) in [(&helper, 0o757), (&directory, 0o777), (&directory, 0o1777), (&top, 0o777)] {
+            chmod(path, mode);
+            let message = missing("helper", &find("helper", Some(helper.clone())).unwrap_err());
+            assert!(message.contains(&format!("other users can write to {})", path.display())), "{message}");
+            assert!(message.contains("cargo install --locked --git"), "{message}");
+            chmod(path, 0o755);
+        }
+        assert_eq!(find("helper", Some(helper.clone())), Ok(helper));
+        fs::remove_dir_all(top).unwrap();
     }
 }

@@ -100,6 +100,7 @@ pub(crate) fn split(plan: &mut Plan) -> Option<Plan> {
         room = room.saturating_sub(fitting * each);
         if fitting < batch.placements.len() {
             left.push(PlacementBatch {
+                job_version: batch.job_version,
                 task_group: batch.task_group.clone(),
                 resources: batch.resources.clone(),
                 metrics: batch.metrics.clone(),

@@ -1,9 +1,10 @@
 //! What a server has to be told: names, limits, spans, and how to check a driver's configuration.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use nomadd_model::{Duration, SchedulerConfiguration, Text};
+use nomadd_model::{Duration, Redacted, SchedulerConfiguration, Text};
 use nomadd_rpc::Dial;
 use serde_json::Value;
 
@@ -55,6 +56,74 @@ pub struct Config {
     pub scheduler: SchedulerConfiguration,
     /// Checks the configuration of tasks.
     pub driver_check: DriverCheck,
+    /// Access control.
+    pub acl: AclConfig,
+    /// What workload identities say.
+    pub identity: IdentityConfig,
+}
+
+/// Access control.
+#[derive(Clone, Debug)]
+pub struct AclConfig {
+    /// Whether requests need a token.
+    pub enabled: bool,
+    /// Where policies, roles, auth methods and global tokens are written; empty for this region.
+    pub authoritative_region: Text,
+    /// A management token of the authoritative region, with which the other regions copy from it.
+    pub replication_token: Redacted<String>,
+    /// The shortest life of a token that expires.
+    pub min_token_ttl: Duration,
+    /// The longest life of a token that expires.
+    pub max_token_ttl: Duration,
+    /// How long an expired token is kept.
+    pub token_gc_age: Duration,
+    /// The file that allows another bootstrap; `acl-bootstrap-reset` in the server's directory if it is not set.
+    pub bootstrap_reset_file: Option<PathBuf>,
+}
+
+impl Default for AclConfig {
+    fn default() -> Self {
+        Self {
+            enabled: false,
+            authoritative_region: Text::default(),
+            replication_token: Redacted::default(),
+            min_token_ttl: Duration::from_secs(60),
+            max_token_ttl: Duration::from_secs(24 * 3600),
+            token_gc_age: Duration::from_secs(3600),
+            bootstrap_reset_file: None,
+        }
+    }
+}
+
+/// What workload identities say.
+#[derive(Clone, Debug, Default)]
+pub struct IdentityConfig {
+    /// The `iss` claim and the base of OIDC discovery; empty for neither.
+    pub oidc_issuer: String,
+    /// The enabled Vault clusters by name.
+    pub vaults: BTreeMap<String, VaultIdentity>,
+}
+
+/// The identity with which a task logs in to a Vault cluster, unless the task defines its own.
+#[derive(Clone, Debug)]
+pub struct VaultIdentity {
+    /// The `aud` claim.
+    pub audience: Vec<String>,
+    /// How long it is valid; zero for as long as its allocation runs.
+    pub ttl: Duration,
+    /// Whether the task gets it in its environment.
+    pub env: bool,
+    /// Whether the task gets it as a file.
+    pub file: bool,
+    /// More claims, whose values may refer to the job and the node.
+    pub extra_claims: BTreeMap<String, String>,
+}
+
+impl Default for VaultIdentity {
+    fn default() -> Self {
+        let (audience, ttl) = (vec!["vault.io".to_owned()], Duration::from_secs(3600));
+        Self { audience, ttl, env: false, file: false, extra_claims: BTreeMap::new() }
+    }
 }
 
 /// How nodes are watched.
@@ -146,6 +215,8 @@ impl Config {
             job_max_source_size: 1_000_000,
             scheduler: default_scheduler_configuration(),
             driver_check: Arc::new(|_, _| Ok(())),
+            acl: AclConfig::default(),
+            identity: IdentityConfig::default(),
         }
     }
 }

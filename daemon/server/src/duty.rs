@@ -11,6 +11,7 @@ mod gauges;
 mod heartbeats;
 mod lead;
 mod outbox;
+mod periodic;
 
 use nomadd_model::{Duration, Time};
 

@@ -49,7 +49,7 @@ fn weight(event: &Event) -> usize {
         Some(Payload::Evaluation(_) | Payload::NodePool(_) | Payload::Service(_) | Payload::Variable { .. }) | None => {
             1024
         }
-        Some(Payload::CsiVolume(_) | Payload::HostVolume(_)) => 2048,
+        Some(Payload::CsiVolume(_) | Payload::HostVolume(_) | Payload::Acl(_)) => 2048,
     }
 }
 
@@ -183,6 +183,7 @@ fn write(index: u64, event: &Event) -> serde_json::Result<String> {
         }
         Some(Payload::CsiVolume(volume)) => ("Volume", serde_json::to_value(volume)?),
         Some(Payload::HostVolume(volume)) => ("Volume", serde_json::to_value(volume)?),
+        Some(Payload::Acl(object)) => (object.name(), serde_json::to_value(object)?),
         None => ("Deleted", true.into()),
     };
     payload.insert(name.into(), thing);
@@ -211,9 +212,9 @@ impl Batch {
     }
 
     /// The line for a subscriber, without its end; `None` when nothing here is wanted.
-    fn line(&self, filter: &Filter) -> Option<String> {
+    fn line(&self, filter: &Filter, is_visible: impl Fn(&Event) -> bool) -> Option<String> {
         let mut line = String::new();
-        for (at, _) in self.events.iter().enumerate().filter(|(_, event)| filter.passes(event)) {
+        for (at, _) in self.events.iter().enumerate().filter(|(_, event)| filter.passes(event) && is_visible(event)) {
             line.push_str(if line.is_empty() { "{\"Events\":[" } else { "," });
             line.push_str(self.json(at));
         }
@@ -293,10 +294,15 @@ impl Subscription {
     ///
     /// Waits as long as there is none. May be dropped and called again: nothing is lost.
     pub async fn next(&mut self) -> Result<String, Ended> {
+        self.next_where(&|_| true).await
+    }
+
+    /// [`Self::next`] with only the events that the subscriber may see.
+    pub async fn next_where(&mut self, is_visible: &(dyn Fn(&Event) -> bool + Sync)) -> Result<String, Ended> {
         loop {
             let seen = *self.changed.borrow_and_update();
             while let Some(batch) = self.take()? {
-                if let Some(line) = batch.line(&self.filter) {
+                if let Some(line) = batch.line(&self.filter, is_visible) {
                     return Ok(line);
                 }
                 // A filter that little passes must not hold a thread.

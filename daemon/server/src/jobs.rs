@@ -1,8 +1,10 @@
-//! Jobs: register, validate, stop, evaluate, mark and name versions. Plans, reverts and scaling have their own files.
+//! Jobs: register, validate, stop, evaluate, mark and name versions. Plans, reverts, scaling and children have their own files.
 //!
 //! Every call returns the index for the response beside its answer. Lists and reads are made by `http` from the state.
 
 mod admit;
+mod dispatch;
+mod periodic;
 mod plan;
 mod revert;
 mod scale;
@@ -10,9 +12,8 @@ mod targets;
 
 use nomadd_model::spec::JobVersionTag;
 use nomadd_model::{
-    DesiredTransition, EvalOptions, EvaluationId, Job, JobDeregisterResponse, JobDispatchRequest, JobDispatchResponse,
-    JobRegisterRequest, JobRegisterResponse, JobStabilityRequest, JobSubmission, JobValidateRequest,
-    JobValidateResponse, ObjectId, Text, Trigger,
+    DesiredTransition, EvalOptions, EvaluationId, Job, JobDeregisterResponse, JobRegisterRequest, JobRegisterResponse,
+    JobStabilityRequest, JobSubmission, JobValidateRequest, JobValidateResponse, ObjectId, Text, Trigger,
 };
 use nomadd_scheduler::reconcile::classify::is_succeeded;
 use nomadd_state::{
@@ -27,6 +28,9 @@ use crate::evaluation;
 use crate::reschedule;
 use crate::server::Server;
 
+pub(crate) use dispatch::Dispatches;
+pub use dispatch::{MAX_PAYLOAD_BYTES, dispatch};
+pub use periodic::force_periodic;
 pub use plan::plan;
 pub use revert::revert;
 pub use scale::{scale, scale_status};
@@ -62,7 +66,7 @@ pub async fn register(
     }
     name_policies(server, &mut job);
     let submission = keep_submission(server, submission, &mut warnings);
-    let evaluation = evaluation_of(server, &job, eval_priority);
+    let evaluation = evaluation_of(server, &job, Trigger::JobRegister, eval_priority);
     let eval_id = evaluation.as_ref().map_or(EvaluationId::NONE, |evaluation| evaluation.id);
     let register = JobRegister {
         job: Arc::new(job),
@@ -129,21 +133,19 @@ pub async fn deregister(
     caller.resolve()?;
     let state = server.state();
     let Some(job) = state.job(namespace, id) else { return Ok((0, JobDeregisterResponse::default())) };
-    let mut evaluation = evaluation::of_job(job, Trigger::JobDeregister, evaluation::id(&server.runtime().seeds));
-    if options.eval_priority > 0 {
-        evaluation.priority = options.eval_priority;
-    }
-    let eval_id = evaluation.id;
+    let evaluation = evaluation_of(server, job, Trigger::JobDeregister, options.eval_priority);
+    let eval_id = evaluation.as_ref().map_or(EvaluationId::NONE, |evaluation| evaluation.id);
     let command = JobDeregister {
         namespace: namespace.into(),
         id: id.into(),
         purge: options.purge,
         submit_time: server.now().unix_nanos(),
-        evaluation: Some(evaluation),
+        evaluation,
         no_shutdown_delay: options.no_shutdown_delay,
     };
     let index = server.commit(Command::JobDeregister(command)).await?.index;
-    Ok((index, JobDeregisterResponse { eval_create_index: index, eval_id, job_modify_index: index }))
+    let eval_create_index = if eval_id.is_some() { index } else { 0 };
+    Ok((index, JobDeregisterResponse { eval_create_index, eval_id, job_modify_index: index }))
 }
 
 /// Evaluates a job again, if asked with its failed allocations placed at once.
@@ -160,7 +162,7 @@ pub async fn evaluate(
     if job.periodic.is_some() {
         return Err(EndpointError::refused("can't evaluate periodic job"));
     }
-    if job.parameterized_job.is_some() {
+    if job.parameterized_job.is_some() && !job.dispatched {
         return Err(EndpointError::refused("can't evaluate parameterized job"));
     }
     let evaluation = evaluation::of_job(job, Trigger::JobRegister, evaluation::id(&server.runtime().seeds));
@@ -247,37 +249,6 @@ pub async fn untag_version(server: &Server, caller: &Caller, namespace: &str, id
     Ok(server.commit(Command::JobVersionTag(command)).await?.index)
 }
 
-/// Dispatches a parameterized job; this build has none.
-pub fn dispatch(
-    server: &Server,
-    caller: &Caller,
-    namespace: &str,
-    request: &JobDispatchRequest,
-) -> Answer<(u64, JobDispatchResponse)> {
-    caller.resolve()?;
-    let state = server.state();
-    let job = find(&state, namespace, &request.job_id)?;
-    if job.parameterized_job.is_some() {
-        return Err(EndpointError::not_there_yet(format!(
-            "dispatching is not there yet: parameterized job {:?} cannot be run by this build",
-            request.job_id
-        )));
-    }
-    Err(EndpointError::refused(format!("Specified job {:?} is not a parameterized job", request.job_id)))
-}
-
-/// Launches a periodic job now; this build has none.
-pub fn force_periodic(server: &Server, caller: &Caller, namespace: &str, id: &str) -> Answer<(u64, EvaluationId)> {
-    caller.resolve()?;
-    let state = server.state();
-    if find(&state, namespace, id)?.periodic.is_some() {
-        return Err(EndpointError::not_there_yet(format!(
-            "periodic jobs are not there yet: {id:?} cannot be launched by this build"
-        )));
-    }
-    Err(EndpointError::refused("can't force launch non-periodic job"))
-}
-
 /// Why a job is not placed or not running, in plain words: `Group`, `Summary`, `Reasons`, `Suggestions` of each thing that is
 /// not as it shall be.
 pub fn why(state: &State, job: &Job) -> Vec<serde_json::Value> {
@@ -316,12 +287,12 @@ fn job_modify_index(response: &Response, index: u64) -> u64 {
     }
 }
 
-/// The evaluation of a registration; jobs that are launched by something else have none.
-fn evaluation_of(server: &Server, job: &Job, priority: i64) -> Option<nomadd_model::Evaluation> {
-    if job.periodic.is_some() || (job.parameterized_job.is_some() && !job.dispatched) {
+/// The evaluation of a registration or a stop; a parent has none.
+fn evaluation_of(server: &Server, job: &Job, trigger: Trigger, priority: i64) -> Option<nomadd_model::Evaluation> {
+    if nomadd_state::is_parent(job) {
         return None;
     }
-    let mut made = evaluation::of_job(job, Trigger::JobRegister, evaluation::id(&server.runtime().seeds));
+    let mut made = evaluation::of_job(job, trigger, evaluation::id(&server.runtime().seeds));
     if priority > 0 {
         made.priority = priority;
     }

@@ -1,6 +1,6 @@
 //! The root keyring: keys that sign and encrypt for the cluster, from its first leader on.
 //!
-//! A root key is an Ed25519 key pair and an AES-256 key. Their private parts enter the log only encrypted by the key in this
+//! A root key is an Ed25519 key pair and an AES-256 key, and may have an RSA key for workload identities. Their private parts enter the log only encrypted by the key in this
 //! server's keystore file; in the clear they are only in this process' memory. Public parts are for everyone (`jwks`).
 
 mod cipher;
@@ -9,12 +9,15 @@ mod keystore;
 mod manage;
 pub(crate) mod rekey;
 mod restore;
+pub(crate) mod signing_key;
 
 use std::collections::BTreeMap;
 
 use base64::Engine as _;
+use nomadd_auth::signing;
 use nomadd_model::{Bytes, KeyId, RootKeyMeta, noun};
 use nomadd_state::{Command, RootKey, RootKeyUpsert, State};
+use ring::hmac;
 use ring::rand::{SecureRandom as _, SystemRandom};
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use serde_json::{Value, json};
@@ -22,7 +25,7 @@ use serde_json::{Value, json};
 use crate::error::{Answer, EndpointError};
 use crate::server::Server;
 
-pub(crate) use cipher::{Owner, decrypt, encrypt};
+pub(crate) use cipher::{Owner, decrypt, decrypt_bytes, encrypt, encrypt_bytes};
 pub use keystore::{Keystore, KeystoreError};
 pub use manage::{Rotation, delete, export, import, rotate};
 pub(crate) use restore::{Held, carry_over};
@@ -78,7 +81,7 @@ pub struct RootKeyReport {
 pub fn jwks(server: &Server) -> Value {
     let encode = |bytes: &[u8]| base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(bytes);
     let state = server.state();
-    let keys: Vec<_> = state
+    let mut keys: Vec<_> = state
         .root_keys()
         .map(|key| {
             json!({
@@ -91,6 +94,7 @@ pub fn jwks(server: &Server) -> Value {
             })
         })
         .collect();
+    keys.extend(signing_key::all(&state).filter_map(|key| signing::jwk(&key.rsa_public_key.0, &signing_key::id(key))));
     json!({ "keys": keys })
 }
 
@@ -133,6 +137,12 @@ pub(crate) async fn ensure(server: &Server) -> Answer<()> {
     server.commit(Command::RootKeyUpsert(RootKeyUpsert { key })).await.map(|_| ())
 }
 
+/// A secret for one purpose that all servers share. It changes when the root key is rotated.
+pub(crate) fn derive(server: &Server, purpose: &[u8]) -> Option<[u8; 32]> {
+    let key = open(server.keystore(), active(&server.state())?).ok()?;
+    hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key.parts.encryption.0), purpose).as_ref().try_into().ok()
+}
+
 fn active(state: &State) -> Option<&RootKey> {
     state.root_keys().find(|key| key.meta.state == ACTIVE).map(AsRef::as_ref)
 }
@@ -157,7 +167,7 @@ fn generate(server: &Server) -> Answer<RootKey> {
             ..RootKeyMeta::default()
         },
         public_key: Bytes(pair.public_key().as_ref().to_vec()),
-        wrappings: Vec::new(),
+        ..RootKey::default()
     };
     with_own_wrapping(server, key, &PrivateKey { parts })
 }
@@ -173,7 +183,7 @@ fn with_own_wrapping(server: &Server, mut key: RootKey, private: &PrivateKey) ->
     Ok(key)
 }
 
-/// How many variables and volumes each key encrypts.
+/// How many variables, volumes and KV entries each key encrypts.
 fn users(state: &State) -> BTreeMap<KeyId, usize> {
     let mut counts = BTreeMap::new();
     for (_, _, sealed) in cipher::ciphertexts(state) {

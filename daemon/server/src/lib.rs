@@ -29,12 +29,15 @@ mod surface;
 mod testing;
 mod worker;
 
+pub mod acl;
 pub mod allocations;
 pub mod deployments;
 pub mod evaluations;
 pub mod events;
+pub mod identity;
 pub mod jobs;
 pub mod keyring;
+pub mod kv;
 pub mod namespaces;
 pub mod node_pools;
 pub mod nodes;

@@ -289,6 +289,10 @@ impl Queue {
                 self.perform_broker(inner, actions);
                 self.plan(inner);
             }
+            // It waits for a dependency, not for capacity, and `apply` makes it pending when that changes.
+            EvaluationStatus::Blocked if !evaluation.waiting_groups.is_empty() => {
+                inner.blocked.forget(&[evaluation.id])
+            }
             EvaluationStatus::Blocked => {
                 let actions = inner.blocked.block(evaluation, self.clock.steady());
                 self.perform_blocked(inner, actions);

@@ -7,7 +7,7 @@ use nomadd_state::State;
 
 use crate::error::{Answer, EndpointError};
 
-pub use fuzzy::fuzzy;
+pub use fuzzy::{fuzzy, fuzzy_where};
 
 /// How many matches a context answers.
 const LIMIT: usize = 20;
@@ -28,12 +28,51 @@ const CONTEXTS: [&str; 12] = [
     "namespaces",
 ];
 
+/// Something that a search may find, as access control sees it.
+#[derive(Clone, Copy, Debug)]
+pub struct Object<'a> {
+    /// Nomad's name of its kind, such as `jobs` or `vars`.
+    pub context: &'a str,
+    /// Empty for what belongs to no namespace.
+    pub namespace: &'a str,
+    /// The path of a variable, or the name of a node pool or a namespace. Rules name no other objects, so it may be empty.
+    pub id: &'a str,
+}
+
+/// Says whether the caller may see an object.
+pub type Visible<'a> = &'a dyn Fn(&Object<'_>) -> bool;
+
+/// The objects of one context that are searched: those of the wanted namespace that the caller may see.
+#[derive(Clone, Copy)]
+struct Scope<'a> {
+    context: &'a str,
+    namespace: &'a str,
+    visible: Visible<'a>,
+}
+
+impl Scope<'_> {
+    fn has(self, namespace: &str, id: &str) -> bool {
+        (self.namespace == "*" || namespace.is_empty() || namespace == self.namespace)
+            && (self.visible)(&Object { context: self.context, namespace, id })
+    }
+}
+
 /// Ids that begin with a text, of one kind or of all. `namespace` may be `*`.
 pub fn prefix(state: &State, namespace: &str, request: &SearchRequest) -> Answer<SearchResponse> {
+    prefix_where(state, namespace, request, &|_| true)
+}
+
+/// [`prefix`] among what the caller may see. Hidden objects do not count towards the limit, or truncation would reveal them.
+pub fn prefix_where(
+    state: &State,
+    namespace: &str,
+    request: &SearchRequest,
+    visible: Visible<'_>,
+) -> Answer<SearchResponse> {
     let contexts = contexts(&request.context)?;
     let mut response = SearchResponse::default();
     for context in contexts {
-        let (matches, truncated) = of_context(state, namespace, context, &request.prefix);
+        let (matches, truncated) = of_context(state, Scope { context, namespace, visible }, &request.prefix);
         response.matches.insert(context.to_owned(), Some(matches).filter(|matches| !matches.is_empty()));
         response.truncations.insert(context.to_owned(), truncated);
     }
@@ -58,26 +97,29 @@ fn contexts(context: &str) -> Answer<Vec<&'static str>> {
     }
 }
 
-fn of_context(state: &State, namespace: &str, context: &str, prefix: &str) -> (Vec<String>, bool) {
-    let here = |of: &str| namespace == "*" || of == namespace;
-    match context {
-        "jobs" if namespace != "*" => take(state.jobs_by_prefix(namespace, prefix).map(|job| job.id.to_string())),
-        "jobs" => take(state.jobs().filter(|job| job.id.starts_with(prefix)).map(|job| job.id.to_string())),
-        "node_pools" => {
-            take(state.node_pools().filter(|pool| pool.name.starts_with(prefix)).map(|pool| pool.name.clone()))
+fn of_context(state: &State, scope: Scope<'_>, prefix: &str) -> (Vec<String>, bool) {
+    let here = |of: &str| scope.has(of, "");
+    let is_named = |name: &&String| name.starts_with(prefix) && scope.has("", name);
+    match scope.context {
+        "jobs" if scope.namespace != "*" => {
+            let found = state.jobs_by_prefix(scope.namespace, prefix).filter(|job| here(&job.namespace));
+            take(found.map(|job| job.id.to_string()))
         }
-        "namespaces" => {
-            take(state.namespaces().filter(|found| found.name.starts_with(prefix)).map(|found| found.name.clone()))
+        "jobs" => {
+            let found = state.jobs().filter(|job| job.id.starts_with(prefix) && here(&job.namespace));
+            take(found.map(|job| job.id.to_string()))
         }
+        "node_pools" => take(state.node_pools().map(|pool| &pool.name).filter(is_named).cloned()),
+        "namespaces" => take(state.namespaces().map(|found| &found.name).filter(is_named).cloned()),
         "plugins" | "volumes" | "host_volumes" | "vars" => {
-            take(storage(state, namespace, context).map(|found| found.id).filter(|id| id.starts_with(prefix)))
+            take(storage(state, scope).map(|found| found.id).filter(|id| id.starts_with(prefix)))
         }
         _ if !is_hexadecimal(prefix) => (Vec::new(), false),
         "allocs" => {
             let found = state.allocations_by_prefix(prefix).filter(|found| here(&found.namespace));
             take(found.map(|found| found.id.to_string()))
         }
-        "nodes" => take(state.nodes_by_prefix(prefix).map(|found| found.id.to_string())),
+        "nodes" => take(state.nodes_by_prefix(prefix).filter(|_| here("")).map(|found| found.id.to_string())),
         "evals" => {
             let found = state.evaluations_by_prefix(prefix).filter(|found| here(&found.namespace));
             take(found.map(|found| found.id.to_string()))
@@ -104,10 +146,10 @@ struct Named {
 }
 
 /// The objects of the contexts `plugins`, `volumes`, `host_volumes` and `vars`.
-fn storage<'a>(state: &'a State, namespace: &'a str, context: &str) -> impl Iterator<Item = Named> + use<'a> {
+fn storage<'a>(state: &'a State, scope: Scope<'a>) -> impl Iterator<Item = Named> + use<'a> {
     let named =
         |id: &str, name: &str, of: &str| Named { id: id.to_owned(), name: name.to_owned(), namespace: of.to_owned() };
-    let all: Box<dyn Iterator<Item = Named>> = match context {
+    let all: Box<dyn Iterator<Item = Named>> = match scope.context {
         "plugins" => Box::new(state.csi_plugins().into_keys().map(move |id| named(&id, &id, ""))),
         "volumes" => Box::new(
             state.csi_volumes().map(move |found| named(&found.volume.id, &found.volume.id, &found.volume.namespace)),
@@ -119,7 +161,7 @@ fn storage<'a>(state: &'a State, namespace: &'a str, context: &str) -> impl Iter
             state.variables().map(move |found| named(&found.meta.path, &found.meta.path, &found.meta.namespace)),
         ),
     };
-    all.filter(move |found| namespace == "*" || found.namespace.is_empty() || found.namespace == namespace)
+    all.filter(move |found| scope.has(&found.namespace, &found.id))
 }
 
 fn take(found: impl Iterator<Item = String>) -> (Vec<String>, bool) {

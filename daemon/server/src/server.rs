@@ -12,12 +12,15 @@ use nomadd_runtime::{Runtime, TaskKind, Tasks};
 use nomadd_state::{Command, CommandSet, State, WatchKey};
 use tokio::sync::{Notify, RwLock, watch};
 
+use crate::acl::AclState;
 use crate::applier::Plans;
 use crate::batch::Batch;
 use crate::config::Config;
 use crate::duty;
 use crate::error::{Answer, EndpointError};
 use crate::events::{self, Events};
+use crate::jobs::Dispatches;
+use crate::keyring::signing_key::Demand;
 use crate::keyring::{self, Keystore, KeystoreError};
 use crate::liveness::{Liveness, Outage};
 use crate::nodes::inbox::{self, Inboxes};
@@ -59,11 +62,14 @@ struct Shared {
     evaluations: Batch<Evaluations>,
     client_updates: Batch<ClientUpdates>,
     notes: Batch<Notes>,
+    dispatches: Batch<Dispatches>,
     liveness: Mutex<Liveness>,
     outage: Mutex<Outage>,
     /// Wakes the watch over nodes.
     suspicion: Notify,
     keystore: Keystore,
+    signing_key_demand: Demand,
+    acl: AclState,
     events: Events,
     peers: Peers,
     streams: Streams,
@@ -89,16 +95,20 @@ impl Server {
         let updates = ClientUpdates { raft: raft.clone(), runtime: runtime.clone() };
         let (client_updates, write_updates) = Batch::new(updates, raft.clone(), WAITING);
         let (notes, write_notes) = Batch::new(Notes, raft.clone(), WAITING);
+        let (dispatches, write_dispatches) = Batch::new(Dispatches, raft.clone(), WAITING);
         let server = Self(Arc::new(Shared {
             queue: Queue::new(config.broker, runtime.clock.clone()),
             plans,
             evaluations,
             client_updates,
             notes,
+            dispatches,
             liveness: Mutex::default(),
             outage: Mutex::default(),
             suspicion: Notify::new(),
             keystore,
+            signing_key_demand: Demand::default(),
+            acl: AclState::default(),
             peers: Peers::new(config.dial.clone()),
             events: Events::default(),
             streams: Streams::default(),
@@ -117,6 +127,7 @@ impl Server {
         runtime.tasks.spawn(TaskKind::PlanApplier, write_evaluations);
         runtime.tasks.spawn(TaskKind::PlanApplier, write_updates);
         runtime.tasks.spawn(TaskKind::PlanApplier, write_notes);
+        runtime.tasks.spawn(TaskKind::PlanApplier, write_dispatches);
         server.start_loop("event-buffer", events::follow);
         server.start_loop("node-inboxes", inbox::fill);
         runtime.tasks.spawn_critical(TaskKind::LeaderDuty, "leadership", duty::lead(server.clone()));
@@ -274,11 +285,20 @@ impl Server {
     pub(crate) fn notes(&self) -> &Batch<Notes> {
         &self.0.notes
     }
+    pub(crate) fn dispatches(&self) -> &Batch<Dispatches> {
+        &self.0.dispatches
+    }
     pub(crate) fn lock_renewals(&self) -> &Renewals {
         &self.0.lock_renewals
     }
     pub(crate) fn volumes(&self) -> &Coordinator {
         &self.0.volumes
+    }
+    pub(crate) fn acl(&self) -> &AclState {
+        &self.0.acl
+    }
+    pub(crate) fn signing_key_demand(&self) -> &Demand {
+        &self.0.signing_key_demand
     }
     pub(crate) fn keystore(&self) -> &Keystore {
         &self.0.keystore

@@ -10,17 +10,18 @@ use std::sync::{Arc, OnceLock};
 use async_trait::async_trait;
 use nomadd_model::{NodeId, SecretId};
 use nomadd_rpc::{
-    Acknowledged, Method, NodeControlRequest, NodeVolumeResult, NodeWatchRequest, Peer, ReadIndexResponse, RpcError,
-    ServerAddress, ServerHelloRequest, ServerHelloResponse, Service, Tunnel, TunnelHello, decode, encode,
+    Acknowledged, Method, NodeControlRequest, NodeIdentityRequest, NodeVolumeResult, NodeWatchRequest, Peer,
+    ReadIndexResponse, RpcError, ServerAddress, ServerHelloRequest, ServerHelloResponse, Service, Tunnel, TunnelHello,
+    decode, encode,
 };
 use nomadd_runtime::TaskKind;
 use tokio::sync::mpsc;
 
+use crate::members::hosts;
 use crate::nodes::{NodeService, inquiry, silence};
-use crate::remote;
 use crate::server::Server;
 use crate::volumes::dispatch;
-use crate::watch;
+use crate::{acl, identity, kv, remote, watch};
 
 /// Serves the agent's HTTP API over a byte stream.
 pub type ServeHttp = Box<dyn Fn(Tunnel) -> Pin<Box<dyn Future<Output = ()> + Send>> + Send + Sync>;
@@ -90,6 +91,24 @@ impl Surface {
                 dispatch::take_result(server, result).await?;
                 Ok(encode(&Acknowledged::default())?)
             }
+            Method::NodeWitness | Method::NodeHosts | Method::WitnessRelay => {
+                hosts::call(server, method, request).await
+            }
+            Method::NodeSignIdentity => {
+                let request: NodeIdentityRequest = decode(request)?;
+                // The node may have learnt of the allocation from a server that is ahead of this one.
+                if server.state().allocation(request.allocation).is_none() {
+                    server.catch_up().await?;
+                }
+                self.authenticate(request.node_id, SecretId(request.secret.0))?;
+                Ok(encode(&identity::sign(server, request).await.map_err(remote::of_endpoint)?)?)
+            }
+            Method::SigningKeyEnsure => {
+                server.signing_key_demand().set();
+                Ok(encode(&Acknowledged::default())?)
+            }
+            Method::KvWrite if server.leads() => Ok(encode(&kv::service::write(server, decode(request)?).await)?),
+            Method::KvWrite => server.leader_connection()?.call(method, request.to_vec()).await,
             Method::KeyringWrap => remote::keyring(server, request).await,
             other => Err(RpcError::Refused(format!("this server does not answer {other} as a call"))),
         }
@@ -161,10 +180,22 @@ impl Service for Surface {
                 // A server that is behind would take the node's templates back to older data.
                 server.catch_up().await?;
                 self.authenticate(node_id, SecretId(secret.0))?;
-                let subscription = watch::Subscription::new(server.clone(), key);
+                let subscription =
+                    watch::Subscription::for_node(server.clone(), node_id, key).map_err(remote::of_endpoint)?;
                 server.runtime().tasks.spawn(TaskKind::ClientStream, watch::push(subscription, updates));
                 Ok(())
             }
+            Method::NodeGossip => hosts::subscribe(server, request, updates),
+            Method::KvRead => {
+                let request = decode(request)?;
+                server.catch_up().await?;
+                server
+                    .runtime()
+                    .tasks
+                    .spawn(TaskKind::ClientStream, kv::service::push(server.clone(), request, updates));
+                Ok(())
+            }
+            Method::AclReplicate => acl::replication::serve(server, decode(request)?, updates).await,
             Method::VolumeRelay => dispatch::serve_relay(server, decode(request)?, updates),
             Method::NodeControl => {
                 let NodeControlRequest { node_id, secret } = decode(request)?;

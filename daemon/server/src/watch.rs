@@ -1,40 +1,77 @@
-//! Subscriptions to services, nodes and variables: the data behind templates, DNS and the catalog API.
+//! Subscriptions to services, nodes, variables, KV and grants: the data behind templates, DNS, the catalog API and the access
+//! control of client agents. With ACLs on, a node gets only the secrets that a task which it runs may read.
 
-use nomadd_model::{DataKey, DataValue, Variable, VariableMetadata};
+use std::sync::Arc;
+
+use nomadd_acl::{Acl, Level, VariableCapability};
+use nomadd_model::{DataKey, DataValue, Grant, NodeId, Variable, VariableMetadata};
 use nomadd_raft::Watcher;
 use nomadd_state::{State, Table, WatchKey};
 use ring::digest::{SHA256, digest};
 use tokio::sync::mpsc;
 
-use crate::error::Answer;
+use crate::acl::resolve;
+use crate::error::{Answer, EndpointError};
 use crate::server::Server;
-use crate::variables;
+use crate::{kv, variables};
 
 /// Follows the value of one key in this server's state.
 #[derive(Debug)]
 pub struct Subscription {
     server: Server,
     key: DataKey,
+    /// The node whose tasks limit what is sent, if there is a limit.
+    node: Option<NodeId>,
     watcher: Watcher,
-    /// The key's index at the last read.
-    index: Option<u64>,
+    /// The key's index at the last read, and the rules that filtered it.
+    read: Option<(u64, Vec<Arc<Acl>>)>,
     /// The hash of the last value, without its index. A copy of the value would cost too much with many subscribers.
     sent: Option<Vec<u8>>,
 }
 
 impl Subscription {
-    /// Subscribes to a key.
+    /// Subscribes to a key for this agent, which authorises each use of the value itself.
     pub fn new(server: Server, key: DataKey) -> Self {
-        let mut keys = WatchKey::of_data(&key);
-        if matches!(key, DataKey::Variable { .. }) {
-            // A variable becomes readable when its key arrives.
-            keys.push(WatchKey::Table(Table::RootKeys));
-        }
-        Self { watcher: server.watch(keys), server, key, index: None, sent: None }
+        Self::open(server, None, key)
     }
 
-    /// The current value at the first call, and then each value that differs from the one before. A variable that cannot be
-    /// decrypted is not reported as missing: the subscriber keeps what it has. Cancel-safe.
+    /// Subscribes to a key for an authenticated node.
+    pub(crate) fn for_node(server: Server, node: NodeId, key: DataKey) -> Answer<Self> {
+        let denied = |what: String| EndpointError::new(403, format!("Permission denied: node {node} {what}"));
+        let state = server.state();
+        let is_limited = server.config().acl.enabled && is_encrypted(&key);
+        match &key {
+            DataKey::Workload { allocation, .. }
+                if state.allocation(*allocation).is_some_and(|found| found.node_id != node) =>
+            {
+                Err(denied(format!("does not run allocation {allocation}")))
+            }
+            DataKey::Variable { path: name, .. } | DataKey::Kv { key: name }
+                if is_limited && !may_read(&resolve::rules_of_node(&server, &state, node), &key) =>
+            {
+                Err(denied(format!("runs no task that may read {name:?}")))
+            }
+            _ => Ok(Self::open(server, is_limited.then_some(node), key)),
+        }
+    }
+
+    fn open(server: Server, node: Option<NodeId>, key: DataKey) -> Self {
+        let mut keys = match &key {
+            DataKey::Token { secret } => resolve::watch_keys(&server.state(), secret),
+            key => WatchKey::of_data(key),
+        };
+        if is_encrypted(&key) {
+            // A value becomes readable when its key arrives.
+            keys.push(WatchKey::Table(Table::RootKeys));
+        }
+        if let Some(node) = node {
+            keys.extend([WatchKey::NodeAllocations(node), WatchKey::Table(Table::AclPolicies)]);
+        }
+        Self { watcher: server.watch(keys), server, key, node, read: None, sent: None }
+    }
+
+    /// The current value at the first call, and then each value that differs from the one before. A value that cannot be
+    /// decrypted, or may no longer be read, is not reported as missing: the subscriber keeps what it has. Cancel-safe.
     pub async fn next(&mut self) -> DataValue {
         loop {
             match self.read_change() {
@@ -48,12 +85,20 @@ impl Subscription {
 
     fn read_change(&mut self) -> Answer<Option<DataValue>> {
         let state = self.server.state();
-        let index = state.data_index(&self.key);
-        if self.index == Some(index) {
+        let is_grant = matches!(self.key, DataKey::Token { .. } | DataKey::Workload { .. });
+        let index = if is_grant { state.index().max(1) } else { state.data_index(&self.key) };
+        let last_rules = self.read.as_ref().filter(|(read, _)| *read == index).map(|(_, rules)| rules);
+        let is_filtered = self.node.is_some() && matches!(self.key, DataKey::Variables { .. } | DataKey::KvTree { .. });
+        if last_rules.is_some() && !is_filtered {
             return Ok(None);
         }
-        let value = DataValue { index: 0, ..self.read(&state)? };
-        self.index = Some(index);
+        let rules = self.node.map(|node| resolve::rules_of_node(&self.server, &state, node)).unwrap_or_default();
+        let is_same = |last: &Vec<Arc<Acl>>| last.iter().map(Arc::as_ptr).eq(rules.iter().map(Arc::as_ptr));
+        if last_rules.is_some_and(is_same) || (self.node.is_some() && !may_read(&rules, &self.key)) {
+            return Ok(None);
+        }
+        let value = DataValue { index: 0, ..self.read(&state, &rules)? };
+        self.read = Some((index, rules));
         let hash = rmp_serde::to_vec(&value).ok().map(|bytes| digest(&SHA256, &bytes).as_ref().to_vec());
         if hash.is_some() && hash == self.sent {
             return Ok(None);
@@ -63,19 +108,49 @@ impl Subscription {
     }
 
     /// Locks are left out, because the ID of a lock is its holder's credential.
-    fn read(&self, state: &State) -> Answer<DataValue> {
-        Ok(match &self.key {
+    fn read(&self, state: &State, rules: &[Arc<Acl>]) -> Answer<DataValue> {
+        let server = &self.server;
+        let allows = |check: &dyn Fn(&Acl) -> bool| self.node.is_none() || rules.iter().any(|acl| check(acl));
+        let mut value = DataValue::default();
+        match &self.key {
             DataKey::Variable { namespace, path } => {
-                let variable = variables::decrypted(&self.server, state, namespace, path)?;
-                DataValue { variable: variable.map(|found| Variable { lock: None, ..found }), ..DataValue::default() }
+                value.variable =
+                    variables::decrypted(server, state, namespace, path)?.map(|found| Variable { lock: None, ..found });
             }
             DataKey::Variables { namespace, prefix } => {
-                let found = state.variables_by_prefix(namespace, prefix);
-                let variables = found.map(|stored| VariableMetadata { lock: None, ..stored.meta.clone() }).collect();
-                DataValue { variables, ..DataValue::default() }
+                let found = state.variables_by_prefix(namespace, prefix).map(|stored| &stored.meta);
+                let found = found.filter(|meta| {
+                    allows(&|acl| acl.allows_variable(&meta.namespace, &meta.path, VariableCapability::List))
+                });
+                value.variables = found.map(|meta| VariableMetadata { lock: None, ..meta.clone() }).collect();
             }
-            key => state.data(key).unwrap_or_default(),
-        })
+            DataKey::Kv { key } => value.entries.extend(kv::read(server, state, key)?),
+            DataKey::KvTree { prefix } => {
+                value.entries = kv::list(server, state, prefix, |key| allows(&|acl| acl.allows_kv(key, Level::Read)))?;
+            }
+            DataKey::Token { secret } => value.grant = Some(Arc::new(resolve::of_secret(server, state, secret))),
+            DataKey::Workload { allocation, task } if server.config().acl.enabled => {
+                value.grant = Some(Arc::new(resolve::of_workload(state, *allocation, task)));
+            }
+            DataKey::Workload { .. } => value.grant = Some(Arc::new(Grant { management: true, ..Grant::default() })),
+            key => value = state.data(key).unwrap_or_default(),
+        }
+        Ok(value)
+    }
+}
+
+fn is_encrypted(key: &DataKey) -> bool {
+    matches!(key, DataKey::Variable { .. } | DataKey::Variables { .. } | DataKey::Kv { .. } | DataKey::KvTree { .. })
+}
+
+/// Whether one of these tasks may read a single value. Lists are filtered instead.
+fn may_read(rules: &[Arc<Acl>], key: &DataKey) -> bool {
+    match key {
+        DataKey::Variable { namespace, path } => {
+            rules.iter().any(|acl| acl.allows_variable(namespace, path, VariableCapability::Read))
+        }
+        DataKey::Kv { key } => rules.iter().any(|acl| acl.allows_kv(key, Level::Read)),
+        _ => true,
     }
 }
 

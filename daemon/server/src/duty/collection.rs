@@ -10,6 +10,7 @@ mod nodes;
 use nomadd_model::{Duration, Time};
 use nomadd_state::{Command, State};
 
+use crate::acl;
 use crate::config::Collection;
 use crate::error::Answer;
 use crate::server::Server;
@@ -99,6 +100,13 @@ async fn collect_some(server: &Server, ages: Ages, jobs: bool, rest: bool) -> An
         let found = server.runtime().pool.run(move || find(&state, &cutoffs)).await;
         for command in found.map_err(|error| crate::error::EndpointError::refused(error.to_string()))? {
             let command = still(&server.state(), command);
+            server.commit(command).await?;
+        }
+    }
+    if rest {
+        let age = if ages == Ages::Any { 0 } else { server.config().acl.token_gc_age.0 };
+        let (cutoff, is_authoritative) = (Time(cutoffs.now.0.saturating_sub(age)), acl::upstream(server).is_none());
+        for command in acl::expiry::find(&server.state(), cutoff, cutoffs.now, is_authoritative) {
             server.commit(command).await?;
         }
     }

@@ -5,12 +5,12 @@ use std::time::Duration;
 use nomadd_runtime::{TaskKind, Tasks};
 use nomadd_state::{AutopilotConfigurationSet, ClusterIdSet, Command, SchedulerConfigurationSet};
 
-use super::{collection, commands, deployments, drain, feeder, gauges, heartbeats, outbox};
+use super::{collection, commands, deployments, drain, feeder, gauges, heartbeats, outbox, periodic};
 use crate::error::Answer;
 use crate::keyring;
 use crate::nodes::silence;
 use crate::server::Server;
-use crate::{variables, volumes, worker};
+use crate::{acl, variables, volumes, worker};
 
 /// How often evaluations whose plans were refused are looked at; how long each waits `blocked` knows.
 const CONFLICT_INTERVAL: Duration = Duration::from_secs(1);
@@ -65,12 +65,17 @@ async fn begin(server: &Server) -> Tasks {
         loops.start("unheard-nodes", silence::look_for_unheard);
     }
     loops.start("deployment-watcher", deployments::watch);
+    loops.start("periodic-launcher", periodic::run);
     loops.start("node-drainer", drain::watch);
     loops.start("garbage-collector", collection::repeat);
     loops.start("plan-conflict-retry", unblock_conflicts);
     loops.start("command-set-upgrade", commands::raise);
     loops.start("leader-gauges", gauges::tell);
     loops.start("root-key-rekey", keyring::rekey::run);
+    loops.start("identity-signing-key", keyring::signing_key::run);
+    if server.config().acl.enabled && acl::upstream(server).is_some() {
+        loops.start("acl-replication", acl::replication::follow);
+    }
     loops.start("variable-lock-expiry", variables::locks::expire);
     loops.start("volume-claim-reconciler", volumes::reconciler::run);
     for _ in 0..server.config().schedulers {

@@ -1,15 +1,15 @@
 //! The bridge to admission: gives it what it has to know of the cluster.
 
-use nomadd_admission::{AdmissionContext, AdmissionError, Admitted, Drivers, Limits, Places};
+use nomadd_admission::{AdmissionContext, AdmissionError, Admitted, Drivers, Limits, Places, VaultCluster};
 use nomadd_model::{Namespace, NodePool, spec};
 use nomadd_state::State;
 use serde_json::{Map, Value};
 
-use super::targets;
-use crate::config::DriverCheck;
+use super::{periodic, targets};
+use crate::config::{DriverCheck, IdentityConfig};
 use crate::server::Server;
 
-struct Cluster<'a>(&'a State);
+struct Cluster<'a>(&'a State, &'a IdentityConfig);
 
 impl Places for Cluster<'_> {
     fn namespace(&self, name: &str) -> Option<&Namespace> {
@@ -17,6 +17,17 @@ impl Places for Cluster<'_> {
     }
     fn node_pool(&self, name: &str) -> Option<&NodePool> {
         self.0.node_pool(name).map(AsRef::as_ref)
+    }
+    fn vault(&self, cluster: &str) -> Option<VaultCluster> {
+        let configured = self.1.vaults.get(cluster)?;
+        let identity = spec::WorkloadIdentity {
+            audience: Some(configured.audience.clone()),
+            ttl: configured.ttl,
+            env: configured.env,
+            file: configured.file,
+            ..spec::WorkloadIdentity::default()
+        };
+        Some(VaultCluster { default_identity: Some(identity) })
     }
 }
 
@@ -48,12 +59,17 @@ pub(super) fn admit(
             ..Limits::default()
         },
         scheduler: state.scheduler_configuration(),
-        places: &Cluster(state),
+        places: &Cluster(state, &config.identity),
         drivers: &Check(&config.driver_check),
         existing: existing.map(AsRef::as_ref),
         now: server.now(),
     };
     let mut admitted = nomadd_admission::admit(written, &context)?;
+    let cycle = state.dependency_cycle(&admitted.job).map(|cycle| Err(cycle.to_string()));
+    match cycle.unwrap_or_else(|| periodic::review(&admitted.job, context.existing, context.now)) {
+        Ok(warnings) => admitted.warnings.extend(warnings),
+        Err(error) => return Err(AdmissionError { errors: vec![error], warnings: admitted.warnings }),
+    }
     admitted.warnings.extend(targets::warnings(state, &admitted.job));
     Ok(admitted)
 }

@@ -1,4 +1,4 @@
-//! Encrypts and decrypts secret maps with the root keys (AES-256-GCM). The ciphertext is bound to its owner, so it cannot be
+//! Encrypts and decrypts secrets with the root keys (AES-256-GCM). The ciphertext is bound to its owner, so it cannot be
 //! moved to another path, namespace or kind of object.
 
 use std::time::Duration;
@@ -20,6 +20,8 @@ const REPLICATION_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) enum Owner<'a> {
     Variable { namespace: &'a str, path: &'a str },
     CsiVolume { namespace: &'a str, id: &'a str },
+    Kv { key: &'a str },
+    SigningKey,
 }
 
 impl Owner<'_> {
@@ -28,6 +30,8 @@ impl Owner<'_> {
         Aad::from(match self {
             Self::Variable { namespace, path } => format!("variable\0{namespace}\0{path}"),
             Self::CsiVolume { namespace, id } => format!("csi-volume\0{namespace}\0{id}"),
+            Self::Kv { key } => format!("kv\0{key}"),
+            Self::SigningKey => "signing-key".to_owned(),
         })
     }
 }
@@ -37,13 +41,21 @@ impl std::fmt::Display for Owner<'_> {
         match self {
             Self::Variable { namespace, path } => write!(f, "variable {path:?} in namespace {namespace:?}"),
             Self::CsiVolume { namespace, id } => write!(f, "the secrets of volume {id:?} in namespace {namespace:?}"),
+            Self::Kv { key } => write!(f, "KV entry {key:?}"),
+            Self::SigningKey => f.write_str("the key that signs identities"),
         }
     }
 }
 
+/// [`encrypt_bytes`] for the MessagePack of a map.
+pub(crate) async fn encrypt(server: &Server, owner: Owner<'_>, items: &SecretMap) -> Answer<Sealed> {
+    let bytes = rmp_serde::to_vec(items).map_err(|_| EndpointError::refused(format!("cannot encode {owner}")))?;
+    encrypt_bytes(server, owner, bytes).await
+}
+
 /// Encrypts with the active key. It waits until a majority of the servers has that key: otherwise the loss of one server could
 /// make an acknowledged write unreadable.
-pub(crate) async fn encrypt(server: &Server, owner: Owner<'_>, items: &SecretMap) -> Answer<Sealed> {
+pub(crate) async fn encrypt_bytes(server: &Server, owner: Owner<'_>, bytes: Vec<u8>) -> Answer<Sealed> {
     let watcher = server.watch([WatchKey::Table(Table::RootKeys)]);
     let usable = || {
         let state = server.state();
@@ -61,13 +73,20 @@ pub(crate) async fn encrypt(server: &Server, owner: Owner<'_>, items: &SecretMap
     let (key_id, key) = tokio::time::timeout(REPLICATION_TIMEOUT, wait).await.map_err(|_| {
         EndpointError::new(503, "the active root key has not reached a majority of the servers yet: try again")
     })?;
-    let data = seal(&key, owner, items).ok_or_else(|| EndpointError::refused(format!("cannot encrypt {owner}")))?;
+    let data = seal(&key, owner, bytes).ok_or_else(|| EndpointError::refused(format!("cannot encrypt {owner}")))?;
     Ok(Sealed { key_id, data: Bytes(data) })
 }
 
 /// Decrypts; nothing stored is an empty map.
 pub(crate) fn decrypt(server: &Server, state: &State, owner: Owner<'_>, sealed: Option<&Sealed>) -> Answer<SecretMap> {
-    let Some(Sealed { key_id, data }) = sealed else { return Ok(SecretMap::default()) };
+    let Some(sealed) = sealed else { return Ok(SecretMap::default()) };
+    rmp_serde::from_slice(&decrypt_bytes(server, state, owner, sealed)?)
+        .map_err(|_| EndpointError::refused(format!("cannot decode {owner}")))
+}
+
+/// Decrypts with the root key that the ciphertext names.
+pub(crate) fn decrypt_bytes(server: &Server, state: &State, owner: Owner<'_>, sealed: &Sealed) -> Answer<Vec<u8>> {
+    let Sealed { key_id, data } = sealed;
     let key = state.root_key(*key_id).and_then(|key| open(server.keystore(), key).ok()).ok_or_else(|| {
         EndpointError::new(503, format!(
             "cannot decrypt {owner}: this server lacks root key {key_id}; if no other server has it, import it with `nomadctl operator root keyring import`"
@@ -87,7 +106,9 @@ pub(super) fn ciphertexts(state: &State) -> impl Iterator<Item = (Owner<'_>, u64
         let owner = Owner::CsiVolume { namespace: &stored.volume.namespace, id: &stored.volume.id };
         Some((owner, stored.volume.modify_index, stored.secrets.as_ref()?))
     });
-    variables.chain(volumes)
+    let entries =
+        state.kv_by_prefix("").map(|stored| (Owner::Kv { key: &stored.key }, stored.modify_index, &stored.value));
+    variables.chain(volumes).chain(entries)
 }
 
 /// Whether a key decrypts the data that is stored under this ID, if there is any.
@@ -108,42 +129,41 @@ fn aead(key: &PrivateKey) -> Option<LessSafeKey> {
     UnboundKey::new(&AES_256_GCM, &key.parts.encryption.0).ok().map(LessSafeKey::new)
 }
 
-/// The stored form is the nonce, then the encrypted MessagePack of the map, then the tag.
-fn seal(key: &PrivateKey, owner: Owner<'_>, items: &SecretMap) -> Option<Vec<u8>> {
+/// The stored form is the nonce, then the encrypted bytes, then the tag.
+pub(super) fn seal(key: &PrivateKey, owner: Owner<'_>, mut bytes: Vec<u8>) -> Option<Vec<u8>> {
     let mut nonce = [0; NONCE_LEN];
     SystemRandom::new().fill(&mut nonce).ok()?;
-    let mut bytes = rmp_serde::to_vec(items).ok()?;
     aead(key)?
         .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), owner.associated_data(), &mut bytes)
         .ok()?;
     Some([&nonce[..], &bytes].concat())
 }
 
-fn unseal(key: &PrivateKey, owner: Owner<'_>, data: &[u8]) -> Option<SecretMap> {
+pub(super) fn unseal(key: &PrivateKey, owner: Owner<'_>, data: &[u8]) -> Option<Vec<u8>> {
     let (nonce, ciphertext) = data.split_at_checked(NONCE_LEN)?;
     let (nonce, mut bytes) = (Nonce::try_assume_unique_for_key(nonce).ok()?, ciphertext.to_vec());
-    rmp_serde::from_slice(aead(key)?.open_in_place(nonce, owner.associated_data(), &mut bytes).ok()?).ok()
+    Some(aead(key)?.open_in_place(nonce, owner.associated_data(), &mut bytes).ok()?.to_vec())
 }
 
 #[cfg(test)]
 mod tests {
-    use nomadd_model::Redacted;
-
     use super::*;
     use crate::keyring::PrivateParts;
 
     #[test]
     fn a_ciphertext_opens_only_for_its_owner_and_with_its_key() {
         let key = |byte| PrivateKey { parts: PrivateParts { encryption: Bytes(vec![byte; 32]), ..Default::default() } };
-        let items = Redacted([("password".to_owned(), "hunter2".to_owned())].into());
+        let items = b"hunter2".to_vec();
         let owner = Owner::Variable { namespace: "a", path: "b" };
-        let data = seal(&key(1), owner, &items).unwrap();
+        let data = seal(&key(1), owner, items.clone()).unwrap();
         assert_eq!(unseal(&key(1), owner, &data), Some(items));
         assert_eq!(unseal(&key(2), owner, &data), None);
         for other in [
             Owner::Variable { namespace: "a", path: "c" },
             Owner::Variable { namespace: "ab", path: "" },
             Owner::CsiVolume { namespace: "a", id: "b" },
+            Owner::Kv { key: "a\0b" },
+            Owner::SigningKey,
         ] {
             assert_eq!(unseal(&key(1), other, &data), None, "{other}");
         }

@@ -53,6 +53,12 @@ pub async fn delete(server: &Server, caller: &Caller, id: KeyId) -> Answer<u64> 
             "root key {id} still encrypts {count} variables or volume secrets: run `nomadctl operator root keyring rotate -full`, and delete it when it is inactive"
         )));
     }
+    let holders = super::signing_key::holders(&state, key);
+    if holders > 0 {
+        return Err(EndpointError::bad_request(format!(
+            "root key {id} may have signed the identities of {holders} running allocations: replace those that began before the rotation, then delete it"
+        )));
+    }
     Ok(server.commit(Command::RootKeyDelete(RootKeyDelete { id })).await?.index)
 }
 
@@ -108,7 +114,7 @@ pub async fn import(server: &Server, caller: &Caller, exported: Vec<ExportedRoot
             }
             Some(known) => RootKey::clone(known),
             None => {
-                RootKey { meta: RootKeyMeta { state: INACTIVE.to_owned(), ..meta }, public_key, wrappings: Vec::new() }
+                RootKey { meta: RootKeyMeta { state: INACTIVE.to_owned(), ..meta }, public_key, ..RootKey::default() }
             }
         };
         keys.push(with_own_wrapping(server, key, &private)?);

@@ -8,12 +8,12 @@ use nomadd_model::KeyId;
 use nomadd_state::{Command, Reseal, Resealed, RootKey, State, Table, WatchKey};
 
 use super::cipher::ciphertexts;
-use super::{INACTIVE, Owner, REKEYING, decrypt, encrypt, manage, open};
+use super::{INACTIVE, Owner, REKEYING, decrypt_bytes, encrypt_bytes, manage, open};
 use crate::error::Answer;
 use crate::server::Server;
 
-/// So many objects of at most 64 KiB go into one log entry.
-const BATCH: usize = 32;
+/// A log entry is closed when it has this many bytes, counting 1 KiB more for each object.
+const BATCH_BYTES: usize = 1 << 20;
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(crate) async fn run(server: Server) {
@@ -39,16 +39,24 @@ fn pending(server: &Server, state: &State) -> BTreeSet<KeyId> {
 async fn rekey(server: &Server, keys: &BTreeSet<KeyId>) -> Answer<()> {
     let state = server.state();
     let stale: Vec<_> = ciphertexts(&state).filter(|(_, _, sealed)| keys.contains(&sealed.key_id)).collect();
-    for batch in stale.chunks(BATCH) {
-        let mut command = Reseal::default();
-        for &(owner, modify_index, sealed) in batch {
-            let sealed = encrypt(server, owner, &decrypt(server, &state, owner, Some(sealed))?).await?;
-            let (list, namespace, id) = match owner {
-                Owner::Variable { namespace, path } => (&mut command.variables, namespace, path),
-                Owner::CsiVolume { namespace, id } => (&mut command.csi_volumes, namespace, id),
-            };
-            list.push(Resealed { namespace: namespace.into(), id: id.into(), modify_index, sealed });
+    let (mut command, mut bytes) = (Reseal::default(), 0);
+    for (owner, modify_index, sealed) in stale {
+        let sealed = encrypt_bytes(server, owner, decrypt_bytes(server, &state, owner, sealed)?).await?;
+        let (list, namespace, id) = match owner {
+            Owner::Variable { namespace, path } => (&mut command.variables, namespace, path),
+            Owner::CsiVolume { namespace, id } => (&mut command.csi_volumes, namespace, id),
+            Owner::Kv { key } => (&mut command.kv, "", key),
+            // It stays with its root key.
+            Owner::SigningKey => continue,
+        };
+        bytes += 1024 + sealed.data.0.len();
+        list.push(Resealed { namespace: namespace.into(), id: id.into(), modify_index, sealed });
+        if bytes >= BATCH_BYTES {
+            server.commit(Command::Reseal(std::mem::take(&mut command))).await?;
+            bytes = 0;
         }
+    }
+    if bytes > 0 {
         server.commit(Command::Reseal(command)).await?;
     }
     let _lock = server.peers().keyring.lock().await;

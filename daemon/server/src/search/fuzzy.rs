@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use nomadd_model::{FuzzyMatch, FuzzySearchRequest, FuzzySearchResponse, Job};
 use nomadd_state::State;
 
-use super::{contexts, of_context, storage};
+use super::{Scope, Visible, contexts, of_context, storage};
 use crate::error::{Answer, EndpointError};
 
 /// The shortest text that is looked for, in characters.
@@ -34,6 +34,16 @@ impl Found {
 
 /// Names that contain a text, of one kind or of all. `namespace` may be `*`.
 pub fn fuzzy(state: &State, namespace: &str, request: &FuzzySearchRequest) -> Answer<FuzzySearchResponse> {
+    fuzzy_where(state, namespace, request, &|_| true)
+}
+
+/// [`fuzzy`] among what the caller may see.
+pub fn fuzzy_where(
+    state: &State,
+    namespace: &str,
+    request: &FuzzySearchRequest,
+    visible: Visible<'_>,
+) -> Answer<FuzzySearchResponse> {
     let length = request.text.chars().count();
     if length < SHORTEST {
         let text = format!("fuzzy search query must be at least {SHORTEST} characters, got {length}");
@@ -43,13 +53,14 @@ pub fn fuzzy(state: &State, namespace: &str, request: &FuzzySearchRequest) -> An
     let contexts = if within.is_some() { vec!["jobs"] } else { contexts(&request.context)? };
     let needle = request.text.to_lowercase();
     let mut found = Found::default();
-    let here = |of: &str| namespace == "*" || of == namespace;
     let mut response = FuzzySearchResponse::default();
     for context in contexts {
+        let scope = Scope { context, namespace, visible };
+        let here = |of: &str| scope.has(of, "");
         match context {
             "jobs" => state.jobs().filter(|job| here(&job.namespace)).for_each(|job| in_job(&mut found, job, &needle)),
             "nodes" => {
-                for node in state.nodes() {
+                for node in state.nodes().filter(|_| here("")) {
                     found.add("nodes", &node.name, &needle, &[&node.id.to_string()]);
                     found.add("classes", &node.node_class, &needle, &[&node.id.to_string()]);
                 }
@@ -60,16 +71,24 @@ pub fn fuzzy(state: &State, namespace: &str, request: &FuzzySearchRequest) -> An
                     found.add("allocs", &allocation.name, &needle, &[&allocation.namespace, &id]);
                 }
             }
-            "node_pools" => state.node_pools().for_each(|pool| found.add("node_pools", &pool.name, &needle, &[])),
-            "namespaces" => state.namespaces().for_each(|found_| found.add("namespaces", &found_.name, &needle, &[])),
+            "node_pools" => {
+                for pool in state.node_pools().filter(|pool| scope.has("", &pool.name)) {
+                    found.add(context, &pool.name, &needle, &[]);
+                }
+            }
+            "namespaces" => {
+                for named in state.namespaces().filter(|named| scope.has("", &named.name)) {
+                    found.add(context, &named.name, &needle, &[]);
+                }
+            }
             "plugins" | "volumes" | "host_volumes" | "vars" => {
-                for named in storage(state, namespace, context) {
+                for named in storage(state, scope) {
                     let scope: &[&str] = if named.namespace.is_empty() { &[] } else { &[&named.namespace, &named.id] };
                     found.add(context, &named.name, &needle, scope);
                 }
             }
             _ => {
-                let (ids, truncated) = of_context(state, namespace, context, &request.text);
+                let (ids, truncated) = of_context(state, scope, &request.text);
                 let matches = ids.into_iter().map(|id| FuzzyMatch { id, scope: Vec::new() }).collect();
                 response.matches.insert(context.to_owned(), matches);
                 response.truncations.insert(context.to_owned(), truncated);

@@ -466,7 +466,7 @@ async fn a_deployment_can_be_paused_resumed_and_failed_but_not_promoted() {
     assert_eq!(host.server.state().deployment(id).unwrap().status_description, "Deployment is running");
     deployments::set_progress(&host.server, &caller(), id, Progress::Pause).await.unwrap();
     assert_eq!(status(), DeploymentStatus::Paused);
-    let error = deployments::promote(&host.server, &caller(), id).unwrap_err();
+    let error = deployments::promote(&host.server, &caller(), id, None).await.unwrap_err();
     assert!(error.message.starts_with("no canaries to promote"), "{error}");
     let (_, resumed) = deployments::set_progress(&host.server, &caller(), id, Progress::Resume).await.unwrap();
     assert!(resumed.eval_id.is_some());

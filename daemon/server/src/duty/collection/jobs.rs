@@ -1,14 +1,14 @@
 //! Jobs that are over, with their evaluations and allocations.
 
 use nomadd_model::Job;
-use nomadd_state::{Command, JobDelete, JobDeletion, JobKey, State, job_is_over};
+use nomadd_state::{Command, JobDelete, JobDeletion, JobKey, State, is_parent, job_is_over};
 
 use super::evaluations::{Found, allocation_is_over, is_over};
 use super::{CHUNK, Cutoffs};
 
 pub(super) fn find(state: &State, cutoffs: &Cutoffs) -> Vec<Command> {
     let (mut found, mut jobs) = (Found::default(), Vec::new());
-    for job in state.jobs().filter(|job| may_go(job, cutoffs)) {
+    for job in state.jobs().filter(|job| may_go(job, cutoffs) && !state.is_depended_on(job)) {
         let before = (found.evaluations.len(), found.allocations.len());
         if !collect(state, job, cutoffs, &mut found) {
             found.evaluations.truncate(before.0);
@@ -37,8 +37,7 @@ pub(super) fn of_gone(state: &State, mut command: Command) -> Command {
 }
 
 fn may_go(job: &Job, cutoffs: &Cutoffs) -> bool {
-    let parent = job.periodic.is_some() || (job.parameterized_job.is_some() && !job.dispatched);
-    job_is_over(job) && (!parent || job.stop) && job.submit_time <= cutoffs.jobs.0
+    job_is_over(job) && (!is_parent(job) || job.stop) && job.submit_time <= cutoffs.jobs.0
 }
 
 /// Everything of a job; false when something of it is not over.

@@ -1,0 +1,105 @@
+//! The `state`, nonce and PKCE verifier of one sign-in.
+//!
+//! All three are derived from a key of the cluster, so any server can finish what another began, and a caller who is not signed
+//! in cannot make a server hold memory.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use nomadd_model::{Duration, Time};
+use ring::hmac;
+use ring::rand::{SecureRandom as _, SystemRandom};
+
+use crate::Error;
+
+/// How long a user has to sign in at the provider.
+const LIFETIME: Duration = Duration::from_secs(600);
+
+/// What both requests of a sign-in must agree on.
+#[derive(Clone, Copy)]
+pub struct Binding<'a> {
+    /// A secret that all servers share.
+    pub key: &'a [u8],
+    /// The name of the auth method.
+    pub method: &'a str,
+    /// The secret by which the caller shows that it began the sign-in.
+    pub client_nonce: &'a str,
+    /// Where the provider sends the browser back to.
+    pub redirect_uri: &'a str,
+}
+
+/// One sign-in.
+pub struct Session {
+    pub(super) state: String,
+    pub(super) nonce: String,
+    pub(super) pkce_verifier: String,
+    pub(super) redirect_uri: String,
+}
+
+impl Session {
+    /// Begins a sign-in.
+    pub fn begin(binding: Binding<'_>, now: Time) -> Result<Self, Error> {
+        let mut random = [0; 16];
+        SystemRandom::new().fill(&mut random).map_err(|_| Error::Config("the system's random source failed".into()))?;
+        Ok(binding.session(&format!("{}.{}", now.plus(LIFETIME).0, URL_SAFE_NO_PAD.encode(random))))
+    }
+
+    /// Finds a sign-in again by the `state` that the provider sent back.
+    pub fn resume(binding: Binding<'_>, state: &str, now: Time) -> Result<Self, Error> {
+        let verified = state.rsplit_once('.').filter(|(id, tag)| {
+            let tag = URL_SAFE_NO_PAD.decode(tag).unwrap_or_default();
+            hmac::verify(&binding.hmac_key(), &binding.message("state", id), &tag).is_ok()
+        });
+        let expires = verified.and_then(|(id, _)| Some((id, id.split_once('.')?.0.parse().ok()?)));
+        match expires {
+            Some((id, expires)) if now < Time(expires) => Ok(binding.session(id)),
+            Some(_) => Err(Error::Rejected("the sign-in took more than 10 minutes: begin it again".into())),
+            None => Err(Error::Rejected(
+                "no sign-in was begun with this state, client nonce and redirect URI: begin it again".into(),
+            )),
+        }
+    }
+}
+
+impl Binding<'_> {
+    fn hmac_key(self) -> hmac::Key {
+        hmac::Key::new(hmac::HMAC_SHA256, self.key)
+    }
+
+    /// JSON keeps the parts apart, whatever characters they hold.
+    fn message(self, purpose: &str, id: &str) -> Vec<u8> {
+        serde_json::json!([purpose, id, self.method, self.client_nonce, self.redirect_uri]).to_string().into_bytes()
+    }
+
+    fn session(self, id: &str) -> Session {
+        let derive = |purpose| URL_SAFE_NO_PAD.encode(hmac::sign(&self.hmac_key(), &self.message(purpose, id)));
+        Session {
+            state: format!("{id}.{}", derive("state")),
+            nonce: derive("nonce"),
+            pkce_verifier: derive("pkce"),
+            redirect_uri: self.redirect_uri.to_owned(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_sign_in_resumes_only_in_time_and_for_the_caller_that_began_it() {
+        let binding = Binding { key: b"key", method: "sso", client_nonce: "mine", redirect_uri: "http://localhost/cb" };
+        let begun = Session::begin(binding, Time(1)).unwrap();
+        let resumed = Session::resume(binding, &begun.state, Time(2)).unwrap();
+        assert_eq!((&resumed.nonce, &resumed.pkce_verifier), (&begun.nonce, &begun.pkce_verifier));
+        assert!(Session::resume(binding, &begun.state, Time(1).plus(LIFETIME)).is_err());
+        assert!(Session::resume(binding, &format!("9{}", begun.state), Time(2)).is_err());
+        for other in [
+            Binding { key: b"other", ..binding },
+            Binding { method: "other", ..binding },
+            Binding { client_nonce: "other", ..binding },
+            Binding { redirect_uri: "other", ..binding },
+        ] {
+            assert!(Session::resume(other, &begun.state, Time(2)).is_err());
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! ACL policies, roles and tokens, and what a token or a workload identity is granted.
+
+mod auth;
+
+use std::sync::Arc;
+
+pub use auth::*;
+
+use crate::value::{Bytes, ObjectId, Text, TextDuration, Time};
+use crate::variable::Redacted;
+use crate::{noun, words};
+
+/// The accessor of requests without a token, and the name of the policy that applies to them.
+pub const ANONYMOUS: &str = "anonymous";
+
+noun! {
+    /// Named rules in HCL or JSON.
+    pub struct AclPolicy {
+        pub create_index: u64 = "CreateIndex",
+        pub description: String = "Description",
+        pub hash: Bytes = "Hash",
+        pub job_acl: Option<JobAcl> = "JobACL",
+        pub modify_index: u64 = "ModifyIndex",
+        pub name: Text = "Name",
+        pub rules: String = "Rules",
+    }
+
+    /// The workloads that a policy is attached to. Empty trailing fields mean all.
+    pub struct JobAcl {
+        pub group: Text = "Group",
+        pub job_id: Text = "JobID",
+        pub namespace: Text = "Namespace",
+        pub task: Text = "Task",
+    }
+
+    /// A named set of policies.
+    pub struct AclRole {
+        pub create_index: u64 = "CreateIndex",
+        pub description: String = "Description",
+        pub hash: Bytes = "Hash",
+        pub id: ObjectId = "ID",
+        pub modify_index: u64 = "ModifyIndex",
+        pub name: Text = "Name",
+        pub policies: Vec<AclPolicyLink> = "Policies",
+    }
+
+    /// A policy of a role.
+    pub struct AclPolicyLink {
+        pub name: Text = "Name",
+    }
+
+    /// A role of a token. The ID is stored; the name is for people.
+    pub struct AclRoleLink {
+        pub id: ObjectId = "ID",
+        pub name: Text = "Name",
+    }
+
+    /// A token. Lists leave its secret empty, which leaves the field out.
+    pub struct AclToken {
+        pub expiration_ttl: TextDuration = "ExpirationTTL",
+        pub accessor_id: Text = "AccessorID",
+        pub secret_id: Redacted<String> = "SecretID" [omit],
+        pub name: String = "Name",
+        /// `client` or `management`.
+        pub kind: Text = "Type",
+        pub policies: Vec<Text> = "Policies",
+        pub roles: Vec<AclRoleLink> = "Roles",
+        pub global: bool = "Global",
+        pub hash: Bytes = "Hash",
+        pub create_time: Time = "CreateTime",
+        pub expiration_time: Option<Time> = "ExpirationTime",
+        pub create_index: u64 = "CreateIndex",
+        pub modify_index: u64 = "ModifyIndex",
+    }
+
+    /// A short-lived secret that can be exchanged once for a token.
+    pub struct OneTimeToken {
+        pub accessor_id: Text = "AccessorID",
+        pub create_index: u64 = "CreateIndex",
+        pub expires_at: Time = "ExpiresAt",
+        pub modify_index: u64 = "ModifyIndex",
+        pub one_time_secret_id: Redacted<String> = "OneTimeSecretID",
+    }
+
+    /// The body of `/v1/acl/bootstrap`.
+    pub struct BootstrapRequest {
+        pub bootstrap_secret: Redacted<String> = "BootstrapSecret",
+    }
+
+    /// The workload that an identity stands for.
+    pub struct Workload {
+        pub namespace: Text = "Namespace",
+        /// The parent's ID for periodic and dispatched jobs.
+        pub job_id: Text = "JobID",
+        pub group: Text = "Group",
+        pub task: Text = "Task",
+        pub allocation_id: crate::value::AllocationId = "AllocationID",
+    }
+
+    /// What a token or a workload identity resolves to. It holds no secret. The default grants nothing.
+    pub struct Grant {
+        /// Why the secret is refused. Then nothing is granted.
+        pub refusal: Option<TokenRefusal> = "Refusal",
+        /// The token's accessor, [`ANONYMOUS`], or empty for a workload.
+        pub accessor_id: Text = "AccessorID",
+        pub workload: Option<Workload> = "Workload",
+        /// The client agent that makes the call in its own name.
+        pub node: Option<crate::value::NodeId> = "Node",
+        /// Everything is allowed: a management token, or any caller while ACLs are off.
+        pub management: bool = "Management",
+        /// Those of the token and its roles, or those attached to the workload.
+        pub policies: Vec<Arc<AclPolicy>> = "Policies",
+        /// The roles of the token.
+        pub roles: Vec<ObjectId> = "Roles",
+        pub expires_at: Option<Time> = "ExpiresAt",
+    }
+}
+
+words! {
+    /// Why a secret grants nothing.
+    pub enum TokenRefusal {
+        #[default] NotFound = "not-found",
+        Expired = "expired",
+        /// A workload identity that does not verify.
+        Invalid = "invalid",
+        /// The identity of an allocation that has ended.
+        AllocationEnded = "allocation-ended",
+    }
+}
+
+impl TokenRefusal {
+    /// The body of the 403, which begins with Nomad's words.
+    pub const fn message(self) -> &'static str {
+        match self {
+            Self::NotFound => "Permission denied: ACL token not found",
+            Self::Expired => "ACL token expired",
+            Self::Invalid => "Permission denied: the token is neither a secret ID nor a valid workload identity",
+            Self::AllocationEnded => "Permission denied: the allocation of this workload identity has ended",
+        }
+    }
+}
+
+impl AclToken {
+    /// The type of a token that may do everything.
+    pub const MANAGEMENT: &str = "management";
+    /// The type of a token that has policies or roles.
+    pub const CLIENT: &str = "client";
+
+    /// Whether the token may do everything.
+    pub fn is_management(&self) -> bool {
+        self.kind == Self::MANAGEMENT
+    }
+
+    /// Whether its time is over.
+    pub fn is_expired(&self, now: Time) -> bool {
+        self.expiration_time.is_some_and(|time| time <= now)
+    }
+}
+
+impl JobAcl {
+    /// Whether the policy is attached to this workload.
+    pub fn matches(&self, workload: &Workload) -> bool {
+        let fits = |wanted: &Text, actual: &Text| wanted.is_empty() || wanted == actual;
+        self.namespace == workload.namespace
+            && fits(&self.job_id, &workload.job_id)
+            && fits(&self.group, &workload.group)
+            && fits(&self.task, &workload.task)
+    }
+}
+
+impl Grant {
+    /// The grant of a secret that is refused.
+    pub fn refused(refusal: TokenRefusal) -> Self {
+        Self { refusal: Some(refusal), ..Self::default() }
+    }
+
+    /// Why the grant does not hold at this time, if it does not.
+    pub fn refusal_at(&self, now: Time) -> Option<TokenRefusal> {
+        self.refusal.or_else(|| self.expires_at.filter(|time| *time <= now).map(|_| TokenRefusal::Expired))
+    }
+}

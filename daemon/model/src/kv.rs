@@ -1,0 +1,38 @@
+//! The key-value store behind Consul's KV API.
+
+use crate::value::{Bytes, Text};
+use crate::variable::Redacted;
+use crate::{noun, words};
+
+/// The most bytes of one value, as in Consul.
+pub const MAX_KV_VALUE_BYTES: usize = 512 << 10;
+/// The most bytes of one key.
+pub const MAX_KV_KEY_BYTES: usize = 1024;
+
+words! {
+    /// What a [`KvWrite`] does.
+    pub enum KvOperation { #[default] Set = "set", Delete = "delete", DeleteTree = "delete-tree" }
+}
+
+noun! {
+    /// One key with its value in the clear, in Consul's JSON.
+    pub struct KvEntry {
+        /// Always 0: there are no sessions.
+        pub lock_index: u64 = "LockIndex",
+        pub key: Text = "Key",
+        pub flags: u64 = "Flags",
+        pub value: Redacted<Bytes> = "Value",
+        pub create_index: u64 = "CreateIndex",
+        pub modify_index: u64 = "ModifyIndex",
+    }
+
+    /// A change of one key, or the removal of all keys with a prefix.
+    pub struct KvWrite {
+        pub operation: KvOperation = "Operation",
+        pub key: Text = "Key",
+        pub flags: u64 = "Flags",
+        pub value: Redacted<Bytes> = "Value",
+        /// Write only if this is the key's modify index; 0 means that the key must not exist.
+        pub cas: Option<u64> = "CAS",
+    }
+}

@@ -1,0 +1,23 @@
+//! The messages with which a region copies ACLs from the authoritative region.
+
+use std::sync::Arc;
+
+use nomadd_model::{AclAuthMethod, AclBindingRule, AclPolicy, AclRole, AclToken, Redacted, noun};
+
+noun! {
+    /// The leader of another region subscribes to the ACL objects.
+    pub struct AclReplicateRequest {
+        /// A management token of the authoritative region.
+        pub token: Redacted<String> = "Token",
+    }
+
+    /// Everything that is replicated. What it lacks was deleted.
+    pub struct AclReplica {
+        pub policies: Vec<Arc<AclPolicy>> = "Policies",
+        pub roles: Vec<Arc<AclRole>> = "Roles",
+        /// The global tokens.
+        pub tokens: Vec<Arc<AclToken>> = "Tokens",
+        pub auth_methods: Vec<Arc<AclAuthMethod>> = "AuthMethods",
+        pub binding_rules: Vec<Arc<AclBindingRule>> = "BindingRules",
+    }
+}

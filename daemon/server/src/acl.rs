@@ -1,0 +1,146 @@
+//! The ACL objects and their writes. Callers are authorised by `http`; [`Server::resolve_token`] says who they are.
+//!
+//! The leader checks each write against the state under one lock, so `apply` only stores. Policies, roles, auth methods, binding
+//! rules and global tokens are written in the authoritative region, and the other regions copy them.
+
+mod auth_methods;
+mod binding_rules;
+mod bootstrap;
+pub(crate) mod expiry;
+mod login;
+mod one_time;
+mod policies;
+pub(crate) mod replication;
+pub(crate) mod resolve;
+mod roles;
+mod tokens;
+
+use std::sync::Arc;
+
+use nomadd_acl::AclCache;
+use nomadd_model::{Bytes, ObjectId};
+use nomadd_state::{AclDelete, AclUpsert, Command, State};
+use ring::digest::{SHA256, digest};
+use ring::rand::{SecureRandom as _, SystemRandom};
+use serde::Serialize;
+use tokio::sync::{Mutex, MutexGuard};
+
+use crate::error::{Answer, EndpointError};
+use crate::server::Server;
+
+pub use auth_methods::{delete_auth_method, put_auth_method, redacted};
+pub use binding_rules::{delete_binding_rule, put_binding_rule};
+pub use bootstrap::bootstrap;
+pub use login::{login, oidc_auth_url, oidc_complete_auth};
+pub use one_time::{create_one_time_token, exchange_one_time_token};
+pub use policies::{delete_policy, put_policy};
+pub use roles::{delete_role, put_role};
+pub use tokens::{delete_token, put_token, with_role_names};
+
+/// The status of a write that belongs to the authoritative region. The error's message is that region's name.
+pub const MISDIRECTED: u16 = 421;
+
+const MAX_NAME_BYTES: usize = 128;
+const MAX_DESCRIPTION_BYTES: usize = 256;
+/// The most policies of a role, and the most policies or roles of a token.
+const MAX_LINKS: usize = 1024;
+
+/// What a server keeps in memory for access control.
+#[derive(Debug, Default)]
+pub(crate) struct AclState {
+    writes: Mutex<()>,
+    pub(crate) rules: AclCache,
+}
+
+/// Refuses with Nomad's answer while ACLs are off.
+pub fn require_enabled(server: &Server) -> Answer<()> {
+    if server.config().acl.enabled { Ok(()) } else { Err(EndpointError::bad_request("ACL support disabled")) }
+}
+
+/// The authoritative region, if it is another than this one.
+pub(crate) fn upstream(server: &Server) -> Option<&str> {
+    let config = server.config();
+    Some(config.acl.authoritative_region.as_str()).filter(|region| !region.is_empty() && config.region != *region)
+}
+
+fn require_authority(server: &Server) -> Answer<()> {
+    require_enabled(server)?;
+    upstream(server).map_or(Ok(()), |region| Err(EndpointError::new(MISDIRECTED, region)))
+}
+
+/// Holds off other ACL writes, and gives a state that has all earlier ones.
+async fn begin_write(server: &Server) -> Answer<(MutexGuard<'_, ()>, Arc<State>)> {
+    require_enabled(server)?;
+    let guard = server.acl().writes.lock().await;
+    server.barrier().await?;
+    Ok((guard, server.state()))
+}
+
+async fn upsert(server: &Server, objects: AclUpsert) -> Answer<u64> {
+    Ok(server.commit(Command::AclUpsert(objects)).await?.index)
+}
+
+async fn delete(server: &Server, objects: AclDelete) -> Answer<u64> {
+    Ok(server.commit(Command::AclDelete(objects)).await?.index)
+}
+
+/// From the system's random source: the runtime's seeds can be predicted, and these IDs include secrets.
+fn random_id() -> Answer<ObjectId> {
+    let mut bytes = [0; 16];
+    SystemRandom::new().fill(&mut bytes).map_err(|_| EndpointError::refused("the system's random source failed"))?;
+    Ok(ObjectId::from_random(bytes))
+}
+
+fn is_uuid(text: &str) -> bool {
+    text.len() == 36 && text.parse::<ObjectId>().is_ok_and(ObjectId::is_some)
+}
+
+/// The `Hash` of an object, over the fields that a user sets, secrets excepted.
+fn hash(fields: &impl Serialize) -> Bytes {
+    Bytes(digest(&SHA256, &rmp_serde::to_vec(fields).unwrap_or_default()).as_ref().to_vec())
+}
+
+/// The reasons why an object is invalid.
+#[derive(Default)]
+struct Problems(Vec<String>);
+
+impl Problems {
+    fn push(&mut self, message: impl Into<String>) {
+        self.0.push(message.into());
+    }
+
+    fn push_if(&mut self, condition: bool, message: &str) {
+        if condition {
+            self.push(message);
+        }
+    }
+
+    fn check_name(&mut self, name: &str) {
+        if !is_name(name) {
+            let shown: String = name.chars().take(MAX_NAME_BYTES).collect();
+            self.push(format!("invalid name '{shown}': use 1 to {MAX_NAME_BYTES} letters, digits and dashes"));
+        }
+    }
+
+    fn check_description(&mut self, description: &str) {
+        if description.len() > MAX_DESCRIPTION_BYTES {
+            self.push(format!("description longer than {MAX_DESCRIPTION_BYTES}"));
+        }
+    }
+
+    /// Nomad's answer, which numbers the object because its RPC takes several.
+    fn finish(self, kind: &str) -> Answer<()> {
+        if self.0.is_empty() {
+            return Ok(());
+        }
+        let count = if self.0.len() == 1 { "1 error".to_owned() } else { format!("{} errors", self.0.len()) };
+        Err(EndpointError::bad_request(format!(
+            "{kind} 0 invalid: {count} occurred:\n\t* {}\n\n",
+            self.0.join("\n\t* ")
+        )))
+    }
+}
+
+fn is_name(name: &str) -> bool {
+    (1..=MAX_NAME_BYTES).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+}

@@ -1,0 +1,63 @@
+//! The first management token, and the reset that allows another.
+
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+
+use nomadd_model::{AclToken, BootstrapRequest};
+use nomadd_state::{AclBootstrap, Command};
+
+use super::{begin_write, is_uuid, require_authority, tokens};
+use crate::error::{Answer, EndpointError};
+use crate::server::Server;
+
+const RESET_FILE: &str = "acl-bootstrap-reset";
+const MAX_RESET_FILE_BYTES: u64 = 256;
+
+/// Makes the first management token. It works again when the leader's reset file holds the index of the last bootstrap.
+pub async fn bootstrap(server: &Server, request: BootstrapRequest) -> Answer<(u64, AclToken)> {
+    require_authority(server)?;
+    let (_guard, state) = begin_write(server).await?;
+    let reset_index = state.acl_bootstrap_index();
+    if reset_index != 0 {
+        let path = reset_file(server);
+        let written = server.runtime().pool.run(move || read_reset_index(&path)).await;
+        let refusal = match written.map_err(|error| EndpointError::refused(error.to_string()))? {
+            Some(Ok(index)) if index == reset_index => None,
+            Some(Ok(index)) => {
+                Some(format!("Invalid bootstrap reset index (specified {index}, reset index: {reset_index})"))
+            }
+            Some(Err(_)) => Some(format!(
+                "Invalid bootstrap reset index ({RESET_FILE} holds no number, reset index: {reset_index})"
+            )),
+            None => Some(format!("ACL bootstrap already done (reset index: {reset_index})")),
+        };
+        refusal.map_or(Ok(()), |message| Err(EndpointError::bad_request(message)))?;
+    }
+    let (name, kind) = ("Bootstrap Token".to_owned(), AclToken::MANAGEMENT.into());
+    let mut token = tokens::with_hash(AclToken { name, kind, global: true, ..tokens::fresh(server.now())? });
+    let secret = request.bootstrap_secret;
+    if !secret.is_empty() {
+        if !is_uuid(&secret) {
+            return Err(EndpointError::bad_request("invalid acl token: the bootstrap secret must be a UUID"));
+        }
+        if state.acl_token_by_secret(&secret).or_else(|| state.acl_token(&secret)).is_some() {
+            return Err(EndpointError::bad_request("invalid acl token: another token has this ID; give a new UUID"));
+        }
+        token.secret_id = secret;
+    }
+    let index = server.commit(Command::AclBootstrap(AclBootstrap { token: token.clone(), reset_index })).await?.index;
+    Ok((index, AclToken { create_index: index, modify_index: index, ..token }))
+}
+
+fn reset_file(server: &Server) -> PathBuf {
+    let config = server.config();
+    config.acl.bootstrap_reset_file.clone().unwrap_or_else(|| config.folder.join(RESET_FILE))
+}
+
+/// Only ASCII is kept, which reads the file the same with a byte order mark or in UTF-16.
+fn read_reset_index(path: &Path) -> Option<Result<u64, std::num::ParseIntError>> {
+    let mut bytes = Vec::new();
+    std::fs::File::open(path).ok()?.take(MAX_RESET_FILE_BYTES).read_to_end(&mut bytes).ok()?;
+    let text: String = bytes.into_iter().filter(|byte| (1..128).contains(byte)).map(char::from).collect();
+    Some(text.trim().parse())
+}

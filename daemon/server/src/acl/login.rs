@@ -1,0 +1,136 @@
+//! Sign-in: the credentials of another system become a token with what the binding rules give.
+
+use std::sync::Arc;
+
+use nomadd_auth::Claims;
+use nomadd_auth::claims::{Mapped, interpolate};
+use nomadd_auth::oidc::{self, Binding, Session};
+use nomadd_model::{
+    AclAuthMethod, AclAuthMethodConfig, AclLoginRequest, AclRoleLink, AclToken, OidcAuthUrlRequest,
+    OidcAuthUrlResponse, OidcCompleteAuthRequest,
+};
+
+use super::auth_methods::{JWT, OIDC};
+use super::binding_rules::{Bindings, bind};
+use super::{require_authority, require_enabled, tokens, with_role_names};
+use crate::error::{Answer, EndpointError};
+use crate::keyring;
+use crate::server::Server;
+
+const SESSION_KEY_PURPOSE: &[u8] = b"nomadd oidc sessions 1";
+
+/// Exchanges a JWT for a token.
+pub async fn login(server: &Server, request: AclLoginRequest) -> Answer<(u64, AclToken)> {
+    let AclLoginRequest { auth_method_name, login_token } = request;
+    require_fields(server, "login", &[("auth method name", &auth_method_name), ("login token", &login_token)])?;
+    let (method, config) = find(server, &auth_method_name, JWT)?;
+    let claims = nomadd_auth::jwt::verify(&config, &login_token, server.now()).await.map_err(|error| match error {
+        nomadd_auth::Error::Rejected(reason) => {
+            EndpointError::new(401, format!("unable to validate provided token: {reason}"))
+        }
+        other => other.into(),
+    })?;
+    issue(server, &method, &config, claims).await
+}
+
+/// Begins an OIDC sign-in.
+pub async fn oidc_auth_url(server: &Server, request: OidcAuthUrlRequest) -> Answer<OidcAuthUrlResponse> {
+    let OidcAuthUrlRequest { auth_method_name: method, client_nonce, redirect_uri } = &request;
+    let fields = [("auth method name", &**method), ("client nonce", client_nonce), ("redirect URI", redirect_uri)];
+    require_fields(server, "OIDC auth-url", &fields)?;
+    let (_, config) = find(server, method, OIDC)?;
+    let key = &session_key(server)?;
+    let session = Session::begin(Binding { key, method, client_nonce, redirect_uri }, server.now())?;
+    Ok(OidcAuthUrlResponse { auth_url: oidc::auth_url(&config, session).await? })
+}
+
+/// Ends an OIDC sign-in with the code that the provider sent back.
+pub async fn oidc_complete_auth(server: &Server, request: OidcCompleteAuthRequest) -> Answer<(u64, AclToken)> {
+    let OidcCompleteAuthRequest { auth_method_name: name, client_nonce, code, iss, redirect_uri, state } = &request;
+    let fields = [
+        ("auth method name", &**name),
+        ("client nonce", client_nonce),
+        ("state", state),
+        ("code", code),
+        ("redirect URI", redirect_uri),
+    ];
+    require_fields(server, "OIDC complete-auth", &fields)?;
+    let (method, config) = find(server, name, OIDC)?;
+    let key = &session_key(server)?;
+    let session = Session::resume(Binding { key, method: name, client_nonce, redirect_uri }, state, server.now())?;
+    let claims = Box::pin(oidc::complete(&config, session, code, iss)).await?;
+    issue(server, &method, &config, claims).await
+}
+
+/// The name of a login's token; `None` if its format refers to something unknown.
+pub(super) fn token_name(method: &AclAuthMethod, claim: impl Fn(&str) -> Option<String>) -> Option<String> {
+    interpolate(&method.token_name_format, |name| match name {
+        "auth_method_type" => Some(method.kind.to_string()),
+        "auth_method_name" => Some(method.name.to_string()),
+        other => claim(other),
+    })
+}
+
+fn require_fields(server: &Server, request: &str, fields: &[(&str, &str)]) -> Answer<()> {
+    require_enabled(server)?;
+    match fields.iter().find(|(_, value)| value.is_empty()) {
+        Some((name, _)) => Err(EndpointError::bad_request(format!("invalid {request} request: missing {name}"))),
+        None => Ok(()),
+    }
+}
+
+/// A method that gives global tokens is used in the authoritative region from the first request on, since a code works once.
+fn find(server: &Server, name: &str, kind: &str) -> Answer<(Arc<AclAuthMethod>, AclAuthMethodConfig)> {
+    let method = server.state().acl_auth_method(name).cloned();
+    let method = method.ok_or_else(|| EndpointError::bad_request(format!("auth-method {name:?} not found")))?;
+    if method.kind != kind {
+        return Err(EndpointError::bad_request(format!("auth-method {name:?} is of type {}, not {kind}", method.kind)));
+    }
+    if method.token_locality == "global" {
+        require_authority(server)?;
+    }
+    let config = method.config.clone().unwrap_or_default();
+    Ok((method, config))
+}
+
+fn session_key(server: &Server) -> Answer<[u8; 32]> {
+    keyring::derive(server, SESSION_KEY_PURPOSE)
+        .ok_or_else(|| EndpointError::new(503, "this server does not have the active root key yet: try again"))
+}
+
+async fn issue(
+    server: &Server,
+    method: &AclAuthMethod,
+    config: &AclAuthMethodConfig,
+    claims: Claims,
+) -> Answer<(u64, AclToken)> {
+    if config.verbose_logging {
+        tracing::info!(method = %method.name, claims = %serde_json::json!(claims), "the verified claims of a login");
+    }
+    let claims = Mapped::new(config, claims)?;
+    let state = server.state();
+    let Bindings { management, policies, roles } = bind(&state, &method.name, &claims);
+    if !management && policies.is_empty() && roles.is_empty() {
+        return Err(EndpointError::bad_request("no role or policy bindings matched"));
+    }
+    let mut name = token_name(method, |name| claims.lookup(name)).unwrap_or_default();
+    name.truncate(name.floor_char_boundary(tokens::MAX_TOKEN_NAME_BYTES));
+    let now = server.now();
+    let token = AclToken {
+        name,
+        kind: if management { AclToken::MANAGEMENT } else { AclToken::CLIENT }.into(),
+        policies: policies.into_iter().collect(),
+        roles: roles.into_iter().map(|id| AclRoleLink { id, ..AclRoleLink::default() }).collect(),
+        global: method.token_locality == "global",
+        expiration_ttl: method.max_token_ttl,
+        expiration_time: Some(now.plus(method.max_token_ttl.0)),
+        ..tokens::fresh(now)?
+    };
+    tokens::store(server, with_role_names(&state, &token), None).await
+}
+
+impl From<nomadd_auth::Error> for EndpointError {
+    fn from(error: nomadd_auth::Error) -> Self {
+        Self::new(if matches!(error, nomadd_auth::Error::Rejected(_)) { 400 } else { 500 }, error.to_string())
+    }
+}

@@ -1,0 +1,170 @@
+//! Copies ACL objects from the authoritative region: one of its servers pushes the whole set after each change, and the leader of
+//! each other region writes the difference. A region that is cut off keeps what it has.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use nomadd_model::{AclAuthMethod, AclBindingRule, AclPolicy, AclRole, AclToken};
+use nomadd_rpc::{AclReplica, AclReplicateRequest, Method, RpcError, encode};
+use nomadd_runtime::TaskKind;
+use nomadd_state::{AclDelete, AclUpsert, Command, State, Table, WatchKey};
+use tokio::sync::mpsc;
+
+use super::{begin_write, require_enabled, upstream};
+use crate::remote::of_endpoint;
+use crate::server::Server;
+
+const TABLES: [Table; 5] =
+    [Table::AclPolicies, Table::AclRoles, Table::AclTokens, Table::AclAuthMethods, Table::AclBindingRules];
+
+const MIN_BACKOFF: Duration = Duration::from_millis(250);
+const MAX_BACKOFF: Duration = Duration::from_secs(10);
+/// The least time between two pushes, so that a burst of writes is sent once.
+const PUSH_INTERVAL: Duration = Duration::from_millis(50);
+/// How often a pushing server checks that it is still in contact with its leader.
+const CONTACT_INTERVAL: Duration = Duration::from_secs(5);
+/// The most objects in one log entry. Policies can be large, so each is written alone.
+const CHUNK: usize = 256;
+
+/// Serves [`Method::AclReplicate`].
+pub(crate) async fn serve(
+    server: &Server,
+    request: AclReplicateRequest,
+    updates: mpsc::Sender<Vec<u8>>,
+) -> Result<(), RpcError> {
+    require_enabled(server).map_err(of_endpoint)?;
+    server.catch_up().await?;
+    if !server.resolve_token(&request.token).management {
+        return Err(RpcError::Refused(
+            "Permission denied: set acl.replication_token to a management token of the authoritative region".to_owned(),
+        ));
+    }
+    server.runtime().tasks.spawn(TaskKind::ClientStream, push(server.clone(), request, updates));
+    Ok(())
+}
+
+async fn push(server: Server, request: AclReplicateRequest, updates: mpsc::Sender<Vec<u8>>) {
+    let watcher = server.watch(TABLES.map(WatchKey::Table));
+    let mut sent = None;
+    // A server that is cut off ends the stream, so that the subscriber moves to one that learns of revocations.
+    while server.resolve_token(&request.token).management && server.raft().knows_leader() {
+        let replica = replica(&server.state());
+        if sent.as_ref() != Some(&replica) {
+            let message = encode(&replica).inspect_err(|error| tracing::error!(%error, "ACLs cannot be replicated"));
+            let Ok(message) = message else { return };
+            if updates.send(message).await.is_err() {
+                return;
+            }
+            sent = Some(replica);
+        }
+        tokio::time::sleep(PUSH_INTERVAL).await;
+        tokio::select! {
+            () = watcher.changed() => {}
+            () = tokio::time::sleep(CONTACT_INTERVAL) => {}
+            () = updates.closed() => return,
+        }
+    }
+}
+
+/// The loop of a leader outside the authoritative region.
+pub(crate) async fn follow(server: Server) {
+    let mut backoff = MIN_BACKOFF;
+    loop {
+        if let Err(error) = copy(&server, &mut backoff).await {
+            let region = upstream(&server).unwrap_or_default();
+            tracing::warn!(%error, region, "ACLs are not replicated from the authoritative region; it will be tried again");
+        }
+        tokio::time::sleep(backoff / 2 + server.runtime().seeds.jitter(backoff / 2)).await;
+        backoff = (backoff * 2).min(MAX_BACKOFF);
+    }
+}
+
+async fn copy(server: &Server, backoff: &mut Duration) -> Result<(), RpcError> {
+    let sources = server.cluster().zip(upstream(server)).map(|(cluster, region)| cluster.alive_in(region));
+    let sources = sources.filter(|sources| !sources.is_empty()).ok_or(RpcError::Unreachable)?;
+    let source = &sources[(server.runtime().seeds.seed() % sources.len() as u64) as usize];
+    let request = AclReplicateRequest { token: server.config().acl.replication_token.clone() };
+    let mut replaced = server.replaced();
+    let mut updates = server.dial(&source.rpc)?.subscribe(Method::AclReplicate, encode(&request)?).await?;
+    loop {
+        let replica = tokio::select! {
+            replica = updates.next::<AclReplica>() => replica,
+            // A restored snapshot may bring back what was deleted, and a new subscription compares again.
+            _ = replaced.changed() => None,
+        };
+        let Some(replica) = replica.transpose()? else { break };
+        let (_guard, state) = begin_write(server).await.map_err(of_endpoint)?;
+        for command in difference(&state, &replica) {
+            server.commit(command).await.map_err(of_endpoint)?;
+        }
+        *backoff = MIN_BACKOFF;
+    }
+    updates.ended().map_or(Ok(()), |error| Err(RpcError::Refused(error.to_string())))
+}
+
+fn replica(state: &State) -> AclReplica {
+    AclReplica {
+        policies: state.acl_policies().cloned().collect(),
+        roles: state.acl_roles().cloned().collect(),
+        tokens: state.acl_tokens().filter(|token| token.global).cloned().collect(),
+        auth_methods: state.acl_auth_methods().cloned().collect(),
+        binding_rules: state.acl_binding_rules().cloned().collect(),
+    }
+}
+
+/// The commands that make a state equal to a replica. Revocations come first, and a policy before what links it.
+fn difference(state: &State, remote: &AclReplica) -> Vec<Command> {
+    let local = replica(state);
+    let mut deleted = AclDelete::default();
+    let mut upserts = Vec::new();
+    macro_rules! compare {
+        ($table:ident, $kind:ident, $key:ident, $chunk:expr) => {
+            let unindexed = |object: &Arc<$kind>| $kind { create_index: 0, modify_index: 0, ..$kind::clone(object) };
+            let mut stale: BTreeMap<_, _> = local.$table.iter().map(|object| (&object.$key, object)).collect();
+            let mut changed: Vec<_> = remote.$table.iter().map(unindexed).collect();
+            changed.retain(|object| stale.remove(&object.$key).map(unindexed).as_ref() != Some(object));
+            deleted.$table.extend(stale.into_keys().cloned());
+            upserts.extend(
+                changed.chunks($chunk).map(|chunk| AclUpsert { $table: chunk.to_vec(), ..AclUpsert::default() }),
+            );
+        };
+    }
+    compare!(policies, AclPolicy, name, 1);
+    compare!(roles, AclRole, id, CHUNK);
+    compare!(tokens, AclToken, accessor_id, CHUNK);
+    compare!(auth_methods, AclAuthMethod, name, 1);
+    compare!(binding_rules, AclBindingRule, id, CHUNK);
+    let deleted = Some(deleted).filter(|deleted| *deleted != AclDelete::default());
+    deleted.map(Command::AclDelete).into_iter().chain(upserts.into_iter().map(Command::AclUpsert)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use nomadd_model::{Redacted, Time};
+
+    use super::*;
+
+    fn token(name: &str, global: bool) -> AclToken {
+        AclToken { accessor_id: name.into(), secret_id: Redacted(format!("of-{name}")), global, ..AclToken::default() }
+    }
+
+    fn state_with(index: u64, rules: &str, tokens: Vec<AclToken>) -> State {
+        let policies = vec![AclPolicy { name: "p".into(), rules: rules.into(), ..AclPolicy::default() }];
+        let mut state = State::new();
+        state.apply(index, Time(1), Command::AclUpsert(AclUpsert { policies, tokens, ..AclUpsert::default() }));
+        state
+    }
+
+    #[test]
+    fn a_region_takes_over_global_objects_and_keeps_its_local_tokens() {
+        let remote = replica(&state_with(50, "new", vec![token("added", true), token("theirs", false)]));
+        let mut state = state_with(2, "old", vec![token("revoked", true), token("ours", false)]);
+        for (index, command) in (3..).zip(difference(&state, &remote)) {
+            state.apply(index, Time(1), command);
+        }
+        assert_eq!(state.acl_tokens().map(|token| &*token.accessor_id).collect::<Vec<_>>(), ["added", "ours"]);
+        assert_eq!(state.acl_policy("p").unwrap().rules, "new");
+        assert_eq!(difference(&state, &remote), [], "indexes of the other region are no difference");
+    }
+}

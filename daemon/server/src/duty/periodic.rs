@@ -1,0 +1,120 @@
+//! The periodic launcher: proposes a launch for each periodic job that is due.
+//!
+//! The state holds each job's last launch, and `apply` takes only later times. A launch that two leaders propose, or that is
+//! retried after an uncertain write, therefore makes one child.
+
+mod timers;
+
+use std::time::Duration;
+
+use nomadd_model::Time;
+use nomadd_raft::Happened;
+use nomadd_state::{ChildOutcome, Command, JobKey, PeriodicLaunch, Response, State, Subject};
+use tokio::sync::broadcast::error::RecvError;
+
+use crate::error::Answer;
+use crate::evaluation;
+use crate::server::Server;
+use timers::Timers;
+
+/// The most launches in one log entry.
+const BATCH: usize = 1024;
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The wall clock may be set while the launcher sleeps, so it wakes at least this often while a launch is planned.
+const MAX_SLEEP: Duration = Duration::from_secs(1);
+
+pub(super) async fn run(server: Server) {
+    let mut events = server.raft().events();
+    let mut timers = Timers::default();
+    rescan(&mut timers, &server.state());
+    loop {
+        let now = server.now();
+        let due = timers.due(now, BATCH);
+        if !due.is_empty() {
+            if let Err(error) = launch(&server, &mut timers, due).await {
+                tracing::warn!(%error, "periodic jobs were not launched; it will be tried again");
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+            // A launcher that is always behind must still learn of new jobs.
+            for _ in 0..events.len() {
+                match events.try_recv() {
+                    Ok(happened) => follow(&mut timers, &server.state(), &happened),
+                    Err(_) => {
+                        events = events.resubscribe();
+                        rescan(&mut timers, &server.state());
+                        break;
+                    }
+                }
+            }
+            continue;
+        }
+        let wait = timers.next_due().map(|next| next.since(now).to_std().min(MAX_SLEEP));
+        tokio::select! {
+            () = tokio::time::sleep(wait.unwrap_or_default()), if wait.is_some() => {}
+            received = events.recv() => match received {
+                Ok(happened) => follow(&mut timers, &server.state(), &happened),
+                Err(RecvError::Lagged(_)) => rescan(&mut timers, &server.state()),
+                Err(RecvError::Closed) => return,
+            },
+        }
+    }
+}
+
+async fn launch(server: &Server, timers: &mut Timers, due: Vec<(JobKey, Time)>) -> Answer<()> {
+    let command = |(key, time): &(JobKey, Time)| {
+        Command::PeriodicLaunch(PeriodicLaunch {
+            namespace: key.namespace.clone(),
+            parent: key.id.clone(),
+            time: *time,
+            forced: false,
+            evaluation_id: evaluation::id(&server.runtime().seeds),
+        })
+    };
+    let committed = server.commit(Command::Batch(due.iter().map(command).collect())).await?;
+    let Response::Batch(responses) = committed.response else { return Ok(()) };
+    let state = server.state();
+    for ((key, time), response) in due.into_iter().zip(responses) {
+        match response {
+            Response::Child { outcome: ChildOutcome::Overlap, .. } => {
+                tracing::debug!(job = %key.id, "a launch was skipped, because the previous child has not ended");
+            }
+            Response::Refused(reason) if state.last_launch(&key.namespace, &key.id).is_some() => {
+                tracing::warn!(namespace = %key.namespace, job = %key.id, %reason, "a periodic launch was refused");
+            }
+            _ => {}
+        }
+        // The timer moves past a refused launch too, or it would be proposed again at once.
+        refresh(timers, &state, &key, time);
+    }
+    Ok(())
+}
+
+fn follow(timers: &mut Timers, state: &State, happened: &Happened) {
+    if happened.replaced {
+        *timers = Timers::default();
+        return rescan(timers, state);
+    }
+    for event in happened.events.iter() {
+        match &event.subject {
+            Subject::Job(key) => refresh(timers, state, key, Time::default()),
+            Subject::DeletedJob(job) if job.periodic.is_some() => {
+                refresh(timers, state, &JobKey::new(&job.namespace, &job.id), Time::default());
+            }
+            _ => {}
+        }
+    }
+}
+
+fn refresh(timers: &mut Timers, state: &State, key: &JobKey, attempted: Time) {
+    match state.last_launch(&key.namespace, &key.id).zip(state.job(&key.namespace, &key.id)) {
+        Some((last, job)) => timers.set(job, last.max(attempted)),
+        None => timers.remove(key),
+    }
+}
+
+fn rescan(timers: &mut Timers, state: &State) {
+    timers.retain(|key| state.last_launch(&key.namespace, &key.id).is_some());
+    for (job, last) in state.periodic_jobs() {
+        timers.set(job, last);
+    }
+}

@@ -1,0 +1,63 @@
+//! Workload identities: signed for the node that runs an allocation, verified for the API, and published for other systems.
+
+mod claims;
+
+use nomadd_auth::signing;
+use nomadd_model::Redacted;
+use nomadd_rpc::{NodeIdentityRequest, NodeIdentityResponse};
+use nomadd_state::State;
+use serde_json::{Value, json};
+
+use crate::error::{Answer, EndpointError};
+use crate::keyring::{self, signing_key};
+use crate::server::Server;
+
+pub(crate) use claims::Claims;
+
+/// The public keys. Vault refuses a JWKS without a usable key, so the first call waits for the RSA key; without a leader it
+/// answers what there is.
+pub async fn jwks(server: &Server) -> Answer<Value> {
+    if let Err(error) = signing_key::wait(server).await {
+        tracing::debug!(%error, "the JWKS is served without a key for workload identities");
+    }
+    Ok(keyring::jwks(server))
+}
+
+/// The OIDC discovery document.
+pub fn discovery(server: &Server) -> Answer<Value> {
+    let issuer = &server.config().identity.oidc_issuer;
+    if issuer.is_empty() {
+        return Err(EndpointError::not_found("OIDC Discovery endpoint disabled: set server.oidc_issuer"));
+    }
+    Ok(json!({
+        "issuer": issuer,
+        "jwks_uri": format!("{}/.well-known/jwks.json", issuer.trim_end_matches('/')),
+        "id_token_signing_alg_values_supported": ["RS256", "EdDSA"],
+        "response_types_supported": ["code"],
+        "subject_types_supported": ["public"],
+    }))
+}
+
+/// Signs an identity for an authenticated node.
+pub(crate) async fn sign(server: &Server, request: NodeIdentityRequest) -> Answer<NodeIdentityResponse> {
+    let NodeIdentityRequest { node_id, secret: _, allocation: id, task, name } = request;
+    let state = server.state();
+    let allocation =
+        state.allocation(id).filter(|found| found.node_id == node_id && !found.client_status.is_terminal());
+    let allocation = allocation.ok_or_else(|| {
+        EndpointError::new(403, format!("Permission denied: node {node_id} runs no live allocation {id}"))
+    })?;
+    let claims = claims::of(server.config(), &state, allocation, &task, &name).ok_or_else(|| {
+        EndpointError::not_found(format!("task {task:?} of allocation {id} has no identity {name:?}"))
+    })?;
+    let (key_id, private) = signing_key::get(server).await?;
+    let claims = claims.issued(server.now(), server.runtime().seeds.id());
+    let signed = server.runtime().pool.run(move || signing::sign(&private, &key_id, &claims)).await;
+    let signed = signed.map_err(|error| EndpointError::refused(error.to_string()))?;
+    Ok(NodeIdentityResponse { jwt: Redacted(signed.map_err(|error| EndpointError::refused(error.to_string()))?) })
+}
+
+/// The claims of an identity that a key of this cluster signed. Its times and its allocation are the caller's to check.
+pub(crate) fn verify(state: &State, token: &str) -> Option<Claims> {
+    signing_key::all(state).find_map(|key| signing::verify(&key.rsa_public_key.0, &signing_key::id(key), token))
+}

@@ -1,0 +1,108 @@
+//! Dispatches of parameterized jobs. The request is checked here; `apply` builds the child and checks the idempotency token.
+
+mod validate;
+
+use nomadd_model::{EvaluationId, JobDispatchRequest, JobDispatchResponse, Text};
+use nomadd_state::{Command, CommandSet, JobDispatch, Refused, Response};
+
+use super::registrations_are_allowed;
+use crate::batch::Batched;
+use crate::caller::Caller;
+use crate::error::{Answer, EndpointError};
+use crate::evaluation;
+use crate::server::Server;
+
+pub use validate::MAX_PAYLOAD_BYTES;
+
+/// How often a dispatch is tried when its parent changes, or its child's ID is taken, before it is applied.
+const MAX_ATTEMPTS: usize = 8;
+
+/// Makes a child of a parameterized job. If a stored child has the idempotency token, the answer is that child, without an
+/// evaluation.
+pub async fn dispatch(
+    server: &Server,
+    caller: &Caller,
+    namespace: &str,
+    request: JobDispatchRequest,
+    idempotency_token: &str,
+) -> Answer<(u64, JobDispatchResponse)> {
+    caller.resolve()?;
+    for _ in 0..MAX_ATTEMPTS {
+        let command = prepare(server, namespace, &request, idempotency_token)?;
+        let response = if server.state().command_set() >= CommandSet::SECOND {
+            server.dispatches().write(command).await?
+        } else {
+            // This path waits for the end of an upgrade, or names the servers that hold it up.
+            Box::pin(server.propose(Command::JobDispatch(command))).await?.response
+        };
+        match response {
+            Response::Child { index, id, create_index, evaluation_id, outcome: _ } => {
+                return Ok((index, answer(&id, create_index, evaluation_id)));
+            }
+            Response::Refused(Refused::JobModified { .. } | Refused::JobExists | Refused::NotFound { .. }) => {}
+            Response::Refused(refused) => return Err(refused.into()),
+            _ => return Err(EndpointError::refused("the dispatch was applied, but its answer names no child")),
+        }
+    }
+    Err(EndpointError::new(503, format!("job {:?} kept changing during the dispatch: try again", request.job_id)))
+}
+
+fn answer(id: &str, create_index: u64, eval_id: EvaluationId) -> JobDispatchResponse {
+    JobDispatchResponse {
+        dispatched_job_id: id.to_owned(),
+        eval_create_index: if eval_id.is_some() { create_index } else { 0 },
+        eval_id,
+        job_create_index: create_index,
+    }
+}
+
+fn prepare(server: &Server, namespace: &str, request: &JobDispatchRequest, token: &str) -> Answer<JobDispatch> {
+    let state = server.state();
+    registrations_are_allowed(&state)?;
+    let parent =
+        state.job(namespace, &request.job_id).ok_or_else(|| EndpointError::refused("parameterized job not found"))?;
+    validate::check(parent, request, token, server.config().job_max_priority)
+        .map_err(|error| EndpointError::refused(error.to_string()))?;
+    let seeds = &server.runtime().seeds;
+    let prefix = &request.id_prefix_template;
+    let separator = if prefix.is_empty() { "" } else { "-" };
+    let seconds = server.now().unix_nanos() / 1_000_000_000;
+    Ok(JobDispatch {
+        namespace: parent.namespace.clone(),
+        parent: parent.id.clone(),
+        parent_modify_index: parent.job_modify_index,
+        id: Text::from(format!("{}/dispatch-{prefix}{separator}{seconds}-{:08x}", parent.id, seeds.seed() >> 32)),
+        meta: request.meta.clone(),
+        payload: request.payload.clone(),
+        priority: request.priority,
+        idempotency_token: token.into(),
+        evaluation_id: evaluation::id(seeds),
+    })
+}
+
+/// Writes the dispatches that arrive during one write as one log entry.
+pub(crate) struct Dispatches;
+
+impl Batched for Dispatches {
+    type Item = JobDispatch;
+    type Answer = Response;
+    type Memo = ();
+    const IN_FLIGHT: usize = 2;
+    /// In KiB, with one more for each dispatch.
+    const WEIGHT: usize = 512;
+
+    fn weigh(item: &JobDispatch) -> usize {
+        1 + (item.payload.0.len() + validate::meta_bytes(&item.meta)) / 1024
+    }
+
+    fn command(&mut self, items: Vec<JobDispatch>) -> (Command, ()) {
+        (Command::Batch(items.into_iter().map(Command::JobDispatch).collect()), ())
+    }
+
+    fn answers(&mut self, _: u64, response: Response, (): ()) -> Vec<Response> {
+        match response {
+            Response::Batch(responses) => responses,
+            _ => Vec::new(),
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! Forced launches of periodic jobs, and what a registration is told about its `periodic` block.
+
+use nomadd_model::{EvaluationId, Job, Time};
+use nomadd_state::{ChildOutcome, Command, PeriodicLaunch, Response};
+
+use super::find;
+use crate::caller::Caller;
+use crate::error::{Answer, EndpointError};
+use crate::evaluation;
+use crate::server::Server;
+
+/// Launches a periodic job now, whatever `prohibit_overlap` says. Two launches in one second are the same child, and both are
+/// answered with its evaluation.
+pub async fn force_periodic(
+    server: &Server,
+    caller: &Caller,
+    namespace: &str,
+    id: &str,
+) -> Answer<(u64, EvaluationId)> {
+    caller.resolve()?;
+    if find(&server.state(), namespace, id)?.periodic.is_none() {
+        return Err(EndpointError::refused("can't force launch non-periodic job"));
+    }
+    let launch = PeriodicLaunch {
+        namespace: namespace.into(),
+        parent: id.into(),
+        time: server.now(),
+        forced: true,
+        evaluation_id: evaluation::id(&server.runtime().seeds),
+    };
+    match server.commit(Command::PeriodicLaunch(launch)).await?.response {
+        Response::Child { index, evaluation_id, outcome: ChildOutcome::Created, .. } => Ok((index, evaluation_id)),
+        Response::Child { index, id, .. } => {
+            let state = server.state();
+            let first = state.evaluations_by_job(namespace, &id).min_by_key(|found| found.create_index);
+            Ok((index, first.map_or(EvaluationId::NONE, |found| found.id)))
+        }
+        _ => Err(EndpointError::refused("the launch was applied, but its answer names no child")),
+    }
+}
+
+/// The warnings about a job's `periodic` block, or the error if it has no launch left. An unchanged block that has run out is only
+/// a warning, so that a job file which once was valid can be registered again.
+pub(super) fn review(job: &Job, existing: Option<&Job>, now: Time) -> Result<Vec<String>, String> {
+    let Some(config) = job.periodic.as_ref().filter(|config| config.enabled) else { return Ok(Vec::new()) };
+    let mut warnings = nomadd_cron::warnings(config);
+    if nomadd_cron::next_time(config, now) == Ok(None) {
+        let message = "the periodic block never fires again, because all its times are in the past".to_owned();
+        if existing.is_none_or(|existing| existing.periodic != job.periodic) {
+            return Err(format!("Invalid cron spec: {message}"));
+        }
+        warnings.push(message);
+    }
+    Ok(warnings)
+}

@@ -1,0 +1,155 @@
+//! The RSA keys that sign workload identities. Each belongs to a root key and is encrypted with it.
+//!
+//! Generating one is slow, so the leader does it in the background, and only in a cluster that uses identities. After a rotation
+//! the previous key signs until the new one is ready.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use nomadd_auth::signing;
+use nomadd_model::Bytes;
+use nomadd_rpc::connection::call;
+use nomadd_rpc::{Acknowledged, Method};
+use nomadd_state::{CommandSet, RootKey, State, Table, WatchKey};
+use tokio::sync::Notify;
+
+use super::cipher::{seal, unseal};
+use super::{Owner, active, manage, open};
+use crate::error::{Answer, EndpointError};
+use crate::peers::within;
+use crate::server::Server;
+
+/// How long a caller waits for the first key; less than the deadline of an RPC.
+const WAIT: Duration = Duration::from_secs(20);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Whether this server was asked for a key.
+#[derive(Debug, Default)]
+pub(crate) struct Demand {
+    is_set: AtomicBool,
+    wake: Notify,
+}
+
+impl Demand {
+    pub(crate) fn set(&self) {
+        self.is_set.store(true, Ordering::Release);
+        self.wake.notify_one();
+    }
+}
+
+/// The root keys that have a signing key.
+pub(crate) fn all(state: &State) -> impl Iterator<Item = &Arc<RootKey>> {
+    state.root_keys().filter(|key| !key.rsa_public_key.0.is_empty())
+}
+
+/// The `kid`. The root key's own ID names its Ed25519 key in the JWKS.
+pub(crate) fn id(key: &RootKey) -> String {
+    format!("{}-rs256", key.meta.key_id)
+}
+
+/// The newest key that this server can open, with its `kid`.
+pub(crate) async fn get(server: &Server) -> Answer<(String, Vec<u8>)> {
+    wait_for(server, |state| {
+        let opened = |key: &Arc<RootKey>| {
+            let private = unseal(&open(server.keystore(), key).ok()?, Owner::SigningKey, &key.rsa_private_key.0)?;
+            Some((key.meta.create_index, id(key), private))
+        };
+        all(state).filter_map(opened).max().map(|(_, id, private)| (id, private))
+    })
+    .await
+}
+
+/// Waits until the cluster has a key.
+pub(crate) async fn wait(server: &Server) -> Answer<()> {
+    wait_for(server, |state| all(state).next().map(drop)).await
+}
+
+async fn wait_for<T>(server: &Server, find: impl Fn(&State) -> Option<T>) -> Answer<T> {
+    let watcher = server.watch([WatchKey::Table(Table::RootKeys)]);
+    let found = async {
+        loop {
+            if let Some(found) = find(&server.state()) {
+                return Ok(found);
+            }
+            demand(server).await?;
+            // The leader may change before it has made the key, so it is asked again.
+            let _elapsed = tokio::time::timeout(RETRY_INTERVAL, watcher.changed()).await;
+        }
+    };
+    tokio::time::timeout(WAIT, found).await.unwrap_or_else(|_| Err(not_ready("it is still being generated")))
+}
+
+async fn demand(server: &Server) -> Answer<()> {
+    server.await_command_set(CommandSet::SECOND).await;
+    if server.state().command_set() < CommandSet::SECOND {
+        return Err(not_ready("not all servers are upgraded"));
+    }
+    if server.leads() {
+        server.signing_key_demand().set();
+        return Ok(());
+    }
+    let asked = async { call(&*server.leader_connection()?, Method::SigningKeyEnsure, &Acknowledged::default()).await };
+    within(RETRY_INTERVAL, asked).await.map(|_: Acknowledged| ()).map_err(|error| not_ready(&error.to_string()))
+}
+
+fn not_ready(reason: &str) -> EndpointError {
+    EndpointError::new(503, format!("there is no key for workload identities yet: {reason}"))
+}
+
+/// The leader's loop: gives the active root key a signing key when one is needed.
+pub(crate) async fn run(server: Server) {
+    let watcher = server.watch([WatchKey::Table(Table::RootKeys)]);
+    loop {
+        if !is_needed(&server, &server.state()) {
+            tokio::select! {
+                () = watcher.changed() => {}
+                () = server.signing_key_demand().wake.notified() => {}
+            }
+        } else if server.state().command_set() < CommandSet::SECOND {
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        } else if let Err(error) = add(&server).await {
+            tracing::warn!(%error, "no key for workload identities was made; it will be tried again");
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    }
+}
+
+fn is_needed(server: &Server, state: &State) -> bool {
+    let config = &server.config().identity;
+    let is_used = server.signing_key_demand().is_set.load(Ordering::Acquire)
+        || !config.oidc_issuer.is_empty()
+        || !config.vaults.is_empty()
+        || all(state).next().is_some();
+    is_used && active(state).is_some_and(|key| key.rsa_public_key.0.is_empty() && open(server.keystore(), key).is_ok())
+}
+
+async fn add(server: &Server) -> Answer<()> {
+    let failed = |error: &dyn std::fmt::Display| EndpointError::refused(error.to_string());
+    let pair = server.runtime().pool.run(signing::generate).await.map_err(|error| failed(&error))?;
+    let pair = pair.map_err(|error| failed(&error))?;
+    let _lock = server.peers().keyring.lock().await;
+    let state = server.state();
+    let Some(key) = active(&state).filter(|key| key.rsa_public_key.0.is_empty()) else { return Ok(()) };
+    let root = open(server.keystore(), key).map_err(|reason| failed(&reason))?;
+    let sealed = seal(&root, Owner::SigningKey, pair.private).ok_or_else(|| failed(&"it cannot be encrypted"))?;
+    let key = RootKey { rsa_public_key: Bytes(pair.public), rsa_private_key: Bytes(sealed), ..key.clone() };
+    manage::upsert(server, vec![key]).await.map(drop)
+}
+
+/// How many live allocations may hold an identity that a key signed: those with identities that began before a newer key took over.
+pub(super) fn holders(state: &State, key: &RootKey) -> usize {
+    if key.rsa_public_key.0.is_empty() {
+        return 0;
+    }
+    let newer = all(state).filter(|other| other.meta.create_index > key.meta.create_index);
+    let replaced_at = newer.map(|other| other.meta.modify_index).min().unwrap_or(u64::MAX);
+    let live =
+        state.allocations().filter(|found| !found.client_status.is_terminal() && found.create_index < replaced_at);
+    live.filter_map(|found| state.job_of(found)?.group(&found.task_group))
+        .filter(|group| {
+            let is_exposed = |identity: &nomadd_model::spec::WorkloadIdentity| identity.env || identity.file;
+            group.tasks.iter().any(|task| !task.identities.is_empty() || task.identity.as_ref().is_some_and(is_exposed))
+        })
+        .count()
+}

@@ -1,0 +1,91 @@
+//! KV for the Consul API of any agent. The agent passes its caller's token on, and the token is checked here.
+
+use nomadd_acl::Level;
+use nomadd_model::{DataKey, KvEntry, KvOperation, KvWrite};
+use nomadd_rpc::{CallError, KvReadRequest, KvReadResponse, KvWriteRequest, KvWriteResponse, encode};
+use nomadd_state::{State, WatchKey};
+use tokio::sync::mpsc;
+
+use crate::acl::resolve;
+use crate::error::{Answer, EndpointError};
+use crate::server::Server;
+
+/// Applies a write on the leader.
+pub(crate) async fn write(server: &Server, request: KvWriteRequest) -> KvWriteResponse {
+    let written = async {
+        authorize(server, &request.token, &request.write)?;
+        super::write(server, request.write).await
+    };
+    match written.await {
+        Ok((index, applied)) => KvWriteResponse { index, applied, error: None },
+        Err(error) => KvWriteResponse { error: Some(call_error(error)), ..KvWriteResponse::default() },
+    }
+}
+
+/// Pushes what a token may read of a key or a tree, until the subscriber goes away or the token is refused.
+pub(crate) async fn push(server: Server, request: KvReadRequest, updates: mpsc::Sender<Vec<u8>>) {
+    let key = request.key.clone();
+    let key = if request.recurse { DataKey::KvTree { prefix: key } } else { DataKey::Kv { key } };
+    let watcher =
+        server.watch(WatchKey::of_data(&key).into_iter().chain(resolve::watch_keys(&server.state(), &request.token)));
+    let mut sent = None;
+    loop {
+        let state = server.state();
+        let index = state.data_index(&key);
+        let message = read(&server, &state, &request).and_then(|entries| {
+            let version = Some((index, entries.len()));
+            let response = (std::mem::replace(&mut sent, version) != version).then_some(KvReadResponse {
+                index,
+                entries,
+                error: None,
+            });
+            let too_large =
+                |_| EndpointError::new(413, "the entries are too large for one answer: read a longer prefix");
+            response.as_ref().map(encode).transpose().map_err(too_large)
+        });
+        drop(state);
+        let (message, is_last) = match message {
+            Ok(message) => (message, false),
+            Err(error) => {
+                (encode(&KvReadResponse { index, entries: Vec::new(), error: Some(call_error(error)) }).ok(), true)
+            }
+        };
+        if let Some(message) = message
+            && (updates.send(message).await.is_err() || is_last)
+        {
+            return;
+        }
+        tokio::select! {
+            () = watcher.changed() => {}
+            () = updates.closed() => return,
+        }
+    }
+}
+
+fn read(server: &Server, state: &State, request: &KvReadRequest) -> Answer<Vec<KvEntry>> {
+    let acl = resolve::rules_of_secret(server, state, &request.token)?;
+    if request.recurse && acl.allows_some_kv() {
+        super::list(server, state, &request.key, |key| acl.allows_kv(key, Level::Read))
+    } else if acl.allows_kv(&request.key, Level::Read) {
+        Ok(Vec::from_iter(super::read(server, state, &request.key)?))
+    } else {
+        Err(denied(Level::Read, &request.key))
+    }
+}
+
+fn authorize(server: &Server, token: &str, write: &KvWrite) -> Answer<()> {
+    let acl = resolve::rules_of_secret(server, &server.state(), token)?;
+    let is_allowed = match write.operation {
+        KvOperation::DeleteTree => acl.allows_kv_tree_write(&write.key),
+        KvOperation::Set | KvOperation::Delete => acl.allows_kv(&write.key, Level::Write),
+    };
+    if is_allowed { Ok(()) } else { Err(denied(Level::Write, &write.key)) }
+}
+
+fn denied(level: Level, key: &str) -> EndpointError {
+    EndpointError::new(403, format!("Permission denied: the token needs a kv rule with policy \"{level}\" for {key:?}"))
+}
+
+fn call_error(EndpointError { status, message }: EndpointError) -> CallError {
+    CallError { status, message }
+}
