@@ -1,0 +1,88 @@
+// A small cluster in which something is to be seen in every view.
+
+import { QUICK_UPDATE, api, deployed, get, job, runningAllocation, submit, task, until } from "./agent.mjs";
+
+const resources = (cpu, memory) => `resources {\n        cpu    = ${cpu}\n        memory = ${memory}\n      }`;
+const serve = (name) =>
+  `n=0; while :; do n=$((n + 1)); echo "$(date +%T) INFO ${name} GET /items/$n 200"; sleep 0.5; done`;
+const service = (name) => `network {
+      port "http" {}
+    }
+    service {
+      name     = "${name}"
+      provider = "nomad"
+      port     = "http"
+      tags     = ["http", "public"]
+    }`;
+
+const storefront = (release) =>
+  job("storefront", {
+    top: `update {
+    canary           = 1
+    min_healthy_time = "100ms"
+  }
+  ui {
+    description = "The shop that customers see."
+    link {
+      label = "Runbook"
+      url   = "https://example.com/runbook"
+    }
+  }`,
+    group: `count = 3\n    ${service("storefront")}`,
+    tasks: task(
+      "server",
+      serve("storefront"),
+      `${resources(150, 1024)}
+      env {
+        RELEASE = "${release}"
+      }
+      action "uptime" {
+        command = "/bin/cat"
+        args    = ["/proc/uptime"]
+      }`,
+    ),
+  });
+
+const dependsOn = (name) => `depends_on "${name}" {}`;
+
+export async function seed() {
+  await submit(
+    job("postgres", {
+      top: QUICK_UPDATE,
+      group: service("postgres"),
+      tasks: task("db", serve("postgres"), resources(400, 2048)),
+    }),
+  );
+  await submit(
+    job("orders", {
+      top: `${QUICK_UPDATE}\n  ${dependsOn("postgres")}`,
+      group: `count = 2\n    ${service("orders")}`,
+      tasks: task("api", serve("orders"), resources(100, 512)),
+    }),
+  );
+  await submit(job("checkout", { top: `${QUICK_UPDATE}\n  ${dependsOn("orders")}\n  ${dependsOn("postgres")}` }));
+  await submit(storefront("1.4.2"));
+  await submit(
+    job("backup", {
+      top: 'type = "batch"\n  periodic {\n    crons = ["0 3 * * *"]\n  }',
+      tasks: task("dump", "echo done"),
+    }),
+  );
+  await submit(
+    job("thumbnails", {
+      top: 'type = "batch"\n  parameterized {\n    meta_required = ["image"]\n  }',
+      tasks: task("resize", "echo done"),
+    }),
+  );
+  await submit(job("search", { tasks: task("index", "exec sleep 1000", resources(100, 65_536)) }));
+  await api("PUT", "/v1/job/backup/periodic/force");
+  await api("PUT", "/v1/var/nomad/jobs/orders", { Items: { db_user: "orders", db_password: "example" } });
+  await deployed("storefront");
+  await submit(storefront("1.5.0"));
+  await until("the canary is healthy", async () => {
+    const { JobVersion, TaskGroups } = await get("/v1/job/storefront/deployment");
+    return JobVersion === 1 && TaskGroups.storefront.HealthyAllocs === 1;
+  });
+  await deployed("checkout");
+  return runningAllocation("storefront");
+}

@@ -1,0 +1,120 @@
+// Who is signed in and what they may do. The agent enforces the rules; the UI only hides what would be refused.
+
+import { ApiError, call, get, statusOf, token, url } from "./client";
+import { Store } from "../lib/store";
+import { useLive } from "./query";
+import type { AgentUi, Capabilities, Token } from "./types";
+
+const UNRESTRICTED: Capabilities = {
+  Enabled: false,
+  Management: true,
+  Namespace: [],
+  Node: "write",
+  Agent: "write",
+  Operator: "write",
+};
+const OIDC_KEY = "nomadd.oidc";
+
+/** The agent's `ui` block. */
+export const agentUi = new Store<AgentUi>({});
+
+/** Why the last sign-in by link or by OIDC failed. */
+export const signInError = new Store<unknown>(undefined);
+
+export interface Access {
+  /** Whether the answer has arrived. Until then nothing is allowed. */
+  known: boolean;
+  aclEnabled: boolean;
+  management: boolean;
+  /** Why the agent refuses the stored token, if it does. */
+  refusal?: unknown;
+  can: (...anyOf: string[]) => boolean;
+  has: (scope: "Node" | "Agent" | "Operator" | "Variables", level: "read" | "write") => boolean;
+}
+
+export function useAccess(namespace = "default"): Access {
+  const path = url("/v1/acl/token/self/capabilities", { namespace: namespace === "*" ? "default" : namespace });
+  const { data, error } = useLive(
+    path,
+    (signal) =>
+      get<Capabilities>(path, signal).catch((error: unknown) => {
+        // A request for another region may reach a release that has no ACLs.
+        if (statusOf(error) === 404 || statusOf(error) === 501) return UNRESTRICTED;
+        throw error;
+      }),
+    {},
+  );
+  const refused = statusOf(error) === 403;
+  const all = data !== undefined && (!data.Enabled || data.Management);
+  return {
+    known: data !== undefined || error !== undefined,
+    aclEnabled: data?.Enabled ?? refused,
+    management: all,
+    refusal: refused ? error : undefined,
+    can: (...anyOf) => all || anyOf.some((capability) => data?.Namespace?.includes(capability)),
+    has: (scope, level) => all || (data !== undefined && [level, "write", undefined].includes(data[scope])),
+  };
+}
+
+/** Stores a secret after the agent has accepted it. */
+export async function signInWithToken(secret: string): Promise<void> {
+  if (!/^[\x21-\x7e]+$/.test(secret))
+    throw new ApiError(400, "A token has no spaces or special characters. Paste its Secret ID.");
+  await call("/v1/acl/token/self", { secret });
+  token.set(secret);
+}
+
+/** Sign-in requests are anonymous, so that an expired token does not stand in their way. */
+const anonymous = <T>(path: string, body: unknown) => call<T>(path, { method: "PUT", body, secret: "" });
+
+export async function signInWithJwt(method: string, jwt: string): Promise<void> {
+  token.set((await anonymous<Token>("/v1/acl/login", { AuthMethodName: method, LoginToken: jwt })).SecretID ?? "");
+}
+
+interface OidcAttempt {
+  AuthMethodName: string;
+  ClientNonce: string;
+  RedirectURI: string;
+}
+
+/** Sends the browser to the provider, which returns it to the sign-in page. */
+export async function startOidc(method: string): Promise<void> {
+  const nonce = Array.from(crypto.getRandomValues(new Uint8Array(20)), (byte) => byte.toString(16).padStart(2, "0"));
+  const attempt: OidcAttempt = {
+    AuthMethodName: method,
+    ClientNonce: nonce.join(""),
+    RedirectURI: `${location.origin}/ui/settings/tokens`,
+  };
+  const { AuthURL } = await anonymous<{ AuthURL: string }>("/v1/acl/oidc/auth-url", attempt);
+  if (!/^https?:\/\//i.test(AuthURL)) throw new Error("The provider's address is not an http(s) URL.");
+  sessionStorage.setItem(OIDC_KEY, JSON.stringify(attempt));
+  location.assign(AuthURL);
+}
+
+async function completeOidc(params: URLSearchParams): Promise<Token> {
+  const attempt = sessionStorage.getItem(OIDC_KEY);
+  sessionStorage.removeItem(OIDC_KEY);
+  if (!attempt) throw new Error("This sign-in was not started in this tab. Start it again.");
+  if (params.has("error"))
+    throw new Error(`The provider refused: ${params.get("error_description") ?? params.get("error") ?? ""}`);
+  const answer = { Code: params.get("code"), State: params.get("state"), Iss: params.get("iss") ?? "" };
+  return anonymous<Token>("/v1/acl/oidc/complete-auth", { ...(JSON.parse(attempt) as OidcAttempt), ...answer });
+}
+
+/** Finishes a sign-in whose secret is in the URL: a one-time token, or the answer of an OIDC provider. */
+export async function signInFromUrl(): Promise<void> {
+  const params = new URLSearchParams(location.search);
+  const oneTime = params.get("ott");
+  const isCallback = location.pathname === "/ui/settings/tokens" && (params.has("code") || params.has("error"));
+  if (!oneTime && !isCallback) return;
+  const kept = new URLSearchParams(isCallback ? "" : params);
+  kept.delete("ott");
+  history.replaceState(null, "", url(location.pathname, Object.fromEntries(kept)));
+  try {
+    const exchange = () => anonymous<{ Token: Token }>("/v1/acl/token/onetime/exchange", { OneTimeSecretID: oneTime });
+    token.set((oneTime ? (await exchange()).Token : await completeOidc(params)).SecretID ?? "");
+  } catch (error) {
+    signInError.set(error);
+    history.replaceState(null, "", "/ui/settings/tokens");
+  }
+}

@@ -1,0 +1,83 @@
+// Turns the agent's error texts into problems at positions of the source.
+
+/** Both count from 1. */
+export interface Position {
+  line: number;
+  column: number;
+}
+
+export interface Problem {
+  message: string;
+  file?: string;
+  from?: Position;
+  to?: Position;
+}
+
+/** Reads errors of the HCL parser, which begin with `FILE:LINE,COLUMN-[LINE,]COLUMN: `. */
+export function syntaxProblems(text: string): Problem[] {
+  const lines = text
+    .replace(/^Failed to parse job: /, "")
+    .split("\n")
+    .filter((line) => line.trim());
+  return lines.map((line) => {
+    const found = /([^\s:]*):(\d+),(\d+)(?:-(?:(\d+),)?(\d+))?: (.*)/.exec(line);
+    if (!found) return { message: line };
+    const [, file, row, column, endRow = row, endColumn = column, message = ""] = found;
+    return {
+      message,
+      file,
+      from: { line: Number(row), column: Number(column) },
+      to: { line: Number(endRow), column: Number(endColumn) },
+    };
+  });
+}
+
+/** Narrows the source down along a path of blocks and attributes, as far as it can be followed by indentation. */
+function locate(source: string[], path: RegExp[]): Pick<Problem, "from" | "to"> {
+  let found = -1;
+  let end = source.length;
+  const indent = (at: number) => source[at]?.search(/\S/) ?? -1;
+  for (const step of path) {
+    const next = source.findIndex((line, at) => at > found && at < end && step.test(line));
+    if (next < 0) continue;
+    found = next;
+    const closing = source.findIndex((_, at) => at > next && indent(at) >= 0 && indent(at) <= indent(next));
+    end = closing < 0 ? end : closing;
+  }
+  if (found < 0) return {};
+  return {
+    from: { line: found + 1, column: indent(found) + 1 },
+    to: { line: found + 1, column: (source[found]?.length ?? 0) + 1 },
+  };
+}
+
+const escaped = (text: string) => text.replace(/[\\.+*?()|[\]{}^$]/g, "\\$&");
+const block = (type: string, name: string) => new RegExp(`^\\s*${type}\\s+"?${escaped(name)}"?\\s*\\{`);
+const key = (name: string) => new RegExp(`^\\s*${escaped(name)}\\s*[={]`);
+
+/** Reads the nested list of validation errors, whose headings name the group and the task. */
+export function validationProblems(text: string, source: string): Problem[] {
+  const lines = source.split("\n");
+  const problems: Problem[] = [];
+  let [group, task] = ["", ""];
+  for (const message of text.split("\n").map((line) => line.replace(/^\s*\* /, "").trim())) {
+    const heading = /^Task (group )?(.*?) validation failed: /.exec(message);
+    if (heading) {
+      const name = heading[2] ?? "";
+      if (!heading[1]) task = name;
+      // The heading of a group's network reads like that of a group.
+      else if (lines.some((line) => block("group", name).test(line))) [group, task] = [name, ""];
+    }
+    if (!message || /\d+ errors? occurred:$/.test(message)) continue;
+    const configKey = /^config key "([^"]+)"/.exec(message)?.[1];
+    const keys = configKey ? ["config", ...configKey.split(".")] : message.startsWith('driver "') ? ["driver"] : [];
+    const path = [
+      /^\s*job\s/,
+      ...(group ? [block("group", group)] : []),
+      ...(task ? [block("task", task)] : []),
+      ...keys.map(key),
+    ];
+    problems.push({ message, file: "input.hcl", ...locate(lines, path) });
+  }
+  return problems;
+}

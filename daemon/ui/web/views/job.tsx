@@ -1,0 +1,169 @@
+// A job's page: its header, its actions and its tabs.
+
+import { type JobRef, get, jobApi, put, remove, statusOf } from "../api/client";
+import { JOB_TOPICS, useQuery } from "../api/query";
+import { useAccess } from "../api/session";
+import type { Job, JobSummary, Submission } from "../api/types";
+import { Action, namespaceFlag } from "../components/action";
+import { Header, Loaded, Status, Tabs, Tag } from "../components/basics";
+import { links, navigate, page } from "../lib/router";
+import { jobStatus } from "../lib/status";
+import { Children, DispatchAction, ForceAction, hasChildren } from "./job/children";
+import { Dependencies, hasDependencies } from "./job/dependencies";
+import { Deployments } from "./job/deployments";
+import { JobAllocations, JobEvaluations, JobLogs, JobServices } from "./job/lists";
+import { Summary } from "./job/summary";
+import { Source, Versions } from "./job/versions";
+
+const TABS = {
+  allocations: "Allocations",
+  logs: "Logs",
+  deployments: "Deployments",
+  versions: "Versions",
+  evaluations: "Evaluations",
+  services: "Services",
+  dependencies: "Dependencies",
+  definition: "Source",
+};
+export const JOB_TABS = Object.keys(TABS);
+
+/** Registers a stopped job again, with the source that it was submitted with. */
+async function start(job: Job): Promise<void> {
+  const submission = await get<Submission>(jobApi(job, "/submission", { version: job.Version })).catch(
+    (error: unknown) => {
+      if (statusOf(error) !== 404) throw error;
+    },
+  );
+  await put(jobApi(job), {
+    Job: { ...job, Stop: false },
+    Submission: submission,
+    EnforceIndex: true,
+    JobModifyIndex: job.JobModifyIndex,
+  });
+}
+
+function Actions({ job }: { job: Job }) {
+  const { can } = useAccess(job.Namespace);
+  const flag = namespaceFlag(job.Namespace);
+  const isOver = job.Stop || job.Status === "dead";
+  const purge = async () => {
+    await remove(jobApi(job, "", { purge: true }));
+    navigate(page("jobs"));
+  };
+  return (
+    <>
+      {hasChildren(job) &&
+        !job.Stop &&
+        can("dispatch-job", "submit-job") &&
+        (job.ParameterizedJob && !job.Dispatched ? <DispatchAction job={job} /> : <ForceAction job={job} />)}
+      {can("submit-job") && (
+        <>
+          {job.Stop && <Action label="Start" kind="primary" done={`Started ${job.ID}`} run={() => start(job)} />}
+          {!job.ParentID && (
+            <a class="button" href={page("jobs/run", { job: job.ID, namespace: job.Namespace })}>
+              Edit
+            </a>
+          )}
+          {!isOver && (
+            <Action
+              label="Stop"
+              kind="danger"
+              ask={`Stop ${job.ID}?`}
+              done={`Stopped ${job.ID}`}
+              run={() => remove(jobApi(job))}
+              cli={["job", "stop", flag, job.ID]}
+            >
+              <p>All its allocations are shut down. The job stays in the list and can be started again.</p>
+            </Action>
+          )}
+          {isOver && (
+            <Action
+              label="Purge"
+              kind="danger"
+              ask={`Purge ${job.ID}?`}
+              done={`Purged ${job.ID}`}
+              run={purge}
+              cli={["job", "stop", "-purge", flag, job.ID]}
+            >
+              <p>The job and its version history are deleted. This cannot be undone.</p>
+            </Action>
+          )}
+        </>
+      )}
+    </>
+  );
+}
+
+function Tab({ job, tab, summary }: { job: Job; tab: string; summary: JobSummary | undefined }) {
+  switch (tab) {
+    case "allocations":
+      return <JobAllocations job={job} />;
+    case "logs":
+      return <JobLogs job={job} />;
+    case "deployments":
+      return <Deployments job={job} />;
+    case "versions":
+      return <Versions job={job} />;
+    case "evaluations":
+      return <JobEvaluations job={job} />;
+    case "services":
+      return <JobServices job={job} />;
+    case "dependencies":
+      return <Dependencies job={job} />;
+    case "definition":
+      return <Source job={job} />;
+    default:
+      return (
+        <Summary job={job} summary={summary}>
+          {hasChildren(job) && <Children job={job} />}
+        </Summary>
+      );
+  }
+}
+
+export function JobPage({ job: wanted, tab }: { job: JobRef; tab: string }) {
+  const watch = { topics: JOB_TOPICS, job: wanted.ID };
+  const query = useQuery<Job>(jobApi(wanted), watch);
+  const summary = useQuery<JobSummary>(jobApi(wanted, "/summary"), watch).data;
+  const { can } = useAccess(wanted.Namespace);
+  const job = query.data;
+  const isShown = (job: Job, id: string) => {
+    if (id === "dependencies") return hasDependencies(job);
+    if (hasChildren(job)) return id === "versions" || id === "definition";
+    return id === "logs" ? can("read-logs", "read-fs") : id !== "deployments" || !job.Type.endsWith("batch");
+  };
+  const trail: [string, string][] = [["Jobs", page("jobs")]];
+  if (job?.ParentID) trail.push([job.ParentID, links.job({ ID: job.ParentID, Namespace: job.Namespace })]);
+  return (
+    <>
+      <Header
+        title={job && !job.ParentID ? job.Name : wanted.ID}
+        trail={trail}
+        badges={
+          job && (
+            <>
+              <Status is={jobStatus({ ...job, JobSummary: summary ?? null })} />
+              {job.Namespace !== "default" && <Tag>{job.Namespace}</Tag>}
+            </>
+          )
+        }
+      >
+        {job && <Actions job={job} />}
+      </Header>
+      <Loaded query={query} what="this job">
+        {(job) => (
+          <>
+            <Tabs
+              current={JOB_TABS.includes(tab) ? tab : ""}
+              tabs={[
+                ["", "Overview"] as const,
+                ...Object.entries(TABS).filter(([id]) => id === tab || isShown(job, id)),
+              ].map(([id, label]) => [id, label, links.job(job, id)])}
+            />
+            <Tab job={job} tab={tab} summary={summary} />
+          </>
+        )}
+      </Loaded>
+    </>
+  );
+}

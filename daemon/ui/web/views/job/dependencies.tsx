@@ -1,0 +1,165 @@
+// What a job and its groups wait for, and what those wait for in turn, as a graph.
+
+import { get, jobApi, statusOf } from "../../api/client";
+import { JOB_TOPICS, useLive } from "../../api/query";
+import type { DependencyStatus, Job, List } from "../../api/types";
+import { Card, Loaded, Status } from "../../components/basics";
+import { Table } from "../../components/table";
+import { groupBy, printable } from "../../lib/format";
+import { links } from "../../lib/router";
+import { toneOf } from "../../lib/status";
+
+interface Vertex {
+  key: string;
+  job: string;
+  group: string;
+}
+interface Edge {
+  from: Vertex;
+  to: Vertex;
+  status: DependencyStatus;
+}
+
+const MAX_JOBS = 40;
+const [WIDTH, HEIGHT, GAP_X, GAP_Y] = [170, 50, 110, 22];
+
+export const hasDependencies = (job: Job) => [job, ...(job.TaskGroups ?? [])].some((owner) => owner.DependsOn?.length);
+
+const vertex = (job: string, group = ""): Vertex => ({ key: JSON.stringify([job, group]), job, group });
+const nameOf = ({ job, group }: Vertex) => printable(group ? `${job} › ${group}` : job);
+
+async function loadEdges(root: Job, signal: AbortSignal): Promise<Edge[]> {
+  const edges: Edge[] = [];
+  // A set visits what is added while it is iterated.
+  const jobs = new Set([root.ID]);
+  for (const job of jobs) {
+    const statuses = await get<List<DependencyStatus>>(
+      jobApi({ ID: job, Namespace: root.Namespace }, "/dependencies"),
+      signal,
+    ).catch((error: unknown) => {
+      // A job may depend on one that has not been submitted yet.
+      if (job === root.ID || statusOf(error) !== 404) throw error;
+    });
+    for (const status of statuses ?? []) {
+      edges.push({
+        from: status.IsGroup ? vertex(job, status.Name) : vertex(status.Name),
+        to: vertex(job, status.Group),
+        status,
+      });
+      if (!status.IsGroup && jobs.size < MAX_JOBS) jobs.add(status.Name);
+    }
+  }
+  return edges;
+}
+
+/** Puts each vertex in a column to the right of everything that it waits for. */
+function layOut(edges: Edge[]): Map<string, Vertex & { x: number; y: number }> {
+  const incoming = groupBy(edges, (edge) => edge.to.key);
+  const depths = new Map<string, number>();
+  const depthOf = (key: string): number => {
+    if (!depths.has(key)) {
+      // The provisional depth ends the recursion in a cycle.
+      depths.set(key, 0);
+      depths.set(key, Math.max(0, ...(incoming.get(key) ?? []).map((edge) => depthOf(edge.from.key) + 1)));
+    }
+    return depths.get(key) ?? 0;
+  };
+  const vertices = [...new Map(edges.flatMap((edge) => [edge.from, edge.to]).map((one) => [one.key, one])).values()];
+  const columns = [...groupBy(vertices, (one) => String(depthOf(one.key))).values()];
+  const tallest = Math.max(...columns.map((column) => column.length));
+  return new Map(
+    columns.flatMap((column) =>
+      column.map(
+        (one, row) =>
+          [
+            one.key,
+            {
+              ...one,
+              x: depthOf(one.key) * (WIDTH + GAP_X),
+              y: (row + (tallest - column.length) / 2) * (HEIGHT + GAP_Y),
+            },
+          ] as const,
+      ),
+    ),
+  );
+}
+
+function Graph({ edges, root }: { edges: Edge[]; root: Job }) {
+  const placed = layOut(edges);
+  const vertices = [...placed.values()];
+  const size = {
+    width: Math.max(...vertices.map((one) => one.x)) + WIDTH,
+    height: Math.max(...vertices.map((one) => one.y)) + HEIGHT,
+  };
+  const arrow = ({ from, to, status }: Edge, at: number) => {
+    const [start, end] = [placed.get(from.key), placed.get(to.key)];
+    if (!start || !end) return null;
+    const [x1, y1, x2, y2] = [start.x + WIDTH, start.y + HEIGHT / 2, end.x - 2, end.y + HEIGHT / 2];
+    return (
+      <g key={at} class={toneOf(status.State)}>
+        <path d={`M${x1} ${y1}C${x1 + GAP_X / 2} ${y1} ${x2 - GAP_X / 2} ${y2} ${x2} ${y2}m-6 -4l6 4l-6 4`} />
+        <text x={(x1 + x2) / 2} y={(y1 + y2) / 2 - 6}>
+          {status.Condition}
+        </text>
+      </g>
+    );
+  };
+  return (
+    <div class="scroll body" tabIndex={0}>
+      <div class="graph" style={size}>
+        <svg {...size} aria-hidden="true">
+          {edges.map(arrow)}
+        </svg>
+        {vertices.map((one) => (
+          <a
+            key={one.key}
+            class={one.job === root.ID ? "vertex own" : "vertex"}
+            href={links.job({ ID: one.job, Namespace: root.Namespace })}
+            style={{ left: one.x, top: one.y, width: WIDTH, height: HEIGHT }}
+          >
+            <strong>{printable(one.group || one.job)}</strong>
+            <small>{one.group ? `group of ${printable(one.job)}` : "job"}</small>
+          </a>
+        ))}
+      </div>
+    </div>
+  );
+}
+
+export function Dependencies({ job }: { job: Job }) {
+  const query = useLive(jobApi(job, "/dependencies"), (signal) => loadEdges(job, signal), { topics: JOB_TOPICS });
+  return (
+    <Loaded query={query} what="dependencies">
+      {(edges) => (
+        <>
+          {edges.length > 0 && (
+            <Card>
+              <Graph edges={edges} root={job} />
+            </Card>
+          )}
+          <Card>
+            <Table
+              rows={edges}
+              rowKey={(_, at) => at}
+              empty="This job has no depends_on blocks"
+              columns={[
+                ["Dependent", (edge) => nameOf(edge.to), "text"],
+                ["Waits for", (edge) => `${nameOf(edge.from)} to be ${edge.status.Condition}`, "text"],
+                [
+                  "State",
+                  ({ status }) => (
+                    <>
+                      <Status is={status.State} />
+                      <small class="detail">{printable(status.Description)}</small>
+                    </>
+                  ),
+                  "text",
+                ],
+              ]}
+            />
+          </Card>
+        </>
+      )}
+    </Loaded>
+  );
+}

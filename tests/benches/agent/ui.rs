@@ -1,0 +1,78 @@
+//! The web UI in Chromium: first load, time to the job list, time from a change to the screen, and a fast log.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+use nomadd_tests::Agent;
+use nomadd_tests::load::http::{Connection, request};
+use nomadd_tests::load::simulated::Simulated;
+use serde_json::json;
+use tokio::process::Command;
+
+use super::rows::{Better, percentile, row};
+
+const NODES: usize = 5000;
+const FEW: usize = 10;
+const JOBS: usize = 10_000;
+const CONNECTIONS: usize = 16;
+const SETUP_LIMIT: Duration = Duration::from_secs(120);
+
+/// Runs one measurement of `daemon/ui/e2e/bench.mjs` and returns its samples by name.
+async fn measure(agent: &Agent, name: &str) -> BTreeMap<String, Vec<f64>> {
+    let mut command = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("../daemon/ui/run"));
+    command.args(["bench", name]).env("NOMAD_ADDR", agent.address()).stdout(Stdio::piped());
+    let output = command.spawn().expect("the script starts").wait_with_output().await.expect("the script ends");
+    assert!(output.status.success(), "the measurement {name} failed");
+    serde_json::from_slice(&output.stdout).expect("the script prints its samples")
+}
+
+/// Registers jobs of one allocation each.
+async fn register(port: u16, numbers: impl Iterator<Item = usize>) {
+    let mut connection = Connection::open(port).await.expect("a connection");
+    for number in numbers {
+        let task = json!({
+            "Name": "main", "Driver": "raw_exec", "Config": { "command": "/bin/sleep", "args": ["1000"] },
+            "Resources": { "CPU": 20, "MemoryMB": 32 },
+        });
+        let group = json!({ "Name": "main", "Count": 1, "Tasks": [task] });
+        let body = json!({ "Job": { "ID": format!("job-{number:05}"), "TaskGroups": [group] } }).to_string();
+        let reply = connection.send(&request("PUT", "/v1/jobs", body.as_bytes())).await.expect("an answer");
+        assert_eq!(reply.status, 200, "{}", String::from_utf8_lossy(&reply.body));
+    }
+}
+
+/// The job list of a small cluster, then of a large one.
+pub async fn job_list() {
+    let agent = Agent::dev().await;
+    register(agent.port, 0..FEW).await;
+    let small = measure(&agent, "load").await;
+    row("UI: first load, compressed", "KB", Better::Lower, &small["kilobytes"], 150.0, "the job list");
+    row("UI: cold load to job list, 10 jobs", "s", Better::Lower, &small["seconds"], 0.5, "Chromium, empty cache");
+
+    // Only simulated nodes take the rest, so that no processes compete with the browser.
+    agent.order(&["node", "eligibility", "-disable", "-self"]).await;
+    let nodes = Simulated::start(NODES, &[agent.rpc_address()]);
+    assert!(nodes.reaches("subscribed", NODES as u64, SETUP_LIMIT).await, "{}", nodes.counts());
+    let writers =
+        (0..CONNECTIONS).map(|lane| tokio::spawn(register(agent.port, (FEW + lane..JOBS).step_by(CONNECTIONS))));
+    for writer in writers.collect::<Vec<_>>() {
+        writer.await.expect("the jobs are registered");
+    }
+    assert!(nodes.reaches("running", (JOBS - FEW) as u64, SETUP_LIMIT).await, "{}", nodes.counts());
+    let load = "10,000 jobs, 5,000 simulated nodes";
+    let large = measure(&agent, "load").await;
+    row("UI: cold load to job list, 10,000 jobs", "s", Better::Lower, &large["seconds"], 1.5, load);
+    let change = measure(&agent, "change").await;
+    row("UI: PUT job to its row on screen", "ms", Better::Lower, &change["milliseconds"], 250.0, load);
+}
+
+/// A log of 10,000 lines a second, followed for a minute.
+pub async fn fast_log() {
+    let samples = measure(&Agent::dev().await, "log").await;
+    let load = "10,000 lines/s for 60 s";
+    let peak = percentile(&samples["megabytes"], 1.0);
+    row("UI: following a log, peak private memory of the tab", "MB", Better::Lower, &[peak], 200.0, load);
+    row("UI: following a log, longest frame of a second", "ms", Better::Lower, &samples["pauses"], 100.0, load);
+}
