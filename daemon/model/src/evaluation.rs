@@ -43,6 +43,10 @@ noun! {
         pub kind: Text = "Type",
         pub wait: Duration = "Wait" [omit],
         pub wait_until: Time = "WaitUntil" [omit],
+        /// The groups that wait for a dependency. Such an evaluation is blocked until a condition changes.
+        pub waiting_groups: Vec<Text> = "WaitingGroups" [omit],
+        /// The groups that will not run, because a dependency has failed for good.
+        pub failed_groups: Vec<Text> = "FailedGroups" [omit],
     }
 
     /// An evaluation related to another, in short.

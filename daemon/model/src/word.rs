@@ -48,6 +48,8 @@ words! {
         Scaling = "job-scaling",
         MaxDisconnectTimeout = "max-disconnect-timeout",
         Reconnect = "reconnect",
+        /// Since command set 2.
+        Dependency = "dependency",
     }
 
     /// How far a deployment is.

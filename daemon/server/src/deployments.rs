@@ -1,14 +1,16 @@
-//! Deployments: pause, resume, fail, and the health of their allocations set by hand.
+//! Deployments: promote, pause, resume, fail, unblock, and the health of their allocations set by hand.
 
 pub(crate) mod auto_revert;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use nomadd_model::{
     AllocationId, Deployment, DeploymentId, DeploymentStatus, DeploymentStatusUpdate, DeploymentUpdateResponse,
-    Evaluation, EvaluationId,
+    Evaluation, EvaluationId, Text,
 };
-use nomadd_state::{Command, DeploymentAllocHealth, DeploymentStatusSet, State};
+use nomadd_scheduler::reconcile::deployment::{running_description, text};
+use nomadd_state::{Command, DeploymentAllocHealth, DeploymentPromote, DeploymentStatusSet, State};
 
 use self::auto_revert::Rollback;
 use crate::caller::Caller;
@@ -43,7 +45,7 @@ pub async fn set_progress(
         Progress::Resume => {
             active(deployment, "resume")?;
             let evaluation = evaluation_of_deployment(server, &state, deployment);
-            (DeploymentStatus::Running, "Deployment is running", evaluation)
+            (DeploymentStatus::Running, running_description(deployment), evaluation)
         }
     };
     set_status(server, id, status, description, evaluation, Rollback::NotWanted).await
@@ -61,15 +63,43 @@ pub async fn fail(server: &Server, caller: &Caller, id: DeploymentId) -> Answer<
     set_status(server, id, DeploymentStatus::Failed, "Deployment marked as failed", evaluation, rollback).await
 }
 
-/// Promotes canaries; this build places none.
-pub fn promote(server: &Server, caller: &Caller, id: DeploymentId) -> Answer<(u64, DeploymentUpdateResponse)> {
+/// Promotes the canaries of some groups, or of all. Apply checks their health, so either every group is promoted or none is.
+pub async fn promote(
+    server: &Server,
+    caller: &Caller,
+    id: DeploymentId,
+    groups: Option<Vec<Text>>,
+) -> Answer<(u64, DeploymentUpdateResponse)> {
     caller.resolve()?;
     let state = server.state();
-    active(find(&state, id)?, "promote")?;
-    Err(EndpointError::refused("no canaries to promote: this build does not place canaries yet"))
+    let deployment = find(&state, id)?;
+    active(deployment, "promote")?;
+    if groups.as_ref().is_some_and(Vec::is_empty) {
+        return Err(EndpointError::refused("no canaries to promote: set All, or name the task groups in Groups"));
+    }
+    let evaluation = evaluation_of_deployment(server, &state, deployment);
+    let eval_id = id_of(evaluation.as_ref());
+    let command = DeploymentPromote { id, groups: groups.unwrap_or_default(), evaluation };
+    let index = server.commit(Command::DeploymentPromote(command)).await?.index;
+    Ok((index, response(index, eval_id)))
 }
 
-/// Sets the health of allocations by hand.
+/// Completes a deployment that waits for other regions. Only multiregion deployments block, so any other one is refused.
+pub async fn unblock(server: &Server, caller: &Caller, id: DeploymentId) -> Answer<(u64, DeploymentUpdateResponse)> {
+    caller.resolve()?;
+    let state = server.state();
+    let deployment = find(&state, id)?;
+    active(deployment, "unblock")?;
+    if deployment.status != DeploymentStatus::Blocked {
+        return Err(EndpointError::refused(format!(
+            "can't unblock {} deployment: only multiregion deployments become blocked; use promote or resume",
+            deployment.status
+        )));
+    }
+    set_status(server, id, DeploymentStatus::Successful, text::SUCCESSFUL, None, Rollback::NotWanted).await
+}
+
+/// Sets the health of allocations by hand. One unhealthy allocation fails the deployment.
 pub async fn set_health(
     server: &Server,
     caller: &Caller,
@@ -80,6 +110,13 @@ pub async fn set_health(
     caller.resolve()?;
     if healthy.is_empty() && unhealthy.is_empty() {
         return Err(EndpointError::bad_request("must specify at least one healthy/unhealthy allocation ID"));
+    }
+    let wanted_healthy: BTreeSet<_> = healthy.iter().collect();
+    if let Some(both) = unhealthy.iter().find(|id| wanted_healthy.contains(id)) {
+        return Err(EndpointError::bad_request(format!(
+            "alloc {:?} is listed as both healthy and unhealthy",
+            both.to_string()
+        )));
     }
     let state = server.state();
     let deployment = find(&state, id)?;
@@ -98,7 +135,7 @@ pub async fn set_health(
     let mut groups = unhealthy.iter().filter_map(|id| deployment.task_groups.get(&state.allocation(*id)?.task_group));
     let rollback =
         if groups.any(|group| group.auto_revert) { Rollback::plan(&state, deployment) } else { Rollback::NotWanted };
-    let update = (!matches!(rollback, Rollback::NotWanted)).then(|| DeploymentStatusUpdate {
+    let update = (!unhealthy.is_empty()).then(|| DeploymentStatusUpdate {
         deployment_id: id,
         status: DeploymentStatus::Failed,
         description: rollback.describe("Failed due to unhealthy allocations"),

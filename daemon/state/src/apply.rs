@@ -247,7 +247,7 @@ impl<'a> Applier<'a> {
                 self.table(Table::Deployments);
                 self.change(WatchKey::JobDeployments(key.clone()));
             }
-            self.wake_dependents(&key);
+            self.wake_dependents(&key, touched);
             if self.state.jobs.get(&key).is_some_and(|record| record.is_empty()) {
                 self.state.jobs.remove(&key);
             }

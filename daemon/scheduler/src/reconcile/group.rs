@@ -98,7 +98,7 @@ impl Reconciler<'_, '_> {
         });
         self.result.desired.ignore += old.len() as u64;
         let Roles { canaries, abandoned, regular } = Roles::new(self.situation, allocations);
-        stop_all(self.situation, abandoned, self.result);
+        self.stop_abandoned(abandoned);
         let baseline = Baseline::of(self.situation, &regular);
         let mut left_behind = self.left_behind(&regular);
 
@@ -179,6 +179,16 @@ impl Reconciler<'_, '_> {
             self.result.desired.stop += sorted.migrate.len() as u64;
             sorted.migrate.values().for_each(|one| self.result.stop(one, reason::MIGRATING, None));
         }
+    }
+
+    /// Stops canaries that will never be promoted. A failed one is stopped too, or garbage collection would wait for its replacement.
+    fn stop_abandoned(&mut self, abandoned: Vec<Arc<Allocation>>) {
+        let (failed, others): (Vec<_>, Vec<_>) =
+            abandoned.into_iter().partition(|one| one.client_status == ClientStatus::Failed);
+        for allocation in failed.iter().filter(|one| !one.desired_status.is_terminal()) {
+            self.result.stop(allocation, reason::NOT_NEEDED, None);
+        }
+        stop_all(self.situation, others, self.result);
     }
 
     /// Stops the old allocations whose names promoted canaries have taken over.

@@ -80,7 +80,9 @@ impl Rollback {
 pub(crate) fn is_wanted_by_failed_group(state: &State, deployment: &Deployment) -> bool {
     deployment.task_groups.iter().filter(|(_, group)| group.auto_revert).any(|(name, group)| {
         let mut allocations = state.allocations_by_deployment(deployment.id).filter(|found| found.task_group == *name);
-        group.healthy_allocs < group.desired_total
+        // A group that only waits for its promotion has not failed.
+        let awaits_promotion = group.desired_canaries > 0 && !group.promoted;
+        group.healthy_allocs < if awaits_promotion { group.desired_canaries } else { group.desired_total }
             || allocations
                 .any(|found| !found.desired_status.is_terminal() && !is_succeeded(found) && !is_healthy(found))
     })

@@ -1,4 +1,4 @@
-//! Watches deployments: newly healthy allocations let the next ones follow, unhealthy ones are replaced or end it, and so does
+//! Watches deployments: newly healthy allocations let the next ones follow or promote the canaries, unhealthy ones are replaced or end it, and so does
 //! a deadline without progress.
 //!
 //! `decide` is a pure function of the state and of what was already acted on; the loop around it writes the decisions. A
@@ -7,13 +7,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use nomadd_model::{
-    AllocationId, ClientStatus, Deployment, DeploymentId, DeploymentStatus, DeploymentStatusUpdate, DesiredTransition,
-    Duration, Evaluation, Text, Time, Trigger,
+    Allocation, AllocationId, ClientStatus, Deployment, DeploymentId, DeploymentStatus, DeploymentStatusUpdate,
+    DesiredTransition, Duration, Evaluation, JobType, Text, Time, Trigger,
 };
 use nomadd_scheduler::reconcile::classify::{is_healthy, is_succeeded, is_terminal, needs_reconnect};
+use nomadd_scheduler::reconcile::deployment::is_canarying;
 use nomadd_state::{
-    AllocationDesiredTransitions, AllocationTransition, Command, DeploymentStatusSet, Event, EventKind, Payload, State,
-    Subject,
+    AllocationDesiredTransitions, AllocationTransition, Command, DeploymentPromote, DeploymentStatusSet, Event,
+    EventKind, Payload, State, Subject,
 };
 use tokio::sync::broadcast;
 
@@ -31,6 +32,8 @@ pub(crate) enum Decision {
     Fail(&'static str),
     /// These failed allocations may be placed again within it.
     Replace(Vec<AllocationId>),
+    /// Every group with canaries has `auto_promote`, and all canaries are healthy.
+    Promote,
     /// The scheduler has to look at the job again.
     Evaluate,
 }
@@ -41,6 +44,8 @@ type Seen = u64;
 /// How long a deployment is left alone after a look, for each of its allocations: that is what a look costs, and the evaluation that
 /// may follow.
 const REST: Duration = Duration::from_millis(1);
+/// The same while a verdict lets the next allocations follow or ends the deployment, where every rest delays the rollout.
+const ROLLING_REST: Duration = Duration(25_000);
 /// The longest rest.
 const LONGEST_REST: Duration = Duration::from_secs(1);
 
@@ -56,6 +61,9 @@ fn decide(
     if !deployment.status.is_active() || deployment.status == DeploymentStatus::Paused {
         return (Vec::new(), seen, None);
     }
+    let job = state.job(&deployment.namespace, &deployment.job_id);
+    // System jobs are never rescheduled, so their first unhealthy allocation decides.
+    let is_system = job.is_some_and(|job| job.kind == JobType::System);
     let (mut newest, mut healthy_since, mut replace) = (seen, false, Vec::new());
     let mut there: BTreeMap<&Text, i64> = BTreeMap::new();
     // Groups with an allocation that is not healthy: their counts keep who was and is gone, and do not tell.
@@ -86,7 +94,12 @@ fn decide(
         let by_deadline = group.is_some_and(|group| group.progress_deadline.0 > 0);
         let failed = allocation.client_status == ClientStatus::Failed;
         let again = reschedule::eligible(state, allocation, reschedule::failed_at(allocation));
-        if !by_deadline || (failed && !again) {
+        let never_again = if failed {
+            !again
+        } else {
+            allocation.client_status != ClientStatus::Unknown && !may_be_rescheduled(state, allocation)
+        };
+        if !by_deadline || is_system || never_again {
             return (vec![Decision::Fail("Failed due to unhealthy allocations")], newest, None);
         }
         if again && allocation.desired_transition.reschedule != Some(true) {
@@ -97,12 +110,19 @@ fn decide(
     let latest_deadline = deployment.task_groups.values().map(|group| group.require_progress_by).max();
     // Health lets others follow, and the last one's ends it. In between there is nothing for the scheduler to do.
     let (mut some_follow, mut all_done) = (false, true);
+    let has_dependencies = job.is_some_and(|job| nomadd_state::has_dependencies(job));
+    let waits = has_dependencies.then(|| state.waiting_evaluations(&deployment.namespace, &deployment.job_id));
+    let held_back: BTreeSet<&Text> = waits.into_iter().flatten().flat_map(|found| &found.waiting_groups).collect();
     for (name, group) in &deployment.task_groups {
-        let wanted = group.desired_total.max(group.desired_canaries);
-        let done = group.healthy_allocs >= wanted && !waiting.contains(name);
-        all_done &= done;
+        let canarying = is_canarying(Some(deployment), name);
+        let wanted = if canarying { group.desired_canaries } else { group.desired_total.max(group.desired_canaries) };
+        // Healthy canaries may wait for their promotion for ever, so the replacement of one starts long after the deadline.
+        let unfinished = if canarying { &broken } else { &waiting };
+        let done = group.healthy_allocs >= wanted && !unfinished.contains(name);
+        all_done &= done && !canarying;
         some_follow |= there.get(name).is_none_or(|there| *there < wanted);
-        if done || group.require_progress_by.0 == 0 {
+        // Apply restarts the deadline of a group when its dependencies hold again.
+        if done || group.require_progress_by.0 == 0 || (held_back.contains(name) && !waiting.contains(name)) {
             continue;
         }
         // A group that was complete has made no progress since: what takes a place there has time for as long as the others have.
@@ -120,10 +140,26 @@ fn decide(
     let mut decisions = Vec::new();
     if !replace.is_empty() {
         decisions.push(Decision::Replace(replace));
+    } else if is_ready_for_auto_promotion(state, deployment) {
+        decisions.push(Decision::Promote);
     } else if healthy_since && (some_follow || all_done) {
         decisions.push(Decision::Evaluate);
     }
     (decisions, newest, next)
+}
+
+/// Whether the reschedule policy of an allocation allows any attempt.
+fn may_be_rescheduled(state: &State, allocation: &Allocation) -> bool {
+    let policy = reschedule::group_of(state, allocation).and_then(|group| group.reschedule_policy.as_ref());
+    policy.is_none_or(|policy| policy.unlimited || policy.attempts > 0)
+}
+
+fn is_ready_for_auto_promotion(state: &State, deployment: &Deployment) -> bool {
+    let groups = || deployment.task_groups.values().filter(|group| group.desired_canaries > 0);
+    groups().any(|group| !group.promoted)
+        && groups().all(|group| {
+            group.auto_promote && (group.promoted || state.healthy_canaries(group) >= group.desired_canaries)
+        })
 }
 
 /// When an allocation of a group last went out of contact, came back or was lost; `now` while one is away, for as long
@@ -143,8 +179,8 @@ fn in_contact_since(state: &State, deployment: &Deployment, group: &Text, now: T
 #[derive(Debug, Default)]
 struct Watched {
     seen: BTreeMap<DeploymentId, Seen>,
-    /// Until when each is left alone, on the steady clock.
-    rests: BTreeMap<DeploymentId, Time>,
+    /// When each was last examined, on the steady clock.
+    examined: BTreeMap<DeploymentId, Time>,
     /// When to look at each again, on the steady clock.
     due: BTreeMap<DeploymentId, Time>,
     order: BTreeSet<(Time, DeploymentId)>,
@@ -232,24 +268,29 @@ fn note(events: &[Event], dirty: &mut BTreeSet<DeploymentId>) {
 /// How long a deployment is left alone after a look.
 fn rest(deployment: &Deployment) -> Duration {
     let placed: i64 = deployment.task_groups.values().map(|group| group.placed_allocs).sum();
-    Duration(REST.0.saturating_mul(placed)).min(LONGEST_REST)
+    let groups = || deployment.task_groups.values().filter(|group| group.desired_total > 0);
+    let is_rolling = groups().any(|group| group.placed_allocs < group.desired_total);
+    let is_finished = groups().next().is_some() && groups().all(|group| group.healthy_allocs >= group.desired_total);
+    let each = if is_rolling || is_finished { ROLLING_REST } else { REST };
+    Duration(each.0.saturating_mul(placed)).min(LONGEST_REST)
 }
 
 /// Looks at a deployment, and does what has to be done. `led_since` is on the steady clock.
 async fn examine(server: &Server, watched: &mut Watched, led_since: Time, id: DeploymentId) {
     let now = server.steady();
-    if let Some(until) = watched.rests.get(&id).copied().filter(|until| *until > now) {
-        watched.set_due(id, Some(until));
-        return;
-    }
     let state = server.state();
     watched.set_due(id, None);
     let Some(deployment) = state.deployment(id).filter(|deployment| deployment.status.is_active()) else {
         watched.seen.remove(&id);
-        watched.rests.remove(&id);
+        watched.examined.remove(&id);
         return;
     };
-    watched.rests.insert(id, now.plus(rest(deployment)));
+    if let Some(until) = watched.examined.get(&id).map(|last| last.plus(rest(deployment))).filter(|until| *until > now)
+    {
+        watched.set_due(id, Some(until));
+        return;
+    }
+    watched.examined.insert(id, now);
     let seen = watched.seen.get(&id).copied().unwrap_or_default();
     let wall = server.now();
     let (decisions, newest, next) = decide(&state, deployment, seen, wall.plus(led_since.since(now)), wall);
@@ -299,6 +340,7 @@ async fn act(
                 evaluations: evaluation.into_iter().collect(),
             })
         }
+        Decision::Promote => Command::DeploymentPromote(DeploymentPromote { id, groups: Vec::new(), evaluation }),
         Decision::Evaluate => match evaluation {
             Some(evaluation) => {
                 server.evaluations().write(vec![evaluation]).await?;

@@ -187,8 +187,8 @@ fn let_go(state: &State, job: &Job, group: &TaskGroup, migrate: &mut BTreeSet<Al
     migrate.extend(candidates.into_iter().take(room).map(|(_, id)| id));
 }
 
-/// Whether an update of a group goes on by itself: nobody has paused it, and it waits for nobody to promote its
-/// canaries. Its progress deadline ends it, and runs from its first placement on: until then it may wait for room for
+/// Whether an update of a group goes on by itself: nobody has paused it, and it waits neither for a promotion nor
+/// for a dependency. Its progress deadline ends it, and runs from its first placement on: until then it may wait for room for
 /// ever.
 fn is_updated(state: &State, job: &Job, group: &TaskGroup) -> bool {
     state.latest_deployment(&job.namespace, &job.id).is_some_and(|found| {
@@ -197,7 +197,10 @@ fn is_updated(state: &State, job: &Job, group: &TaskGroup) -> bool {
             let has_deadline = part.require_progress_by.0 > 0;
             has_deadline && (part.desired_canaries == 0 || part.promoted)
         });
-        found.is_of(job) && goes_on && found.status == DeploymentStatus::Running
+        let waits = || {
+            state.waiting_evaluations(&job.namespace, &job.id).any(|found| found.waiting_groups.contains(&group.name))
+        };
+        found.is_of(job) && goes_on && !waits() && found.status == DeploymentStatus::Running
     })
 }
 

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use nomadd_model::diff;
-use nomadd_model::{Evaluation, EvaluationStatus, JobPlanRequest, JobPlanResponse, Time, Trigger};
+use nomadd_model::{Evaluation, EvaluationStatus, JobPlanRequest, JobPlanResponse, PeriodicConfig, Time, Trigger};
 use nomadd_scheduler::Context;
 use nomadd_state::{Command, JobRegister, State};
 
-use super::admit;
+use super::{admit, preserve};
 use crate::caller::Caller;
 use crate::error::{Answer, EndpointError};
 use crate::evaluation;
@@ -16,13 +16,30 @@ use crate::server::Server;
 /// What registering a job would do. Changes nothing.
 pub async fn plan(server: &Server, caller: &Caller, request: JobPlanRequest) -> Answer<(u64, JobPlanResponse)> {
     caller.resolve()?;
-    let JobPlanRequest { diff: wants_diff, job, namespace, policy_override: _, region: _ } = request;
+    let JobPlanRequest {
+        diff: wants_diff,
+        job,
+        namespace,
+        policy_override: _,
+        preserve_counts,
+        preserve_resources,
+        region: _,
+    } = request;
     let written = job.ok_or_else(|| EndpointError::bad_request("Job must be specified"))?;
     let state = server.state();
-    let admitted = admit::admit(server, &state, written, &namespace)
+    let mut admitted = admit::admit(server, &state, written, &namespace)
         .map_err(|refused| EndpointError::refused(refused.to_string()))?;
     let existing = state.job(&admitted.job.namespace, &admitted.job.id).cloned();
     let job_modify_index = existing.as_ref().map_or(0, |job| job.job_modify_index);
+    if let Some(existing) = &existing {
+        preserve(&mut admitted.job, existing, preserve_counts, preserve_resources);
+    }
+    if let Some(refused) = state.dependency_cycle(&admitted.job) {
+        return Err(refused.into());
+    }
+    let schedule = admitted.job.periodic.as_ref().filter(|periodic| periodic.enabled);
+    let next_periodic_launch =
+        schedule.map(|periodic| next_launch(periodic, server.now())).transpose()?.unwrap_or_default();
     let runtime = server.runtime();
     let context = Context { now: runtime.clock.now(), seed: runtime.seeds.seed() };
     let evaluation = Evaluation {
@@ -37,7 +54,7 @@ pub async fn plan(server: &Server, caller: &Caller, request: JobPlanRequest) -> 
         ..JobRegister::default()
     };
     let index = state.index();
-    let (outcome, diff) = runtime
+    let (outcome, diff, dependencies) = runtime
         .pool
         .run(move || {
             let tried = try_out(&state, context.now, &register);
@@ -48,7 +65,8 @@ pub async fn plan(server: &Server, caller: &Caller, request: JobPlanRequest) -> 
                 diff::annotate(&mut diff, outcome.annotations.as_ref());
                 diff
             });
-            (outcome, diff)
+            let registered = tried.job(&register.job.namespace, &register.job.id);
+            (outcome, diff, registered.map(|job| nomadd_scheduler::dependencies(&tried, job)).unwrap_or_default())
         })
         .await
         .map_err(|unfinished| EndpointError::refused(unfinished.to_string()))?;
@@ -58,13 +76,20 @@ pub async fn plan(server: &Server, caller: &Caller, request: JobPlanRequest) -> 
         JobPlanResponse {
             annotations: outcome.annotations,
             created_evals: outcome.created,
+            dependencies,
             diff,
             failed_tg_allocs: failed.iter().map(|(group, metric)| (group.to_string(), Arc::clone(metric))).collect(),
             job_modify_index,
-            next_periodic_launch: Time::default(),
+            next_periodic_launch,
             warnings: nomadd_admission::warning_text(&admitted.warnings),
         },
     ))
+}
+
+/// The zero time if the schedule has no launch left.
+fn next_launch(periodic: &PeriodicConfig, now: Time) -> Answer<Time> {
+    let next = nomadd_cron::next_time(periodic, now).map_err(|error| EndpointError::refused(error.to_string()))?;
+    Ok(next.unwrap_or_default())
 }
 
 /// The state as if the job were registered.

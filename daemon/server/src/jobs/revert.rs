@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use nomadd_model::{EvaluationId, Job, JobRegisterResponse, JobRevertRequest, spec};
+use nomadd_model::{EvaluationId, Job, JobRegisterResponse, JobRevertRequest, Trigger, spec};
 use nomadd_state::JobRegister;
 
 use super::{admit, evaluation_of, find, name_policies, or_default, registered, registrations_are_allowed};
@@ -42,7 +42,7 @@ pub async fn revert(server: &Server, caller: &Caller, request: JobRevertRequest)
         .map_err(|refused| EndpointError::refused(refused.to_string()))?;
     let mut job = Job { stop: false, ..admitted.job };
     name_policies(server, &mut job);
-    let evaluation = evaluation_of(server, &job, 0);
+    let evaluation = evaluation_of(server, &job, Trigger::JobRegister, 0);
     let eval_id = evaluation.as_ref().map_or(EvaluationId::NONE, |evaluation| evaluation.id);
     let register = JobRegister {
         job: Arc::new(job),

@@ -1,8 +1,8 @@
 //! Scaling: the count of a group within its bounds, notes of scalers, and how a job's groups stand.
 
 use nomadd_model::{
-    DesiredStatus, EvaluationId, Job, JobRegisterResponse, JobScaleStatusResponse, ScalingEvent, ScalingRequest,
-    TaskGroupScaleStatus, Trigger,
+    DesiredStatus, EvaluationId, Job, JobRegisterResponse, JobScaleStatusResponse, JobType, ScalingEvent,
+    ScalingRequest, TaskGroupScaleStatus, Trigger,
 };
 use nomadd_state::{Command, JobScale, State};
 
@@ -48,8 +48,11 @@ pub async fn scale(
         return bad("scaling action count can't be negative".to_owned());
     }
     let job = state.job(namespace, id).ok_or_else(|| EndpointError::not_found(format!("job {id:?} not found")))?;
-    if job.kind.is_system() {
+    if job.kind == JobType::SystemBatch {
         return bad(format!("cannot scale jobs of type {:?}", job.kind.as_str()));
+    }
+    if job.kind == JobType::System && count.is_some_and(|count| count > 1) {
+        return bad("jobs of type \"system\" can only be scaled between 0 and 1".to_owned());
     }
     let Some(found) = job.group(group) else {
         return bad(format!("task group {group:?} specified for scaling does not exist in job"));
@@ -58,7 +61,9 @@ pub async fn scale(
     if let Some(count) = count {
         check_bounds(&state, job, group, count).map_err(EndpointError::bad_request)?;
     }
-    let evaluation = count.map(|_| evaluation::of_job(job, Trigger::Scaling, evaluation::id(&server.runtime().seeds)));
+    // The new count of a periodic or parameterized job applies to its next children.
+    let evaluation = (count.is_some() && !nomadd_state::is_parent(job))
+        .then(|| evaluation::of_job(job, Trigger::Scaling, evaluation::id(&server.runtime().seeds)));
     let eval_id = evaluation.as_ref().map_or(EvaluationId::NONE, |evaluation| evaluation.id);
     let now = server.now().unix_nanos();
     let event = ScalingEvent { count, error, message, meta, previous_count: previous, time: now, ..Default::default() };

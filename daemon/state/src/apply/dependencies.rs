@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use nomadd_model::{DependencyState, Evaluation, EvaluationStatus, Job};
 
-use super::Applier;
-use crate::dependency::{Evaluator, edges};
+use super::{Applier, Touched};
+use crate::dependency::{Evaluator, edges, has_dependencies};
 use crate::key::JobKey;
 use crate::table::children::token_key;
 
@@ -20,11 +20,13 @@ impl Applier<'_> {
     }
 
     /// Wakes the job and its dependents, where a group no longer has to wait.
-    pub(crate) fn wake_dependents(&mut self, key: &JobKey) {
+    pub(crate) fn wake_dependents(&mut self, key: &JobKey, touched: Touched) {
         let state = &*self.state;
+        // A new version may have dropped the blocks that the job waited for.
+        let may_wait = touched.job || state.job(&key.namespace, &key.id).is_some_and(|job| has_dependencies(job));
         let mut evaluator = Evaluator::new(state);
         let mut woken = Vec::new();
-        for waiter in state.dependents(key).chain([key]) {
+        for waiter in state.dependents(key).chain(may_wait.then_some(key)) {
             for evaluation in state.waiting_evaluations(&waiter.namespace, &waiter.id) {
                 let job = state.job(&waiter.namespace, &waiter.id).filter(|job| !job.stop);
                 let gates = job.map(|job| evaluator.gates(job)).unwrap_or_default();

@@ -291,3 +291,39 @@ async fn who_watches_deployments_keeps_no_state_that_was_replaced() {
     settled().await;
     assert!(old.upgrade().is_none());
 }
+
+#[test]
+fn a_rollout_in_progress_is_examined_promptly() {
+    let group = |placed_allocs, healthy_allocs| {
+        let group = DeploymentState { placed_allocs, healthy_allocs, desired_total: 1000, ..Default::default() };
+        rest(&Deployment { task_groups: [("g".into(), group)].into(), ..Deployment::default() })
+    };
+    assert!(group(950, 900) < Duration::from_millis(25));
+    assert_eq!(group(1000, 500), LONGEST_REST, "nothing follows before the last verdict");
+    assert_eq!(group(1000, 1000), Duration::from_millis(25));
+}
+
+#[test]
+fn an_unhealthy_allocation_that_may_never_be_rescheduled_fails_the_deployment_at_once() {
+    let mut story = Story::new(2, ReschedulePolicy::default(), minute());
+    story.report(110, 1, ClientStatus::Running, false);
+    assert_eq!(story.decide(0, 110).0, [Decision::Fail("Failed due to unhealthy allocations")]);
+}
+
+#[test]
+fn healthy_canaries_wait_for_ever_or_are_promoted_automatically() {
+    let mut story = Story::new(2, unlimited(), minute());
+    let decide = |story: &Story, auto_promote, second| {
+        let mut deployment = Deployment::clone(story.state.deployment(DEPLOYMENT).unwrap());
+        let group = deployment.task_groups.get_mut("g").unwrap();
+        (group.desired_total, group.desired_canaries, group.auto_promote) = (5, 2, auto_promote);
+        group.placed_canaries = vec![AllocationId([1; 16]), AllocationId([2; 16])];
+        decide(&story.state, &deployment, 0, at(0), at(second)).0
+    };
+    story.report(110, 1, ClientStatus::Running, true);
+    assert_eq!(decide(&story, true, 111), []);
+    assert_eq!(decide(&story, true, 1000), [Decision::Fail("Failed due to progress deadline")]);
+    story.report(120, 2, ClientStatus::Running, true);
+    assert_eq!(decide(&story, false, 100_000), []);
+    assert_eq!(decide(&story, true, 121), [Decision::Promote]);
+}

@@ -1,0 +1,48 @@
+//! Dependencies between jobs, and between the groups of one job.
+
+use crate::value::Text;
+use crate::{noun, words};
+
+/// The most `depends_on` blocks that one job or group may have.
+pub const MAX_DEPENDENCIES: usize = 64;
+
+words! {
+    /// What must hold of a dependency before anything is placed.
+    pub enum DependencyCondition {
+        /// All its allocations run.
+        Running = "running",
+        /// All its allocations run and are healthy.
+        #[default] Healthy = "healthy",
+        /// All its allocations have ended with success.
+        Complete = "complete",
+    }
+
+    /// Whether the condition of a dependency holds.
+    pub enum DependencyState {
+        #[default] Waiting = "waiting",
+        Met = "met",
+        /// The dependency has failed for good.
+        Failed = "failed",
+    }
+}
+
+noun! {
+    /// A `depends_on` block. In a group, the name means a group of the same job if there is one; otherwise a job of the namespace.
+    pub struct Dependency {
+        pub name: Text = "Name",
+        pub condition: DependencyCondition = "Condition",
+    }
+
+    /// The present state of one `depends_on` block.
+    pub struct DependencyStatus {
+        /// The group that waits; empty if the whole job does.
+        pub group: Text = "Group",
+        pub name: Text = "Name",
+        /// Whether the name means a group of the same job.
+        pub is_group: bool = "IsGroup",
+        pub condition: DependencyCondition = "Condition",
+        pub state: DependencyState = "State",
+        /// Why it is in that state, such as `1 of 3 allocations are healthy`.
+        pub description: String = "Description",
+    }
+}
