@@ -311,7 +311,7 @@ fn a_command_beside_a_task_that_is_not_there_lists_those_that_are() {
 fn a_command_whose_output_goes_into_a_pipe_has_no_terminal() {
     let mut answers = Answers::from(allocated());
     let path = "/v1/client/allocation/0ccb9ee9-dae0-4f3c-8a51-1f6b7a1f0c11/exec";
-    let asked = format!("GET {path}?task=main&tty=false&command=%5B%22id%22%5D");
+    let asked = format!("GET {path}?task=main&command=%5B%22id%22%5D&tty=false");
     answers.extend([answered(&asked, "409 Conflict", "")]);
     let terminal = std::fs::OpenOptions::new().read(true).write(true).open("/dev/ptmx").unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_nomadctl"));

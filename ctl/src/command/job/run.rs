@@ -62,6 +62,7 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     if let Some(namespace) = &args.consul_namespace {
         file.job.consul_namespace = Some(namespace.as_str().into());
     }
+    say(&file.warnings);
     if args.output {
         let shown = Output { json: true, ..Output::default() }.render(&json!({ "Job": file.job }))?;
         print!("{}", shown.unwrap_or_default());
@@ -69,7 +70,6 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     }
     let context = file.context(&context);
     let check_index = args.check_index.as_deref().map(index).transpose()?;
-    say(&file.warnings);
     let answer = register(&args, &file, check_index, &context).await?;
     warnings(&answer.warnings, &context);
     let length = Length::of(args.verbose);

@@ -72,9 +72,8 @@ async fn apply(args: Apply, context: &Context) -> Outcome {
     let id = node(args.node_id.as_ref(), context).await?;
     let mut meta: BTreeMap<&str, Value> = args.unset.iter().map(|key| (key.as_str(), Value::Null)).collect();
     for pair in &args.pairs {
-        let Some((key, value)) = pair.split_once('=') else {
-            return Err(Failure::new(format!("Error parsing meta key-value pair {pair:?}: expected KEY=VALUE")));
-        };
+        // As in Nomad, a key alone gets the empty value.
+        let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
         meta.insert(key, value.into());
     }
     let failed = |error: ApiError| Failure::request("applying dynamic node metadata", &error);
