@@ -7,6 +7,8 @@ use std::path::PathBuf;
 use nomadd_model::{Duration, TemplateSettings};
 use serde_json::Value;
 
+use crate::integrations::{Acl, Artifact, Consul, Ui, Vault};
+
 /// Whether this is `agent -dev`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mode {
@@ -72,6 +74,14 @@ pub struct Config {
     pub client: Client,
     /// DNS and the Consul API.
     pub discovery: Discovery,
+    /// Access control.
+    pub acl: Acl,
+    /// The web UI.
+    pub ui: Ui,
+    /// Vault clusters by name; a block without a name is `default`.
+    pub vaults: BTreeMap<String, Vault>,
+    /// The real Consul agent that `consul.address` names.
+    pub consul: Option<Consul>,
     /// Driver configuration by driver, as written.
     pub plugins: BTreeMap<String, Value>,
     /// The files that made it, in order.
@@ -85,6 +95,8 @@ pub struct Discovery {
     pub dns: Option<SocketAddr>,
     /// Where Consul's catalog and health API is served, if at all.
     pub consul_api: Option<SocketAddr>,
+    /// Whether that API accepts writes to the key/value store while ACLs are off.
+    pub consul_kv_writes: bool,
     /// Where other names are forwarded to; `None` is the host's name servers.
     pub recursors: Option<Vec<SocketAddr>>,
     /// Whether isolated tasks resolve through the agent.
@@ -134,6 +146,8 @@ pub struct Ports {
     pub rpc: u16,
     /// Gossip.
     pub serf: u16,
+    /// The host pool, in which every agent gossips; `None` lets the agent choose. Not Nomad's.
+    pub gossip: Option<u16>,
 }
 
 /// How metrics are gathered.
@@ -158,6 +172,10 @@ pub struct Server {
     pub bootstrap_expect: u64,
     /// The first key of gossip, base64; empty is none.
     pub encrypt: Secret,
+    /// The region in which global ACL objects are written; empty is this one.
+    pub authoritative_region: String,
+    /// The `iss` claim of workload identities; empty omits it, and OIDC discovery with it.
+    pub oidc_issuer: String,
     /// Whom to join.
     pub join: Join,
     /// Where the server keeps its things; default `data_dir/server`.
@@ -305,6 +323,8 @@ pub struct ServerGc {
     pub batch_evaluation: Duration,
     /// Deployments.
     pub deployment: Duration,
+    /// ACL tokens, counted from their expiry.
+    pub acl_token: Duration,
 }
 
 /// The scheduler configuration of a new cluster.
@@ -347,6 +367,10 @@ pub struct Client {
     pub host_volumes_dir: Option<PathBuf>,
     /// Where their plugins are; default `data_dir/host_volume_plugins`.
     pub host_volume_plugin_dir: Option<PathBuf>,
+    /// How often templates read a Vault secret without a lease again.
+    pub vault_default_lease: Duration,
+    /// The limits of artifact downloads.
+    pub artifact: Artifact,
     /// What templates may do, and how long they wait.
     pub template: TemplateSettings,
     /// The class.

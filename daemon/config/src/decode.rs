@@ -2,6 +2,7 @@
 
 mod client;
 mod discovery;
+mod integrations;
 mod tls;
 
 use std::collections::BTreeMap;
@@ -45,6 +46,13 @@ pub fn load(mode: Mode, sources: &[Source], flags: &[String], interfaces: &Inter
                 overlay(&mut merged, entries, &mut findings.warnings);
             }
             Err(problem) => findings.problems.push(problem),
+        }
+    }
+    for (name, entry) in Block(Some(&merged)).block("consul").0.into_iter().flatten() {
+        if name != "default" {
+            let sentence =
+                format!("the consul block named {name:?} has no effect: only the cluster \"default\" is used.");
+            findings.warnings.push(Warning { place: entry.place.clone(), sentence });
         }
     }
     let mut decoder = Decoder { problems: findings.problems };
@@ -166,6 +174,7 @@ impl Decoder {
             http: self.port(ports, "http", 4646),
             rpc: self.port(ports, "rpc", 4647),
             serf: self.port(ports, "serf", 4648),
+            gossip: ports.entry("gossip").map(|_| self.port(ports, "gossip", 0)),
         };
         let bind_text = top.text_or("bind_addr", if development { "127.0.0.1" } else { "0.0.0.0" });
         let bind = self.addresses(top, "bind_addr", &bind_text, interfaces);
@@ -265,6 +274,10 @@ impl Decoder {
             server,
             client,
             discovery: self.discovery(top),
+            acl: self.acl(top.block("acl")),
+            ui: self.ui(top.block("ui")),
+            vaults: top.named("vault").map(|(name, block)| (name.clone(), self.vault(block))).collect(),
+            consul: self.consul(top.block("consul").block("default"), interfaces),
             plugins: top
                 .named("plugin")
                 .map(|(name, block)| {
@@ -304,6 +317,8 @@ impl Decoder {
             enabled,
             bootstrap_expect,
             encrypt: Secret(block.text_or("encrypt", "")),
+            authoritative_region: block.text_or("authoritative_region", ""),
+            oidc_issuer: self.url(block, "oidc_issuer", ""),
             join,
             data_dir: block.path("data_dir"),
             num_schedulers: block
@@ -316,6 +331,7 @@ impl Decoder {
                 evaluation: block.span("eval_gc_threshold", seconds(HOUR)),
                 batch_evaluation: block.span("batch_eval_gc_threshold", seconds(24 * HOUR)),
                 deployment: block.span("deployment_gc_threshold", seconds(HOUR)),
+                acl_token: self.duration(block, "acl_token_gc_threshold", seconds(HOUR)),
             },
             heartbeat_grace: block.span("heartbeat_grace", seconds(10)),
             min_heartbeat_ttl: block.span("min_heartbeat_ttl", seconds(10)),

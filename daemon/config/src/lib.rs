@@ -8,6 +8,7 @@ pub mod address;
 mod agent;
 mod decode;
 pub mod files;
+mod integrations;
 mod merge;
 mod problem;
 mod schema;
@@ -18,6 +19,7 @@ pub use address::{Interface, Interfaces};
 pub use agent::*;
 pub use decode::{Loaded, load};
 pub use files::{Source, read};
+pub use integrations::{Acl, Artifact, Consul, DefaultIdentity, Ui, UpstreamTls, Vault};
 pub use problem::{Place, Problem, Problems, Warning};
 pub use written::Written;
 

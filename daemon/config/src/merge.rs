@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::problem::{Problem, Warning};
-use crate::schema::{APPENDED, Effect, Key, Kind, REPLACED, SWITCHES};
+use crate::schema::{APPENDED, Effect, Key, Kind, REPLACED, SWITCHABLE_BLOCKS, SWITCHES};
 use crate::tree::{Entry, Node};
 use nomadd_model::Duration;
 
@@ -136,6 +136,23 @@ fn convert(full: &str, entry: &mut Entry, kind: Kind, findings: &mut Findings) {
             entry.node = Node::Block(flatten(list));
             convert(full, entry, kind, findings);
         }
+        (Kind::Clusters(table), Node::Block(_) | Node::List(_)) => {
+            let blocks = match std::mem::replace(&mut entry.node, Node::Null) {
+                Node::List(list) => list,
+                node => vec![Entry { place: entry.place.clone(), node }],
+            };
+            let mut clusters = BTreeMap::new();
+            for mut block in blocks {
+                convert(full, &mut block, Kind::Block(table), findings);
+                let Node::Block(keys) = &block.node else { continue };
+                let name = match keys.get("name").map(|name| &name.node) {
+                    Some(Node::Text(name)) if !name.is_empty() => name.clone(),
+                    _ => "default".to_owned(),
+                };
+                overlay(&mut clusters, BTreeMap::from([(name, block)]), &mut findings.warnings);
+            }
+            entry.node = Node::Block(clusters);
+        }
         (kind, _) => findings.problems.push(wrong(expected(kind), entry)),
     }
 }
@@ -157,13 +174,23 @@ fn expected(kind: Kind) -> &'static str {
         Kind::Bool => "true or false",
         Kind::Span => "a duration such as \"30s\"",
         Kind::Texts => "a list of texts",
-        Kind::Map | Kind::Block(_) | Kind::Named(_) => "a block",
+        Kind::Map | Kind::Block(_) | Kind::Named(_) | Kind::Clusters(_) => "a block",
         Kind::Free => "any value",
     }
 }
 
 /// Lays `upper` over `lower` in Nomad's way, and tells what `upper` cannot switch off.
 pub fn overlay(lower: &mut BTreeMap<String, Entry>, upper: BTreeMap<String, Entry>, warnings: &mut Vec<Warning>) {
+    overlay_block(lower, upper, false, warnings);
+}
+
+/// `switchable`: the block is one of `SWITCHABLE_BLOCKS`, or inside one.
+fn overlay_block(
+    lower: &mut BTreeMap<String, Entry>,
+    upper: BTreeMap<String, Entry>,
+    switchable: bool,
+    warnings: &mut Vec<Warning>,
+) {
     for (name, entry) in upper {
         let Some(existing) = lower.get_mut(&name) else {
             lower.insert(name, entry);
@@ -172,10 +199,10 @@ pub fn overlay(lower: &mut BTreeMap<String, Entry>, upper: BTreeMap<String, Entr
         match (&mut existing.node, entry.node) {
             // An empty block says nothing.
             (Node::Block(old), Node::Block(new)) if new.is_empty() || !REPLACED.contains(&name.as_str()) => {
-                overlay(old, new, warnings);
+                overlay_block(old, new, switchable || SWITCHABLE_BLOCKS.contains(&name.as_str()), warnings);
             }
             (Node::List(old), Node::List(new)) if APPENDED.contains(&name.as_str()) => old.extend(new),
-            (Node::Bool(true), Node::Bool(false)) if !SWITCHES.contains(&name.as_str()) => {
+            (Node::Bool(true), Node::Bool(false)) if !switchable && !SWITCHES.contains(&name.as_str()) => {
                 let first = &existing.place;
                 let sentence = format!("{name:?} stays on: only {first}, which switches it on, can switch it off.");
                 warnings.push(Warning { place: entry.place, sentence });

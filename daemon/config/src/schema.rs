@@ -19,6 +19,8 @@ pub enum Kind {
     Block(&'static [Key]),
     /// Blocks with a name each.
     Named(&'static [Key]),
+    /// Blocks that are told apart by their key `name`, which defaults to `default`.
+    Clusters(&'static [Key]),
 }
 
 /// What a key does in this build.
@@ -34,7 +36,7 @@ pub enum Effect {
 pub struct Key(pub &'static str, pub Kind, pub Effect);
 
 use Effect::{Guard, In, Later};
-use Kind::{Block, Bool, Free, Map, Named, Number, Span, Text, Texts};
+use Kind::{Block, Bool, Clusters, Free, Map, Named, Number, Span, Text, Texts};
 
 /// The top level.
 pub const AGENT: &[Key] = &[
@@ -66,7 +68,7 @@ pub const AGENT: &[Key] = &[
     Key("syslog_facility", Text, Later),
     Key("disable_update_check", Bool, In),
     Key("disable_anonymous_signature", Bool, In),
-    Key("ui", Block(UI), Later),
+    Key("ui", Block(UI), In),
     Key("tls", Block(TLS), In),
     Key("http_api_response_headers", Map, In),
     Key("sentinel", Free, Later),
@@ -77,19 +79,21 @@ pub const AGENT: &[Key] = &[
     Key("reporting", Free, In),
     Key("keyring", Free, Guard),
     Key("eventlog", Free, Later),
-    Key("consul", Free, Later),
-    Key("vault", Free, Later),
+    Key("consul", Clusters(CONSUL), In),
+    Key("vault", Clusters(VAULT), In),
     Key("discovery", Block(DISCOVERY), In),
 ];
 
 const DISCOVERY: &[Key] = &[
     Key("dns_address", Text, In),
     Key("consul_api_address", Text, In),
+    Key("consul_kv_writes", Bool, In),
     Key("recursors", Texts, In),
     Key("task_dns", Bool, In),
     Key("systemd_resolved", Bool, In),
 ];
-const PORTS: &[Key] = &[Key("http", Number, In), Key("rpc", Number, In), Key("serf", Number, In)];
+const PORTS: &[Key] =
+    &[Key("http", Number, In), Key("rpc", Number, In), Key("serf", Number, In), Key("gossip", Number, In)];
 const ADDRESSES: &[Key] = &[Key("http", Text, In), Key("rpc", Text, In), Key("serf", Text, In)];
 const RPC: &[Key] = &[
     Key("accept_backlog", Number, Later),
@@ -100,13 +104,88 @@ const RPC: &[Key] = &[
     Key("dial_timeout", Span, Later),
 ];
 const ACL: &[Key] = &[
-    Key("enabled", Bool, Guard),
+    Key("enabled", Bool, In),
     Key("token_ttl", Span, Later),
     Key("policy_ttl", Span, Later),
     Key("role_ttl", Span, Later),
-    Key("replication_token", Text, Guard),
-    Key("token_min_expiration_ttl", Span, Later),
-    Key("token_max_expiration_ttl", Span, Later),
+    Key("replication_token", Text, In),
+    Key("token_min_expiration_ttl", Span, In),
+    Key("token_max_expiration_ttl", Span, In),
+];
+const VAULT: &[Key] = &[
+    Key("name", Text, In),
+    Key("enabled", Bool, In),
+    Key("address", Text, In),
+    Key("namespace", Text, In),
+    Key("jwt_auth_backend_path", Text, In),
+    Key("create_from_role", Text, In),
+    Key("ca_file", Text, In),
+    Key("ca_path", Text, In),
+    Key("cert_file", Text, In),
+    Key("key_file", Text, In),
+    Key("tls_server_name", Text, In),
+    Key("tls_skip_verify", Bool, In),
+    Key("default_identity", Block(DEFAULT_IDENTITY), In),
+    Key("token", Text, Later),
+    Key("task_token_ttl", Text, Later),
+    Key("allow_unauthenticated", Bool, Later),
+];
+const DEFAULT_IDENTITY: &[Key] = &[
+    Key("aud", Texts, In),
+    Key("ttl", Span, In),
+    Key("env", Bool, In),
+    Key("file", Bool, In),
+    Key("extra_claims", Map, In),
+];
+const CONSUL: &[Key] = &[
+    Key("name", Text, In),
+    Key("address", Text, In),
+    Key("token", Text, In),
+    Key("auth", Text, In),
+    Key("timeout", Span, In),
+    Key("ssl", Bool, In),
+    Key("verify_ssl", Bool, In),
+    Key("ca_file", Text, In),
+    Key("cert_file", Text, In),
+    Key("key_file", Text, In),
+    Key("namespace", Text, Later),
+    Key("grpc_address", Text, Later),
+    Key("grpc_ca_file", Text, Later),
+    Key("client_service_name", Text, Later),
+    Key("client_http_check_name", Text, Later),
+    Key("server_service_name", Text, Later),
+    Key("server_http_check_name", Text, Later),
+    Key("server_rpc_check_name", Text, Later),
+    Key("server_serf_check_name", Text, Later),
+    Key("service_auth_method", Text, Later),
+    Key("task_auth_method", Text, Later),
+    Key("auto_advertise", Bool, Later),
+    Key("checks_use_advertise", Bool, Later),
+    Key("client_auto_join", Bool, Later),
+    Key("server_auto_join", Bool, Later),
+    Key("share_ssl", Bool, Later),
+    Key("allow_unauthenticated", Bool, Later),
+    Key("client_failures_before_critical", Number, Later),
+    Key("client_failures_before_warning", Number, Later),
+    Key("server_failures_before_critical", Number, Later),
+    Key("server_failures_before_warning", Number, Later),
+    Key("tags", Texts, Later),
+    Key("service_identity", Free, Later),
+    Key("task_identity", Free, Later),
+];
+const ARTIFACT: &[Key] = &[
+    Key("http_read_timeout", Span, In),
+    Key("http_max_size", Text, In),
+    Key("git_timeout", Span, In),
+    Key("decompression_file_count_limit", Number, In),
+    Key("decompression_size_limit", Text, In),
+    Key("set_environment_variables", Text, In),
+    Key("gcs_timeout", Span, Later),
+    Key("hg_timeout", Span, Later),
+    Key("s3_timeout", Span, In),
+    Key("disable_artifact_inspection", Bool, In),
+    Key("disable_filesystem_isolation", Bool, In),
+    Key("filesystem_isolation_extra_paths", Texts, In),
 ];
 const TLS: &[Key] = &[
     Key("http", Bool, In),
@@ -138,13 +217,24 @@ const AUTOPILOT: &[Key] = &[
     Key("enable_custom_upgrades", Bool, Later),
 ];
 const UI: &[Key] = &[
-    Key("enabled", Bool, Later),
-    Key("content_security_policy", Free, Later),
-    Key("consul", Free, Later),
-    Key("vault", Free, Later),
-    Key("label", Free, Later),
-    Key("show_cli_hints", Bool, Later),
+    Key("enabled", Bool, In),
+    Key("content_security_policy", Block(CONTENT_SECURITY_POLICY), In),
+    Key("consul", Block(UI_LINK), In),
+    Key("vault", Block(UI_LINK), In),
+    Key("label", Block(UI_LABEL), In),
+    Key("show_cli_hints", Bool, In),
 ];
+const CONTENT_SECURITY_POLICY: &[Key] = &[
+    Key("connect_src", Texts, In),
+    Key("default_src", Texts, In),
+    Key("form_action", Texts, In),
+    Key("frame_ancestors", Texts, In),
+    Key("img_src", Texts, In),
+    Key("script_src", Texts, In),
+    Key("style_src", Texts, In),
+];
+const UI_LINK: &[Key] = &[Key("ui_url", Text, In)];
+const UI_LABEL: &[Key] = &[Key("text", Text, In), Key("background_color", Text, In), Key("text_color", Text, In)];
 const PLUGIN: &[Key] = &[Key("args", Texts, Later), Key("config", Free, In)];
 const JOIN: &[Key] = &[
     Key("start_join", Texts, In),
@@ -210,7 +300,7 @@ const TEMPLATE: &[Key] = &[
     Key("consul_retry", Free, Later),
     Key("vault_retry", Free, Later),
     Key("nomad_retry", Free, Later),
-    Key("vault_default_lease_duration", Free, Later),
+    Key("vault_default_lease_duration", Span, In),
     Key("use_client_consul_token", Free, Later),
 ];
 
@@ -266,7 +356,7 @@ const CLIENT: &[Key] = &[
     Key("supervisor", Text, In),
     Key("journal", Bool, In),
     Key("nomad_service_discovery", Bool, Later),
-    Key("artifact", Free, Later),
+    Key("artifact", Block(ARTIFACT), In),
     Key("drain_on_shutdown", Block(DRAIN), In),
     Key("users", Block(USERS), Later),
     Key("node_max_allocs", Number, In),
@@ -302,7 +392,7 @@ const INTRODUCTION: &[Key] =
 
 const SERVER: &[Key] = &[
     Key("enabled", Bool, In),
-    Key("authoritative_region", Text, Later),
+    Key("authoritative_region", Text, In),
     Key("bootstrap_expect", Number, In),
     Key("client_introduction", Block(INTRODUCTION), Later),
     Key("data_dir", Text, In),
@@ -320,7 +410,7 @@ const SERVER: &[Key] = &[
     Key("csi_volume_claim_gc_interval", Span, Later),
     Key("csi_volume_claim_gc_threshold", Span, Later),
     Key("csi_plugin_gc_threshold", Span, Later),
-    Key("acl_token_gc_threshold", Span, Later),
+    Key("acl_token_gc_threshold", Span, In),
     Key("root_key_gc_interval", Span, Later),
     Key("root_key_gc_threshold", Span, Later),
     Key("root_key_rotation_threshold", Span, Later),
@@ -356,7 +446,7 @@ const SERVER: &[Key] = &[
     Key("job_max_count", Number, Later),
     Key("job_max_source_size", Text, In),
     Key("job_tracked_versions", Number, In),
-    Key("oidc_issuer", Text, Later),
+    Key("oidc_issuer", Text, In),
     Key("start_timeout", Span, Later),
     Key("log_file", Text, Later),
     Key("non_production", Bool, Later),
@@ -366,6 +456,8 @@ const SERVER: &[Key] = &[
 pub const APPENDED: &[&str] = &["start_join", "retry_join", "servers", "enabled_schedulers"];
 /// Blocks that a later file replaces instead of adding to them: what a driver is told.
 pub const REPLACED: &[&str] = &["config"];
+/// Blocks in which a later file can turn off every switch.
+pub const SWITCHABLE_BLOCKS: &[&str] = &["ui", "vault", "consul", "artifact"];
 /// Switches that a later file can turn off, too (Nomad's pointers); all others can only be turned on.
 pub const SWITCHES: &[&str] = &[
     "disable_update_check",
@@ -382,6 +474,7 @@ pub const SWITCHES: &[&str] = &[
     "force",
     "bind_wildcard_default_host_network",
     "disable_file_sandbox",
+    "consul_kv_writes",
     "task_dns",
     "systemd_resolved",
 ];

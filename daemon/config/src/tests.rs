@@ -118,7 +118,6 @@ fn unknown_keys_and_keys_without_effect_are_named() {
 #[test]
 fn protections_that_are_not_in_force_stop_the_agent() {
     for (text, key) in [
-        ("acl { enabled = true }", "acl.enabled"),
         ("audit { enabled = true }", "audit.enabled"),
         ("client { disable_remote_exec = true }", "client.disable_remote_exec"),
         ("client { default_ineligible = true }", "client.default_ineligible"),
@@ -355,7 +354,7 @@ fn the_users_page_lists_every_key_as_it_is() {
                 Kind::Texts => "list of texts",
                 Kind::Map => "texts by name",
                 Kind::Free => "anything",
-                Kind::Block(_) => "block",
+                Kind::Block(_) | Kind::Clusters(_) => "block",
                 Kind::Named(_) => "named blocks",
             };
             let here = match effect {
@@ -364,7 +363,7 @@ fn the_users_page_lists_every_key_as_it_is() {
                 Effect::Guard => "refused",
             };
             rows.push(format!("| `{prefix}{name}` | {takes} | {here} |"));
-            if let Kind::Block(inner) | Kind::Named(inner) = kind {
+            if let Kind::Block(inner) | Kind::Named(inner) | Kind::Clusters(inner) = kind {
                 walk(&format!("{prefix}{name}."), inner, rows);
             }
         }
@@ -430,5 +429,50 @@ proptest::proptest! {
         let _any = loaded(&[("a.hcl", &text)], "");
         let _any = loaded(&[("a.json", &text)], "");
         let _any = address::resolve(&text, &interfaces());
+    }
+}
+
+#[test]
+fn vault_and_consul_blocks_merge_by_name_and_can_be_switched_off() {
+    let first = "vault {\n enabled = true\n address = \"http://a:8200/\"\n}\nvault {\n name = \"b\"\n enabled = true\n}\n\
+        consul {\n address = \"c:8501\"\n ssl = true\n token = \"hidden\"\n}\nui {\n enabled = true\n}\n";
+    let second = "vault {\n default_identity {\n aud = [\"x\"]\n ttl = \"2h\"\n }\n}\n\
+        vault {\n name = \"b\"\n enabled = false\n}\nui {\n enabled = false\n}\nacl {\n enabled = true\n}\n";
+    let config = loaded(&[("a.hcl", SERVER), ("b.hcl", first), ("c.hcl", second)], "").unwrap().config;
+    let vault = &config.vaults["default"];
+    assert_eq!((vault.enabled, vault.address.as_str()), (true, "http://a:8200"));
+    assert_eq!(vault.default_identity.as_ref().unwrap().ttl, nomadd_model::Duration::from_secs(7200));
+    assert!(!config.vaults["b"].enabled && !config.ui.enabled && config.acl.enabled);
+    assert_eq!(config.consul.as_ref().unwrap().address, "https://c:8501");
+    assert!(config.discovery.task_dns && !format!("{config:?}").contains("hidden"));
+}
+
+#[test]
+fn artifact_sizes_take_decimal_and_binary_units() {
+    for (text, expected) in [("0", 0), ("500MB", 500_000_000), ("1.5 GiB", 3 << 29), ("2k", 2000)] {
+        let block = format!("client {{\n artifact {{\n http_max_size = \"{text}\"\n }}\n}}");
+        assert_eq!(
+            loaded(&[("a.hcl", SERVER), ("b.hcl", &block)], "").unwrap().config.client.artifact.http_max_size,
+            expected
+        );
+    }
+}
+
+#[test]
+fn invalid_settings_of_integrations_are_named_with_their_place() {
+    for (text, expected) in [
+        ("client { artifact { http_max_size = \"lots\" } }", "must be a size"),
+        ("client { artifact { git_timeout = \"-1s\" } }", "must not be negative"),
+        ("client { artifact { filesystem_isolation_extra_paths = [\"/etc\"] } }", "must be d or f"),
+        ("ui { consul { ui_url = \"javascript:x\" } }", "must be a URL"),
+        ("ui { content_security_policy { img_src = [\"a; script-src *\"] } }", "is not one source"),
+        ("vault { cert_file = \"/c\" }", "needs \"key_file\""),
+        ("consul { address = \"ftp://c\" }", "must be HOST:PORT"),
+        ("acl { token_max_expiration_ttl = \"1s\" }", "exceeds"),
+        ("server { oidc_issuer = \"example.com\" }", "must be a URL"),
+    ] {
+        let text = text.replace("{ ", "{\n").replace(" }", "\n}");
+        let problems = loaded(&[("a.hcl", SERVER), ("b.hcl", &text)], "").unwrap_err().to_string();
+        assert!(problems.contains("b.hcl:") && problems.contains(expected), "{text}: {problems}");
     }
 }

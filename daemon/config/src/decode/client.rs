@@ -56,6 +56,8 @@ impl Decoder {
             alloc_dir: block.path("alloc_dir"),
             host_volumes_dir: self.absolute_path(block, "host_volumes_dir"),
             host_volume_plugin_dir: self.absolute_path(block, "host_volume_plugin_dir"),
+            vault_default_lease: self.duration(block.block("template"), "vault_default_lease_duration", seconds(300)),
+            artifact: self.artifact(block.block("artifact")),
             template: self.template(block.block("template")),
             node_class: block.text_or("node_class", ""),
             node_pool: block.text_or("node_pool", "default"),

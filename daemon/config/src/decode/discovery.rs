@@ -11,7 +11,8 @@ impl Decoder {
     pub(super) fn discovery(&mut self, top: Block<'_>) -> Discovery {
         let block = top.block("discovery");
         // The default ports are those of a real Consul agent, so they are left to it.
-        let external_consul = top.block("consul").text("address").is_some_and(|address| !address.is_empty());
+        let external_consul =
+            top.block("consul").block("default").text("address").is_some_and(|address| !address.is_empty());
         let default = |port| (!external_consul).then(|| SocketAddr::from(([127, 0, 0, 1], port)));
         let dns = self.listener(block, "dns_address", default(8600));
         let mut consul_api = self.listener(block, "consul_api_address", default(8500));
@@ -27,8 +28,10 @@ impl Decoder {
         Discovery {
             dns,
             consul_api,
+            consul_kv_writes: block.flag("consul_kv_writes", false),
             recursors: block.entry("recursors").map(|_| self.recursors(block)),
-            task_dns: dns.is_some() && block.flag("task_dns", true),
+            task_dns: (dns.is_some() || external_consul && block.entry("dns_address").is_none())
+                && block.flag("task_dns", true),
             systemd_resolved: dns.is_some() && block.flag("systemd_resolved", true),
             external_consul,
         }
