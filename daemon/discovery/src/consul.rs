@@ -1,24 +1,28 @@
-//! The read-only part of Consul's HTTP API that templates, proxies and monitoring use: catalog and health.
+//! The part of Consul's HTTP API that templates, proxies and monitoring use: catalog and health, read-only, and the key-value store.
 
+pub(crate) mod backend;
+mod kv;
 mod query;
 mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{HeaderValue, Method, Response, StatusCode, Uri, header};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::Full;
+use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use nomadd_model::{CatalogNode, CheckState, DataKey, DataValue};
+use nomadd_model::{CatalogNode, CheckState, DataKey, DataValue, MAX_KV_VALUE_BYTES};
 use serde::Serialize;
 use serde_json::json;
 use tokio::net::TcpStream;
 
+use self::backend::{Backend, BackendError, Permissions};
 use self::query::Query;
 use crate::catalog::{Catalog, CatalogError, Identity, Placed, is_in};
 
@@ -29,6 +33,7 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(120);
 const MAX_HEADER_BYTES: usize = 16 * 1024;
 /// The version of Consul that the agent reports; clients choose features by it.
 const CONSUL_VERSION: &str = "1.7.3";
+const SESSIONS_HINT: &str = "There are no sessions; for a lock, use nomadctl var lock.";
 
 type ApiResponse = Response<Full<Bytes>>;
 
@@ -37,23 +42,32 @@ type ApiResponse = Response<Full<Bytes>>;
 enum ApiError {
     #[error("{0}")]
     BadRequest(String),
-    #[error("{0} is not supported: nomadd serves only Consul's catalog and health endpoints, read-only. {1}")]
+    #[error(
+        "{0} is not supported: nomadd serves only Consul's key-value store and, read-only, its catalog and health endpoints. {1}"
+    )]
     Unsupported(String, &'static str),
     #[error(transparent)]
     Catalog(#[from] CatalogError),
+    #[error(transparent)]
+    Backend(#[from] BackendError),
+    #[error("method {0} not allowed: use GET, PUT or DELETE")]
+    MethodNotAllowed(Method),
+    #[error("Request body too large: a value may have at most {MAX_KV_VALUE_BYTES} bytes")]
+    TooLarge,
 }
 
 /// The API of one agent.
 pub(crate) struct Api {
     pub catalog: Arc<dyn Catalog>,
     pub identity: Identity,
+    pub backend: OnceLock<Arc<dyn Backend>>,
 }
 
 /// Serves the requests of a connection.
 pub(crate) async fn serve_connection(stream: TcpStream, api: Arc<Api>) {
-    let service = service_fn(|request: http::Request<_>| {
-        let (api, (head, _body)) = (&api, request.into_parts());
-        async move { Ok::<_, Infallible>(api.route(&head.method, &head.uri).await.unwrap_or_else(ApiError::response)) }
+    let service = service_fn(|request| {
+        let api = &api;
+        async move { Ok::<_, Infallible>(api.route(request).await.unwrap_or_else(ApiError::response)) }
     });
     let mut builder = http1::Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(MAX_HEADER_BYTES);
@@ -63,15 +77,31 @@ pub(crate) async fn serve_connection(stream: TcpStream, api: Arc<Api>) {
 }
 
 impl Api {
-    async fn route(&self, method: &Method, uri: &Uri) -> Result<ApiResponse, ApiError> {
+    async fn route(&self, request: Request<Incoming>) -> Result<ApiResponse, ApiError> {
+        let (head, body) = request.into_parts();
+        let (method, uri) = (&head.method, &head.uri);
         let unsupported = |hint| Err(ApiError::Unsupported(format!("{method} {}", uri.path()), hint));
-        if !matches!(*method, Method::GET | Method::HEAD) {
-            return unsupported("Register services with a service block in a job.");
+        let mut query = Query::parse(uri.query().unwrap_or_default())?;
+        if let Some(token) = header_token(&head.headers)? {
+            query.token = token.to_owned();
         }
-        let query = Query::parse(uri.query().unwrap_or_default())?;
-        let path = percent_encoding::percent_decode_str(uri.path()).decode_utf8_lossy();
+        let path = percent_encoding::percent_decode_str(uri.path()).decode_utf8();
+        let path = path.map_err(|_| ApiError::BadRequest("the path is not UTF-8".to_owned()))?;
+        if let Some(key) = path.strip_prefix("/v1/kv/").or((path == "/v1/kv").then_some("")) {
+            let backend = self.backend.get().ok_or(CatalogError::Unavailable)?;
+            return kv::serve(&**backend, method, key, &query, body).await;
+        }
+        match path.split('/').skip(2).take(2).collect::<Vec<_>>().as_slice() {
+            ["session", ..] => return unsupported(SESSIONS_HINT),
+            ["connect" | "config" | "discovery-chain", ..] | [_, "connect"] => {
+                return unsupported("There is no service mesh.");
+            }
+            ["txn"] => return unsupported("Write keys one at a time, with cas where they must not have changed."),
+            _ if matches!(*method, Method::GET | Method::HEAD) => {}
+            _ => return unsupported("Register services with a service block in a job."),
+        }
         match path.splitn(5, '/').skip(1).collect::<Vec<_>>().as_slice() {
-            ["v1", "agent", "self"] => Ok(self.agent_self()),
+            ["v1", "agent", "self"] => self.permissions(&query).await.map(|_| self.agent_self()),
             ["v1", "catalog", "datacenters"] => self.datacenters(&query).await,
             ["v1", "catalog", "nodes"] => self.nodes(&query).await,
             ["v1", "catalog", "node", name] => self.node(name, &query).await,
@@ -94,14 +124,24 @@ impl Api {
             }
             ["v1", "health", "node", name] => self.checks(node_key(name)?, None, &query).await,
             ["v1", "health", "state", state] => self.checks(DataKey::ConsulCatalog, parse_state(state)?, &query).await,
-            ["v1", "kv", "fabio", ..] => Ok(absent_key(&query).await),
-            ["v1", "kv", ..] => unsupported("Keep configuration in variables: see nomadctl var."),
             _ => unsupported("Use Consul itself for the rest of its API."),
         }
     }
 
     async fn read(&self, key: DataKey, query: &Query) -> Result<Arc<DataValue>, ApiError> {
-        Ok(self.catalog.read(key, query.blocking).await?)
+        self.permissions(query).await?;
+        let value = self.catalog.read(key, query.blocking).await?;
+        // The token may have been revoked while the query was blocked.
+        Ok(match self.permissions(query).await? {
+            Some(permissions) => Arc::new(visible(&value, &*permissions)),
+            None => value,
+        })
+    }
+
+    /// `None` allows everything.
+    async fn permissions(&self, query: &Query) -> Result<Option<Arc<dyn Permissions>>, ApiError> {
+        let Some(backend) = self.backend.get() else { return Ok(None) };
+        Ok(backend.permissions(&query.token).await?)
     }
 
     fn accepts(&self, node: &CatalogNode, query: &Query) -> bool {
@@ -150,8 +190,12 @@ impl Api {
     }
 
     async fn services(&self, query: &Query) -> Result<ApiResponse, ApiError> {
-        // The list of names is far smaller than the catalog, but it does not say where the instances are.
-        if query.node_meta.is_empty() && self.identity.foreign_datacenter(query.datacenter.as_deref()).is_none() {
+        // The list of names is far smaller than the catalog, but it does not say where the instances are, nor whose.
+        let is_unrestricted = self.permissions(query).await?.is_none();
+        if is_unrestricted
+            && query.node_meta.is_empty()
+            && self.identity.foreign_datacenter(query.datacenter.as_deref()).is_none()
+        {
             let value = self.read(DataKey::ConsulServices, query).await?;
             let services = value.services.iter().map(|service| (&service.service_name, &service.tags));
             return Ok(found(&value, &services.collect::<BTreeMap<_, _>>()));
@@ -172,14 +216,25 @@ impl Api {
     }
 }
 
-/// Fabio watches its optional overrides in the KV store, and logs an error every second unless they are merely absent.
-async fn absent_key(query: &Query) -> ApiResponse {
-    if let Some(blocking) = query.blocking {
-        tokio::time::sleep(blocking.wait).await;
+/// The token of `X-Consul-Token` or of `Authorization: Bearer`.
+fn header_token(headers: &HeaderMap) -> Result<Option<&str>, ApiError> {
+    let bearer = || headers.get(header::AUTHORIZATION)?.as_bytes().strip_prefix(b"Bearer ");
+    let token = headers.get("x-consul-token").map(HeaderValue::as_bytes).or_else(bearer);
+    let token = token.map(str::from_utf8).transpose();
+    token.map_err(|_| ApiError::BadRequest("the token is not UTF-8".to_owned()))
+}
+
+/// The part of a value that a token may read. Without access to nodes, it sees only those of its instances, without metadata.
+fn visible(value: &DataValue, permissions: &dyn Permissions) -> DataValue {
+    let allowed = value.instances.iter().filter(|instance| permissions.allows_services(&instance.namespace));
+    let instances: Vec<_> = allowed.cloned().collect();
+    let mut nodes = value.nodes.clone();
+    if !permissions.allows_nodes() {
+        let hosts: BTreeSet<_> = instances.iter().map(|instance| instance.node_id).collect();
+        nodes.retain(|node| hosts.contains(&node.id));
+        nodes.iter_mut().for_each(|node| node.meta = Default::default());
     }
-    let mut response = with_index(1, Vec::new());
-    *response.status_mut() = StatusCode::NOT_FOUND;
-    response
+    DataValue { index: value.index, instances, nodes, ..DataValue::default() }
 }
 
 fn service_key(name: &str) -> Result<DataKey, ApiError> {
@@ -236,6 +291,11 @@ impl ApiError {
     fn response(self) -> ApiResponse {
         let status = match self {
             Self::BadRequest(_) => StatusCode::BAD_REQUEST,
+            Self::Backend(BackendError { status, .. }) => {
+                StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
+            }
+            Self::MethodNotAllowed(_) => StatusCode::METHOD_NOT_ALLOWED,
+            Self::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
             Self::Unsupported(..) => StatusCode::NOT_IMPLEMENTED,
             Self::Catalog(CatalogError::Unavailable) => StatusCode::SERVICE_UNAVAILABLE,
             Self::Catalog(CatalogError::Full(_)) => StatusCode::TOO_MANY_REQUESTS,

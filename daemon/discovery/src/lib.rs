@@ -9,8 +9,10 @@ mod consul;
 mod dns;
 mod listeners;
 pub mod resolved;
+pub mod upstream;
 
 pub use cache::{Cache, CacheFull, MAX_ON_DEMAND_KEYS, Source, SourceError, Updates, Watch};
 pub use catalog::{Blocking, Catalog, CatalogError, Identity};
+pub use consul::backend::{Backend, BackendError, KvListing, Permissions};
 pub use dns::FORWARDED_TTL;
 pub use listeners::{Config, Listeners, Service};

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use ipnet::Ipv4Net;
@@ -13,6 +13,7 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
 
 use crate::catalog::{Catalog, Identity};
+use crate::consul::backend::Backend;
 use crate::consul::{self, Api};
 use crate::dns::{Caller, Forwarder, Responder, transport};
 
@@ -39,6 +40,7 @@ pub struct Config {
 /// The listeners of an agent.
 pub struct Listeners {
     responder: Arc<Responder>,
+    api: Arc<Api>,
     bridge: Option<Ipv4Net>,
     runtime: Runtime,
     bound: Mutex<Vec<Bound>>,
@@ -75,10 +77,11 @@ impl Listeners {
     /// Binds and serves. An address that cannot be bound is reported once, and the agent goes on without that listener.
     pub fn start(config: Config, catalog: Arc<dyn Catalog>, runtime: &Runtime) -> Self {
         let Config { identity, dns, consul_api, recursors, bridge } = config;
-        let api = Arc::new(Api { catalog: Arc::clone(&catalog), identity: identity.clone() });
+        let api = Arc::new(Api { catalog: Arc::clone(&catalog), identity: identity.clone(), backend: OnceLock::new() });
         let forwarder = Forwarder::new(recursors, dns);
         let responder = Arc::new(Responder { catalog, identity, forwarder, runtime: runtime.clone() });
-        let listeners = Self { responder, bridge, runtime: runtime.clone(), bound: Mutex::default() };
+        let listeners =
+            Self { responder, api: Arc::clone(&api), bridge, runtime: runtime.clone(), bound: Mutex::default() };
         listeners.open(Service::Dns, dns, |address, peers, tasks| listeners.serve_dns(address, peers, tasks));
         listeners.open(Service::ConsulApi, consul_api, |address, peers, tasks| {
             let (listener, api) = (bind_tcp(address, peers)?, Arc::clone(&api));
@@ -88,6 +91,11 @@ impl Listeners {
             Ok(address)
         });
         listeners
+    }
+
+    /// Gives the Consul API its access control and its key-value store. Call it before the catalog has data.
+    pub fn set_backend(&self, backend: Arc<dyn Backend>) {
+        self.api.backend.get_or_init(|| backend);
     }
 
     /// Where a service is served at the moment.

@@ -1,4 +1,4 @@
-//! The query parameters of Consul's read endpoints.
+//! The query parameters of Consul's endpoints.
 
 use std::time::Duration;
 
@@ -8,8 +8,9 @@ use crate::catalog::Blocking;
 const DEFAULT_WAIT: Duration = Duration::from_secs(300);
 const MAX_WAIT: Duration = Duration::from_secs(600);
 
-/// The parameters that change an answer. Consistency modes do not: every answer comes from the agent's cache.
-#[derive(Debug, Default)]
+/// The parameters that change an answer. Consistency modes do not: the catalog comes from the agent's cache, and keys from a
+/// server. There is no `Debug`, because of the token.
+#[derive(Default)]
 pub struct Query {
     pub blocking: Option<Blocking>,
     pub datacenter: Option<String>,
@@ -17,6 +18,15 @@ pub struct Query {
     pub node_meta: Vec<(String, String)>,
     pub passing: bool,
     pub tags: Vec<String>,
+    pub token: String,
+    pub recurse: bool,
+    pub keys: bool,
+    pub raw: bool,
+    pub separator: String,
+    pub flags: u64,
+    pub cas: Option<u64>,
+    /// Whether the request acquires or releases a lock.
+    pub session: bool,
 }
 
 impl Query {
@@ -34,7 +44,16 @@ impl Query {
                         _ => return Err(invalid("true or false")),
                     };
                 }
+                "recurse" => query.recurse = true,
+                "keys" => query.keys = true,
+                "raw" => query.raw = true,
+                "acquire" | "release" => query.session = true,
+                // An empty index must not turn a conditional write into an unconditional one.
+                "cas" => query.cas = Some(value.parse().map_err(|_| invalid("a whole number"))?),
                 _ if value.is_empty() => {}
+                "flags" => query.flags = value.parse().map_err(|_| invalid("a whole number"))?,
+                "separator" => query.separator = value,
+                "token" => query.token = value,
                 "index" => index = value.parse().map_err(|_| invalid("a whole number"))?,
                 "wait" => {
                     let given = nomadd_model::Duration::parse(&value).map_err(|_| invalid("a duration such as 60s"))?;

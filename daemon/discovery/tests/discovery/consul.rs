@@ -1,13 +1,50 @@
 //! The Consul API over HTTP.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
-use nomadd_model::DataKey;
+use async_trait::async_trait;
+use nomadd_discovery::{Backend, BackendError, Blocking, KvListing, Permissions};
+use nomadd_model::{Bytes, DataKey, KvEntry, KvWrite, Redacted};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use crate::support::{agent, key, value, web};
+
+/// Four keys. A token is the namespace whose services it may read; none may read everything.
+struct Fixed;
+
+struct OneNamespace(String);
+
+impl Permissions for OneNamespace {
+    fn allows_services(&self, namespace: &str) -> bool {
+        self.0 == namespace
+    }
+    fn allows_nodes(&self) -> bool {
+        false
+    }
+}
+
+#[async_trait]
+impl Backend for Fixed {
+    async fn permissions(&self, token: &str) -> Result<Option<Arc<dyn Permissions>>, BackendError> {
+        Ok((!token.is_empty()).then(|| Arc::new(OneNamespace(token.to_owned())) as _))
+    }
+    async fn read_kv(&self, _: &str, key: &str, recurse: bool, _: Option<Blocking>) -> Result<KvListing, BackendError> {
+        let all = [("app/a", "one"), ("app/b/1", ""), ("app/b/2", "two"), ("other", "x")].into_iter();
+        let found = all.filter(|(name, _)| if recurse { name.starts_with(key) } else { *name == key });
+        let entry = |(key, value): (&str, &str)| KvEntry {
+            key: key.into(),
+            value: Redacted(Bytes(value.into())),
+            ..KvEntry::default()
+        };
+        Ok(KvListing { index: 0, entries: found.map(entry).collect() })
+    }
+    async fn write_kv(&self, _: &str, _: KvWrite) -> Result<bool, BackendError> {
+        Err(BackendError { status: 403, message: "read-only".to_owned() })
+    }
+}
 
 /// The head and the body of the response.
 async fn request(api: SocketAddr, line: &str) -> (String, String) {
@@ -67,9 +104,15 @@ async fn a_blocking_query_returns_at_a_change_or_when_its_time_is_up() {
 #[tokio::test]
 async fn what_is_not_served_says_so() {
     let agent = agent(vec![]);
+    agent.listeners.set_backend(Arc::new(Fixed));
     for (line, status, text) in [
         ("PUT /v1/agent/service/register", "501", "service block"),
-        ("GET /v1/kv/app/config", "501", "nomadctl var"),
+        ("PUT /v1/kv/app/lock?acquire=1", "501", "nomadctl var lock"),
+        ("GET /v1/connect/ca/roots", "501", "no service mesh"),
+        ("PUT /v1/kv/", "400", "Missing key name"),
+        ("PUT /v1/kv/a?cas=", "400", "whole number"),
+        ("DELETE /v1/kv/a?cas=1&recurse", "400", "Conflicting flags"),
+        ("POST /v1/kv/a", "405", "not allowed"),
         ("GET /v1/session/list", "501", "not supported"),
         ("GET /v1/health/service/web?filter=a", "501", "parameter filter"),
         ("GET /v1/health/service/web?index=x", "400", "whole number"),
@@ -79,4 +122,36 @@ async fn what_is_not_served_says_so() {
         let (head, body) = request(agent.api, line).await;
         assert!(head[9..].starts_with(status) && format!("{head}{body}").contains(text), "{line}: {head} {body}");
     }
+}
+
+#[tokio::test]
+async fn keys_are_listed_and_read_as_in_consul() {
+    let agent = agent(vec![]);
+    agent.listeners.set_backend(Arc::new(Fixed));
+    assert_eq!(get(agent.api, "kv/app/?keys").await, json!(["app/a", "app/b/1", "app/b/2"]));
+    assert_eq!(get(agent.api, "kv/app/?keys&separator=%2F").await, json!(["app/a", "app/b/"]));
+    assert_eq!(get(agent.api, "kv/?keys&separator=/").await, json!(["app/", "other"]));
+    let tree = get(agent.api, "kv/app/b?recurse").await;
+    assert_eq!([&tree[0]["Value"], &tree[1]["Value"]], [&Value::Null, &json!("dHdv")]);
+    let (head, body) = request(agent.api, "GET /v1/kv/app/a?raw").await;
+    assert!(head.contains("nosniff") && body == "one", "{head} {body}");
+}
+
+#[tokio::test]
+async fn a_token_sees_only_the_instances_of_its_namespaces_and_no_node_metadata() {
+    let agent = agent(vec![]);
+    agent.listeners.set_backend(Arc::new(Fixed));
+    let mut catalog = web();
+    Arc::make_mut(&mut catalog.as_mut().unwrap().instances[0]).namespace = "team".into();
+    for key in [key("web"), DataKey::Nodes, DataKey::ConsulCatalog] {
+        agent.servers.set(&key, catalog.clone());
+    }
+    let entries = get(agent.api, "health/service/web?token=team").await;
+    assert_eq!((entries.as_array().unwrap().len(), &entries[0]["Service"]["Port"]), (1, &json!(81)));
+    assert!(!entries.to_string().contains("rack"), "{entries}");
+    assert_eq!(get(agent.api, "catalog/services?token=team").await, json!({ "web": ["blue"] }));
+    for path in ["health/service/web", "health/state/any", "catalog/nodes"] {
+        assert_eq!(get(agent.api, &format!("{path}?token=other")).await, json!([]), "{path}");
+    }
+    assert_eq!(get(agent.api, "catalog/services?token=other").await, json!({}));
 }
