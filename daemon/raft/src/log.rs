@@ -8,6 +8,8 @@ mod check;
 pub(crate) mod record;
 pub(crate) mod segments;
 mod store;
+#[cfg(test)]
+mod suite;
 mod synced;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -70,6 +72,8 @@ struct View {
     positions: VecDeque<Position>,
     first: u64,
     previous: Option<LogId>,
+    /// The last entry that openraft has purged. Entries leave the disk later, a segment at a time.
+    purged: Option<LogId>,
     last: Option<LogId>,
     vote: Option<Vote>,
     committed: Option<LogId>,
@@ -166,6 +170,7 @@ impl Log {
             positions,
             first,
             previous,
+            purged: None,
             last,
             vote,
             committed,

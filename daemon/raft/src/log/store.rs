@@ -31,7 +31,8 @@ impl RaftLogReader<Types> for Log {
             Bound::Excluded(end) => *end,
             Bound::Unbounded => u64::MAX,
         };
-        self.read(start..end)
+        let first = locked(&self.0.view).purged.map_or(0, |id| id.index + 1);
+        self.read(start.max(first)..end)
     }
     /// At most as much as one message carries, but always one entry.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
@@ -64,7 +65,7 @@ impl RaftLogStorage<Types> for Log {
 
     async fn get_log_state(&mut self) -> Result<LogState<Types>, io::Error> {
         let view = locked(&self.0.view);
-        Ok(LogState { last_purged_log_id: view.previous, last_log_id: view.last })
+        Ok(LogState { last_purged_log_id: view.purged.or(view.previous), last_log_id: view.last })
     }
     async fn get_log_reader(&mut self) -> Self::LogReader {
         self.clone()
@@ -115,6 +116,9 @@ impl RaftLogStorage<Types> for Log {
         let stay = last.map_or(0, |id| id.index + 1);
         {
             let mut view = locked(&self.0.view);
+            if stay > view.last.map_or(0, |id| id.index + 1) {
+                return Ok(());
+            }
             let keep = usize::try_from(stay.saturating_sub(view.held_from)).unwrap_or(usize::MAX);
             view.held.truncate(keep);
             view.held_from = view.held_from.min(stay);
@@ -123,9 +127,14 @@ impl RaftLogStorage<Types> for Log {
         self.ask_and_wait(|done| Request::Truncate { stay, last, done }).await
     }
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
-        let last = locked(&self.0.view).last;
-        if last.is_none_or(|last| last < upto) {
-            // A snapshot reaches beyond the log: it starts anew after the snapshot.
+        let last = {
+            let mut view = locked(&self.0.view);
+            view.purged = Some(upto);
+            view.last
+        };
+        if last.is_none_or(|last| last < upto || last.index < upto.index) {
+            // A snapshot reaches beyond the log, so the log restarts after it. The index counts too: a stale last entry
+            // of a higher term would otherwise leave a gap.
             return self.ask_and_wait(|done| Request::Reset { previous: upto, done }).await;
         }
         self.ask(Request::Purge { upto: upto.index.min(self.0.removable.load(Ordering::Relaxed)) });

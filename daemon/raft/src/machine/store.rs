@@ -65,10 +65,8 @@ impl RaftStateMachine<Types> for Machine {
     }
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder> {
-        let ready = self.snapshots.newest();
-        if ready.is_none() && !force {
-            return None;
-        }
+        // A forced snapshot has to cover everything that is applied, which the newest one may not.
+        let ready = if force { None } else { Some(self.snapshots.newest()?) };
         Some(Builder { machine: self.clone(), applied: self.published.applied.load_full(), ready })
     }
 

@@ -1,0 +1,108 @@
+//! openraft's own storage test suite, run against the log and the state machine on a real disk.
+
+use std::io;
+use std::sync::Arc;
+
+use nomadd_model::NodeId;
+use nomadd_runtime::Runtime;
+use nomadd_state::CommandSet;
+use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
+use openraft::testing::log::{StoreBuilder, Suite};
+use openraft::{OptionalSend, RaftLogReader as _, StorageError};
+
+use super::{Log, Synced, Writer, locked};
+use crate::disk::{Disk, RealDisk};
+use crate::machine::{Applied, Machine, Published};
+use crate::membership::ServerId;
+use crate::snapshots::Snapshots;
+use crate::testing::Scratch;
+use crate::types::{Entry, LogId, Types, Vote, log_id};
+
+impl From<u64> for ServerId {
+    fn from(number: u64) -> Self {
+        Self(NodeId(u128::from(number).to_be_bytes()))
+    }
+}
+
+/// The log, except that an empty one begins wherever its first entry is. Some cases of the suite skip index 0, which openraft
+/// itself never does.
+struct AnyStart(Log);
+
+impl RaftLogStorage<Types> for AnyStart {
+    type LogReader = Log;
+
+    async fn append<I>(&mut self, entries: I, done: IOFlushed<Types>) -> io::Result<()>
+    where
+        I: IntoIterator<Item = Entry> + OptionalSend,
+        I::IntoIter: OptionalSend,
+    {
+        let mut entries = entries.into_iter().peekable();
+        if let (None, Some(first)) = (self.0.last(), entries.peek()) {
+            let mut view = locked(&self.0.0.view);
+            (view.first, view.held_from) = (first.log_id.index, first.log_id.index);
+        }
+        self.0.append(entries, done).await
+    }
+    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
+        self.0.get_log_state().await
+    }
+    async fn get_log_reader(&mut self) -> Log {
+        self.0.get_log_reader().await
+    }
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        self.0.save_vote(vote).await
+    }
+    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
+        self.0.save_committed(committed).await
+    }
+    async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
+        self.0.read_committed().await
+    }
+    async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
+        self.0.truncate_after(last).await
+    }
+    async fn purge(&mut self, upto: LogId) -> io::Result<()> {
+        self.0.purge(upto).await
+    }
+}
+
+fn open(scratch: &Scratch) -> (Writer, Log, Machine) {
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk::default());
+    let published = Arc::new(Published::new(Applied::default()));
+    let (snapshots, _) = Snapshots::open(Arc::clone(&disk), &scratch.0.join("snapshots"), CommandSet::CURRENT).unwrap();
+    let (directory, grown) = (scratch.0.join("log"), (Arc::default(), u64::MAX));
+    let opened = Log::open(disk, &directory, (1, 1 << 20), Arc::clone(&published), grown, false, Synced::default());
+    let (log, writer, _) = opened.unwrap();
+    (writer, log, Machine::start(published, Arc::new(snapshots), Runtime::real(1).clock, false).unwrap())
+}
+
+struct OnDisk;
+
+impl StoreBuilder<Types, AnyStart, Machine, (Writer, Scratch)> for OnDisk {
+    async fn build(&self) -> Result<((Writer, Scratch), AnyStart, Machine), StorageError<Types>> {
+        let scratch = Scratch::new("suite");
+        let (writer, log, machine) = open(&scratch);
+        Ok(((writer, scratch), AnyStart(log), machine))
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_log_and_the_state_machine_pass_openrafts_storage_suite() {
+    Suite::test_all(OnDisk).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_snapshot_beyond_a_stale_entry_of_a_higher_term_leaves_no_gap() {
+    let scratch = Scratch::new("gap");
+    let blank = |term, index| Entry { log_id: log_id(term, index), payload: openraft::EntryPayload::Blank };
+    let (writer, mut log, _) = open(&scratch);
+    log.append([blank(0, 0), blank(5, 1)], IOFlushed::noop()).await.unwrap();
+    log.purge(log_id(3, 7)).await.unwrap();
+    log.append([blank(6, 8)], IOFlushed::noop()).await.unwrap();
+    drop(writer);
+
+    let (_writer, mut log, _) = open(&scratch);
+    let expected = LogState { last_purged_log_id: Some(log_id(3, 7)), last_log_id: Some(log_id(6, 8)) };
+    assert_eq!(log.get_log_state().await.unwrap(), expected);
+    assert_eq!(log.try_get_log_entries(..).await.unwrap().len(), 1);
+}
