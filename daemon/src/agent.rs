@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use nomadd_client::{Client, ServeTunnel};
 use nomadd_config::{Config, Interfaces, Loaded};
+use nomadd_gossip::hosts::ADDRESS_ATTRIBUTE;
 use nomadd_http::{AgentInfo, App, Limits, Listener, Ways};
 use nomadd_rpc::Network;
 use nomadd_runtime::Runtime;
@@ -20,6 +21,7 @@ use crate::control::AgentControl;
 use crate::discovery::Discovery;
 use crate::folders::Folders;
 use crate::halves::{ClientHalf, ServerHalf};
+use crate::hosts::{HostPort, Hosts};
 use crate::measure::Measures;
 use crate::network::Security;
 use crate::own_address::reached_at;
@@ -138,8 +140,10 @@ async fn live(options: Options, loaded: Loaded, threads: usize) -> anyhow::Resul
     let security = Security::new(&config, &runtime)?;
     let network = security.network.clone();
 
+    let host_port = HostPort::bind(&config, &folders).await?;
+    let host_address = host_port.as_ref().map(|port| port.advertise);
     let server = match config.server.enabled {
-        true => Some(ServerHalf::start(&config, &name, &folders, &network, &runtime).await?),
+        true => Some(ServerHalf::start(&config, &name, &folders, host_address, &network, &runtime).await?),
         false => None,
     };
     let discovery = Discovery::start(&config, &name, &folders, &runtime).await;
@@ -149,6 +153,9 @@ async fn live(options: Options, loaded: Loaded, threads: usize) -> anyhow::Resul
         }
         let mut client_config = describe::client(&config, &folders, &name)?;
         client_config.task_rlimits.extend(files);
+        client_config
+            .attributes
+            .extend(host_address.map(|address| (ADDRESS_ATTRIBUTE.to_owned(), address.to_string())));
         client_config.discovery = discovery.for_client();
         ClientHalf::start(&config, client_config, &folders, server.as_ref(), &network, &runtime).await.map(Some)
     };
@@ -159,8 +166,11 @@ async fn live(options: Options, loaded: Loaded, threads: usize) -> anyhow::Resul
             return Err(error);
         }
     };
-    let cache = client.as_ref().map(|half| half.client.catalog());
-    discovery.serve(cache, server.as_ref().map(|half| &half.server), &runtime);
+    if let Err(error) = discovery.serve(&config, server.as_ref(), client.as_ref(), &runtime) {
+        discovery.stop().await;
+        return Err(error);
+    }
+    let hosts = Hosts::start(&config, &name, host_port, (server.as_ref(), client.as_ref()), &network, &runtime);
 
     let server_id = server.as_ref().map(|half| half.raft.id().to_string()).unwrap_or_default();
     banner(&config, &listeners, client.as_ref().map(|half| &half.client), &server_id);
@@ -173,12 +183,15 @@ async fn live(options: Options, loaded: Loaded, threads: usize) -> anyhow::Resul
         tracing::info!(index, replayed, torn_bytes, "the server's log is open");
     }
 
-    let app = app(&config, name, server.as_ref(), client.as_ref(), &network, &runtime, &log, measures);
+    let app = app(&config, name, server.as_ref(), client.as_ref(), hosts.clone(), &network, &runtime, &log, measures);
     if let Some(half) = &server {
         let app = app.clone();
         half.surface.serve_http(Box::new(move |tunnel| Box::pin(nomadd_http::serve_stream(app.clone(), tunnel))));
     }
     if let Some(half) = &client {
+        let for_tasks = app.clone();
+        half.client
+            .serve_task_api(Arc::new(move |stream| Box::pin(nomadd_http::serve_task_api(for_tasks.clone(), stream))));
         let app = app.clone();
         let serve: ServeTunnel = Arc::new(move |tunnel| Box::pin(nomadd_http::serve_stream(app.clone(), tunnel)));
         half.client.offer(Arc::clone(&half.connection), serve);
@@ -230,6 +243,9 @@ async fn live(options: Options, loaded: Loaded, threads: usize) -> anyhow::Resul
             Some(half) if !machine_goes => half.client.announce_stop(&*half.connection).await,
             _ => {}
         }
+        if leaves {
+            hosts.leave().await;
+        }
         if let Some(half) = &server {
             if leaves {
                 half.leave().await;
@@ -251,6 +267,7 @@ fn app(
     name: String,
     server: Option<&ServerHalf>,
     client: Option<&ClientHalf>,
+    hosts: Hosts,
     network: &Network,
     runtime: &Runtime,
     log: &Log,
@@ -264,6 +281,9 @@ fn app(
         rpc_address: config.advertise_rpc.clone(),
         nomad_version: crate::NOMAD_VERSION,
         version: crate::VERSION,
+        acl_enabled: config.acl.enabled,
+        ui_enabled: config.ui.enabled,
+        ui_content_security_policy: Some(config.ui.content_security_policy_header()),
         debug: config.enable_debug,
         node_metrics: config.telemetry.node_metrics,
         allocation_metrics: config.telemetry.allocation_metrics,
@@ -277,6 +297,7 @@ fn app(
         servers: servers.clone(),
         encrypted: server.is_some_and(|half| half.encrypted),
         client: client.map(|half| half.client.clone()),
+        hosts,
         measures,
         started: runtime.clock.now(),
         runtime: runtime.clone(),
@@ -298,6 +319,7 @@ fn app(
         log: log.clone(),
         info,
         control,
+        access: Arc::default(),
         cache: Arc::default(),
         ways,
         idle: Arc::default(),

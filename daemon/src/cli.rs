@@ -364,7 +364,7 @@ Client:
   -preferred-address-family=<family>
                            ipv4 or ipv6: whose addresses ports are given out on first
 
-Flags of Consul and Vault (-consul-…, -vault-…) are taken; only -consul-address has an effect: it leaves ports 8500 and 8600 to Consul.
+Flags of Consul and Vault (-consul-…, -vault-…) set the keys of the consul and vault blocks: -consul-ca-file is consul.ca_file.
 ";
 
 #[cfg(test)]

@@ -8,12 +8,13 @@ use nomadd_client::Client;
 use nomadd_client::servers::Servers;
 use nomadd_config::Config;
 use nomadd_http::{Control, Gauge};
-use nomadd_model::{AgentMember, AgentSelf, MetricsSummary, Time};
+use nomadd_model::{AgentMember, AgentSelf, Host, MetricsSummary, Time};
 use nomadd_raft::{Configuration, Member};
 use nomadd_runtime::Runtime;
 use nomadd_server::Server;
 
 use crate::describe;
+use crate::hosts::Hosts;
 use crate::join;
 use crate::measure::Measures;
 
@@ -27,6 +28,7 @@ pub struct AgentControl {
     /// Whether gossip is encrypted.
     pub encrypted: bool,
     pub client: Option<Client>,
+    pub hosts: Hosts,
     pub measures: Measures,
     pub started: Time,
     pub runtime: Runtime,
@@ -141,6 +143,9 @@ impl Control for AgentControl {
     fn members(&self) -> Vec<AgentMember> {
         let told = self.server.as_ref().and_then(nomadd_server::members::list);
         told.unwrap_or_else(|| vec![self.member()])
+    }
+    async fn hosts(&self) -> Vec<Host> {
+        self.hosts.list().await
     }
     fn servers(&self) -> Vec<String> {
         self.known_servers()

@@ -19,6 +19,7 @@ use nomadd_server::autopilot::Settings;
 use serde_json::Value;
 
 use crate::folders::Folders;
+use crate::integrations;
 
 /// The bounds and policies of the log.
 pub fn raft_limits(config: &Config, limits: &mut nomadd_raft::Limits) {
@@ -74,6 +75,8 @@ pub fn server(config: &Config, name: &str, id: &str, folder: PathBuf) -> nomadd_
         },
         ..Default::default()
     };
+    server.acl = integrations::acl(config);
+    server.identity = integrations::identity(config);
     server.driver_check = Arc::new(|driver, config| {
         nomadd_driver::registry::validate_config(driver, config).map_err(|error| error.to_string())
     });
@@ -117,6 +120,9 @@ pub fn client(config: &Config, folders: &Folders, name: &str) -> anyhow::Result<
     client.host_volumes_dir = folders.host_volumes.clone();
     client.host_volume_plugin_dir = folders.host_volume_plugins.clone();
     client.template = of.template.clone();
+    client.artifact = integrations::artifact(&of.artifact);
+    client.vault = integrations::vaults(config);
+    client.consul = integrations::consul(config);
     client.name = name.to_owned();
     client.region = config.region.clone();
     client.datacenter = config.datacenter.clone();

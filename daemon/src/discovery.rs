@@ -4,20 +4,26 @@ use std::net::Ipv4Addr;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 
+use anyhow::Context as _;
 use async_trait::async_trait;
 use futures_util::StreamExt as _;
 use ipnet::Ipv4Net;
 use nomadd_config::Config;
 use nomadd_discovery::resolved::Route;
+use nomadd_discovery::upstream::Consul;
 use nomadd_discovery::{Cache, Identity, Listeners, Service, Source, SourceError, Updates};
 use nomadd_model::DataKey;
 use nomadd_network::ReleasePorts;
 use nomadd_network::resolver::{self, BridgeTarget, TaskResolver};
+use nomadd_rpc::{Connection, InProcess};
 use nomadd_runtime::Runtime;
 use nomadd_server::Server;
 use nomadd_server::watch::Subscription;
 
+use crate::consul_backend::ConsulBackend;
 use crate::folders::Folders;
+use crate::halves::{ClientHalf, ServerHalf};
+use crate::integrations;
 
 /// The service discovery of a running agent.
 pub struct Discovery {
@@ -56,7 +62,8 @@ impl Discovery {
         let listeners = Listeners::start(served, Arc::clone(&cache) as _, runtime);
         // Whoever holds the DNS port is most likely a Consul agent, and the host may already send the domain there.
         let has_dns = listeners.address(Service::Dns).is_some();
-        let resolver = match has_dns && isolates && settings.task_dns {
+        // With a real Consul the cache answers from there, and tasks reach it on sockets of their own.
+        let resolver = match (has_dns || settings.external_consul) && isolates && settings.task_dns {
             true => task_resolver(&listeners, bridge, config, folders, runtime).await,
             false => None,
         };
@@ -78,11 +85,27 @@ impl Discovery {
     }
 
     /// Begins to answer from the client's cache, or else from the server's state.
-    pub fn serve(&self, client: Option<Cache>, server: Option<&Server>, runtime: &Runtime) {
-        let local = || server.map(|server| Cache::new(Arc::new(LocalSource(server.clone())), runtime.clone()));
-        if let Some(cache) = client.or_else(local) {
-            self.cache.get_or_init(|| cache);
-        }
+    pub fn serve(
+        &self,
+        config: &Config,
+        server: Option<&ServerHalf>,
+        client: Option<&ClientHalf>,
+        runtime: &Runtime,
+    ) -> anyhow::Result<()> {
+        let (cache, connection): (_, Arc<dyn Connection>) = match (client, server) {
+            (Some(half), _) => (half.client.catalog(), Arc::clone(&half.connection)),
+            (None, Some(half)) => {
+                let mut source: Arc<dyn Source> = Arc::new(LocalSource(half.server.clone()));
+                if let Some(consul) = integrations::consul(config) {
+                    source = Consul::new(&consul).context("cannot use the consul block")?.source(source);
+                }
+                (Cache::new(source, runtime.clone()), Arc::new(InProcess::new(Arc::new(half.surface.clone()))))
+            }
+            (None, None) => return Ok(()),
+        };
+        self.listeners.0.set_backend(Arc::new(ConsulBackend::new(config, cache.clone(), connection, runtime.clone())));
+        self.cache.get_or_init(|| cache);
+        Ok(())
     }
 
     /// Undoes the changes to the host's networking.

@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use nomadd_config::{Client, Config, Join, Mode, Server};
+use nomadd_config::{Artifact, Client, Config, Consul, Join, Mode, Secret, Server, Ui, Vault};
 use serde_json::{Map, Value, json};
 
 /// Nomad's default for how long answers about rights are kept, in nanoseconds.
@@ -19,7 +19,9 @@ pub fn configuration(config: &Config, name: &str) -> Map<String, Value> {
         }
     }
     all.insert("Server".to_owned(), server(&config.server));
-    all.insert("Client".to_owned(), client(&config.client));
+    let mut of_client = client(&config.client);
+    of_client["Artifact"] = artifact(&config.client.artifact);
+    all.insert("Client".to_owned(), of_client);
     all
 }
 
@@ -58,8 +60,9 @@ fn surroundings(config: &Config) -> Value {
     json!({
         "Files": config.files,
         "ConfigPaths": config.files,
-        "ACL": { "Enabled": false, "PolicyTTL": HALF_MINUTE, "RoleTTL": HALF_MINUTE, "TokenTTL": HALF_MINUTE,
-            "TokenMinExpirationTTL": 0, "TokenMaxExpirationTTL": 0, "ReplicationToken": "" },
+        "ACL": { "Enabled": config.acl.enabled, "PolicyTTL": HALF_MINUTE, "RoleTTL": HALF_MINUTE, "TokenTTL": HALF_MINUTE,
+            "TokenMinExpirationTTL": config.acl.token_min_expiration_ttl, "TokenMaxExpirationTTL": config.acl.token_max_expiration_ttl,
+            "ReplicationToken": redacted(&config.acl.replication_token) },
         "Audit": { "Enabled": null, "Filters": null, "Sinks": null },
         "Autopilot": {
             "CleanupDeadServers": config.autopilot.cleanup_dead_servers,
@@ -68,8 +71,8 @@ fn surroundings(config: &Config) -> Value {
             "MinQuorum": config.autopilot.min_quorum,
             "ServerStabilizationTime": config.autopilot.server_stabilization_time,
         },
-        "Consuls": [],
-        "Vaults": [],
+        "Consuls": config.consul.iter().map(consul).collect::<Vec<_>>(),
+        "Vaults": config.vaults.iter().map(|(name, of)| vault(name, of)).collect::<Vec<_>>(),
         "TLSConfig": {
             "EnableHTTP": config.tls.http,
             "EnableRPC": config.tls.rpc,
@@ -82,7 +85,7 @@ fn surroundings(config: &Config) -> Value {
             "TLSCipherSuites": config.tls.cipher_suites.join(","),
             "TLSMinVersion": config.tls.min_version.name(),
         },
-        "UI": { "Enabled": false },
+        "UI": ui(&config.ui),
         "Limits": {
             "HTTPMaxConnsPerClient": config.limits.http_connections,
             "HTTPSHandshakeTimeout": config.limits.https_handshake.to_string(),
@@ -103,6 +106,94 @@ fn surroundings(config: &Config) -> Value {
     })
 }
 
+fn redacted(secret: &Secret) -> &'static str {
+    if secret.0.is_empty() { "" } else { "<redacted>" }
+}
+
+/// A URL without the user and password that it may hold.
+fn without_credentials(url: &str) -> String {
+    match url.split_once("://").and_then(|(scheme, rest)| Some((scheme, rest.rsplit_once('@')?.1))) {
+        Some((scheme, host)) => format!("{scheme}://{host}"),
+        None => url.to_owned(),
+    }
+}
+
+fn path(path: Option<&Path>) -> &Path {
+    path.unwrap_or(Path::new(""))
+}
+
+fn ui(ui: &Ui) -> Value {
+    let sources = |directive: &str| ui.content_security_policy.get(directive);
+    json!({
+        "Enabled": ui.enabled,
+        "ShowCLIHints": ui.show_cli_hints,
+        "Label": { "Text": ui.label_text, "BackgroundColor": ui.label_background_color, "TextColor": ui.label_text_color },
+        "Consul": { "BaseUIURL": ui.consul_url },
+        "Vault": { "BaseUIURL": ui.vault_url },
+        "ContentSecurityPolicy": {
+            "ConnectSrc": sources("connect-src"),
+            "DefaultSrc": sources("default-src"),
+            "FormAction": sources("form-action"),
+            "FrameAncestors": sources("frame-ancestors"),
+            "ImgSrc": sources("img-src"),
+            "ScriptSrc": sources("script-src"),
+            "StyleSrc": sources("style-src"),
+        },
+    })
+}
+
+fn consul(consul: &Consul) -> Value {
+    json!({
+        "Name": "default",
+        "Addr": without_credentials(&consul.address),
+        "Token": redacted(&consul.token),
+        "Auth": redacted(&consul.auth),
+        "Timeout": consul.timeout,
+        "EnableSSL": consul.address.starts_with("https://"),
+        "VerifySSL": !consul.tls.skip_verify,
+        "CAFile": path(consul.tls.ca_file.as_deref()),
+        "CertFile": path(consul.tls.cert_file.as_deref()),
+        "KeyFile": path(consul.tls.key_file.as_deref()),
+    })
+}
+
+fn vault(name: &str, vault: &Vault) -> Value {
+    let default_identity = vault.default_identity.as_ref().map(|identity| {
+        json!({ "Audience": identity.audience, "TTL": identity.ttl, "Env": identity.env, "File": identity.file,
+            "ExtraClaims": identity.extra_claims })
+    });
+    json!({
+        "Name": name,
+        "Enabled": vault.enabled,
+        "Addr": without_credentials(&vault.address),
+        "Namespace": vault.namespace,
+        "Role": vault.create_from_role,
+        "JWTAuthBackendPath": vault.jwt_auth_backend_path,
+        "DefaultIdentity": default_identity,
+        "TLSCaFile": path(vault.tls.ca_file.as_deref()),
+        "TLSCaPath": path(vault.tls.ca_path.as_deref()),
+        "TLSCertFile": path(vault.tls.cert_file.as_deref()),
+        "TLSKeyFile": path(vault.tls.key_file.as_deref()),
+        "TLSServerName": vault.tls.server_name,
+        "TLSSkipVerify": vault.tls.skip_verify,
+    })
+}
+
+fn artifact(artifact: &Artifact) -> Value {
+    json!({
+        "HTTPReadTimeout": artifact.http_read_timeout.to_string(),
+        "HTTPMaxSize": artifact.http_max_size.to_string(),
+        "GitTimeout": artifact.git_timeout.to_string(),
+        "S3Timeout": artifact.s3_timeout.to_string(),
+        "DecompressionFileCountLimit": artifact.decompression_file_count_limit,
+        "DecompressionSizeLimit": artifact.decompression_size_limit.to_string(),
+        "DisableArtifactInspection": artifact.disable_artifact_inspection,
+        "DisableFilesystemIsolation": artifact.disable_filesystem_isolation,
+        "FilesystemIsolationExtraPaths": artifact.filesystem_isolation_extra_paths,
+        "SetEnvironmentVariables": artifact.set_environment_variables.join(","),
+    })
+}
+
 fn join(join: &Join) -> Value {
     json!({
         "RetryJoin": join.retry,
@@ -116,7 +207,9 @@ fn server(server: &Server) -> Value {
     json!({
         "Enabled": server.enabled,
         "BootstrapExpect": server.bootstrap_expect,
-        "AuthoritativeRegion": "",
+        "AuthoritativeRegion": server.authoritative_region,
+        "OIDCIssuer": server.oidc_issuer,
+        "ACLTokenGCThreshold": server.gc.acl_token.to_string(),
         "EnabledSchedulers": null,
         "NumSchedulers": server.num_schedulers,
         "RaftProtocol": 3,

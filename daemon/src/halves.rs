@@ -1,5 +1,6 @@
 //! The halves of an agent and how they are started: the server with its log, RPC and gossip; the client with its servers.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -9,7 +10,9 @@ use anyhow::Context as _;
 use nomadd_client::servers::Servers;
 use nomadd_client::{Client, ClientConfig};
 use nomadd_config::{Config, Mode};
+use nomadd_gossip::hosts::ADDRESS_TAG;
 use nomadd_gossip::{Gossip, Keyring, Pace};
+use nomadd_model::Text;
 use nomadd_raft::{Bootstrap, Durability, Raft, Recovered};
 use nomadd_rpc::{Connection, Dial, InProcess, Network, RpcListener};
 use nomadd_runtime::{Runtime, TaskKind};
@@ -53,6 +56,7 @@ impl ServerHalf {
         config: &Config,
         name: &str,
         folders: &Folders,
+        host_address: Option<SocketAddr>,
         network: &Network,
         runtime: &Runtime,
     ) -> anyhow::Result<Self> {
@@ -86,7 +90,9 @@ impl ServerHalf {
         let gossip = if config.mode == Mode::Development {
             None
         } else {
-            Some(gossip(config, name, &id, folders, keyring, runtime).await?)
+            let mut tags = describe::tags(config, &id);
+            tags.extend(host_address.map(|address| (ADDRESS_TAG.into(), address.to_string().into())));
+            Some(gossip(config, name, tags, folders, keyring, runtime).await?)
         };
         if let Some(gossip) = &gossip {
             if alone && raft.configuration().members.is_empty() {
@@ -168,7 +174,7 @@ fn keyring(config: &Config, folder: &Path) -> anyhow::Result<Option<Keyring>> {
 async fn gossip(
     config: &Config,
     name: &str,
-    id: &str,
+    tags: BTreeMap<Text, Text>,
     folders: &Folders,
     keyring: Option<Keyring>,
     runtime: &Runtime,
@@ -183,7 +189,7 @@ async fn gossip(
         name: format!("{name}.{}", config.region).into(),
         bind,
         advertise,
-        tags: describe::tags(config, id),
+        tags,
         keyring,
         folder: Some(folders.server.join("serf")),
         pace: Pace::default(),

@@ -5,6 +5,7 @@
 
 mod agent;
 mod cli;
+mod consul_backend;
 mod control;
 mod describe;
 mod discovery;
@@ -14,6 +15,8 @@ mod farewell;
 mod folders;
 mod halves;
 mod heap;
+mod hosts;
+mod integrations;
 mod interfaces;
 mod join;
 mod measure;

@@ -149,6 +149,22 @@ impl Servers {
         self.0.refresh.notify_one();
     }
 
+    /// Puts servers that were learnt from other hosts first, unless they are known. The configured ones stay.
+    pub fn suggest(&self, servers: Vec<String>) {
+        {
+            let mut list = self.list();
+            let mut new: Vec<String> = servers.into_iter().filter(|server| !list.known.contains(server)).collect();
+            if new.is_empty() || list.is_at_home() {
+                return;
+            }
+            shuffle(&mut new, &self.0.runtime);
+            list.known.splice(..0, new);
+            list.known.truncate(MOST);
+        }
+        self.changed();
+        self.0.refresh.notify_one();
+    }
+
     /// Whether a server answers.
     pub fn answering(&self) -> watch::Receiver<bool> {
         self.0.answering.subscribe()

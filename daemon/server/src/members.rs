@@ -1,7 +1,11 @@
 //! The servers as gossip shows them, and what operators do with them: join, force-leave, the keyring of gossip.
 
+pub mod hosts;
+pub(crate) mod witnesses;
+
 use std::collections::BTreeMap;
 
+use nomadd_gossip::hosts::ADDRESS_TAG;
 use nomadd_gossip::{Gossip, GossipKey, KeyringError, KeyringReport, Member, Prune};
 use nomadd_model::AgentMember;
 
@@ -46,11 +50,12 @@ pub fn list(server: &Server) -> Option<Vec<AgentMember>> {
 }
 
 fn shown(member: &Member) -> AgentMember {
+    let tags = member.tags.iter().filter(|(key, _)| ***key != *ADDRESS_TAG);
     AgentMember {
         name: member.name.to_string(),
         addr: member.address.ip().to_string(),
         port: u64::from(member.address.port()),
-        tags: member.tags.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect(),
+        tags: tags.map(|(key, value)| (key.to_string(), value.to_string())).collect(),
         status: member.status.as_str().to_owned(),
         protocol_min: 1,
         protocol_max: 5,

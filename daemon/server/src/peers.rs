@@ -19,6 +19,7 @@ use tokio::sync::oneshot;
 
 use crate::autopilot::Settings;
 use crate::cluster::Cluster;
+use crate::members::witnesses::Witnesses;
 use crate::server::Server;
 
 /// A server that was not heard for so long is not in contact.
@@ -53,6 +54,7 @@ pub(crate) struct Peers {
     /// With whom this server forms a new cluster, and until when it keeps to that (`Server::steady`).
     promised: Mutex<Option<(NodeId, Time)>>,
     cluster: OnceLock<Cluster>,
+    witnesses: Witnesses,
     /// Held while wrappings of root keys are written.
     pub(crate) keyring: tokio::sync::Mutex<()>,
 }
@@ -72,6 +74,7 @@ impl Peers {
             reads: Mutex::default(),
             promised: Mutex::default(),
             cluster: OnceLock::new(),
+            witnesses: Witnesses::default(),
             keyring: tokio::sync::Mutex::default(),
         }
     }
@@ -195,6 +198,9 @@ impl Server {
     /// The servers as gossip knows them; none where this agent has no gossip.
     pub fn cluster(&self) -> Option<&Cluster> {
         self.peers().cluster.get()
+    }
+    pub(crate) fn witnesses(&self) -> &Witnesses {
+        &self.peers().witnesses
     }
     pub(crate) fn note_cluster(&self, cluster: Cluster) {
         // An agent has one gossip.

@@ -14,9 +14,9 @@ use crate::peers::within;
 use crate::server::Server;
 
 /// When the looks at a host begin: a lost packet is no dead host.
-const LOOKS: [Duration; 3] = [Duration::ZERO, Duration::from_millis(150), Duration::from_millis(300)];
+pub(crate) const LOOKS: [Duration; 3] = [Duration::ZERO, Duration::from_millis(150), Duration::from_millis(300)];
 /// How long all of them may take.
-const LOOKING: Duration = Duration::from_millis(600);
+pub(crate) const LOOKING: Duration = Duration::from_millis(600);
 /// A host that takes longer to answer is not seen by each of them.
 pub(crate) const SEEN_WITHIN: Duration = LOOKING.saturating_sub(LOOKS[2]);
 /// How long the other servers may take, which look themselves.
@@ -110,7 +110,7 @@ pub(crate) async fn answer(server: &Server, request: NodeHereRequest) -> Result<
 }
 
 /// Looks at a host several times at once; the first sign of life counts.
-async fn look(server: &Server, address: &str) -> Reach {
+pub(crate) async fn look(server: &Server, address: &str) -> Reach {
     let (sender, mut seen) = mpsc::channel(LOOKS.len());
     for wait in LOOKS {
         let (server, sender, address) = (server.clone(), sender.clone(), address.to_owned());

@@ -15,6 +15,7 @@ use nomadd_rpc::{
 use nomadd_runtime::TaskKind;
 
 use crate::liveness::{self, Report};
+use crate::members::witnesses;
 use crate::nodes::inquiry;
 use crate::peers::{IN_CONTACT, within};
 use crate::server::Server;
@@ -52,6 +53,7 @@ pub(crate) async fn watch(server: Server) {
             continue;
         }
         let state = server.state();
+        server.witnesses().prune(&state);
         for missed in missed {
             let is_gone = |status| matches!(status, NodeStatus::Down | NodeStatus::Disconnected);
             if state.node(missed.node).is_none_or(|node| is_gone(node.status)) {
@@ -62,21 +64,33 @@ pub(crate) async fn watch(server: Server) {
             let request = NodeSilentRequest {
                 node_id: missed.node,
                 last_heard: server.now().plus(Span(-i64::try_from(missed.quiet.as_nanos()).unwrap_or(0))),
-                // Where its API is out of reach, nothing tells a slow agent from a host that is gone: it gets the grace, too.
+                // Where its API is out of reach, nothing tells a slow agent from a host that is gone: it gets the grace, too,
+                // unless its witnesses confirm the silence.
                 closed: missed.end == Some(LinkEnd::Closed) || !server.streams().is_reachable(missed.node),
             };
-            if server.leads() {
-                note(&server, &request);
-                continue;
+            if request.closed && missed.end != Some(LinkEnd::Closed) && server.witnesses().observes(missed.node) {
+                let (server, confirmed) = (server.clone(), NodeSilentRequest { closed: false, ..request.clone() });
+                server.clone().runtime().tasks.spawn(TaskKind::Request, async move {
+                    if witnesses::confirm_silence(&server, confirmed.node_id).await {
+                        tracing::debug!(node = %confirmed.node_id, "witnesses cannot reach a silent node either");
+                        report(&server, confirmed);
+                    }
+                });
             }
-            let Ok(leader) = server.leader_connection() else { continue };
-            server.runtime().tasks.spawn(TaskKind::Request, async move {
-                let told = call::<_, Acknowledged>(&*leader, Method::NodeSilent, &request);
-                // It is told again in a moment.
-                drop(within(NOTED, told).await);
-            });
+            report(&server, request);
         }
     }
+}
+
+/// Reports a missed node to the leader. A lost report does no harm, since it is repeated every second.
+fn report(server: &Server, request: NodeSilentRequest) {
+    if server.leads() {
+        return note(server, &request);
+    }
+    let Ok(leader) = server.leader_connection() else { return };
+    server.runtime().tasks.spawn(TaskKind::Request, async move {
+        drop(within(NOTED, call::<_, Acknowledged>(&*leader, Method::NodeSilent, &request)).await);
+    });
 }
 
 /// The leader looks for nodes that no server hears, for ever. One that fell silent together with the server that heard it is
@@ -130,6 +144,7 @@ pub(crate) async fn find_reach(server: &Server, node: NodeId) {
         if reach == Reach::Answers || address.is_empty() {
             return;
         }
+        witnesses::find_observers(server, node).await;
         tokio::time::sleep(pause + server.runtime().seeds.jitter(pause / 4)).await;
         pause = (pause * 3).min(LONGEST_PAUSE);
     }

@@ -1,0 +1,240 @@
+//! Witnesses of a node whose HTTP port the servers cannot reach.
+//!
+//! Without them its silence could be a slow agent, so it would get the heartbeat grace. While the node is healthy, the server that
+//! holds its stream finds observers that can reach its gossip port: itself, or else other nodes. When the node falls silent, the
+//! same observers probe again. Their word only ever shortens the wait for a node that no server hears, and it arrives over RPC
+//! with the witness's node secret, so the key of the host pool gives no say in it.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use nomadd_gossip::hosts::{Observation, PoolCredentials, Probe, Push, Sighting, WitnessRequest};
+use nomadd_model::NodeId;
+use nomadd_rpc::connection::call;
+use nomadd_rpc::{Method, Reach, encode};
+use nomadd_runtime::TaskKind;
+use nomadd_state::State;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::hosts::node_address;
+use crate::nodes::inquiry::{self, LOOKING, LOOKS, SEEN_WITHIN};
+use crate::peers::{Other, within};
+use crate::server::Server;
+
+/// How many witnesses a node has, and how many each server asks when they are chosen.
+const MAX_WITNESSES: usize = 3;
+/// How many other servers are asked.
+const MAX_SERVERS: usize = 8;
+/// The time allowed for each hop of an order and its report.
+const HOP: Duration = Duration::from_millis(200);
+
+/// The nodes that this server can ask, and who observes the nodes whose streams it holds.
+#[derive(Debug, Default)]
+pub(crate) struct Witnesses {
+    /// `None` until the agent has computed them.
+    pub(super) credentials: watch::Sender<Option<PoolCredentials>>,
+    inner: Mutex<Inner>,
+}
+
+#[derive(Debug, Default)]
+struct Inner {
+    subscribers: BTreeMap<NodeId, mpsc::Sender<Vec<u8>>>,
+    last_probe: u64,
+    pending: BTreeMap<u64, (NodeId, oneshot::Sender<Option<Sighting>>)>,
+    observers: BTreeMap<NodeId, Observers>,
+}
+
+/// Who could reach a node's gossip port while the node was healthy.
+#[derive(Clone, Debug)]
+enum Observers {
+    ThisServer(SocketAddr),
+    Nodes(SocketAddr, Vec<NodeId>),
+}
+
+impl Witnesses {
+    pub(super) fn add(&self, node: NodeId, stream: mpsc::Sender<Vec<u8>>) {
+        self.lock().subscribers.insert(node, stream);
+    }
+
+    /// Removes a witness, unless it has subscribed again since.
+    pub(super) fn remove(&self, node: NodeId, stream: &mpsc::Sender<Vec<u8>>) {
+        let mut inner = self.lock();
+        if inner.subscribers.get(&node).is_some_and(|known| known.same_channel(stream)) {
+            inner.subscribers.remove(&node);
+        }
+    }
+
+    /// Takes the result of a probe, from the node that was asked and from no other.
+    pub(super) fn report(&self, witness: NodeId, id: u64, sighting: Option<Sighting>) {
+        let mut inner = self.lock();
+        if inner.pending.get(&id).is_some_and(|(asked, _)| *asked == witness)
+            && let Some((_, waiting)) = inner.pending.remove(&id)
+        {
+            let _late = waiting.send(sighting);
+        }
+    }
+
+    /// Whether a node has observers.
+    pub(crate) fn observes(&self, node: NodeId) -> bool {
+        self.lock().observers.contains_key(&node)
+    }
+
+    /// Forgets the observers of nodes that no longer exist.
+    pub(crate) fn prune(&self, state: &State) {
+        self.lock().observers.retain(|node, _| state.node(*node).is_some());
+    }
+
+    /// Sends an order to each of the chosen witnesses; `start` decides which are chosen when any will do.
+    fn order(&self, request: &WitnessRequest, start: usize) -> Vec<(NodeId, oneshot::Receiver<Option<Sighting>>)> {
+        let mut inner = self.lock();
+        let Inner { subscribers, last_probe, pending, .. } = &mut *inner;
+        pending.retain(|_, (_, waiting)| !waiting.is_closed());
+        let candidates: Vec<_> = match &request.witnesses {
+            Some(named) => named.iter().filter_map(|node| subscribers.get_key_value(node)).collect(),
+            None => {
+                let rotated = subscribers.iter().cycle().skip(start % subscribers.len().max(1));
+                rotated.take(subscribers.len().min(MAX_WITNESSES + 1)).collect()
+            }
+        };
+        let send = |(witness, stream): (&NodeId, &mpsc::Sender<Vec<u8>>)| {
+            *last_probe += 1;
+            stream.try_send(encode(&Push::Probe { id: *last_probe, probe: request.probe.clone() }).ok()?).ok()?;
+            let (sender, receiver) = oneshot::channel();
+            pending.insert(*last_probe, (*witness, sender));
+            Some((*witness, receiver))
+        };
+        candidates
+            .into_iter()
+            .filter(|(witness, _)| **witness != request.target)
+            .take(MAX_WITNESSES)
+            .filter_map(send)
+            .collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Finds out who can reach a healthy node's gossip port. Only a quick answer counts: a host behind a slow link would look dead
+/// to the probes of `confirm_silence`.
+pub(crate) async fn find_observers(server: &Server, target: NodeId) {
+    let found = async {
+        let address = node_address(server.state().node(target)?)?;
+        match timeout(SEEN_WITHIN, server.probe(&address.to_string())).await {
+            Ok(Reach::Answers) => return Some(Observers::ThisServer(address)),
+            // The address says nothing about that host, as a loopback address does not.
+            Ok(Reach::Unknown) => return None,
+            _ => {}
+        }
+        let probe = probe(address, &[Duration::ZERO], SEEN_WITHIN);
+        let observations = ask_everywhere(server, WitnessRequest { target, probe, witnesses: None }).await;
+        let reached = observations.into_iter().filter(|seen| seen.sighting == Sighting::Answers);
+        let witnesses: Vec<NodeId> = reached.map(|seen| seen.witness).take(MAX_WITNESSES).collect();
+        (!witnesses.is_empty()).then_some(Observers::Nodes(address, witnesses))
+    };
+    let found = found.await;
+    let observers = &mut server.witnesses().lock().observers;
+    match found {
+        Some(found) => {
+            tracing::debug!(node = %target, observers = ?found, "found observers of a node's gossip port");
+            observers.insert(target, found)
+        }
+        None => observers.remove(&target),
+    };
+}
+
+/// Whether the observers of a silent node find its host gone too.
+pub(crate) async fn confirm_silence(server: &Server, target: NodeId) -> bool {
+    let observers = server.witnesses().lock().observers.get(&target).cloned();
+    match observers {
+        None => false,
+        Some(Observers::ThisServer(address)) => inquiry::look(server, &address.to_string()).await == Reach::Silent,
+        Some(Observers::Nodes(address, witnesses)) => {
+            let request = WitnessRequest { target, probe: probe(address, &LOOKS, LOOKING), witnesses: Some(witnesses) };
+            is_gone(&ask_everywhere(server, request).await)
+        }
+    }
+}
+
+/// Asks the witnesses that are connected to this server.
+pub(super) async fn ask_local(server: &Server, request: &WitnessRequest) -> Vec<Observation> {
+    let deadline = Instant::now() + Duration::from_millis(request.probe.timeout_ms.into()) + HOP;
+    let mut observations = Vec::new();
+    for (witness, report) in server.witnesses().order(request, server.runtime().seeds.seed() as usize) {
+        if let Ok(Ok(Some(sighting))) = timeout_at(deadline, report).await {
+            observations.push(Observation { witness, sighting });
+        }
+    }
+    observations
+}
+
+async fn ask_everywhere(server: &Server, request: WitnessRequest) -> Vec<Observation> {
+    let limit = Duration::from_millis(request.probe.timeout_ms.into()) + 2 * HOP;
+    let relay = |other: Other| {
+        let (connection, request) = (server.dial(&other.address).ok()?, request.clone());
+        Some(server.runtime().tasks.spawn(TaskKind::Request, async move {
+            within(limit, call::<_, Vec<Observation>>(&*connection, Method::WitnessRelay, &request)).await
+        }))
+    };
+    let relays: Vec<_> = server.others().into_iter().take(MAX_SERVERS).filter_map(relay).collect();
+    let mut observations = ask_local(server, &request).await;
+    for relay in relays {
+        if let Ok(Some(Ok(relayed))) = relay.await {
+            observations.extend(relayed);
+        }
+    }
+    observations
+}
+
+/// One sign of life outweighs any number of failed probes, and no report is no evidence.
+fn is_gone(observations: &[Observation]) -> bool {
+    !observations.is_empty() && observations.iter().all(|seen| seen.sighting == Sighting::Silent)
+}
+
+fn probe(address: SocketAddr, attempts: &[Duration], timeout: Duration) -> Probe {
+    let millis = |duration: &Duration| u16::try_from(duration.as_millis()).unwrap_or(u16::MAX);
+    Probe { address, attempts_ms: attempts.iter().map(millis).collect(), timeout_ms: millis(&timeout) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TARGET: NodeId = NodeId([1; 16]);
+    const WITNESS: NodeId = NodeId([2; 16]);
+    const BYSTANDER: NodeId = NodeId([3; 16]);
+
+    #[test]
+    fn a_host_is_gone_only_if_some_witness_reports_and_none_reaches_it() {
+        let of = |sightings: &[Sighting]| {
+            is_gone(&sightings.iter().map(|&sighting| Observation { witness: WITNESS, sighting }).collect::<Vec<_>>())
+        };
+        assert!(of(&[Sighting::Silent]) && of(&[Sighting::Silent, Sighting::Silent]));
+        assert!(!of(&[]) && !of(&[Sighting::Silent, Sighting::Answers]) && !of(&[Sighting::Refuses, Sighting::Silent]));
+    }
+
+    #[test]
+    fn only_the_witness_that_was_asked_can_report_and_the_target_is_never_asked() {
+        let witnesses = Witnesses::default();
+        let [mut of_target, mut of_witness] = [TARGET, WITNESS].map(|node| {
+            let (sender, receiver) = mpsc::channel(4);
+            witnesses.add(node, sender);
+            receiver
+        });
+        let probe = probe(([10, 0, 0, 1], 4649).into(), &LOOKS, LOOKING);
+        let mut orders = witnesses.order(&WitnessRequest { target: TARGET, probe, witnesses: None }, 7);
+        assert!(of_target.try_recv().is_err());
+        let Ok(Push::Probe { id, .. }) = nomadd_rpc::decode(&of_witness.try_recv().unwrap()) else {
+            panic!("no order")
+        };
+        let [(WITNESS, report)] = &mut orders[..] else { panic!("other witnesses were asked") };
+        witnesses.report(BYSTANDER, id, Some(Sighting::Silent));
+        assert!(report.try_recv().is_err());
+        witnesses.report(WITNESS, id, Some(Sighting::Answers));
+        assert_eq!(report.try_recv(), Ok(Some(Sighting::Answers)));
+    }
+}

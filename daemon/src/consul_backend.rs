@@ -1,0 +1,211 @@
+//! Gives the Consul-compatible API its access control and its key-value store.
+//!
+//! The catalog comes from the agent's cache and is filtered here by the caller's token. Keys go to a server, which checks the token.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use nomadd_acl::{Acl, AclCache, Level};
+use nomadd_discovery::{Backend, BackendError, Blocking, Cache, Catalog as _, KvListing, Permissions, Watch};
+use nomadd_model::{DataKey, KvWrite, Redacted, TokenRefusal};
+use nomadd_rpc::connection::call;
+use nomadd_rpc::{
+    CallError, Connection, KvReadRequest, KvReadResponse, KvWriteRequest, KvWriteResponse, Method, RpcError, encode,
+};
+use nomadd_runtime::Runtime;
+use tokio::sync::{OnceCell, Semaphore};
+use tokio::time::{Instant, timeout, timeout_at};
+
+/// How long a server may take to answer, which covers an election.
+const SERVER_TIMEOUT: Duration = Duration::from_secs(7);
+/// How long the first request waits to learn whether the servers have ACLs on.
+const FIRST_GRANT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The pause before a read is repeated because no server could answer it.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// The most reads of keys in progress. Each is a stream on the connection that the node itself needs.
+const MAX_KV_READS: usize = 512;
+/// No token is longer, and each distinct one takes a place in the cache.
+const MAX_TOKEN_BYTES: usize = 8192;
+
+/// The backend of one agent.
+pub struct ConsulBackend {
+    cache: Cache,
+    connection: Arc<dyn Connection>,
+    acl_enabled: bool,
+    kv_writes: bool,
+    runtime: Runtime,
+    anonymous: OnceCell<Watch>,
+    acls: AclCache,
+    reads: Semaphore,
+}
+
+struct CatalogAcl(Arc<Acl>);
+
+impl ConsulBackend {
+    /// `connection` leads to a server.
+    pub fn new(
+        config: &nomadd_config::Config,
+        cache: Cache,
+        connection: Arc<dyn Connection>,
+        runtime: Runtime,
+    ) -> Self {
+        Self {
+            cache,
+            connection,
+            acl_enabled: config.acl.enabled,
+            kv_writes: config.discovery.consul_kv_writes,
+            runtime,
+            anonymous: OnceCell::new(),
+            acls: AclCache::default(),
+            reads: Semaphore::new(MAX_KV_READS),
+        }
+    }
+
+    /// Whether this agent or its servers have ACLs on. A client that lacks the setting must not open the catalog to everyone.
+    async fn enforces_acls(&self) -> bool {
+        if self.acl_enabled {
+            return true;
+        }
+        let subscribe = || async {
+            let mut watch = self.cache.watch(token_key(""));
+            drop(timeout(FIRST_GRANT_TIMEOUT, watch.value()).await);
+            watch
+        };
+        let anonymous = self.anonymous.get_or_init(subscribe).await.current();
+        anonymous.is_some_and(|value| value.grant.as_ref().is_some_and(|grant| !grant.management))
+    }
+
+    /// Without ACLs a token is ignored, such as one that a program still has for a real Consul.
+    async fn effective_token(&self, token: &str) -> Redacted<String> {
+        Redacted(if self.enforces_acls().await { token.to_owned() } else { String::new() })
+    }
+
+    /// Reads until the index differs from the caller's, or its wait is over. `latest` survives the end of the stream.
+    async fn follow(
+        &self,
+        request: &KvReadRequest,
+        index: Option<u64>,
+        latest: &mut Option<KvReadResponse>,
+    ) -> Result<(), RpcError> {
+        let mut updates = self.connection.subscribe(Method::KvRead, encode(request)?).await?;
+        while let Some(response) = updates.next::<KvReadResponse>().await {
+            let is_first = latest.is_none();
+            let response = latest.insert(response?);
+            // After the first answer any change counts, also to a lower index: that is what a restored snapshot looks like.
+            let seen = response.index.max(1);
+            if response.error.is_some() || index.is_none_or(|index| seen > index || !is_first && seen != index) {
+                return Ok(());
+            }
+        }
+        Err(RpcError::Unreachable)
+    }
+}
+
+#[async_trait]
+impl Backend for ConsulBackend {
+    async fn permissions(&self, token: &str) -> Result<Option<Arc<dyn Permissions>>, BackendError> {
+        if !self.enforces_acls().await {
+            return Ok(None);
+        }
+        if token.len() > MAX_TOKEN_BYTES {
+            return Err(failure(403, TokenRefusal::NotFound.message()));
+        }
+        let value = self.cache.read(token_key(token), None).await.map_err(|error| failure(503, error))?;
+        let grant = value.grant.as_ref().ok_or_else(|| failure(503, "the servers cannot check tokens yet"))?;
+        let is_expired = grant.expires_at.is_some_and(|at| at <= self.runtime.clock.now());
+        if let Some(refusal) = grant.refusal.or(is_expired.then_some(TokenRefusal::Expired)) {
+            return Err(failure(403, refusal.message()));
+        }
+        let acl = self.acls.get(grant);
+        if acl.is_management() {
+            return Ok(None);
+        }
+        let reads_services = acl.workload().is_some() || acl.allows_in_some_namespace(nomadd_acl::Capability::ReadJob);
+        if !reads_services && !acl.allows_node(Level::Read) {
+            return Err(failure(
+                403,
+                "Permission denied: the catalog needs read-job in a namespace, or node read; send a token as X-Consul-Token",
+            ));
+        }
+        Ok(Some(Arc::new(CatalogAcl(acl))))
+    }
+
+    async fn read_kv(
+        &self,
+        token: &str,
+        key: &str,
+        recurse: bool,
+        blocking: Option<Blocking>,
+    ) -> Result<KvListing, BackendError> {
+        let too_many =
+            |_| failure(429, format!("this agent already serves {MAX_KV_READS} reads of keys; try again later"));
+        let _permit = self.reads.try_acquire().map_err(too_many)?;
+        let request = KvReadRequest { token: self.effective_token(token).await, key: key.into(), recurse };
+        let (started, index) = (Instant::now(), blocking.map(|blocking| blocking.index));
+        let wait = blocking.map_or(Duration::ZERO, |blocking| blocking.wait);
+        let mut latest = None;
+        // First the current value, which is worth the longer wait; then the change.
+        for (index, deadline) in [(None, started + SERVER_TIMEOUT), (index, started + wait)] {
+            let read = async {
+                loop {
+                    match self.follow(&request, index, &mut latest).await {
+                        Err(RpcError::Refused(reason)) => return Err(failure(500, reason)),
+                        Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
+                        Ok(()) => return Ok(()),
+                    }
+                }
+            };
+            timeout_at(deadline, read).await.unwrap_or(Ok(()))?;
+            let is_unchanged = |response: &KvReadResponse| {
+                response.error.is_none() && blocking.is_some_and(|blocking| response.index.max(1) <= blocking.index)
+            };
+            if !latest.as_ref().is_some_and(is_unchanged) {
+                break;
+            }
+        }
+        let KvReadResponse { index, entries, error } = latest.ok_or_else(|| unavailable(&RpcError::Unreachable))?;
+        error.map_or(Ok(KvListing { index, entries }), refused)
+    }
+
+    async fn write_kv(&self, token: &str, write: KvWrite) -> Result<bool, BackendError> {
+        if !self.kv_writes && !self.enforces_acls().await {
+            return Err(failure(
+                403,
+                "Permission denied: without ACLs this API does not accept writes, since every task can reach it and templates \
+                 read these keys. Use nomadctl kv, or set discovery.consul_kv_writes = true",
+            ));
+        }
+        let request = KvWriteRequest { token: self.effective_token(token).await, write };
+        let response = timeout(SERVER_TIMEOUT, call(&*self.connection, Method::KvWrite, &request)).await;
+        let response =
+            response.map_err(|_| failure(503, "no server answered in time; the write may still take effect"))?;
+        let KvWriteResponse { applied, error, index: _ } = response.map_err(|error| unavailable(&error))?;
+        error.map_or(Ok(applied), refused)
+    }
+}
+
+impl Permissions for CatalogAcl {
+    fn allows_services(&self, namespace: &str) -> bool {
+        self.0.allows_services(namespace)
+    }
+    fn allows_nodes(&self) -> bool {
+        self.0.allows_node(Level::Read)
+    }
+}
+
+fn token_key(token: &str) -> DataKey {
+    DataKey::Token { secret: Redacted(token.to_owned()) }
+}
+
+fn failure(status: u16, message: impl std::fmt::Display) -> BackendError {
+    BackendError { status, message: message.to_string() }
+}
+
+fn unavailable(error: &RpcError) -> BackendError {
+    failure(503, format!("the key-value store needs a server and a leader: {error}"))
+}
+
+fn refused<T>(CallError { status, message }: CallError) -> Result<T, BackendError> {
+    Err(BackendError { status, message })
+}

@@ -1,0 +1,284 @@
+//! Wires this agent into the host pool: its port, its credentials, joining, and the host list.
+
+mod follow;
+mod store;
+mod subscription;
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use nomadd_config::{Config, Mode};
+use nomadd_gossip::hosts::{Credentials, HostPool, LocalHost, PoolCredentials};
+use nomadd_gossip::{Pace, Sockets};
+use nomadd_model::Host;
+use nomadd_rpc::connection::call;
+use nomadd_rpc::{Connection, Method, Network};
+use nomadd_runtime::{Runtime, TaskKind};
+use nomadd_server::Server;
+use nomadd_server::members::hosts as issuer;
+use tokio::sync::watch;
+
+use self::store::Store;
+use crate::folders::Folders;
+use crate::halves::{ClientHalf, ServerHalf};
+use crate::own_address::told;
+
+/// The port of an agent that has the default HTTP port. Other agents share their host, so they take a free one.
+const DEFAULT_PORT: u16 = 4649;
+const DEFAULT_HTTP_PORT: u16 = 4646;
+/// How often a server looks for changed keys.
+const CREDENTIALS_INTERVAL: Duration = Duration::from_secs(1);
+/// After its first seconds, a server looks for members that it does not know yet at every so many of those intervals.
+const RESEED_TICKS: u64 = 10;
+const MIN_JOIN_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_JOIN_BACKOFF: Duration = Duration::from_secs(60);
+/// How long the host list waits for a server's knowledge of hosts outside the pool.
+const LIST_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The bound port. It comes before the server and the client, which both advertise it.
+pub struct HostPort {
+    sockets: Sockets,
+    /// Where other members reach it.
+    pub advertise: SocketAddr,
+    store: Store,
+}
+
+/// This agent's view of the region's hosts; a clone shares it.
+#[derive(Clone)]
+pub struct Hosts {
+    local: LocalHost,
+    pool: Option<HostPool>,
+    server: Option<Server>,
+    node: Option<(Arc<dyn Connection>, Credentials)>,
+}
+
+/// What the tasks of a member share.
+struct Membership {
+    pool: HostPool,
+    store: Store,
+    seeds: watch::Sender<Vec<SocketAddr>>,
+    runtime: Runtime,
+}
+
+impl HostPort {
+    /// Binds the port. Only one that the operator chose is worth refusing to start for: an agent works without gossip.
+    pub async fn bind(config: &Config, folders: &Folders) -> anyhow::Result<Option<Self>> {
+        if config.mode == Mode::Development {
+            return Ok(None);
+        }
+        match Self::try_bind(config, folders).await {
+            Ok(port) => Ok(Some(port)),
+            Err(error) if config.ports.gossip.is_some() => Err(error),
+            Err(error) => {
+                tracing::warn!("this agent does not gossip with the other hosts: {error:#}");
+                Ok(None)
+            }
+        }
+    }
+
+    async fn try_bind(config: &Config, folders: &Folders) -> anyhow::Result<Self> {
+        let store = Store::open(config, folders);
+        let ip = config.serf.first().map_or([0, 0, 0, 0].into(), SocketAddr::ip);
+        let found = tokio::net::lookup_host(&config.advertise_serf).await;
+        let advertise = found.ok().and_then(|found| told(SocketAddr::new(ip, 0), found));
+        let mut advertise =
+            advertise.with_context(|| format!("advertise.serf {:?} has no address", config.advertise_serf))?;
+        let (preferred, last) = candidate_ports(config, store.saved().port);
+        let mut bound = None;
+        for port in preferred {
+            if bound.is_none() {
+                bound = Sockets::bind(SocketAddr::new(ip, port)).await.ok();
+            }
+        }
+        let sockets = match bound {
+            Some(sockets) => sockets,
+            None => Sockets::bind(SocketAddr::new(ip, last)).await.map_err(|error| {
+                let cause = std::error::Error::source(&error).map(ToString::to_string).unwrap_or_default();
+                anyhow::anyhow!(
+                    "cannot listen on {} ({cause}): choose another port in ports.gossip",
+                    SocketAddr::new(ip, last)
+                )
+            })?,
+        };
+        advertise.set_port(sockets.port());
+        Ok(Self { sockets, advertise, store })
+    }
+}
+
+/// The ports to try if they are free, and the one to insist on. The port of the last run keeps the agent's address stable.
+fn candidate_ports(config: &Config, previous: u16) -> (Vec<u16>, u16) {
+    let ports = config.ports;
+    if let Some(port) = ports.gossip {
+        return (Vec::new(), port);
+    }
+    let takes_default = ports.http == DEFAULT_HTTP_PORT && ports.rpc != DEFAULT_PORT && ports.serf != DEFAULT_PORT;
+    let previous = Some(previous).filter(|port| ![0, DEFAULT_PORT, ports.rpc, ports.serf].contains(port));
+    (takes_default.then_some(DEFAULT_PORT).into_iter().chain(previous).collect(), 0)
+}
+
+impl Hosts {
+    /// Starts the tasks that keep this agent in the pool.
+    pub fn start(
+        config: &Config,
+        name: &str,
+        port: Option<HostPort>,
+        (server, client): (Option<&ServerHalf>, Option<&ClientHalf>),
+        network: &Network,
+        runtime: &Runtime,
+    ) -> Self {
+        let local = LocalHost {
+            name: name.to_owned(),
+            region: config.region.clone(),
+            datacenter: config.datacenter.clone(),
+            version: crate::VERSION.to_owned(),
+            server_id: server.map(|half| half.raft.id().to_string()),
+            node_id: client.map(|half| half.client.node_id().to_string()),
+        };
+        let server = server.map(|half| half.server.clone());
+        let node = client.map(|half| {
+            (Arc::clone(&half.connection), Credentials { node: half.client.node_id(), secret: half.client.secret().0 })
+        });
+        let Some(HostPort { sockets, advertise, store }) = port else {
+            return Self { local, pool: None, server, node };
+        };
+        let pool = HostPool::new(local.clone(), sockets, advertise, Pace::hosts(), runtime.clone());
+        let seeds = watch::Sender::default();
+        let member = Arc::new(Membership { pool: pool.clone(), store, seeds, runtime: runtime.clone() });
+        runtime.tasks.spawn(TaskKind::Gossip, Arc::clone(&member).keep_joining());
+        if let Some(server) = &server {
+            runtime.tasks.spawn(TaskKind::Gossip, Arc::clone(&member).follow_own_server(server.clone()));
+        }
+        if let (Some(half), Some((connection, credentials))) = (client, node.clone()) {
+            let subscriber = subscription::Subscriber {
+                client: half.client.clone(),
+                connection,
+                credentials,
+                network: network.clone(),
+                member: Arc::clone(&member),
+                takes_credentials: server.is_none(),
+            };
+            runtime.tasks.spawn(TaskKind::Gossip, subscriber.run());
+        }
+        if let Some(servers) = client.and_then(|half| half.servers.clone()) {
+            runtime.tasks.spawn(TaskKind::Gossip, follow::run(member, servers, config.region.clone()));
+        }
+        Self { local, pool: Some(pool), server, node }
+    }
+
+    /// All hosts, by name: the members of the pool, and those that only a server knows because they do not gossip.
+    pub async fn list(&self) -> Vec<Host> {
+        let known_to_server = match (&self.server, &self.node) {
+            (Some(server), _) => issuer::list(server),
+            (None, Some((connection, credentials))) => {
+                let asked = tokio::time::timeout(LIST_TIMEOUT, call(&**connection, Method::NodeHosts, credentials));
+                asked.await.ok().and_then(Result::ok).unwrap_or_default()
+            }
+            (None, None) => Vec::new(),
+        };
+        let members = self.pool.as_ref().map(HostPool::hosts).unwrap_or_default();
+        let own = self.local.host(self.pool.as_ref().map(|pool| pool.address().to_string()).unwrap_or_default());
+        merge(known_to_server, members, own)
+    }
+
+    /// Tells the other members that this agent leaves.
+    pub async fn leave(&self) {
+        if let Some(gossip) = self.pool.as_ref().and_then(HostPool::gossip) {
+            gossip.leave().await;
+        }
+    }
+}
+
+/// One row for each host. A server whose node has not registered yet is known under two IDs, but has one name and address.
+fn merge(known_to_server: Vec<Host>, mut members: Vec<Host>, own: Host) -> Vec<Host> {
+    members.push(own);
+    let ids: BTreeSet<String> = members.iter().map(|host| host.id.clone()).collect();
+    let place = |host: &Host| (host.name.clone(), host.address.clone());
+    let places: BTreeSet<_> = members.iter().map(place).collect();
+    let is_new = |host: &Host| !ids.contains(&host.id) && (host.role != "server" || !places.contains(&place(host)));
+    members.extend(known_to_server.into_iter().filter(is_new));
+    members.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
+    members
+}
+
+impl Membership {
+    async fn apply(&self, credentials: PoolCredentials) {
+        if let Err(error) = self.pool.apply(credentials).await {
+            tracing::warn!("this agent does not gossip with the other hosts: {error}");
+        }
+    }
+
+    /// Joins whenever there are new seeds, and retries while this agent is alone.
+    async fn keep_joining(self: Arc<Self>) {
+        let (mut seeds, mut backoff) = (self.seeds.subscribe(), MIN_JOIN_BACKOFF);
+        loop {
+            let current = seeds.borrow_and_update().clone();
+            let has_others = current.iter().any(|seed| *seed != self.pool.address());
+            let is_done = !has_others || self.pool.join(&current).await;
+            self.store.save(&self.pool, &current, &self.runtime).await;
+            let pause = backoff + self.runtime.seeds.jitter(backoff / 4);
+            backoff = if is_done { MIN_JOIN_BACKOFF } else { (backoff * 2).min(MAX_JOIN_BACKOFF) };
+            tokio::select! {
+                _ = seeds.changed() => {}
+                () = tokio::time::sleep(pause), if !is_done => {}
+            }
+        }
+    }
+
+    /// A server issues its own credentials.
+    async fn follow_own_server(self: Arc<Self>, server: Server) {
+        let mut applied = None;
+        for tick in 0_u64.. {
+            let credentials = issuer::refresh_credentials(&server);
+            if applied.as_ref() != Some(&credentials) {
+                self.apply(credentials.clone()).await;
+                applied = Some(credentials);
+            }
+            if tick < RESEED_TICKS || tick % RESEED_TICKS == 0 {
+                self.seeds.send_replace(issuer::seeds(&server));
+            }
+            tokio::time::sleep(CREDENTIALS_INTERVAL).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use nomadd_config::{Interfaces, Source};
+
+    use super::*;
+
+    #[test]
+    fn only_the_agent_with_the_default_http_port_takes_the_default_gossip_port() {
+        let of = |ports: &str, previous| {
+            let text = format!("data_dir = \"/d\"\nbind_addr = \"10.0.0.7\"\nports {{\n{ports}\n}}\n");
+            let sources = [Source { name: "a.hcl".to_owned(), text }];
+            let loaded = nomadd_config::load(Mode::Configured, &sources, &[], &Interfaces::default()).unwrap();
+            candidate_ports(&loaded.config, previous)
+        };
+        assert_eq!(of("", 0), (vec![4649], 0));
+        assert_eq!(of("", 40_000), (vec![4649, 40_000], 0));
+        assert_eq!(of("http = 5656", 4649), (vec![], 0));
+        assert_eq!(of("http = 5656", 40_000), (vec![40_000], 0));
+        assert_eq!(of("serf = 4649", 0), (vec![], 0));
+        assert_eq!(of("gossip = 7000", 40_000), (vec![], 7000));
+    }
+
+    #[test]
+    fn the_pool_knows_better_than_a_server_and_no_host_is_listed_twice() {
+        let host = |id: &str, name: &str, role: &str, status: &str| Host {
+            id: id.to_owned(),
+            name: name.to_owned(),
+            role: role.to_owned(),
+            status: status.to_owned(),
+            ..Host::default()
+        };
+        let own = host("n1", "own", "server+client", "alive");
+        let (failed, outside) = (host("n2", "failed", "client", "failed"), host("n3", "behind-nat", "client", "alive"));
+        let of_server =
+            vec![host("s1", "own", "server", "alive"), host("n2", "failed", "client", "alive"), outside.clone()];
+        assert_eq!(merge(of_server, vec![failed.clone()], own.clone()), [outside, failed, own]);
+    }
+}

@@ -1,0 +1,72 @@
+//! Finds servers through other hosts while none of the known ones answers.
+//!
+//! This is how a client joins by the address of another client, and how it follows when all servers are replaced at once.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use nomadd_client::servers::Servers;
+use nomadd_gossip::hosts::locate;
+
+use super::{DEFAULT_PORT, Membership};
+use crate::join;
+
+/// How often the member list is consulted while no server answers.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Members are asked directly after 1, 2, 4 and more polls, up to this many.
+const MAX_POLLS_BETWEEN_QUESTIONS: u32 = 16;
+/// How many members are asked at a time.
+const MAX_ASKED: usize = 32;
+
+pub(super) async fn run(member: Arc<Membership>, servers: Servers, region: String) {
+    let mut answering = servers.answering();
+    // These have answered as servers, so they are RPC ports and would only log the question as garbage.
+    let mut rpc_addresses = BTreeSet::new();
+    let mut has_warned = false;
+    loop {
+        let (mut polls, mut next_question) = (0, 1);
+        loop {
+            if tokio::time::timeout(POLL_INTERVAL, answering.wait_for(|answers| *answers)).await.is_ok() {
+                break;
+            }
+            let mut found: BTreeSet<String> = member.pool.servers().into_iter().map(|record| record.rpc).collect();
+            polls += 1;
+            if polls >= next_question {
+                (polls, next_question) = (0, (next_question * 2).min(MAX_POLLS_BETWEEN_QUESTIONS));
+                let (trusted, was_offered) = ask_members(&member, &region, &rpc_addresses).await;
+                if trusted.is_empty() && was_offered && !std::mem::replace(&mut has_warned, true) {
+                    tracing::warn!(
+                        "other hosts name servers that this node's cluster has not signed, or servers of another region; \
+                         if they are the right ones, put one of them in client.servers"
+                    );
+                }
+                found.extend(trusted);
+            }
+            if !*answering.borrow() {
+                servers.suggest(found.into_iter().collect());
+            }
+        }
+        rpc_addresses.extend(servers.current());
+        if answering.wait_for(|answers| !*answers).await.is_err() {
+            return;
+        }
+    }
+}
+
+/// The servers that the configured and the remembered members name and that can be trusted, and whether any were named at all.
+async fn ask_members(member: &Membership, region: &str, rpc_addresses: &BTreeSet<String>) -> (Vec<String>, bool) {
+    let saved = member.store.saved();
+    let mut addresses = join::addresses(&saved.configured, DEFAULT_PORT).await.unwrap_or_default();
+    addresses.retain(|address| !rpc_addresses.contains(address));
+    addresses.extend(saved.peers.iter().map(ToString::to_string));
+    let answers = join_all(addresses.iter().take(MAX_ASKED).map(|address| locate(address))).await;
+    let introductions: Vec<_> = answers.into_iter().flatten().filter(|introduction| !introduction.is_empty()).collect();
+    let was_offered = !introductions.is_empty();
+    let verify_keys = saved.credentials.map(|credentials| credentials.verify_keys).unwrap_or_default();
+    (
+        introductions.into_iter().flat_map(|introduction| introduction.trusted(region, &verify_keys)).collect(),
+        was_offered,
+    )
+}

@@ -1,0 +1,84 @@
+//! What an agent remembers of the host pool, so that a client that restarts can rejoin and find the servers without their help.
+
+use std::io::{self, Write as _};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+use nomadd_config::Config;
+use nomadd_gossip::hosts::{HostPool, PoolCredentials};
+use nomadd_runtime::Runtime;
+use serde::{Deserialize, Serialize};
+
+use crate::folders::Folders;
+
+/// How many members are remembered.
+const MAX_PEERS: usize = 16;
+
+/// The file's content.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Saved {
+    /// The bound port.
+    pub port: u16,
+    /// The client's join addresses as written. Once they change, the rest may belong to another cluster and is dropped.
+    pub configured: Vec<String>,
+    /// The credentials of a client. A server issues its own.
+    pub credentials: Option<PoolCredentials>,
+    /// Members to rejoin.
+    pub peers: Vec<SocketAddr>,
+}
+
+/// The file `hosts.json`, which only its owner can read.
+pub struct Store {
+    path: PathBuf,
+    is_server: bool,
+    saved: Mutex<Saved>,
+}
+
+impl Store {
+    /// A file that is missing or damaged is like a first start.
+    pub fn open(config: &Config, folders: &Folders) -> Self {
+        let (client, is_server) = (&config.client, config.server.enabled);
+        let path = if is_server { &folders.server } else { &folders.state }.join("hosts.json");
+        let configured = [&client.servers[..], &client.join.start, &client.join.retry].concat();
+        let read = std::fs::read(&path).ok().and_then(|bytes| serde_json::from_slice::<Saved>(&bytes).ok());
+        let mut saved = read.unwrap_or_default();
+        if saved.configured != configured {
+            saved = Saved { port: saved.port, configured, ..Saved::default() };
+        }
+        Self { path, is_server, saved: Mutex::new(saved) }
+    }
+
+    /// What was read or last written.
+    pub fn saved(&self) -> Saved {
+        self.saved.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Writes the file if its content has changed. Seeds are included because a client that cannot gossip has no other peers.
+    pub async fn save(&self, pool: &HostPool, seeds: &[SocketAddr], runtime: &Runtime) {
+        let before = self.saved();
+        let mut saved = Saved { port: pool.address().port(), ..before.clone() };
+        if !self.is_server && pool.gossip().is_some() {
+            saved.credentials = Some(pool.credentials());
+            saved.peers = pool.peers(MAX_PEERS);
+            let others = seeds.iter().filter(|seed| **seed != pool.address() && !saved.peers.contains(seed));
+            saved.peers.extend(others.copied().collect::<Vec<_>>());
+            saved.peers.truncate(MAX_PEERS);
+        }
+        if saved == before {
+            return;
+        }
+        saved.clone_into(&mut self.saved.lock().unwrap_or_else(PoisonError::into_inner));
+        let path = self.path.clone();
+        if let Ok(Err(error)) = runtime.pool.run(move || write(&path, &saved)).await {
+            tracing::debug!(%error, path = %self.path.display(), "the members of the host pool were not saved");
+        }
+    }
+}
+
+fn write(path: &Path, saved: &Saved) -> io::Result<()> {
+    let mut file = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path))?;
+    file.write_all(&serde_json::to_vec(saved)?)?;
+    file.persist(path).map(drop).map_err(|error| error.error)
+}

@@ -1,0 +1,111 @@
+//! A node's subscription to its server, which brings the pool's credentials and orders to act as a witness.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use nomadd_client::Client;
+use nomadd_gossip::hosts::{Credentials, Probe, Push, Sighting, WitnessReport};
+use nomadd_rpc::connection::call;
+use nomadd_rpc::{Acknowledged, Connection, Method, Network, Reach, RpcError, encode};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use super::Membership;
+
+const MIN_BACKOFF: Duration = Duration::from_millis(250);
+const MAX_BACKOFF: Duration = Duration::from_secs(5);
+/// The wait after a refusal, which is what servers of release 0.1 answer.
+const REFUSED_BACKOFF: Duration = Duration::from_secs(60);
+/// A report that takes longer is of no use any more.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The most probes in progress, and the most attempts of one.
+const MAX_PROBES: usize = 64;
+const MAX_ATTEMPTS: usize = 4;
+
+/// The task that holds the subscription.
+pub(super) struct Subscriber {
+    pub client: Client,
+    pub connection: Arc<dyn Connection>,
+    pub credentials: Credentials,
+    pub network: Network,
+    pub member: Arc<Membership>,
+    /// False on an agent whose own server issues them.
+    pub takes_credentials: bool,
+}
+
+impl Subscriber {
+    pub(super) async fn run(self) {
+        let saved = self.member.store.saved();
+        if let Some(credentials) = saved.credentials.filter(|_| self.takes_credentials) {
+            self.member.apply(credentials).await;
+            self.member.seeds.send_replace(saved.peers);
+        }
+        self.client.registered().await;
+        let mut backoff = MIN_BACKOFF;
+        loop {
+            backoff = match self.serve().await {
+                Ok(()) => MIN_BACKOFF,
+                Err(RpcError::Refused(reason)) => {
+                    tracing::debug!(reason, "the server does not admit this node to the host pool");
+                    REFUSED_BACKOFF
+                }
+                Err(_) => (backoff * 2).min(MAX_BACKOFF),
+            };
+            sleep(backoff + self.member.runtime.seeds.jitter(backoff / 2)).await;
+        }
+    }
+
+    /// Serves one subscription until it ends.
+    async fn serve(&self) -> Result<(), RpcError> {
+        let mut updates = self.connection.subscribe(Method::NodeGossip, encode(&self.credentials)?).await?;
+        let mut probes = FuturesUnordered::new();
+        loop {
+            let push = tokio::select! {
+                push = updates.next::<Push>() => push,
+                Some(()) = probes.next() => continue,
+            };
+            match push {
+                None => return Ok(()),
+                Some(Ok(Push::Pool { credentials, seeds })) if self.takes_credentials => {
+                    if self.member.pool.gossip().is_none() || self.member.pool.credentials() != credentials {
+                        self.member.apply(credentials).await;
+                    }
+                    self.member.seeds.send_replace(seeds);
+                }
+                Some(Ok(Push::Probe { id, probe })) if probes.len() < MAX_PROBES => {
+                    probes.push(self.witness(id, probe))
+                }
+                // What a later release sends is skipped too.
+                Some(_) => {}
+            }
+        }
+    }
+
+    async fn witness(&self, id: u64, probe: Probe) {
+        let report = WitnessReport { credentials: self.credentials, id, sighting: self.probe(&probe).await };
+        drop(timeout(REPORT_TIMEOUT, call::<_, Acknowledged>(&*self.connection, Method::NodeWitness, &report)).await);
+    }
+
+    /// The first sign of life counts.
+    async fn probe(&self, probe: &Probe) -> Option<Sighting> {
+        let millis = |count: u16| Duration::from_millis(count.into());
+        let (address, deadline) = (&probe.address.to_string(), Instant::now() + millis(probe.timeout_ms));
+        let attempt = |delay: u16| async move {
+            sleep(millis(delay)).await;
+            timeout_at(deadline, self.network.probe(address)).await.unwrap_or(Reach::Silent)
+        };
+        let mut attempts: FuturesUnordered<_> =
+            probe.attempts_ms.iter().copied().take(MAX_ATTEMPTS).map(attempt).collect();
+        let mut found = None;
+        while let Some(reach) = attempts.next().await {
+            match reach {
+                Reach::Answers => return Some(Sighting::Answers),
+                Reach::Refuses => return Some(Sighting::Refuses),
+                Reach::Silent => found = Some(Sighting::Silent),
+                Reach::Unknown => {}
+            }
+        }
+        found
+    }
+}

@@ -1,0 +1,143 @@
+//! The host pool: how soon a vanished host is down when its HTTP port is closed to the servers, and what idle gossip costs.
+
+use std::time::{Duration, Instant};
+
+use nomadd_gossip::hosts::idle_bytes_per_second;
+use nomadd_tests::lab::{CLIENT, Host, Lab, on_hosts, server_text};
+use nomadd_tests::until;
+
+use super::rows::{Better, percentile, row};
+
+const HOSTS: usize = 50;
+/// How long the pool's announcements take to end, and how long its traffic is counted.
+const SETTLE: Duration = Duration::from_secs(10);
+const COUNTED: Duration = Duration::from_secs(9);
+/// How long each kind of bad network lasts.
+const DISTURBED: Duration = Duration::from_secs(10);
+
+/// One server and its clients, all ready. `prepare` sees each client's host before its agent starts.
+async fn form(lab: &Lab, clients: usize, prepare: impl Fn(usize, &Host, &Host)) -> (Host, Vec<Host>) {
+    let server = lab.host("s1");
+    server.file("agent.hcl", &server_text("s1", 1, "", ""));
+    server.start("agent", "-config=/tmp/agent.hcl");
+    let hosts: Vec<Host> = (0..clients).map(|number| lab.host(&format!("c{number}"))).collect();
+    for (number, host) in hosts.iter().enumerate() {
+        prepare(number, host, &server);
+        let (name, address) = (host.name(), server.address());
+        host.file(
+            "agent.hcl",
+            &format!("name = \"{name}\"\n{CLIENT}client {{\n  enabled = true\n  servers = [\"{address}\"]\n}}\n"),
+        );
+        host.start("agent", "-config=/tmp/agent.hcl");
+    }
+    until("all nodes are ready", || async {
+        let ready = with_status(&server, "ready").await?.len();
+        if ready == clients { Ok(()) } else { Err(format!("{ready} are")) }
+    })
+    .await;
+    (server, hosts)
+}
+
+async fn with_status(server: &Host, status: &str) -> Result<Vec<String>, String> {
+    let nodes = server.get("/v1/nodes").await?;
+    let matching = nodes.as_array().into_iter().flatten().filter(|node| node["Status"] == status);
+    Ok(matching.map(|node| node["Name"].as_str().unwrap_or_default().to_owned()).collect())
+}
+
+/// A host vanishes → `down`. Every second host drops everything from the server but its own RPC, so it needs other nodes as witnesses.
+pub async fn vanished() {
+    on_hosts(|lab| async move {
+        let (server, clients) = form(&lab, 12, |number, host, server| {
+            let ports = if number % 2 == 0 { "4646" } else { "{ 4646, 4649 }" };
+            host.drop_in(&format!("ip saddr {} tcp dport {ports}", server.address()));
+        })
+        .await;
+        // The server looks for witnesses again after three seconds, when all of them have subscribed.
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        let mut samples = Vec::new();
+        for client in &clients[..6] {
+            let begun = Instant::now();
+            lab.link(client, false);
+            while !with_status(&server, "down")
+                .await
+                .expect("the server answers")
+                .iter()
+                .any(|name| name == client.name())
+            {
+                assert!(begun.elapsed() < Duration::from_secs(60), "{} is not marked down", client.name());
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+            samples.push(begun.elapsed().as_secs_f64());
+        }
+        let (name, load) =
+            ("a host vanishes → down, with its HTTP port unreachable from the servers", "1 server, 12 clients");
+        row(&format!("{name}: p50"), "s", Better::Lower, &samples, 3.0, load);
+        row(&format!("{name}: max"), "s", Better::Lower, &[percentile(&samples, 1.0)], 5.0, load);
+    });
+}
+
+/// Nodes that are marked down although their hosts run.
+pub async fn lossy() {
+    on_hosts(|lab| async move {
+        let (server, clients) = form(&lab, 8, |_, host, _| host.drop_in("tcp dport 4646")).await;
+        let downs = || server.log("agent").matches("a node is gone").count();
+        for (name, dropped) in
+            [("at 10 % packet loss", "numgen random mod 10 0"), ("with all UDP dropped", "meta l4proto udp")]
+        {
+            let before = downs();
+            for client in &clients {
+                client.heal();
+                client.drop_in("tcp dport 4646");
+                client.drop_in(dropped);
+                client.drop_out(dropped);
+            }
+            tokio::time::sleep(DISTURBED).await;
+            let load = "8 clients with the HTTP port closed, for 10 s";
+            row(&format!("false down {name}"), "nodes", Better::Lower, &[(downs() - before) as f64], 0.0, load);
+        }
+    });
+}
+
+/// The bytes that an idle client sends and receives for gossip, with IP headers.
+pub async fn traffic() {
+    on_hosts(|lab| async move {
+        let (_server, clients) = form(&lab, HOSTS - 1, |_, _, _| ()).await;
+        tokio::time::sleep(SETTLE).await;
+        let counted = &clients[..10];
+        for client in counted {
+            client.sh("nft add table inet count && nft add counter inet count gossip");
+            for (hook, port) in [
+                ("input", "th dport 4649"),
+                ("input", "tcp sport 4649"),
+                ("output", "th sport 4649"),
+                ("output", "tcp dport 4649"),
+            ] {
+                client.sh(&format!("nft 'add chain inet count {hook} {{ type filter hook {hook} priority 0; }}'"));
+                client.sh(&format!("nft add rule inet count {hook} {port} counter name gossip"));
+            }
+        }
+        let bytes = |client: &Host| {
+            let listed = client.sh("nft list counter inet count gossip");
+            let count = listed.split_whitespace().skip_while(|word| *word != "bytes").nth(1);
+            (Instant::now(), count.and_then(|count| count.parse::<f64>().ok()).expect("nft prints the counter"))
+        };
+        let before: Vec<_> = counted.iter().map(bytes).collect();
+        tokio::time::sleep(COUNTED).await;
+        let rate = |((end, after), (start, before)): ((Instant, f64), (Instant, f64))| {
+            (after - before) / (end - start).as_secs_f64() / 1e3
+        };
+        let samples: Vec<f64> = counted.iter().map(bytes).zip(before).map(rate).collect();
+        assert!(samples.iter().all(|rate| *rate > 0.0), "a client does not gossip");
+        row(
+            "gossip of an idle client among 50 real hosts",
+            "KB/s",
+            Better::Lower,
+            &samples,
+            1.0,
+            "sent and received, with IP headers",
+        );
+    });
+    let rate = idle_bytes_per_second(5000).expect("the member keeps all others as alive") / 1e3;
+    let load = "one real member among 4,999 scripted ones, encrypted, for 10 simulated minutes";
+    row("gossip of an idle client among 5,000 in simulated time", "KB/s", Better::Lower, &[rate], 5.0, load);
+}

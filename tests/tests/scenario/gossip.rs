@@ -1,0 +1,255 @@
+//! The host pool with real agents: joining through any member, following the servers, the host list, and witnesses.
+
+use std::time::Duration;
+
+use nomadd_api::Request;
+use nomadd_tests::cluster::{Cluster, asked};
+use nomadd_tests::lab::{CLIENT, Host, Lab, on_hosts, server_text};
+use nomadd_tests::until;
+use serde_json::Value;
+
+const KEY: &str = "cg8StVXbQJ0gPvMd9o7yrg==";
+const NEXT_KEY: &str = "MDEyMzQ1Njc4OWFiY2RlZg==";
+/// With these settings only witnesses can get a node marked down within the time of a test.
+const LONG_GRACE: &str = "  heartbeat_grace = \"1h\"\n";
+
+fn start(host: &Host, configuration: &str) {
+    host.file("agent.hcl", &format!("log_level = \"DEBUG\"\n{configuration}"));
+    host.start("agent", "-config=/tmp/agent.hcl");
+}
+
+fn start_server(host: &Host, expect: usize, join: &[Host], more: &str) {
+    let addresses: Vec<String> = join.iter().map(Host::address).collect();
+    let more = format!("{more}  server_join {{\n    retry_join = {addresses:?}\n    retry_interval = \"1s\"\n  }}\n");
+    let autopilot = "autopilot {\n  server_stabilization_time = \"500ms\"\n}\n";
+    start(host, &server_text(host.name(), expect, &more, autopilot));
+}
+
+fn start_client(host: &Host, through: &Host) {
+    let (name, address) = (host.name(), through.address());
+    start(host, &format!("name = \"{name}\"\n{CLIENT}client {{\n  enabled = true\n  servers = [\"{address}\"]\n}}\n"));
+}
+
+/// One line for each element of a list, made of these fields.
+fn lines(list: &Value, fields: &[&str]) -> Vec<String> {
+    let line =
+        |row: &Value| fields.iter().map(|field| row[field].as_str().unwrap_or("?")).collect::<Vec<_>>().join(" ");
+    let mut lines: Vec<String> = list.as_array().into_iter().flatten().map(line).collect();
+    lines.sort();
+    lines
+}
+
+async fn lists(host: &Host, path: &str, fields: &[&str], expected: &[&str]) {
+    until(&format!("{path} of {} has {expected:?}", host.name()), || async {
+        let found = lines(&host.get(path).await?, fields);
+        if expected.iter().all(|line| found.iter().any(|found| found == line)) {
+            Ok(())
+        } else {
+            Err(format!("{found:?}"))
+        }
+    })
+    .await;
+}
+
+async fn hosts_are(host: &Host, expected: &[&str]) {
+    lists(host, "/v1/agent/hosts", &["Name", "Role", "Status"], expected).await;
+}
+
+async fn nodes_are(server: &Host, expected: &[&str]) {
+    lists(server, "/v1/nodes", &["Name", "Status"], expected).await;
+}
+
+async fn voters_are(server: &Host, count: usize) {
+    until(&format!("there are {count} servers, which all vote"), || async {
+        let found = server.get("/v1/operator/raft/configuration").await?;
+        let servers = found["Servers"].as_array().cloned().unwrap_or_default();
+        if servers.len() == count && servers.iter().all(|one| one["Voter"] == true) {
+            Ok(())
+        } else {
+            Err(found.to_string())
+        }
+    })
+    .await;
+}
+
+/// Waits until the server has found observers of this kind for the node.
+async fn is_observed(server: &Host, name: &str, by: &str) {
+    until(&format!("{name} is observed"), || async {
+        let nodes = server.get("/v1/nodes").await?;
+        let node = nodes.as_array().into_iter().flatten().find(|node| node["Name"] == name).ok_or("not registered")?;
+        let id = node["ID"].as_str().unwrap_or("?");
+        let is_it = |line: &str| {
+            line.contains("found observers")
+                && line.contains(by)
+                && line.split(by).next().is_some_and(|head| head.contains(id))
+        };
+        if server.log("agent").lines().any(is_it) { Ok(()) } else { Err("not yet".to_owned()) }
+    })
+    .await;
+}
+
+#[test]
+fn a_client_joins_through_another_client_and_follows_when_all_servers_are_replaced() {
+    on_hosts(replace_all_servers);
+}
+
+async fn replace_all_servers(lab: Lab) {
+    let old = ["s1", "s2", "s3"].map(|name| lab.host(name));
+    let new = ["s4", "s5", "s6"].map(|name| lab.host(name));
+    let (first, second) = (lab.host("c1"), lab.host("c2"));
+    let settings = format!("  encrypt = \"{KEY}\"\n");
+    old.iter().for_each(|server| start_server(server, 3, &old, &settings));
+    start_client(&first, &old[0]);
+    start_client(&second, &first);
+    nodes_are(&old[0], &["c1 ready", "c2 ready"]).await;
+    let all = ["c1 client alive", "c2 client alive", "s1 server alive", "s2 server alive", "s3 server alive"];
+    hosts_are(&second, &all).await;
+    until("both clients have their credentials", || async {
+        let saved = |client: &Host| std::fs::read_to_string(client.path("data/client/hosts.json")).unwrap_or_default();
+        let is_complete = |text: String| text.contains("signature") && !text.contains(KEY);
+        if is_complete(saved(&first)) && is_complete(saved(&second)) { Ok(()) } else { Err("not yet") }
+    })
+    .await;
+
+    // From here on no server can tell the clients about the new ones over RPC.
+    for client in [&first, &second] {
+        old.iter().for_each(|server| client.drop_out(&format!("ip daddr {} tcp dport 4647", server.address())));
+    }
+    new.iter().for_each(|server| start_server(server, 0, &old, &settings));
+    voters_are(&old[0], 6).await;
+    for server in &old {
+        let id = server.get("/v1/agent/self").await.unwrap()["member"]["Tags"]["id"].as_str().unwrap().to_owned();
+        server.kill("agent");
+        until("the old server is removed", || async {
+            let found = new[0].get("/v1/operator/raft/configuration").await?;
+            if !found.to_string().contains(&id) {
+                return Ok(());
+            }
+            let removed = new[0].ctl(&["operator", "raft", "remove-peer", "-peer-id", &id]).await;
+            Err(format!("{removed:?}"))
+        })
+        .await;
+    }
+    voters_are(&new[0], 3).await;
+    nodes_are(&second, &["c1 ready", "c2 ready"]).await;
+    hosts_are(&first, &["s1 server failed", "s4 server alive", "s5 server alive", "s6 server alive"]).await;
+
+    // The address in its configuration is gone, and it still finds its way back after a restart.
+    first.kill("agent");
+    first.start("agent", "-config=/tmp/agent.hcl");
+    nodes_are(&first, &["c1 ready", "c2 ready"]).await;
+
+    // The list needs no server.
+    new.iter().for_each(|server| server.kill("agent"));
+    hosts_are(&second, &["c1 client alive", "c2 client alive"]).await;
+    let members = second.ctl(&["members"]).await;
+    assert!(members.code == 0 && members.out.contains(&format!("{}:4649", first.address())), "{members:?}");
+}
+
+#[test]
+fn witnesses_find_a_vanished_host_that_the_servers_cannot_reach() {
+    on_hosts(witnesses);
+}
+
+async fn witnesses(lab: Lab) {
+    let [server, witness, no_http, walled, behind_nat] =
+        ["s1", "witness", "no-http", "walled", "nat"].map(|name| lab.host(name));
+    let from_server = format!("ip saddr {}", server.address());
+    no_http.drop_in("tcp dport 4646");
+    no_http.drop_in("meta l4proto udp");
+    walled.drop_in(&format!("{from_server} tcp dport {{ 4646, 4649 }}"));
+    walled.drop_in(&format!("{from_server} meta l4proto udp"));
+    behind_nat.drop_in("tcp dport { 4646, 4649 }");
+    behind_nat.drop_in("meta l4proto udp");
+    start(&server, &server_text("s1", 1, LONG_GRACE, ""));
+    start_client(&witness, &server);
+    nodes_are(&server, &["witness ready"]).await;
+    [&no_http, &walled, &behind_nat].into_iter().for_each(|client| start_client(client, &server));
+    is_observed(&server, "no-http", "ThisServer").await;
+    is_observed(&server, "walled", "Nodes").await;
+    hosts_are(&witness, &["nat client alive", "no-http client alive", "walled client alive"]).await;
+
+    // A stopped agent's host still answers its witnesses, and nobody can testify about the host behind NAT.
+    walled.signal("agent", "STOP");
+    lab.link(&behind_nat, false);
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    lab.link(&no_http, false);
+    nodes_are(&server, &["no-http down", "nat ready", "walled ready", "witness ready"]).await;
+    lab.link(&walled, false);
+    nodes_are(&server, &["walled down", "nat ready", "witness ready"]).await;
+}
+
+#[test]
+#[ignore = "slow: watches a lossy network for half a minute"]
+fn no_node_goes_down_when_packets_are_lost_or_udp_is_dropped() {
+    on_hosts(lossy);
+}
+
+async fn lossy(lab: Lab) {
+    let server = lab.host("s1");
+    let clients = ["c1", "c2", "c3", "c4"].map(|name| lab.host(name));
+    start(&server, &server_text("s1", 1, "", ""));
+    for client in &clients {
+        client.drop_in("tcp dport 4646");
+        start_client(client, &server);
+    }
+    for client in &clients {
+        is_observed(&server, client.name(), "ThisServer").await;
+    }
+    for dropped in ["numgen random mod 10 0", "meta l4proto udp"] {
+        clients.iter().for_each(|client| [Host::drop_in, Host::drop_out].iter().for_each(|drop| drop(client, dropped)));
+        tokio::time::sleep(Duration::from_secs(15)).await;
+        nodes_are(&server, &["c1 ready", "c2 ready", "c3 ready", "c4 ready"]).await;
+        assert!(!server.log("agent").contains("a node is gone"), "with {dropped}: {}", server.log("agent"));
+    }
+}
+
+#[test]
+fn the_pool_follows_a_rotation_of_the_servers_key() {
+    on_hosts(rotation);
+}
+
+async fn rotation(lab: Lab) {
+    let [server, first, second] = ["s1", "c1", "c2"].map(|name| lab.host(name));
+    start(&server, &server_text("s1", 1, &format!("  encrypt = \"{KEY}\"\n"), ""));
+    start_client(&first, &server);
+    nodes_are(&server, &["c1 ready"]).await;
+    for (change, key) in [("install", NEXT_KEY), ("use", NEXT_KEY), ("remove", KEY)] {
+        let changed = server.ctl(&["operator", "gossip", "keyring", change, key]).await;
+        assert_eq!(changed.code, 0, "{changed:?}");
+    }
+    // The second client cannot gossip with the server, so only the first one can bring it into the pool.
+    second.drop_in(&format!("ip saddr {} meta l4proto udp", server.address()));
+    start_client(&second, &server);
+    nodes_are(&server, &["c2 ready"]).await;
+    first.drop_out("tcp dport 4647");
+    hosts_are(&first, &["c2 client alive"]).await;
+}
+
+#[tokio::test]
+async fn agents_that_share_a_host_gossip_without_any_setting_and_server_members_lists_only_servers() {
+    let mut cluster = Cluster::form(1, 2).await;
+    let members: Value = cluster.servers[0].api().call(Request::get("/v1/agent/members")).await.unwrap().value;
+    assert_eq!(lines(&members["Members"], &["Name"]), ["s1.global"]);
+    assert!(members["Members"][0]["Tags"].get("hosts_addr").is_none());
+    let client = &cluster.clients[0];
+    until("the client lists all hosts and has saved its credentials", || async {
+        let saved = std::fs::read(client.path().join("data/client/hosts.json")).map_err(|error| error.to_string())?;
+        let saved: Value = serde_json::from_slice(&saved).unwrap();
+        let hosts = lines(&asked(client, "/v1/agent/hosts").await?, &["Name", "Role"]);
+        if saved["credentials"].is_object() && hosts == ["c1 client", "c2 client", "s1 server"] {
+            Ok(())
+        } else {
+            Err(format!("{hosts:?}"))
+        }
+    })
+    .await;
+    let address = asked(client, "/v1/agent/hosts").await.unwrap()[0]["Address"].clone();
+    cluster.clients[0].kill();
+    cluster.clients[0].restart().await;
+    assert_eq!(
+        asked(&cluster.clients[0], "/v1/agent/hosts").await.unwrap()[0]["Address"],
+        address,
+        "it keeps its port"
+    );
+}
