@@ -66,6 +66,7 @@ fn objects(old: Option<&Job>, new: Option<&Job>, detail: Detail) -> Vec<ObjectDi
     objects.extend(words("Datacenters", &datacenters(old), &datacenters(new), detail));
     objects.extend(set("Constraint", of(old, |job| &job.constraints), of(new, |job| &job.constraints), detail));
     objects.extend(set("Affinity", of(old, |job| &job.affinities), of(new, |job| &job.affinities), detail));
+    objects.extend(set("DependsOn", of(old, |job| &job.depends_on), of(new, |job| &job.depends_on), detail));
     objects.extend(spreads(of(old, |job| &job.spreads), of(new, |job| &job.spreads), detail));
     let periodic = |job: Option<&Job>| job.and_then(|job| job.periodic.clone());
     objects.extend(plain("Periodic", periodic(old).as_ref(), periodic(new).as_ref(), &[], detail));

@@ -14,6 +14,12 @@ words! {
         Templates = "templates",
         Csi = "csi",
         DynamicHostVolumes = "dynamic-host-volumes",
+        Artifacts = "artifacts",
+        DispatchPayload = "dispatch-payload",
+        Actions = "actions",
+        ManualHealth = "manual-health",
+        /// `identity`, `vault` and `secret` blocks.
+        Identities = "identities",
     }
 }
 
@@ -43,6 +49,16 @@ impl TaskGroup {
             }
             Feature::DynamicHostVolumes => volumes()
                 .any(|volume| !volume.is_csi() && (volume.sticky || volume.create.is_some() || volume.is_indexed())),
+            Feature::Artifacts => tasks().any(|task| !task.artifacts.is_empty()),
+            Feature::DispatchPayload => tasks().any(|task| task.dispatch_payload.is_some()),
+            Feature::Actions => tasks().any(|task| !task.actions.is_empty()),
+            Feature::ManualHealth => self.update.as_ref().is_some_and(|update| update.health_check == "manual"),
+            Feature::Identities => tasks().any(|task| {
+                task.identity.as_ref().is_some_and(|identity| identity.env || identity.file)
+                    || !task.identities.is_empty()
+                    || task.vault.is_some()
+                    || !task.secrets.is_empty()
+            }),
         };
         Feature::ALL.iter().copied().filter(needs).collect()
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
+use crate::dependency::Dependency;
 use crate::job::UpdateStrategy;
 use crate::noun;
 use crate::resources::NetworkResource;
@@ -19,6 +20,7 @@ noun! {
         pub constraints: Vec<Constraint> = "Constraints",
         pub consul: Option<Consul> = "Consul",
         pub count: i64 = "Count",
+        pub depends_on: Vec<Dependency> = "DependsOn" [omit],
         pub disconnect: Option<DisconnectStrategy> = "Disconnect",
         pub ephemeral_disk: EphemeralDisk = "EphemeralDisk",
         pub max_client_disconnect: Option<Duration> = "MaxClientDisconnect",

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::dependency::Dependency;
 use crate::group::{Affinity, Spread, TaskGroup};
 use crate::noun;
 use crate::spec::{Constraint, JobUIConfig, JobVersionTag, Multiregion, ParameterizedJobConfig};
@@ -19,6 +20,7 @@ noun! {
         pub consul_namespace: String = "ConsulNamespace",
         pub create_index: u64 = "CreateIndex",
         pub datacenters: Vec<Text> = "Datacenters",
+        pub depends_on: Vec<Dependency> = "DependsOn" [omit],
         pub dispatch_idempotency_token: String = "DispatchIdempotencyToken",
         pub dispatched: bool = "Dispatched",
         pub id: Text = "ID",

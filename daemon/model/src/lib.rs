@@ -4,22 +4,27 @@
 //! clock, no randomness, no I/O. Every other room uses it; it uses none.
 
 pub mod field;
+mod glob;
 mod noun;
 pub mod small_map;
 pub mod value;
 
+pub mod acl;
 pub mod agent;
 pub mod allocation;
 pub mod autopilot;
 pub mod canonicalize;
 pub mod catalog;
+pub mod dependency;
 pub mod deployment;
 pub mod diff;
 pub mod disconnect;
 pub mod evaluation;
 pub mod feature;
 pub mod group;
+pub mod host;
 pub mod job;
+pub mod kv;
 pub mod metric;
 pub mod node;
 pub mod plan;
@@ -41,16 +46,21 @@ pub mod volume;
 pub mod watch;
 pub mod word;
 
+pub use acl::*;
 pub use agent::*;
 pub use allocation::*;
 pub use autopilot::*;
 pub use catalog::*;
+pub use dependency::*;
 pub use deployment::*;
 pub use disconnect::DisconnectRules;
 pub use evaluation::*;
 pub use feature::*;
+pub use glob::glob;
 pub use group::*;
+pub use host::*;
 pub use job::*;
+pub use kv::*;
 pub use metric::*;
 pub use node::*;
 pub use plan::*;

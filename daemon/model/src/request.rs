@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
+use crate::dependency::DependencyStatus;
 use crate::evaluation::Evaluation;
 use crate::job::Job;
 use crate::metric::AllocationMetric;
@@ -80,6 +81,8 @@ noun! {
         pub job: Option<spec::Job> = "Job",
         pub namespace: Text = "Namespace",
         pub policy_override: bool = "PolicyOverride",
+        pub preserve_counts: bool = "PreserveCounts" [omit],
+        pub preserve_resources: bool = "PreserveResources" [omit],
         pub region: Text = "Region",
     }
 
@@ -87,6 +90,7 @@ noun! {
     pub struct JobPlanResponse {
         pub annotations: Option<PlanAnnotations> = "Annotations",
         pub created_evals: Vec<Evaluation> = "CreatedEvals",
+        pub dependencies: Vec<DependencyStatus> = "Dependencies" [omit],
         pub diff: Option<JobDiff> = "Diff",
         pub failed_tg_allocs: BTreeMap<String, Arc<AllocationMetric>> = "FailedTGAllocs",
         pub job_modify_index: u64 = "JobModifyIndex",
@@ -160,6 +164,21 @@ noun! {
         pub eval_create_index: u64 = "EvalCreateIndex",
         pub eval_id: EvaluationId = "EvalID",
         pub job_create_index: u64 = "JobCreateIndex",
+    }
+
+    /// A periodic job was launched by hand.
+    pub struct PeriodicForceResponse {
+        pub eval_create_index: u64 = "EvalCreateIndex",
+        pub eval_id: EvaluationId = "EvalID",
+    }
+
+    /// An action with the task that has it.
+    pub struct JobAction {
+        pub args: Vec<String> = "Args",
+        pub command: String = "Command",
+        pub name: String = "Name",
+        pub task_group_name: Text = "TaskGroupName",
+        pub task_name: Text = "TaskName",
     }
 
     /// Jobs whose state is asked for.

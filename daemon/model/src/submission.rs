@@ -43,6 +43,8 @@ noun! {
         pub resources: Arc<AllocatedResources> = "Resources",
         pub metrics: Option<Arc<AllocationMetric>> = "Metrics",
         pub placements: Vec<Placement> = "Placements",
+        /// An earlier version of the job to place, while canaries await promotion.
+        pub job_version: Option<u64> = "JobVersion" [omit],
     }
 
     /// One new allocation.

@@ -12,9 +12,11 @@ use serde::ser::{Serialize, Serializer};
 use crate::field::Field;
 
 mod id;
+mod text_duration;
 mod time;
 
 pub use id::{AllocationId, DeploymentId, EvaluationId, InvalidId, KeyId, NodeId, ObjectId};
+pub use text_duration::TextDuration;
 pub use time::{Duration, InvalidDuration, Time};
 
 /// Immutable shared text: a clone costs a counter, a million allocations share one job id.

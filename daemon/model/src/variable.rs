@@ -13,7 +13,7 @@ use crate::value::{Bytes, Text};
 pub const MAX_VARIABLE_BYTES: usize = 64 << 10;
 
 /// A value that serializes as itself and whose `Debug` prints nothing of it.
-#[derive(Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
 #[serde(transparent)]
 pub struct Redacted<T>(pub T);
 

@@ -19,6 +19,7 @@ pub(super) fn group(written: spec::TaskGroup, place: &Place) -> TaskGroup {
         count,
         constraints,
         affinities,
+        depends_on,
         tasks,
         spreads,
         volumes,
@@ -56,6 +57,7 @@ pub(super) fn group(written: spec::TaskGroup, place: &Place) -> TaskGroup {
     let tasks = tasks.map(|written| task::task(written, place, &name, &restart_policy, &consul_namespace)).collect();
     TaskGroup {
         affinities: affinities.unwrap_or_default().into_iter().map(Affinity::from).collect(),
+        depends_on,
         constraints: constraints.unwrap_or_default(),
         consul,
         count,
@@ -115,6 +117,7 @@ impl From<&TaskGroup> for spec::TaskGroup {
     fn from(group: &TaskGroup) -> Self {
         let TaskGroup {
             affinities,
+            depends_on,
             constraints,
             consul,
             count,
@@ -143,6 +146,7 @@ impl From<&TaskGroup> for spec::TaskGroup {
             count: Some(*count),
             constraints: some_list(constraints),
             affinities: some_each(affinities),
+            depends_on: depends_on.clone(),
             tasks: some_each(tasks),
             spreads: some_each(spreads),
             volumes: some_map(volumes),

@@ -50,6 +50,7 @@ fn objects(old: Option<&TaskGroup>, new: Option<&TaskGroup>, detail: Detail) -> 
     let mut objects = Vec::new();
     objects.extend(set("Constraint", of(old, |group| &group.constraints), of(new, |group| &group.constraints), detail));
     objects.extend(set("Affinity", of(old, |group| &group.affinities), of(new, |group| &group.affinities), detail));
+    objects.extend(set("DependsOn", of(old, |group| &group.depends_on), of(new, |group| &group.depends_on), detail));
     objects.extend(spreads(of(old, |group| &group.spreads), of(new, |group| &group.spreads), detail));
     macro_rules! plain_block {
         ($name:literal, $field:ident, $skip:expr) => {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
+use crate::dependency::Dependency;
 use crate::noun;
 use crate::spec::{NetworkResource, Service, Task};
 use crate::value::Duration;
@@ -34,6 +35,7 @@ noun! {
         pub scaling: Option<ScalingPolicy> = "Scaling",
         pub consul: Option<Consul> = "Consul",
         pub prevent_reschedule_on_lost: Option<bool> = "PreventRescheduleOnLost",
+        pub depends_on: Vec<Dependency> = "DependsOn" [omit],
     }
 
     /// How often a task is restarted on its node.

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::dependency::Dependency;
 use crate::noun;
 use crate::spec::{Affinity, Constraint, MigrateStrategy, ReschedulePolicy, Spread, TaskGroup, UpdateStrategy};
 use crate::value::Bytes;
@@ -49,6 +50,7 @@ noun! {
         pub modify_index: Option<u64> = "ModifyIndex",
         pub job_modify_index: Option<u64> = "JobModifyIndex",
         pub version_tag: Option<JobVersionTag> = "VersionTag",
+        pub depends_on: Vec<Dependency> = "DependsOn" [omit],
     }
 
     /// A job that spans regions (accepted in files, refused at registration).
