@@ -137,6 +137,15 @@ enum Test {
     NotMatches(regex::Regex),
 }
 
+/// True or false in one of the words that Nomad takes for them.
+pub fn truth(text: &str) -> Option<bool> {
+    match text {
+        "true" | "1" | "t" | "T" | "TRUE" | "True" => Some(true),
+        "false" | "0" | "f" | "F" | "FALSE" | "False" => Some(false),
+        _ => None,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

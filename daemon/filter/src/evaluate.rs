@@ -5,8 +5,7 @@ use std::cell::Cell;
 
 use serde_json::Value;
 
-use super::{Expression, FilterError, Test};
-use crate::call::truth;
+use super::{Expression, FilterError, Test, truth};
 
 /// Fields that are maps with keys of the user's: a missing key is no mistake there.
 const MAPS: &[&str] = &[

@@ -1,0 +1,218 @@
+//! The capabilities of each kind of rule, and what each value of `policy` stands for.
+
+use std::fmt::Display;
+use std::str::FromStr;
+
+use nomadd_model::words;
+
+words! {
+    /// How much of a resource a rule grants. Each level includes those before it.
+    pub enum Level { #[default] List = "list", Read = "read", Write = "write" }
+
+    /// What a `namespace` rule can grant.
+    pub enum Capability {
+        #[default] ListJobs = "list-jobs",
+        ParseJob = "parse-job",
+        ReadJob = "read-job",
+        SubmitJob = "submit-job",
+        DispatchJob = "dispatch-job",
+        ReadLogs = "read-logs",
+        ReadFs = "read-fs",
+        AllocExec = "alloc-exec",
+        AllocNodeExec = "alloc-node-exec",
+        AllocLifecycle = "alloc-lifecycle",
+        SentinelOverride = "sentinel-override",
+        CsiRegisterPlugin = "csi-register-plugin",
+        CsiWriteVolume = "csi-write-volume",
+        CsiReadVolume = "csi-read-volume",
+        CsiListVolume = "csi-list-volume",
+        CsiMountVolume = "csi-mount-volume",
+        HostVolumeCreate = "host-volume-create",
+        HostVolumeRegister = "host-volume-register",
+        HostVolumeRead = "host-volume-read",
+        HostVolumeWrite = "host-volume-write",
+        HostVolumeDelete = "host-volume-delete",
+        ListScalingPolicies = "list-scaling-policies",
+        ReadScalingPolicy = "read-scaling-policy",
+        ReadJobScaling = "read-job-scaling",
+        ScaleJob = "scale-job",
+        SubmitRecommendation = "submit-recommendation",
+        RegisterJob = "register-job",
+        RevertJob = "revert-job",
+        DeregisterJob = "deregister-job",
+        PurgeJob = "purge-job",
+        EvaluateJob = "evaluate-job",
+        PlanJob = "plan-job",
+        StableJob = "stable-job",
+        TagJobVersion = "tag-job-version",
+        ForcePeriodicJob = "force-periodic-job",
+        FailDeployment = "fail-deployment",
+        PauseDeployment = "pause-deployment",
+        PromoteDeployment = "promote-deployment",
+        UnblockDeployment = "unblock-deployment",
+        CancelDeployment = "cancel-deployment",
+        SetAllocHealthDeployment = "set-alloc-health-deployment",
+        GcAllocation = "gc-allocation",
+        PauseAllocation = "pause-allocation",
+        DeleteServiceRegistration = "delete-service-registration",
+    }
+
+    /// What a `path` rule of variables can grant.
+    pub enum VariableCapability { #[default] List = "list", Read = "read", Write = "write", Destroy = "destroy" }
+
+    /// What a `node_pool` rule can grant.
+    pub enum PoolCapability { #[default] Read = "read", Write = "write", Delete = "delete" }
+
+    /// What a `host_volume` rule can grant.
+    pub enum VolumeCapability { #[default] MountReadOnly = "mount-readonly", MountReadWrite = "mount-readwrite" }
+
+    /// What the `operator` rule can grant.
+    pub enum OperatorCapability {
+        #[default] SnapshotSave = "snapshot-save",
+        LicenseRead = "license-read",
+        KeyringRead = "keyring-read",
+        KeyringRotate = "keyring-rotate",
+        KeyringDelete = "keyring-delete",
+    }
+
+    /// What the `sentinel` rule can grant. No route asks for it, but policies written for Nomad must parse.
+    pub enum SentinelCapability { #[default] Read = "sentinel-read", Submit = "sentinel-submit", Delete = "sentinel-delete" }
+}
+
+/// The capabilities of one kind of rule.
+pub(crate) trait Kind: Copy + Ord + Display + FromStr + 'static {
+    /// Every value that `capabilities` may hold, besides `deny`.
+    const NAMED: &'static [Self];
+    /// The values that `policy` may have, besides `deny`.
+    const POLICIES: &'static [&'static str];
+    /// What one of [`Self::POLICIES`] stands for.
+    fn of_policy(policy: &str) -> Vec<Self>;
+    /// The other capabilities that this one includes.
+    fn includes(self) -> &'static [Self] {
+        &[]
+    }
+}
+
+impl Kind for Capability {
+    const NAMED: &'static [Self] = Self::ALL;
+    const POLICIES: &'static [&'static str] = &["read", "write", "scale"];
+
+    fn of_policy(policy: &str) -> Vec<Self> {
+        use Capability::*;
+        let scaling = [ReadJobScaling, ListScalingPolicies, ReadScalingPolicy];
+        let read =
+            [&[ListJobs, ParseJob, ReadJob, CsiListVolume, CsiReadVolume][..], &scaling, &[HostVolumeRead]].concat();
+        let write = [
+            SubmitJob,
+            DispatchJob,
+            ScaleJob,
+            ReadLogs,
+            ReadFs,
+            AllocExec,
+            AllocLifecycle,
+            CsiMountVolume,
+            CsiWriteVolume,
+            HostVolumeCreate,
+            SubmitRecommendation,
+        ];
+        match policy {
+            "read" => read,
+            "write" => [&read[..], &write].concat(),
+            _ => [&scaling[..], &[ReadJob, ScaleJob, SubmitRecommendation]].concat(),
+        }
+    }
+
+    fn includes(self) -> &'static [Self] {
+        use Capability::*;
+        match self {
+            SubmitJob => &[
+                RegisterJob,
+                RevertJob,
+                DeregisterJob,
+                PurgeJob,
+                EvaluateJob,
+                PlanJob,
+                StableJob,
+                TagJobVersion,
+                ForcePeriodicJob,
+                FailDeployment,
+                PauseDeployment,
+                PromoteDeployment,
+                UnblockDeployment,
+                CancelDeployment,
+                SetAllocHealthDeployment,
+                GcAllocation,
+                PauseAllocation,
+                DeleteServiceRegistration,
+                ParseJob,
+                ScaleJob,
+            ],
+            PurgeJob => &[DeregisterJob],
+            HostVolumeCreate => &[HostVolumeRead],
+            HostVolumeRegister => &[HostVolumeCreate, HostVolumeRead],
+            HostVolumeWrite => &[HostVolumeRegister, HostVolumeCreate, HostVolumeDelete, HostVolumeRead],
+            _ => &[],
+        }
+    }
+}
+
+impl Kind for VariableCapability {
+    const NAMED: &'static [Self] = Self::ALL;
+    const POLICIES: &'static [&'static str] = &[];
+
+    fn of_policy(_: &str) -> Vec<Self> {
+        Vec::new()
+    }
+    fn includes(self) -> &'static [Self] {
+        if self == Self::Read { &[Self::List] } else { &[] }
+    }
+}
+
+impl Kind for PoolCapability {
+    const NAMED: &'static [Self] = Self::ALL;
+    const POLICIES: &'static [&'static str] = &["read", "write"];
+
+    fn of_policy(policy: &str) -> Vec<Self> {
+        if policy == "read" { vec![Self::Read] } else { Self::ALL.to_vec() }
+    }
+}
+
+impl Kind for VolumeCapability {
+    const NAMED: &'static [Self] = Self::ALL;
+    const POLICIES: &'static [&'static str] = &["read", "write"];
+
+    fn of_policy(policy: &str) -> Vec<Self> {
+        if policy == "read" { vec![Self::MountReadOnly] } else { Self::ALL.to_vec() }
+    }
+    fn includes(self) -> &'static [Self] {
+        if self == Self::MountReadWrite { &[Self::MountReadOnly] } else { &[] }
+    }
+}
+
+impl Kind for OperatorCapability {
+    const NAMED: &'static [Self] = Self::ALL;
+    const POLICIES: &'static [&'static str] = &["read", "write"];
+
+    fn of_policy(policy: &str) -> Vec<Self> {
+        if policy == "read" { vec![Self::LicenseRead, Self::KeyringRead] } else { Self::ALL.to_vec() }
+    }
+}
+
+impl Kind for SentinelCapability {
+    const NAMED: &'static [Self] = Self::ALL;
+    const POLICIES: &'static [&'static str] = &["read", "write"];
+
+    fn of_policy(policy: &str) -> Vec<Self> {
+        if policy == "read" { vec![Self::Read] } else { Self::ALL.to_vec() }
+    }
+}
+
+/// Rules that have a `policy` and no `capabilities`.
+impl Kind for Level {
+    const NAMED: &'static [Self] = &[];
+    const POLICIES: &'static [&'static str] = &["list", "read", "write"];
+
+    fn of_policy(policy: &str) -> Vec<Self> {
+        Self::ALL.iter().copied().filter(|level| policy.parse().is_ok_and(|most: Self| *level <= most)).collect()
+    }
+}
