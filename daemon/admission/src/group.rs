@@ -39,6 +39,10 @@ pub(crate) fn check(group: &TaskGroup, job: &Job, context: &AdmissionContext<'_>
         if !matches!(job.kind, JobType::Service | JobType::System) {
             problems.push(format!("Job type {:?} does not allow update block", job.kind.as_str()));
         }
+        problems.push_if(
+            job.kind == JobType::System && update.canary > 100,
+            "canary of a system job is a percentage of its nodes, at most 100",
+        );
         problems.extend(policy::update(update));
     }
     if let Some(migrate) = &group.migrate {

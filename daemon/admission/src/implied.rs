@@ -33,6 +33,13 @@ pub(crate) fn add_constraints(job: &mut Job) {
             let signals = signals.into_iter().collect::<Vec<_>>().join(",");
             add(group, constraint("${attr.os.signals}", "set_contains", &signals));
         }
+        if group
+            .tasks
+            .iter()
+            .any(|task| task.vault.as_ref().is_some_and(|vault| matches!(&*vault.cluster, "" | "default")))
+        {
+            add_unless_named(group, "${attr.vault.version}", "semver", ">= 0.6.1");
+        }
         if needs_bridge(group) {
             for plugin in BRIDGE_PLUGINS {
                 add(group, constraint(&format!("${{attr.plugins.cni.version.{plugin}}}"), "semver", OLDEST_PLUGIN));

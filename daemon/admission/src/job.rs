@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use nomadd_model::{Job, JobType, Text};
 
 use crate::problems::Problems;
-use crate::{AdmissionContext, constraint, group, places};
+use crate::{AdmissionContext, batch, constraint, dependency, group, places};
 
 pub(crate) fn check(job: &Job, unknown_type: Option<&str>, context: &AdmissionContext<'_>) -> Problems {
     let mut problems = Problems::default();
@@ -43,6 +43,8 @@ pub(crate) fn check(job: &Job, unknown_type: Option<&str>, context: &AdmissionCo
     problems.extend(constraint::constraints(&job.constraints));
     problems.extend(constraint::affinities(&job.affinities, job.kind));
     problems.extend(constraint::spreads(&job.spreads, job.kind));
+    problems.extend(batch::check(job, context.existing));
+    problems.extend(dependency::check(job));
     problems.extend(names(job));
     for group in &job.task_groups {
         problems.nest(format_args!("Task group {} validation failed", group.name), group::check(group, job, context));

@@ -5,8 +5,11 @@
 //! A room of its own because three callers share it: the server before every registration and plan, `job validate` of
 //! the command line without a server, and tests; the server room would bring raft and sockets with it.
 
+mod batch;
 mod constraint;
+mod dependency;
 mod group;
+mod identity;
 mod implied;
 mod job;
 mod network;
@@ -16,6 +19,7 @@ mod policy;
 mod problems;
 mod service;
 mod task;
+mod task_inputs;
 mod template;
 mod unsupported;
 mod volume;
@@ -27,7 +31,8 @@ use nomadd_model::{
 };
 use serde_json::{Map, Value};
 
-pub use places::glob;
+pub use identity::VaultCluster;
+pub use nomadd_model::glob;
 pub use problems::{error_text, warning_text};
 
 use problems::Problems;
@@ -71,12 +76,16 @@ impl Default for Limits {
     }
 }
 
-/// Namespaces and node pools by name.
+/// Namespaces, node pools and Vault clusters by name.
 pub trait Places {
     /// The namespace of that name.
     fn namespace(&self, name: &str) -> Option<&Namespace>;
     /// The node pool of that name.
     fn node_pool(&self, name: &str) -> Option<&NodePool>;
+    /// The Vault cluster of that name, if it is enabled. Without a server every one is taken to be.
+    fn vault(&self, _cluster: &str) -> Option<VaultCluster> {
+        Some(VaultCluster::default())
+    }
 }
 
 /// Checks the `config` block of tasks.
@@ -92,6 +101,15 @@ pub struct NoDrivers;
 impl Drivers for NoDrivers {
     fn check(&self, _driver: &str, _config: &Map<String, Value>) -> Vec<String> {
         Vec::new()
+    }
+}
+
+/// Knows the drivers that come with nomadd.
+pub struct BuiltinDrivers;
+
+impl Drivers for BuiltinDrivers {
+    fn check(&self, driver: &str, config: &Map<String, Value>) -> Vec<String> {
+        nomadd_taskconfig::check(driver, &Value::Object(config.clone())).err().iter().map(ToString::to_string).collect()
     }
 }
 
@@ -137,6 +155,7 @@ pub fn admit(written: spec::Job, context: &AdmissionContext<'_>) -> Result<Admit
     if !errors.is_empty() {
         return Err(AdmissionError { errors, warnings });
     }
+    identity::add_vault_identities(&mut job, context);
     implied::add_constraints(&mut job);
     keep(&mut job, context);
     Ok(Admitted { job, warnings })
@@ -174,6 +193,8 @@ fn keep(job: &mut Job, context: &AdmissionContext<'_>) {
     job.status = JobStatus::Pending;
     job.status_description.clear();
     job.stable = false;
+    // A child's identity names its parent, so no author may choose one.
+    job.parent_id = context.existing.map(|existing| existing.parent_id.clone()).unwrap_or_default();
     job.version = 0;
     job.version_tag = None;
     job.create_index = 0;

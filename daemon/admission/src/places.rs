@@ -1,6 +1,6 @@
 //! Where a job may be: its region, its namespace, its node pool, and what the namespace allows. Called by `job`.
 
-use nomadd_model::{Job, Namespace, NamespaceNodePoolConfiguration};
+use nomadd_model::{Job, Namespace, NamespaceNodePoolConfiguration, glob};
 
 use crate::AdmissionContext;
 use crate::implied::CONTAINERS;
@@ -89,61 +89,5 @@ fn is_allowed(pool: &str, configuration: &NamespaceNodePoolConfiguration) -> boo
     match allowed {
         Some(allowed) => allowed.iter().any(|pattern| glob(pattern, pool)),
         None => !denied.iter().any(|pattern| glob(pattern, pool)),
-    }
-}
-
-/// Whether a pattern in which `*` stands for any text matches a name.
-pub fn glob(pattern: &str, name: &str) -> bool {
-    let Some((head, rest)) = pattern.split_once('*') else { return pattern == name };
-    let Some(mut name) = name.strip_prefix(head) else { return false };
-    let mut parts: Vec<&str> = rest.split('*').collect();
-    let tail = parts.pop().unwrap_or_default();
-    for part in parts {
-        let Some(at) = name.find(part) else { return false };
-        name = &name[at + part.len()..];
-    }
-    name.ends_with(tail)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn stars_stand_for_any_text() {
-        for (pattern, name, expected) in [
-            ("gpu", "gpu", true),
-            ("gpu", "gpu1", false),
-            ("*", "", true),
-            ("gpu*", "gpu-a", true),
-            ("*-eu-*", "prod-eu-1", true),
-            ("*-eu-*", "prod-us-1", false),
-            ("a*b*c", "aXbYc", true),
-            ("a*a", "a", false),
-            ("a*b", "aXc", false),
-        ] {
-            assert_eq!(glob(pattern, name), expected, "{pattern} {name}");
-        }
-    }
-
-    #[test]
-    fn the_default_pool_of_a_namespace_is_always_allowed() {
-        let rules = |default: &str, allowed: Option<&[&str]>, denied: &[&str]| NamespaceNodePoolConfiguration {
-            default: default.into(),
-            allowed: allowed.map(|list| list.iter().map(ToString::to_string).collect()),
-            denied: denied.iter().map(ToString::to_string).collect(),
-        };
-        for (rules, pool, expected) in [
-            (rules("", None, &[]), "gpu", true),
-            (rules("gpu", Some(&[]), &[]), "gpu", true),
-            (rules("gpu", Some(&[]), &[]), "default", false),
-            (rules("", Some(&["g*"]), &[]), "gpu", true),
-            (rules("", Some(&["g*"]), &[]), "arm", false),
-            (rules("", Some(&["g*"]), &[]), "default", true),
-            (rules("", None, &["a*"]), "arm", false),
-            (rules("", None, &["a*"]), "gpu", true),
-        ] {
-            assert_eq!(is_allowed(pool, &rules), expected, "{rules:?} {pool}");
-        }
     }
 }

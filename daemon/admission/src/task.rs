@@ -4,7 +4,7 @@ use nomadd_model::spec::{Constraint, TaskLifecycle};
 use nomadd_model::{JobType, LogConfig, Resources, Task, TaskGroup};
 
 use crate::problems::Problems;
-use crate::{AdmissionContext, constraint, service, template, volume};
+use crate::{AdmissionContext, constraint, identity, service, task_inputs, template, volume};
 
 pub(crate) fn check(task: &Task, group: &TaskGroup, kind: JobType, context: &AdmissionContext<'_>) -> Problems {
     let mut problems = Problems::default();
@@ -37,6 +37,8 @@ pub(crate) fn check(task: &Task, group: &TaskGroup, kind: JobType, context: &Adm
     problems.extend(service::of_task(task, group));
     problems.extend(volume::of_task(task, group));
     problems.extend(template::of_task(task));
+    problems.extend(task_inputs::check(task));
+    problems.extend(identity::check(task, context));
     if let Some(TaskLifecycle { hook, sidecar: _ }) = &task.lifecycle
         && !matches!(hook.as_str(), "prestart" | "poststart" | "poststop")
     {
@@ -93,6 +95,7 @@ fn resources(resources: &Resources) -> Problems {
         problems
             .push(format!("MemoryMaxMB value ({memory_max_mb}) should be larger than MemoryMB value ({memory_mb})"));
     }
+    problems.push_if(*secrets_mb < 0, "SecretsMB value cannot be negative");
     if secrets_mb > memory_mb {
         problems.push(format!("SecretsMB value ({secrets_mb}) cannot exceed MemoryMB value ({memory_mb})"));
     }

@@ -2,18 +2,15 @@
 //!
 //! A block that would be ignored would be a promise that is not kept. Whoever builds one of these takes its line out.
 
-use nomadd_model::spec::{Consul, WorkloadIdentity};
-use nomadd_model::{Job, NetworkResource, Service, Task, TaskGroup, UpdateStrategy};
+use nomadd_model::spec::Consul;
+use nomadd_model::{Job, NetworkResource, Service, Task, TaskGroup};
 
 use crate::problems::Problems;
 
 pub(crate) fn check(job: &Job) -> Problems {
     let mut refused = Refused { place: String::new(), problems: Problems::default() };
-    refused.block_if(job.periodic.is_some(), "periodic");
-    refused.block_if(job.parameterized_job.is_some(), "parameterized");
     refused.block_if(job.multiregion.is_some(), "multiregion");
     refused.block_if(named(&job.consul_namespace), "consul_namespace");
-    refused.block_if(named(&job.vault_namespace), "vault_namespace");
     for group in &job.task_groups {
         refused.group(group);
     }
@@ -40,11 +37,6 @@ impl Refused {
 
     fn group(&mut self, group: &TaskGroup) {
         self.place = format!("group {:?}: ", group.name);
-        if let Some(UpdateStrategy { auto_promote, canary, health_check, .. }) = &group.update {
-            self.block_if(*canary > 0, "canary > 0 in the update block");
-            self.block_if(*auto_promote, "auto_promote in the update block");
-            self.block_if(health_check == "manual", "health_check = \"manual\" in the update block");
-        }
         self.consul(group.consul.as_ref());
         for service in &group.services {
             self.service(service);
@@ -56,20 +48,9 @@ impl Refused {
     }
 
     fn task(&mut self, task: &Task) {
-        for (count, block) in [
-            (task.artifacts.len(), "artifact"),
-            (task.identities.len(), "identity"),
-            (task.actions.len(), "action"),
-            (task.secrets.len(), "secret"),
-        ] {
-            self.block_if(count > 0, block);
-        }
-        self.block_if(task.identities.is_empty() && task.identity.as_ref().is_some_and(written_by_author), "identity");
         for mount in &task.volume_mounts {
             self.block_if(!mount.se_linux_label.is_empty(), "selinux_label in a volume_mount");
         }
-        self.block_if(task.vault.is_some(), "vault");
-        self.block_if(task.dispatch_payload.is_some(), "dispatch_payload");
         self.block_if(task.schedule.is_some(), "schedule");
         // No agent tells of devices: such a job would wait for ever.
         self.block_if(!task.resources.devices.is_empty(), "device in the resources block");
@@ -78,7 +59,6 @@ impl Refused {
             numa.is_some_and(|numa| !matches!(numa.affinity.as_str(), "" | "none")),
             "numa in the resources block",
         );
-        self.block_if(task.resources.secrets_mb > 0, "secrets in the resources block");
         self.consul(task.consul.as_ref());
         for network in &task.resources.networks {
             self.old_network(network);
@@ -99,7 +79,7 @@ impl Refused {
     fn old_network(&mut self, network: &NetworkResource) {
         let mode = network.mode.as_str();
         let which = "in the network block of a task (the group's network block takes it)";
-        self.block_if(!matches!(mode, "" | "host"), &format!("mode {mode:?} {which}"));
+        self.block_if(!matches!(mode, "" | "host" | "bridge"), &format!("mode {mode:?} {which}"));
         self.block_if(network.dns.is_some(), &format!("dns {which}"));
         self.block_if(!network.hostname.is_empty(), &format!("hostname {which}"));
         self.block_if(network.cni.is_some(), &format!("cni {which}"));
@@ -111,24 +91,4 @@ impl Refused {
         self.block_if(named(cluster), "cluster in the consul block");
         self.block_if(named(partition), "partition in the consul block");
     }
-}
-
-/// Whether an identity asks for anything that the one which every task has does not give.
-fn written_by_author(identity: &WorkloadIdentity) -> bool {
-    let WorkloadIdentity {
-        name: _,
-        audience: _,
-        change_mode,
-        change_signal,
-        env,
-        file,
-        filepath,
-        service_name,
-        ttl,
-        extra_claims,
-    } = identity;
-    *env || *file
-        || ttl.0 != 0
-        || extra_claims.as_ref().is_some_and(|claims| !claims.is_empty())
-        || [change_mode, change_signal, filepath, service_name].into_iter().any(|text| !text.is_empty())
 }

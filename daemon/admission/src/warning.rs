@@ -103,7 +103,8 @@ fn group_warnings(group: &TaskGroup) -> Vec<String> {
         ));
     }
     for task in &group.tasks {
-        let mut of_task = Vec::new();
+        let mut of_task = crate::identity::warnings(task);
+        of_task.extend(nomadd_taskconfig::check(&task.driver, &Value::Object(task.config.clone())).unwrap_or_default());
         if task.resources.iops > 0 {
             of_task
                 .push("IOPS has been deprecated as of Nomad 0.9.0. Please remove IOPS from resource block.".to_owned());

@@ -189,33 +189,14 @@ fn a_groups_http_check_may_name_its_task_and_have_an_address_in_its_query() {
 fn what_this_build_cannot_do_is_refused_by_block_and_place() {
     type Change = fn(&mut Value);
     let cases: &[(Change, &str)] = &[
-        (|job| (job["Type"], job["Periodic"]) = (json!("batch"), json!({"Spec": "* * * * *"})), "periodic"),
-        (|job| (job["Type"], job["ParameterizedJob"]) = (json!("batch"), json!({})), "parameterized"),
         (|job| job["Multiregion"] = json!({}), "multiregion"),
-        (|job| job["TaskGroups"][0]["Update"] = json!({"Canary": 1}), "group \"g\": canary > 0 in the update block"),
         (
             |job| job["TaskGroups"][0]["Consul"] = json!({"Namespace": "n"}),
             "group \"g\": namespace in the consul block",
         ),
         (
-            |job| job["TaskGroups"][0]["Tasks"][0]["Resources"] = json!({"Networks": [{"Mode": "bridge"}]}),
-            "group \"g\", task \"t\": mode \"bridge\" in the network block of a task (the group's network block takes it)",
-        ),
-        (|job| job["TaskGroups"][0]["Tasks"][0]["Artifacts"] = json!([{}]), "group \"g\", task \"t\": artifact"),
-        (
-            |job| job["TaskGroups"][0]["Tasks"][0]["Identity"] = json!({"Env": true}),
-            "group \"g\", task \"t\": identity",
-        ),
-        (
-            |job| job["TaskGroups"][0]["Tasks"][0]["Identities"] = json!([{"Name": "a"}]),
-            "group \"g\", task \"t\": identity",
-        ),
-        (|job| job["TaskGroups"][0]["Tasks"][0]["Actions"] = json!([{"Name": "a"}]), "group \"g\", task \"t\": action"),
-        (|job| job["TaskGroups"][0]["Tasks"][0]["Vault"] = json!({}), "group \"g\", task \"t\": vault"),
-        (|job| job["TaskGroups"][0]["Tasks"][0]["Secrets"] = json!([{}]), "group \"g\", task \"t\": secret"),
-        (
-            |job| job["TaskGroups"][0]["Tasks"][0]["DispatchPayload"] = json!({"File": "a"}),
-            "group \"g\", task \"t\": dispatch_payload",
+            |job| job["TaskGroups"][0]["Tasks"][0]["Resources"] = json!({"Networks": [{"Mode": "none"}]}),
+            "group \"g\", task \"t\": mode \"none\" in the network block of a task (the group's network block takes it)",
         ),
         (|job| job["TaskGroups"][0]["Tasks"][0]["Schedule"] = json!({}), "group \"g\", task \"t\": schedule"),
         (
@@ -408,4 +389,47 @@ fn a_job_keeps_its_type() {
     let refused = admit_in(&cluster(), &NoDrivers, Some(&existing), &batch).unwrap_err().to_string();
     assert!(refused.contains(r#"cannot update job from type "service" to "batch""#), "{refused}");
     assert!(admit_in(&cluster(), &NoDrivers, Some(&existing), &job()).is_ok());
+}
+
+#[test]
+fn batch_blocks_and_dependencies_are_checked() {
+    for (change, expected) in [
+        (json!({"Periodic": {"Spec": "* * * * *"}}), "Periodic can only be used with"),
+        (json!({"Type": "batch", "Periodic": {"Spec": "* * * * *", "TimeZone": "Mars/Base"}}), "Mars/Base"),
+        (json!({"Type": "batch", "ParameterizedJob": {"Payload": "maybe"}}), "Unknown payload requirement"),
+        (json!({"Type": "batch", "ParameterizedJob": {"MetaRequired": ["a"], "MetaOptional": ["a"]}}), "both: [a]"),
+        (json!({"DependsOn": [{"Name": "x"}]}), "depends on itself"),
+        (json!({"DependsOn": [{"Name": "db"}, {"Name": "db"}]}), "twice"),
+    ] {
+        let found = error(&with(|job| job.as_object_mut().unwrap().extend(change.as_object().unwrap().clone())));
+        assert!(found.contains(expected), "{found}");
+    }
+    let own_group = with(|job| job["TaskGroups"][0]["DependsOn"] = json!([{"Name": "g", "Condition": "complete"}]));
+    assert!(["never complete", "g -> g"].iter().all(|part| error(&own_group).contains(part)));
+}
+
+#[test]
+fn the_inputs_and_identities_of_a_task_are_checked() {
+    for (key, value, expected) in [
+        ("Artifacts", json!([{"GetterSource": "https://example.com/a", "RelativeDest": "../../x"}]), "escapes"),
+        ("DispatchPayload", json!({"File": "../x"}), "below the task's local directory"),
+        ("Actions", json!([{"Name": "a b", "Command": "x"}]), "white space"),
+        ("Identities", json!([{"Name": "a"}, {"Name": "a"}]), "Duplicate identities"),
+        ("Identities", json!([{"Name": "a", "File": true, "Filepath": "../a"}]), "escapes the task directory"),
+        ("Secrets", json!([{"Name": "a", "Provider": "vault", "Path": "p"}]), "needs a vault block"),
+    ] {
+        let found = error(&with(|job| job["TaskGroups"][0]["Tasks"][0][key] = value));
+        assert!(found.contains(expected), "{found}");
+    }
+}
+
+#[test]
+fn a_vault_block_implies_an_identity_and_no_author_chooses_a_parent() {
+    let taken = admitted(&with(|job| {
+        job["ParentID"] = json!("other");
+        job["TaskGroups"][0]["Tasks"][0]["Vault"] = json!({"Policies": ["old"]});
+    }))
+    .unwrap();
+    assert_eq!(taken.job.task_groups[0].tasks[0].identities[0].name, "vault_default");
+    assert!(taken.job.parent_id.is_empty() && taken.warnings[0].contains("policies"), "{:?}", taken.warnings);
 }

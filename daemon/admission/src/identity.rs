@@ -1,0 +1,149 @@
+//! What must hold for a task's `identity`, `vault` and `secret` blocks, and the identity that `vault` implies.
+
+use std::collections::BTreeSet;
+
+use nomadd_model::spec::{Secret, WorkloadIdentity};
+use nomadd_model::{Duration, Job, Task, Vault};
+use serde_json::Value;
+
+use crate::AdmissionContext;
+use crate::problems::Problems;
+use crate::template::leaves;
+
+/// What the servers know of a Vault cluster that is enabled.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct VaultCluster {
+    /// The identity of tasks that have none for it. Without one they get the audience `vault.io` and a TTL of an hour.
+    pub default_identity: Option<WorkloadIdentity>,
+}
+
+pub(crate) fn check(task: &Task, context: &AdmissionContext<'_>) -> Problems {
+    let mut problems = Problems::default();
+    let mut names = BTreeSet::new();
+    for identity in task.identity.iter().chain(&task.identities) {
+        let name = &identity.name;
+        problems.nest(format_args!("Identity {name:?} is invalid"), self::identity(identity));
+        if !names.insert(name) {
+            problems.push(format!("Duplicate identities named {name:?} found"));
+        }
+    }
+    if let Some(vault) = &task.vault {
+        problems.nest(format_args!("Vault validation failed"), change_mode(&vault.change_mode, &vault.change_signal));
+        if context.places.vault(cluster(vault)).is_none() {
+            problems.push(format!(
+                "Vault {:?} not enabled but used in the job: add a vault block with enabled = true to the agents' configuration",
+                cluster(vault)
+            ));
+        }
+    }
+    let mut names = BTreeSet::new();
+    for secret in &task.secrets {
+        let name = &secret.name;
+        problems.nest(format_args!("Secret {name:?} is invalid"), self::secret(secret, task));
+        if !names.insert(name) {
+            problems.push(format!("Duplicate secret {name:?} found"));
+        }
+    }
+    problems
+}
+
+fn cluster(vault: &Vault) -> &str {
+    if vault.cluster.is_empty() { "default" } else { &vault.cluster }
+}
+
+fn is_name(name: &str, punctuation: &[u8]) -> bool {
+    (1..=128).contains(&name.len())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || punctuation.contains(&byte))
+}
+
+fn identity(identity: &WorkloadIdentity) -> Problems {
+    let WorkloadIdentity { name, audience, change_signal, file, filepath, service_name, ttl, .. } = identity;
+    let mut problems = change_mode(&identity.change_mode, change_signal);
+    problems.push_if(!is_name(name, b"-_"), "invalid name: use 1 to 128 letters, digits, dashes and underscores");
+    problems.push_if(
+        !change_signal.is_empty() && identity.change_mode != "signal",
+        "can only use change_signal with change_mode \"signal\"",
+    );
+    problems.push_if(audience.iter().flatten().any(String::is_empty), "an empty string is an invalid audience");
+    problems.push_if(ttl.0 < 0, "ttl must be >= 0");
+    problems.push_if(
+        ttl.0 > 0 && name == "default",
+        "ttl for default identity not yet supported; give the identity a name",
+    );
+    problems.push_if(!filepath.is_empty() && !file, "file parameter must be true in order to specify filepath");
+    problems.push_if(leaves(filepath, 0), "filepath escapes the task directory");
+    problems.push_if(!service_name.is_empty(), "service_name is for the identity of a service, not of a task");
+    problems
+}
+
+fn change_mode(mode: &str, signal: &str) -> Problems {
+    let mut problems = Problems::default();
+    match mode {
+        "" | "noop" | "restart" => {}
+        "signal" => {
+            problems.push_if(signal.is_empty(), "change_signal must be specified when using change_mode \"signal\"")
+        }
+        _ => problems.push(format!("invalid change_mode {mode:?}; use noop, restart or signal")),
+    }
+    problems
+}
+
+fn secret(Secret { name, provider, path, config, env }: &Secret, task: &Task) -> Problems {
+    let mut problems = Problems::default();
+    problems.push_if(!is_name(name, b"_"), "invalid name: use 1 to 128 letters, digits and underscores");
+    problems.push_if(path.is_empty(), "secret path cannot be empty");
+    let setting = match provider.as_str() {
+        "nomad" => "namespace",
+        "vault" => "engine",
+        _ => {
+            problems.push(format!("provider {provider:?} is not supported; use nomad or vault"));
+            return problems;
+        }
+    };
+    problems.push_if(provider == "vault" && task.vault.is_none(), "provider vault needs a vault block in the task");
+    problems.push_if(env.iter().flatten().next().is_some(), "env is only for secret plugins, which are not supported");
+    for (key, value) in config.iter().flatten() {
+        match (key == setting, value) {
+            (true, Value::String(engine)) if key == "engine" && !matches!(engine.as_str(), "kv" | "kv_v2") => {
+                problems.push(format!("invalid engine {engine:?}; use kv or kv_v2"));
+            }
+            (true, Value::String(_)) => {}
+            _ => problems.push(format!("invalid config {key:?}; provider {provider} takes the string {setting}")),
+        }
+    }
+    problems
+}
+
+/// What an author should know of a task's identities.
+pub(crate) fn warnings(task: &Task) -> Vec<String> {
+    let is_stale =
+        |identity: &&WorkloadIdentity| identity.env && identity.ttl.0 > 0 && identity.change_mode != "restart";
+    let stale = task.identities.iter().filter(is_stale).map(|identity| {
+        format!(
+            "identity {:?} expires, and a running task does not see the new one in its environment; use file = true or change_mode = \"restart\"",
+            identity.name
+        )
+    });
+    let policies = task.vault.iter().filter(|vault| !vault.policies.is_empty()).map(|_| {
+        "policies in the vault block has no effect: the task logs in with its workload identity, and the Vault role gives the policies"
+            .to_owned()
+    });
+    stale.chain(policies).collect()
+}
+
+/// Gives each task with a `vault` block the identity that it logs in with, unless it has one.
+pub(crate) fn add_vault_identities(job: &mut Job, context: &AdmissionContext<'_>) {
+    for task in job.task_groups.iter_mut().flat_map(|group| &mut group.tasks) {
+        let Some(cluster) = task.vault.as_ref().map(cluster) else { continue };
+        let name = format!("vault_{cluster}");
+        if task.identities.iter().all(|identity| identity.name != name) {
+            let configured = context.places.vault(cluster).and_then(|vault| vault.default_identity);
+            let identity = configured.unwrap_or_else(|| WorkloadIdentity {
+                audience: Some(vec!["vault.io".into()]),
+                ttl: Duration::from_secs(3600),
+                ..WorkloadIdentity::default()
+            });
+            task.identities.push(WorkloadIdentity { name, ..identity });
+        }
+    }
+}
