@@ -9,6 +9,7 @@ use nomadd_runtime::Runtime;
 use nomadd_runtime::log::Log;
 use nomadd_server::{Caller, Server};
 
+use crate::authorize::{self, Authorizer};
 pub use crate::cache::Cache;
 use crate::call::Call;
 use crate::failure::Failure;
@@ -37,6 +38,12 @@ pub struct AgentInfo {
     pub node_metrics: bool,
     /// Whether they tell what each task uses (`telemetry.publish_allocation_metrics`).
     pub allocation_metrics: bool,
+    /// Whether requests need a token that allows them (`acl.enabled`).
+    pub acl_enabled: bool,
+    /// Whether the web UI is served.
+    pub ui_enabled: bool,
+    /// Replaces the UI's own Content-Security-Policy.
+    pub ui_content_security_policy: Option<String>,
     /// Headers that every answer carries.
     pub response_headers: Vec<(String, String)>,
 }
@@ -48,6 +55,8 @@ pub trait Control: Send + Sync {
     fn describe(&self) -> AgentSelf;
     /// The servers that this agent knows.
     fn members(&self) -> Vec<AgentMember>;
+    /// All hosts of the region, from what this agent knows.
+    async fn hosts(&self) -> Vec<nomadd_model::Host>;
     /// `HOST:PORT` of the servers that the client half uses, the one in use first.
     fn servers(&self) -> Vec<String>;
     /// Puts other servers in their place; the error says why that cannot be.
@@ -91,6 +100,8 @@ pub struct App {
     pub control: Arc<dyn Control>,
     /// Answers that many ask for.
     pub cache: Arc<Cache>,
+    /// Resolves tokens.
+    pub access: Arc<Authorizer>,
     /// The ways to other agents; an agent without any answers everything itself.
     pub ways: Option<Arc<dyn Ways>>,
     /// Connections with other agents that wait for their next request.
@@ -121,16 +132,9 @@ impl App {
             Err(Failure::internal("No path to region"))
         }
     }
-    /// Who calls. Until ACLs come every caller manages; the token is carried so that nothing changes then.
+    /// The caller that the server's endpoints take. The route's rule has been enforced by now.
     pub fn caller(&self, call: &Call) -> Result<Caller, Failure> {
         self.check_region(call.text("region"))?;
-        let bearer = call.headers.get("Authorization").and_then(|value| value.to_str().ok()).and_then(|value| {
-            value
-                .split_once(' ')
-                .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"))
-                .map(|(_, token)| token.trim())
-        });
-        let token = call.headers.get("X-Nomad-Token").and_then(|value| value.to_str().ok()).or(bearer);
-        Ok(Caller::with_token(token.unwrap_or_default()))
+        Ok(Caller::with_token(authorize::secret(&call.headers)))
     }
 }

@@ -166,16 +166,16 @@ pub async fn list(
     make: impl FnOnce(&State) -> Result<Made, Failure>,
 ) -> Answered {
     let (mut meta, state) = changed(app, call, tables).await?;
-    let made = app.cache.get(&key(name, &call.parameters), meta.index, || make(&state))?;
+    let made = app.cache.get(&key(name, call.access.cache_key, &call.parameters), meta.index, || make(&state))?;
     meta.next_token = made.next;
     answer::read_bytes(&meta, made.bytes)
 }
 
-/// What is asked, without how long to wait for it. Quoted, so that no value can look like another parameter.
-pub fn key(name: &str, parameters: &[(String, String)]) -> String {
+/// What is asked, by a caller with which rules, without how long to wait for it. Quoted, so that no value can look like another parameter.
+pub fn key(name: &str, rules: u64, parameters: &[(String, String)]) -> String {
     let waits = |name: &str| matches!(name, "index" | "wait" | "stale" | "region" | "consistent");
     let asked: Vec<_> = parameters.iter().filter(|(name, _)| !waits(name)).collect();
-    format!("{name} {asked:?}")
+    format!("{name} {rules} {asked:?}")
 }
 
 /// The bytes of a page.
@@ -190,7 +190,7 @@ mod tests {
 
     #[test]
     fn only_who_asks_the_same_shares_an_answer() {
-        let key = |query: &str| key("jobs", &parameters(query).unwrap());
+        let key = |query: &str| key("jobs", 0, &parameters(query).unwrap());
         assert_eq!(key("prefix=a&index=7&wait=5s"), key("prefix=a"));
         assert_ne!(key("namespace=a%26prefix%3Db"), key("namespace=a&prefix=b"));
     }

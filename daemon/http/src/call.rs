@@ -9,13 +9,16 @@ use axum::http::{HeaderMap, Method, StatusCode, Uri};
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
 use hyper::body::Body as _;
+use nomadd_filter::truth;
 use nomadd_model::Text;
 use serde::de::DeserializeOwned;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
+use crate::authorize::{Authorization, Scope};
 use crate::failure::Failure;
 use crate::park::Spot;
+use crate::route::Access;
 
 /// The largest body of an ordinary request, in bytes.
 const MAX_BODY: usize = 16 << 20;
@@ -52,6 +55,10 @@ pub struct Call {
     pub upgrade: Option<WebSocketUpgrade>,
     /// Where the request can be parked while it waits, when it can.
     pub(crate) spot: Option<Spot>,
+    /// What the caller may do. Nothing until the route's rule has been enforced.
+    pub access: Authorization,
+    /// That rule.
+    pub(crate) rule: Access,
 }
 
 impl Call {
@@ -112,6 +119,10 @@ impl Call {
             namespace => Text::from(namespace),
         }
     }
+    /// The namespaces that a list covers.
+    pub fn scope(&self) -> Scope {
+        Scope::new(self.namespace(), self.rule, &self.access)
+    }
     /// The namespace of a write: the parameter wins over the request's body, and that over `default`.
     pub fn namespace_for(&self, body: Option<&str>) -> Text {
         match (self.parameter("namespace"), body) {
@@ -160,7 +171,8 @@ impl Call {
     pub async fn bytes(&mut self) -> Result<Bytes, Failure> {
         self.limited(MAX_BODY).await
     }
-    async fn limited(&mut self, most: usize) -> Result<Bytes, Failure> {
+    /// Reads a body of at most so many bytes.
+    pub async fn limited(&mut self, most: usize) -> Result<Bytes, Failure> {
         let body = self.take_body();
         tokio::time::timeout(BODY_TIME, collect(body, most)).await.unwrap_or_else(|_| {
             Err(Failure::new(
@@ -183,15 +195,6 @@ impl Call {
 /// Whether a value of `stale` asks for it: every one does that is not a plain no.
 pub(crate) fn asks_for_stale(value: &str) -> bool {
     truth(value) != Some(false)
-}
-
-/// True or false in one of the words that Nomad takes for them.
-pub(crate) fn truth(text: &str) -> Option<bool> {
-    match text {
-        "true" | "1" | "t" | "T" | "TRUE" | "True" => Some(true),
-        "false" | "0" | "f" | "F" | "FALSE" | "False" => Some(false),
-        _ => None,
-    }
 }
 
 /// Collects a body. Ordinary ones are small; large ones wait for each other, so that many at once fit into memory.

@@ -25,6 +25,7 @@ use crate::call::{Call, asks_for_stale};
 pub use crate::direct::Standing;
 use crate::direct::{About, Asked, Target, direct};
 use crate::failure::Failure;
+use crate::route;
 
 /// Counts how often a request was passed on.
 const HOPS: HeaderName = HeaderName::from_static("x-nomad-forwarded");
@@ -418,6 +419,9 @@ fn parameter<'a>(query: &'a str, name: &str) -> Option<&'a str> {
 
 /// The node that a request is about.
 fn about(app: &App, path: &str, query: &str) -> About {
+    if route::is_action(path) {
+        return of_allocation(app, parameter(query, "allocID").unwrap_or_default());
+    }
     let checks =
         || path.strip_prefix("/v1/").filter(|rest| rest.starts_with("allocation/") && rest.ends_with("/checks"));
     let Some(rest) = path.strip_prefix("/v1/client/").or_else(checks) else {
@@ -429,6 +433,10 @@ fn about(app: &App, path: &str, query: &str) -> About {
         (Some("allocation"), Some(id), _) | (Some("fs"), Some(_), Some(id)) => id,
         _ => return named_node(app, query),
     };
+    of_allocation(app, id)
+}
+
+fn of_allocation(app: &App, id: &str) -> About {
     let Ok(id) = id.parse::<AllocationId>() else { return About::Unknown };
     if app.client.as_ref().is_some_and(|client| client.allocation_status(id).is_ok()) {
         return About::ThisNode;

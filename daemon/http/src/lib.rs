@@ -5,13 +5,13 @@
 
 mod answer;
 mod app;
+mod authorize;
 mod blocking;
 mod cache;
 mod call;
 mod crowd;
 mod direct;
 mod failure;
-pub mod filter;
 mod forward;
 mod identify;
 mod linger;
@@ -25,6 +25,8 @@ pub mod route;
 mod view;
 
 pub use app::{AgentInfo, App, Cache, Control, Gauge, Labels};
+pub use authorize::Authorizer;
 pub use forward::{Idle, NoWay, Place, Standing, Ways};
-pub use listen::{Encryption, Limits, ListenError, Listener, serve, serve_stream};
+pub use listen::{Encryption, Limits, ListenError, Listener, serve, serve_stream, serve_task_api};
+pub use nomadd_filter as filter;
 pub use own::{Method, ask};

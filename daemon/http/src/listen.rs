@@ -24,6 +24,7 @@ use tower_http::compression::Compression;
 use tower_http::compression::predicate::{Predicate, SizeAbove};
 
 use crate::app::App;
+use crate::authorize::{self, Authorization};
 use crate::call::{Call, parameters};
 use crate::failure::Failure;
 use crate::forward::{self, Passed};
@@ -196,16 +197,30 @@ pub async fn serve_stream(app: App, stream: impl AsyncRead + AsyncWrite + Send +
     connection(stream, Shared::new(app)).await;
 }
 
+/// Serves one connection of the Task API, which needs a valid token even while ACLs are off.
+pub async fn serve_task_api(app: App, stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) {
+    connection(stream, Arc::new(Shared { always: headers(&app), app, needs_token: true })).await;
+}
+
+async fn require_token(app: &App, secret: &str) -> Result<(), Failure> {
+    if secret.is_empty() {
+        let text = "Unauthorized: the Task API needs a token, such as the task's own (identity { env = true })";
+        return Err(Failure::new(axum::http::StatusCode::UNAUTHORIZED, text));
+    }
+    authorize::resolve(app, secret).await.map(drop)
+}
+
 /// What all connections share: the agent, and the headers of every answer.
 struct Shared {
     app: App,
     always: Vec<(HeaderName, HeaderValue)>,
+    needs_token: bool,
 }
 
 impl Shared {
     fn new(app: App) -> Arc<Self> {
         let always = headers(&app);
-        Arc::new(Self { app, always })
+        Arc::new(Self { app, always, needs_token: false })
     }
 }
 
@@ -232,7 +247,7 @@ async fn connection(socket: impl AsyncRead + AsyncWrite + Send + Unpin + 'static
 }
 
 /// Whether a client may be answered with gzip; most that ask often do not, and are spared the layer.
-fn wants_gzip(headers: &HeaderMap) -> bool {
+pub(crate) fn wants_gzip(headers: &HeaderMap) -> bool {
     headers.get(header::ACCEPT_ENCODING).is_some_and(|value| value.as_bytes().windows(4).any(|word| word == b"gzip"))
 }
 
@@ -343,13 +358,20 @@ const FOREIGN_PAGE: &str = "a web page of another address may only read here (it
 /// Whether a web page that is not of this address wants more than to read. Any page can have a browser send requests to whatever
 /// that reaches, an agent that listens on its own host only included. Browsers name the page; other programs name none. Pages that
 /// the agent's own headers let in are not foreign.
-fn is_of_foreign_page(method: &Method, headers: &HeaderMap, always: &[(HeaderName, HeaderValue)]) -> bool {
-    let Some(page) = headers.get(header::ORIGIN) else { return false };
+fn is_of_foreign_page(method: &Method, path: &str, headers: &HeaderMap, always: &[(HeaderName, HeaderValue)]) -> bool {
+    // Nomad collects garbage on a GET too, which a page can ask for by an image, without an Origin.
+    let collects = path.starts_with("/v1/client/")
+        && percent_encoding::percent_decode_str(path).decode_utf8_lossy().ends_with("/gc");
+    let Some(page) = headers.get(header::ORIGIN) else {
+        let site = headers.get("Sec-Fetch-Site");
+        return collects
+            && site.map_or(headers.contains_key(header::REFERER), |site| site != "same-origin" && site != "none");
+    };
     if always.iter().any(|(name, value)| name == header::ACCESS_CONTROL_ALLOW_ORIGIN && (value == "*" || value == page))
     {
         return false;
     }
-    let reads = matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS);
+    let reads = !collects && matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS);
     // A command beside a task begins as a read, too.
     if reads && !headers.contains_key(header::UPGRADE) {
         return false;
@@ -361,9 +383,15 @@ fn is_of_foreign_page(method: &Method, headers: &HeaderMap, always: &[(HeaderNam
 
 /// Every request comes through here.
 async fn answer(shared: &Shared, request: hyper::Request<hyper::body::Incoming>, spot: Option<Spot>) -> Response<Body> {
-    let Shared { app, always } = shared;
-    if is_of_foreign_page(request.method(), request.headers(), always) {
+    let Shared { app, always, needs_token } = shared;
+    if is_of_foreign_page(request.method(), request.uri().path(), request.headers(), always) {
         return Failure::forbidden(FOREIGN_PAGE).into_response();
+    }
+    if *needs_token {
+        let secret = authorize::secret(request.headers()).to_owned();
+        if let Err(failure) = require_token(app, &secret).await {
+            return failure.into_response();
+        }
     }
     let request = match forward::pass(app, request.map(Body::new)).await {
         Ok(Passed::Here(request)) => request,
@@ -390,6 +418,8 @@ async fn answer(shared: &Shared, request: hyper::Request<hyper::body::Incoming>,
             body: Mutex::new(body),
             upgrade,
             spot,
+            access: Authorization::default(),
+            rule: route::Access::Management,
         };
         route::answer(app, &path, call).await
     };

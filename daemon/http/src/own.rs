@@ -32,7 +32,9 @@ pub async fn ask(app: &App, method: Method, path: &str, body: &Value) -> Result<
         let _ended = connection.await;
     });
     let text = if body.is_null() { String::new() } else { body.to_string() };
-    let request = Request::builder().method(method).uri(path).header(header::HOST, "localhost").body(Body::from(text));
+    let request = Request::builder().method(method).uri(path).header(header::HOST, "localhost");
+    let token = app.client.as_ref().map(nomadd_client::Client::api_token).unwrap_or_default();
+    let request = request.header("X-Nomad-Token", token.as_str()).body(Body::from(text));
     let request = request.map_err(|error| failed(&error))?;
     let answer = sender.send_request(request).await.map_err(|error| failed(&error))?;
     let status = answer.status();

@@ -1,5 +1,6 @@
 //! The resources of the API, one file each: decode, ask, answer.
 
+pub mod acl;
 pub mod agent;
 pub mod allocations;
 pub mod client;
@@ -12,6 +13,7 @@ pub mod host;
 pub mod jobs;
 pub mod journal;
 pub mod keyring;
+pub mod kv;
 pub mod logs;
 pub mod metrics;
 pub mod namespaces;

@@ -9,12 +9,14 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::LazyLock;
 
-pub use access::{Access, Level};
+pub use access::{Access, AnyOf, Object};
+use axum::http::Method;
 use pattern::{Captures, Pattern, Segments};
 pub use table::ROUTES;
 
 use crate::answer::Answered;
 use crate::app::App;
+use crate::authorize;
 use crate::call::Call;
 use crate::failure::Failure;
 
@@ -27,10 +29,12 @@ pub struct Route {
     pub pattern: &'static str,
     /// Which agent serves it.
     pub served: Served,
-    /// The rule for GET, HEAD and OPTIONS.
+    /// The rule for GET and HEAD.
     pub read: Access,
-    /// The rule for every other method.
+    /// The rule for PUT, POST and every method that has no rule of its own.
     pub write: Access,
+    /// The rule for DELETE.
+    pub delete: Access,
     handler: for<'a> fn(&'a App, Call, Captures<'a>) -> Pending<'a>,
 }
 
@@ -64,16 +68,26 @@ static INDEX: LazyLock<Index> = LazyLock::new(|| {
     let mut index = Index::new();
     for route in ROUTES {
         let mut parts = route.pattern.split('/').skip(1);
-        let key = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+        let key = index_key(parts.next(), parts.next());
         index.entry(key).or_default().push((Pattern::new(route.pattern), route));
     }
     index
 });
 
+/// Every path of the UI has the same key, since its second segment is free.
+fn index_key<'a>(first: Option<&'a str>, second: Option<&'a str>) -> (&'a str, &'a str) {
+    (first.unwrap_or_default(), second.filter(|_| first != Some("ui")).unwrap_or_default())
+}
+
+/// Whether a path, as it was sent, runs an action of a job.
+pub(crate) fn is_action(raw: &str) -> bool {
+    raw.starts_with("/v1/job/") && raw.ends_with("/action")
+}
+
 /// The first route that matches. `path` is `raw` with its percent escapes decoded.
 fn find<'a>(raw: &str, path: &'a str) -> Option<(&'static Route, Captures<'a>)> {
     let segments = Segments::new(raw, path)?;
-    let candidates = INDEX.get(&(segments.get(0).unwrap_or_default(), segments.get(1).unwrap_or_default()))?;
+    let candidates = INDEX.get(&index_key(segments.get(0), segments.get(1)))?;
     candidates.iter().find_map(|(pattern, route)| Some((*route, pattern.matches(&segments)?)))
 }
 
@@ -88,12 +102,23 @@ pub(crate) fn served(raw: &str) -> Served {
     }
 }
 
-/// Runs the handler of a request whose decoded path is `path`.
-pub(crate) fn answer<'a>(app: &'a App, path: &'a str, call: Call) -> Pending<'a> {
-    match find(call.uri.path(), path) {
-        Some((route, captures)) => (route.handler)(app, call, captures),
-        None => Box::pin(std::future::ready(Err(Failure::no_path()))),
+/// Enforces the access rule of a request whose decoded path is `path`, and runs its handler.
+pub(crate) async fn answer(app: &App, path: &str, mut call: Call) -> Answered {
+    let (route, captures) = find(call.uri.path(), path).ok_or_else(Failure::no_path)?;
+    let rule = match call.method {
+        Method::GET | Method::HEAD => route.read,
+        Method::DELETE => route.delete,
+        _ => route.write,
+    };
+    let Some(guard) = authorize::enforce(app, &mut call, rule, captures[0]).await? else {
+        return (route.handler)(app, call, captures).await;
+    };
+    let may_wait = (call.is_get() || route.served == Served::Query) && call.parameter("index").is_some();
+    let response = (route.handler)(app, call, captures).await?;
+    if may_wait {
+        guard.recheck().await?;
     }
+    Ok(guard.protect(response))
 }
 
 #[cfg(test)]
@@ -126,13 +151,20 @@ mod tests {
 
     #[test]
     fn only_routes_without_cluster_data_are_public() {
-        let is_public = |route: &&Route| route.read == Access::Public || route.write == Access::Public;
+        let is_public = |route: &&Route| [route.read, route.write, route.delete].contains(&Access::Public);
         let public: Vec<_> = ROUTES.iter().filter(is_public).map(|route| route.pattern).collect();
         let expected = [
             "/",
             "/ui",
-            "/ui/",
+            "/ui/*",
             "/.well-known/jwks.json",
+            "/.well-known/openid-configuration",
+            "/v1/acl/bootstrap",
+            "/v1/acl/token/onetime/exchange",
+            "/v1/acl/auth-methods",
+            "/v1/acl/login",
+            "/v1/acl/oidc/auth-url",
+            "/v1/acl/oidc/complete-auth",
             "/v1/agent/health",
             "/v1/status/leader",
             "/v1/status/peers",

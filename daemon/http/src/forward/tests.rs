@@ -16,6 +16,9 @@ struct NoControl;
 
 #[async_trait]
 impl Control for NoControl {
+    async fn hosts(&self) -> Vec<nomadd_model::Host> {
+        Vec::new()
+    }
     fn describe(&self) -> AgentSelf {
         AgentSelf::default()
     }
@@ -129,6 +132,9 @@ fn agent(refusals: usize) -> (App, Arc<One>) {
         nomad_version: "2.0.5",
         version: "0",
         debug: false,
+        acl_enabled: false,
+        ui_enabled: true,
+        ui_content_security_policy: None,
         node_metrics: false,
         allocation_metrics: false,
         response_headers: vec![("Access-Control-Allow-Origin".to_owned(), "http://ui.example".to_owned())],
@@ -144,6 +150,7 @@ fn agent(refusals: usize) -> (App, Arc<One>) {
         info: Arc::new(info),
         control: Arc::new(NoControl),
         cache: Arc::default(),
+        access: Arc::default(),
         ways: Some(Arc::clone(&ways) as _),
         idle: Arc::default(),
     };

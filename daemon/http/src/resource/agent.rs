@@ -66,6 +66,12 @@ fn health_of(state: Result<(), &str>) -> serde_json::Value {
     json!({ "ok": state.is_ok(), "message": state.err().unwrap_or("ok") })
 }
 
+/// `GET /v1/agent/hosts`, an addition: all hosts as this agent knows them. It needs no leader.
+pub async fn hosts(app: &App, call: Call) -> Answered {
+    call.must_get()?;
+    answer::json(&call, &app.control.hosts().await)
+}
+
 /// `GET /v1/agent/members`.
 pub async fn members(app: &App, call: Call) -> Answered {
     call.must_get()?;

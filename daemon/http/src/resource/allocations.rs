@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use axum::body::Body;
-use nomadd_model::{AllocationId, Text};
+use nomadd_model::AllocationId;
 use nomadd_runtime::Tasks;
 use nomadd_server::allocations::{self, ShutdownDelay};
 use nomadd_state::{State, Table, WatchKey};
 
 use crate::answer::{self, Answered};
 use crate::app::App;
+use crate::authorize::Scope;
 use crate::blocking;
 use crate::cache::{Kept, Shelf};
 use crate::call::Call;
@@ -34,14 +35,14 @@ pub async fn list(app: &App, call: Call) -> Answered {
     let asked = Asked {
         paging: Paging::of(&call)?,
         prefix: identify::prefix(call.text("prefix"), "alloc")?,
-        namespace: call.namespace(),
+        scope: call.scope(),
     };
     let parts = parts(&call)?;
     if app.server()?.state().allocation_count() > SHORT {
         let form = Form::of(call.switch("pretty")?);
         let (mut meta, state) = blocking::changed(app, &call, &[Table::Allocations]).await?;
         let (cache, index) = (Arc::clone(&app.cache), meta.index);
-        let key = blocking::key("allocations", &call.parameters);
+        let key = blocking::key("allocations", call.access.cache_key, &call.parameters);
         // Looking through a million takes a while: not on the threads that answer, and once for all who ask the same.
         let chosen = app.cache.looks.run(move || {
             let chosen = asked.choose_once(&cache.allocations, &key, index, &state);
@@ -71,7 +72,7 @@ fn stubs(tasks: &Tasks, state: Arc<State>, ids: Arc<Vec<Key>>, form: Form, parts
 struct Asked {
     paging: Paging,
     prefix: String,
-    namespace: Text,
+    scope: Scope,
 }
 
 /// What a list is sorted by: the create index (0 where only the id counts) and the id.
@@ -107,14 +108,13 @@ impl Asked {
     /// The allocations of a page, in order, and where the next one begins.
     fn choose(&self, state: &State) -> Result<(Vec<Key>, Option<String>), Failure> {
         let by_id = !self.prefix.is_empty();
-        let all = self.namespace == "*";
         // One allocation of memory for all: growing would need twice as much for a moment. What is not used costs nothing.
         let mut found: Vec<Key> = Vec::with_capacity(if by_id { 0 } else { state.allocation_count() });
         // Without a prefix the oldest come first; with one they stand by id.
         found.extend(
             state
                 .allocations_by_prefix(&self.prefix)
-                .filter(|allocation| all || allocation.namespace == self.namespace)
+                .filter(|allocation| self.scope.includes(&allocation.namespace))
                 .map(|allocation| (if by_id { 0 } else { allocation.create_index }, allocation.id)),
         );
         found.sort_unstable();
@@ -226,7 +226,7 @@ mod tests {
     const PARTS: AllocationParts = AllocationParts { resources: false, task_states: true };
 
     fn asked() -> Asked {
-        Asked { paging: Paging::default(), prefix: String::new(), namespace: "*".into() }
+        Asked { paging: Paging::default(), prefix: String::new(), scope: Scope::all() }
     }
 
     #[test]

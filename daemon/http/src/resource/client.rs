@@ -25,13 +25,13 @@ impl From<RequestError> for Failure {
 
 /// An allocation of this node; an id that nobody has is 404 as an unknown one.
 fn allocation(app: &App, call: &Call, id: &str) -> Result<AllocationId, Failure> {
-    app.caller(call)?.resolve()?;
+    app.check_region(call.text("region"))?;
     id.parse().map_err(|_| Failure::not_found(format!("Unknown allocation {id:?}")))
 }
 
 /// Refuses a node that is not this one.
 pub(super) fn this_node(app: &App, call: &Call) -> Result<(), Failure> {
-    app.caller(call)?.resolve()?;
+    app.check_region(call.text("region"))?;
     is_this_node(app, call.text("node_id"))
 }
 

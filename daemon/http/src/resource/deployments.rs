@@ -1,6 +1,8 @@
 //! Deployments: list, read, their allocations, and what people may do with one.
 
-use nomadd_model::{AllocationId, DeploymentAllocHealthRequest, DeploymentId, DeploymentPauseRequest};
+use nomadd_model::{
+    AllocationId, DeploymentAllocHealthRequest, DeploymentId, DeploymentPauseRequest, DeploymentPromoteRequest,
+};
 use nomadd_server::deployments::{self, Progress};
 use nomadd_state::{Table, WatchKey};
 
@@ -18,12 +20,12 @@ pub async fn list(app: &App, call: Call) -> Answered {
     let paging = Paging::of(&call)?;
     let prefix = identify::prefix(call.text("prefix"), "deployment")?;
     let by_id = !prefix.is_empty();
-    let namespace = call.namespace();
+    let scope = call.scope();
     blocking::list(app, &call, "deployments", &[Table::Deployments], |state| {
         let mut found: Vec<_> = state
             .deployments()
             .filter(|deployment| identify::begins(&deployment.id.0, &prefix))
-            .filter(|deployment| namespace == "*" || deployment.namespace == namespace)
+            .filter(|deployment| scope.includes(&deployment.namespace))
             .collect();
         if !by_id {
             found.sort_by_key(|deployment| (deployment.create_index, deployment.id));
@@ -89,7 +91,12 @@ pub async fn change(app: &App, mut call: Call, action: &str, id: &str) -> Answer
             )
             .await?
         }
-        "promote" => deployments::promote(server, &caller, id)?,
+        "promote" => {
+            let DeploymentPromoteRequest { all, groups, .. } = call.json().await?;
+            let groups = (!all).then(|| groups.into_iter().map(Into::into).collect());
+            deployments::promote(server, &caller, id, groups).await?
+        }
+        "unblock" => deployments::unblock(server, &caller, id).await?,
         "allocation-health" => {
             let request: DeploymentAllocHealthRequest = call.json().await?;
             let ids = |texts: &[String]| -> Result<Vec<AllocationId>, Failure> {
@@ -98,7 +105,7 @@ pub async fn change(app: &App, mut call: Call, action: &str, id: &str) -> Answer
             let (healthy, unhealthy) = (ids(&request.healthy_allocation_ids)?, ids(&request.unhealthy_allocation_ids)?);
             deployments::set_health(server, &caller, id, healthy, unhealthy).await?
         }
-        _ => return Err(Failure::not_implemented(format!("deployments cannot be changed by {action:?} yet"))),
+        _ => return Err(Failure::no_path()),
     };
     answer::written_with(&call, index, &done)
 }

@@ -77,11 +77,11 @@ async fn list(app: &App, call: Call) -> Answered {
 
 /// The evaluations of a request's namespace, job, status and prefix, by id.
 fn matching<'a>(state: &'a State, call: &Call, prefix: &str) -> Vec<&'a std::sync::Arc<Evaluation>> {
-    let (namespace, job, status) = (call.namespace(), call.text("job"), call.text("status"));
+    let (scope, job, status) = (call.scope(), call.text("job"), call.text("status"));
     state
         .evaluations()
         .filter(|evaluation| identify::begins(&evaluation.id.0, prefix))
-        .filter(|evaluation| is_in(&namespace, evaluation))
+        .filter(|evaluation| scope.includes(&evaluation.namespace))
         .filter(|evaluation| job.is_empty() || evaluation.job_id == job)
         .filter(|evaluation| status.is_empty() || evaluation.status.as_str() == status)
         .collect()

@@ -1,17 +1,21 @@
 //! The event stream: one JSON object a line, `{}` when nothing happens.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{HeaderValue, header};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
+use nomadd_acl::{Acl, Capability, Level, VariableCapability};
 use nomadd_server::events::{Filter, Subscription};
+use nomadd_state::{Event, Payload, Topic};
 use serde_json::json;
 
 use crate::answer::{self, Answered};
 use crate::app::App;
+use crate::authorize::denied;
 use crate::call::Call;
 use crate::failure::Failure;
 
@@ -31,7 +35,7 @@ enum Step {
 /// `GET /v1/event/stream`.
 pub async fn stream(app: &App, call: Call) -> Answered {
     call.must_get()?;
-    app.caller(&call)?.resolve()?;
+    app.check_region(call.text("region"))?;
     let from = match call.text("index") {
         "" => 0,
         text => text
@@ -49,14 +53,16 @@ pub async fn stream(app: &App, call: Call) -> Answered {
     if topics.len() > MOST_TOPICS {
         return Err(Failure::bad_request(format!("Invalid topic query: more than {MOST_TOPICS} topics")));
     }
+    require_topics(&call, &topics)?;
     let filter = Filter::new(topics, &call.namespace());
     let subscription = app.server()?.events().subscribe(filter, from);
-    let lines = stream::unfold((subscription, Step::Begin), |(mut subscription, step)| async move {
+    let acl = Arc::clone(&call.access.acl);
+    let lines = stream::unfold((subscription, acl, Step::Begin), |(mut subscription, acl, step)| async move {
         match step {
-            Step::Begin => Some((heartbeat(), (subscription, Step::Go))),
+            Step::Begin => Some((heartbeat(), (subscription, acl, Step::Go))),
             Step::Go => {
-                let (line, step) = next(&mut subscription).await;
-                Some((line, (subscription, step)))
+                let (line, step) = next(&mut subscription, &acl).await;
+                Some((line, (subscription, acl, step)))
             }
             Step::End => None,
         }
@@ -66,8 +72,53 @@ pub async fn stream(app: &App, call: Call) -> Answered {
     Ok(response)
 }
 
-async fn next(subscription: &mut Subscription) -> (Bytes, Step) {
-    match tokio::time::timeout(HEARTBEAT, subscription.next()).await {
+/// Refuses a topic of which the caller could see no event. Without a topic, or with `*`, it is enough to see some.
+fn require_topics(call: &Call, topics: &[&str]) -> Result<(), Failure> {
+    let (acl, namespace) = (&call.access.acl, call.namespace());
+    let named: Vec<Topic> = topics.iter().filter_map(|topic| topic.split(':').next()?.parse().ok()).collect();
+    let is_allowed = |topic: &&Topic| allows_topic(acl, **topic, &namespace);
+    match named.iter().find(|topic| !is_allowed(topic)) {
+        Some(topic) => Err(denied(format_args!("the right to read the objects of topic {topic}"))),
+        None if Topic::ALL.iter().any(|topic| is_allowed(&topic)) => Ok(()),
+        None => Err(denied(format_args!("the capability read-job in namespace {namespace:?}"))),
+    }
+}
+
+fn allows_topic(acl: &Acl, topic: Topic, namespace: &str) -> bool {
+    let has = |capability| match namespace {
+        "*" => acl.allows_in_some_namespace(capability),
+        _ => acl.allows_namespace(namespace, capability),
+    };
+    match topic {
+        Topic::Job | Topic::Allocation | Topic::Evaluation | Topic::Deployment | Topic::Service => {
+            has(Capability::ReadJob)
+        }
+        Topic::CsiVolume => has(Capability::CsiReadVolume),
+        Topic::HostVolume => has(Capability::HostVolumeRead),
+        Topic::Variable => acl.allows_some_variable(namespace),
+        Topic::Node => acl.allows_node(Level::Read),
+        Topic::NodePool
+        | Topic::AclPolicy
+        | Topic::AclRole
+        | Topic::AclToken
+        | Topic::AclAuthMethod
+        | Topic::AclBindingRule => acl.is_management(),
+    }
+}
+
+fn is_visible(acl: &Acl, event: &Event) -> bool {
+    match &event.payload {
+        // Without the object its namespace is not known.
+        None => acl.is_management(),
+        Some(Payload::Variable { meta, .. }) => {
+            acl.allows_variable(&meta.namespace, &meta.path, VariableCapability::List)
+        }
+        Some(_) => allows_topic(acl, event.topic(), event.namespace()),
+    }
+}
+
+async fn next(subscription: &mut Subscription, acl: &Acl) -> (Bytes, Step) {
+    match tokio::time::timeout(HEARTBEAT, subscription.next_where(&|event| is_visible(acl, event))).await {
         Ok(Ok(mut line)) => {
             line.push('\n');
             (Bytes::from(line), Step::Go)
@@ -91,7 +142,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_quiet_stream_says_that_it_is_alive() {
         let mut subscription = Events::default().subscribe(Filter::new([], "*"), 0);
-        let (line, step) = next(&mut subscription).await;
+        let (line, step) = next(&mut subscription, &Acl::management()).await;
         assert!(line == "{}\n" && matches!(step, Step::Go), "{line:?}");
     }
 }

@@ -4,12 +4,11 @@
 
 use std::time::Duration;
 
-use axum::body::Body;
 use axum::extract::ws::{CloseFrame, Message, WebSocket};
-use axum::http::Response;
 use axum::response::IntoResponse as _;
 use futures_util::stream::{SplitSink, SplitStream};
 use futures_util::{SinkExt as _, StreamExt as _};
+use nomadd_client::Client;
 use nomadd_client::exec::{ExecControl, ExecSession, Input, Output, TerminalSize};
 use nomadd_model::{AllocationId, Bytes, noun};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -17,6 +16,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::answer::Answered;
 use crate::app::App;
+use crate::authorize::{self, Guard};
 use crate::call::Call;
 use crate::failure::Failure;
 
@@ -32,6 +32,9 @@ const REFUSED: u16 = 1011;
 const REST: Duration = Duration::from_secs(2);
 /// How long a client has to leave after the last frame.
 const LINGER: Duration = Duration::from_secs(5);
+/// How long a browser has to send its token.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+const NO_SOCKET: &str = "websocket connection not found in context";
 
 noun! {
     /// What comes from the client.
@@ -60,34 +63,101 @@ noun! {
 }
 
 /// `GET /v1/client/allocation/ID/exec`.
-pub async fn exec(app: &App, mut call: Call, id: &str) -> Answered {
-    app.caller(&call)?.resolve()?;
-    let Some(upgrade) = call.upgrade.take() else {
-        return Err(Failure::internal("websocket connection not found in context"));
-    };
-    let unknown = || Failure::not_found(format!("Unknown allocation {id:?}"));
-    let id: AllocationId = id.parse().map_err(|_| unknown())?;
-    if app.client()?.allocation_status(id).is_err() {
-        return Err(unknown());
-    }
-    let task = call.text("task").to_owned();
-    let command: Vec<String> = serde_json::from_str(call.text("command"))
-        .map_err(|error| Failure::bad_request(format!("command must be a JSON list of texts: {error}")))?;
+pub async fn exec(app: &App, call: Call, id: &str) -> Answered {
+    let command = serde_json::from_str(call.text("command"))
+        .map_err(|error| Failure::bad_request(format!("command must be a JSON list of texts: {error}")));
+    open(app, call, id.to_owned(), move |_, _, _| command).await
+}
+
+/// `GET /v1/job/ID/action`: an exec session whose command is in the allocation's version of the job.
+pub async fn action(app: &App, call: Call, job: &str) -> Answered {
+    let (id, name, job) = (call.text("allocID").to_owned(), call.text("action").to_owned(), job.to_owned());
+    open(app, call, id, move |client, id, task| {
+        if client.allocation(id).is_some_and(|assigned| assigned.allocation.job_id != job.as_str()) {
+            return Err(Failure::bad_request(format!("job {job} does not have allocation {id}")));
+        }
+        client.action(id, task, &name).map_err(Failure::bad_request)
+    })
+    .await
+}
+
+/// Upgrades to a web socket and runs the command. A browser cannot set headers there, so with `ws_handshake` the token is in
+/// the first frame, and whatever depends on the caller waits for it.
+async fn open(
+    app: &App,
+    mut call: Call,
+    id: String,
+    command: impl FnOnce(&Client, AllocationId, &str) -> Result<Vec<String>, Failure> + Send + 'static,
+) -> Answered {
+    app.check_region(call.text("region"))?;
+    let (app, task, secret) = (app.clone(), call.text("task").to_owned(), authorize::secret(&call.headers).to_owned());
+    let has_handshake = call.switch("ws_handshake")? && call.upgrade.is_some() && app.info.acl_enabled;
     let terminal = call.switch("tty")?.then_some(TerminalSize { rows: 24, columns: 80 });
-    let client = app.client()?.clone();
-    let response: Response<Body> = upgrade
-        .max_message_size(MAX_FRAME)
-        .on_upgrade(move |mut socket| async move {
-            match client.exec(id, &task, command, terminal).await {
-                Ok(session) => serve(socket, session, terminal.is_some()).await,
-                Err(error) => {
-                    // The client may be gone already.
-                    let _gone = socket.send(refusal(&describe(&error))).await;
-                }
-            }
-        })
-        .into_response();
-    Ok(response)
+    let is_upgrade = call.upgrade.is_some();
+    let prepare = move |secret: String| async move {
+        let guard = authorize::exec(&app, &secret, &id, &task).await?;
+        if !is_upgrade {
+            return Err(Failure::internal(NO_SOCKET));
+        }
+        let client = app.client()?.clone();
+        let known = id.parse().ok().filter(|id| client.allocation_status(*id).is_ok());
+        let id = known.ok_or_else(|| Failure::not_found(format!("Unknown allocation {id:?}")))?;
+        let command = command(&client, id, &task)?;
+        Ok(Session { client, id, task, command, terminal, guard })
+    };
+    let upgrade = call.upgrade.take().map(|upgrade| upgrade.max_message_size(MAX_FRAME));
+    let upgrade = move || upgrade.ok_or_else(|| Failure::internal(NO_SOCKET));
+    if !has_handshake {
+        let session = prepare(secret).await?;
+        return Ok(upgrade()?.on_upgrade(|socket| session.run(socket)).into_response());
+    }
+    let response = upgrade()?.on_upgrade(|mut socket| async move {
+        let session = match handshake(&mut socket).await {
+            Ok(token) => prepare(if token.is_empty() { secret } else { token }).await,
+            Err(failure) => Err(failure),
+        };
+        match session {
+            Ok(session) => session.run(socket).await,
+            Err(failure) => drop(socket.send(refusal(&failure.to_string())).await),
+        }
+    });
+    Ok(response.into_response())
+}
+
+/// The token in the first frame.
+async fn handshake(socket: &mut WebSocket) -> Result<String, Failure> {
+    let first = tokio::time::timeout(HANDSHAKE_TIMEOUT, socket.recv()).await.ok().flatten().and_then(Result::ok);
+    let frame = first.and_then(|message| serde_json::from_slice::<serde_json::Value>(&message.into_data()).ok());
+    let frame = frame.filter(|frame| frame["version"] == 1);
+    let frame =
+        frame.ok_or_else(|| Failure::bad_request("the first frame must be {\"version\":1,\"auth_token\":\"…\"}"))?;
+    Ok(frame["auth_token"].as_str().unwrap_or_default().to_owned())
+}
+
+/// A command that the caller may run.
+struct Session {
+    client: Client,
+    id: AllocationId,
+    task: String,
+    command: Vec<String>,
+    terminal: Option<TerminalSize>,
+    guard: Option<Guard>,
+}
+
+impl Session {
+    async fn run(self, mut socket: WebSocket) {
+        let Self { client, id, task, command, terminal, guard } = self;
+        match (client.exec(id, &task, command, terminal).await, guard) {
+            (Ok(session), None) => serve(socket, session, terminal.is_some()).await,
+            // Dropping the session kills the command.
+            (Ok(session), Some(guard)) => tokio::select! {
+                () = serve(socket, session, terminal.is_some()) => {}
+                _ = guard.revoked() => {}
+            },
+            // The client may be gone already.
+            (Err(error), _) => drop(socket.send(refusal(&describe(&error))).await),
+        }
+    }
 }
 
 fn describe(error: &dyn std::error::Error) -> String {

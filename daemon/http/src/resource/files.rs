@@ -31,7 +31,7 @@ impl From<FsError> for Failure {
 /// The files of the allocation that a path names; an id that nobody has is 404 as an unknown one.
 pub fn of(app: &App, call: &Call, id: &str) -> Result<AllocationFiles, Failure> {
     call.must_get()?;
-    app.caller(call)?.resolve()?;
+    app.check_region(call.text("region"))?;
     let unknown = || Failure::not_found(format!("Unknown allocation {id:?}"));
     let id = id.parse().map_err(|_| unknown())?;
     app.client()?.files(id).map_err(|error| match error {
@@ -87,7 +87,7 @@ pub async fn read_at(app: &App, call: Call, id: &str) -> Answered {
 /// this one on another node; or where they still are.
 pub async fn legacy(app: &App, call: Call, id: &str) -> Answered {
     call.must_get()?;
-    app.caller(&call)?.resolve()?;
+    app.check_region(call.text("region"))?;
     let unknown = || Failure::not_found(format!("Unknown allocation {id:?}"));
     let pieces = match app.client()?.legacy(id.parse().map_err(|_| unknown())?).await {
         Ok(pieces) => pieces,

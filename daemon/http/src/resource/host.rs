@@ -25,7 +25,7 @@ const OWN: &[&str] = &["bcachefs", "btrfs", "ext2", "ext3", "ext4", "f2fs", "ove
 /// where an agent hangs.
 pub async fn tasks(app: &App, call: Call) -> Answered {
     call.must_get()?;
-    app.caller(&call)?.resolve()?;
+    app.check_region(call.text("region"))?;
     let running = app.runtime.tasks.running();
     let body = json!({
         "Name": app.info.name, "Total": running.values().sum::<usize>(), "Tasks": rows(&running),
@@ -65,7 +65,7 @@ fn thread(id: &str, name: &str, stat: &str, waits: &str) -> Option<Value> {
 /// `GET /v1/agent/host`, with `enable_debug` only, as in Nomad.
 pub async fn host(app: &App, call: Call) -> Answered {
     call.must_get()?;
-    app.caller(&call)?.resolve()?;
+    app.check_region(call.text("region"))?;
     if !app.info.debug {
         return Err(Failure::forbidden("Permission denied"));
     }

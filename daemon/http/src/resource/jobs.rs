@@ -4,6 +4,7 @@ mod change;
 mod look;
 mod statuses;
 
+use nomadd_acl::Capability;
 use nomadd_jobspec::{Dialect, Options, Source, Variables};
 use nomadd_model::{JobRegisterRequest, JobValidateRequest, JobsParseRequest, Text};
 use nomadd_server::jobs;
@@ -11,14 +12,17 @@ use nomadd_state::Table;
 
 use crate::answer::{self, Answered};
 use crate::app::App;
+use crate::authorize::authorize_job;
 use crate::blocking;
 use crate::call::{Call, decode};
 use crate::failure::Failure;
 use crate::page::Paging;
 use crate::{forward, view};
 
-pub use change::{dispatch, evaluate, one, periodic_force, plan, revert, scale, stable, tag_version};
-pub use look::{actions, allocations, deployment, deployments, evaluations, submission, summary, versions, why};
+pub use change::{dispatch, dispatch_payload, evaluate, one, periodic_force, plan, revert, scale, stable, tag_version};
+pub use look::{
+    actions, allocations, dependencies, deployment, deployments, evaluations, submission, summary, versions, why,
+};
 pub use statuses::{Page, statuses};
 
 /// The largest job file that the server parses, in bytes.
@@ -36,11 +40,10 @@ pub async fn collection(app: &App, call: Call) -> Answered {
 /// `GET /v1/jobs`.
 async fn list(app: &App, call: Call) -> Answered {
     let paging = Paging::of(&call)?;
-    let (namespace, prefix, with_meta) = (call.namespace(), call.text("prefix").to_owned(), call.switch("meta")?);
-    let all = namespace == "*";
+    let (scope, prefix, with_meta) = (call.scope(), call.text("prefix").to_owned(), call.switch("meta")?);
     blocking::list(app, &call, "jobs", &[Table::Jobs, Table::Summaries], |state| {
         let visible =
-            state.jobs().filter(|job| all || job.namespace == namespace).filter(|job| job.id.starts_with(&prefix));
+            state.jobs().filter(|job| scope.includes(&job.namespace)).filter(|job| job.id.starts_with(&prefix));
         let page = paging.cut(
             visible,
             |job| (job.namespace.clone(), job.id.clone()),
@@ -71,6 +74,7 @@ async fn register(app: &App, mut call: Call, id: Option<&str>) -> Answered {
         return Err(Failure::bad_request("Job ID hasn't been provided"));
     }
     into_namespace(&call, &request.namespace, job);
+    authorize_job(&call.access, job, &[Capability::RegisterJob])?;
     app.check_region(job.region.as_deref().filter(|region| *region != "global").unwrap_or_default())?;
     let (index, done) = jobs::register(app.server()?, &caller, request).await?;
     answer::written_with_meta(&call, index, &done)
@@ -127,6 +131,7 @@ pub async fn validate(app: &App, mut call: Call) -> Answered {
     let mut request: JobValidateRequest = call.json().await?;
     let job = request.job.as_mut().ok_or_else(|| Failure::bad_request("Job must be specified"))?;
     into_namespace(&call, &request.namespace, job);
+    call.access.require(job.namespace.as_deref().unwrap_or_default(), &[Capability::ReadJob])?;
     let done = jobs::validate(app.server()?, &caller, request)?;
     answer::json(&call, &done)
 }

@@ -22,7 +22,9 @@ pub async fn list(app: &App, call: Call) -> Answered {
     let (meta, page) = blocking::query(app, &call, &[WatchKey::Table(Table::Namespaces)], |state| {
         let page: Vec<Namespace> = state
             .namespaces()
-            .filter(|namespace| namespace.name.starts_with(&prefix))
+            .filter(|namespace| {
+                namespace.name.starts_with(&prefix) && call.access.acl.allows_seeing_namespace(&namespace.name)
+            })
             .map(|n| Namespace::clone(n))
             .collect();
         Ok((state.table_index(Table::Namespaces), page))

@@ -1,16 +1,19 @@
 //! Node pools: list, read, write, delete, their nodes and jobs.
 
 use axum::http::Method;
+use nomadd_acl::{Capability, Level, PoolCapability};
 use nomadd_model::{NodeId, NodePool, Text};
 use nomadd_server::node_pools;
 use nomadd_state::{Table, WatchKey};
 
 use crate::answer::{self, Answered};
 use crate::app::App;
+use crate::authorize::{Scope, Subject, decide};
 use crate::call::Call;
 use crate::failure::Failure;
 use crate::page::Paging;
 use crate::resource::namespaces::done;
+use crate::route::Access;
 use crate::{blocking, view};
 
 /// `/v1/node/pools`: list, and write.
@@ -23,7 +26,9 @@ pub async fn list(app: &App, call: Call) -> Answered {
     let prefix = call.text("prefix").to_owned();
     let (mut meta, (page, next)) = blocking::query(app, &call, &[WatchKey::Table(Table::NodePools)], |state| {
         let page = paging.cut(
-            state.node_pools().filter(|pool| pool.name.starts_with(&prefix)),
+            state.node_pools().filter(|pool| {
+                pool.name.starts_with(&prefix) && call.access.acl.allows_node_pool(&pool.name, PoolCapability::Read)
+            }),
             |pool| pool.name.clone(),
             |pool| pool.name.to_string(),
             |token| Some(token.to_owned()),
@@ -72,6 +77,11 @@ async fn write(app: &App, mut call: Call, name: Option<&str>) -> Answered {
         }
         _ => {}
     }
+    decide(
+        Access::NodePool(PoolCapability::Write),
+        &Subject { name: pool.name.as_str().into(), ..Subject::default() },
+        &call.access,
+    )?;
     Ok(done(node_pools::upsert(app.server()?, &caller, vec![pool]).await?))
 }
 
@@ -84,6 +94,7 @@ fn must_exist(app: &App, name: &str) -> Result<(), Failure> {
 /// `GET /v1/node/pool/NAME/nodes`.
 pub async fn nodes(app: &App, call: Call, name: &str) -> Answered {
     call.must_get()?;
+    decide(Access::Node(Level::Read), &Subject::default(), &call.access)?;
     must_exist(app, name)?;
     let paging = Paging::of(&call)?;
     let (resources, os) = (call.switch("resources")?, call.switch("os")?);
@@ -108,10 +119,10 @@ pub async fn jobs(app: &App, call: Call, name: &str) -> Answered {
     call.must_get()?;
     must_exist(app, name)?;
     let paging = Paging::of(&call)?;
-    let namespace = call.namespace();
+    let scope = Scope::new(call.namespace(), Access::List(&[Capability::ReadJob]), &call.access);
     let (mut meta, (page, next)) = blocking::query(app, &call, &[WatchKey::Table(Table::Jobs)], |state| {
         let page = paging.cut(
-            state.jobs().filter(|job| (namespace == "*" || job.namespace == namespace) && job.node_pool == name),
+            state.jobs().filter(|job| scope.includes(&job.namespace) && job.node_pool == name),
             |job| (job.namespace.clone(), job.id.clone()),
             |job| format!("{}.{}", job.namespace, job.id),
             |token| token.split_once('.').map(|(namespace, id)| (Text::from(namespace), Text::from(id))),

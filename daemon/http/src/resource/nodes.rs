@@ -1,5 +1,6 @@
 //! Nodes: list, read, their allocations, eligibility, evaluation, purge, drain.
 
+use nomadd_acl::Capability;
 use nomadd_model::{NodeId, NodeUpdateDrainRequest, NodeUpdateEligibilityRequest};
 use nomadd_server::nodes;
 use nomadd_state::{Table, WatchKey};
@@ -55,13 +56,14 @@ pub async fn read(app: &App, call: Call, id: &str) -> Answered {
 pub async fn allocations(app: &App, call: Call, id: &str) -> Answered {
     call.must_get()?;
     let id: NodeId = identify::whole(id, "node")?;
-    let namespace = call.text("namespace").to_owned();
+    let (namespace, is_own) = (call.text("namespace").to_owned(), call.access.grant.node == Some(id));
     let (meta, allocations) = blocking::query(app, &call, &[WatchKey::NodeAllocations(id)], |state| {
         let mut index = 0;
         let mut page = Vec::new();
         for allocation in state.allocations_by_node(id) {
             index = index.max(allocation.modify_index);
-            if namespace.is_empty() || namespace == "*" || allocation.namespace == namespace.as_str() {
+            let is_asked = namespace.is_empty() || namespace == "*" || allocation.namespace == namespace.as_str();
+            if is_asked && (is_own || call.access.allows(&allocation.namespace, &[Capability::ReadJob])) {
                 page.push(view::allocation(state, allocation)?);
             }
         }

@@ -125,7 +125,7 @@ pub async fn snapshot(app: &App, mut call: Call) -> Answered {
 pub async fn keyring(app: &App, call: Call) -> Answered {
     call.must_get()?;
     let server = app.server()?;
-    app.caller(&call)?.resolve()?;
+    app.check_region(call.text("region"))?;
     let keys: Vec<_> = keyring::list(server).into_iter().map(|report| report.meta).collect();
     let index = keys.iter().map(|key| key.modify_index).max().unwrap_or(1);
     answer::read(&call, &Meta::of(server, &call, index), &keys)

@@ -1,5 +1,6 @@
 //! Scaling policies: those that stand in jobs.
 
+use nomadd_acl::Capability;
 use nomadd_model::{Job, ObjectId, ScalingPolicy};
 use nomadd_state::{State, Table, WatchKey};
 use serde_json::json;
@@ -24,11 +25,11 @@ fn policies(state: &State) -> impl Iterator<Item = (&Job, &ScalingPolicy)> {
 /// `GET /v1/scaling/policies`; `job`, `type` and `prefix` (of the id) narrow the list.
 pub async fn list(app: &App, call: Call) -> Answered {
     call.must_get()?;
-    let (namespace, job, kind) = (call.namespace(), call.text("job").to_owned(), call.text("type").to_owned());
+    let (scope, job, kind) = (call.scope(), call.text("job").to_owned(), call.text("type").to_owned());
     let prefix = identify::prefix(call.text("prefix"), "scaling policy")?;
     let (meta, page) = blocking::query(app, &call, &[WatchKey::Table(Table::Jobs)], |state| {
         let page: Vec<_> = policies(state)
-            .filter(|(of, _)| (namespace == "*" || namespace == of.namespace) && (job.is_empty() || job == *of.id))
+            .filter(|(of, _)| scope.includes(&of.namespace) && (job.is_empty() || job == *of.id))
             .filter(|(_, policy)| kind.is_empty() || policy.kind == kind)
             .filter(|(_, policy)| identify::begins(&policy.id.0, &prefix))
             .map(|(of, policy)| {
@@ -49,7 +50,11 @@ pub async fn read(app: &App, call: Call, id: &str) -> Answered {
     call.must_get()?;
     let id: ObjectId = identify::whole(id, "scaling policy")?;
     let (meta, found) = blocking::query(app, &call, &[WatchKey::Table(Table::Jobs)], |state| {
-        let found = policies(state).find(|(_, policy)| policy.id == id).map(|(job, policy)| ScalingPolicy {
+        let found = policies(state).find(|(_, policy)| policy.id == id);
+        if let Some((job, _)) = found {
+            call.access.require(&job.namespace, &[Capability::ReadScalingPolicy, Capability::ReadJob])?;
+        }
+        let found = found.map(|(job, policy)| ScalingPolicy {
             create_index: job.create_index,
             modify_index: job.job_modify_index,
             ..policy.clone()

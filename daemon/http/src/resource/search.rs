@@ -1,28 +1,78 @@
 //! Search: ids that begin with a text, names that contain it.
 
+use nomadd_acl::{Acl, Capability, Level, PoolCapability, VariableCapability};
 use nomadd_model::{FuzzySearchRequest, SearchRequest};
-use nomadd_server::search;
+use nomadd_server::search::{self, Object};
 
 use crate::answer::{self, Answered, Meta};
 use crate::app::App;
+use crate::authorize::denied;
 use crate::call::Call;
+use crate::failure::Failure;
 
 /// `PUT /v1/search`.
 pub async fn prefix(app: &App, mut call: Call) -> Answered {
     call.must_put()?;
-    app.caller(&call)?.resolve()?;
+    app.check_region(call.text("region"))?;
     let request: SearchRequest = call.json().await?;
-    let state = app.server()?.state();
-    finish(app, &call, state.index(), search::prefix(&state, &call.namespace_for(Some(&request.namespace)), &request)?)
+    let (state, namespace, acl) =
+        (app.server()?.state(), call.namespace_for(Some(&request.namespace)), &call.access.acl);
+    require_something(acl, &namespace)?;
+    finish(
+        app,
+        &call,
+        state.index(),
+        search::prefix_where(&state, &namespace, &request, &|found| is_visible(acl, found))?,
+    )
 }
 
 /// `PUT /v1/search/fuzzy`.
 pub async fn fuzzy(app: &App, mut call: Call) -> Answered {
     call.must_put()?;
-    app.caller(&call)?.resolve()?;
+    app.check_region(call.text("region"))?;
     let request: FuzzySearchRequest = call.json().await?;
-    let state = app.server()?.state();
-    finish(app, &call, state.index(), search::fuzzy(&state, &call.namespace_for(Some(&request.namespace)), &request)?)
+    let (state, namespace, acl) =
+        (app.server()?.state(), call.namespace_for(Some(&request.namespace)), &call.access.acl);
+    require_something(acl, &namespace)?;
+    finish(
+        app,
+        &call,
+        state.index(),
+        search::fuzzy_where(&state, &namespace, &request, &|found| is_visible(acl, found))?,
+    )
+}
+
+/// Refuses a caller who could find nothing at all.
+fn require_something(acl: &Acl, namespace: &str) -> Result<(), Failure> {
+    let anywhere = || Capability::ALL.iter().any(|capability| acl.allows_in_some_namespace(*capability));
+    let in_namespace = if namespace == "*" {
+        anywhere() || acl.allows_some_variable("*")
+    } else {
+        acl.allows_seeing_namespace(namespace)
+    };
+    match in_namespace || acl.allows_node(Level::Read) || acl.allows_plugin(Level::List) || acl.allows_some_node_pool()
+    {
+        true => Ok(()),
+        false => Err(denied(format_args!("the capability read-job in namespace {namespace:?}"))),
+    }
+}
+
+/// Each kind of object needs what its list needs.
+fn is_visible(acl: &Acl, Object { context, namespace, id }: &Object<'_>) -> bool {
+    let has = |capabilities: &[Capability]| {
+        capabilities.iter().any(|capability| acl.allows_namespace(namespace, *capability))
+    };
+    match *context {
+        "nodes" => acl.allows_node(Level::Read),
+        "node_pools" => acl.allows_node_pool(id, PoolCapability::Read),
+        "namespaces" => acl.allows_seeing_namespace(id),
+        "plugins" => acl.allows_plugin(Level::List),
+        "vars" => acl.allows_variable(namespace, id, VariableCapability::List),
+        "volumes" => has(&[Capability::CsiListVolume, Capability::CsiReadVolume, Capability::ListJobs]),
+        "host_volumes" => has(&[Capability::HostVolumeRead]),
+        "scaling_policy" => has(&[Capability::ListScalingPolicies, Capability::ReadJob]),
+        _ => has(&[Capability::ReadJob]),
+    }
 }
 
 fn finish(app: &App, call: &Call, index: u64, found: impl serde::Serialize) -> Answered {

@@ -82,11 +82,11 @@ impl Selection {
 /// `GET /v1/services`: the names of the services with their tags, by namespace.
 pub async fn list(app: &App, call: Call) -> Answered {
     call.must_get()?;
-    let (selection, namespace) = (Selection::of(&call)?, call.namespace());
+    let (selection, scope) = (Selection::of(&call)?, call.scope());
     blocking::list(app, &call, "services", &[Table::Services], |state| {
         let mut namespaces: BTreeMap<Text, BTreeMap<Text, BTreeSet<Text>>> = BTreeMap::new();
         for instance in state.services() {
-            if selection.includes(instance.provider) && (namespace == "*" || instance.namespace == namespace) {
+            if selection.includes(instance.provider) && scope.includes(&instance.namespace) {
                 namespaces
                     .entry(instance.namespace)
                     .or_default()
@@ -117,7 +117,8 @@ pub async fn read(app: &App, call: Call, name: &str) -> Answered {
     let (selection, paging, choice) = (Selection::of(&call)?, Paging::of(&call)?, choice(call.text("choose"))?);
     let namespace = call.namespace();
     let (mut meta, state) = blocking::changed(app, &call, selection.tables()).await?;
-    let instances = named(&state, selection, &namespace, name);
+    let (mut instances, scope) = (named(&state, selection, &namespace, name), call.scope());
+    instances.retain(|instance| scope.includes(&instance.namespace));
     let (mut page, next) = paging.cut(
         instances.iter(),
         |instance| (instance.namespace.clone(), instance.id.clone()),

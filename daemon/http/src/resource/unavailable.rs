@@ -26,8 +26,7 @@ pub async fn license(_: &App, _: Call) -> Answered {
 /// A route of a capability that is not built.
 pub async fn not_yet(_: &App, call: Call) -> Answered {
     let path = call.uri.path();
-    let reason = if path.starts_with("/v1/acl") { ": this build has no ACLs" } else { "" };
-    Err(Failure::not_implemented(format!("{path} is not there yet{reason}")))
+    Err(Failure::not_implemented(format!("{path} is not there yet")))
 }
 
 /// An unknown path below one that is not the servers' to answer.

@@ -1,12 +1,14 @@
 //! Variables: list, read, write, delete, and their locks.
 
 use axum::http::{Method, StatusCode};
-use nomadd_model::{Variable, VariableMetadata};
+use nomadd_acl::VariableCapability::{self, Destroy, List, Read, Write};
+use nomadd_model::{Variable, VariableLock, VariableMetadata};
 use nomadd_server::variables::{self, Written};
 use nomadd_state::{JobKey, Table, WatchKey};
 
 use crate::answer::{self, Answered};
 use crate::app::App;
+use crate::authorize::denied;
 use crate::blocking;
 use crate::call::Call;
 use crate::failure::Failure;
@@ -19,12 +21,17 @@ pub async fn list(app: &App, call: Call) -> Answered {
     call.must_get()?;
     let (paging, namespace, prefix) = (Paging::of(&call)?, call.namespace(), call.text("prefix"));
     blocking::list(app, &call, "vars", &[Table::Variables], |state| {
-        let found: Vec<&VariableMetadata> = match namespace.as_str() {
+        let mut found: Vec<&VariableMetadata> = match namespace.as_str() {
             "*" => state.variables().map(|stored| &stored.meta).filter(|meta| meta.path.starts_with(prefix)).collect(),
             namespace => state.variables_by_prefix(namespace, prefix).map(|stored| &stored.meta).collect(),
         };
+        found.retain(|meta| call.access.acl.allows_variable(&meta.namespace, &meta.path, List));
+        let found: Vec<_> = found
+            .into_iter()
+            .map(|meta| VariableMetadata { lock: visible_lock(&call, meta.lock.clone()), ..meta.clone() })
+            .collect();
         let page = paging.cut(
-            found.into_iter(),
+            found.iter(),
             |meta| (meta.namespace.clone(), meta.path.clone()),
             |meta| format!("{}.{}", meta.namespace, meta.path),
             super::namespaced_token,
@@ -46,6 +53,7 @@ pub async fn one(app: &App, call: Call, path: &str) -> Answered {
     }
     let (server, caller, namespace) = (app.server()?, app.caller(&call)?, call.namespace());
     if call.method == Method::DELETE {
+        require(&call, &namespace, path, Destroy)?;
         return match variables::delete(server, &caller, &namespace, path, call.number("cas")?).await? {
             Written::Done { index, .. } => {
                 let mut response = answer::status(StatusCode::NO_CONTENT);
@@ -56,13 +64,29 @@ pub async fn one(app: &App, call: Call, path: &str) -> Answered {
         };
     }
     call.must_get()?;
+    require(&call, &namespace, path, Read)?;
     let key = WatchKey::Variable(JobKey { namespace: namespace.clone(), id: path.into() });
     let (meta, found) = blocking::query(app, &call, &[key], |state| {
         let found = variables::read(server, &caller, state, &namespace, path)?;
         Ok((found.as_ref().map_or_else(|| state.table_index(Table::Variables), |found| found.modify_index), found))
     })
     .await?;
-    answer::read(&call, &meta, &found.ok_or_else(|| Failure::not_found("variable not found").of(&meta))?)
+    let found = found.ok_or_else(|| Failure::not_found("variable not found").of(&meta))?;
+    answer::read(&call, &meta, &Variable { lock: visible_lock(&call, found.lock), ..found })
+}
+
+fn require(call: &Call, namespace: &str, path: &str, capability: VariableCapability) -> Result<(), Failure> {
+    match call.access.acl.allows_variable(namespace, path, capability) {
+        true => Ok(()),
+        false => {
+            Err(denied(format_args!("the capability {capability} on variable {path:?} in namespace {namespace:?}")))
+        }
+    }
+}
+
+/// A lock's ID is the right to release it, so besides its holder only management tokens see it.
+fn visible_lock(call: &Call, lock: Option<VariableLock>) -> Option<VariableLock> {
+    lock.filter(|_| call.access.acl.is_management())
 }
 
 async fn write(app: &App, mut call: Call, path: &str) -> Answered {
@@ -77,6 +101,8 @@ async fn write(app: &App, mut call: Call, path: &str) -> Answered {
     let mut variable = decode(&call.bytes().await?)?;
     variable.namespace = call.namespace_for(Some(&variable.namespace));
     variable.path = path.into();
+    require(&call, &variable.namespace, path, Write)?;
+    let may_read = call.access.acl.allows_variable(&variable.namespace, path, Read);
     let written = match operation {
         Some("lock-acquire") => variables::acquire_lock(server, &caller, variable).await?,
         Some("lock-renew") => variables::renew_lock(server, &caller, variable).await?,
@@ -87,7 +113,7 @@ async fn write(app: &App, mut call: Call, path: &str) -> Answered {
         None => variables::put(server, &caller, variable, check_index).await?,
     };
     match written {
-        Written::Done { index, variable } if variable.items.is_empty() => {
+        Written::Done { index, variable } if variable.items.is_empty() || (operation.is_some() && !may_read) => {
             answer::written(&call, index, &variable.metadata())
         }
         Written::Done { index, variable } => answer::written(&call, index, &variable),
@@ -107,7 +133,9 @@ fn decode(body: &[u8]) -> Result<Variable, Failure> {
 }
 
 fn conflict(call: &Call, index: u64, current: &Variable) -> Answered {
-    let mut response = match current.items.is_empty() {
+    let may_read = call.access.acl.allows_variable(&current.namespace, &current.path, Read);
+    let current = &Variable { lock: visible_lock(call, current.lock.clone()), ..current.clone() };
+    let mut response = match current.items.is_empty() || !may_read {
         true => answer::written(call, index, &current.metadata())?,
         false => answer::written(call, index, current)?,
     };

@@ -4,12 +4,16 @@ pub mod csi;
 pub mod host;
 pub mod plugins;
 
+use nomadd_acl::Capability::{CsiListVolume, CsiMountVolume, CsiReadVolume, HostVolumeRead, ListJobs};
+use nomadd_acl::Level;
 use nomadd_server::volumes::Force;
 
 use crate::answer::{self, Answered};
 use crate::app::App;
+use crate::authorize::{Subject, decide};
 use crate::call::Call;
 use crate::failure::Failure;
+use crate::route::{Access, AnyOf};
 
 /// `/v1/volumes?type=csi|host`: list. A write registers CSI volumes.
 pub async fn collection(app: &App, call: Call) -> Answered {
@@ -19,10 +23,22 @@ pub async fn collection(app: &App, call: Call) -> Answered {
     call.must_get()?;
     match call.parameter("type") {
         None => answer::json(&call, &Vec::<()>::new()),
-        Some("csi") => csi::list(app, call).await,
-        Some("host") => host::list(app, call).await,
+        Some("csi") => csi::list(app, narrowed(call, &[CsiListVolume, CsiReadVolume, CsiMountVolume, ListJobs])?).await,
+        Some("host") => host::list(app, narrowed(call, &[HostVolumeRead])?).await,
         Some(_) => Err(Failure::not_found("resource not found")),
     }
+}
+
+/// The request under the rule for one type of volume.
+fn narrowed(mut call: Call, capabilities: AnyOf) -> Result<Call, Failure> {
+    call.rule = Access::List(capabilities);
+    decide(call.rule, &Subject { namespace: call.namespace(), ..Subject::default() }, &call.access)?;
+    Ok(call)
+}
+
+/// Whatever reaches a CSI plugin needs the `plugin` rule too.
+fn require_plugin(call: &Call) -> Result<(), Failure> {
+    decide(Access::Plugin(Level::Read), &Subject::default(), &call.access)
 }
 
 fn force(call: &Call) -> Result<Force, Failure> {
@@ -36,8 +52,7 @@ fn passes(call: &Call, parameter: &str, value: &str) -> bool {
 
 /// Whether an object is in the request's namespace and its ID has the request's prefix.
 fn is_listed(call: &Call, namespace: &str, id: &str) -> bool {
-    let asked = call.namespace();
-    (asked == "*" || asked == namespace) && id.starts_with(call.text("prefix"))
+    call.scope().includes(namespace) && id.starts_with(call.text("prefix"))
 }
 
 fn must_delete(call: &Call) -> Result<(), Failure> {

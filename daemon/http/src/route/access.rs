@@ -1,37 +1,62 @@
-//! The access rules that routes declare, in the terms of Nomad's ACL policies.
-//!
-//! This release has no ACLs, so no rule is enforced: every caller has management access.
+//! The access rules that routes declare, in the terms of Nomad's ACL policies. `authorize` enforces them.
+
+use nomadd_acl::{Capability, Level, OperatorCapability, PoolCapability};
+
+/// Capabilities of which a caller needs one.
+pub type AnyOf = &'static [Capability];
 
 /// What a caller's token must grant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// Nothing.
+    /// Nothing; a token is not even resolved.
     Public,
+    /// No token, or a valid one. The handler leaves out each item that the caller may not see.
+    PerItem,
     /// A management token.
     Management,
-    /// This capability in the namespace of the request, or of the object that it names.
-    Namespace(&'static str),
-    /// A capability that depends on each listed or streamed item; items that the caller may not see are left out.
-    PerItem,
-    /// This level on the variable's path.
-    Variable(Level),
+    /// A capability in the namespace that the query names.
+    Namespace(AnyOf),
+    /// As `Namespace`; with `namespace=*` the handler lists what `Call::scope` includes.
+    List(AnyOf),
+    /// As `List(read-job)`, and every workload identity.
+    Services,
+    /// A capability in some namespace. The handler checks the one that it reads from the body, with `Authorization::require`.
+    InBody(AnyOf),
+    /// A capability in the namespace of the object that the path names.
+    Of(Object, AnyOf),
+    /// `read-fs` for the allocation, or the identity of an allocation of the same job, which takes over its data.
+    AllocationData,
+    /// `alloc-exec` for the allocation. The handler checks it, since a browser sends its token after the upgrade.
+    Exec,
+    /// Some rule for variables. The handler checks each path.
+    Variables,
+    /// Some `kv` rule. The handler checks each key.
+    Kv,
+    /// Any capability in the namespace that the path names.
+    NamedNamespace,
     /// This level of the `node` rule.
     Node(Level),
-    /// This level on the node pool.
-    NodePool(Level),
+    /// As `Node`, or the credential of the node that the path names.
+    NodeOrSelf(Level),
+    /// This capability on the node pool that the path names.
+    NodePool(PoolCapability),
     /// This level of the `agent` rule.
     Agent(Level),
     /// This level of the `operator` rule.
     Operator(Level),
+    /// This capability of the `operator` rule.
+    OperatorMay(OperatorCapability),
     /// This level of the `plugin` rule.
     Plugin(Level),
 }
 
-/// How much of a resource a rule grants.
+/// A kind of object that has a namespace and is named by its ID alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Level {
-    /// List and read.
-    Read,
-    /// Create, change and delete.
-    Write,
+pub enum Object {
+    /// An allocation.
+    Allocation,
+    /// An evaluation.
+    Evaluation,
+    /// A deployment.
+    Deployment,
 }

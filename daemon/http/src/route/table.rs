@@ -1,223 +1,248 @@
 //! The route table. The first route that matches a path serves it.
 
-use super::Access::{Agent, Management, Namespace, Node, NodePool, Operator, PerItem, Plugin, Public, Variable};
-use super::Level::{Read, Write};
-use super::{Route, Served};
+use nomadd_acl::Capability::*;
+use nomadd_acl::Level::{self, Read, Write};
+use nomadd_acl::OperatorCapability::{KeyringDelete, KeyringRead, KeyringRotate, LicenseRead, SnapshotSave};
+use nomadd_acl::PoolCapability as Pool;
+
+use super::Access::*;
+use super::Object::{Allocation, Deployment, Evaluation};
+use super::{Access, AnyOf, Route, Served};
+use crate::resource::acl::{auth, policies, roles, tokens};
 use crate::resource::volumes::{csi, host as host_volumes, plugins};
 use crate::resource::{
-    agent, allocations, client, deployments, evaluations, events, exec, files, host, jobs, journal, keyring, logs,
+    agent, allocations, client, deployments, evaluations, events, exec, files, host, jobs, journal, keyring, kv, logs,
     metrics, namespaces, node_pools, nodes, operator, scaling, search, services, site, status, system, unavailable,
     variables, volumes,
 };
 
-/// A row is `PATTERN: SERVED, READ RULE, WRITE RULE => |CAPTURES| HANDLER(ARGUMENTS);`. Each handler's future is boxed by
-/// itself, so a request takes the memory of its own handler and not of the largest.
+/// A row is `PATTERN: SERVED, READ RULE[, WRITE RULE[, DELETE RULE]] => |CAPTURES| HANDLER(ARGUMENTS);`, where a rule that is
+/// left out is the one before it. Each handler's future is boxed by itself, so a request takes the memory of its own handler
+/// and not of the largest.
 macro_rules! routes {
-    ($($pattern:literal: $served:ident, $read:expr, $write:expr =>
+    ($($pattern:literal: $served:ident, $($rule:expr),+ =>
         $(|$($capture:ident),+|)? $module:ident::$handler:ident($($argument:expr),*);)*) => {
         &[$(Route {
             pattern: $pattern,
             served: Served::$served,
-            read: $read,
-            write: $write,
+            read: nth_or_last(&[$($rule),+], 0),
+            write: nth_or_last(&[$($rule),+], 1),
+            delete: nth_or_last(&[$($rule),+], 2),
             handler: |app, call, [$($($capture,)+)? ..]| Box::pin($module::$handler(app, call $(, $argument)*)),
         }),*]
     };
 }
 
+const fn nth_or_last(rules: &[Access], index: usize) -> Access {
+    rules[if index < rules.len() { index } else { rules.len() - 1 }]
+}
+
+/// For either type of volume; the handler narrows it to the type that is listed.
+const LIST_VOLUMES: AnyOf = &[CsiListVolume, CsiReadVolume, CsiMountVolume, ListJobs, HostVolumeRead];
+
 /// Every route of the API.
 pub static ROUTES: &[Route] = routes! {
-    "/": Locally, Public, Public => site::root();
-    "/ui": Locally, Public, Public => site::ui();
-    "/ui/": Locally, Public, Public => site::ui();
-    "/.well-known/jwks.json": AnyServer, Public, Public => site::jwks();
+    "/": Locally, Public => site::root();
+    "/ui": Locally, Public => site::root();
+    "/ui/*": Locally, Public => |path| site::ui(path);
+    "/.well-known/jwks.json": AnyServer, Public => site::jwks();
+    "/.well-known/openid-configuration": AnyServer, Public => site::openid_configuration();
 
-    "/v1/jobs": State, Namespace("list-jobs"), Namespace("submit-job") => jobs::collection();
-    "/v1/jobs/parse": Locally, Namespace("parse-job"), Namespace("parse-job") => jobs::parse();
-    "/v1/jobs/statuses": Query, Namespace("read-job"), Namespace("read-job") => jobs::statuses();
-    "/v1/validate/job": Query, Namespace("read-job"), Namespace("read-job") => jobs::validate();
-    "/v1/job/*/versions/*/tag": State, Namespace("submit-job"), Namespace("submit-job") =>
-        |id, tag| jobs::tag_version(id, tag);
-    "/v1/job/*/periodic/force": State, Namespace("dispatch-job"), Namespace("dispatch-job") =>
-        |id| jobs::periodic_force(id);
-    "/v1/job/*/plan": State, Namespace("submit-job"), Namespace("submit-job") => |id| jobs::plan(id);
-    "/v1/job/*/evaluate": State, Namespace("submit-job"), Namespace("submit-job") => |id| jobs::evaluate(id);
-    "/v1/job/*/revert": State, Namespace("submit-job"), Namespace("submit-job") => |id| jobs::revert(id);
-    "/v1/job/*/stable": State, Namespace("submit-job"), Namespace("submit-job") => |id| jobs::stable(id);
-    "/v1/job/*/allocations": State, Namespace("read-job"), Namespace("read-job") => |id| jobs::allocations(id);
-    "/v1/job/*/evaluations": State, Namespace("read-job"), Namespace("read-job") => |id| jobs::evaluations(id);
-    "/v1/job/*/summary": State, Namespace("read-job"), Namespace("read-job") => |id| jobs::summary(id);
-    "/v1/job/*/versions": State, Namespace("read-job"), Namespace("read-job") => |id| jobs::versions(id);
-    "/v1/job/*/submission": State, Namespace("read-job"), Namespace("read-job") => |id| jobs::submission(id);
-    "/v1/job/*/deployments": State, Namespace("read-job"), Namespace("read-job") => |id| jobs::deployments(id);
-    "/v1/job/*/deployment": State, Namespace("read-job"), Namespace("read-job") => |id| jobs::deployment(id);
-    "/v1/job/*/actions": State, Namespace("read-job"), Namespace("read-job") => |id| jobs::actions(id);
-    "/v1/job/*/services": State, Namespace("read-job"), Namespace("read-job") => |id| services::of_job(id);
-    "/v1/job/*/scale": State, Namespace("read-job-scaling"), Namespace("scale-job") => |id| jobs::scale(id);
-    "/v1/job/*/dispatch": State, Namespace("dispatch-job"), Namespace("dispatch-job") => |id| jobs::dispatch(id);
-    "/v1/job/*": State, Namespace("read-job"), Namespace("submit-job") => |id| jobs::one(id);
-    "/v1/why/job/*": State, Namespace("read-job"), Namespace("read-job") => |id| jobs::why(id);
+    "/v1/acl/bootstrap": State, Public => tokens::bootstrap();
+    "/v1/acl/policies": State, PerItem => policies::list();
+    "/v1/acl/policy/self": State, PerItem => policies::own();
+    "/v1/acl/policy/{}": State, PerItem, Management => |name| policies::one(name);
+    "/v1/acl/roles": State, PerItem => roles::list();
+    "/v1/acl/role": State, Management => roles::one(None);
+    "/v1/acl/role/name/{}": State, PerItem => |name| roles::by_name(name);
+    "/v1/acl/role/{}": State, PerItem, Management => |id| roles::one(Some(id));
+    "/v1/acl/tokens": State, Management => tokens::list();
+    "/v1/acl/token": State, Management => tokens::one(None);
+    "/v1/acl/token/self": State, PerItem, Management => tokens::own();
+    "/v1/acl/token/self/capabilities": State, PerItem => tokens::capabilities();
+    "/v1/acl/token/onetime": State, PerItem => tokens::one_time();
+    "/v1/acl/token/onetime/exchange": State, Public => tokens::exchange();
+    "/v1/acl/token/{}": State, PerItem, Management => |id| tokens::one(Some(id));
+    "/v1/acl/auth-methods": State, Public => auth::methods();
+    "/v1/acl/auth-method": State, Management => auth::method(None);
+    "/v1/acl/auth-method/{}": State, Management => |name| auth::method(Some(name));
+    "/v1/acl/binding-rules": State, Management => auth::rules();
+    "/v1/acl/binding-rule": State, Management => auth::rule(None);
+    "/v1/acl/binding-rule/{}": State, Management => |id| auth::rule(Some(id));
+    "/v1/acl/login": State, Public => auth::login();
+    "/v1/acl/oidc/auth-url": State, Public => auth::oidc_url();
+    "/v1/acl/oidc/complete-auth": State, Public => auth::oidc_complete();
 
-    "/v1/nodes": State, Node(Read), Node(Read) => nodes::list();
-    "/v1/node/pools": State, PerItem, NodePool(Write) => node_pools::list();
-    "/v1/node/pool/{}": State, NodePool(Read), NodePool(Write) => |name| node_pools::one(name);
-    "/v1/node/pool/{}/nodes": State, NodePool(Read), NodePool(Read) => |name| node_pools::nodes(name);
-    "/v1/node/pool/{}/jobs": State, NodePool(Read), NodePool(Read) => |name| node_pools::jobs(name);
-    "/v1/node/{}": State, Node(Read), Node(Read) => |id| nodes::read(id);
-    "/v1/node/{}/allocations": State, Node(Read), Node(Read) => |id| nodes::allocations(id);
-    "/v1/node/{}/evaluate": State, Node(Write), Node(Write) => |id| nodes::evaluate(id);
-    "/v1/node/{}/eligibility": State, Node(Write), Node(Write) => |id| nodes::eligibility(id);
-    "/v1/node/{}/drain": State, Node(Write), Node(Write) => |id| nodes::drain(id);
-    "/v1/node/{}/purge": State, Node(Write), Node(Write) => |id| nodes::purge(id);
+    "/v1/jobs": State, List(&[ListJobs]), InBody(&[RegisterJob]) => jobs::collection();
+    "/v1/jobs/parse": Locally, Namespace(&[ParseJob]) => jobs::parse();
+    "/v1/jobs/statuses": Query, List(&[ReadJob]) => jobs::statuses();
+    "/v1/validate/job": Query, InBody(&[ReadJob]) => jobs::validate();
+    "/v1/job/*/versions/*/tag": State, Namespace(&[TagJobVersion]) => |id, tag| jobs::tag_version(id, tag);
+    "/v1/job/*/periodic/force": State, Namespace(&[DispatchJob, ForcePeriodicJob]) => |id| jobs::periodic_force(id);
+    "/v1/job/*/plan": State, InBody(&[PlanJob]) => |id| jobs::plan(id);
+    "/v1/job/*/evaluate": State, Namespace(&[EvaluateJob]) => |id| jobs::evaluate(id);
+    "/v1/job/*/revert": State, InBody(&[RevertJob]) => |id| jobs::revert(id);
+    "/v1/job/*/stable": State, InBody(&[StableJob]) => |id| jobs::stable(id);
+    "/v1/job/*/allocations": State, Namespace(&[ReadJob]) => |id| jobs::allocations(id);
+    "/v1/job/*/evaluations": State, Namespace(&[ReadJob]) => |id| jobs::evaluations(id);
+    "/v1/job/*/summary": State, Namespace(&[ReadJob]) => |id| jobs::summary(id);
+    "/v1/job/*/versions": State, Namespace(&[ReadJob]) => |id| jobs::versions(id);
+    "/v1/job/*/submission": State, Namespace(&[ReadJob]) => |id| jobs::submission(id);
+    "/v1/job/*/deployments": State, Namespace(&[ReadJob]) => |id| jobs::deployments(id);
+    "/v1/job/*/deployment": State, Namespace(&[ReadJob]) => |id| jobs::deployment(id);
+    "/v1/job/*/actions": State, Namespace(&[ReadJob]) => |id| jobs::actions(id);
+    "/v1/job/*/action": Node, Exec => |id| exec::action(id);
+    "/v1/job/*/dependencies": State, Namespace(&[ReadJob]) => |id| jobs::dependencies(id);
+    "/v1/job/*/services": State, Namespace(&[ReadJob]) => |id| services::of_job(id);
+    "/v1/job/*/scale": State, Namespace(&[ReadJobScaling, ReadJob]), Namespace(&[ScaleJob]) => |id| jobs::scale(id);
+    "/v1/job/*/dispatch/payload": State, Namespace(&[DispatchJob]) => |id| jobs::dispatch_payload(id);
+    "/v1/job/*/dispatch": State, Namespace(&[DispatchJob]) => |id| jobs::dispatch(id);
+    "/v1/job/*": State, Namespace(&[ReadJob]), InBody(&[RegisterJob]), Namespace(&[DeregisterJob]) =>
+        |id| jobs::one(id);
+    "/v1/why/job/*": State, Namespace(&[ReadJob]) => |id| jobs::why(id);
 
-    "/v1/allocations": State, Namespace("read-job"), Namespace("read-job") => allocations::list();
-    "/v1/allocation/{}": State, Namespace("read-job"), Namespace("read-job") => |id| allocations::read(id);
-    "/v1/allocation/{}/stop": State, Namespace("alloc-lifecycle"), Namespace("alloc-lifecycle") =>
-        |id| allocations::stop(id);
-    "/v1/allocation/{}/services": State, Namespace("read-job"), Namespace("read-job") =>
-        |id| services::of_allocation(id);
-    "/v1/allocation/{}/checks": Node, Namespace("read-job"), Namespace("read-job") =>
-        |id| allocations::checks(id);
+    "/v1/nodes": State, Node(Read) => nodes::list();
+    "/v1/node/pools": State, PerItem => node_pools::list();
+    "/v1/node/pool/{}": State, NodePool(Pool::Read), NodePool(Pool::Write), NodePool(Pool::Delete) =>
+        |name| node_pools::one(name);
+    "/v1/node/pool/{}/nodes": State, NodePool(Pool::Read) => |name| node_pools::nodes(name);
+    "/v1/node/pool/{}/jobs": State, NodePool(Pool::Read) => |name| node_pools::jobs(name);
+    "/v1/node/{}": State, NodeOrSelf(Read) => |id| nodes::read(id);
+    "/v1/node/{}/allocations": State, NodeOrSelf(Read) => |id| nodes::allocations(id);
+    "/v1/node/{}/evaluate": State, Node(Write) => |id| nodes::evaluate(id);
+    "/v1/node/{}/eligibility": State, NodeOrSelf(Write) => |id| nodes::eligibility(id);
+    "/v1/node/{}/drain": State, NodeOrSelf(Write) => |id| nodes::drain(id);
+    "/v1/node/{}/purge": State, Node(Write) => |id| nodes::purge(id);
 
-    "/v1/client/stats": Node, Node(Read), Node(Read) => client::host_stats();
-    "/v1/client/journal": Node, Namespace("read-logs"), Namespace("read-logs") => journal::lines();
-    "/v1/client/gc": Node, Node(Write), Node(Write) => client::collect_garbage();
+    "/v1/allocations": State, List(&[ReadJob]) => allocations::list();
+    "/v1/allocation/{}": State, Of(Allocation, &[ReadJob]) => |id| allocations::read(id);
+    "/v1/allocation/{}/stop": State, Of(Allocation, &[AllocLifecycle]) => |id| allocations::stop(id);
+    "/v1/allocation/{}/services": State, Of(Allocation, &[ReadJob]) => |id| services::of_allocation(id);
+    "/v1/allocation/{}/checks": Node, Of(Allocation, &[ReadJob]) => |id| allocations::checks(id);
+
+    "/v1/client/stats": Node, Node(Read) => client::host_stats();
+    "/v1/client/journal": Node, Namespace(&[ReadLogs, ReadFs]) => journal::lines();
+    "/v1/client/gc": Node, Node(Write) => client::collect_garbage();
     "/v1/client/metadata": Node, Node(Read), Node(Write) => client::metadata();
-    "/v1/client/allocation/{}/stats": Node, Namespace("read-job"), Namespace("read-job") =>
-        |id| client::allocation_stats(id);
-    "/v1/client/allocation/{}/checks": Node, Namespace("read-job"), Namespace("read-job") =>
-        |id| client::allocation_checks(id);
-    "/v1/client/allocation/{}/restart": Node, Namespace("alloc-lifecycle"), Namespace("alloc-lifecycle") =>
-        |id| client::restart(id);
-    "/v1/client/allocation/{}/signal": Node, Namespace("alloc-lifecycle"), Namespace("alloc-lifecycle") =>
-        |id| client::signal(id);
-    "/v1/client/allocation/{}/gc": Node, Namespace("submit-job"), Namespace("submit-job") =>
-        |id| client::collect_allocation(id);
-    "/v1/client/allocation/{}/exec": Node, Namespace("alloc-exec"), Namespace("alloc-exec") => |id| exec::exec(id);
-    "/v1/client/allocation/{}/snapshot": Node, Namespace("read-fs"), Namespace("read-fs") => |id| files::legacy(id);
-    "/v1/client/allocation/{}/pause": Node, Management, Management => unavailable::pause();
-    "/v1/client/fs/ls/{}": Node, Namespace("read-fs"), Namespace("read-fs") => |id| files::list(id);
-    "/v1/client/fs/stat/{}": Node, Namespace("read-fs"), Namespace("read-fs") => |id| files::stat(id);
-    "/v1/client/fs/cat/{}": Node, Namespace("read-fs"), Namespace("read-fs") => |id| files::cat(id);
-    "/v1/client/fs/readat/{}": Node, Namespace("read-fs"), Namespace("read-fs") => |id| files::read_at(id);
-    "/v1/client/fs/stream/{}": Node, Namespace("read-fs"), Namespace("read-fs") => |id| logs::stream(id);
-    "/v1/client/fs/logs/{}": Node, Namespace("read-logs"), Namespace("read-logs") => |id| logs::logs(id);
+    "/v1/client/allocation/{}/stats": Node, Of(Allocation, &[ReadJob]) => |id| client::allocation_stats(id);
+    "/v1/client/allocation/{}/checks": Node, Of(Allocation, &[ReadJob]) => |id| client::allocation_checks(id);
+    "/v1/client/allocation/{}/restart": Node, Of(Allocation, &[AllocLifecycle]) => |id| client::restart(id);
+    "/v1/client/allocation/{}/signal": Node, Of(Allocation, &[AllocLifecycle]) => |id| client::signal(id);
+    "/v1/client/allocation/{}/gc": Node, Of(Allocation, &[GcAllocation]) => |id| client::collect_allocation(id);
+    "/v1/client/allocation/{}/exec": Node, Exec => |id| exec::exec(id);
+    "/v1/client/allocation/{}/snapshot": Node, AllocationData => |id| files::legacy(id);
+    "/v1/client/allocation/{}/pause": Node, Management => unavailable::pause();
+    "/v1/client/fs/ls/{}": Node, Of(Allocation, &[ReadFs]) => |id| files::list(id);
+    "/v1/client/fs/stat/{}": Node, Of(Allocation, &[ReadFs]) => |id| files::stat(id);
+    "/v1/client/fs/cat/{}": Node, Of(Allocation, &[ReadFs]) => |id| files::cat(id);
+    "/v1/client/fs/readat/{}": Node, Of(Allocation, &[ReadFs]) => |id| files::read_at(id);
+    "/v1/client/fs/stream/{}": Node, Of(Allocation, &[ReadFs]) => |id| logs::stream(id);
+    "/v1/client/fs/logs/{}": Node, Of(Allocation, &[ReadLogs, ReadFs]) => |id| logs::logs(id);
 
-    "/v1/evaluations": State, Namespace("read-job"), Management => evaluations::collection();
-    "/v1/evaluations/count": State, Namespace("read-job"), Namespace("read-job") => evaluations::count();
-    "/v1/evaluation/{}": State, Namespace("read-job"), Namespace("read-job") => |id| evaluations::read(id);
-    "/v1/evaluation/{}/allocations": State, Namespace("read-job"), Namespace("read-job") =>
-        |id| evaluations::allocations(id);
+    "/v1/evaluations": State, List(&[ReadJob]), Management => evaluations::collection();
+    "/v1/evaluations/count": State, List(&[ReadJob]) => evaluations::count();
+    "/v1/evaluation/{}": State, Of(Evaluation, &[ReadJob]) => |id| evaluations::read(id);
+    "/v1/evaluation/{}/allocations": State, Of(Evaluation, &[ReadJob]) => |id| evaluations::allocations(id);
 
-    "/v1/deployments": State, Namespace("read-job"), Namespace("read-job") => deployments::list();
-    "/v1/deployment/allocations/{}": State, Namespace("read-job"), Namespace("read-job") =>
-        |id| deployments::allocations(id);
-    "/v1/deployment/fail/{}": State, Namespace("submit-job"), Namespace("submit-job") =>
-        |id| deployments::change("fail", id);
-    "/v1/deployment/pause/{}": State, Namespace("submit-job"), Namespace("submit-job") =>
-        |id| deployments::change("pause", id);
-    "/v1/deployment/promote/{}": State, Namespace("submit-job"), Namespace("submit-job") =>
-        |id| deployments::change("promote", id);
-    "/v1/deployment/unblock/{}": State, Namespace("submit-job"), Namespace("submit-job") =>
-        |id| deployments::change("unblock", id);
-    "/v1/deployment/allocation-health/{}": State, Namespace("submit-job"), Namespace("submit-job") =>
+    "/v1/deployments": State, List(&[ReadJob]) => deployments::list();
+    "/v1/deployment/allocations/{}": State, Of(Deployment, &[ReadJob]) => |id| deployments::allocations(id);
+    "/v1/deployment/fail/{}": State, Of(Deployment, &[FailDeployment]) => |id| deployments::change("fail", id);
+    "/v1/deployment/pause/{}": State, Of(Deployment, &[PauseDeployment]) => |id| deployments::change("pause", id);
+    "/v1/deployment/promote/{}": State, Of(Deployment, &[PromoteDeployment]) => |id| deployments::change("promote", id);
+    "/v1/deployment/unblock/{}": State, Of(Deployment, &[UnblockDeployment]) => |id| deployments::change("unblock", id);
+    "/v1/deployment/allocation-health/{}": State, Of(Deployment, &[SetAllocHealthDeployment]) =>
         |id| deployments::change("allocation-health", id);
-    "/v1/deployment/{}": State, Namespace("read-job"), Namespace("read-job") => |id| deployments::read(id);
+    "/v1/deployment/{}": State, Of(Deployment, &[ReadJob]) => |id| deployments::read(id);
 
-    "/v1/services": State, Namespace("read-job"), Namespace("read-job") => services::list();
-    "/v1/service/{}": State, Namespace("read-job"), Namespace("read-job") => |name| services::read(name);
-    "/v1/service/{}/*": State, Namespace("submit-job"), Namespace("submit-job") =>
-        |name, id| services::delete(name, id);
-    "/v1/vars": State, PerItem, PerItem => variables::list();
-    "/v1/var/*": State, Variable(Read), Variable(Write) => |path| variables::one(path);
+    "/v1/services": State, Services => services::list();
+    "/v1/service/{}": State, Services => |name| services::read(name);
+    "/v1/service/{}/*": State, Namespace(&[DeleteServiceRegistration]) => |name, id| services::delete(name, id);
+    "/v1/vars": State, Variables => variables::list();
+    "/v1/var/*": State, Variables => |path| variables::one(path);
+    "/v1/kv": State, Kv => kv::one("");
+    "/v1/kv/*": State, Kv => |key| kv::one(key);
 
-    "/v1/volumes": State, PerItem, Namespace("csi-write-volume") => volumes::collection();
-    "/v1/volumes/external": Leader, Namespace("csi-list-volume"), Namespace("csi-list-volume") => csi::external();
-    "/v1/volumes/snapshot": Leader, Namespace("csi-list-volume"), Namespace("csi-write-volume") => csi::snapshots();
-    "/v1/volumes/claims": State, Namespace("host-volume-read"), Namespace("host-volume-read") => host_volumes::claims();
-    "/v1/volumes/claim/{}": State, Namespace("host-volume-write"), Namespace("host-volume-write") =>
-        |id| host_volumes::delete_claim(id);
-    "/v1/volume/csi/*/create": State, Namespace("csi-write-volume"), Namespace("csi-write-volume") =>
-        |id| csi::create(id);
-    "/v1/volume/csi/*/delete": State, Namespace("csi-write-volume"), Namespace("csi-write-volume") =>
-        |id| csi::delete(id);
-    "/v1/volume/csi/*/detach": State, Namespace("csi-mount-volume"), Namespace("csi-mount-volume") =>
-        |id| csi::detach(id);
-    "/v1/volume/csi/*": State, Namespace("csi-read-volume"), Namespace("csi-write-volume") => |id| csi::one(id);
-    "/v1/volume/host/create": State, Namespace("host-volume-create"), Namespace("host-volume-create") =>
-        host_volumes::create();
-    "/v1/volume/host/register": State, Namespace("host-volume-register"), Namespace("host-volume-register") =>
-        host_volumes::register();
-    "/v1/volume/host/{}/delete": State, Namespace("host-volume-delete"), Namespace("host-volume-delete") =>
-        |id| host_volumes::delete(id);
-    "/v1/volume/host/{}": State, Namespace("host-volume-read"), Namespace("host-volume-write") =>
+    "/v1/volumes": State, List(LIST_VOLUMES), InBody(&[CsiWriteVolume]) => volumes::collection();
+    "/v1/volumes/external": Leader, Namespace(&[CsiListVolume, CsiReadVolume]) => csi::external();
+    "/v1/volumes/snapshot": Leader, Namespace(&[CsiListVolume, CsiReadVolume]), Namespace(&[CsiWriteVolume]) =>
+        csi::snapshots();
+    "/v1/volumes/claims": State, List(&[HostVolumeRead]) => host_volumes::claims();
+    "/v1/volumes/claim/{}": State, Namespace(&[HostVolumeWrite]) => |id| host_volumes::delete_claim(id);
+    "/v1/volume/csi/*/create": State, InBody(&[CsiWriteVolume]) => |id| csi::create(id);
+    "/v1/volume/csi/*/delete": State, Namespace(&[CsiWriteVolume]) => |id| csi::delete(id);
+    "/v1/volume/csi/*/detach": State, Namespace(&[CsiMountVolume]) => |id| csi::detach(id);
+    "/v1/volume/csi/*": State, Namespace(&[CsiReadVolume, CsiMountVolume, ReadJob]), InBody(&[CsiWriteVolume]), Namespace(&[CsiWriteVolume]) =>
+        |id| csi::one(id);
+    "/v1/volume/host/create": State, InBody(&[HostVolumeCreate]) => host_volumes::create();
+    "/v1/volume/host/register": State, InBody(&[HostVolumeRegister]) => host_volumes::register();
+    "/v1/volume/host/{}/delete": State, Namespace(&[HostVolumeDelete]) => |id| host_volumes::delete(id);
+    "/v1/volume/host/{}": State, Namespace(&[HostVolumeRead]), InBody(&[HostVolumeRegister]), Namespace(&[HostVolumeDelete]) =>
         |id| host_volumes::one(id);
-    "/v1/plugins": State, Plugin(Read), Plugin(Read) => plugins::list();
+    "/v1/plugins": State, Plugin(Level::List) => plugins::list();
     "/v1/plugin/csi/*": State, Plugin(Read), Management => |id| plugins::one(id);
 
-    "/v1/agent/self": Agent, Agent(Read), Agent(Read) => agent::describe();
-    "/v1/agent/health": Agent, Public, Public => agent::health();
-    "/v1/agent/members": ServerAgent, Node(Read), Node(Read) => agent::members();
+    "/v1/agent/self": Agent, Agent(Read) => agent::describe();
+    "/v1/agent/health": Agent, Public => agent::health();
+    "/v1/agent/members": ServerAgent, Node(Read) => agent::members();
+    "/v1/agent/hosts": Agent, Node(Read) => agent::hosts();
     "/v1/agent/servers": Agent, Agent(Read), Agent(Write) => agent::servers();
-    "/v1/agent/join": Agent, Agent(Write), Agent(Write) => agent::join();
-    "/v1/agent/force-leave": Agent, Agent(Write), Agent(Write) => agent::force_leave();
-    "/v1/agent/keyring/{}": Agent, Agent(Write), Agent(Write) => |name| agent::keyring(name);
-    "/v1/agent/monitor": Agent, Agent(Read), Agent(Read) => agent::monitor();
+    "/v1/agent/join": Agent, Agent(Write) => agent::join();
+    "/v1/agent/force-leave": Agent, Agent(Write) => agent::force_leave();
+    "/v1/agent/keyring/{}": Agent, Agent(Write) => |name| agent::keyring(name);
+    "/v1/agent/monitor": Agent, Agent(Read) => agent::monitor();
     "/v1/agent/schedulers": Agent, Agent(Read), Agent(Write) => agent::schedulers();
-    "/v1/agent/host": Agent, Agent(Read), Agent(Read) => host::host();
-    "/v1/agent/tasks": Agent, Agent(Read), Agent(Read) => host::tasks();
-    "/v1/agent/pprof/{}": Agent, Agent(Write), Agent(Write) => agent::debug_only();
+    "/v1/agent/host": Agent, Agent(Read) => host::host();
+    "/v1/agent/tasks": Agent, Agent(Read) => host::tasks();
+    "/v1/agent/pprof/{}": Agent, Agent(Write) => agent::debug_only();
 
-    "/v1/status/leader": AnyServer, Public, Public => status::leader();
-    "/v1/status/peers": AnyServer, Public, Public => status::peers();
-    "/v1/regions": AnyServer, Public, Public => status::regions();
-    "/v1/metrics": Agent, Public, Public => metrics::metrics();
-    "/v1/search": Query, PerItem, PerItem => search::prefix();
-    "/v1/search/fuzzy": Query, PerItem, PerItem => search::fuzzy();
-    "/v1/system/gc": State, Management, Management => system::collect_garbage();
-    "/v1/system/reconcile/summaries": State, Management, Management => system::reconcile_summaries();
-    "/v1/namespaces": State, PerItem, PerItem => namespaces::list();
-    "/v1/namespace": State, Management, Management => namespaces::one(None);
-    "/v1/namespace/{}": State, PerItem, Management => |name| namespaces::one(Some(name));
-    "/v1/event/stream": State, PerItem, PerItem => events::stream();
-    "/v1/scaling/policies": State, Namespace("list-scaling-policies"), Namespace("list-scaling-policies") =>
-        scaling::list();
-    "/v1/scaling/policy/{}": State, Namespace("read-scaling-policy"), Namespace("read-scaling-policy") =>
-        |id| scaling::read(id);
+    "/v1/status/leader": AnyServer, Public => status::leader();
+    "/v1/status/peers": AnyServer, Public => status::peers();
+    "/v1/regions": AnyServer, Public => status::regions();
+    "/v1/metrics": Agent, Public => metrics::metrics();
+    "/v1/search": Query, PerItem => search::prefix();
+    "/v1/search/fuzzy": Query, PerItem => search::fuzzy();
+    "/v1/system/gc": State, Management => system::collect_garbage();
+    "/v1/system/reconcile/summaries": State, Management => system::reconcile_summaries();
+    "/v1/namespaces": State, PerItem, Management => namespaces::list();
+    "/v1/namespace": State, Management => namespaces::one(None);
+    "/v1/namespace/{}": State, NamedNamespace, Management => |name| namespaces::one(Some(name));
+    "/v1/event/stream": State, PerItem => events::stream();
+    "/v1/scaling/policies": State, List(&[ListScalingPolicies, ReadJob]) => scaling::list();
+    "/v1/scaling/policy/{}": State, InBody(&[ReadScalingPolicy, ReadJob]) => |id| scaling::read(id);
 
     "/v1/operator/scheduler/configuration": State, Operator(Read), Operator(Write) =>
         operator::scheduler_configuration();
-    "/v1/operator/raft/configuration": State, Management, Management => operator::raft_configuration();
-    "/v1/operator/raft/peer": State, Management, Management => operator::remove_peer();
-    "/v1/operator/raft/transfer-leadership": State, Management, Management => operator::transfer_leadership();
-    "/v1/operator/snapshot": LeaderUnlessStale, Management, Management => operator::snapshot();
-    "/v1/operator/keyring/keys": State, Operator(Read), Operator(Read) => operator::keyring();
-    "/v1/operator/keyring/rotate": State, Operator(Write), Operator(Write) => keyring::rotate();
-    "/v1/operator/keyring/key/{}": State, Operator(Write), Operator(Write) => |id| keyring::delete(id);
-    "/v1/operator/keyring/export": Leader, Management, Management => keyring::export();
-    "/v1/operator/keyring/import": Leader, Management, Management => keyring::import();
+    "/v1/operator/raft/configuration": State, Management => operator::raft_configuration();
+    "/v1/operator/raft/peer": State, Management => operator::remove_peer();
+    "/v1/operator/raft/transfer-leadership": State, Management => operator::transfer_leadership();
+    "/v1/operator/snapshot": LeaderUnlessStale, OperatorMay(SnapshotSave), Management => operator::snapshot();
+    "/v1/operator/keyring/keys": State, OperatorMay(KeyringRead) => operator::keyring();
+    "/v1/operator/keyring/rotate": State, OperatorMay(KeyringRotate) => keyring::rotate();
+    "/v1/operator/keyring/key/{}": State, OperatorMay(KeyringDelete) => |id| keyring::delete(id);
+    "/v1/operator/keyring/export": Leader, Management => keyring::export();
+    "/v1/operator/keyring/import": Leader, Management => keyring::import();
     "/v1/operator/autopilot/configuration": State, Operator(Read), Operator(Write) =>
         operator::autopilot_configuration();
-    "/v1/operator/autopilot/health": Leader, Operator(Read), Operator(Read) => operator::autopilot_health();
-    "/v1/operator/rehearsal": State, Management, Management => unavailable::unless_rehearsing();
-    "/v1/operator/license": State, Operator(Read), Operator(Read) => unavailable::license();
+    "/v1/operator/autopilot/health": Leader, Operator(Read) => operator::autopilot_health();
+    "/v1/operator/rehearsal": State, Management => unavailable::unless_rehearsing();
+    "/v1/operator/license": State, OperatorMay(LicenseRead) => unavailable::license();
 
-    "/v1/quotas": State, Management, Management => unavailable::enterprise();
-    "/v1/quota": State, Management, Management => unavailable::enterprise();
-    "/v1/quota/*": State, Management, Management => unavailable::enterprise();
-    "/v1/quota-usage": State, Management, Management => unavailable::enterprise();
-    "/v1/quota-usage/*": State, Management, Management => unavailable::enterprise();
-    "/v1/sentinel": State, Management, Management => unavailable::enterprise();
-    "/v1/sentinel/*": State, Management, Management => unavailable::enterprise();
-    "/v1/recommendations": State, Management, Management => unavailable::enterprise();
-    "/v1/recommendations/*": State, Management, Management => unavailable::enterprise();
-    "/v1/operator/utilization": State, Management, Management => unavailable::enterprise();
-    "/v1/acl": State, Management, Management => unavailable::not_yet();
-    "/v1/acl/*": State, Management, Management => unavailable::not_yet();
-    "/v1/operator/upgrade-check": State, Management, Management => unavailable::not_yet();
-    "/v1/operator/upgrade-check/*": State, Management, Management => unavailable::not_yet();
-    "/v1/client/identity": Node, Management, Management => unavailable::not_yet();
-    "/v1/client/identity/*": Node, Management, Management => unavailable::not_yet();
-    "/v1/agent/*": Agent, Management, Management => unavailable::unknown();
-    "/v1/client/*": Node, Management, Management => unavailable::unknown();
+    "/v1/quotas": State, Management => unavailable::enterprise();
+    "/v1/quota": State, Management => unavailable::enterprise();
+    "/v1/quota/*": State, Management => unavailable::enterprise();
+    "/v1/quota-usage": State, Management => unavailable::enterprise();
+    "/v1/quota-usage/*": State, Management => unavailable::enterprise();
+    "/v1/sentinel": State, Management => unavailable::enterprise();
+    "/v1/sentinel/*": State, Management => unavailable::enterprise();
+    "/v1/recommendations": State, Management => unavailable::enterprise();
+    "/v1/recommendations/*": State, Management => unavailable::enterprise();
+    "/v1/operator/utilization": State, Management => unavailable::enterprise();
+    "/v1/acl": State, Management => unavailable::not_yet();
+    "/v1/acl/*": State, Management => unavailable::not_yet();
+    "/v1/operator/upgrade-check": State, Management => unavailable::not_yet();
+    "/v1/operator/upgrade-check/*": State, Management => unavailable::not_yet();
+    "/v1/client/identity": Node, Management => unavailable::not_yet();
+    "/v1/client/identity/*": Node, Management => unavailable::not_yet();
+    "/v1/agent/*": Agent, Management => unavailable::unknown();
+    "/v1/client/*": Node, Management => unavailable::unknown();
 };

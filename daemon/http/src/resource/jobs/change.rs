@@ -1,15 +1,17 @@
 //! What can be done with one job.
 
 use axum::http::Method;
+use nomadd_acl::Capability;
 use nomadd_model::{
-    JobDispatchRequest, JobEvaluateRequest, JobPlanRequest, JobRevertRequest, JobStabilityRequest, ScalingRequest,
-    TagVersionRequest,
+    Bytes, JobDispatchRequest, JobEvaluateRequest, JobPlanRequest, JobRevertRequest, JobStabilityRequest,
+    ScalingRequest, TagVersionRequest, spec,
 };
 use nomadd_server::jobs::{self, StopOptions};
 use serde_json::{Value, json};
 
 use crate::answer::{self, Answered};
 use crate::app::App;
+use crate::authorize::authorize_job;
 use crate::call::{Call, decode};
 use crate::failure::Failure;
 use crate::forward;
@@ -34,6 +36,9 @@ async fn stop(app: &App, call: Call, id: &str) -> Answered {
         no_shutdown_delay: call.switch("no_shutdown_delay")?,
         eval_priority: call.number("eval_priority")?.unwrap_or(0),
     };
+    if options.purge {
+        call.access.require(&namespace, &[Capability::PurgeJob])?;
+    }
     let (index, done) = jobs::deregister(app.server()?, &caller, &namespace, id, options).await?;
     let mut value = serde_json::to_value(done).map_err(Failure::internal)?;
     value["VolumeEvalID"] = Value::from("");
@@ -59,6 +64,7 @@ pub async fn plan(app: &App, mut call: Call, id: &str) -> Answered {
         return Err(Failure::bad_request("Job ID does not match"));
     }
     super::into_namespace(&call, &request.namespace, job);
+    call.access.require(job.namespace.as_deref().unwrap_or_default(), &[Capability::PlanJob])?;
     let (index, done) = jobs::plan(app.server()?, &caller, request).await?;
     answer::written_with(&call, index, &done)
 }
@@ -99,6 +105,10 @@ pub async fn revert(app: &App, mut call: Call, id: &str) -> Answered {
         return Err(Failure::bad_request("Job ID does not match"));
     }
     request.namespace = call.namespace_for(Some(&request.namespace));
+    call.access.require(&request.namespace, &[Capability::RevertJob])?;
+    if let Some(earlier) = app.server()?.state().job_version(&request.namespace, id, request.job_version) {
+        authorize_job(&call.access, &spec::Job::from(&**earlier), &[Capability::RevertJob])?;
+    }
     let (index, done) = jobs::revert(app.server()?, &caller, request).await?;
     answer::written_with_meta(&call, index, &done)
 }
@@ -112,6 +122,7 @@ pub async fn stable(app: &App, mut call: Call, id: &str) -> Answered {
         return Err(Failure::bad_request("Job ID does not match"));
     }
     request.namespace = call.namespace_for(Some(&request.namespace));
+    call.access.require(&request.namespace, &[Capability::StableJob])?;
     let index = jobs::set_stable(app.server()?, &caller, request).await?;
     answer::written(&call, index, &json!({ "Index": index }))
 }
@@ -135,16 +146,29 @@ pub async fn tag_version(app: &App, mut call: Call, id: &str, tag: &str) -> Answ
 /// `PUT /v1/job/ID/dispatch`.
 pub async fn dispatch(app: &App, mut call: Call, id: &str) -> Answered {
     call.must_put()?;
-    let caller = app.caller(&call)?;
-    let mut request: JobDispatchRequest = call.json_or_default().await?;
-    request.job_id = id.to_owned();
-    let (index, done) = jobs::dispatch(app.server()?, &caller, &call.namespace(), &request)?;
-    answer::written(&call, index, &done)
+    let request: JobDispatchRequest = call.json_or_default().await?;
+    if !request.job_id.is_empty() && request.job_id != id {
+        return Err(Failure::bad_request("Job ID does not match"));
+    }
+    launch(app, &call, JobDispatchRequest { job_id: id.to_owned(), ..request }).await
 }
 
-/// `PUT /v1/job/ID/periodic/force`: periodic jobs are refused at registration, so no job is one.
+/// `PUT /v1/job/ID/dispatch/payload`: the body is the payload.
+pub async fn dispatch_payload(app: &App, mut call: Call, id: &str) -> Answered {
+    call.must_put()?;
+    let payload = Bytes(call.bytes().await?.to_vec());
+    launch(app, &call, JobDispatchRequest { job_id: id.to_owned(), payload, ..JobDispatchRequest::default() }).await
+}
+
+async fn launch(app: &App, call: &Call, request: JobDispatchRequest) -> Answered {
+    let (caller, token) = (app.caller(call)?, call.text("idempotency_token"));
+    let (index, done) = jobs::dispatch(app.server()?, &caller, &call.namespace(), request, token).await?;
+    answer::written_with(call, index, &done)
+}
+
+/// `PUT /v1/job/ID/periodic/force`.
 pub async fn periodic_force(app: &App, call: Call, id: &str) -> Answered {
     call.must_put()?;
-    let (index, eval_id) = jobs::force_periodic(app.server()?, &app.caller(&call)?, &call.namespace(), id)?;
+    let (index, eval_id) = jobs::force_periodic(app.server()?, &app.caller(&call)?, &call.namespace(), id).await?;
     answer::written(&call, index, &json!({ "EvalID": eval_id, "EvalCreateIndex": index, "Index": index }))
 }

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use nomadd_model::{Deployment, Evaluation, Job, JobVersionsResponse, Text, diff};
-use nomadd_state::{JobKey, Table, WatchKey};
+use nomadd_model::{Deployment, Evaluation, Job, JobAction, JobVersionsResponse, Text, diff};
+use nomadd_state::{JobKey, State, Table, WatchKey};
 use serde_json::json;
 
 use crate::answer::{self, Answered, Meta};
@@ -31,7 +31,7 @@ pub async fn read(app: &App, call: Call, id: &str) -> Answered {
     if call.switch("pretty")? {
         return answer::read_bytes(&meta, answer::bytes(&call, &*job)?);
     }
-    let key = format!("job {namespace} {id}");
+    let key = format!("job {namespace:?} {id}");
     let made = app.cache.get(&key, meta.index, || {
         let bytes = serde_json::to_vec(&*job).map_err(Failure::internal)?;
         Ok::<_, Failure>(Made { bytes: bytes.into(), next: None })
@@ -209,21 +209,38 @@ pub async fn submission(app: &App, call: Call, id: &str) -> Answered {
     answer::read(&call, &meta, &value)
 }
 
-/// `GET /v1/job/ID/actions`: a job with actions is refused at registration, so there are none.
+/// `GET /v1/job/ID/actions`.
 pub async fn actions(app: &App, call: Call, id: &str) -> Answered {
-    let meta = must_exist(app, &call, id)?;
-    answer::read(&call, &meta, &Vec::<()>::new())
+    let (meta, _, job) = find(app, &call, id, &[Table::Jobs]).await?;
+    let tasks = job.task_groups.iter().flat_map(|group| group.tasks.iter().map(move |task| (group, task)));
+    let actions = tasks.flat_map(|(group, task)| {
+        task.actions.iter().map(|action| JobAction {
+            args: action.args.clone().unwrap_or_default(),
+            command: action.command.clone(),
+            name: action.name.clone(),
+            task_group_name: group.name.clone(),
+            task_name: task.name.clone(),
+        })
+    });
+    answer::read(&call, &meta, &actions.collect::<Vec<_>>())
 }
 
-fn must_exist(app: &App, call: &Call, id: &str) -> Result<Meta, Failure> {
+/// `GET /v1/job/ID/dependencies`, an addition: the state of each `depends_on` block.
+pub async fn dependencies(app: &App, call: Call, id: &str) -> Answered {
+    let (meta, state, job) = find(app, &call, id, &[Table::Jobs, Table::Allocations]).await?;
+    answer::read(&call, &meta, &nomadd_scheduler::dependencies(&state, &job))
+}
+
+async fn find(
+    app: &App,
+    call: &Call,
+    id: &str,
+    tables: &'static [Table],
+) -> Result<(Meta, Arc<State>, Arc<Job>), Failure> {
     call.must_get()?;
-    app.caller(call)?.resolve()?;
-    let server = app.server()?;
-    let state = server.state();
-    let found = state.job(&call.namespace(), id);
-    let index = found.map_or_else(|| state.table_index(Table::Jobs), |job| job.modify_index);
-    let meta = Meta::of(server, call, index);
-    if found.is_some() { Ok(meta) } else { Err(Failure::not_found("job not found").of(&meta)) }
+    let (meta, state) = blocking::changed(app, call, tables).await?;
+    let job = state.job(&call.namespace(), id).cloned().ok_or_else(|| Failure::not_found("job not found").of(&meta))?;
+    Ok((meta, state, job))
 }
 
 /// `GET /v1/why/job/ID`: nomadd's own; why a job is not placed or not running, and what would help.
@@ -232,7 +249,7 @@ pub async fn why(app: &App, call: Call, id: &str) -> Answered {
     let namespace = call.namespace();
     let state = app.server()?.state();
     let Some(job) = state.job(&namespace, id) else { return Err(Failure::not_found("job not found")) };
-    app.caller(&call)?.resolve()?;
+    app.check_region(call.text("region"))?;
     let explanations = nomadd_server::jobs::why(&state, job);
     answer::json(
         &call,

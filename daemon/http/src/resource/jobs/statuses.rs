@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use crate::answer::{self, Answered};
 use crate::app::App;
+use crate::authorize::Scope;
 use crate::blocking;
 use crate::cache::{Kept, Made};
 use crate::call::Call;
@@ -31,7 +32,7 @@ pub async fn statuses(app: &App, mut call: Call) -> Answered {
         return Err(Failure::method());
     }
     let request: JobStatusesRequest = if call.is_put() { call.json_or_default().await? } else { Default::default() };
-    let key = blocking::key(&format!("statuses {request:?}"), &call.parameters);
+    let key = blocking::key(&format!("statuses {request:?}"), call.access.cache_key, &call.parameters);
     let asked = Asked::of(&call, request)?;
     let pretty = call.switch("pretty")?;
     let (cache, question) = (Arc::clone(&app.cache), key.clone());
@@ -68,7 +69,7 @@ pub async fn statuses(app: &App, mut call: Call) -> Answered {
 /// Which jobs are asked for.
 struct Asked {
     request: JobStatusesRequest,
-    namespace: Text,
+    scope: Scope,
     paging: Paging,
 }
 
@@ -97,7 +98,7 @@ impl Kept for Page {
 impl Asked {
     fn of(call: &Call, request: JobStatusesRequest) -> Result<Self, Failure> {
         // What changed last comes first.
-        Ok(Self { request, namespace: call.namespace(), paging: Paging::of(call)?.turned_round() })
+        Ok(Self { request, scope: call.scope(), paging: Paging::of(call)?.turned_round() })
     }
 
     /// The page as of a state; `before` is the same page as of another one.
@@ -126,13 +127,13 @@ impl Asked {
 
     /// The jobs of the page, and where the next one begins.
     fn choose(&self, state: &State) -> Result<(Vec<JobKey>, Option<String>), Failure> {
-        let Self { request, namespace, paging } = self;
+        let Self { request, scope, paging } = self;
         let mut found: Vec<&Arc<Job>> = if request.jobs.is_empty() {
-            state.jobs().filter(|job| *namespace == "*" || job.namespace == *namespace).collect()
+            state.jobs().filter(|job| scope.includes(&job.namespace)).collect()
         } else {
             request.jobs.iter().filter_map(|wanted| state.job(&wanted.namespace, &wanted.id)).collect()
         };
-        found.retain(|job| request.include_children || job.parent_id.is_empty());
+        found.retain(|job| (request.include_children || job.parent_id.is_empty()) && scope.may_read(&job.namespace));
         found.sort_unstable_by(|a, b| place(a).cmp(&place(b)));
         found.dedup_by(|a, b| Arc::ptr_eq(a, b));
         paging.cut(
@@ -187,6 +188,8 @@ mod tests {
             body: Mutex::new(Body::empty()),
             upgrade: None,
             spot: None,
+            access: crate::authorize::UNRESTRICTED.clone(),
+            rule: crate::route::Access::Management,
         };
         Asked::of(&call, JobStatusesRequest::default()).unwrap()
     }

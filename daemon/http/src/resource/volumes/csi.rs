@@ -1,11 +1,12 @@
 //! CSI volumes and their snapshots.
 
 use axum::http::Method;
+use nomadd_acl::Capability;
 use nomadd_model::{CSISnapshot, CSISnapshots, CSIVolume, CSIVolumeListStub, CSIVolumesRequest, NodeId, SecretMap};
 use nomadd_server::volumes::{csi, snapshots as snapshot_endpoint};
 use nomadd_state::Table;
 
-use super::{force, is_listed, must_delete, passes};
+use super::{force, is_listed, must_delete, passes, require_plugin};
 use crate::answer::{self, Answered};
 use crate::app::App;
 use crate::call::Call;
@@ -77,12 +78,14 @@ pub async fn create(app: &App, mut call: Call, _id: &str) -> Answered {
 /// `DELETE /v1/volume/csi/ID/delete`: deletes the data too.
 pub async fn delete(app: &App, call: Call, id: &str) -> Answered {
     must_delete(&call)?;
+    require_plugin(&call)?;
     Ok(done(csi::delete(app.server()?, &app.caller(&call)?, &call.namespace(), id, secrets(&call)?).await?))
 }
 
 /// `DELETE /v1/volume/csi/ID/detach?node=ID`.
 pub async fn detach(app: &App, call: Call, id: &str) -> Answered {
     must_delete(&call)?;
+    require_plugin(&call)?;
     let node: NodeId = match call.text("node") {
         "" => return Err(Failure::bad_request("detach requires node ID")),
         node => identify::whole(node, "node")?,
@@ -93,6 +96,7 @@ pub async fn detach(app: &App, call: Call, id: &str) -> Answered {
 /// `GET /v1/volumes/external?plugin_id=ID`: the volumes that the storage provider has.
 pub async fn external(app: &App, call: Call) -> Answered {
     call.must_get()?;
+    require_plugin(&call)?;
     let (plugin, per_page, next) =
         (call.text("plugin_id"), call.number("per_page")?.unwrap_or(0), call.text("next_token"));
     let listed = snapshot_endpoint::list_external(app.server()?, &app.caller(&call)?, plugin, per_page, next).await?;
@@ -101,6 +105,7 @@ pub async fn external(app: &App, call: Call) -> Answered {
 
 /// `/v1/volumes/snapshot`: list, create, delete.
 pub async fn snapshots(app: &App, mut call: Call) -> Answered {
+    require_plugin(&call)?;
     let (server, caller, secrets) = (app.server()?, app.caller(&call)?, secrets(&call)?);
     if call.is_put() {
         let CSISnapshots { mut snapshots, .. } = call.json().await?;
@@ -131,12 +136,14 @@ fn read_from_plugin(app: &App, call: &Call, body: &impl serde::Serialize) -> Ans
 
 /// The volumes of a request, each with its namespace and with the secrets of the header.
 async fn written_volumes(call: &mut Call) -> Result<Vec<CSIVolume>, Failure> {
+    require_plugin(call)?;
     let secrets = secrets(call)?;
     let CSIVolumesRequest { mut volumes, .. } = call.json().await?;
     for volume in &mut volumes {
         if volume.namespace.is_empty() {
             volume.namespace = call.namespace().to_string();
         }
+        call.access.require(&volume.namespace, &[Capability::CsiWriteVolume])?;
         volume.secrets.extend(secrets.0.clone());
     }
     Ok(volumes)

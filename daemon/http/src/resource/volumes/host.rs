@@ -1,6 +1,7 @@
 //! Dynamic host volumes, and the claims that bind groups to sticky ones.
 
 use axum::http::Method;
+use nomadd_acl::Capability;
 use nomadd_model::{HostVolume, HostVolumeRequest, HostVolumeStub, TaskGroupHostVolumeClaim};
 use nomadd_server::volumes::host;
 use nomadd_state::Table;
@@ -14,6 +15,7 @@ use crate::call::Call;
 use crate::failure::Failure;
 use crate::page::Paging;
 use crate::resource::namespaced_token;
+use crate::route::AnyOf;
 
 /// A volume's state is computed from its node.
 const TABLES: &[Table] = &[Table::HostVolumes, Table::Nodes];
@@ -56,14 +58,14 @@ pub async fn one(app: &App, call: Call, id: &str) -> Answered {
 
 /// `PUT /v1/volume/host/create`.
 pub async fn create(app: &App, mut call: Call) -> Answered {
-    let volume = written_volume(&mut call).await?;
+    let volume = written_volume(&mut call, &[Capability::HostVolumeCreate]).await?;
     let (index, volume) = host::create(app.server()?, &app.caller(&call)?, volume).await?;
     answer::written_with(&call, index, &HostVolumeRequest { volume: Some(volume), ..Default::default() })
 }
 
 /// `PUT /v1/volume/host/register`.
 pub async fn register(app: &App, mut call: Call) -> Answered {
-    let volume = written_volume(&mut call).await?;
+    let volume = written_volume(&mut call, &[Capability::HostVolumeRegister]).await?;
     let (index, volume) = host::register(app.server()?, &app.caller(&call)?, volume).await?;
     answer::written_with(&call, index, &HostVolumeRequest { volume: Some(volume), ..Default::default() })
 }
@@ -108,12 +110,13 @@ pub async fn delete_claim(app: &App, call: Call, id: &str) -> Answered {
     answer::written_with(&call, index, &json!({}))
 }
 
-async fn written_volume(call: &mut Call) -> Result<HostVolume, Failure> {
+async fn written_volume(call: &mut Call, capabilities: AnyOf) -> Result<HostVolume, Failure> {
     call.must_put()?;
     let request: HostVolumeRequest = call.json().await?;
     let mut volume = request.volume.ok_or_else(|| Failure::bad_request("missing volume definition"))?;
     if volume.namespace.is_empty() {
         volume.namespace = call.namespace().to_string();
     }
+    call.access.require(&volume.namespace, capabilities)?;
     Ok(volume)
 }

@@ -35,5 +35,9 @@ pub async fn one(app: &App, call: Call, id: &str) -> Answered {
     }
     call.must_get()?;
     let (meta, state) = blocking::changed(app, &call, TABLES).await?;
-    answer::read(&call, &meta, &state.csi_plugin(id).ok_or_else(|| Failure::not_found("plugin not found").of(&meta))?)
+    let mut plugin = state.csi_plugin(id).ok_or_else(|| Failure::not_found("plugin not found").of(&meta))?;
+    plugin
+        .allocations
+        .retain(|allocation| call.access.allows(&allocation.namespace, &[nomadd_acl::Capability::ReadJob]));
+    answer::read(&call, &meta, &plugin)
 }

@@ -1,0 +1,192 @@
+//! Access control: resolves a request's token once, and enforces the rule of its route before the handler runs.
+
+mod decide;
+mod job;
+mod resolve;
+mod stream;
+
+use std::sync::{Arc, LazyLock};
+
+use axum::http::HeaderMap;
+pub(crate) use decide::{Subject, decide, denied};
+pub(crate) use job::authorize_job;
+use nomadd_acl::{Acl, Capability};
+use nomadd_model::{Grant, Redacted, Text};
+pub use resolve::Authorizer;
+pub(crate) use resolve::resolve;
+pub(crate) use stream::Guard;
+
+use crate::app::App;
+use crate::call::Call;
+use crate::failure::Failure;
+use crate::route::{Access, AnyOf, Object};
+
+/// Who calls, and what they may do. The default may do nothing.
+#[derive(Clone, Debug, Default)]
+pub struct Authorization {
+    /// What the token resolved to.
+    pub grant: Arc<Grant>,
+    /// Its compiled rules.
+    pub acl: Arc<Acl>,
+    /// Equal only for callers with the same rules, who may share cached answers. 0 while ACLs are off.
+    pub cache_key: u64,
+    secret: Redacted<String>,
+}
+
+/// The caller while ACLs are off.
+pub(crate) static UNRESTRICTED: LazyLock<Authorization> = LazyLock::new(|| Authorization {
+    grant: Arc::new(Grant { management: true, ..Grant::default() }),
+    acl: Arc::new(Acl::management()),
+    ..Authorization::default()
+});
+
+impl Authorization {
+    /// Refuses a caller that has none of the capabilities in the namespace.
+    pub fn require(&self, namespace: &str, capabilities: AnyOf) -> Result<(), Failure> {
+        // As a name, `*` would match the rule for all namespaces and pass over those that deny one.
+        if self.acl.is_management() || (namespace != "*" && self.allows(namespace, capabilities)) {
+            return Ok(());
+        }
+        Err(denied(format_args!("{} in namespace {namespace:?}", decide::either(capabilities))))
+    }
+
+    /// Whether the caller has one of the capabilities in the namespace.
+    pub fn allows(&self, namespace: &str, capabilities: AnyOf) -> bool {
+        capabilities.iter().any(|capability| self.acl.allows_namespace(namespace, *capability))
+    }
+}
+
+/// The namespaces that a list covers: the one that was asked for, or with `*` each that the caller may read.
+#[derive(Clone, Debug)]
+pub struct Scope {
+    asked: Text,
+    rule: Access,
+    caller: Authorization,
+}
+
+impl Scope {
+    pub(crate) fn new(asked: Text, rule: Access, caller: &Authorization) -> Self {
+        Self { asked, rule, caller: caller.clone() }
+    }
+
+    /// Whether the objects of a namespace are listed.
+    pub fn includes(&self, namespace: &str) -> bool {
+        (self.asked == "*" || self.asked == namespace) && self.may_read(namespace)
+    }
+
+    /// Whether the caller may read the listed kind of object in a namespace.
+    pub fn may_read(&self, namespace: &str) -> bool {
+        match self.rule {
+            _ if self.caller.acl.is_management() => true,
+            Access::List(capabilities) => self.caller.allows(namespace, capabilities),
+            Access::Services => self.caller.acl.allows_services(namespace),
+            _ => false,
+        }
+    }
+
+    /// All namespaces.
+    #[cfg(test)]
+    pub(crate) fn all() -> Self {
+        Self::new("*".into(), Access::Management, &UNRESTRICTED)
+    }
+}
+
+/// The token of a request; empty if it has none.
+pub(crate) fn secret(headers: &HeaderMap) -> &str {
+    let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).filter(|text| !text.is_empty());
+    let bearer = || text("Authorization")?.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
+    text("X-Nomad-Token").or_else(|| bearer().map(|(_, token)| token)).unwrap_or_default().trim()
+}
+
+/// Resolves a secret. While ACLs are off everybody may do everything.
+pub(crate) async fn authenticate(app: &App, secret: &str) -> Result<Authorization, Failure> {
+    if !app.info.acl_enabled {
+        return Ok(UNRESTRICTED.clone());
+    }
+    let grant = resolve(app, secret).await?;
+    let (cache_key, acl) = app.access.rules.get_with_id(&grant);
+    Ok(Authorization { grant, acl, cache_key, secret: Redacted(secret.to_owned()) })
+}
+
+/// Enforces a rule and gives the request its authorization. `name` is the first capture of the path. The guard is there if the
+/// permission can end while the request is open.
+pub(crate) async fn enforce(app: &App, call: &mut Call, rule: Access, name: &str) -> Result<Option<Guard>, Failure> {
+    call.rule = rule;
+    if app.info.acl_enabled && matches!(rule, Access::Public | Access::Exec) {
+        return Ok(None);
+    }
+    call.access = authenticate(app, secret(&call.headers)).await?;
+    if !app.info.acl_enabled {
+        return Ok(None);
+    }
+    let subject = match rule {
+        _ if call.access.acl.is_management() => Subject::default(),
+        Access::Of(Object::Allocation, [Capability::ReadJob]) if is_of_callers_node(app, &call.access, name) => {
+            return Ok(None);
+        }
+        Access::Of(object, capabilities) => {
+            decide(Access::InBody(capabilities), &Subject::default(), &call.access)?;
+            subject_of(app, object, name)?
+        }
+        Access::AllocationData => subject_of(app, Object::Allocation, name)?,
+        _ => Subject { namespace: call.namespace(), name: name.into(), ..Subject::default() },
+    };
+    decide(rule, &subject, &call.access)?;
+    Ok(Some(Guard::new(app, rule, subject, &call.access)))
+}
+
+/// Whether the caller is a node that runs the job of this allocation. It waits for the allocation to end, to take over its data.
+fn is_of_callers_node(app: &App, caller: &Authorization, id: &str) -> bool {
+    let (Some(node), Some(server), Ok(id)) = (caller.grant.node, &app.server, id.parse()) else { return false };
+    let state = server.state();
+    state.allocation(id).is_some_and(|asked| {
+        state.allocations_by_node(node).any(|own| (&own.namespace, &own.job_id) == (&asked.namespace, &asked.job_id))
+    })
+}
+
+/// The namespace and job of an object. One that is gone is not found, whatever still refers to it.
+fn subject_of(app: &App, object: Object, id: &str) -> Result<Subject, Failure> {
+    let state = app.server.as_ref().map(nomadd_server::Server::state);
+    let subject =
+        |namespace: &Text, job: &Text| Subject { namespace: namespace.clone(), job: job.clone(), name: id.into() };
+    let (found, missing) = match object {
+        Object::Allocation => {
+            let id = id.parse().unwrap_or_default();
+            let stored = state.as_ref().and_then(|state| state.allocation(id));
+            let local = || app.client.as_ref()?.allocation(id);
+            let found = stored.map(|found| subject(&found.namespace, &found.job_id));
+            (
+                found.or_else(|| local().map(|found| subject(&found.allocation.namespace, &found.allocation.job_id))),
+                "alloc",
+            )
+        }
+        Object::Evaluation => {
+            let found = state.as_ref().and_then(|state| state.evaluation(id.parse().ok()?));
+            (found.map(|found| subject(&found.namespace, &found.job_id)), "eval")
+        }
+        Object::Deployment => {
+            let found = state.as_ref().and_then(|state| state.deployment(id.parse().ok()?));
+            (found.map(|found| subject(&found.namespace, &found.job_id)), "deployment")
+        }
+    };
+    found.ok_or_else(|| Failure::not_found(format!("{missing} not found")))
+}
+
+/// Authorizes a command beside a task of this node. Without file system isolation it is a command on the node.
+pub(crate) async fn exec(app: &App, secret: &str, id: &str, task: &str) -> Result<Option<Guard>, Failure> {
+    const EXEC: AnyOf = &[Capability::AllocExec];
+    const ISOLATED: [&str; 5] = ["exec", "java", "docker", "oci", "podman"];
+    if !app.info.acl_enabled {
+        return Ok(None);
+    }
+    let caller = authenticate(app, secret).await?;
+    decide(Access::InBody(EXEC), &Subject::default(), &caller)?;
+    let subject = subject_of(app, Object::Allocation, id)?;
+    caller.require(&subject.namespace, EXEC)?;
+    let assigned = app.client()?.allocation(id.parse().unwrap_or_default());
+    let task = assigned.as_ref().and_then(|found| found.job.as_ref()?.group(&found.allocation.task_group)?.task(task));
+    if task.is_none_or(|task| !ISOLATED.contains(&task.driver.as_str())) {
+        caller.require(&subject.namespace, &[Capability::AllocNodeExec])?;
+    }
+    Ok(Some(Guard::new(app, Access::Exec, subject, &caller)))
+}

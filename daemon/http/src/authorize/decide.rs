@@ -1,0 +1,79 @@
+//! Whether a caller passes a rule. Pure.
+
+use std::fmt::Display;
+
+use nomadd_acl::Capability;
+use nomadd_model::Text;
+
+use super::Authorization;
+use crate::failure::Failure;
+use crate::route::{Access, AnyOf};
+
+/// What a request is about.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Subject {
+    /// That of the query, or of the object that the path names.
+    pub namespace: Text,
+    /// The job of that object.
+    pub job: Text,
+    /// The name or ID in the path.
+    pub name: Text,
+}
+
+/// Nomad's refusal, followed by what is missing.
+pub(crate) fn denied(needed: impl Display) -> Failure {
+    Failure::forbidden(format!("Permission denied: this needs {needed}"))
+}
+
+pub(super) fn either(capabilities: AnyOf) -> String {
+    let names: Vec<&str> = capabilities.iter().map(|capability| capability.as_str()).collect();
+    format!("the capability {}", names.join(" or "))
+}
+
+pub(crate) fn decide(rule: Access, subject: &Subject, caller: &Authorization) -> Result<(), Failure> {
+    let (acl, Subject { namespace, job, name }) = (&*caller.acl, subject);
+    let unless = |allowed: bool, needed: std::fmt::Arguments<'_>| if allowed { Ok(()) } else { Err(denied(needed)) };
+    let level = |allowed, block: &str, level| unless(allowed, format_args!("{block} {{ policy = \"{level}\" }}"));
+    let somewhere = |capabilities: AnyOf| {
+        let allowed = capabilities.iter().any(|capability| acl.allows_in_some_namespace(*capability));
+        unless(allowed, format_args!("{}", either(capabilities)))
+    };
+    match rule {
+        _ if acl.is_management() => Ok(()),
+        Access::Public | Access::PerItem => Ok(()),
+        Access::Management => Err(denied("a management token")),
+        Access::List(capabilities) if *namespace == "*" => somewhere(capabilities),
+        Access::InBody(capabilities) => somewhere(capabilities),
+        Access::Namespace(capabilities) | Access::List(capabilities) | Access::Of(_, capabilities) => {
+            caller.require(namespace, capabilities)
+        }
+        Access::Services if acl.workload().is_some() => Ok(()),
+        Access::Services => decide(Access::List(&[Capability::ReadJob]), subject, caller),
+        Access::AllocationData if acl.workload().is_some_and(|own| is_same_job(own, namespace, job)) => Ok(()),
+        Access::AllocationData => caller.require(namespace, &[Capability::ReadFs]),
+        Access::Exec => caller.require(namespace, &[Capability::AllocExec]),
+        Access::Variables => unless(acl.allows_some_variable("*"), format_args!("a variables rule")),
+        Access::Kv => unless(acl.allows_some_kv(), format_args!("a kv rule")),
+        Access::NamedNamespace => {
+            unless(acl.allows_seeing_namespace(name), format_args!("some capability in namespace {name:?}"))
+        }
+        Access::NodeOrSelf(_) if caller.grant.node.is_some_and(|node| name.parse() == Ok(node)) => Ok(()),
+        Access::Node(needed) | Access::NodeOrSelf(needed) => level(acl.allows_node(needed), "node", needed),
+        Access::Agent(needed) => level(acl.allows_agent(needed), "agent", needed),
+        Access::Operator(needed) => level(acl.allows_operator(needed), "operator", needed),
+        Access::Plugin(needed) => level(acl.allows_plugin(needed), "plugin", needed),
+        Access::NodePool(needed) => {
+            unless(acl.allows_node_pool(name, needed), format_args!("the capability {needed} on node pool {name:?}"))
+        }
+        Access::OperatorMay(needed) => {
+            unless(acl.allows_operator_capability(needed), format_args!("the operator capability {needed}"))
+        }
+    }
+}
+
+/// Whether a job is the workload's own. The identity of a periodic or dispatched job names the parent.
+fn is_same_job(workload: &nomadd_model::Workload, namespace: &str, job: &str) -> bool {
+    let is_child = |rest: &str| rest.starts_with("/periodic-") || rest.starts_with("/dispatch-");
+    workload.namespace == namespace
+        && job.strip_prefix(&*workload.job_id).is_some_and(|rest| rest.is_empty() || is_child(rest))
+}

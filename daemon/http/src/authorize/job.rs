@@ -1,0 +1,62 @@
+//! What a caller needs to submit a job, beyond the capability of the route: rights to the volumes and plugins in it.
+
+use nomadd_acl::{Capability, Level, VolumeCapability};
+use nomadd_model::spec::{Job, TaskGroup, VolumeRequest};
+
+use super::{Authorization, denied};
+use crate::failure::Failure;
+use crate::route::AnyOf;
+
+/// No job may have more allocations, so no indexed volume has more names.
+const MAX_COUNT: i64 = 50_000;
+
+/// Refuses a job that the caller may not submit. Its namespace must be filled in.
+pub(crate) fn authorize_job(caller: &Authorization, job: &Job, capabilities: AnyOf) -> Result<(), Failure> {
+    if caller.acl.is_management() {
+        return Ok(());
+    }
+    let namespace = job.namespace.as_deref().unwrap_or("default");
+    caller.require(namespace, capabilities)?;
+    for group in job.task_groups.iter().flatten() {
+        if group.tasks.iter().flatten().any(|task| task.csi_plugin_config.is_some()) {
+            caller.require(namespace, &[Capability::CsiRegisterPlugin])?;
+        }
+        for (name, volume) in group.volumes.iter().flatten() {
+            if volume.create.is_some() {
+                let needed: AnyOf =
+                    if volume.is_csi() { &[Capability::CsiWriteVolume] } else { &[Capability::HostVolumeCreate] };
+                caller.require(namespace, needed)?;
+            }
+            if volume.is_csi() {
+                caller.require(namespace, &[Capability::CsiMountVolume])?;
+                if !caller.acl.allows_plugin(Level::Read) {
+                    return Err(denied("plugin { policy = \"read\" }"));
+                }
+            } else {
+                host_volume(caller, group, name, volume)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn host_volume(caller: &Authorization, group: &TaskGroup, name: &str, volume: &VolumeRequest) -> Result<(), Failure> {
+    let mut mounts = group.tasks.iter().flatten().flat_map(|task| task.volume_mounts.iter().flatten());
+    let propagates = mounts.any(|mount| {
+        mount.volume.as_deref() == Some(name) && mount.propagation_mode.as_deref() == Some("bidirectional")
+    });
+    let needed = if volume.read_only && !propagates {
+        VolumeCapability::MountReadOnly
+    } else {
+        VolumeCapability::MountReadWrite
+    };
+    let count = if volume.is_per_allocation() { group.count.unwrap_or(1).clamp(1, MAX_COUNT) } else { 1 };
+    for index in 0..count.unsigned_abs() {
+        // The rule for a `per_alloc` volume names it without its index, as in Nomad.
+        let source = if volume.per_alloc { volume.source.to_string() } else { volume.source_for(index).to_string() };
+        if !caller.acl.allows_host_volume(&source, needed) {
+            return Err(denied(format_args!("the capability {needed} on host volume {source:?}")));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,61 @@
+//! From a secret to its grant: servers read their state, other agents subscribe, so that a revocation is pushed to them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::StatusCode;
+use nomadd_acl::AclCache;
+use nomadd_model::{DataKey, Grant, Redacted, TokenRefusal};
+use tokio::time::timeout;
+
+use crate::app::App;
+use crate::failure::Failure;
+use crate::forward::Standing;
+
+/// No token is longer, in bytes.
+const MAX_SECRET: usize = 16 << 10;
+/// How long a client waits for its servers to resolve a token.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(7);
+/// How long a token that was created a moment ago may take to reach this agent.
+const REPLICATION_GRACE: Duration = Duration::from_millis(250);
+
+/// The compiled rules of recent callers.
+#[derive(Debug, Default)]
+pub struct Authorizer {
+    pub(super) rules: AclCache,
+}
+
+/// The grant of a secret that is valid now, whether ACLs are on or not.
+pub(crate) async fn resolve(app: &App, secret: &str) -> Result<Arc<Grant>, Failure> {
+    let grant = match &app.server {
+        _ if secret.len() > MAX_SECRET => Arc::new(Grant::refused(TokenRefusal::Invalid)),
+        Some(server) => {
+            let mut grant = server.resolve_token(secret);
+            if grant.refusal.is_some()
+                && let Some(ways) = app.ways.as_ref().filter(|ways| ways.standing() == Standing::Follower)
+                && matches!(timeout(REPLICATION_GRACE, ways.catch_up()).await, Ok(Ok(())))
+            {
+                grant = server.resolve_token(secret);
+            }
+            grant
+        }
+        None => subscribe(app, secret).await?,
+    };
+    match grant.refusal_at(app.runtime.clock.now()) {
+        Some(refusal) => Err(Failure::forbidden(refusal.message())),
+        None => Ok(grant),
+    }
+}
+
+async fn subscribe(app: &App, secret: &str) -> Result<Arc<Grant>, Failure> {
+    let unavailable = |cause: &dyn std::fmt::Display| {
+        Failure::new(StatusCode::SERVICE_UNAVAILABLE, format!("cannot check the token: {cause}; try again"))
+    };
+    let key = DataKey::Token { secret: Redacted(secret.to_owned()) };
+    let mut watch = app.client()?.catalog().watch_on_demand(key).map_err(|full| unavailable(&full))?;
+    let value = timeout(RESOLVE_TIMEOUT, watch.value()).await.map_err(|_| unavailable(&"no server answers"))?;
+    let is_unknown = value.grant.as_ref().is_some_and(|grant| grant.refusal == Some(TokenRefusal::NotFound));
+    let arrived = is_unknown && timeout(REPLICATION_GRACE, watch.changed()).await.is_ok();
+    let value = if arrived { watch.value().await } else { value };
+    value.grant.clone().ok_or_else(|| unavailable(&"the servers are of a release without ACLs"))
+}

@@ -1,0 +1,76 @@
+//! Ends streams, sessions and waits whose permission has ended.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::Response;
+use futures_util::{StreamExt as _, stream};
+use hyper::body::Body as _;
+
+use super::{Authorization, Subject, authenticate, decide};
+use crate::app::App;
+use crate::failure::Failure;
+use crate::route::Access;
+
+/// How often an open stream's token is resolved again. That reads only local data.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The permission of a request that is still open.
+pub(crate) struct Guard {
+    app: App,
+    rule: Access,
+    subject: Subject,
+    caller: Authorization,
+}
+
+impl Guard {
+    pub(super) fn new(app: &App, rule: Access, subject: Subject, caller: &Authorization) -> Self {
+        Self { app: app.clone(), rule, subject, caller: caller.clone() }
+    }
+
+    /// Checks the permission again.
+    pub(crate) async fn recheck(&self) -> Result<(), Failure> {
+        let now = authenticate(&self.app, &self.caller.secret).await?;
+        if Arc::ptr_eq(&now.grant, &self.caller.grant) || now.grant == self.caller.grant {
+            return Ok(());
+        }
+        match self.rule {
+            // The handler goes on with the rules that it started with.
+            Access::PerItem | Access::List(_) | Access::Services | Access::Variables | Access::Kv => {
+                Err(Failure::forbidden("Permission denied: the token's policies have changed; repeat the request"))
+            }
+            rule => decide(rule, &self.subject, &now),
+        }
+    }
+
+    /// Completes when the permission has ended.
+    pub(crate) async fn revoked(self) -> Failure {
+        loop {
+            tokio::time::sleep(RECHECK_INTERVAL).await;
+            if let Err(failure) = self.recheck().await {
+                return failure;
+            }
+        }
+    }
+
+    /// Breaks off a streamed body when the permission ends. The reader sees an error and not a regular end.
+    pub(crate) fn protect(self, response: Response<Body>) -> Response<Body> {
+        if response.body().size_hint().exact().is_some() {
+            return response;
+        }
+        response.map(|body| {
+            let open = Some((body.into_data_stream(), Box::pin(self.revoked())));
+            let pieces = stream::unfold(open, |open| async {
+                let (mut body, mut revoked) = open?;
+                let piece = tokio::select! {
+                    biased;
+                    failure = &mut revoked => return Some((Err(axum::Error::new(failure.to_string())), None)),
+                    piece = body.next() => piece?,
+                };
+                Some((piece, Some((body, revoked))))
+            });
+            Body::from_stream(pieces.fuse())
+        })
+    }
+}

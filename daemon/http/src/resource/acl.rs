@@ -1,0 +1,124 @@
+//! The routes below `/v1/acl`, and what they share.
+
+pub mod auth;
+pub mod policies;
+pub mod roles;
+pub mod tokens;
+
+use std::sync::Arc;
+
+use axum::http::{Method, Uri};
+use bytes::Bytes;
+use nomadd_model::ObjectId;
+use nomadd_server::{EndpointError, Server, acl};
+use nomadd_state::{State, Table};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use crate::answer::{self, Answered, Meta};
+use crate::app::App;
+use crate::call::Call;
+use crate::failure::Failure;
+use crate::resource::namespaces::done;
+use crate::{blocking, forward};
+
+/// A write with its body, which is kept in case the write belongs to the authoritative region.
+struct Write<'a> {
+    app: &'a App,
+    server: &'a Server,
+    call: Call,
+    body: Bytes,
+}
+
+impl<'a> Write<'a> {
+    async fn read(app: &'a App, mut call: Call) -> Result<Self, Failure> {
+        let server = app.server()?;
+        acl::require_enabled(server)?;
+        if !call.is_put() && call.method != Method::DELETE {
+            return Err(Failure::method());
+        }
+        let body = call.bytes().await?;
+        Ok(Self { app, server, call, body })
+    }
+
+    fn is_delete(&self) -> bool {
+        self.call.method == Method::DELETE
+    }
+
+    /// The body of a PUT. The decoder's message is left out where it quotes a value, which may be a secret.
+    fn json<T: DeserializeOwned + Default>(&self) -> Result<T, Failure> {
+        self.call.must_put()?;
+        if self.body.is_empty() {
+            return Ok(T::default());
+        }
+        serde_json::from_slice(&self.body).map_err(|error| {
+            let text = error.to_string();
+            let cause = text.split(['"', '`']).next().unwrap_or_default().trim_end();
+            Failure::bad_request(format!("invalid JSON at line {}, column {}: {cause}", error.line(), error.column()))
+        })
+    }
+
+    /// Answers with what was written.
+    async fn answer<T: Serialize>(self, written: Result<(u64, T), EndpointError>) -> Answered {
+        match written {
+            Ok((index, body)) => answer::written(&self.call, index, &body),
+            Err(error) => self.fail(error).await,
+        }
+    }
+
+    /// Answers with the index alone.
+    async fn done(self, written: Result<u64, EndpointError>) -> Answered {
+        match written {
+            Ok(index) => Ok(done(index)),
+            Err(error) => self.fail(error).await,
+        }
+    }
+
+    async fn fail(self, error: EndpointError) -> Answered {
+        let Self { app, mut call, body, .. } = self;
+        if error.status != acl::MISDIRECTED {
+            return Err(error.into());
+        }
+        // Regions that each take the other for the authoritative one must not pass a request back and forth.
+        if call.parameter("authoritative").is_some() {
+            return Err(Failure::internal("the regions disagree on authoritative_region; set the same on all servers"));
+        }
+        call.uri = format!("{}?authoritative", call.uri.path()).parse::<Uri>().map_err(Failure::internal)?;
+        Box::pin(forward::to_region(app, error.message, call, body)).await
+    }
+}
+
+/// The state for a read of ACL tables, once the caller's wait is over.
+async fn read(app: &App, call: &Call, tables: &'static [Table]) -> Result<(Meta, Arc<State>), Failure> {
+    acl::require_enabled(app.server()?)?;
+    call.must_get()?;
+    blocking::changed(app, call, tables).await
+}
+
+/// An object's JSON without the fields that its list leaves out.
+fn without(object: &impl Serialize, fields: &[&str]) -> Value {
+    let mut value = serde_json::to_value(object).unwrap_or_default();
+    if let Some(object) = value.as_object_mut() {
+        object.retain(|name, _| !fields.contains(&name.as_str()));
+    }
+    value
+}
+
+/// The ID of a role or a binding rule in a path.
+fn object_id(id: &str, what: &str) -> Result<ObjectId, Failure> {
+    id.parse()
+        .ok()
+        .filter(|id: &ObjectId| id.is_some())
+        .ok_or_else(|| Failure::not_found(format!("ACL {what} not found")))
+}
+
+/// Takes the path's ID for an object that has none, and refuses one that has another.
+fn match_id(written: &mut ObjectId, path: Option<&str>, what: &str) -> Result<(), Failure> {
+    let Some(id) = path.map(|id| object_id(id, what)).transpose()? else { return Ok(()) };
+    if written.is_some() && *written != id {
+        return Err(Failure::bad_request(format!("ACL {what} ID does not match request path")));
+    }
+    *written = id;
+    Ok(())
+}

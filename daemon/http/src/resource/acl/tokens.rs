@@ -1,0 +1,141 @@
+//! ACL tokens: bootstrap, list, read, write, one-time tokens, and what the caller's own token may do.
+
+use nomadd_acl::{Capability, Level};
+use nomadd_model::{ANONYMOUS, AclToken, Redacted};
+use nomadd_server::acl;
+use nomadd_state::Table;
+use serde_json::{Value, json};
+
+use super::{Write, read, without};
+use crate::answer::{self, Answered};
+use crate::app::App;
+use crate::authorize::denied;
+use crate::call::Call;
+use crate::failure::Failure;
+use crate::identify;
+use crate::page::Paging;
+
+/// A token shows the current names of its roles.
+const TABLES: &[Table] = &[Table::AclTokens, Table::AclRoles];
+
+/// `PUT /v1/acl/bootstrap`.
+pub async fn bootstrap(app: &App, call: Call) -> Answered {
+    let request = Write::read(app, call).await?;
+    let written = acl::bootstrap(request.server, request.json()?).await;
+    request.answer(written).await
+}
+
+/// `GET /v1/acl/tokens`: without secrets, the oldest first, or by accessor where there is a prefix.
+pub async fn list(app: &App, call: Call) -> Answered {
+    let (mut meta, state) = read(app, &call, TABLES).await?;
+    let (paging, prefix, only_global) = (Paging::of(&call)?, call.text("prefix"), call.switch("global")?);
+    let by_id = !prefix.is_empty();
+    let place = |token: &AclToken| (if by_id { 0 } else { token.create_index }, token.accessor_id.to_string());
+    let listed =
+        state.acl_tokens().filter(|token| token.accessor_id.starts_with(prefix) && (token.global || !only_global));
+    // The secret goes before a filter can test it.
+    let mut tokens: Vec<AclToken> = listed
+        .map(|token| AclToken { secret_id: Redacted::default(), ..acl::with_role_names(&state, token) })
+        .collect();
+    tokens.sort_by_cached_key(place);
+    let (page, next) = paging.cut(
+        tokens.iter(),
+        |token| place(token),
+        |token| identify::token(by_id, token.create_index, &token.accessor_id),
+        |token| identify::parse_token(by_id, token),
+        |paging, token| paging.passes(*token, AclToken::FIELDS),
+        |token| without(token, &["ExpirationTTL"]),
+    )?;
+    meta.next_token = next;
+    answer::read(&call, &meta, &page)
+}
+
+/// `GET /v1/acl/token/self`.
+pub async fn own(app: &App, call: Call) -> Answered {
+    let accessor = call.access.grant.accessor_id.clone();
+    if accessor != ANONYMOUS {
+        return one(app, call, Some(&accessor)).await;
+    }
+    let (meta, _) = read(app, &call, TABLES).await?;
+    let anonymous = AclToken {
+        accessor_id: accessor.clone(),
+        secret_id: Redacted(ANONYMOUS.into()),
+        name: "Anonymous Token".into(),
+        kind: AclToken::CLIENT.into(),
+        policies: vec![accessor],
+        ..AclToken::default()
+    };
+    answer::read(&call, &meta, &anonymous)
+}
+
+/// `/v1/acl/token` and `/v1/acl/token/ACCESSOR`: create, read, update, delete.
+pub async fn one(app: &App, call: Call, accessor: Option<&str>) -> Answered {
+    if let Some(accessor) = accessor.filter(|_| call.is_get()) {
+        if !call.access.acl.is_management() && call.access.grant.accessor_id != accessor {
+            return Err(denied("a management token, or this token itself"));
+        }
+        let (meta, state) = read(app, &call, TABLES).await?;
+        let token = state.acl_token(accessor).ok_or_else(|| Failure::not_found("ACL token not found").of(&meta))?;
+        return answer::read(&call, &meta, &acl::with_role_names(&state, token));
+    }
+    if !call.access.acl.is_management() {
+        return Err(denied("a management token"));
+    }
+    let request = Write::read(app, call).await?;
+    if let Some(accessor) = accessor.filter(|_| request.is_delete()) {
+        let deleted = acl::delete_token(request.server, accessor).await;
+        return request.done(deleted).await;
+    }
+    let token: AclToken = request.json()?;
+    if accessor.is_some_and(|accessor| token.accessor_id != accessor) {
+        return Err(Failure::bad_request("ACL token accessor does not match request path"));
+    }
+    let written = acl::put_token(request.server, token).await;
+    request.answer(written).await
+}
+
+/// `PUT /v1/acl/token/onetime`: a one-time token for the caller's own.
+pub async fn one_time(app: &App, call: Call) -> Answered {
+    call.must_put()?;
+    let request = Write::read(app, call).await?;
+    let accessor = request.call.access.grant.accessor_id.clone();
+    if accessor.is_empty() || accessor == ANONYMOUS {
+        return Err(denied("an ACL token"));
+    }
+    let written = acl::create_one_time_token(request.server, &accessor).await;
+    request.answer(written.map(|(index, token)| (index, json!({ "Index": index, "OneTimeToken": token })))).await
+}
+
+/// `PUT /v1/acl/token/onetime/exchange`.
+pub async fn exchange(app: &App, call: Call) -> Answered {
+    let request = Write::read(app, call).await?;
+    let body: nomadd_model::OneTimeToken = request.json()?;
+    let written = acl::exchange_one_time_token(request.server, &body.one_time_secret_id).await;
+    request.answer(written.map(|(index, token)| (index, json!({ "Index": index, "Token": token })))).await
+}
+
+/// `GET /v1/acl/token/self/capabilities`, an addition: what the caller may do, so that the UI can hide the rest.
+pub async fn capabilities(app: &App, call: Call) -> Answered {
+    call.must_get()?;
+    let (acl, namespace) = (&call.access.acl, call.namespace());
+    let is_granted = |capability: &&Capability| match namespace.as_str() {
+        "*" => acl.allows_in_some_namespace(**capability),
+        namespace => acl.allows_namespace(namespace, **capability),
+    };
+    let level = |allows: &dyn Fn(Level) -> bool| -> Value {
+        [Level::Write, Level::Read].into_iter().find(|level| allows(*level)).map_or("", Level::as_str).into()
+    };
+    let answer = json!({
+        "Enabled": app.info.acl_enabled,
+        "Management": acl.is_management(),
+        "Namespace": Capability::ALL.iter().filter(is_granted).collect::<Vec<_>>(),
+        "Node": level(&|level| acl.allows_node(level)),
+        "Agent": level(&|level| acl.allows_agent(level)),
+        "Operator": level(&|level| acl.allows_operator(level)),
+        "Plugin": level(&|level| acl.allows_plugin(level)),
+        "Variables": level(&|level| {
+            if level == Level::Write { acl.allows_writing_some_variable(&namespace) } else { acl.allows_some_variable(&namespace) }
+        }),
+    });
+    answer::json(&call, &answer)
+}
