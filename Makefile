@@ -15,7 +15,7 @@
 #   make completions man   write shell completions and manual pages (build does, too)
 #   make deb    build the Debian package, into target/packages
 #   make rpm    build the RPM package, into target/packages
-#   make lint   format, clippy, licences and duplicate versions
+#   make lint   format, clippy, shellcheck, eslint, tsc, licences and duplicate versions
 
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
@@ -52,7 +52,8 @@ test:
 
 test-all: deps
 	@packaging/install-clients "$(TARGET)/tools"
-	@PATH="$(abspath $(TARGET))/tools/bin:$$PATH" packaging/run-tests --all
+	@NOMADD_PREVIOUS_RELEASE="$$(packaging/build-previous-release "$(TARGET)/previous-release")" \
+	  PATH="$(abspath $(TARGET))/tools/bin:$$PATH" packaging/run-tests --all
 
 simulate:
 	@$(CARGO) test $(PROFILE) --locked --quiet -p nomadd-tests --test simulate -- \
@@ -79,6 +80,8 @@ bench: build
 bench-c1m: binaries
 	$(CARGO) bench --locked --workspace --bench c1m
 
+# A development build goes on without Node.js; packages and measurements must have the web UI.
+deb rpm bench: export NOMADD_REQUIRE_UI := 1
 # Smaller programs, at the price of the time that it takes to make them.
 deb rpm bench bench-c1m: export CARGO_PROFILE_RELEASE_CODEGEN_UNITS := 1
 # Functions that come out alike are there once, where Rust brings the linker that can do that.
@@ -86,15 +89,19 @@ ifneq ($(wildcard $(shell rustc --print sysroot 2>/dev/null)/lib/rustlib/x86_64-
 deb rpm bench bench-c1m: export CARGO_BUILD_RUSTFLAGS := -C link-arg=-Wl,--icf=all
 endif
 
-deb rpm: binaries
+.PHONY: package-deps
+package-deps:
 	@packaging/install-deps packages
+
+deb rpm: package-deps binaries
 	@packaging/make-packages $@ "$(TARGET)/release" "$(TARGET)/packages"
 
 lint:
 	@packaging/install-deps lint
 	$(CARGO) fmt --all --check
-	shellcheck .ci/run $$(grep -ls '^#!/usr/bin/env bash' packaging/*)
+	shellcheck .ci/run $$(grep -ls '^#!/usr/bin/env bash' packaging/* daemon/ui/run)
 	$(CARGO) clippy --profile ci --locked --workspace --all-targets -- -D warnings
+	daemon/ui/run lint
 	$(CARGO) deny --locked --log-level error check bans licenses sources
 
 fmt:

@@ -6,14 +6,21 @@
 #![expect(clippy::expect_used, reason = "a measurement that cannot go on ends")]
 
 mod agent {
+    pub mod acl;
+    pub mod children;
     pub mod cluster;
+    pub mod containers;
     pub mod discovery;
+    pub mod gossip;
+    pub mod identity;
     pub mod load;
     pub mod many;
+    pub mod rollout;
     pub mod rows;
     pub mod size;
     pub mod start;
     pub mod tasks;
+    pub mod ui;
     pub mod watch;
 }
 
@@ -25,7 +32,7 @@ type Measurement = (&'static str, fn() -> Measured);
 
 fn main() {
     let wanted: Vec<String> = std::env::args().skip(1).filter(|word| !word.starts_with('-')).collect();
-    let all: [Measurement; 20] = [
+    let all: &[Measurement] = &[
         ("start", || Box::pin(agent::start::ready())),
         ("idle", || Box::pin(agent::size::idle())),
         ("helpers", || Box::pin(agent::size::helpers())),
@@ -46,6 +53,19 @@ fn main() {
         ("dns", || Box::pin(agent::discovery::dns())),
         ("checks", || Box::pin(agent::discovery::checks())),
         ("status", || Box::pin(agent::start::command())),
+        ("containers", || Box::pin(agent::containers::start_and_memory())),
+        ("rollout", || Box::pin(agent::rollout::rolling_update())),
+        ("dispatch", || Box::pin(agent::children::dispatches())),
+        ("periodic", || Box::pin(agent::children::launches())),
+        ("collected", || Box::pin(agent::children::collected())),
+        ("vanished", || Box::pin(agent::gossip::vanished())),
+        ("lossy", || Box::pin(agent::gossip::lossy())),
+        ("traffic", || Box::pin(agent::gossip::traffic())),
+        ("identity", || Box::pin(agent::identity::starts())),
+        ("acl", || Box::pin(agent::acl::overhead())),
+        ("revoked", || Box::pin(agent::acl::revocation())),
+        ("ui_jobs", || Box::pin(agent::ui::job_list())),
+        ("ui_log", || Box::pin(agent::ui::fast_log())),
     ];
     let reactor = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("threads");
     for (name, measure) in all {

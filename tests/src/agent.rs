@@ -34,6 +34,8 @@ pub struct Agent {
     pub folder: TempDir,
     /// The network namespace that it runs in; none: this machine's.
     pub namespace: Option<String>,
+    /// The binary that it is started from.
+    pub program: PathBuf,
     arguments: Vec<String>,
 }
 
@@ -121,7 +123,17 @@ impl Agent {
             arguments.push(format!("-config={}", file.display()));
         }
         arguments.extend(flags.iter().map(|flag| (*flag).to_owned()));
-        Self { child: None, host: host.to_owned(), port, rpc, serf, folder, namespace: None, arguments }
+        Self {
+            child: None,
+            host: host.to_owned(),
+            port,
+            rpc,
+            serf,
+            folder,
+            namespace: None,
+            program: binary("nomadd"),
+            arguments,
+        }
     }
 
     /// `HOST:PORT` of its RPC.
@@ -136,11 +148,11 @@ impl Agent {
     /// Starts the process (again), and waits for nothing.
     pub fn spawn(&mut self) {
         let log = File::options().create(true).append(true).open(self.log_path()).expect("the log opens");
-        let mut command = Command::new(binary("nomadd"));
+        let mut command = Command::new(&self.program);
         if let Some(namespace) = &self.namespace {
             command = Command::new("nsenter");
             // Only the network: cgroups and files are this machine's.
-            command.arg(format!("--net=/run/netns/{namespace}")).arg(binary("nomadd"));
+            command.arg(format!("--net=/run/netns/{namespace}")).arg(&self.program);
         }
         let child = command
             .args(&self.arguments)
@@ -159,7 +171,13 @@ impl Agent {
         until("the API answers", || async {
             assert!(crate::process::runs(pid), "the agent ended; log: {}", self.log());
             let asked = self.api().call::<Value>(Request::get("/v1/agent/self")).await;
-            asked.map_err(|error| format!("{error}; log: {}", self.log()))
+            match asked {
+                // With ACLs on, a refusal is an answer too.
+                Err(error) if !error.to_string().contains("Permission denied") => {
+                    Err(format!("{error}; log: {}", self.log()))
+                }
+                _ => Ok(()),
+            }
         })
         .await;
     }

@@ -2,6 +2,7 @@
 
 #![expect(clippy::expect_used, reason = "a harness that cannot go on fails its test")]
 
+pub mod acl;
 pub mod agent;
 pub mod cluster;
 pub mod ctl;

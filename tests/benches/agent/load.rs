@@ -9,7 +9,7 @@ use nomadd_tests::agent::DURABLE;
 use serde_json::json;
 
 use super::rows::{Better, row};
-use nomadd_tests::load::http::{Connection, request};
+use nomadd_tests::load::http::{Connection, request_as};
 
 const ROUNDS: usize = 3;
 const CONNECTIONS: usize = 64;
@@ -29,7 +29,7 @@ pub async fn reads() {
     {
         let mut samples = Vec::new();
         for _ in 0..ROUNDS {
-            let (rate, kept) = read(connections, path).await;
+            let (rate, kept) = read(connections, path, "").await;
             connections = kept;
             samples.push(rate);
         }
@@ -38,8 +38,9 @@ pub async fn reads() {
     }
 }
 
-async fn read(connections: Vec<Connection>, path: &str) -> (f64, Vec<Connection>) {
-    let bytes: Arc<[u8]> = request("GET", path, b"").into();
+/// Requests per second for one round, and the connections.
+pub async fn read(connections: Vec<Connection>, path: &str, token: &str) -> (f64, Vec<Connection>) {
+    let bytes: Arc<[u8]> = request_as(token, "GET", path, b"").into();
     let started = Instant::now();
     let mut all = Vec::new();
     for mut connection in connections {
@@ -70,7 +71,7 @@ pub async fn registrations() {
     let mut samples = Vec::new();
     for round in 0..ROUNDS {
         // Made before the clock runs: the generator has the same cores as the agent.
-        let requests = registrations_of(10_000, &format!("durable{round}"));
+        let requests = registrations_of(10_000, &format!("durable{round}"), "");
         let started = Instant::now();
         send(agent.port, 16, requests).await;
         samples.push(10_000.0 / started.elapsed().as_secs_f64());
@@ -87,22 +88,23 @@ pub async fn registrations() {
 
 /// Registers `count` jobs `PREFIX-N` of count 0 over some connections.
 pub async fn register(port: u16, connections: usize, count: usize, prefix: &str) {
-    send(port, connections, registrations_of(count, prefix)).await;
+    send(port, connections, registrations_of(count, prefix, "")).await;
 }
 
-fn registrations_of(count: usize, prefix: &str) -> Vec<Vec<u8>> {
+/// Requests that register `count` jobs `PREFIX-N` of count 0.
+pub fn registrations_of(count: usize, prefix: &str, token: &str) -> Vec<Vec<u8>> {
     let one = |number| {
         let name = format!("{prefix}-{number}");
         let job = json!({"Job": {"ID": name, "Name": name, "Type": "service", "Datacenters": ["*"], "TaskGroups": [{
             "Name": "g", "Count": 0, "Tasks": [{"Name": "t", "Driver": "raw_exec",
                 "Config": {"command": "/bin/sleep", "args": ["1000"]}, "Resources": {"CPU": 10, "MemoryMB": 16}}]}]}});
-        request("PUT", "/v1/jobs", job.to_string().as_bytes())
+        request_as(token, "PUT", "/v1/jobs", job.to_string().as_bytes())
     };
     (0..count).map(one).collect()
 }
 
 /// Sends each request once, over some connections.
-async fn send(port: u16, connections: usize, requests: Vec<Vec<u8>>) {
+pub async fn send(port: u16, connections: usize, requests: Vec<Vec<u8>>) {
     let (next, requests) = (Arc::new(AtomicUsize::new(0)), Arc::new(requests));
     let mut all = Vec::new();
     for _ in 0..connections {

@@ -29,8 +29,14 @@ impl Reply {
 
 /// The bytes of a request.
 pub fn request(method: &str, path: &str, body: &[u8]) -> Vec<u8> {
+    request_as("", method, path, body)
+}
+
+/// The same with an ACL token, unless that is empty.
+pub fn request_as(token: &str, method: &str, path: &str, body: &[u8]) -> Vec<u8> {
+    let token = if token.is_empty() { String::new() } else { format!("X-Nomad-Token: {token}\r\n") };
     let mut bytes = format!(
-        "{method} {path} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n",
+        "{method} {path} HTTP/1.1\r\nHost: localhost\r\n{token}Content-Type: application/json\r\nContent-Length: {}\r\n\r\n",
         body.len()
     )
     .into_bytes();

@@ -1,0 +1,112 @@
+//! Callers of an agent that has ACLs on.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpStream;
+
+use crate::load::http::{Connection, Reply, request_as};
+use crate::{Agent, until};
+
+/// The agent configuration that switches ACLs on.
+pub const ENABLED: &str = "acl {\n  enabled = true\n}\n";
+
+/// A token; the default is no token.
+#[derive(Clone, Default)]
+pub struct Token {
+    /// Its secret ID.
+    pub secret: String,
+    /// Its accessor ID.
+    pub accessor: String,
+}
+
+/// An answer whose body has not been read.
+pub struct Stream {
+    /// Its status.
+    pub status: u16,
+    /// Whether the body has no known length.
+    pub is_chunked: bool,
+    socket: BufReader<TcpStream>,
+}
+
+impl Stream {
+    /// Reads to the end, which must come within a minute.
+    pub async fn rest(&mut self) -> String {
+        let mut bytes = Vec::new();
+        let read = tokio::time::timeout(Duration::from_secs(60), self.socket.read_to_end(&mut bytes)).await;
+        // A reset is an end too.
+        drop(read.expect("the answer ends"));
+        String::from_utf8_lossy(&bytes).into_owned()
+    }
+
+    /// Reads until the text has come, and returns all up to there.
+    pub async fn until(&mut self, text: &str) -> String {
+        let mut read = String::new();
+        while !read.contains(text) {
+            let line = tokio::time::timeout(Duration::from_secs(60), self.socket.read_line(&mut read)).await;
+            assert!(matches!(line, Ok(Ok(1..))), "no {text:?} in {read}");
+        }
+        read
+    }
+}
+
+impl Token {
+    /// Bootstraps the cluster and returns its first management token.
+    pub async fn bootstrap(agent: &Agent) -> Self {
+        until("the cluster is bootstrapped", || async {
+            let reply = Self::default().send(agent, "PUT", "/v1/acl/bootstrap", &Value::Null).await;
+            if reply.status == 200 { Ok(Self::of(&reply.json())) } else { Err(String::from_utf8(reply.body)) }
+        })
+        .await
+    }
+
+    fn of(token: &Value) -> Self {
+        let text = |field: &str| token[field].as_str().expect("a token").to_owned();
+        Self { secret: text("SecretID"), accessor: text("AccessorID") }
+    }
+
+    /// Stores each of the rules as a policy `NAME-N`, and makes a token that has them all.
+    pub async fn create(&self, agent: &Agent, name: &str, policies: &[&str]) -> Self {
+        let mut names = Vec::new();
+        for (number, rules) in policies.iter().enumerate() {
+            let name = format!("{name}-{number}");
+            self.put(agent, &format!("/v1/acl/policy/{name}"), &json!({"Name": name, "Rules": rules})).await;
+            names.push(name);
+        }
+        Self::of(&self.put(agent, "/v1/acl/token", &json!({"Type": "client", "Policies": names})).await)
+    }
+
+    /// Sends one request; a body of `Null` is none.
+    pub async fn send(&self, agent: &Agent, method: &str, path: &str, body: &Value) -> Reply {
+        let body = if body.is_null() { String::new() } else { body.to_string() };
+        let mut connection = Connection::open_at(&agent.host, agent.port).await.expect("a connection");
+        connection.send(&request_as(&self.secret, method, path, body.as_bytes())).await.expect("an answer")
+    }
+
+    /// Sends one request and reads only the head of its answer, which may be a stream.
+    pub async fn open(&self, agent: &Agent, method: &str, path: &str, body: &str) -> std::io::Result<Stream> {
+        let mut socket = BufReader::new(TcpStream::connect((agent.host.as_str(), agent.port)).await?);
+        let request = String::from_utf8_lossy(&request_as(&self.secret, method, path, body.as_bytes())).into_owned();
+        socket.write_all(request.replacen("\r\n", "\r\nConnection: close\r\n", 1).as_bytes()).await?;
+        let mut head = String::new();
+        while !head.ends_with("\r\n\r\n") && socket.read_line(&mut head).await? > 0 {}
+        let status = head.get(9..12).and_then(|code| code.parse().ok()).ok_or(std::io::ErrorKind::UnexpectedEof)?;
+        Ok(Stream { status, is_chunked: head.contains("chunked"), socket })
+    }
+
+    /// The JSON of a GET that must succeed.
+    pub async fn get(&self, agent: &Agent, path: &str) -> Value {
+        succeeded(path, &self.send(agent, "GET", path, &Value::Null).await)
+    }
+
+    /// The JSON of a PUT that must succeed.
+    pub async fn put(&self, agent: &Agent, path: &str, body: &Value) -> Value {
+        succeeded(path, &self.send(agent, "PUT", path, body).await)
+    }
+}
+
+fn succeeded(path: &str, reply: &Reply) -> Value {
+    assert_eq!(reply.status, 200, "{path}: {}", String::from_utf8_lossy(&reply.body));
+    reply.json()
+}

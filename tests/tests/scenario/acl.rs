@@ -1,0 +1,147 @@
+//! ACLs on the HTTP API: what lists, bodies and streams give away, and to whom.
+
+mod routes;
+
+use nomadd_tests::acl::{ENABLED, Token};
+use nomadd_tests::cluster::{client, server};
+use nomadd_tests::{Agent, until};
+use serde_json::{Value, json};
+
+fn job(id: &str, namespace: &str) -> Value {
+    json!({"ID": id, "Namespace": namespace, "TaskGroups": [{
+        "Name": "g", "Count": 1, "Scaling": {"Min": 0, "Max": 2}, "Services": [{"Name": id, "Provider": "nomad"}],
+        "Tasks": [{"Name": "t", "Driver": "raw_exec", "Config": {"command": "/bin/sleep", "args": ["1000"]},
+            "Resources": {"CPU": 10, "MemoryMB": 16}}],
+    }]})
+}
+
+/// Runs the job `NAME-job` in a new namespace `NAME`, and returns its allocation.
+async fn run_in(agent: &Agent, root: &Token, name: &str) -> Value {
+    root.put(agent, "/v1/namespace", &json!({"Name": name})).await;
+    root.put(agent, &format!("/v1/var/{name}-var?namespace={name}"), &json!({"Items": {"a": "b"}})).await;
+    root.put(agent, "/v1/jobs", &json!({"Job": job(&format!("{name}-job"), name)})).await;
+    until("the task runs", || async {
+        let allocation = root.get(agent, &format!("/v1/allocations?namespace={name}")).await[0].take();
+        if allocation["ClientStatus"] == "running" { Ok(allocation) } else { Err(allocation) }
+    })
+    .await
+}
+
+/// Every capability in one namespace, and none elsewhere.
+fn owner_of(namespace: &str) -> String {
+    let all = json!(nomadd_acl::Capability::ALL);
+    let variables = "variables {\n path \"*\" { capabilities = [\"read\", \"write\", \"destroy\"] }\n}";
+    format!("namespace {namespace:?} {{\n capabilities = {all}\n {variables}\n}}\n")
+}
+
+async fn refusal(agent: &Agent, token: &Token, method: &str, path: &str, body: Value) -> String {
+    let reply = token.send(agent, method, path, &body).await;
+    let text = String::from_utf8(reply.body).unwrap();
+    assert!(reply.status == 403 && text.starts_with("Permission denied"), "{path}: {} {text}", reply.status);
+    text
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_token_finds_nothing_of_another_namespace() {
+    let agent = Agent::start(&["-dev"], ENABLED).await;
+    let root = Token::bootstrap(&agent).await;
+    let rules = owner_of("*")
+        + "namespace \"hidden\" {\n policy = \"deny\"\n variables {\n path \"*\" { capabilities = [\"deny\"] }\n }\n}\nnode { policy = \"read\" }";
+    let token = root.create(&agent, "mine", &[&rules]).await;
+    let mut events = token.open(&agent, "GET", "/v1/event/stream?namespace=*", "").await.unwrap();
+    let hidden = run_in(&agent, &root, "hidden").await;
+    run_in(&agent, &root, "mine").await;
+    assert!(!events.until("mine-job").await.contains("hidden"));
+
+    let of_node = format!("node/{}/allocations", hidden["NodeID"].as_str().unwrap());
+    for list in [
+        "jobs",
+        "jobs/statuses",
+        "allocations",
+        "evaluations",
+        "deployments",
+        "services",
+        "vars",
+        "namespaces",
+        "scaling/policies",
+        &of_node,
+    ] {
+        // The management token asks first, so its answer is in the cache.
+        let path = format!("/v1/{list}?namespace=*");
+        assert!(root.get(&agent, &path).await.to_string().contains("hidden"), "{list}");
+        let seen = token.get(&agent, &path).await.to_string();
+        assert!(seen.contains("mine") && !seen.contains("hidden"), "{list}: {seen}");
+    }
+    let (id, all) = (hidden["ID"].as_str().unwrap(), "?namespace=*");
+    assert_eq!(token.get(&agent, &format!("/v1/allocations{all}&prefix={}", &id[..8])).await, json!([]));
+    for (path, body) in [
+        ("search", json!({"Prefix": &id[..8], "Context": "allocs"})),
+        ("search", json!({"Prefix": "hid", "Context": "all"})),
+        ("search/fuzzy", json!({"Text": "hidden", "Context": "all"})),
+        ("jobs/statuses", json!({"Jobs": [{"Namespace": "hidden", "ID": "hidden-job"}]})),
+    ] {
+        let path = format!("/v1/{path}{all}");
+        let leaks = |found: Value| found.to_string().contains("hidden") || found.to_string().contains(id);
+        assert!(leaks(root.put(&agent, &path, &body).await) && !leaks(token.put(&agent, &path, &body).await), "{body}");
+    }
+
+    // The namespace that a write goes to is the one that is checked, wherever the request names it.
+    for (path, body) in [
+        ("/v1/jobs", json!({"Job": job("x", "hidden")})),
+        ("/v1/jobs", json!({"Job": job("x", "mine"), "Namespace": "hidden"})),
+        ("/v1/jobs?namespace=hidden", json!({"Job": job("x", "mine")})),
+        ("/v1/job/hidden-job/revert", json!({"JobID": "hidden-job", "Namespace": "hidden"})),
+        ("/v1/var/x", json!({"Namespace": "hidden", "Items": {"a": "b"}})),
+        ("/v1/volume/host/create?namespace=mine", json!({"Volume": {"Name": "v", "Namespace": "hidden"}})),
+        (&format!("/v1/allocation/{id}/stop?namespace=mine"), Value::Null),
+    ] {
+        assert!(refusal(&agent, &token, "PUT", path, body).await.contains("\"hidden\""), "{path}");
+    }
+    refusal(&agent, &token, "GET", "/v1/client/journal?job=hidden-job&namespace=*", Value::Null).await;
+
+    let mut with_volume = job("x", "mine");
+    with_volume["TaskGroups"][0]["Volumes"] = json!({"v": {"Name": "v", "Type": "host", "Source": "data"}});
+    let text = refusal(&agent, &token, "PUT", "/v1/jobs", json!({"Job": with_volume})).await;
+    assert!(text.contains("mount-readwrite"), "{text}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deleted_token_is_refused_on_servers_and_clients_and_its_streams_end() {
+    let mut servers = [server("s1", 1, "")];
+    let mut node = client("c1", &servers);
+    for agent in [&mut servers[0], &mut node] {
+        agent.file("agent.hcl", &(std::fs::read_to_string(agent.path().join("agent.hcl")).unwrap() + ENABLED));
+        agent.restart().await;
+    }
+    let root = Token::bootstrap(&servers[0]).await;
+    let allocation = run_in(&node, &root, "mine").await;
+    let id = allocation["ID"].as_str().unwrap();
+    let writer = root.create(&node, "writer", &["namespace \"mine\" { policy = \"write\" }"]).await;
+    let exec = format!("/v1/client/allocation/{id}/exec?task=t&command=%5B%22true%22%5D");
+    assert!(refusal(&node, &writer, "GET", &exec, Value::Null).await.contains("alloc-node-exec"));
+
+    let token = root.create(&node, "owner", &[&owner_of("mine")]).await;
+    let logs = format!("/v1/client/fs/logs/{id}?task=t&type=stdout&follow=true");
+    let mut streams = Vec::new();
+    for agent in [&servers[0], &node] {
+        refusal(agent, &Token::default(), "GET", &logs, Value::Null).await;
+        for path in [logs.as_str(), "/v1/event/stream?namespace=mine"] {
+            streams.push(token.open(agent, "GET", path, "").await.unwrap());
+        }
+    }
+    assert!(streams.iter().all(|stream| stream.status == 200 && stream.is_chunked));
+    let command =
+        ["alloc", "exec", "-namespace=mine", "-token", &token.secret, id, "/bin/sh", "-c", "echo in; exec sleep 1000"];
+    let mut session = node.follow("exec", &command);
+    session.prints("in").await;
+
+    root.send(&servers[0], "DELETE", &format!("/v1/acl/token/{}", token.accessor), &Value::Null).await;
+    for stream in &mut streams {
+        stream.rest().await;
+    }
+    assert!(!session.ends().await.success());
+    for agent in [&servers[0], &node] {
+        refusal(agent, &token, "GET", &logs, Value::Null).await;
+        assert!(![&token.secret, &root.secret].iter().any(|secret| agent.log().contains(*secret)));
+    }
+}

@@ -1,0 +1,133 @@
+//! Walks the whole route table: without a token, with a token of another namespace, and with just the right capability.
+
+use std::collections::BTreeMap;
+
+use nomadd_http::route::{Access, AnyOf, Object, ROUTES, Route};
+use nomadd_tests::Agent;
+use nomadd_tests::acl::{ENABLED, Token};
+use serde_json::{Value, json};
+
+use super::{owner_of, run_in};
+
+/// The policy that passes a rule, and no more; `None` where only a management token does. A new kind of rule must be added here.
+fn least_policy(route: &Route, rule: Access) -> Option<String> {
+    let level = |block: &str, level: &dyn std::fmt::Display| format!("{block} {{ policy = \"{level}\" }}\n");
+    let named = |block: &str, names: Value| format!("{block} {{ capabilities = {names} }}\n");
+    let namespace = |capabilities: AnyOf| named("namespace \"hidden\"", json!([capabilities[0]]));
+    let policy = match rule {
+        Access::Management => return None,
+        // A token may read only its own policies and roles, and the walk names others.
+        Access::PerItem if route.pattern.starts_with("/v1/acl/") => return None,
+        Access::PerItem => owner_of("hidden") + &level("node_pool \"*\"", &"write"),
+        Access::Public => level("quota", &"read"),
+        Access::Namespace(needed) | Access::List(needed) | Access::InBody(needed) | Access::Of(_, needed) => {
+            namespace(needed)
+        }
+        Access::Services | Access::NamedNamespace => named("namespace \"hidden\"", json!(["read-job"])),
+        Access::AllocationData => named("namespace \"hidden\"", json!(["read-fs"])),
+        Access::Exec => named("namespace \"hidden\"", json!(["alloc-exec", "alloc-node-exec"])),
+        Access::Variables => {
+            format!(
+                "namespace \"hidden\" {{\n variables {{\n {} }}\n}}\n",
+                named("path \"hidden-job\"", json!(["read", "write", "destroy"]))
+            )
+        }
+        Access::Kv => level("kv \"*\"", &"write"),
+        Access::Node(needed) | Access::NodeOrSelf(needed) => level("node", &needed),
+        Access::NodePool(needed) => named("node_pool \"hidden\"", json!([needed])),
+        Access::Agent(needed) => level("agent", &needed),
+        Access::Operator(needed) => level("operator", &needed),
+        Access::OperatorMay(needed) => named("operator", json!([needed])),
+        Access::Plugin(needed) => level("plugin", &needed),
+    };
+    // Nomad asks for these beside the route's own rule.
+    let more = match route.pattern {
+        pattern if pattern.starts_with("/v1/volume") => level("plugin", &"read"),
+        "/v1/node/pool/{}/nodes" => level("node", &"read"),
+        _ => String::new(),
+    };
+    Some(policy + &more)
+}
+
+struct Walk {
+    agent: Agent,
+    allocation: Value,
+    scaling_policy: Value,
+}
+
+impl Walk {
+    /// The status and text of a request about the objects of the namespace `hidden`. The text of a stream is left unread.
+    async fn call(&self, token: &Token, method: &str, route: &Route, rule: Access) -> (u16, String) {
+        let field = |name: &str| self.allocation[name].as_str().unwrap();
+        let name = match rule {
+            Access::Of(Object::Allocation, _) | Access::AllocationData | Access::Exec => field("ID"),
+            Access::Of(Object::Evaluation, _) => field("EvalID"),
+            Access::Of(Object::Deployment, _) => field("DeploymentID"),
+            _ if route.pattern.starts_with("/v1/scaling") => self.scaling_policy.as_str().unwrap(),
+            _ => "hidden",
+        };
+        let path = route.pattern.replace("{}", name).replace('*', "hidden-job");
+        let path = format!("{path}?namespace=hidden&task=t&allocID={}", field("ID"));
+        let body = json!({
+            "Job": {"ID": "hidden-job"}, "JobID": "hidden-job", "Name": "hidden", "Items": {"a": "b"},
+            "Volumes": [{"ID": "hidden-job"}], "Volume": {"Name": "v"}, "Prefix": "hid", "Text": "hidden",
+        });
+        let body = if method == "PUT" { body.to_string() } else { String::new() };
+        let mut answer = token
+            .open(&self.agent, method, &path, &body)
+            .await
+            .unwrap_or_else(|error| panic!("{method} {path}: {error}"));
+        (answer.status, if answer.is_chunked { String::new() } else { answer.rest().await })
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_route_refuses_strangers_and_admits_the_right_capability() {
+    let agent = Agent::start(&["-dev"], ENABLED).await;
+    let root = Token::bootstrap(&agent).await;
+    let listed = run_in(&agent, &root, "hidden").await;
+    let allocation = root.get(&agent, &format!("/v1/allocation/{}", listed["ID"].as_str().unwrap())).await;
+    let scaling_policy = root.get(&agent, "/v1/scaling/policies?namespace=hidden").await[0]["ID"].take();
+    let stranger = root.create(&agent, "stranger", &[&owner_of("other")]).await;
+    let walk = Walk { agent, allocation, scaling_policy };
+    let calls = || {
+        ROUTES.iter().flat_map(|route| {
+            [("GET", route, route.read), ("PUT", route, route.write), ("DELETE", route, route.delete)]
+        })
+    };
+    let mut wrong = Vec::new();
+
+    // All refusals first: the calls that are admitted change the cluster.
+    for (method, route, rule) in calls().filter(|(_, _, rule)| *rule != Access::Public) {
+        for (who, token) in [("no token", &Token::default()), ("a stranger", &stranger)] {
+            let (status, text) = walk.call(token, method, route, rule).await;
+            let is_fine = match rule {
+                _ if status == 403 => text.starts_with("Permission denied: this needs"),
+                Access::PerItem => !text.contains("hidden"),
+                // The handler refuses the method before it reads the namespace.
+                Access::InBody(_) | Access::Variables => status == 405,
+                _ => false,
+            };
+            if !is_fine {
+                wrong.push(format!("{method} {} with {who}: {status} {text}", route.pattern));
+            }
+        }
+    }
+
+    let mut tokens: BTreeMap<String, Token> = BTreeMap::new();
+    for (method, route, rule) in calls() {
+        let token = match least_policy(route, rule) {
+            None => root.clone(),
+            Some(policy) if tokens.contains_key(&policy) => tokens[&policy].clone(),
+            Some(policy) => {
+                let token = root.create(&walk.agent, &format!("least{}", tokens.len()), &[&policy]).await;
+                tokens.entry(policy).or_insert(token).clone()
+            }
+        };
+        let (status, text) = walk.call(&token, method, route, rule).await;
+        if text.starts_with("Permission denied: this needs") {
+            wrong.push(format!("{method} {} with its capability: {status} {text}", route.pattern));
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
