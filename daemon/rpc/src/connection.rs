@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use nomadd_model::Text;
 use tokio::sync::mpsc;
 
 use crate::codec::{CodecError, decode, encode};
@@ -73,6 +74,10 @@ impl Updates {
 pub trait Dial: Send + Sync + std::fmt::Debug {
     /// The connection with `HOST:PORT`. It is opened when it is first used.
     fn dial(&self, address: &str) -> Arc<dyn Connection>;
+    /// The connection with a server of another region, whose certificate names that region.
+    fn dial_region(&self, address: &str, _region: &Text) -> Arc<dyn Connection> {
+        self.dial(address)
+    }
     /// Whether the host of `HOST:PORT` answers to a bare connection, refuses it, or is silent.
     async fn probe(&self, _address: &str) -> Reach {
         Reach::Unknown

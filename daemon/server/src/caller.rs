@@ -1,6 +1,7 @@
-//! Who calls an endpoint. Every call names its caller; the server resolves it, whoever forwarded the call.
+//! Who calls an endpoint. The route table of `http` has authorised the call by then.
 
 use crate::error::Answer;
+use crate::server::Server;
 
 /// The caller of an endpoint, as the request's header says.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -24,7 +25,11 @@ impl Caller {
     pub fn with_token(token: &str) -> Self {
         Self { token: (!token.is_empty()).then(|| token.into()) }
     }
-    /// What the caller may do. ACLs are off in this build, so everyone is management, as in Nomad without ACLs.
+    /// Whether ACLs are on and the caller has a management token.
+    pub(crate) fn has_management_token(&self, server: &Server) -> bool {
+        server.config().acl.enabled && server.resolve_token(self.token.as_deref().unwrap_or_default()).management
+    }
+    /// Endpoints put no limit of their own on a caller.
     pub fn resolve(&self) -> Answer<Rights> {
         Ok(Rights::Management)
     }

@@ -57,7 +57,7 @@ pub async fn register(
     } = request;
     let written = written.ok_or_else(|| EndpointError::bad_request("Job must be specified"))?;
     let state = server.state();
-    registrations_are_allowed(&state)?;
+    may_register(server, caller, &state)?;
     let admitted = admit::admit(server, &state, written, &namespace)
         .map_err(|refused| EndpointError::refused(refused.to_string()))?;
     let (mut job, mut warnings) = (admitted.job, admitted.warnings);
@@ -264,6 +264,12 @@ pub fn why(state: &State, job: &Job) -> Vec<serde_json::Value> {
 
 pub(crate) fn find<'a>(state: &'a State, namespace: &str, id: &str) -> Answer<&'a Arc<Job>> {
     state.job(namespace, id).ok_or_else(|| EndpointError::not_found("job not found"))
+}
+
+/// While the scheduler configuration rejects registrations, a management token still gets through, as in Nomad.
+pub(crate) fn may_register(server: &Server, caller: &Caller, state: &State) -> Answer<()> {
+    registrations_are_allowed(state)
+        .or_else(|error| if caller.has_management_token(server) { Ok(()) } else { Err(error) })
 }
 
 pub(crate) fn registrations_are_allowed(state: &State) -> Answer<()> {

@@ -1,1 +1,62 @@
-//! Scenarios: periodic.
+//! Periodic jobs with the real programs: the example, and launches across the loss of the leader.
+
+use nomadd_tests::cluster::asked;
+use nomadd_tests::{Agent, Cluster, until};
+
+use super::jobs;
+
+const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/cron/disk-report.nomad.hcl");
+
+/// The IDs of a job's launches, once there are at least `count`.
+async fn children(agent: &Agent, parent: &str, count: usize) -> Vec<String> {
+    until("the job has launched", || async {
+        let all = asked(agent, &format!("/v1/jobs?prefix={parent}/periodic-")).await?;
+        let ids: Vec<String> =
+            all.as_array().unwrap().iter().map(|job| job["ID"].as_str().unwrap().to_owned()).collect();
+        if ids.len() >= count { Ok(ids) } else { Err(all.to_string()) }
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_cron_example_is_forced_once_and_its_child_is_collected() {
+    let agent = Agent::dev().await;
+    let ran = agent.ctl(&["job", "run", EXAMPLE]).await.ok();
+    assert!(ran.contains("next launch time"), "{ran}");
+    assert_eq!(agent.get("/v1/job/disk-report/evaluations").await, serde_json::json!([]));
+    agent.ctl(&["job", "periodic", "force", "disk-report"]).await.ok();
+    let child = children(&agent, "disk-report", 1).await.remove(0);
+    let done =
+        agent.allocations_until(&child, "it ends", |all| all.iter().any(|one| one["ClientStatus"] == "complete")).await;
+    let logs = agent.ctl(&["alloc", "logs", done[0]["ID"].as_str().unwrap()]).await.ok();
+    assert!(logs.starts_with(&format!("report of {child}\n")), "{logs}");
+    let status = agent.ctl(&["job", "status", "disk-report"]).await.ok();
+    assert!(status.contains("Next Periodic Launch") && status.contains(&child), "{status}");
+    agent.ctl(&["system", "gc"]).await.ok();
+    assert!(asked(&agent, &format!("/v1/job/{child}")).await.is_err());
+    assert_eq!(agent.get("/v1/job/disk-report").await["Status"], "running");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_second_is_lost_when_the_leader_dies() {
+    let mut cluster = Cluster::form(3, 0).await;
+    let leader = cluster.leader().await;
+    let survivor = (leader + 1) % 3;
+    let text =
+        jobs::batch("tick", 1, "true").replacen("group ", "periodic {\n crons = [\"* * * * * * *\"]\n }\n group ", 1);
+    cluster.servers[survivor].file("tick.nomad.hcl", &text);
+    cluster.servers[survivor].order(&["job", "run", "tick.nomad.hcl"]).await;
+    children(&cluster.servers[survivor], "tick", 1).await;
+    cluster.servers[leader].kill();
+    cluster.leader().await;
+    let survivor = &cluster.servers[survivor];
+    let count = children(survivor, "tick", 1).await.len();
+    let ids = children(survivor, "tick", count + 2).await;
+    let seconds: Vec<u64> = ids.iter().map(|id| id.rsplit('-').next().unwrap().parse().unwrap()).collect();
+    assert!(seconds.windows(2).all(|pair| pair[1] == pair[0] + 1), "{seconds:?}");
+    for id in &ids {
+        let evaluations = survivor.get(&format!("/v1/job/{id}/evaluations")).await;
+        let launches = evaluations.as_array().unwrap().iter().filter(|one| one["TriggeredBy"] == "periodic-job");
+        assert_eq!(launches.count(), 1, "{evaluations}");
+    }
+}

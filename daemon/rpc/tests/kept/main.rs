@@ -43,6 +43,8 @@ fn what_every_release_says_is_read_as_it_was_meant() {
         KeyringWrapResponse, NodeHereRequest, NodeHereResponse, NodeSilentRequest, EvaluationDequeueRequest,
         EvaluationDequeueResponse, EvaluationDoneRequest, PlanSubmitRequest, EvaluationsWriteRequest, NodeWatchRequest,
         VolumeClaimRequest, VolumeClaimResponse, VolumeReleaseRequest, NodeVolumeResult, VolumeRelayRequest, VolumeRelayResponse,
+        NodeIdentityRequest, NodeIdentityResponse, KvReadRequest, KvReadResponse, KvWriteRequest, KvWriteResponse,
+        AclReplicateRequest, AclReplica,
     );
     let node_id = nomadd_model::NodeId([2; 16]);
     let reverse = TunnelHello::Reverse { id: [7; 16], node_id, secret: NodeSecret([9; 16]) };

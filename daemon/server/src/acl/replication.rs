@@ -86,7 +86,9 @@ async fn copy(server: &Server, backoff: &mut Duration) -> Result<(), RpcError> {
     let source = &sources[(server.runtime().seeds.seed() % sources.len() as u64) as usize];
     let request = AclReplicateRequest { token: server.config().acl.replication_token.clone() };
     let mut replaced = server.replaced();
-    let mut updates = server.dial(&source.rpc)?.subscribe(Method::AclReplicate, encode(&request)?).await?;
+    let connection =
+        server.config().dial.as_ref().ok_or(RpcError::Unreachable)?.dial_region(&source.rpc, &source.region);
+    let mut updates = connection.subscribe(Method::AclReplicate, encode(&request)?).await?;
     loop {
         let replica = tokio::select! {
             replica = updates.next::<AclReplica>() => replica,

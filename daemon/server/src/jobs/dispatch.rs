@@ -5,7 +5,7 @@ mod validate;
 use nomadd_model::{EvaluationId, JobDispatchRequest, JobDispatchResponse, Text};
 use nomadd_state::{Command, CommandSet, JobDispatch, Refused, Response};
 
-use super::registrations_are_allowed;
+use super::may_register;
 use crate::batch::Batched;
 use crate::caller::Caller;
 use crate::error::{Answer, EndpointError};
@@ -27,6 +27,7 @@ pub async fn dispatch(
     idempotency_token: &str,
 ) -> Answer<(u64, JobDispatchResponse)> {
     caller.resolve()?;
+    may_register(server, caller, &server.state())?;
     for _ in 0..MAX_ATTEMPTS {
         let command = prepare(server, namespace, &request, idempotency_token)?;
         let response = if server.state().command_set() >= CommandSet::SECOND {
@@ -58,7 +59,6 @@ fn answer(id: &str, create_index: u64, eval_id: EvaluationId) -> JobDispatchResp
 
 fn prepare(server: &Server, namespace: &str, request: &JobDispatchRequest, token: &str) -> Answer<JobDispatch> {
     let state = server.state();
-    registrations_are_allowed(&state)?;
     let parent =
         state.job(namespace, &request.job_id).ok_or_else(|| EndpointError::refused("parameterized job not found"))?;
     validate::check(parent, request, token, server.config().job_max_priority)

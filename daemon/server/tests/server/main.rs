@@ -2,14 +2,18 @@
 
 #![expect(clippy::unwrap_used, reason = "a story that cannot go on has failed")]
 
+mod acl;
 mod auto_revert;
+mod children;
 mod cluster;
 mod copies;
 mod drain;
 mod garbage;
 mod harness;
+mod identity;
 mod jobs;
 mod keyring;
+mod kv;
 mod nodes;
 mod pushes;
 mod restart;

@@ -33,8 +33,8 @@ pub(super) enum Invalid {
     MissingMeta(String),
     #[error("Dispatch metadata key {0:?} has a NUL byte in its value, which an environment variable cannot hold")]
     NulInMeta(String),
-    #[error("Dispatch metadata key {key:?} has a control character in its value, and the job uses it in {place}")]
-    ControlInMeta { key: String, place: &'static str },
+    #[error("Dispatch metadata key {0:?} has a control character in its value, and the job uses it in a host name")]
+    ControlInMeta(String),
     #[error("dispatch job priority must be between [1, {0}]")]
     Priority(i64),
     #[error("the ID prefix must have at most {MAX_PREFIX_BYTES} bytes, and no space or control character")]
@@ -75,8 +75,8 @@ pub(super) fn check(parent: &Job, request: &JobDispatchRequest, token: &str, max
         if value.contains('\0') {
             return Err(Invalid::NulInMeta(key.clone()));
         }
-        if let Some(place) = single_line_use(parent, key) {
-            return Err(Invalid::ControlInMeta { key: key.clone(), place });
+        if is_in_host_name(parent, key) {
+            return Err(Invalid::ControlInMeta(key.clone()));
         }
     }
     if request.priority != 0 && !(1..=max_priority).contains(&request.priority) {
@@ -96,9 +96,8 @@ pub(super) fn meta_bytes(meta: &BTreeMap<String, String>) -> usize {
     meta.iter().map(|(key, value)| key.len() + value.len()).sum()
 }
 
-/// Where the job puts a meta value that must be one line. A host name is written to `/etc/hosts`, where a second line would be
-/// another entry.
-fn single_line_use(job: &Job, key: &str) -> Option<&'static str> {
+/// Whether the job puts a meta value into a host name. That is written to `/etc/hosts`, where a second line would be another entry.
+fn is_in_host_name(job: &Job, key: &str) -> bool {
     let normalize = |text: &str| text.replace(['-', '.'], "_").to_ascii_uppercase();
     let reference = normalize(&format!("${{NOMAD_META_{key}}}"));
     let uses = |text: &str| normalize(text).contains(&reference);
@@ -106,14 +105,7 @@ fn single_line_use(job: &Job, key: &str) -> Option<&'static str> {
     let mut networks = job.task_groups.iter().flat_map(|group| &group.networks);
     let mut host_names =
         tasks().flat_map(|task| ["hostname", "extra_hosts"].map(|name| task.config.get(name))).flatten();
-    if networks.any(|network| uses(&network.hostname)) || host_names.any(|value| uses(&value.to_string())) {
-        return Some("a host name");
-    }
-    let in_path = tasks().any(|task| {
-        task.templates.iter().any(|template| uses(&template.dest_path))
-            || task.artifacts.iter().any(|artifact| uses(&artifact.relative_dest))
-    });
-    in_path.then_some("a file name")
+    networks.any(|network| uses(&network.hostname)) || host_names.any(|value| uses(&value.to_string()))
 }
 
 #[cfg(test)]

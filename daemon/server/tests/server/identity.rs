@@ -1,0 +1,134 @@
+//! Workload identities, and the limits on what a node may ask for.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use nomadd_model::{AllocationId, DataKey, DataValue, JobDispatchRequest, TokenRefusal};
+use nomadd_rpc::connection::call;
+use nomadd_rpc::{Method, NodeIdentityRequest, NodeIdentityResponse, NodeWatchRequest, RpcError, Updates, encode};
+use nomadd_server::jobs::{self, StopOptions};
+use nomadd_server::keyring::{self, Rotation};
+use nomadd_server::watch::Subscription;
+use nomadd_server::{Caller, acl, identity, kv};
+use serde_json::{Value, json};
+
+use crate::acl::{object, secured};
+use crate::harness::{Behaviour, FakeNode, Host, job, live};
+use crate::kv::set;
+use crate::variables::put;
+
+async fn placed(host: &Host, job: &str) -> AllocationId {
+    host.until("it is placed", |state| live(state, job).first().map(|found| found.id)).await
+}
+
+async fn sign(node: &FakeNode, allocation: AllocationId, name: &str) -> Result<String, RpcError> {
+    let request =
+        NodeIdentityRequest { node_id: node.id, secret: node.secret, allocation, task: "t".into(), name: name.into() };
+    loop {
+        // The first key may take longer than one call on a busy machine.
+        match call::<_, NodeIdentityResponse>(&*node.connection, Method::NodeSignIdentity, &request).await {
+            Err(RpcError::Unreachable) => {}
+            outcome => return outcome.map(|response| response.jwt.0),
+        }
+    }
+}
+
+async fn watch(node: &FakeNode, key: DataKey) -> Result<Updates, RpcError> {
+    let request = NodeWatchRequest { node_id: node.id, secret: node.secret, key };
+    node.connection.subscribe(Method::NodeWatch, encode(&request).unwrap()).await
+}
+
+async fn next(updates: &mut Updates) -> DataValue {
+    updates.next().await.unwrap().unwrap()
+}
+
+fn part(jwt: &str, position: usize) -> Value {
+    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(jwt.split('.').nth(position).unwrap()).unwrap()).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_identity_names_its_workload_and_ends_with_its_allocation() {
+    let host = Host::start(|config| {
+        let extra_claims = [("place".to_owned(), "${node.datacenter}/${job.id}".to_owned())].into();
+        let vault = nomadd_server::config::VaultIdentity { extra_claims, ..Default::default() };
+        config.identity.vaults.insert("default".into(), vault);
+        config.identity.oidc_issuer = "https://nomad.example".into();
+    })
+    .await;
+    let (server, caller) = (&host.server, &Caller::anonymous());
+    let node = FakeNode::start(&host, 1, Behaviour::Run).await;
+    let mut with_vault = crate::harness::node(1);
+    with_vault.attributes.insert("vault.version".into(), "1.20.0".into());
+    node.register(with_vault).await;
+    host.register(job("report", |job| {
+        (job["Type"], job["ParameterizedJob"]) = (json!("batch"), json!({}));
+        job["TaskGroups"][0]["Tasks"][0]["Vault"] = json!({"Role": "reader"});
+    }))
+    .await;
+    let request = JobDispatchRequest { job_id: "report".into(), ..Default::default() };
+    let child = jobs::dispatch(server, caller, "default", request, "").await.unwrap().1.dispatched_job_id;
+    let allocation = placed(&host, &child).await;
+
+    let for_vault = sign(&node, allocation, "vault_default").await.unwrap();
+    let claims = part(&for_vault, 1);
+    assert_eq!(claims["sub"], "global:default:report:g:t:vault_default");
+    assert_eq!(
+        [&claims["aud"], &claims["vault_role"], &claims["iss"]],
+        ["vault.io", "reader", "https://nomad.example"]
+    );
+    assert_eq!([&claims["nomad_job_id"], &claims["extra_claims"]["place"]], ["report", "dc1/report"]);
+    assert_eq!(claims["exp"].as_i64().unwrap() - claims["iat"].as_i64().unwrap(), 3600);
+    assert_eq!(identity::jwks(server).await.unwrap()["keys"][1]["kid"], part(&for_vault, 0)["kid"]);
+    assert_eq!(identity::discovery(server).unwrap()["jwks_uri"], "https://nomad.example/.well-known/jwks.json");
+    assert!(matches!(sign(&node, allocation, "unknown").await, Err(RpcError::Refused(_))));
+    let stranger = FakeNode::start(&host, 2, Behaviour::Run).await;
+    assert!(matches!(sign(&stranger, allocation, "default").await, Err(RpcError::Refused(_))));
+
+    let jwt = sign(&node, allocation, "default").await.unwrap();
+    assert_eq!(part(&jwt, 1)["exp"], Value::Null);
+    assert_eq!(server.resolve_token(&format!("{jwt}A")).refusal, Some(TokenRefusal::Invalid));
+    let old_key = server.state().root_keys().next().unwrap().meta.key_id;
+    keyring::rotate(server, caller, Rotation::NewKey).await.unwrap();
+    assert!(keyring::delete(server, caller, old_key).await.unwrap_err().message.contains("1 running allocations"));
+    let mut grants = Subscription::new(server.clone(), DataKey::Token { secret: nomadd_model::Redacted(jwt) });
+    assert_eq!(grants.next().await.grant.unwrap().workload.as_ref().unwrap().job_id, "report");
+    jobs::deregister(server, caller, "default", &child, StopOptions::default()).await.unwrap();
+    assert_eq!(grants.next().await.grant.unwrap().refusal, Some(TokenRefusal::AllocationEnded));
+    assert!(matches!(sign(&node, allocation, "default").await, Err(RpcError::Refused(_))));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_gets_only_the_secrets_that_its_tasks_may_read() {
+    let host = secured().await;
+    let node = FakeNode::start(&host, 1, Behaviour::Run).await;
+    host.register(job("web", |_| ())).await;
+    let allocation = placed(&host, "web").await;
+    let stranger = FakeNode::start(&host, 2, Behaviour::Run).await;
+    put(&host, "nomad/jobs/web", "own").await;
+    put(&host, "nomad/jobs/db", "foreign").await;
+    for key in ["web/a", "db/a"] {
+        kv::write(&host.server, set(key, "1")).await.unwrap();
+    }
+    let variable = |path: &str| DataKey::Variable { namespace: "default".into(), path: path.into() };
+    let workload = DataKey::Workload { allocation, task: "t".into() };
+    for (asker, key) in [
+        (&node, variable("nomad/jobs/db")),
+        (&node, DataKey::Kv { key: "web/a".into() }),
+        (&stranger, variable("nomad/jobs/web")),
+        (&stranger, workload.clone()),
+    ] {
+        assert!(matches!(watch(asker, key.clone()).await, Err(RpcError::Refused(_))), "{key:?}");
+    }
+    assert!(next(&mut watch(&node, variable("nomad/jobs/web")).await.unwrap()).await.variable.is_some());
+    let all = DataKey::Variables { namespace: "default".into(), prefix: "".into() };
+    let listed = next(&mut watch(&node, all).await.unwrap()).await.variables;
+    assert_eq!(listed.iter().map(|meta| &*meta.path).collect::<Vec<_>>(), ["nomad/jobs/web"]);
+
+    let mut tree = watch(&node, DataKey::KvTree { prefix: "".into() }).await.unwrap();
+    let mut grants = watch(&node, workload).await.unwrap();
+    assert_eq!((next(&mut tree).await.entries.len(), next(&mut grants).await.grant.unwrap().policies.len()), (0, 0));
+    let attached = json!({"Namespace": "default", "JobID": "web"});
+    let policy = json!({"Name": "web", "Rules": "kv \"web/*\" { policy = \"read\" }", "JobACL": attached});
+    acl::put_policy(&host.server, object(policy)).await.unwrap();
+    assert_eq!(next(&mut tree).await.entries.iter().map(|entry| &*entry.key).collect::<Vec<_>>(), ["web/a"]);
+    assert_eq!(next(&mut grants).await.grant.unwrap().policies.len(), 1);
+}

@@ -1,0 +1,150 @@
+//! Dispatched and periodic jobs: throughput, lateness, and the memory that stays when the children are gone.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use nomadd_tests::load::http::{Connection, request};
+use nomadd_tests::load::simulated::Simulated;
+use nomadd_tests::{Agent, Cluster};
+use serde_json::{Value, json};
+
+use super::rows::{Better, row};
+use super::size::resident;
+
+const CONNECTIONS: usize = 16;
+const LIMIT: Duration = Duration::from_secs(60);
+
+/// Dispatches that are durable when they are answered, while the scheduler places the children.
+pub async fn dispatches() {
+    const COUNT: usize = 10_000;
+    let (cluster, _nodes) = start().await;
+    let server = &cluster.servers[0];
+    send(server, vec![parent("work", "ParameterizedJob", json!({}))]).await;
+    let mut samples = Vec::new();
+    for _ in 0..3 {
+        let (requests, started) = (vec![dispatch(); COUNT], Instant::now());
+        send(server, requests).await;
+        samples.push(COUNT as f64 / started.elapsed().as_secs_f64());
+    }
+    let load = "16 kept connections, one durable server that places the children on 100 simulated nodes";
+    row("durable dispatches over HTTP", "dispatches/s", Better::Higher, &samples, 5_000.0, load);
+}
+
+/// From the planned second until a client of the API sees the last of 1,000 children.
+pub async fn launches() {
+    const JOBS: usize = 1_000;
+    const PERIOD: u64 = 4;
+    let (cluster, _nodes) = start().await;
+    let server = &cluster.servers[0];
+    let periodic = |number| {
+        parent(&format!("cron-{number:04}"), "Periodic", json!({"Specs": [format!("*/{PERIOD} * * * * * *")]}))
+    };
+    send(server, (0..JOBS).map(periodic).collect()).await;
+    let mut connection = Connection::open_at(&server.host, server.port).await.expect("a connection");
+    let now = || SystemTime::now().duration_since(UNIX_EPOCH).expect("a clock after 1970");
+    let mut samples = Vec::new();
+    for _ in 0..3 {
+        let planned = (now().as_secs() / PERIOD + 1) * PERIOD;
+        let due = Duration::from_secs(planned);
+        tokio::time::sleep(due.saturating_sub(now())).await;
+        // Jobs that are due together are launched in the order of their IDs.
+        let path = |number: usize| format!("/v1/job/cron-{number:04}/periodic-{planned}");
+        while connection.get(&path(JOBS - 1)).await.status != 200 {
+            assert!(now().saturating_sub(due) < LIMIT, "the last job is not launched");
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+        samples.push(now().saturating_sub(due).as_secs_f64() * 1e3);
+        for number in 0..JOBS {
+            assert_eq!(connection.get(&path(number)).await.status, 200);
+        }
+    }
+    let load = "one durable server, 100 simulated nodes";
+    row(
+        "1,000 periodic jobs due in the same second: lateness of the last launch",
+        "ms",
+        Better::Lower,
+        &samples,
+        300.0,
+        load,
+    );
+}
+
+/// Simulated nodes run an allocation until it is stopped, so each wave of children is stopped before it is collected.
+pub async fn collected() {
+    const WAVE: u64 = 5_000;
+    let (cluster, nodes) = start().await;
+    let server = &cluster.servers[0];
+    send(server, vec![parent("work", "ParameterizedJob", json!({}))]).await;
+    for wave in 1..=10 {
+        let children = send(server, vec![dispatch(); WAVE as usize]).await;
+        assert!(nodes.reaches("running", wave * WAVE, LIMIT).await, "{}", nodes.counts());
+        let stop = |child: &Vec<u8>| {
+            let child: Value = serde_json::from_slice(child).expect("JSON");
+            request("DELETE", &format!("/v1/job/{}", child["DispatchedJobID"].as_str().expect("an ID")), b"")
+        };
+        send(server, children.iter().map(stop).collect()).await;
+        assert!(nodes.reaches("stopped", wave * WAVE, LIMIT).await, "{}", nodes.counts());
+        send(server, vec![request("PUT", "/v1/system/gc", b"")]).await;
+    }
+    nomadd_tests::until("only the parent is left", || async {
+        send(server, vec![request("PUT", "/v1/system/gc", b"")]).await;
+        let left = server.get("/v1/jobs").await.as_array().map(Vec::len);
+        if left == Some(1) { Ok(()) } else { Err(left) }
+    })
+    .await;
+    // The allocator returns freed pages over some seconds.
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    let load =
+        "resident memory of a durable server, 100 simulated nodes, waves of 5,000, 10 s after the last collection";
+    row(
+        "an agent after 50,000 children have run and been collected",
+        "MB",
+        Better::Lower,
+        &[resident(server.pid())],
+        60.0,
+        load,
+    );
+}
+
+async fn start() -> (Cluster, Simulated) {
+    const NODES: usize = 100;
+    let cluster = Cluster::form(1, 0).await;
+    let nodes = Simulated::start(NODES, &[cluster.servers[0].rpc_address()]);
+    assert!(nodes.reaches("subscribed", NODES as u64, LIMIT).await, "{}", nodes.counts());
+    (cluster, nodes)
+}
+
+fn parent(id: &str, block: &str, config: Value) -> Vec<u8> {
+    let task = json!({
+        "Name": "t", "Driver": "raw_exec", "Config": {"command": "/bin/true"},
+        "LogConfig": {"MaxFiles": 1, "MaxFileSizeMB": 1}, "Resources": {"CPU": 1, "MemoryMB": 10},
+    });
+    let group = json!({"Name": "g", "EphemeralDisk": {"SizeMB": 10}, "Tasks": [task]});
+    let job = json!({"Job": {"ID": id, "Type": "batch", block: config, "TaskGroups": [group]}});
+    request("PUT", "/v1/jobs", job.to_string().as_bytes())
+}
+
+fn dispatch() -> Vec<u8> {
+    request("POST", "/v1/job/work/dispatch", br#"{"Payload": "aGVsbG8="}"#)
+}
+
+/// Sends each request once, over all connections, and returns the bodies of the answers.
+async fn send(server: &Agent, requests: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
+    let (next, requests) = (Arc::new(AtomicUsize::new(0)), Arc::new(requests));
+    let mut senders = tokio::task::JoinSet::new();
+    for _ in 0..CONNECTIONS.min(requests.len()) {
+        let (next, requests) = (Arc::clone(&next), Arc::clone(&requests));
+        let mut connection = Connection::open_at(&server.host, server.port).await.expect("a connection");
+        senders.spawn(async move {
+            let mut bodies = Vec::new();
+            while let Some(request) = requests.get(next.fetch_add(1, Ordering::Relaxed)) {
+                let reply = connection.send(request).await.expect("an answer");
+                assert_eq!(reply.status, 200, "{}", String::from_utf8_lossy(&reply.body));
+                bodies.push(reply.body);
+            }
+            bodies
+        });
+    }
+    senders.join_all().await.concat()
+}
