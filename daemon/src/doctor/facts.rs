@@ -30,6 +30,14 @@ pub struct Facts {
     pub plugin_folders: Vec<PathBuf>,
     /// What iptables says of itself, or why it does not work.
     pub firewall: Option<Result<String, String>>,
+    /// The kernel modules that the rules of the bridge need and iptables cannot load.
+    pub missing_modules: Vec<&'static str>,
+    /// firewalld, if it runs.
+    pub firewalld: Option<Firewalld>,
+    /// Whether the program `nft` is missing.
+    pub lacks_nft: bool,
+    /// The addresses at which other hosts can use the API with neither a token nor a client certificate.
+    pub open_api: Vec<String>,
     /// Whether the clock follows others; `None` when nobody says.
     pub synchronized: Option<bool>,
     /// The newest file of the agent is by so many seconds in the future.
@@ -42,12 +50,23 @@ pub struct Facts {
     pub open_files: Limit,
     /// Where the executor is not, if it is nowhere.
     pub executor_sought: Vec<PathBuf>,
+    /// What is to be said of each other helper program that is missing.
+    pub missing_helpers: Vec<String>,
     /// The configuration.
     pub configuration: Configuration,
     /// Paths that others may read and should not, with what is in them.
     pub exposed: Vec<(PathBuf, String)>,
     /// Folders of the configuration that are not there, by what they are for.
     pub absent: Vec<(String, PathBuf)>,
+}
+
+/// How firewalld treats the bridge.
+#[derive(Clone, Debug, Default)]
+pub struct Firewalld {
+    /// The bridge's device.
+    pub bridge: String,
+    /// The zone to which the device or its subnet is assigned; `None` for the default zone.
+    pub zone: Option<String>,
 }
 
 /// Whose packages a host has.

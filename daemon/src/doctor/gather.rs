@@ -3,6 +3,7 @@
 mod agent;
 mod disk;
 mod host;
+mod netfilter;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -22,7 +23,7 @@ const DEFAULTS: &str = "data_dir = \"/var/lib/nomadd\"\nbind_addr = \"127.0.0.1\
 pub fn everything(files: &[PathBuf]) -> Facts {
     let (config, configuration) = configure(files);
     let network = config.as_ref().map(|config| config.client.network.clone());
-    let folders = network.map(|network| network.cni_path).unwrap_or_default();
+    let folders = network.as_ref().map(|network| network.cni_path.clone()).unwrap_or_default();
     let mut facts = Facts {
         family: host::family(),
         root: rustix::process::geteuid().is_root(),
@@ -36,6 +37,13 @@ pub fn everything(files: &[PathBuf]) -> Facts {
         missing_plugins: host::missing_plugins(&folders),
         plugin_folders: folders,
         firewall: host::firewall(),
+        missing_modules: netfilter::missing_modules(),
+        firewalld: network
+            .as_ref()
+            .and_then(|network| netfilter::firewalld(&network.bridge_name, &network.bridge_subnet)),
+        lacks_nft: nomadd_network::rules::find("nft").is_err(),
+        open_api: config.as_ref().map(agent::open_api).unwrap_or_default(),
+        missing_helpers: agent::missing_helpers(),
         synchronized: host::synchronized(),
         ahead_seconds: 0,
         disks: BTreeMap::new(),

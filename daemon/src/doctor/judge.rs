@@ -1,11 +1,13 @@
 //! From what was found to what to say: pure, one function for each kind of thing.
 
+mod network;
+
 use std::path::PathBuf;
 
 use crate::doctor::facts::{Cgroups, Configuration, Disk, Facts, Family, Holder, Limit, Port};
 
-/// Paths of jobs are resolved by openat2, which is there since.
-const OLDEST_KERNEL: (u32, u32) = (5, 6);
+/// The executor closes the descriptors that a task must not inherit with close_range, which came with this release.
+const OLDEST_KERNEL: (u32, u32) = (5, 9);
 /// Tasks with a root of their own are mounted by descriptors, which is there since.
 const ISOLATING_KERNEL: (u32, u32) = (5, 12);
 /// Below this the agent refuses writes.
@@ -65,7 +67,9 @@ pub fn judge(facts: &Facts) -> Vec<Finding> {
     let mut findings = vec![kernel(facts), cgroups(facts), overlay(facts), seccomp(facts), systemd(facts)];
     findings.extend(bus(facts));
     findings.extend(user(facts));
-    findings.extend([plugins(facts), firewall(facts), time(facts), clock(facts), configuration(facts)]);
+    findings.extend([plugins(facts), firewall(facts)]);
+    findings.extend(network::findings(facts));
+    findings.extend([time(facts), clock(facts), configuration(facts)]);
     findings.extend(warnings(facts));
     findings.extend(facts.disks.iter().flat_map(|(folder, of)| disk(&folder.display().to_string(), of)));
     findings.extend(facts.absent.iter().map(|(what, path)| {
@@ -73,6 +77,10 @@ pub fn judge(facts: &Facts) -> Vec<Finding> {
         Finding::bad(Verdict::Problem, "folders", message, format!("mkdir -p {}", path.display()))
     }));
     findings.extend(executor(&facts.executor_sought));
+    findings.extend(facts.missing_helpers.iter().map(|message| {
+        let message = format!("isolated tasks, containers or artifacts do not work: {message}");
+        Finding::bad(Verdict::Advice, "helpers", message, "install the package again, or put the program beside nomadd")
+    }));
     findings.extend(facts.ports.iter().map(|of| port(of, facts.root)));
     findings.push(open_files(facts.open_files));
     findings.extend(secrets(facts));
@@ -256,7 +264,8 @@ fn time(facts: &Facts) -> Finding {
                 Family::Rpm => "dnf install chrony && systemctl enable --now chronyd",
                 Family::Other => "timedatectl set-ntp true",
             };
-            let message = "the clock follows nobody: certificates and times of events of several hosts may not agree";
+            let message =
+                "the system clock is not synchronised: certificates and times of events of several hosts may not agree";
             Finding::bad(Verdict::Advice, "time", message, repair)
         }
         None => Finding::bad(

@@ -44,6 +44,23 @@ pub fn executor_sought() -> Vec<PathBuf> {
     nomadd_runtime::program::find("nomadd-executor", named).err().unwrap_or_default()
 }
 
+/// The messages about the helpers of containers and artifacts that are missing.
+pub fn missing_helpers() -> Vec<String> {
+    let find = |name, variable| nomadd_runtime::program::find(name, std::env::var_os(variable).map(PathBuf::from));
+    // The launcher lies beside the executor, whose own absence is reported on its own.
+    let executor = find("nomadd-executor", "NOMADD_EXECUTOR").ok();
+    let launcher = executor.and_then(|executor| nomadd_supervisor::launcher_program(&executor).err());
+    let sought = [("nomadd-launcher", launcher), ("nomadd-image", find("nomadd-image", "NOMADD_IMAGE").err())];
+    sought.into_iter().filter_map(|(name, places)| Some(nomadd_runtime::program::missing(name, &places?))).collect()
+}
+
+/// The addresses beyond loopback at which the API asks for neither a token nor a client certificate.
+pub fn open_api(config: &Config) -> Vec<String> {
+    let is_guarded = config.acl.enabled || (config.tls.http && config.tls.verify_https_client);
+    let open = config.http.iter().filter(|address| !is_guarded && !address.ip().to_canonical().is_loopback());
+    open.map(ToString::to_string).collect()
+}
+
 /// How many files a process may open; without one this process.
 pub fn open_files(pid: Option<u32>) -> Limit {
     let process = pid.map_or_else(|| "self".to_owned(), |pid| pid.to_string());
@@ -109,6 +126,20 @@ mod tests {
     use nomadd_config::{Interfaces, Mode};
 
     use super::*;
+
+    #[test]
+    fn the_api_is_open_beyond_loopback_unless_acls_or_client_certificates_guard_it() {
+        let flags = ["data_dir = \"/data\"\nbind_addr = \"127.0.0.1\"\nclient {\n  enabled = true\n}\n".to_owned()];
+        let mut config = nomadd_config::load(Mode::Configured, &[], &flags, &Interfaces::default()).unwrap().config;
+        assert!(open_api(&config).is_empty());
+        config.http.push("0.0.0.0:4646".parse().unwrap());
+        config.tls.http = true;
+        assert_eq!(open_api(&config), ["0.0.0.0:4646"], "TLS alone admits everyone");
+        config.tls.verify_https_client = true;
+        assert!(open_api(&config).is_empty());
+        (config.tls.http, config.acl.enabled) = (false, true);
+        assert!(open_api(&config).is_empty());
+    }
 
     #[test]
     fn files_of_tasks_and_images_say_nothing_of_the_clock() {

@@ -114,7 +114,7 @@ pub fn synchronized() -> Option<bool> {
 }
 
 /// What a program prints when it ends well in time; else why not, in one line.
-fn say(command: &mut Command) -> Result<String, String> {
+pub fn say(command: &mut Command) -> Result<String, String> {
     let mut child = command
         .stdin(Stdio::null())
         .stdout(Stdio::piped())

@@ -162,3 +162,28 @@ fn an_agent_on_its_own_ports_is_well() {
     let text = "process 9 (nomadd) listens on 127.0.0.1:4646".to_owned();
     assert_eq!(said(|facts| facts.ports[0].holder = Some(Holder { text, agent: Some(true) })), (0, String::new()));
 }
+
+#[test]
+fn firewalld_missing_modules_and_an_open_api_are_named_with_their_repair() {
+    use crate::doctor::facts::Firewalld;
+    let firewalld = |zone: Option<&str>| {
+        said(|facts| facts.firewalld = Some(Firewalld { bridge: "br9".to_owned(), zone: zone.map(str::to_owned) })).1
+    };
+    let repair = "[firewall-cmd --permanent --zone=trusted --change-interface=br9 && firewall-cmd --reload]";
+    assert!(firewalld(None).ends_with(repair) && firewalld(Some("public")).ends_with(repair), "{}", firewalld(None));
+    assert_eq!(firewalld(Some("trusted")), "");
+    let (code, modules) =
+        said(|facts| (facts.family, facts.missing_modules) = (Family::Rpm, vec!["xt_comment", "xt_addrtype"]));
+    assert_eq!(code, 0);
+    assert!(
+        modules.ends_with("[dnf install kernel-modules-extra-$(uname -r) && modprobe -a xt_comment xt_addrtype]"),
+        "{modules}"
+    );
+    assert!(said(|facts| facts.lacks_nft = true).1.ends_with("[apt-get install nftables]"));
+    let open = said(|facts| facts.open_api = vec!["0.0.0.0:4646".to_owned()]).1;
+    assert!(
+        open.starts_with("Advice api: ") && open.contains("0.0.0.0:4646") && open.contains("acl bootstrap"),
+        "{open}"
+    );
+    assert!(said(|facts| facts.kernel = "5.8.0".to_owned()).1.contains("5.9 or later is needed"));
+}

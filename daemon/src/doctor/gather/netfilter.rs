@@ -1,0 +1,59 @@
+//! What can keep the bridge from working although iptables does: missing kernel modules, and firewalld.
+
+use std::process::Command;
+
+use super::host::say;
+use crate::doctor::facts::Firewalld;
+
+/// The modules that the CNI plugins' rules need, each with a rule that uses it.
+const MODULES: [(&str, &str); 7] = [
+    ("xt_comment", "-m comment --comment nomadd-doctor"),
+    ("xt_addrtype", "-m addrtype --dst-type LOCAL"),
+    ("xt_conntrack", "-m conntrack --ctstate RELATED"),
+    ("xt_multiport", "-p tcp -m multiport --dports 1,2"),
+    ("xt_mark", "-m mark --mark 1"),
+    ("xt_MASQUERADE", "-j MASQUERADE"),
+    ("xt_nat", "-j DNAT --to-destination 127.0.0.1"),
+];
+
+/// The modules that iptables cannot load. It asks the kernel for them when it checks for a rule, which changes no rule.
+pub fn missing_modules() -> Vec<&'static str> {
+    let program = nomadd_network::rules::find("iptables").ok().filter(|_| rustix::process::geteuid().is_root());
+    let Some(program) = program else { return Vec::new() };
+    let is_missing = |rule: &str| {
+        let mut command = Command::new(&program);
+        command.args(["-w", "5", "-t", "nat", "-C", "POSTROUTING"]).args(rule.split(' '));
+        say(&mut command).is_err_and(|message| names_missing_module(&message))
+    };
+    MODULES.into_iter().filter(|(_, rule)| is_missing(rule)).map(|(module, _)| module).collect()
+}
+
+/// Tells a missing module from the usual answer that there is no such rule.
+fn names_missing_module(message: &str) -> bool {
+    message.contains("missing kernel module") || message.contains("Couldn't load")
+}
+
+/// How firewalld treats the bridge, if it runs.
+pub fn firewalld(bridge: &str, subnet: &str) -> Option<Firewalld> {
+    let ask =
+        |question: &str| say(Command::new("firewall-cmd").arg(question)).ok().map(|answer| answer.trim().to_owned());
+    ask("--state")?;
+    // A zone of the source takes precedence over one of the interface.
+    let zone =
+        ask(&format!("--get-zone-of-source={subnet}")).or_else(|| ask(&format!("--get-zone-of-interface={bridge}")));
+    Some(Firewalld { bridge: bridge.to_owned(), zone })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rule_that_is_not_there_is_no_missing_module() {
+        assert!(names_missing_module("Warning: Extension comment revision 0 not supported, missing kernel module?"));
+        assert!(names_missing_module(
+            "iptables v1.8.9 (legacy): Couldn't load match `addrtype':No such file or directory"
+        ));
+        assert!(!names_missing_module("iptables: Bad rule (does a matching rule exist in that chain?)."));
+    }
+}
