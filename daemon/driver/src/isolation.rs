@@ -16,6 +16,7 @@ use nomadd_taskconfig::isolation::{Mode, check, is_plain, mode, named_capabiliti
 use nomadd_taskconfig::resources::Wanted;
 
 use crate::denied::Denied;
+use crate::identity;
 use crate::registry::PrepareError;
 use crate::resources;
 use crate::schema::{ConfigError, Reader};
@@ -145,7 +146,7 @@ impl Isolation {
             id,
             labels,
             config: _,
-            env,
+            mut env,
             user,
             task_directory,
             alloc_directory,
@@ -177,6 +178,7 @@ impl Isolation {
             }
             (user, false) => self.denied.look_up(user.as_deref().unwrap_or(DEFAULT_USER))?,
         };
+        identity::fill(&mut env, &user);
         let working_directory = work_dir(config)?;
         let mut container = ContainerSpec::new(&task_directory);
         container.namespaces.pid = share(mode(config, "pid_mode")?.unwrap_or(self.pid));

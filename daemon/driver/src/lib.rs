@@ -6,6 +6,7 @@
 mod denied;
 pub mod docker;
 pub mod exec;
+pub mod identity;
 mod isolation;
 pub mod java;
 pub mod mock;

@@ -5,11 +5,13 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use nomadd_supervisor::container::Mount;
+use nomadd_supervisor::users::User;
 use nomadd_supervisor::{CgroupOverride, ProcessSpec, program};
 use nomadd_taskconfig::isolation::is_plain;
 use nomadd_taskconfig::raw_exec::{KEYS, check, oom_score_adj, work_dir};
 
 use crate::denied::Denied;
+use crate::identity;
 use crate::isolation::outermost_first;
 use crate::registry::{PrepareError, Switch};
 use crate::resources;
@@ -62,7 +64,7 @@ impl RawExec {
             id,
             labels,
             config,
-            env,
+            mut env,
             user,
             task_directory,
             alloc_directory: _,
@@ -80,7 +82,9 @@ impl RawExec {
         let config = Reader::of(NAME, &KEYS, &config)?;
         let rlimits = resources::apply(check(&config)?, &config, &mut limits)?;
         let user = user.filter(|user| !user.is_empty());
-        self.check_user(user.as_deref())?;
+        if let Some(found) = self.check_user(user.as_deref())?.filter(|_| user.is_some()) {
+            identity::fill(&mut env, &found);
+        }
         let (work_dir, oom_score_adj) = (work_dir(&config)?, oom_score_adj(&config)?);
         let denied = config.texts("denied_envvars");
         let is_denied = |name: &str| self.denied_variables.iter().chain(&denied).any(|pattern| matches(pattern, name));
@@ -115,12 +119,12 @@ impl RawExec {
     }
 
     /// Whether the task may run as its user, or without one as the agent's.
-    fn check_user(&self, user: Option<&str>) -> Result<(), PrepareError> {
+    fn check_user(&self, user: Option<&str>) -> Result<Option<User>, PrepareError> {
         if user.is_none() && self.denied.is_empty() {
-            return Ok(());
+            return Ok(None);
         }
         let text = user.map_or_else(own_user, str::to_owned);
-        self.denied.look_up(&text).map(drop)
+        self.denied.look_up(&text).map(Some)
     }
 }
 

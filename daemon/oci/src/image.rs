@@ -248,7 +248,9 @@ pub fn read_config(bytes: &[u8], platform: &Platform) -> Result<(ImageConfig, Ve
 }
 
 /// Writers of Go leave null where nothing is.
-fn or_default<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(deserializer: D) -> Result<T, D::Error> {
+pub(crate) fn or_default<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(
+    deserializer: D,
+) -> Result<T, D::Error> {
     Ok(Option::deserialize(deserializer)?.unwrap_or_default())
 }
 

@@ -20,7 +20,7 @@ pub struct Platform {
     /// `amd64`, `arm64`, ….
     pub architecture: String,
     /// The level of the architecture, such as `v3`; empty for its baseline.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[serde(default, deserialize_with = "crate::image::or_default", skip_serializing_if = "String::is_empty")]
     pub variant: String,
 }
 

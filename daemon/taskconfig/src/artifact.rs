@@ -136,11 +136,12 @@ fn read_mode(mode: &str) -> Result<Mode, SourceError> {
 impl Source {
     /// Reads an interpolated block.
     pub fn parse(source: &str, options: &BTreeMap<String, String>, mode: &str) -> Result<Self, SourceError> {
-        let mode = read_mode(mode)?;
+        let mut mode = read_mode(mode)?;
         let Location { getter, mut url, subdirectory, query } = Location::parse(source)?;
         let basename = decode(location::path_of(&url).rsplit('/').next().unwrap_or_default());
         let (mut options, forwarded) = split_options(getter, &query, options);
         options.retain(|_, value| !value.is_empty());
+        let is_bare_host = getter == Getter::Http && url.matches('/').count() == 2;
         if !forwarded.is_empty() {
             url = format!("{url}?{}", forwarded.join("&"));
         }
@@ -151,6 +152,10 @@ impl Source {
         };
         let checksum = options.remove("checksum").map(|text| Checksum::parse(&text)).transpose()?;
         let filename = options.remove("filename");
+        // As in Nomad, a URL without any path is saved as the destination itself.
+        if is_bare_host && mode == Mode::Any && format.is_none() && filename.is_none() {
+            mode = Mode::File;
+        }
         let source = Self { getter, url, subdirectory, mode, format, checksum, basename, filename, options };
         source.check()?;
         Ok(source)
@@ -275,6 +280,7 @@ mod tests {
         assert_eq!(source.format, Some(Format::Tar(Some(Compression::Gzip))));
         let plain = parse("https://h.test/a%20b.tar.gz", &[("archive", "false")], "").unwrap();
         assert_eq!((plain.format, plain.file_name()), (None, "a b.tar.gz"));
+        assert_eq!(parse("https://h.test?a=/b", &[], "").unwrap().mode, Mode::File);
         assert_eq!(parse("https://h.test/tool.xz", &[], "").unwrap().file_name(), "tool");
     }
 

@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use nomadd_oci::Store;
 use nomadd_taskconfig::docker::mounts::Filesystem;
 use rustix::io::Errno;
-use rustix::mount::{MountFlags, UnmountFlags};
+use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags};
 
 /// Mounts the `number`th file system of the container `id`, and returns the mount point.
 pub fn mount(store: &Store, id: &str, number: usize, filesystem: &Filesystem) -> io::Result<PathBuf> {
@@ -24,7 +24,9 @@ pub fn mount(store: &Store, id: &str, number: usize, filesystem: &Filesystem) ->
         rustix::mount::mount(device, &path, kind, flags, CString::new(data)?.as_c_str())?;
         // The kernel ignores other flags while it binds.
         if flags.contains(MountFlags::BIND) {
-            rustix::mount::mount_remount(&path, flags, "")?;
+            // While it is a peer of the host's mounts, unmounting it would unmount those below its source too.
+            rustix::mount::mount_change(&path, MountPropagationFlags::PRIVATE | MountPropagationFlags::REC)?;
+            rustix::mount::mount_remount(&path, flags - MountFlags::REC, "")?;
         }
         Ok(())
     });
@@ -70,8 +72,8 @@ fn split_options(options: &str) -> io::Result<(MountFlags, String)> {
             "nodiratime" => flags |= MountFlags::NODIRATIME,
             "relatime" => flags |= MountFlags::RELATIME,
             "sync" => flags |= MountFlags::SYNCHRONOUS,
-            // Without the mounts below it: unmounting those could propagate to the host's own.
-            "bind" | "rbind" => flags |= MountFlags::BIND,
+            "bind" => flags |= MountFlags::BIND,
+            "rbind" => flags |= MountFlags::BIND | MountFlags::REC,
             other => data.push(match other.strip_prefix("addr=") {
                 Some(host) => {
                     let found = (host.trim_matches(['[', ']']), 0).to_socket_addrs()?.next();

@@ -156,6 +156,8 @@ impl Download {
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
         let mut command = Command::new("/proc/self/exe");
         command.arg0("nomadd-image").arg("artifact-download").current_dir(staging.path()).env("TMPDIR", staging.path());
+        // systemd sets no HOME for a system service.
+        command.envs(std::env::home_dir().map(|home| ("HOME", home)));
         let mut child = Self(command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?);
         let (Some(stdin), Some(stdout)) = (&mut child.0.stdin, child.0.stdout.take()) else {
             return Err(io::ErrorKind::BrokenPipe.into());

@@ -127,9 +127,10 @@ impl Registry {
             )
         })?;
         match digest {
-            Some(digest) if Digest::of(&bytes) != *digest => {
-                Err(Failure::pointless(format!("the registry sent another manifest than {digest}")).into())
-            }
+            Some(digest) if Digest::of(&bytes) != *digest => Err(Failure::pointless(format!(
+                "the registry sent something else than was asked for: its manifest is not {digest}"
+            ))
+            .into()),
             _ => Ok(bytes),
         }
     }

@@ -163,6 +163,13 @@ pub fn devices(config: &Reader<'_>) -> Result<Vec<(String, String)>, ConfigError
             return Err(config.error("devices.cgroup_permissions", &reason));
         }
         let inside = if inside.is_empty() { host.clone() } else { inside };
+        // CSI plugins ask for this, and a privileged container has all devices anyway.
+        if [&host, &inside].into_iter().all(|path| path.trim_end_matches('/') == "/dev") {
+            if config.is_true("privileged") {
+                continue;
+            }
+            return Err(config.error("devices", "names all of /dev: name single devices, or set privileged = true"));
+        }
         if [&host, &inside].into_iter().any(|path| !path.starts_with("/dev/") || path.contains("..")) {
             let reason = format!("names {host:?} as {inside:?}; both must be below /dev");
             return Err(config.error("devices", &reason));
@@ -279,6 +286,7 @@ mod tests {
             json!({"volumes": ["${meta.disk}:/srv", "/no/such:/x"], "cap_add": ["${meta.cap}", "sys_admin"]}),
             json!({"mount": [{"type": "${meta.kind}", "target": "/x"}, {"type": "bind", "source": "/no", "target": "/y"}]}),
             json!({"devices": [{"host_path": "/dev/no-such"}], "sysctl": {"net.core.somaxconn": "1"}, "privileged": true}),
+            json!({"devices": [{"host_path": "/dev", "container_path": "/dev"}], "privileged": true}),
             json!({"extra_hosts": ["a:host-gateway"], "cpuset_cpus": "0-2,7", "load": "image.tar", "ports": ["http"]}),
         ] {
             assert_eq!(registered(config.clone()), Ok(()), "{config}");

@@ -48,24 +48,37 @@ impl Destination {
         Ok(Self { root, path })
     }
 
-    /// Opens a directory below the root, and creates what is missing of it.
+    /// Opens a directory below the root, and creates what is missing of it. Links may lead anywhere below the path's first
+    /// component, which is a task's directory or the shared one, but not to the agent's own directory around those.
     fn open(&self, path: &Path, owner: Owner) -> io::Result<OwnedFd> {
-        let (mut directory, mut so_far) = (self.root.try_clone()?, PathBuf::new());
-        for name in path {
+        let mut names = path.iter();
+        let Some(first) = names.next() else { return self.root.try_clone() };
+        let top = match create_directory(&self.root, first, owner)? {
+            Some(made) => made,
+            None => rustix::fs::openat(&self.root, first, DIRECTORY | OFlags::NOFOLLOW, Mode::empty())?,
+        };
+        let (mut directory, mut so_far) = (top.try_clone()?, PathBuf::new());
+        for name in names {
             so_far.push(name);
-            match rustix::fs::mkdirat(&directory, name, Mode::from(0o755)) {
-                Ok(()) => {
-                    let made = rustix::fs::openat(&directory, name, DIRECTORY | OFlags::NOFOLLOW, Mode::empty())?;
-                    rustix::fs::fchmod(&made, Mode::from(0o755))?;
-                    set_owner(&made, owner)?;
-                    directory = made;
-                }
-                Err(Errno::EXIST) => directory = open_beneath(&self.root, &so_far, DIRECTORY)?,
-                Err(error) => return Err(error.into()),
-            }
+            directory = match create_directory(&directory, name, owner)? {
+                Some(made) => made,
+                None => open_beneath(&top, &so_far, DIRECTORY)?,
+            };
         }
         Ok(directory)
     }
+}
+
+/// Creates and opens a directory, unless something has its name. What was there before keeps its owner.
+fn create_directory(at: &OwnedFd, name: &OsStr, owner: Owner) -> io::Result<Option<OwnedFd>> {
+    match rustix::fs::mkdirat(at, name, Mode::from(0o755)) {
+        Err(Errno::EXIST) => return Ok(None),
+        other => other?,
+    }
+    let made = rustix::fs::openat(at, name, DIRECTORY | OFlags::NOFOLLOW, Mode::empty())?;
+    rustix::fs::fchmod(&made, Mode::from(0o755))?;
+    set_owner(&made, owner)?;
+    Ok(Some(made))
 }
 
 /// Moves `staged`, a file or a directory, to the destination. A directory is merged into one that is there.
@@ -80,7 +93,6 @@ pub fn install(staged: &Path, destination: &Destination, owner: Owner, config: &
         if kind.is_dir() {
             let directory = destination.open(path, owner)?;
             check_conflicts(staged, &directory)?;
-            set_owner(&directory, owner)?;
             return merge(staged, &directory);
         }
         let directory = destination.open(path.parent().unwrap_or(Path::new("")), owner)?;

@@ -294,7 +294,8 @@ async fn a_destination_stays_in_the_allocation_whatever_links_a_task_has_made() 
     fs::create_dir(&outside).unwrap();
     symlink(&outside, allocation.local("absolute")).unwrap();
     symlink("../../../outside", allocation.local("relative")).unwrap();
-    for destination in ["absolute", "relative/below", "../../../outside", outside.to_str().unwrap()] {
+    symlink("../..", allocation.local("around")).unwrap();
+    for destination in ["absolute", "around", "relative/below", "../../../outside", outside.to_str().unwrap()] {
         allocation.refuses(&allocation.artifact(&web.url("/f"), destination, &[]), "escapes alloc directory").await;
     }
     symlink(outside.join("f"), allocation.local("f")).unwrap();

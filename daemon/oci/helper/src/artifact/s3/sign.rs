@@ -48,11 +48,16 @@ impl Keys {
 
     fn of_profile(text: &str, profile: &str) -> Option<Self> {
         let header = format!("[{profile}]");
-        let lines =
-            text.trim_start_matches('\u{feff}').lines().map(str::trim).skip_while(|line| *line != header).skip(1);
+        let lines = text
+            .trim_start_matches('\u{feff}')
+            .split(['\n', '\r'])
+            .map(str::trim)
+            .skip_while(|line| *line != header)
+            .skip(1);
         let section = lines.take_while(|line| !line.starts_with('[')).filter_map(|line| line.split_once('='));
-        let values: BTreeMap<_, _> =
-            section.map(|(name, value)| (name.trim().to_ascii_lowercase(), value.trim())).collect();
+        let values: BTreeMap<_, _> = section
+            .map(|(name, value)| (name.trim().to_ascii_lowercase(), value.trim().trim_matches(['"', '\''])))
+            .collect();
         Self::read(["aws_access_key_id", "aws_secret_access_key", "aws_session_token"], |name| {
             Some((*values.get(name)?).to_owned())
         })
@@ -94,7 +99,7 @@ mod tests {
     /// The key and the request are the public example "GET Object" of the S3 API reference.
     #[test]
     fn the_signature_is_that_of_amazons_example() {
-        let file = "[other]\r\naws_access_key_id=x\r\n[example]\r\naws_access_key_id = AKIAIOSFODNN7EXAMPLE\r\n\
+        let file = "[other]\r\naws_access_key_id=x\r\n[example]\r\naws_access_key_id = \"AKIAIOSFODNN7EXAMPLE\"\r\
             aws_secret_access_key = wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY\r\n";
         let url = Url::parse("https://examplebucket.s3.amazonaws.com/test.txt").unwrap();
         let mut headers = BTreeMap::from([("range".to_owned(), "bytes=0-9".to_owned())]);

@@ -1,0 +1,103 @@
+//! Keys of Nomad's docker and podman drivers in the forms that real jobs have them.
+
+use nomadd_tests::image::Registry;
+use nomadd_tests::{Agent, until};
+
+use super::containers::{docker, output, skip};
+use super::jobs;
+
+const PLUGIN: &str = r#"plugin "docker" {
+  config {
+    allow_caps = ["net_admin"]
+    volumes {
+      enabled      = true
+      selinuxlabel = "z"
+    }
+  }
+}
+"#;
+
+/// A `mount` block for the volume driver `local`.
+fn local_volume(target: &str, kind: &str, device: &str, options: &str) -> String {
+    let options = format!("options {{\n type = \"{kind}\"\n device = \"{device}\"\n o = \"{options}\"\n}}");
+    format!(
+        "mount {{\n type = \"volume\"\n source = \"v\"\n target = \"{target}\"\n volume_options {{\n driver_config {{\n{options}\n}}\n}}\n}}\n"
+    )
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn podmans_forms_and_mounted_file_systems_reach_the_container() {
+    let agent = Agent::start(&["-dev"], PLUGIN).await;
+    agent.node_ready().await;
+    if skip(&agent).await {
+        return;
+    }
+    let registry = Registry::start().await;
+    let image = registry.push("keys:1", "mkdir seeded; echo seed > seeded/file", &[]);
+    let keys = r#"userns = "keep-id:uid=33,gid=34"
+        socket = "default"
+        shm_size = "32m"
+        devices = ["/dev/zero:/dev/nothing:rw"]
+        tmpfs = ["/scratch:rw,size=16m"]
+        volumes = ["local/data:/data:ro:rprivate"]"#;
+    let script = "id -u; id -g; df -k /dev/shm /scratch | awk 'NR > 1 { print $2 }'; head -c 3 /dev/nothing | wc -c
+        grep -c ' /data .* ro,' /proc/mounts";
+    let job = docker(&jobs::batch("podman", 1, script), &image, keys).replace("\"docker\"", "\"podman\"");
+    assert_eq!(
+        output(&agent, "podman", &job).await.split_whitespace().collect::<Vec<_>>(),
+        ["33", "34", "32768", "16384", "3", "1"]
+    );
+
+    let share = agent.path().join("share");
+    std::fs::create_dir(&share).unwrap();
+    agent.file("share/file", "shared\n");
+    let keys = [
+        local_volume("/seeded", "tmpfs", "tmpfs", "size=8m"),
+        local_volume("/share", "none", share.to_str().unwrap(), "bind,ro"),
+        "mount {\n type = \"volume\"\n target = \"/anonymous\"\n}\nnetwork_mode = \"none\"\ncap_add = [\"net_admin\"]"
+            .to_owned(),
+    ];
+    let script =
+        "cat /seeded/file /share/file; df -k /seeded | awk 'NR > 1 { print $2 }'; touch /share/x || echo read-only
+        touch /anonymous/x && echo written; if [ -c /dev/net/tun ]; then true < /dev/net/tun && echo tun; fi";
+    let said = output(&agent, "volumes", &docker(&jobs::batch("volumes", 1, script), &image, &keys.concat())).await;
+    let tun = if std::path::Path::new("/dev/net/tun").exists() { "\ntun" } else { "" };
+    assert_eq!(said.trim(), format!("seed\nshared\n8192\nread-only\nwritten{tun}"));
+    let id = agent.allocations("volumes").await[0]["ID"].as_str().unwrap().to_owned();
+    until("its file systems are unmounted", || async {
+        let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap();
+        if mounts.contains(&format!("/mounts/{id}")) { Err(mounts) } else { Ok(()) }
+    })
+    .await;
+    assert!(share.join("file").exists(), "the files of a share outlive the container");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_config_is_checked_without_an_agent() {
+    let stopped = Agent::prepare(&["-dev"], "");
+    let validate = |keys: &str| {
+        stopped.file("job.nomad.hcl", &docker(&jobs::batch("j", 1, "true"), "busybox:1", keys));
+        stopped.ctl(&["job", "validate", "job.nomad.hcl"])
+    };
+    validate("shm_size = \"64m\"").await.ok();
+    for (keys, expected) in
+        [("shm_sise = 1", "did you mean \"shm_size\""), ("userns = \"auto\"", "use \"host\" or \"keep-id\"")]
+    {
+        let refused = validate(keys).await.code(1);
+        assert!(format!("{}{}", refused.out, refused.err).contains(expected), "{refused:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_task_of_another_user_has_that_users_home_and_name() {
+    let agent = Agent::dev().await;
+    if skip(&agent).await {
+        return;
+    }
+    for driver in ["raw_exec", "exec"] {
+        let script = "test \"$HOME\" = ~daemon && echo $USER $LOGNAME";
+        let job = jobs::batch(driver, 1, script)
+            .replace("driver = \"raw_exec\"", &format!("driver = \"{driver}\"\nuser = \"daemon\""));
+        assert_eq!(output(&agent, driver, &job).await.trim(), "daemon daemon");
+    }
+}

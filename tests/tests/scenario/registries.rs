@@ -1,0 +1,25 @@
+//! The agent's settings for registries. Certificates and tokens are tested with the helper, in `nomadd-image`.
+
+use nomadd_tests::Agent;
+use nomadd_tests::agent::free_port;
+use nomadd_tests::image::Registry;
+
+use super::containers::{docker, output, skip};
+use super::jobs;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_image_comes_from_the_mirror_while_its_registry_is_down() {
+    let (mirror, down) = (Registry::start().await, format!("127.0.0.1:{}", free_port()));
+    let plugin = format!(
+        "plugin \"docker\" {{\n  config {{\n    registry_mirrors = [\"{down}=http://{}/cache\"]\n  }}\n}}\n",
+        mirror.address
+    );
+    let agent = Agent::start(&["-dev"], &plugin).await;
+    agent.node_ready().await;
+    if skip(&agent).await {
+        return;
+    }
+    mirror.push("cache/app:1", "echo mirrored > etc/motd", &[]);
+    let job = docker(&jobs::batch("mirrored", 1, "cat /etc/motd"), &format!("{down}/app:1"), "");
+    assert_eq!(output(&agent, "mirrored", &job).await.trim(), "mirrored");
+}
