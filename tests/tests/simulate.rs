@@ -11,6 +11,7 @@
 
 mod simulate {
     pub mod care;
+    pub mod children;
     pub mod dice;
     pub mod disk;
     pub mod exclusion;
@@ -20,6 +21,7 @@ mod simulate {
     pub mod nemesis;
     pub mod net;
     pub mod node;
+    pub mod rollout;
     pub mod run;
     pub mod tamper;
     pub mod watch;

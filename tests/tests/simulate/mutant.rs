@@ -37,9 +37,15 @@ mutants! {
     NoStaleCheck = "no-stale-check", "apply does not check again whether a plan is older than the last one of its job";
     NoLockCheck = "no-lock-check", "a variable's lock is granted although another holder has it";
     NoClaimCheck = "no-claim-check", "a single-writer volume is granted although another allocation has claimed it";
+    NoLaunchCheck = "no-launch-check", "a periodic job is launched for a time although that time was launched before";
+    NoTokenCheck = "no-token-check", "a dispatch makes a child although its idempotency token was used before";
 }
 
 impl Mutant {
+    /// Whether it is found by the workload of child jobs.
+    pub const fn needs_children(self) -> bool {
+        matches!(self, Self::NoLaunchCheck | Self::NoTokenCheck)
+    }
     pub fn of(name: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|mutant| mutant.name() == name)
     }

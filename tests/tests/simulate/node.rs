@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use nomadd_model::{
-    AllocDeploymentStatus, AllocationId, CSIInfo, CSINodeInfo, ClientStatus, DesiredStatus, DriverInfo, Node, NodeId,
-    NodeNetworkAddress, NodeNetworkResource, NodeStatus, TaskState, TaskStatus,
+    AllocDeploymentStatus, AllocationId, CSIInfo, CSINodeInfo, ClientStatus, DeploymentId, DesiredStatus, DriverInfo,
+    Node, NodeId, NodeNetworkAddress, NodeNetworkResource, NodeStatus, TaskState, TaskStatus,
 };
 use nomadd_raft::Server;
 use nomadd_rpc::connection::call;
@@ -19,9 +19,10 @@ use nomadd_rpc::{
 
 use super::exclusion;
 use super::net::{Life, Link, Net};
+use super::rollout;
 
-/// What every node has.
-pub const MEMORY: i64 = 1000;
+/// What every node has. The jobs that compete for memory ask for multiples of 100, so the small ones never displace them.
+pub const MEMORY: i64 = 1090;
 const TURN: Duration = Duration::from_secs(3);
 
 /// What a node says of an allocation: the number of its newest word, and the status in it.
@@ -42,6 +43,7 @@ pub struct FakeNode {
 struct Inner {
     /// Every allocation as servers sent it last.
     known: BTreeMap<AllocationId, KnownAllocation>,
+    deployments: BTreeMap<AllocationId, DeploymentId>,
     said: Said,
     words: u64,
     queue: VecDeque<AllocationUpdate>,
@@ -179,10 +181,12 @@ impl FakeNode {
     fn take(&self, message: NodeAllocations) {
         for assigned in message.changed {
             let found = assigned.allocation;
-            let known = {
+            let (known, joined) = {
                 let mut inner = self.inner.lock().unwrap();
+                let before = inner.deployments.insert(found.id, found.deployment_id);
+                let joined = found.job_id == rollout::JOB && before.is_some_and(|before| before != found.deployment_id);
                 inner.known.insert(found.id, KnownAllocation::of(&found, found.client_status));
-                inner.said.get(&found.id).map(|(_, status)| *status)
+                (inner.said.get(&found.id).map(|(_, status)| *status), joined)
             };
             let wanted = found.desired_status == DesiredStatus::Run;
             match known {
@@ -197,9 +201,15 @@ impl FakeNode {
                         if failing && node.net.dice.chance(100) {
                             tokio::time::sleep(node.net.dice.millis(5, 2000)).await;
                             node.go_on(found.id, ClientStatus::Failed);
+                        } else if found.job_id.contains('/') {
+                            // Only the children of other jobs are batch work.
+                            tokio::time::sleep(node.net.dice.millis(5, 300)).await;
+                            node.go_on(found.id, ClientStatus::Complete);
                         }
                     });
                 }
+                // An update in place asks for a new verdict.
+                Some(ClientStatus::Running) if wanted && joined => self.say(found.id, ClientStatus::Running),
                 Some(status) if wanted || status.is_terminal() => {}
                 _ => self.say(found.id, ClientStatus::Complete),
             }

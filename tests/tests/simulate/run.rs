@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::care;
+use super::children;
 use super::dice::{Dice, Trace};
 use super::exclusion;
 use super::host::Host;
@@ -16,6 +17,7 @@ use super::mutant::Mutant;
 use super::nemesis::{Mischief, Nemesis};
 use super::net::Net;
 use super::node::FakeNode;
+use super::rollout;
 use super::watch::Watch;
 use super::work::{self, Desk};
 
@@ -81,6 +83,7 @@ async fn live(seed: u64, mutant: Option<Mutant>) -> Outcome {
         history: Mutex::default(),
         acknowledged: Mutex::default(),
         marks: Mutex::default(),
+        dispatched: Mutex::default(),
         wrong: Mutex::default(),
         stop: false.into(),
         nodes: 4,
@@ -104,6 +107,8 @@ async fn live(seed: u64, mutant: Option<Mutant>) -> Outcome {
         }
         tokio::spawn(work::squatter(Arc::clone(&desk)));
         exclusion::start(&desk, &Dice::new(seed, 4));
+        let children = mutant.is_none_or(Mutant::needs_children).then(|| children::start(&desk, Dice::new(seed, 5)));
+        let operator = mutant.is_none().then(|| tokio::spawn(rollout::operate(Arc::clone(&desk), Dice::new(seed, 6))));
         if mischief.servers {
             tokio::spawn(care::bury(Arc::clone(&desk), Arc::clone(&net)));
         }
@@ -120,13 +125,15 @@ async fn live(seed: u64, mutant: Option<Mutant>) -> Outcome {
         nodes.iter().for_each(|node| node.fail(false));
         nemesis.heal(&mut hosts).await?;
         publish(&hosts, &desk);
-        for client in clients {
+        for client in clients.into_iter().chain(children.into_iter().flatten()).chain(operator) {
             // What it waits for may still happen, so it has to be in the history. A panic is told by itself.
             let _ended = client.await;
         }
         if !work::evict(&desk).await {
             return Err(vec!["nobody stops a job after healing".to_owned()]);
         }
+        children::finish(&desk).await?;
+        rollout::finish(&desk).await?;
         if mischief.clocks {
             work::renew(&desk).await;
         }
@@ -150,6 +157,7 @@ async fn live(seed: u64, mutant: Option<Mutant>) -> Outcome {
     }
     let mut counts = desk.counts.lock().unwrap().clone();
     counts.insert("states compared", watch.compared);
+    counts.insert("launches", watch.launches.count());
     counts.insert(
         "entries",
         hosts.iter().filter_map(|host| Some(host.running.as_ref()?.raft.applied_index())).max().unwrap_or(0),

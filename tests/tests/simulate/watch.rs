@@ -8,9 +8,11 @@ use nomadd_model::{AllocationId, ClientStatus, DesiredStatus};
 use nomadd_raft::ServerId;
 use nomadd_state::State;
 
+use super::children::{self, Launches};
 use super::host::Host;
 use super::nemesis::Mischief;
 use super::node::{FakeNode, MEMORY};
+use super::rollout;
 use super::work::{self, Desk};
 
 /// What a server is told that was removed, or that came back as another while it still was a member.
@@ -28,6 +30,7 @@ pub struct Watch {
     /// The newest word of the client on each allocation.
     words: BTreeMap<AllocationId, u64>,
     words_index: u64,
+    pub launches: Launches,
     looked: u64,
     pub compared: u64,
     pub wrong: Vec<String>,
@@ -106,7 +109,9 @@ impl Watch {
                 }
             }
             let lost = found.client_status == ClientStatus::Unknown || found.desired_transition.migrate == Some(true);
-            if !lost && !names.insert(found.name.clone()) {
+            // A canary shares its name with an allocation of another version.
+            let version = (found.job_id == rollout::JOB).then_some(found.job_version);
+            if !lost && !names.insert((found.name.clone(), version)) {
                 self.wrong.push(format!("at index {index} {} is to run twice", found.name));
             }
         }
@@ -115,6 +120,8 @@ impl Watch {
                 self.wrong.push(format!("at index {index} node {} has promised {memory} MB of {MEMORY}", node.short()));
             }
         }
+        let wrong = self.launches.check(state).into_iter().chain(children::check(state)).chain(rollout::check(state));
+        self.wrong.extend(wrong.map(|what| format!("at index {index} {what}")));
         if index < self.words_index {
             return;
         }
@@ -181,6 +188,8 @@ impl Watch {
                 missing.push(format!("{id} has {open} open evaluations"));
             }
         }
+        missing.extend(children::missing(&state, desk));
+        missing.extend(rollout::missing(&state));
         for node in nodes {
             let (said, waiting) = node.said();
             if waiting > 0 {

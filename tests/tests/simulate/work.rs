@@ -9,7 +9,7 @@ use nomadd_model::{
     Evaluation, EvaluationId, EvaluationStatus, JobRegisterRequest, Namespace, NodeId, Plan, Time, Trigger, spec,
 };
 use nomadd_scheduler::{Context, process};
-use nomadd_server::Caller;
+use nomadd_server::{Caller, EndpointError, Server};
 use nomadd_state::{Command, JobRegister, NodeRegister, PlanResults, State};
 
 use super::dice::{Dice, Trace};
@@ -19,7 +19,7 @@ use super::mutant::Mutant;
 use super::node;
 
 /// How long a client waits for an answer.
-const PATIENCE: Duration = Duration::from_secs(2);
+pub const PATIENCE: Duration = Duration::from_secs(2);
 
 /// What clients share: who runs, what happened, what was acknowledged.
 pub struct Desk {
@@ -29,6 +29,8 @@ pub struct Desk {
     pub acknowledged: Mutex<Vec<String>>,
     /// Which write made which index of which job.
     pub marks: Mutex<BTreeMap<(String, u64), u64>>,
+    /// The child that was acknowledged for each idempotency token.
+    pub dispatched: Mutex<BTreeMap<String, String>>,
     pub wrong: Mutex<Vec<String>>,
     pub stop: std::sync::atomic::AtomicBool,
     pub nodes: usize,
@@ -85,6 +87,27 @@ impl Desk {
         let running = self.running.lock().unwrap();
         let leading: Vec<usize> = running.iter().filter(|(_, one)| one.server.leads()).map(|(at, _)| *at).collect();
         (!leading.is_empty()).then(|| *self.dice.pick(&leading)).and_then(|at| Some((at, running.get(&at)?.clone())))
+    }
+    /// Calls whoever leads. Returns nothing if the call fails or its outcome is unknown.
+    pub async fn call<T, F: Future<Output = Result<T, EndpointError>>>(
+        &self,
+        call: impl FnOnce(Server) -> F,
+    ) -> Option<T> {
+        let (_, leader) = self.leader()?;
+        let answer = tokio::time::timeout(PATIENCE, call(leader.server.clone())).await;
+        answer.ok()?.ok().filter(|_| leader.life.goes_on())
+    }
+    /// Registers a job that is given as JSON; whether that was acknowledged.
+    pub async fn register(&self, job: serde_json::Value) -> bool {
+        let request =
+            JobRegisterRequest { job: Some(serde_json::from_value(job).unwrap()), ..JobRegisterRequest::default() };
+        self.call(async |server| nomadd_server::jobs::register(&server, &Caller::anonymous(), request).await)
+            .await
+            .is_some()
+    }
+    /// The state of whoever leads.
+    pub fn state(&self) -> Option<Arc<State>> {
+        self.leader().map(|(_, leader)| leader.server.state())
     }
     /// Notes which write an index is of; two for one is wrong.
     fn mark(&self, job: &str, index: u64, mark: u64) {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use nomadd_model::{EvaluationId, Job, JobRegisterResponse, JobRevertRequest, Trigger, spec};
 use nomadd_state::JobRegister;
 
-use super::{admit, evaluation_of, find, name_policies, or_default, registered, registrations_are_allowed};
+use super::{admit, evaluation_of, find, may_register, name_policies, or_default, registered};
 use crate::caller::Caller;
 use crate::error::{Answer, EndpointError};
 use crate::server::Server;
@@ -16,7 +16,7 @@ pub async fn revert(server: &Server, caller: &Caller, request: JobRevertRequest)
     let JobRevertRequest { enforce_prior_version, job_id, job_version, namespace, region: _ } = request;
     let namespace = or_default(namespace);
     let state = server.state();
-    registrations_are_allowed(&state)?;
+    may_register(server, caller, &state)?;
     let current = find(&state, &namespace, &job_id)?;
     if job_version == current.version {
         return Err(EndpointError::refused("can't revert to current version"));

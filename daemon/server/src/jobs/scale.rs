@@ -6,7 +6,7 @@ use nomadd_model::{
 };
 use nomadd_state::{Command, JobScale, State};
 
-use super::{job_modify_index, registrations_are_allowed};
+use super::{job_modify_index, may_register};
 use crate::caller::Caller;
 use crate::error::{Answer, EndpointError};
 use crate::evaluation;
@@ -36,7 +36,7 @@ pub async fn scale(
         target,
     } = request;
     let state = server.state();
-    registrations_are_allowed(&state)?;
+    may_register(server, caller, &state)?;
     let bad = |text: String| Err(EndpointError::bad_request(text));
     let Some(group) = target.get("Group").filter(|group| !group.is_empty()) else {
         return bad("missing task group name for scaling action".to_owned());

@@ -1,0 +1,53 @@
+//! A rolling update on simulated nodes, whose allocations are healthy at once: what is measured is the control loop.
+
+use std::time::{Duration, Instant};
+
+use nomadd_tests::Cluster;
+use nomadd_tests::load::http::{Connection, request};
+use nomadd_tests::load::simulated::Simulated;
+use serde_json::json;
+
+use super::rows::{Better, row};
+
+const NODES: usize = 100;
+const ALLOCATIONS: u64 = 1_000;
+const UPDATES: u64 = 5;
+const LIMIT: Duration = Duration::from_secs(60);
+
+/// From the registration of a new version until its deployment has succeeded.
+pub async fn rolling_update() {
+    let cluster = Cluster::form(1, 0).await;
+    cluster.leader().await;
+    let server = &cluster.servers[0];
+    let nodes = Simulated::start(NODES, &[server.rpc_address()]);
+    assert!(nodes.reaches("subscribed", NODES as u64, LIMIT).await, "{}", nodes.counts());
+    let mut connection = Connection::open_at(&server.host, server.port).await.expect("a connection");
+    let mut samples = Vec::new();
+    for version in 0..=UPDATES {
+        let job = json!({ "Job": { "ID": "web", "TaskGroups": [{
+            "Name": "g", "Count": ALLOCATIONS, "Update": { "MaxParallel": 50, "MinHealthyTime": 0 },
+            "Tasks": [{
+                "Name": "t", "Driver": "raw_exec", "Config": { "command": "/bin/true" },
+                "Env": { "VERSION": version.to_string() }, "Resources": { "CPU": 20, "MemoryMB": 32 },
+            }],
+        }]}});
+        let begun = Instant::now();
+        let reply = connection.send(&request("PUT", "/v1/jobs", job.to_string().as_bytes())).await.expect("an answer");
+        assert_eq!(reply.status, 200, "{}", String::from_utf8_lossy(&reply.body));
+        let mut index = reply.index;
+        loop {
+            let reply = connection.get(&format!("/v1/job/web/deployment?index={index}&wait=1s")).await;
+            let deployment = reply.json();
+            if deployment["JobVersion"] == version && deployment["Status"] == "successful" {
+                assert_eq!(deployment["TaskGroups"]["g"]["HealthyAllocs"], ALLOCATIONS);
+                break;
+            }
+            assert!(begun.elapsed() < LIMIT, "the deployment does not end: {deployment}");
+            index = reply.index;
+        }
+        // The first version replaces nothing.
+        samples.extend((version > 0).then(|| begun.elapsed().as_secs_f64()));
+    }
+    let load = "one durable server, 100 simulated nodes, max_parallel 50, min_healthy_time 0";
+    row("rolling update of 1,000 allocations", "s", Better::Lower, &samples, 3.0, load);
+}

@@ -1,0 +1,160 @@
+//! Child jobs: a job that is launched every second, and a two-step pipeline that is dispatched with idempotency tokens.
+//!
+//! No planned time may be launched twice, no token may have two children, and no step may be placed before the one that it depends on
+//! is complete. Finished launches are purged, so that a second launch of the same time cannot hide behind the first one's ID.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use nomadd_model::{ClientStatus, EvaluationId, JobDispatchRequest, JobStatus, Text, Time};
+use nomadd_server::Caller;
+use nomadd_server::jobs::{self, StopOptions};
+use nomadd_state::{Command, PeriodicLaunch, State};
+use serde_json::{Value, json};
+use tokio::task::JoinHandle;
+
+use super::dice::Dice;
+use super::mutant::Mutant;
+use super::work::{Desk, PATIENCE};
+
+const PERIODIC: &str = "tick";
+const PIPELINE: &str = "pipeline";
+const TOKENS: u64 = 8;
+
+fn step(name: &str, depends_on: &Value) -> Value {
+    json!({
+        "Name": name, "Count": 1, "DependsOn": depends_on, "ReschedulePolicy": { "Attempts": 0, "Unlimited": false },
+        "Tasks": [{ "Name": "t", "Driver": "mock_driver", "Resources": { "CPU": 10, "MemoryMB": 10 } }],
+    })
+}
+
+/// Starts the workload.
+pub fn start(desk: &Arc<Desk>, dice: Dice) -> [JoinHandle<()>; 2] {
+    [tokio::spawn(launch_again(Arc::clone(desk), dice.clone())), tokio::spawn(dispatch(Arc::clone(desk), dice))]
+}
+
+/// Purges a finished launch and proposes its time once more, as a deposed leader may.
+async fn launch_again(desk: Arc<Desk>, dice: Dice) {
+    let periodic = json!({ "Enabled": true, "Specs": ["* * * * * * *"], "ProhibitOverlap": dice.chance(500) });
+    let job = json!({ "ID": PERIODIC, "Type": "batch", "Periodic": periodic, "TaskGroups": [step("g", &Value::Null)] });
+    while !desk.stopped() {
+        tokio::time::sleep(dice.millis(100, 700)).await;
+        let Some(state) = desk.state() else { continue };
+        if state.job("default", PERIODIC).is_none() {
+            desk.register(job.clone()).await;
+            continue;
+        }
+        let Some(child) = state.children("default", PERIODIC).find(|child| child.status == JobStatus::Dead).cloned()
+        else {
+            continue;
+        };
+        let seconds: i64 = child.id.rsplit('-').next().unwrap().parse().unwrap();
+        stop(&desk, &child.id, StopOptions { purge: true, ..StopOptions::default() }).await;
+        let mut id = [0xcc; 16];
+        id[8..].copy_from_slice(&dice.seed().to_be_bytes());
+        let launch = Command::PeriodicLaunch(PeriodicLaunch {
+            namespace: "default".into(),
+            parent: PERIODIC.into(),
+            time: Time(seconds * 1_000_000_000),
+            forced: desk.mutant == Some(Mutant::NoLaunchCheck),
+            evaluation_id: EvaluationId::from_random(id),
+        });
+        let Some((_, leader)) = desk.leader() else { continue };
+        if let Ok(Ok(_)) = tokio::time::timeout(PATIENCE, async move { leader.raft.propose(launch).await }).await {
+            desk.count("repeated launches");
+        }
+    }
+}
+
+async fn dispatch(desk: Arc<Desk>, dice: Dice) {
+    let steps = [step("first", &Value::Null), step("second", &json!([{ "Name": "first", "Condition": "complete" }]))];
+    let job = json!({ "ID": PIPELINE, "Type": "batch", "ParameterizedJob": {}, "TaskGroups": steps });
+    while !desk.stopped() {
+        tokio::time::sleep(dice.millis(100, 700)).await;
+        if desk.state().is_none_or(|state| state.job("default", PIPELINE).is_none()) {
+            desk.register(job.clone()).await;
+            continue;
+        }
+        let token = format!("token-{}", dice.below(TOKENS));
+        let sent = if desk.mutant == Some(Mutant::NoTokenCheck) { "" } else { &token };
+        let request = JobDispatchRequest { job_id: PIPELINE.to_owned(), ..JobDispatchRequest::default() };
+        let call = async |server| jobs::dispatch(&server, &Caller::anonymous(), "default", request, sent).await;
+        let Some((_, answer)) = desk.call(call).await else { continue };
+        let child = answer.dispatched_job_id;
+        desk.count("dispatches");
+        desk.trace.say(format!("{token} was dispatched as {child}"));
+        let before = desk.dispatched.lock().unwrap().insert(token.clone(), child.clone());
+        if let Some(before) = before.filter(|before| *before != child) {
+            desk.wrong.lock().unwrap().push(format!("{token} was dispatched as {before} and as {child}"));
+        }
+    }
+}
+
+async fn stop(desk: &Desk, id: &str, options: StopOptions) -> bool {
+    desk.call(async |server| jobs::deregister(&server, &Caller::anonymous(), "default", id, options).await)
+        .await
+        .is_some()
+}
+
+/// Stops the periodic job, so that the cluster can come to rest.
+pub async fn finish(desk: &Desk) -> Result<(), Vec<String>> {
+    for _ in 0..100 {
+        if stop(desk, PERIODIC, StopOptions::default()).await {
+            return Ok(());
+        }
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+    Err(vec!["the periodic job cannot be stopped after healing".to_owned()])
+}
+
+/// The index at which each launch was created.
+#[derive(Default)]
+pub struct Launches(BTreeMap<Text, u64>);
+
+impl Launches {
+    /// The launches of a state that were seen before with another index.
+    pub fn check(&mut self, state: &State) -> Vec<String> {
+        let twice = state.children("default", PERIODIC).filter_map(|child| {
+            let first = *self.0.entry(child.id.clone()).or_insert(child.create_index);
+            (first != child.create_index)
+                .then(|| format!("{} was launched at {first} and at {}", child.id, child.create_index))
+        });
+        twice.collect()
+    }
+    pub fn count(&self) -> u64 {
+        self.0.len() as u64
+    }
+}
+
+/// What must hold of the dispatched children in every state.
+pub fn check(state: &State) -> Vec<String> {
+    let (mut wrong, mut tokens) = (Vec::new(), BTreeSet::new());
+    for child in state.children("default", PIPELINE) {
+        let token = &child.dispatch_idempotency_token;
+        if !token.is_empty() && !tokens.insert(token) {
+            wrong.push(format!("{token} has two children"));
+        }
+        let of = |group: &'static str| {
+            state.allocations_by_job("default", &child.id).filter(move |one| one.task_group == group)
+        };
+        if of("second").next().is_some() && !of("first").any(|one| one.client_status == ClientStatus::Complete) {
+            wrong.push(format!("the second step of {} was placed before the first was complete", child.id));
+        }
+    }
+    wrong
+}
+
+/// What has yet to happen after healing: every child ends, and every pipeline has completed or failed.
+pub fn missing(state: &State, desk: &Desk) -> Vec<String> {
+    let children = state.children("default", PERIODIC).chain(state.children("default", PIPELINE));
+    let unfinished = children.filter(|child| child.status != JobStatus::Dead);
+    let mut missing: Vec<String> = unfinished.map(|child| format!("{} is {}", child.id, child.status)).collect();
+    for id in desk.dispatched.lock().unwrap().values() {
+        let last = state.job_summary("default", id).and_then(|summary| summary.summary.get("second"));
+        if last.is_none_or(|last| last.complete + last.failed == 0) {
+            missing.push(format!("the last step of {id} has neither completed nor failed: {last:?}"));
+        }
+    }
+    missing
+}

@@ -1,0 +1,139 @@
+//! Rollouts: an operator registers versions of a service with a canary, and promotes, fails, pauses and reverts them at random.
+//!
+//! Updates may take no more healthy allocations away than `max_parallel`, and none before a promotion. What fails or is lost with its
+//! node is not the update's doing and does not count.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use nomadd_model::{Allocation, ClientStatus, DeploymentId, DeploymentStatus, JobRevertRequest};
+use nomadd_scheduler::reconcile::canary::is_canary;
+use nomadd_scheduler::reconcile::classify::{is_healthy, is_terminal};
+use nomadd_scheduler::reconcile::reason;
+use nomadd_server::deployments::{self, Progress};
+use nomadd_server::{Caller, jobs};
+use nomadd_state::State;
+use serde_json::{Value, json};
+
+use super::dice::Dice;
+use super::work::Desk;
+
+pub const JOB: &str = "roll";
+const COUNT: usize = 3;
+const MAX_PARALLEL: usize = 1;
+
+fn job(mark: u64, auto_promote: bool) -> Value {
+    json!({
+        "ID": JOB, "Type": "service", "Meta": { "mark": mark.to_string() },
+        "TaskGroups": [{
+            "Name": "g", "Count": COUNT,
+            "Update": { "MaxParallel": MAX_PARALLEL, "Canary": 1, "AutoRevert": true, "AutoPromote": auto_promote },
+            "ReschedulePolicy": { "Delay": 5_000_000_000_i64, "DelayFunction": "constant", "Unlimited": true },
+            "Tasks": [{ "Name": "t", "Driver": "mock_driver", "Resources": { "CPU": 10, "MemoryMB": 10 } }],
+        }],
+    })
+}
+
+/// Changes the job and its deployments until the trouble is over.
+pub async fn operate(desk: Arc<Desk>, dice: Dice) {
+    let (caller, mut mark) = (&Caller::anonymous(), 0);
+    while !desk.stopped() {
+        tokio::time::sleep(dice.millis(100, 500)).await;
+        let Some(state) = desk.state() else { continue };
+        let active = state.latest_deployment("default", JOB).filter(|found| found.status.is_active());
+        let version = state.job("default", JOB).map_or(0, |job| job.version);
+        let (what, done) = match (active.map(|found| (found.id, found.status)), dice.below(10)) {
+            (Some((id, DeploymentStatus::Paused)), 0..=6) => {
+                ("resumptions", set_progress(&desk, id, Progress::Resume).await)
+            }
+            (Some((id, _)), 0..=5) => (
+                "promotions",
+                desk.call(async |server| deployments::promote(&server, caller, id, None).await).await.is_some(),
+            ),
+            (Some((id, _)), 6) => ("pauses", set_progress(&desk, id, Progress::Pause).await),
+            (Some((id, _)), 7) => (
+                "failed deployments",
+                desk.call(async |server| deployments::fail(&server, caller, id).await).await.is_some(),
+            ),
+            (_, 8) if version > 0 => {
+                let request =
+                    JobRevertRequest { job_id: JOB.into(), job_version: version - 1, ..JobRevertRequest::default() };
+                ("reverts", desk.call(async |server| jobs::revert(&server, caller, request).await).await.is_some())
+            }
+            _ => {
+                mark += 1;
+                ("versions", desk.register(job(mark, dice.chance(300))).await)
+            }
+        };
+        if done {
+            desk.count(what);
+            desk.trace.say(format!("the operator of {JOB} adds to its {what}, at version {version}"));
+        }
+    }
+}
+
+async fn set_progress(desk: &Desk, id: DeploymentId, progress: Progress) -> bool {
+    desk.call(async |server| deployments::set_progress(&server, &Caller::anonymous(), id, progress).await)
+        .await
+        .is_some()
+}
+
+/// Registers a last version, which must roll out by itself.
+pub async fn finish(desk: &Desk) -> Result<(), Vec<String>> {
+    for _ in 0..100 {
+        if desk.mutant.is_some() || desk.register(job(u64::MAX, true)).await {
+            return Ok(());
+        }
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+    Err(vec![format!("{JOB} cannot be registered after healing")])
+}
+
+/// What must hold in every state.
+pub fn check(state: &State) -> Vec<String> {
+    let updated = |one: &&Allocation| {
+        let previous = state.allocation(one.previous_allocation).map(AsRef::as_ref);
+        previous.filter(|previous| previous.desired_description == reason::UPDATING)
+    };
+    let (mut wrong, mut taken_away) = (Vec::new(), Vec::new());
+    for one in state.allocations_by_job("default", JOB).map(AsRef::as_ref).filter(|one| !is_terminal(one)) {
+        let part = state.deployment(one.deployment_id).and_then(|found| found.task_groups.get("g"));
+        if updated(&one).is_some()
+            && part.is_some_and(|part| part.desired_canaries > 0 && !part.promoted)
+            && one.create_index == one.alloc_modify_index
+        {
+            wrong.push(format!("{} was updated before its deployment was promoted", one.name));
+        }
+        let mut replaced = std::iter::successors(updated(&one), updated);
+        let served = |previous: &Allocation| is_healthy(previous) && previous.client_status != ClientStatus::Failed;
+        if one.client_status == ClientStatus::Pending
+            && replaced.find(|previous| is_healthy(previous)).is_some_and(served)
+        {
+            taken_away.push(&one.name);
+        }
+    }
+    if taken_away.len() > MAX_PARALLEL {
+        wrong.push(format!("updates have taken {taken_away:?} away at once"));
+    }
+    wrong
+}
+
+/// What has yet to happen after healing: the last version is rolled out, and no canary or old allocation is left.
+pub fn missing(state: &State) -> Vec<String> {
+    let Some(job) = state.job("default", JOB) else { return Vec::new() };
+    let deployment = state.latest_deployment("default", JOB);
+    let live: Vec<_> = state.allocations_by_job("default", JOB).filter(|one| !is_terminal(one)).collect();
+    let right =
+        live.iter().filter(|one| one.is_of(job) && one.client_status == ClientStatus::Running && !is_canary(one));
+    let names: BTreeSet<_> = right.map(|one| &one.name).collect();
+    let has_succeeded =
+        deployment.is_some_and(|found| found.is_of(job) && found.status == DeploymentStatus::Successful);
+    if has_succeeded && names.len() == COUNT && live.len() == COUNT {
+        return Vec::new();
+    }
+    let lines = live.iter().map(|one| {
+        format!("  {} {} of version {}: {:?}", one.name, one.client_status, one.job_version, one.deployment_status)
+    });
+    [format!("{JOB} is not rolled out at version {}: {deployment:?}", job.version)].into_iter().chain(lines).collect()
+}
