@@ -63,6 +63,21 @@ mod tests {
     }
 
     #[test]
+    fn the_numbers_of_limits_are_this_kernels() {
+        let config = json!({"ulimit": {"core": 1, "memlock": 1, "nproc": 1, "rtprio": 1, "rttime": 1, "stack": 1}});
+        let numbers: Vec<_> = limits(&config).unwrap().1.iter().map(|limit| limit.number).collect();
+        let expected = [
+            libc::RLIMIT_CORE,
+            libc::RLIMIT_MEMLOCK,
+            libc::RLIMIT_NPROC,
+            libc::RLIMIT_RTPRIO,
+            libc::RLIMIT_RTTIME,
+            libc::RLIMIT_STACK,
+        ];
+        assert_eq!(numbers, expected);
+    }
+
+    #[test]
     fn a_limit_that_puts_a_task_before_all_others_counts_as_greed() {
         let greed = |config: Value| Wanted::read(&Reader::of("d", &KEYS, &config).unwrap()).unwrap().greed();
         for limit in ["rtprio", "nice"] {

@@ -29,6 +29,26 @@ const DISKS: [(&str, DiskOperation); 4] = [
     ("io_write_iops_max", DiskOperation::Writes),
 ];
 
+/// The limits of single processes in the order of the kernel's numbers, which x86, Arm, RISC-V, POWER and s390 share.
+const RLIMITS: [&str; 16] = [
+    "cpu",
+    "fsize",
+    "data",
+    "stack",
+    "core",
+    "rss",
+    "nproc",
+    "nofile",
+    "memlock",
+    "as",
+    "locks",
+    "sigpending",
+    "msgqueue",
+    "nice",
+    "rtprio",
+    "rttime",
+];
+
 /// A driver's keys and these.
 pub const fn beside<const OTHERS: usize, const ALL: usize>(others: [Key; OTHERS]) -> [Key; ALL] {
     assert!(ALL == OTHERS + OWN.len(), "the length is that of both");
@@ -174,34 +194,18 @@ pub const OUTRANKS: &str = "lets the task take the processors from all others";
 
 /// Whether by a limit a process may go before all others of the host, whatever its cgroup's share is.
 pub fn outranks(limit: &Ulimit) -> bool {
-    match limit.number {
-        libc::RLIMIT_RTPRIO => limit.hard > 0,
+    match RLIMITS.get(limit.number as usize) {
+        Some(&"rtprio") => limit.hard > 0,
         // The kernel counts from 20, which is the usual niceness of 0, upwards.
-        libc::RLIMIT_NICE => limit.hard > 20,
+        Some(&"nice") => limit.hard > 20,
         _ => false,
     }
 }
 
 /// The kernel's number of a limit, by Docker's name.
 fn rlimit(name: &str) -> Option<u32> {
-    const NAMES: [(&str, u32); 15] = [
-        ("core", libc::RLIMIT_CORE),
-        ("cpu", libc::RLIMIT_CPU),
-        ("data", libc::RLIMIT_DATA),
-        ("fsize", libc::RLIMIT_FSIZE),
-        ("locks", libc::RLIMIT_LOCKS),
-        ("memlock", libc::RLIMIT_MEMLOCK),
-        ("msgqueue", libc::RLIMIT_MSGQUEUE),
-        ("nice", libc::RLIMIT_NICE),
-        ("nofile", libc::RLIMIT_NOFILE),
-        ("nproc", libc::RLIMIT_NPROC),
-        ("rss", libc::RLIMIT_RSS),
-        ("rtprio", libc::RLIMIT_RTPRIO),
-        ("rttime", libc::RLIMIT_RTTIME),
-        ("sigpending", libc::RLIMIT_SIGPENDING),
-        ("stack", libc::RLIMIT_STACK),
-    ];
-    NAMES.iter().find(|(known, _)| *known == name).map(|(_, number)| *number)
+    // Docker does not offer the limit of the address space, under which runtimes fail to start.
+    (0..).zip(RLIMITS).find(|(_, known)| *known == name && name != "as").map(|(number, _)| number)
 }
 
 #[cfg(test)]
