@@ -8,6 +8,9 @@ use nomadd_acl::{Acl, Level, VariableCapability};
 use nomadd_discovery::{Cache, Watch};
 use nomadd_model::{AllocationId, DataKey, DataValue, Text};
 
+/// How the text of a denial begins.
+pub(crate) const PERMISSION: &str = "permission to read";
+
 /// The cache as one task may read it. The grant is subscribed to with the first key that needs it.
 pub(crate) struct Access {
     catalog: Cache,
@@ -74,7 +77,7 @@ fn is_protected(key: &DataKey) -> bool {
 /// Decides what a task sees of a value.
 pub(crate) fn authorize(acl: Option<&Acl>, key: &DataKey, value: Option<Arc<DataValue>>) -> Read {
     let arrived = |value: Option<Arc<DataValue>>| value.map_or(Read::Pending, Read::Value);
-    let denied = |what: String| Read::Denied(format!("permission to read {what} (attach an ACL policy to the job)"));
+    let denied = |what: String| Read::Denied(format!("{PERMISSION} {what} (attach an ACL policy to the job)"));
     if !is_protected(key) {
         return arrived(value);
     }
@@ -119,8 +122,9 @@ mod tests {
 
     fn acl(rules: &str) -> Acl {
         let workload = Workload { namespace: "default".into(), job_id: "web".into(), ..Workload::default() };
-        let policy = Arc::new(AclPolicy { rules: rules.to_owned(), ..AclPolicy::default() });
-        Acl::compile(&Grant { workload: Some(workload), policies: vec![policy], ..Grant::default() })
+        let policy =
+            (!rules.is_empty()).then(|| Arc::new(AclPolicy { rules: rules.to_owned(), ..AclPolicy::default() }));
+        Acl::compile(&Grant { workload: Some(workload), policies: Vec::from_iter(policy), ..Grant::default() })
     }
 
     #[test]

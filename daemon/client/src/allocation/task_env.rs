@@ -97,7 +97,10 @@ fn build(
     let (job, group) = group_of(assigned)?;
     let [alloc_dir, task_dir, secrets_dir] = paths;
     let inherits = context.drivers.capabilities(&task.driver).map(|driver| driver.host_environment);
-    let nothing = BTreeMap::new();
+    let host = context.host_environment.iter().filter(|(name, _)| {
+        inherits == Some(Support::Yes) && nomadd_driver::identity::is_inherited(name, &task.driver, &task.user)
+    });
+    let host = host.map(|(name, value)| (name.clone(), value.clone())).collect();
     let status = network::current(context, assigned).as_deref().and_then(network::status);
     Some(Environment::build(&Source {
         node: &context.node(),
@@ -112,7 +115,7 @@ fn build(
         secrets_dir,
         parent_cgroup: &context.config.cgroup_parent,
         network: status.as_ref(),
-        host: if inherits == Some(Support::Yes) { &context.host_environment } else { &nothing },
+        host: &host,
         credentials,
     }))
 }

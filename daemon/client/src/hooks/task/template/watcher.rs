@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep_until};
 use super::change_mode;
 use super::error::{Failure, Problem};
 use super::instance::{Instance, Scope};
+use crate::access::PERMISSION;
 use crate::context::Context;
 use crate::hooks::files::Sandbox;
 use crate::hooks::task::vault::Session;
@@ -291,7 +292,11 @@ async fn sleep_until_some(deadline: Option<Instant>) {
 }
 
 fn describe_missing(missing: &BTreeSet<String>) -> String {
-    let named = missing.iter().take(MAX_NAMED_MISSING).map(String::as_str).collect::<Vec<_>>().join(", ");
+    // A denial explains the rest, so it must not be among those that are only counted.
+    let mut named: Vec<&str> = missing.iter().map(String::as_str).collect();
+    named.sort_by_key(|name| !name.starts_with(PERMISSION));
+    named.truncate(MAX_NAMED_MISSING);
+    let named = named.join(", ");
     match missing.len().saturating_sub(MAX_NAMED_MISSING) {
         0 => format!("Missing: {named}"),
         more => format!("Missing: {named}, and {more} more"),

@@ -1,0 +1,143 @@
+//! Tasks with a `vault` block against a real Vault: login, renewal, leases, restarts of the agent, and a sealed Vault.
+
+mod cluster;
+#[expect(clippy::expect_used, reason = "the benchmarks share this file, and may not unwrap")]
+mod server;
+
+use nomadd_tests::{Agent, until};
+use serde_json::{Value, json};
+
+use self::server::Vault;
+use super::containers::{events, run, until_status};
+use super::identity::support::{IDLE, durable, job, read, template, until_event, until_file};
+
+const NOOP: &str = "change_mode = \"noop\"";
+
+async fn start(flags: &[&str], token_ttl: &str) -> Option<(Vault, Agent)> {
+    let Some(vault) = Vault::start(flags).await else {
+        nomadd_kept::skip("vault is not installed");
+        return None;
+    };
+    let agent =
+        Agent::start(&[], &durable("template {\n vault_default_lease_duration = \"1s\"\n}", &vault.block())).await;
+    agent.node_ready().await;
+    vault.trust(&agent, token_ttl).await;
+    Some((vault, agent))
+}
+
+async fn put_password(vault: &Vault, password: &str) {
+    vault.put("secret/data/app", json!({"data": {"password": password, "port": 25_000_000}})).await;
+}
+
+/// Waits until Vault reports a renewal later than `after`, and returns its time.
+async fn until_renewed(vault: &Vault, (path, body): (&str, Value), field: &str, after: &Value) -> Value {
+    until("a renewal", || async {
+        let data = vault.put(path, body.clone()).await["data"].take();
+        if data[field].is_null() || data[field] == *after { Err(data) } else { Ok(data[field].clone()) }
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: needs vault"]
+async fn a_task_keeps_its_token_and_certificate_until_the_token_is_revoked() {
+    let Some((vault, mut agent)) = start(&[], "20s").await else { return };
+    put_password(&vault, "hunter2").await;
+    vault.put("sys/mounts/pki", json!({"type": "pki"})).await;
+    vault.put("pki/root/generate/internal", json!({"common_name": "ca", "key_type": "ec", "ttl": "24h"})).await;
+    vault.put("pki/roles/web", json!({"allow_any_name": true, "key_type": "ec", "ttl": "1h"})).await;
+    let issue = r#""pki/issue/web" "common_name=web""#;
+    let blocks = [
+        "vault {}\nsecret \"app\" {\n provider = \"vault\"\n path = \"secret/data/app\"\n config {\n engine = \"kv_v2\"\n }\n}\n\
+         env {\n PASSWORD = \"${secret.app.password}\"\n}\n"
+            .to_owned(),
+        template("secrets/go", r#"{{ with secret "secret/app" }}{{ .Data.data.password }} {{ .Data.data.port }}{{ end }} {{ secrets "secret" }}"#, NOOP),
+        template("secrets/tera", r#"{% set s = secret(path="secret/data/app?version=1") %}{{ s.Data.data.password }}"#, "engine = \"tera\""),
+        template("secrets/a.pem", &format!("{{{{ with pkiCert {issue} }}}}{{{{ .Cert }}}}{{{{ end }}}}"), ""),
+        template("secrets/b.pem", &format!("{{{{ with secret {issue} }}}}{{{{ .Data.certificate }}}}{{{{ end }}}}"), ""),
+    ];
+    run(&agent, "app", &job("app", &format!("echo $PASSWORD $VAULT_TOKEN >> local/starts; {IDLE}"), &blocks.concat()))
+        .await;
+    let allocation = until_status(&agent, "app", "running").await;
+    let (token, certificate) =
+        (read(&agent, &allocation, "secrets/vault_token"), read(&agent, &allocation, "secrets/a.pem"));
+    let first_start = format!("hunter2 {token}\n");
+    until_file(&agent, &allocation, "local/starts", |text| text == first_start).await;
+    assert_eq!(read(&agent, &allocation, "secrets/go"), "hunter2 25000000 [app]");
+    assert_eq!(read(&agent, &allocation, "secrets/tera"), "hunter2");
+    assert!(
+        certificate.starts_with("-----BEGIN CERTIFICATE")
+            && certificate.trim() == read(&agent, &allocation, "secrets/b.pem")
+    );
+
+    agent.kill();
+    agent.restart().await;
+    put_password(&vault, "hunter3").await;
+    until_file(&agent, &allocation, "secrets/go", |text| text.starts_with("hunter3")).await;
+    until_renewed(&vault, ("auth/token/lookup", json!({"token": token})), "last_renewal_time", &Value::Null).await;
+    assert_eq!(read(&agent, &allocation, "secrets/a.pem"), certificate);
+    assert_eq!(read(&agent, &allocation, "local/starts"), first_start);
+
+    vault.put("auth/token/revoke", json!({"token": token})).await;
+    let restarted = until_event(&agent, "app", "Vault: new Vault token acquired").await;
+    let new = read(&agent, &allocation, "secrets/vault_token");
+    assert_ne!(new, token);
+    until_file(&agent, &allocation, "local/starts", |text| text == format!("{first_start}hunter2 {new}\n")).await;
+    let public = agent.log() + &events(&restarted);
+    assert!(!public.contains("hunter") && !public.contains(&token) && !public.contains(&new), "{public}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: needs vault"]
+async fn a_sealed_or_lost_vault_is_waited_out_and_a_refused_login_fails_the_task() {
+    let Some((vault, agent)) = start(&[], "1h").await else { return };
+    let blocks = template("secrets/a", r#"{{ (secret "secret/app").Data.data.password }}"#, NOOP);
+    let app = |name: &str, role: &str| job(name, IDLE, &format!("vault {{\n role = {role:?}\n}}\n{blocks}"));
+    run(&agent, "stranger", &app("stranger", "nope")).await;
+    let refused = events(&until_status(&agent, "stranger", "failed").await);
+    assert!(
+        refused.contains("Vault: failed to derive vault token: Vault answered 400") && refused.contains("nope"),
+        "{refused}"
+    );
+
+    run(&agent, "early", &app("early", "tasks")).await;
+    until_event(&agent, "early", "no secret exists at secret/app").await;
+    put_password(&vault, "one").await;
+    let early = until_status(&agent, "early", "running").await;
+
+    vault.put("sys/seal", json!({})).await;
+    run(&agent, "late", &app("late", "tasks")).await;
+    assert_eq!(until_event(&agent, "late", "Vault is sealed").await["ClientStatus"], "pending");
+    assert_eq!(until_event(&agent, "early", "Vault is sealed").await["ClientStatus"], "running");
+    let log = std::fs::read_to_string(vault.directory.path().join("log")).unwrap();
+    let key = log.lines().find_map(|line| line.strip_prefix("Unseal Key: ")).unwrap();
+    vault.put("sys/unseal", json!({"key": key})).await;
+    until_status(&agent, "late", "running").await;
+    put_password(&vault, "two").await;
+    until_file(&agent, &early, "secrets/a", |text| text == "two").await;
+
+    drop(vault);
+    let alone = until_event(&agent, "early", "cannot reach").await;
+    assert_eq!((&alone["ClientStatus"], &alone["TaskStates"]["t"]["Restarts"]), (&json!("running"), &json!(0)));
+    assert_eq!(read(&agent, &early, "secrets/a"), "two");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: needs vault"]
+async fn a_lease_is_renewed_across_an_agent_restart_and_replaced_when_it_is_revoked() {
+    let Some((vault, mut agent)) = start(&["-dev-leased-kv", "-dev-kv-v1"], "1h").await else { return };
+    vault.put("secret/db", json!({"password": "one", "ttl": "12s"})).await;
+    let blocks = "vault {}\n".to_owned() + &template("secrets/lease", r#"{{ (secret "secret/db").LeaseID }}"#, NOOP);
+    run(&agent, "app", &job("app", IDLE, &blocks)).await;
+    let allocation = until_status(&agent, "app", "running").await;
+    let lease = read(&agent, &allocation, "secrets/lease");
+    let lookup = || ("sys/leases/lookup", json!({"lease_id": lease}));
+    let renewed = until_renewed(&vault, lookup(), "last_renewal", &Value::Null).await;
+
+    agent.kill();
+    agent.restart().await;
+    until_renewed(&vault, lookup(), "last_renewal", &renewed).await;
+    assert_eq!(read(&agent, &allocation, "secrets/lease"), lease);
+    vault.put("sys/leases/revoke", json!({"lease_id": lease})).await;
+    until_file(&agent, &allocation, "secrets/lease", |text| text.starts_with("secret/db/") && text != lease).await;
+}
