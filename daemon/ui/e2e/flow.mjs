@@ -1,7 +1,7 @@
 // An operator's day: run, watch, read, enter, promote, launch, scale, revert, stop and drain.
 
 import assert from "node:assert/strict";
-import { api, get, job, submit, task, until } from "./support/agent.mjs";
+import { QUICK_UPDATE, api, get, job, submit, task, until } from "./support/agent.mjs";
 import {
   button,
   checkAccessibility,
@@ -30,6 +30,10 @@ const row = (page, text) => page.getByRole("row").filter({ hasText: text });
 await withPage(async (page) => {
   await step("errors are marked at their place", async () => {
     await page.goto("/ui/jobs/run");
+    await typeInEditor(page, "Variables", "\nword = nothing");
+    await typeInEditor(page, "Job source", SOURCE);
+    await button(page, "Variables, line 2").click();
+    await sees(page.getByRole("textbox", { name: "Variables" }).locator(".cm-lintRange-error"), "nothing");
     await typeInEditor(page, "Variables", 'word = "first"');
     await typeInEditor(page, "Job source", SOURCE.replace("canary", "canery"));
     await sees(page.locator(".cm-lintRange-error"), "canery");
@@ -121,7 +125,7 @@ await withPage(async (page) => {
   });
 
   await step("a job is stopped, started, scaled and purged", async () => {
-    await submit(job("worker"));
+    await submit(job("worker", { top: QUICK_UPDATE }));
     await page.keyboard.press("/");
     await page.keyboard.type("worke");
     await page.getByRole("option", { name: /worker.*Job/ }).waitFor();
@@ -130,6 +134,10 @@ await withPage(async (page) => {
     await page.waitForURL("**/worker@default");
     await confirm(page, "Stop");
     await button(page, "Start").click();
+    await until("the started job is deployed", async () => {
+      const { Stop, Stable } = await get("/v1/job/worker");
+      return !Stop && Stable;
+    });
     await confirm(page, "Scale", (dialog) => dialog.getByLabel("Count").fill("3"));
     await sees(page, "3 running");
     await tab(page, "Logs");

@@ -1,10 +1,13 @@
 // Every view in both themes and at phone width: it shows its content, fits the width, and passes axe.
-// With a directory as the argument, the script also saves a screenshot of each.
+// With a directory as the argument, the script also saves a screenshot of each. CSI_PLUGIN is the path of
+// nomadd-csi-plugin, if that is not on the agent's PATH.
 
 import assert from "node:assert/strict";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { api, get } from "./support/agent.mjs";
-import { DESKTOP, PHONE, checkAccessibility, go, sees, step, withPage } from "./support/browser.mjs";
+import { api, get, job, runningAllocation, submit, task, until } from "./support/agent.mjs";
+import { DESKTOP, PHONE, button, checkAccessibility, go, sees, step, withPage } from "./support/browser.mjs";
 import { seed } from "./support/demo.mjs";
 
 const directory = process.argv[2];
@@ -18,7 +21,25 @@ const { Volume: volume } = await api("PUT", "/v1/volume/host/create", {
 });
 const blocked = (await get("/v1/job/search/evaluations")).find((evaluation) => evaluation.FailedTGAllocs);
 
-/** The path of each view, and a text that it shows when it has loaded. */
+const checked = await runningAllocation("orders");
+
+const provider = mkdtempSync(join(tmpdir(), "nomadd-ui-csi-"));
+process.on("exit", () => rmSync(provider, { recursive: true, force: true }));
+const plugin = `exec ${process.env.CSI_PLUGIN ?? "nomadd-csi-plugin"} --root ${provider} --node-id one`;
+await submit(job("plugin", { tasks: task("plugin", plugin, 'csi_plugin {\n id = "disks"\n type = "monolith"\n }') }));
+await until("the plugin is healthy", async () => (await get("/v1/plugins?type=csi"))[0]?.NodesHealthy === 1);
+const capability = { AccessMode: "single-node-writer", AttachmentMode: "file-system" };
+await api("PUT", "/v1/volume/csi/data/create", {
+  Volumes: [{ ID: "data", Name: "data", PluginID: "disks", RequestedCapabilities: [capability] }],
+});
+await submit(
+  job("writer", {
+    group:
+      'volume "data" {\n type = "csi"\n source = "data"\n access_mode = "single-node-writer"\n attachment_mode = "file-system"\n }',
+  }),
+);
+
+/** The path of each view, a text that it shows when it has loaded, and the button that leads to that. */
 const VIEWS = {
   overview: ["", "not placed"],
   jobs: ["jobs", "needs promotion"],
@@ -34,10 +55,12 @@ const VIEWS = {
   dependencies: ["jobs/checkout@default/dependencies", "postgres to be healthy"],
   source: ["jobs/storefront@default/definition", "min_healthy_time"],
   run: ["jobs/run", "valid"],
+  plan: ["jobs/run", "1 create", "Plan"],
   allocation: [`allocations/${allocation.ID}`, "Task started"],
+  checks: [`allocations/${checked.ID}`, "success"],
   logs: [`allocations/${allocation.ID}/logs`, "GET /items"],
   files: [`allocations/${allocation.ID}/fs/alloc/logs`, "server.stdout.0"],
-  terminal: [`allocations/${allocation.ID}/exec`, "Run a command"],
+  terminal: [`allocations/${allocation.ID}/exec`, /[#$] /, "Connect"],
   nodes: ["clients", allocation.NodeName],
   node: [`clients/${allocation.NodeID}`, "Disk used"],
   topology: ["topology", "storefront"],
@@ -48,6 +71,8 @@ const VIEWS = {
   service: ["services/orders@default", "passing"],
   storage: ["storage", "uploads"],
   volume: [`storage/volumes/host/${volume.ID}@default`, "mkdir"],
+  "csi-volume": ["storage/volumes/csi/data@default", "taken"],
+  plugin: ["storage/plugins/disks", "Node plugins"],
   variables: ["variables", "nomad/jobs/orders"],
   variable: ["variables/var/nomad/jobs/orders@default", "db_password"],
   "new-variable": ["variables/new", "Add an item"],
@@ -56,10 +81,11 @@ const VIEWS = {
 
 await withPage(async (page) => {
   await page.goto("/ui/settings/tokens");
-  for (const [name, [path, text]] of Object.entries(VIEWS)) {
+  for (const [name, [path, text, action]] of Object.entries(VIEWS)) {
     await step(name, async () => {
       await page.setViewportSize(DESKTOP);
       await go(page, `/ui/${path}`);
+      if (action) await button(page, action).click();
       await sees(page.getByRole("main"), text);
       await page.locator(".loading").first().waitFor({ state: "detached" });
       for (const [look, colorScheme, viewport] of [
@@ -79,3 +105,9 @@ await withPage(async (page) => {
     });
   }
 });
+
+// The plugin must outlive the claim, so that the volume is unmounted.
+await api("DELETE", "/v1/job/writer");
+await until("the volume is released", async () => !(await get("/v1/volume/csi/data")).Claims?.length);
+await api("DELETE", "/v1/job/plugin");
+await until("the plugin has stopped", async () => (await get("/v1/job/plugin")).Status === "dead");

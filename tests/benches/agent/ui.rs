@@ -45,7 +45,9 @@ async fn register(port: u16, numbers: impl Iterator<Item = usize>) {
 
 /// The job list of a small cluster, then of a large one.
 pub async fn job_list() {
-    let agent = Agent::dev().await;
+    // A development agent logs every request.
+    let agent = Agent::start(&["-dev", "-log-level=warn"], "").await;
+    agent.node_ready().await;
     register(agent.port, 0..FEW).await;
     let small = measure(&agent, "load").await;
     row("UI: first load, compressed", "KB", Better::Lower, &small["kilobytes"], 150.0, "the job list");

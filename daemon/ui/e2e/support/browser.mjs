@@ -52,7 +52,7 @@ export async function withPage(script, options = {}) {
         .locator("body")
         .innerText({ timeout: 2000 })
         .then(
-          (text) => text.slice(0, 2000),
+          (text) => text.slice(0, 2000).replace(/\n+/g, " | "),
           () => "",
         )}`,
       problems,

@@ -5,15 +5,24 @@ import { QUICK_UPDATE, api, deployed, get, job, runningAllocation, submit, task,
 const resources = (cpu, memory) => `resources {\n        cpu    = ${cpu}\n        memory = ${memory}\n      }`;
 const serve = (name) =>
   `n=0; while :; do n=$((n + 1)); echo "$(date +%T) INFO ${name} GET /items/$n 200"; sleep 0.5; done`;
-const service = (name) => `network {
+const service = (name, check = "") => `network {
       port "http" {}
     }
     service {
       name     = "${name}"
       provider = "nomad"
       port     = "http"
-      tags     = ["http", "public"]
+      tags     = ["http", "public"]${check}
     }`;
+
+const CHECK = `
+      check {
+        type     = "http"
+        path     = "/health"
+        interval = "1s"
+        timeout  = "1s"
+      }`;
+const HTTP_SERVER = `exec ${process.execPath} -e 'http.createServer((_, response) => response.end("ok")).listen(process.env.NOMAD_PORT_http, process.env.NOMAD_IP_http)'`;
 
 const storefront = (release) =>
   job("storefront", {
@@ -56,8 +65,8 @@ export async function seed() {
   await submit(
     job("orders", {
       top: `${QUICK_UPDATE}\n  ${dependsOn("postgres")}`,
-      group: `count = 2\n    ${service("orders")}`,
-      tasks: task("api", serve("orders"), resources(100, 512)),
+      group: `count = 2\n    ${service("orders", CHECK)}`,
+      tasks: task("api", HTTP_SERVER, resources(100, 512)),
     }),
   );
   await submit(job("checkout", { top: `${QUICK_UPDATE}\n  ${dependsOn("orders")}\n  ${dependsOn("postgres")}` }));

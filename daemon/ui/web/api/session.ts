@@ -32,18 +32,28 @@ export interface Access {
   has: (scope: "Node" | "Agent" | "Operator" | "Variables", level: "read" | "write") => boolean;
 }
 
-export function useAccess(namespace = "default"): Access {
-  const path = url("/v1/acl/token/self/capabilities", { namespace: namespace === "*" ? "default" : namespace });
-  const { data, error } = useLive(
-    path,
-    (signal) =>
-      get<Capabilities>(path, signal).catch((error: unknown) => {
-        // A request for another region may reach a release that has no ACLs.
+/** Several components ask at the same moment, and share one request. */
+const pending = new Map<string, Promise<Capabilities>>();
+
+function loadCapabilities(path: string): Promise<Capabilities> {
+  const key = `${token.value} ${path}`;
+  const answer =
+    pending.get(key) ??
+    get<Capabilities>(path)
+      .catch((error: unknown) => {
+        // A request may reach a server of a release that has no ACLs.
         if (statusOf(error) === 404 || statusOf(error) === 501) return UNRESTRICTED;
         throw error;
-      }),
-    {},
-  );
+      })
+      .finally(() => pending.delete(key));
+  pending.set(key, answer);
+  return answer;
+}
+
+/** What the token may do in a namespace; with `*`, in at least one. */
+export function useAccess(namespace = "*"): Access {
+  const path = url("/v1/acl/token/self/capabilities", { namespace });
+  const { data, error } = useLive(path, () => loadCapabilities(path), {});
   const refused = statusOf(error) === 403;
   const all = data !== undefined && (!data.Enabled || data.Management);
   return {

@@ -141,7 +141,10 @@ interface ActionProps extends Parent {
   cli?: (string | false)[];
 }
 
-export function Action({
+/** The key keeps an open dialog from passing to the action that takes this one's place, as Purge takes that of Stop. */
+export const Action = (props: ActionProps) => <ActionButton key={props.ask && props.label} {...props} />;
+
+function ActionButton({
   label,
   ask,
   submit = label,

@@ -56,7 +56,7 @@ export function AllocationTable({
       columns={[
         ["Allocation", (row) => <IdLink id={row.ID} href={links.allocation(row.ID)} />],
         hide !== "job" && ["Job", (row) => <a href={links.jobOf(row)}>{row.JobID}</a>, "text"],
-        ["Group", (row) => row.TaskGroup + (/\[\d+\]$/.exec(row.Name)?.[0] ?? ""), hide === "job" ? "text" : "wide"],
+        ["Group", (row) => row.TaskGroup + (/\[\d+\]$/.exec(row.Name)?.[0] ?? ""), hide === "job" ? "" : "wide"],
         [
           "Status",
           (row) => (

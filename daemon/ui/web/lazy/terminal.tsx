@@ -27,13 +27,12 @@ const KEEPALIVE_INTERVAL = 10_000;
 const MAX_INPUT = 64 << 10;
 
 function connect(terminal: Xterm, { allocation, task, command, onEnd }: Props): () => void {
-  const secret = token.value;
   const path = url(`/v1/client/allocation/${allocation}/exec`, {
     task,
     tty: true,
     command: JSON.stringify(command),
     region,
-    ws_handshake: secret ? true : null,
+    ws_handshake: true,
   });
   const socket = new WebSocket(location.origin.replace(/^http/, "ws") + path);
   const send = (frame: object) => socket.readyState === WebSocket.OPEN && socket.send(JSON.stringify(frame));
@@ -43,7 +42,7 @@ function connect(terminal: Xterm, { allocation, task, command, onEnd }: Props): 
   socket.onopen = () => {
     ending = "The connection was lost.";
     // Browsers cannot set headers on a WebSocket, so the token is its first message.
-    if (secret) send({ version: 1, auth_token: secret });
+    send({ version: 1, auth_token: token.value });
     sendSize();
     terminal.options.disableStdin = false;
     terminal.focus();

@@ -32,6 +32,15 @@ export function syntaxProblems(text: string): Problem[] {
   });
 }
 
+/** Reads errors that say `line LINE, column COLUMN`, as those of policies do. */
+export function positionedProblems(text: string): Problem[] {
+  return [...text.matchAll(/line (\d+), column (\d+):? ?(.*)/g)].map(([, line, column, message]) => ({
+    message: message || text,
+    from: { line: Number(line), column: Number(column) },
+    to: { line: Number(line), column: Number(column) + 1 },
+  }));
+}
+
 /** Narrows the source down along a path of blocks and attributes, as far as it can be followed by indentation. */
 function locate(source: string[], path: RegExp[]): Pick<Problem, "from" | "to"> {
   let found = -1;

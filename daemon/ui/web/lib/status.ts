@@ -1,7 +1,7 @@
 // What the states of jobs, allocations and nodes mean for an operator.
 
 import { url } from "../api/client";
-import type { AllocationStub, Deployment, JobStub, NodeStub } from "../api/types";
+import type { AllocationStub, Deployment, GroupSummary, JobStub, NodeStub } from "../api/types";
 import { sum, values } from "./format";
 
 export type Tone = "good" | "busy" | "warn" | "bad" | "quiet";
@@ -29,8 +29,17 @@ export function jobStatus(job: Pick<JobStub, "Stop" | "Status" | "Type" | "JobSu
     // The summary does not tell whether a failure was made up for by a later success.
     return troubled.length === 0 ? "complete" : troubled.some((group) => group.Complete === 0) ? "failed" : "finished";
   }
-  if (job.Status !== "running" || !groups.some((group) => group.Queued > 0)) return job.Status;
-  return groups.some((group) => group.Running > 0) ? "degraded" : "pending";
+  const has = (key: keyof GroupSummary) => groups.some((group) => group[key] > 0);
+  if (job.Status !== "running") return job.Status;
+  if (has("Running")) return has("Queued") ? "degraded" : "running";
+  // The API also calls a job running whose allocations only wait, start or restart.
+  return has("Queued")
+    ? "pending"
+    : has("Starting")
+      ? "starting"
+      : has("Failed") || has("Unknown")
+        ? "degraded"
+        : "running";
 }
 
 export const isLive = (allocation: AllocationStub) =>

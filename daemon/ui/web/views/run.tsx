@@ -63,6 +63,18 @@ token.subscribe(() => drafts.clear());
 
 const isJson = (source: string) => source.trimStart().startsWith("{");
 
+const lineCount = (text: string) => text.split("\n").length;
+
+/**
+ * The agent gives the job and its variables the same file name. The variables are therefore sent after as many blank lines
+ * as the job has, and the line number tells which of the two a problem is in.
+ */
+function attribute(problem: Problem, sourceLines: number): Problem {
+  if (!problem.from || problem.from.line <= sourceLines) return problem;
+  const shift = ({ line, column }: Position) => ({ line: line - sourceLines, column });
+  return { message: problem.message, from: shift(problem.from), to: problem.to && shift(problem.to) };
+}
+
 async function parse({ source, variables }: Draft, namespace: string, signal?: AbortSignal): Promise<Parsed> {
   let job: Partial<Parsed>;
   if (isJson(source)) {
@@ -76,7 +88,11 @@ async function parse({ source, variables }: Draft, namespace: string, signal?: A
       throw new ApiError(400, `${line ? `${SOURCE_FILE}:${line},${column ?? 1}: ` : ""}${messageOf(error)}`);
     }
   } else {
-    job = await put(url("/v1/jobs/parse", { namespace }), { JobHCL: source, Variables: variables }, signal);
+    job = await put(
+      url("/v1/jobs/parse", { namespace }),
+      { JobHCL: source, Variables: "\n".repeat(lineCount(source)) + variables },
+      signal,
+    );
   }
   if (typeof job.ID !== "string" || !job.ID) throw new ApiError(400, "The job has no ID.");
   return { ...job, ID: job.ID, Namespace: job.Namespace || namespace };
@@ -93,7 +109,7 @@ async function check(draft: Draft, namespace: string, signal?: AbortSignal): Pro
     return error ? { problems: validationProblems(error, draft.source) } : { job, problems: [] };
   } catch (error) {
     if (statusOf(error) !== 400) throw error;
-    return { problems: syntaxProblems(messageOf(error)) };
+    return { problems: syntaxProblems(messageOf(error)).map((problem) => attribute(problem, lineCount(draft.source))) };
   }
 }
 
@@ -134,9 +150,6 @@ function Review({
   };
   return (
     <Form submit="Run" run={run} onCancel={onBack}>
-      <Card title={`Plan for ${printable(job.ID)} in namespace ${job.Namespace}`}>
-        <DiffView diff={plan.Diff} brief />
-      </Card>
       <PlacementFailures groups={plan.FailedTGAllocs} />
       {Object.keys(plan.FailedTGAllocs ?? {}).length === 0 && (
         <Notice tone="good">
@@ -165,6 +178,9 @@ function Review({
           <span class="lines">{printable(plan.Warnings.trim())}</span>
         </Notice>
       )}
+      <Card title={`Plan for ${printable(job.ID)} in namespace ${job.Namespace}`}>
+        <DiffView diff={plan.Diff} brief />
+      </Card>
       <CliHint words={["job", "run", `-check-index=${plan.JobModifyIndex}`, "FILE"]} />
     </Form>
   );

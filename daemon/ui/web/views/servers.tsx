@@ -3,7 +3,7 @@
 import { get } from "../api/client";
 import { useList, useLive } from "../api/query";
 import type { Host, List, Member } from "../api/types";
-import { Card, Header, Loaded, Status, Tag } from "../components/basics";
+import { Card, Header, Loaded, None, Status, Tag } from "../components/basics";
 import { Table } from "../components/table";
 import { compare, hostPort } from "../lib/format";
 import { links } from "../lib/router";
@@ -82,7 +82,7 @@ export function Servers() {
                 ],
                 ["Status", (host) => <Status is={host.Status} />],
                 ["Role", (host) => host.Role, "wide"],
-                ["Address", (host) => host.Address, "mono wide"],
+                ["Address", (host) => host.Address || <None />, "mono wide"],
                 ["Datacenter", (host) => host.Datacenter, "wide"],
                 ["Version", (host) => host.Version, "wide"],
               ]}

@@ -9,7 +9,7 @@ import { Card, Checkbox, Choices, Empty, Field, Header, Loaded } from "../../com
 import { Editor } from "../../components/lazy";
 import { Table } from "../../components/table";
 import { printable } from "../../lib/format";
-import { syntaxProblems } from "../../lib/problems";
+import { positionedProblems } from "../../lib/problems";
 import { navigate, page } from "../../lib/router";
 
 /** ACL objects have no events. */
@@ -98,7 +98,7 @@ export function Policies() {
 function PolicyEditor({ policy }: { policy?: Policy }) {
   const [rules, setRules] = useState(policy?.Rules ?? EXAMPLE);
   const [refusal, setRefusal] = useState("");
-  const problems = useMemo(() => syntaxProblems(refusal), [refusal]);
+  const problems = useMemo(() => positionedProblems(refusal), [refusal]);
   const save = async (form: FormData) => {
     const name = policy?.Name ?? field(form, "name");
     // The API would replace a policy of the same name without a word.

@@ -41,11 +41,10 @@ async function loadEdges(root: Job, signal: AbortSignal): Promise<Edge[]> {
       if (job === root.ID || statusOf(error) !== 404) throw error;
     });
     for (const status of statuses ?? []) {
-      edges.push({
-        from: status.IsGroup ? vertex(job, status.Name) : vertex(status.Name),
-        to: vertex(job, status.Group),
-        status,
-      });
+      // Other jobs are one vertex each, whichever of their groups waits.
+      if (status.IsGroup && job !== root.ID) continue;
+      const from = status.IsGroup ? vertex(job, status.Name) : vertex(status.Name);
+      edges.push({ from, to: vertex(job, job === root.ID ? status.Group : ""), status });
       if (!status.IsGroup && jobs.size < MAX_JOBS) jobs.add(status.Name);
     }
   }
@@ -95,10 +94,17 @@ function Graph({ edges, root }: { edges: Edge[]; root: Job }) {
     const [start, end] = [placed.get(from.key), placed.get(to.key)];
     if (!start || !end) return null;
     const [x1, y1, x2, y2] = [start.x + WIDTH, start.y + HEIGHT / 2, end.x - 2, end.y + HEIGHT / 2];
+    const curve = (x: number, y: number, toX: number, toY: number) =>
+      `C${(x + toX) / 2} ${y} ${(x + toX) / 2} ${toY} ${toX} ${toY}`;
+    // An edge that skips columns passes above them.
+    const skips = end.x - start.x > WIDTH + GAP_X;
+    const path = skips
+      ? `${curve(x1, y1, x1 + GAP_X, -GAP_Y)}H${x2 - GAP_X}${curve(x2 - GAP_X, -GAP_Y, x2, y2)}`
+      : curve(x1, y1, x2, y2);
     return (
       <g key={at} class={toneOf(status.State)}>
-        <path d={`M${x1} ${y1}C${x1 + GAP_X / 2} ${y1} ${x2 - GAP_X / 2} ${y2} ${x2} ${y2}m-6 -4l6 4l-6 4`} />
-        <text x={(x1 + x2) / 2} y={(y1 + y2) / 2 - 6}>
+        <path d={`M${x1} ${y1}${path}m-6 -4l6 4l-6 4`} />
+        <text x={(x1 + x2) / 2} y={(skips ? -GAP_Y : (y1 + y2) / 2) + 4}>
           {status.Condition}
         </text>
       </g>
