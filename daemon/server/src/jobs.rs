@@ -268,12 +268,7 @@ pub(crate) fn find<'a>(state: &'a State, namespace: &str, id: &str) -> Answer<&'
 
 /// While the scheduler configuration rejects registrations, a management token still gets through, as in Nomad.
 pub(crate) fn may_register(server: &Server, caller: &Caller, state: &State) -> Answer<()> {
-    registrations_are_allowed(state)
-        .or_else(|error| if caller.has_management_token(server) { Ok(()) } else { Err(error) })
-}
-
-pub(crate) fn registrations_are_allowed(state: &State) -> Answer<()> {
-    if state.scheduler_configuration().reject_job_registration {
+    if state.scheduler_configuration().reject_job_registration && !caller.has_management_token(server) {
         return Err(EndpointError::new(
             403,
             "Job registration, dispatch, and scale are disabled by the scheduler configuration",

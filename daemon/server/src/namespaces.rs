@@ -7,6 +7,9 @@ use crate::caller::Caller;
 use crate::error::{Answer, EndpointError};
 use crate::server::Server;
 
+/// Extra claims go into every identity of the namespace, which must fit into an HTTP header.
+const MAX_EXTRA_CLAIM_BYTES: usize = 8 << 10;
+
 /// The longest description of a namespace or node pool, in bytes.
 pub(crate) const MAX_DESCRIPTION: usize = 256;
 
@@ -109,13 +112,14 @@ fn problems(namespace: &Namespace) -> Vec<String> {
         problems.push(format!("quotas are not there yet: quota {quota:?} would not be in force"));
     }
     if vault_configuration.is_some() {
-        problems.push("a vault block cannot be in force: there is no Vault".to_owned());
+        problems.push("a vault block cannot be in force: each task names its Vault cluster itself".to_owned());
     }
     if consul_configuration.is_some() {
-        problems.push("a consul block cannot be in force: there is no Consul".to_owned());
+        problems.push("a consul block cannot be in force: an agent has at most one Consul cluster".to_owned());
     }
-    if !required_extra_claims.is_empty() || !optional_extra_claims.is_empty() {
-        problems.push("extra claims of workload identities are not there yet".to_owned());
+    let claims = required_extra_claims.iter().chain(optional_extra_claims);
+    if claims.map(|(name, value)| name.len() + value.len()).sum::<usize>() > MAX_EXTRA_CLAIM_BYTES {
+        problems.push(format!("extra claims may have at most {MAX_EXTRA_CLAIM_BYTES} bytes in all"));
     }
     problems
 }

@@ -66,6 +66,12 @@ fn a_client_may_call_what_nodes_need_and_nothing_else() {
             "volume-claim",
             "volume-release",
             "node-volume-result",
+            "node-gossip",
+            "node-witness",
+            "node-hosts",
+            "node-sign-identity",
+            "kv-read",
+            "kv-write",
         ]
     );
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use nomadd_gossip::hosts::{Credentials, WitnessReport};
 use nomadd_model::{
     AclPolicy, AclToken, BootstrapRequest, DataKey, JobRegisterRequest, NodeId, Redacted, TokenRefusal,
 };
@@ -152,9 +153,15 @@ async fn every_method_of_nodes_needs_the_secret_of_the_node() {
     let request =
         encode(&Request { node_id: node.id, node: crate::harness::node(1), secret: NodeSecret([2; 16]) }).unwrap();
     for method in Method::ALL.iter().copied().filter(|method| method.access() == Access::Node) {
+        let credentials = Credentials { node: node.id, secret: [2; 16] };
+        let request = match method {
+            Method::NodeGossip | Method::NodeHosts => encode(&credentials).unwrap(),
+            Method::NodeWitness => encode(&WitnessReport { credentials, id: 1, sighting: None }).unwrap(),
+            _ => request.clone(),
+        };
         let outcome = match method.kind() {
-            Kind::Call => host.connection.call(method, request.clone()).await.map(drop),
-            Kind::Subscription => host.connection.subscribe(method, request.clone()).await.map(drop),
+            Kind::Call => host.connection.call(method, request).await.map(drop),
+            Kind::Subscription => host.connection.subscribe(method, request).await.map(drop),
         };
         assert!(
             matches!(&outcome, Err(RpcError::Refused(reason)) if reason.contains("secret")),

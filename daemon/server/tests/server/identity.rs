@@ -55,6 +55,10 @@ async fn an_identity_names_its_workload_and_ends_with_its_allocation() {
     })
     .await;
     let (server, caller) = (&host.server, &Caller::anonymous());
+    let claims = json!({"Name": "default", "RequiredExtraClaims": {"step": "${task.name}"}, "OptionalExtraClaims": {"unused": "x"}});
+    let namespaces = vec![object(claims)];
+    host.until("a root key", |state| state.root_keys().next().map(drop)).await;
+    nomadd_server::namespaces::upsert(server, caller, namespaces).await.unwrap();
     let node = FakeNode::start(&host, 1, Behaviour::Run).await;
     let mut with_vault = crate::harness::node(1);
     with_vault.attributes.insert("vault.version".into(), "1.20.0".into());
@@ -85,6 +89,7 @@ async fn an_identity_names_its_workload_and_ends_with_its_allocation() {
 
     let jwt = sign(&node, allocation, "default").await.unwrap();
     assert_eq!(part(&jwt, 1)["exp"], Value::Null);
+    assert_eq!(part(&jwt, 1)["extra_claims"], json!({"step": "t"}));
     assert_eq!(server.resolve_token(&format!("{jwt}A")).refusal, Some(TokenRefusal::Invalid));
     let old_key = server.state().root_keys().next().unwrap().meta.key_id;
     keyring::rotate(server, caller, Rotation::NewKey).await.unwrap();
