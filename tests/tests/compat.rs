@@ -1,4 +1,4 @@
-//! Other programs' view of the API: Nomad's own Go client drives a real agent (`compat/go`).
+//! Other programs' view of the API: Nomad's own Go client (`compat/go`) and python-nomad (`compat/python`) drive a real agent.
 //!
 //! Where Go is absent or too old the test says that it was skipped; with `CI=true` it is required.
 
@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use nomadd_tests::cluster::More;
-use nomadd_tests::ctl::ctl;
+use nomadd_tests::ctl::{ctl, value};
 use nomadd_tests::{Agent, Cluster};
 
 /// The oldest Go that the client builds with.
@@ -54,7 +54,7 @@ async fn drive(which: [&str; 2], variables: &[(&str, String)], log: impl Fn() ->
 #[tokio::test(flavor = "multi_thread")]
 async fn nomads_go_client_drives_every_endpoint() {
     let agent = Agent::dev().await;
-    drive(["-skip", "^TestCluster"], &[("NOMAD_ADDR", agent.address())], || agent.log()).await;
+    drive(["-skip", "^Test(Cluster|ACL)"], &[("NOMAD_ADDR", agent.address())], || agent.log()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -69,11 +69,45 @@ async fn nomads_go_client_drives_a_cluster() {
     let alone = Cluster::form_with(1, 1, &more).await;
     // An agent that is only a client answers like any other; left out is what looks for a single server.
     let client = &alone.clients[0];
-    let single = "^(TestCluster.*|TestTheAgent|TestTheOperator|TestStatusAndRegions)$";
+    let single = "^(TestCluster.*|TestACL.*|TestTheAgent|TestTheOperator|TestStatusAndRegions)$";
     drive(["-skip", single], &[("NOMAD_ADDR", client.address())], || client.log()).await;
     drop(alone);
     let cluster = Cluster::form_with(3, 1, &more).await;
     let follower = &cluster.servers[(cluster.leader().await + 1) % 3];
     let variables = [("NOMAD_ADDR", follower.address()), ("COMPAT_CLIENT", cluster.clients[0].address())];
     drive(["-run", "^TestCluster"], &variables, || follower.log()).await;
+}
+
+const WITH_ACLS: &str = "acl {\n  enabled = true\n}\n";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nomads_go_client_manages_acls_variables_and_identities() {
+    let agent = Agent::start(&["-dev"], WITH_ACLS).await;
+    let token = value(&agent.order(&["acl", "bootstrap"]).await, "Secret ID");
+    drive(["-run", "^TestACL"], &[("NOMAD_ADDR", agent.address()), ("NOMAD_TOKEN", token)], || agent.log()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: installs python-nomad with pip"]
+async fn python_nomad_manages_acls_variables_and_identities() {
+    let agent = Agent::start(&["-dev"], WITH_ACLS).await;
+    let packages = tempfile::tempdir().unwrap();
+    let target = format!("--target={}", packages.path().display());
+    for arguments in [&["pip", "install", "-q", &target, "-r", "requirements.txt"][..], &["unittest"]] {
+        let output = Command::new("python3")
+            .args(["-B", "-m"])
+            .args(arguments)
+            .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("compat/python"))
+            .env("PYTHONPATH", packages.path())
+            .env("NOMAD_ADDR", agent.address())
+            .env_remove("NOMAD_TOKEN")
+            .output()
+            .unwrap();
+        assert!(
+            output.status.success(),
+            "{}\nlog of the agent:\n{}",
+            String::from_utf8_lossy(&output.stderr),
+            agent.log()
+        );
+    }
 }

@@ -1,0 +1,167 @@
+//! Replays recorded sessions of Nomad's command line, and compares what comes out.
+
+use std::path::{Path, PathBuf};
+
+use nomadd_tests::ctl::{Finished, with_input};
+use nomadd_tests::{Agent, until};
+
+/// How long one command may take; a monitor would wait for ever.
+const DEADLINE: std::time::Duration = std::time::Duration::from_secs(180);
+
+/// One recorded directory, replayed against an agent.
+pub struct Session<'a> {
+    pub agent: &'a Agent,
+    /// Passed as `-token` unless it is empty.
+    pub token: String,
+    directory: PathBuf,
+}
+
+/// One recorded command.
+struct Recording {
+    words: Vec<String>,
+    input: String,
+    out: String,
+    err: String,
+    code: i32,
+}
+
+fn is_id(word: &str) -> bool {
+    matches!(word.len(), 8 | 36) && word.chars().all(|c| c.is_ascii_hexdigit() || c == '-')
+}
+
+/// A line without what differs between runs: IDs, times, ages and column widths.
+fn normalize(line: &str) -> String {
+    let part = |part: &str| {
+        let word = part.trim_end_matches(|c: char| !c.is_ascii_alphanumeric() && c != '-');
+        let is_age = word.starts_with(|c: char| c.is_ascii_digit()) && word.ends_with(['s', 'm']);
+        match word.find("periodic-").or(word.find("dispatch-")) {
+            Some(at) => word[at..].chars().filter(|c| !c.is_ascii_hexdigit()).collect(),
+            None if is_id(word) || is_age => "*".to_owned(),
+            None => part.to_owned(),
+        }
+    };
+    let is_time = |word: &&str| {
+        word.starts_with(|c: char| c.is_ascii_digit()) && word.matches([':', '-']).count() >= 2 && !is_id(word)
+    };
+    let word = |word: &str| word.split_inclusive(['"', '/', '(']).map(part).collect::<String>();
+    line.split_whitespace().filter(|word| !is_time(word)).map(word).collect::<Vec<_>>().join(" ")
+}
+
+/// The lines that are compared. Of a monitor only the results count, since its progress depends on timing.
+fn outcome(text: &str, keys: &[&str]) -> Vec<String> {
+    let lines: Vec<String> = text.lines().map(normalize).filter(|line| !line.is_empty()).collect();
+    let monitor = lines.iter().position(|line| line.starts_with("==> Monitoring")).unwrap_or(lines.len());
+    let is_final = |at: usize| matches!(&*lines[at], "Status = successful" | "Status = failed" | "Status = cancelled");
+    let is_result = |at: usize| {
+        at < monitor || lines[at].contains("finished with") || is_final(at) || is_final(at.saturating_sub(1))
+    };
+    let is_wanted = |line: &String| {
+        !line.contains("Index")
+            && !line.contains("-check-index")
+            && (keys.is_empty() || keys.iter().any(|key| line.starts_with(key)))
+    };
+    (0..lines.len()).filter(|at| is_result(*at)).map(|at| lines[at].clone()).filter(is_wanted).collect()
+}
+
+impl Recording {
+    fn parse(text: &str, id: &str) -> Self {
+        let (command, rest) = text.split_once('\n').unwrap();
+        let (rest, code) = rest.rsplit_once("[exit ").unwrap();
+        let (rest, err) = rest.split_once("[stderr]\n").unwrap_or((rest, ""));
+        let (input, out) = rest.split_once("[stdout]\n").unwrap_or(("", rest));
+        let input = input.trim_start_matches("[stdin]\n").trim_end_matches("\n[no newline at end]\n");
+        let mut is_quoted = false;
+        let words = command.trim_start_matches("$ nomad ").split(|c| {
+            is_quoted ^= c == '"';
+            c == ' ' && !is_quoted
+        });
+        let word = |word: &str| match word.rsplit('=').next().unwrap() {
+            value
+                if !id.is_empty() && (is_id(value) || value.contains("/periodic-") || value.contains("/dispatch-")) =>
+            {
+                word.replace(value, id)
+            }
+            _ => word.replace('"', ""),
+        };
+        Self {
+            words: words.map(word).collect(),
+            input: input.to_owned(),
+            out: out.to_owned(),
+            err: err.to_owned(),
+            code: code.trim_end().trim_end_matches(']').parse().unwrap(),
+        }
+    }
+
+    /// An error must have the recorded cause; ours may go on with advice.
+    fn compare(&self, got: &Finished, keys: &[&str]) -> Result<(), String> {
+        let last =
+            self.err.lines().rfind(|line| !line.trim().is_empty() && !line.starts_with("==> View")).unwrap_or_default();
+        let cause = normalize(last.trim_start_matches("\t* ").trim_end_matches(')'));
+        let has_cause =
+            keys == ["-"] || got.err.lines().any(|line| normalize(line).contains(&cause)) || cause.is_empty();
+        let (expected, actual) = (outcome(&self.out, keys), outcome(&got.out, keys));
+        if got.code == self.code && has_cause && actual == expected {
+            return Ok(());
+        }
+        Err(format!(
+            "{:?}: expected exit code {}, {cause:?} and {expected:#?}\ngot {actual:#?} from {got:?}",
+            self.words, self.code
+        ))
+    }
+}
+
+impl<'a> Session<'a> {
+    /// Copies the directory's job files to the agent's. `None` if the recordings are not there.
+    pub fn open(name: &str, agent: &'a Agent) -> Option<Self> {
+        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/peer/cli").join(name);
+        let Ok(files) = directory.join("files").read_dir() else {
+            nomadd_kept::skip("the recorded sessions are not there");
+            return None;
+        };
+        for file in files.map(Result::unwrap) {
+            std::fs::write(agent.path().join(file.file_name()), std::fs::read(file.path()).unwrap()).unwrap();
+        }
+        Some(Self { agent, token: String::new(), directory })
+    }
+
+    fn recording(&self, number: u32, id: &str) -> Recording {
+        let mut files = self.directory.read_dir().unwrap().map(Result::unwrap);
+        let file = files.find(|file| file.file_name().to_string_lossy().starts_with(&format!("{number:03}-"))).unwrap();
+        Recording::parse(&std::fs::read_to_string(file.path()).unwrap(), id)
+    }
+
+    /// Runs a command with the session's token.
+    pub async fn ctl(&self, words: &[&str], input: &str) -> Finished {
+        let token = ["-token", &self.token];
+        let words = [if self.token.is_empty() { &[][..] } else { &token }, words].concat();
+        let address = self.agent.address();
+        let finished = tokio::time::timeout(DEADLINE, with_input(&address, &words, self.agent.path(), input)).await;
+        finished.unwrap_or_else(|_| panic!("{words:?} has not ended within {DEADLINE:?}"))
+    }
+
+    async fn attempt(&self, recording: &Recording, keys: &[&str]) -> Result<String, String> {
+        let got = self.ctl(&recording.words.iter().map(String::as_str).collect::<Vec<_>>(), &recording.input).await;
+        recording.compare(&got, keys).map(|()| got.out)
+    }
+
+    /// Runs recorded commands once each; their whole outcome must be the recorded one.
+    pub async fn play(&self, numbers: &[u32]) {
+        for number in numbers {
+            self.play_on(*number, "", &[]).await;
+        }
+    }
+
+    /// Runs one with `id` in place of the recorded ID. Unless `keys` is empty, only the lines that start with one are
+    /// compared; `["-"]` compares the exit code alone.
+    pub async fn play_on(&self, number: u32, id: &str, keys: &[&str]) -> String {
+        self.attempt(&self.recording(number, id), keys)
+            .await
+            .unwrap_or_else(|difference| panic!("{number}: {difference}"))
+    }
+
+    /// The same for a command that only reads: it is repeated until the cluster has got as far.
+    pub async fn reach(&self, number: u32, id: &str, keys: &[&str]) -> String {
+        let recording = self.recording(number, id);
+        until(&format!("the state of recording {number}"), || self.attempt(&recording, keys)).await
+    }
+}

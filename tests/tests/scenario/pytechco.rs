@@ -1,0 +1,132 @@
+//! The pytechco tutorial: its four job files with a real Redis, in a network namespace of its own.
+//!
+//! Only the images are replaced. The stand-ins use `redis-cli` with the address that their templates give them.
+
+use std::path::Path;
+use std::process::Command;
+
+use nomadd_tests::ctl::value;
+use nomadd_tests::image::Registry;
+use nomadd_tests::{Agent, until};
+
+const HOST: &str = "192.0.2.10";
+const IMAGES: &str = "ghcr.io/hashicorp-education/learn-nomad-getting-started";
+
+/// Copies Redis with its libraries into the image, and adds one program for each job.
+const ROOT: &str = r#"for program in redis-server redis-cli; do
+  cp -L "$(command -v $program)" bin/
+  ldd "$(command -v $program)" | grep -o '/[^ ]*' | xargs cp -L --parents -t .
+done
+program() { printf '#!/bin/sh\nredis="redis-cli -h $REDIS_HOST -p $REDIS_PORT"\n%s\n' "$2" > $1; chmod +x $1; }
+mkdir -p www/cgi-bin
+program www/cgi-bin/state 'printf "Content-Type: text/plain\r\n\r\n"; $redis get budget; $redis lrange employees 0 -1'
+program bin/ptc-web 'trap exit TERM; httpd -f -p 5000 -h /www & wait'
+program bin/ptc-setup '$redis set budget "$PTC_BUDGET"'
+program bin/ptc-employee '$redis rpush employees "$PTC_EMPLOYEE_ID ${2:-anybody}"'"#;
+
+#[test]
+fn the_pytechco_tutorial_runs_as_written() {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/corpus/jobs/pytechco");
+    if !directory.is_dir() {
+        return nomadd_kept::skip("the corpus of job files is not there");
+    }
+    // Everything that this thread starts inherits its network namespace.
+    let thread = std::thread::spawn(move || {
+        if let Err(error) = nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET) {
+            return nomadd_kept::skip(&format!("no network namespace can be made: {error}"));
+        }
+        let network = format!(
+            "ip link set lo up && ip link add lan0 type veth peer name lan1 && ip address add {HOST}/24 dev lan0 && \
+             ip link set lan0 up && ip link set lan1 up"
+        );
+        assert!(Command::new("sh").args(["-c", &network]).status().unwrap().success());
+        tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(flow(&directory));
+    });
+    assert!(thread.join().is_ok(), "the flow failed");
+}
+
+/// Waits until the web job's page, which shows what is in Redis, is as wanted.
+async fn page_until(what: &str, is_wanted: impl Fn(&str) -> bool) -> String {
+    until(what, || async {
+        let url = format!("http://{HOST}:5000/cgi-bin/state");
+        let output = Command::new("curl").args(["-sS", "--noproxy", "*", "-m", "5", &url]).output().unwrap();
+        let page = String::from_utf8_lossy(&output.stdout).into_owned();
+        if output.status.success() && is_wanted(&page) { Ok(page) } else { Err(output) }
+    })
+    .await
+}
+
+/// The planned times of the employee job's children, in order.
+async fn launches(agent: &Agent) -> Vec<u64> {
+    let children = agent.get("/v1/jobs?prefix=pytechco-employee/periodic-").await;
+    let time = |child: &serde_json::Value| child["ID"].as_str().unwrap().rsplit('-').next().unwrap().parse().unwrap();
+    children.as_array().unwrap().iter().map(time).collect()
+}
+
+async fn flow(directory: &Path) {
+    let agent = Agent::start(&["-dev"], "client {\n  network_interface = \"lan0\"\n}\n").await;
+    agent.node_ready().await;
+    if super::containers::skip(&agent).await {
+        return nomadd_kept::skip("containers cannot run here");
+    }
+    let registry = Registry::start().await;
+    let redis = ["--config.cmd", "redis-server", "--config.cmd=--protected-mode", "--config.cmd", "no"];
+    let redis = registry.push("redis:7", ROOT, &redis);
+    for name in ["ptc-web", "ptc-setup", "ptc-employee"] {
+        registry.push(&format!("{name}:1.0"), ROOT, &["--config.entrypoint", name]);
+    }
+    let job = |name: &str| {
+        let text = std::fs::read_to_string(directory.join(format!("pytechco-{name}.nomad.hcl"))).unwrap();
+        text.replace(IMAGES, &registry.address).replace("redis:7.0.7-alpine", &redis)
+    };
+    let run = async |text: String| {
+        agent.file("job.nomad.hcl", &text);
+        agent.ctl(&["job", "run", "-detach", "job.nomad.hcl"]).await.ok()
+    };
+
+    run(job("redis")).await;
+    agent
+        .allocations_until("pytechco-redis", "Redis runs", |all| all.iter().any(|one| one["ClientStatus"] == "running"))
+        .await;
+    until("Redis is registered", || async {
+        let instances = agent.get("/v1/service/redis-svc").await;
+        if instances[0]["Address"] == HOST { Ok(()) } else { Err(instances) }
+    })
+    .await;
+    run(job("web")).await;
+    page_until("the web job reaches Redis", |page| page.trim().is_empty()).await;
+    run(job("setup")).await;
+    for budget in ["200", "500"] {
+        let dispatched =
+            agent.ctl(&["job", "dispatch", "-wait", "-meta", &format!("budget={budget}"), "pytechco-setup"]).await.ok();
+        assert!(value(&dispatched, "Dispatched Job ID").starts_with("pytechco-setup/dispatch-"));
+        page_until("the budget is set", |page| page.lines().next() == Some(budget)).await;
+    }
+
+    assert!(run(job("employee")).await.contains("Approximate next launch time: "));
+    let page = page_until("two employees have come", |page| page.matches(" anybody").count() >= 2).await;
+    agent.ctl(&["job", "stop", "pytechco-employee"]).await.ok();
+    let slow = launches(&agent).await;
+    assert!(slow[0] % 3 == 0 && slow.windows(2).all(|pair| pair[1] - pair[0] == 3), "{slow:?}");
+    let employee = page.lines().nth(1).unwrap().split(' ').next().unwrap();
+    assert!(
+        value(&agent.ctl(&["alloc", "status", employee]).await.ok(), "Job ID")
+            .starts_with("pytechco-employee/periodic-")
+    );
+
+    run(job("employee").replace("0/3 * * * * * *", "* * * * * * *").replace("// ", "")).await;
+    page_until("three engineers have come", |page| page.matches(" sales_engineer").count() >= 3).await;
+    agent.ctl(&["job", "stop", "pytechco-employee"]).await.ok();
+    let fast = launches(&agent).await.split_off(slow.len());
+    assert!(fast.len() >= 3 && fast.windows(2).all(|pair| pair[1] - pair[0] == 1), "{fast:?}");
+
+    for id in agent.ctl(&["job", "status", "-o", "name"]).await.ok().lines() {
+        agent.ctl(&["job", "stop", "-purge", "-detach", id]).await.ok();
+    }
+    assert_eq!(agent.ctl(&["job", "status"]).await.ok(), "No running jobs\n");
+    until("no service is left", || async {
+        let services = agent.get("/v1/services").await;
+        if services.as_array().is_none_or(Vec::is_empty) { Ok(()) } else { Err(services) }
+    })
+    .await;
+}
