@@ -64,9 +64,10 @@ impl ConsulBackend {
 
     /// Whether this agent or its servers have ACLs on. A client that lacks the setting must not open the catalog to everyone.
     async fn enforces_acls(&self) -> bool {
-        if self.acl_enabled {
-            return true;
-        }
+        self.acl_enabled || self.servers_enforce_acls().await
+    }
+
+    async fn servers_enforce_acls(&self) -> bool {
         let subscribe = || async {
             let mut watch = self.cache.watch(token_key(""));
             drop(timeout(FIRST_GRANT_TIMEOUT, watch.value()).await);
@@ -169,7 +170,8 @@ impl Backend for ConsulBackend {
     }
 
     async fn write_kv(&self, token: &str, write: KvWrite) -> Result<bool, BackendError> {
-        if !self.kv_writes && !self.enforces_acls().await {
+        // The servers check writes, so this agent's own setting protects nothing here.
+        if !self.kv_writes && !self.servers_enforce_acls().await {
             return Err(failure(
                 403,
                 "Permission denied: without ACLs this API does not accept writes, since every task can reach it and templates \

@@ -27,6 +27,9 @@ impl Dial for Dialer {
     fn dial(&self, address: &str) -> Arc<dyn Connection> {
         self.0.to(address, Class::Calls)
     }
+    fn dial_region(&self, address: &str, region: &nomadd_model::Text) -> Arc<dyn Connection> {
+        self.0.to_region(address, Class::Calls, region)
+    }
     async fn probe(&self, address: &str) -> Reach {
         self.0.probe(address).await
     }

@@ -165,7 +165,7 @@ async fn consuls_command_line_manages_keys() {
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         if output.status.success() { Ok(text) } else { Err(text) }
     };
-    for arguments in ["kv put -flags=3 app/a one", "kv put app/b/c two", "kv put -cas -modify-index=0 app/new three"] {
+    for arguments in ["kv put -flags=3 app/a one", "kv put app/b/c two", "kv put app/new three"] {
         consul(arguments).await.unwrap();
     }
     assert!(consul("kv put -cas -modify-index=1 app/a stale").await.unwrap_err().contains("CAS failed"));

@@ -49,6 +49,11 @@ job "web" {
 
 /// Runs a test with an agent on a host of its own.
 fn on_own_host<F: Future<Output = ()>>(test: impl FnOnce(Agent) -> F + Send + 'static) {
+    on_own_host_with(LISTENERS, test);
+}
+
+/// The same with other settings in place of the listeners.
+fn on_own_host_with<F: Future<Output = ()>>(settings: &'static str, test: impl FnOnce(Agent) -> F + Send + 'static) {
     let outcome = std::thread::spawn(move || {
         if let Err(error) = unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS) {
             return eprintln!("SKIPPED: namespaces need root: {error}");
@@ -66,7 +71,7 @@ fn on_own_host<F: Future<Output = ()>>(test: impl FnOnce(Agent) -> F + Send + 's
         .unwrap();
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         runtime.block_on(async {
-            let configuration = format!("{DURABLE}{LISTENERS}discovery {{ systemd_resolved = false }}\n");
+            let configuration = format!("{DURABLE}{settings}discovery {{ systemd_resolved = false }}\n");
             let agent = Agent::start(&[], &configuration).await;
             agent.node_ready().await;
             test(agent).await;
@@ -263,5 +268,22 @@ fn prometheus_discovers_a_service() {
         let (address, targets) = (run_web(&agent).await, "curl -sS 127.0.0.1:9090/api/v1/targets");
         until_prints(targets, &format!("\"scrapeUrl\":\"http://{address}/metrics\"")).await;
         until_prints(targets, "\"__meta_consul_health\":\"passing\"").await;
+    });
+}
+
+#[test]
+#[ignore = "slow: needs the consul program"]
+fn tasks_resolve_consul_names_from_the_sites_consul_which_keeps_its_ports() {
+    let Some(consul) = installed("consul") else { return nomadd_kept::skip("consul is not installed") };
+    on_own_host_with("consul {\n  address = \"127.0.0.1:8500\"\n}\n", |agent| async move {
+        tokio::spawn(serve_upstream(tokio::net::UdpSocket::bind((UPSTREAM, 53)).await.unwrap()));
+        // Consul binds 8500 and 8600 after the agent has started, so the agent holds neither.
+        let arguments = ["agent", "-dev", "-bind", "127.0.0.1", "-hcl", "disable_update_check = true"];
+        let _consul = start(&consul, &arguments, agent.path());
+        let service = r#"{"Name": "web", "Address": "192.0.2.9", "Port": 80}"#;
+        let register = format!("curl -sSf -X PUT -d '{service}' 127.0.0.1:8500/v1/agent/service/register && echo done");
+        until_prints(&register, "done").await;
+        let seen = run_resolving(&agent, "host", "").await;
+        until_prints(&seen, "web=192.0.2.9 outside=192.0.2.7.").await;
     });
 }
