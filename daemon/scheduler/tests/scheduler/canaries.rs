@@ -2,9 +2,13 @@
 
 use std::sync::Arc;
 
-use nomadd_model::{Allocation, ClientStatus, Deployment, DeploymentStatus, Job, JobType, NodeStatus};
+use nomadd_model::{
+    Allocation, ClientStatus, Deployment, DeploymentStatus, DesiredTransition, Job, JobType, NodeStatus,
+};
 use nomadd_scheduler::reconcile::canary::is_canary;
 use nomadd_state::{Command, DeploymentPromote, Response};
+use proptest::collection::vec;
+use proptest::prelude::*;
 
 use crate::world::{World, job, versioned, with};
 
@@ -165,5 +169,63 @@ fn the_canaries_of_a_system_job_replace_a_percentage_of_its_allocations() {
         assert_eq!(promote(&mut world).refused(), None);
         settle(&mut world);
         assert_eq!((updated(&world), deployment(&world).status), (5, DeploymentStatus::Successful));
+    }
+}
+
+/// One random event of a rollout. `pick` chooses the allocation that it concerns.
+fn step(world: &mut World, kind: u8, pick: usize, count: &mut i64, version: &mut usize) {
+    let live = world.live("web");
+    let one = live.get(pick % live.len().max(1));
+    match (kind, one) {
+        (0, _) => {
+            *version += 1;
+            world.register(web(*count, 1 + pick as i64 % 3, &version.to_string()));
+        }
+        (1, _) => {
+            *count = 1 + pick as i64 % 4;
+            world.register(web(*count, 1, &version.to_string()));
+        }
+        (2, _) => drop(world.register(web(*count, 2, &version.saturating_sub(1).to_string()))),
+        (3, Some(one)) => world.client(one.id, ClientStatus::Failed),
+        (4, Some(one)) => {
+            world.node_status(one.node_id, NodeStatus::Down);
+            world.evaluate("web");
+            world.node_status(one.node_id, NodeStatus::Ready);
+        }
+        (5, Some(one)) => {
+            world.transition(one.id, DesiredTransition { migrate: Some(true), ..DesiredTransition::default() })
+        }
+        (6, _) => world.end_deployment(deployment(world).id, DeploymentStatus::Failed),
+        (7 | 8, _) => drop(promote(world)),
+        (9, _) => world.pass(60),
+        _ => world.all_healthy("web"),
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(300))]
+
+    #[test]
+    fn after_any_history_a_promoted_version_has_each_name_once(steps in vec((0..13_u8, 0..12_usize, 0..4_u8), 1..25)) {
+        let (mut world, mut count, mut version) = (canarying(3, 1), 3, 0);
+        for (kind, pick, skip) in steps {
+            step(&mut world, kind, pick, &mut count, &mut version);
+            // Sometimes the next event comes before the scheduler has run.
+            if skip > 0 {
+                world.evaluate("web");
+            }
+            world.allocations("web").iter().filter(|one| one.desired_status.is_terminal()).for_each(|one| world.killed(one.id));
+        }
+        world.evaluate("web");
+        world.run(web(count, 1, "last"));
+        settle(&mut world);
+        promote(&mut world);
+        settle(&mut world);
+        let last = world.state.job("default", "web").unwrap().version;
+        let mut names = world.names("web");
+        names.dedup();
+        let current = world.live("web").iter().filter(|one| one.job_version == last && !is_canary(one)).count();
+        prop_assert_eq!([names.len(), current, world.live("web").len()], [count as usize; 3], "{}", live(&world));
+        prop_assert_eq!(deployment(&world).status, DeploymentStatus::Successful);
     }
 }

@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use nomadd_model::{
-    Allocation, AllocationId, ClientStatus, Deployment, DeploymentId, DeploymentStatus, DeploymentStatusUpdate,
-    DesiredTransition, Duration, Evaluation, JobType, Text, Time, Trigger,
+    AllocationId, ClientStatus, Deployment, DeploymentId, DeploymentStatus, DeploymentStatusUpdate, DesiredTransition,
+    Duration, Evaluation, JobType, Text, Time, Trigger,
 };
 use nomadd_scheduler::reconcile::classify::{is_healthy, is_succeeded, is_terminal, needs_reconnect};
 use nomadd_scheduler::reconcile::deployment::is_canarying;
@@ -94,12 +94,7 @@ fn decide(
         let by_deadline = group.is_some_and(|group| group.progress_deadline.0 > 0);
         let failed = allocation.client_status == ClientStatus::Failed;
         let again = reschedule::eligible(state, allocation, reschedule::failed_at(allocation));
-        let never_again = if failed {
-            !again
-        } else {
-            allocation.client_status != ClientStatus::Unknown && !may_be_rescheduled(state, allocation)
-        };
-        if !by_deadline || is_system || never_again {
+        if !by_deadline || is_system || (failed && !again) {
             return (vec![Decision::Fail("Failed due to unhealthy allocations")], newest, None);
         }
         if again && allocation.desired_transition.reschedule != Some(true) {
@@ -146,12 +141,6 @@ fn decide(
         decisions.push(Decision::Evaluate);
     }
     (decisions, newest, next)
-}
-
-/// Whether the reschedule policy of an allocation allows any attempt.
-fn may_be_rescheduled(state: &State, allocation: &Allocation) -> bool {
-    let policy = reschedule::group_of(state, allocation).and_then(|group| group.reschedule_policy.as_ref());
-    policy.is_none_or(|policy| policy.unlimited || policy.attempts > 0)
 }
 
 fn is_ready_for_auto_promotion(state: &State, deployment: &Deployment) -> bool {

@@ -29,9 +29,8 @@ pub async fn revert(server: &Server, caller: &Caller, request: JobRevertRequest)
             current.version
         )));
     }
-    let found = state.job_version(&namespace, &job_id, job_version);
-    // Allocations keep versions of a purged job of the same name readable.
-    let earlier = found.filter(|job| job.create_index == current.create_index).ok_or_else(|| {
+    // Only the history counts: allocations keep other versions readable, also those of a purged job of the same name.
+    let earlier = state.job_versions(&namespace, &job_id).find(|job| job.version == job_version).ok_or_else(|| {
         EndpointError::refused(format!(
             "job {job_id:?} in namespace {:?} at version {job_version} not found",
             namespace.as_str()

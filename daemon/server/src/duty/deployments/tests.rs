@@ -304,8 +304,10 @@ fn a_rollout_in_progress_is_examined_promptly() {
 }
 
 #[test]
-fn an_unhealthy_allocation_that_may_never_be_rescheduled_fails_the_deployment_at_once() {
+fn the_first_unhealthy_allocation_of_a_system_job_fails_the_deployment() {
     let mut story = Story::new(2, ReschedulePolicy::default(), minute());
+    let job = Job { kind: JobType::System, ..Job::clone(story.state.job("default", "j").unwrap()) };
+    story.apply(100, Command::JobRegister(JobRegister { job: Arc::new(job), ..Default::default() }));
     story.report(110, 1, ClientStatus::Running, false);
     assert_eq!(story.decide(0, 110).0, [Decision::Fail("Failed due to unhealthy allocations")]);
 }
