@@ -1,6 +1,12 @@
 //! Which file a command name means: absolute, below a directory, or in a `PATH`. Used by raw_exec and by exec sessions.
 
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+
+use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 
 /// Where a task without a `PATH` looks.
 pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -76,14 +82,43 @@ pub fn find(
     Err(unusable.unwrap_or_else(missing))
 }
 
+/// Makes a command executable that is a file of the allocation, as Nomad does: a downloaded artifact has no x bit.
+///
+/// The command is relative to `local` or to the task's directory, or absolute on the host or in the task's root. A task can
+/// write to these directories, so no link is followed and a file with a second name is left alone. If nothing is changed,
+/// the lookup of the command reports why it cannot run.
+pub fn make_executable(command: &Path, task_directory: &Path) {
+    let Some((allocation, task)) = task_directory.parent().zip(task_directory.file_name().map(Path::new)) else {
+        return;
+    };
+    let candidates = match (command.strip_prefix(allocation), command.strip_prefix("/")) {
+        (Ok(inside), _) => vec![inside.to_owned()],
+        (_, Ok(inside)) if inside.starts_with("alloc") => vec![inside.to_owned()],
+        (_, Ok(inside)) => vec![task.join(inside)],
+        _ => vec![task.join("local").join(command), task.join(command)],
+    };
+    let grant = |path: &PathBuf| -> io::Result<()> {
+        let beneath = ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS;
+        let how = OpenHow::new().flags(OFlag::O_PATH | OFlag::O_CLOEXEC).resolve(beneath);
+        let file = File::from(openat2(File::open(allocation)?, path, how)?);
+        let found = file.metadata()?;
+        if !found.is_file() || found.nlink() > 1 || found.mode() & 0o111 != 0 {
+            return Ok(());
+        }
+        // Whoever may read it may execute it. A handle cannot be given to fchmod.
+        let mode = found.mode() & 0o666 | (found.mode() & 0o444) >> 2;
+        fs::set_permissions(format!("/proc/self/fd/{}", file.as_raw_fd()), Permissions::from_mode(mode))
+    };
+    let _exists = candidates.iter().any(|path| grant(path).is_ok());
+}
+
 enum Problem {
     Missing,
     Is(&'static str),
 }
 
 fn problem(path: &Path) -> Option<Problem> {
-    use std::os::unix::fs::PermissionsExt;
-    match std::fs::metadata(path) {
+    match fs::metadata(path) {
         Err(_) => Some(Problem::Missing),
         Ok(metadata) if metadata.is_dir() => Some(Problem::Is("it is a directory")),
         Ok(metadata) if metadata.permissions().mode() & 0o111 == 0 => Some(Problem::Is("its mode has no x bit")),
@@ -103,6 +138,30 @@ mod tests {
         assert_eq!(find("bin/sh", Path::new("/etc"), &[root], None), Ok("/bin/sh".into()));
         assert_eq!(find("sh", root, &[], Some("/nowhere:/bin")), Ok("/bin/sh".into()));
         assert_eq!(find("sh", root, &[Path::new("/bin")], Some("/usr/bin")), Ok("/bin/sh".into()));
+    }
+
+    #[test]
+    fn only_a_file_of_the_allocation_is_made_executable() {
+        let top = std::env::temp_dir().join(format!("nomadd-executable-{}", std::process::id()));
+        let task = top.join("allocation/web");
+        let (script, outside) = (task.join("local/app.sh"), top.join("outside"));
+        fs::create_dir_all(task.join("local")).unwrap();
+        let mode_after = |command: &Path, file: &Path| {
+            fs::write(file, "").unwrap();
+            fs::set_permissions(file, Permissions::from_mode(0o640)).unwrap();
+            make_executable(command, &task);
+            fs::metadata(file).unwrap().mode() & 0o7777
+        };
+        for command in ["app.sh", "local/app.sh", "/local/app.sh", script.to_str().unwrap()] {
+            assert_eq!(mode_after(Path::new(command), &script), 0o750, "{command}");
+        }
+        std::os::unix::fs::symlink(&outside, task.join("link")).unwrap();
+        for command in ["link", "../../outside", outside.to_str().unwrap()] {
+            assert_eq!(mode_after(Path::new(command), &outside), 0o640, "{command}");
+        }
+        fs::hard_link(&outside, task.join("second")).unwrap();
+        assert_eq!(mode_after(Path::new("second"), &outside), 0o640);
+        fs::remove_dir_all(top).unwrap();
     }
 
     #[test]

@@ -12,7 +12,8 @@ use serde_json::{Value, json};
 const PATIENCE: Duration = Duration::from_secs(240);
 
 const AGENT: &str = "data_dir = \"/data/nomadd\"\nbind_addr = \"10.0.2.15\"\nserver {\n  enabled = true\n}\n\
-    client {\n  enabled = true\n}\nplugin \"raw_exec\" {\n  config {\n    enabled = true\n  }\n}\n";
+    client {\n  enabled = true\n}\nplugin \"raw_exec\" {\n  config {\n    enabled = true\n  }\n}\n\
+    plugin \"exec\" {\n  config {\n    no_pivot_root = true\n  }\n}\n";
 
 const FIRST: &str = "mkdir /data /run
 mount -t ext4 /dev/vda /data
@@ -35,6 +36,9 @@ async fn every_limit_of_a_task_is_the_kernels_on_cgroups_2() {
     let mut initrd = Initrd::new(&kernel, FIRST);
     initrd.program("bin/nomadd", &binary("nomadd"));
     initrd.program("bin/nomadd-executor", &binary("nomadd-executor"));
+    initrd.program("bin/nomadd-launcher", &binary("nomadd-launcher"));
+    initrd.file("etc/passwd", b"root:x:0:0::/:/bin/sh\nnobody:x:65534:65534::/:/bin/sh\n");
+    initrd.file("etc/group", b"root:x:0:\nnogroup:x:65534:\n");
     initrd.file("etc/agent.hcl", AGENT.as_bytes());
     let archive = folder.path().join("initrd");
     initrd.write(&archive);
@@ -79,34 +83,41 @@ async fn every_limit_of_a_task_is_the_kernels_on_cgroups_2() {
         "ulimit": { "nofile": "100:200" }, "io_weight": 50,
         "io_write_bandwidth_max": { "/data": "5M" }, "io_read_iops_max": { "/dev/vda": 900 },
     });
-    let job = json!({ "Job": {
-        "ID": "held", "Name": "held", "Type": "batch", "Datacenters": ["*"],
-        "TaskGroups": [{
-            "Name": "g", "Count": 1, "EphemeralDisk": { "SizeMB": 10 },
-            "Tasks": [{ "Name": "t", "Driver": "raw_exec", "Config": config, "Resources": { "CPU": 100, "MemoryMB": 32 },
-                "LogConfig": { "MaxFiles": 1, "MaxFileSizeMB": 1 } }],
-        }],
-    } });
-    until_within(PATIENCE, "the job is taken", || async {
-        let taken = ask(Request::put("/v1/jobs").json(&job).unwrap()).await?;
-        if taken["EvalID"].is_string() { Ok(()) } else { Err(taken.to_string()) }
-    })
-    .await;
-    let id = until_within(PATIENCE, "the task has ended well", || async {
-        let stubs = ask(Request::get("/v1/job/held/allocations")).await?;
-        if stubs[0]["ClientStatus"] == "complete" { Ok(stubs[0]["ID"].clone()) } else { Err(stubs.to_string()) }
-    })
-    .await;
-    let logs = Request::get(format!("/v1/client/fs/logs/{}", id.as_str().unwrap()));
-    let mut lines =
-        api(port).lines(logs.query("task", "t").query("type", "stdout").query("plain", true)).await.unwrap();
-    let mut said = Vec::new();
-    while let Some(line) = lines.next().await.unwrap() {
-        said.push(line);
-    }
+    let output_of = async |driver: &str, config: &Value| {
+        let job = json!({ "Job": {
+            "ID": driver, "Name": driver, "Type": "batch", "Datacenters": ["*"],
+            "TaskGroups": [{
+                "Name": "g", "Count": 1, "EphemeralDisk": { "SizeMB": 10 },
+                "Tasks": [{ "Name": "t", "Driver": driver, "Config": config, "Resources": { "CPU": 100, "MemoryMB": 32 },
+                    "LogConfig": { "MaxFiles": 1, "MaxFileSizeMB": 1 } }],
+            }],
+        } });
+        until_within(PATIENCE, "the job is taken", || async {
+            let taken = ask(Request::put("/v1/jobs").json(&job).unwrap()).await?;
+            if taken["EvalID"].is_string() { Ok(()) } else { Err(taken.to_string()) }
+        })
+        .await;
+        let id = until_within(PATIENCE, "the task has ended well", || async {
+            let stubs = ask(Request::get(format!("/v1/job/{driver}/allocations"))).await?;
+            assert_ne!(stubs[0]["ClientStatus"], "failed", "{}", stubs[0]["TaskStates"]);
+            if stubs[0]["ClientStatus"] == "complete" { Ok(stubs[0]["ID"].clone()) } else { Err(stubs.to_string()) }
+        })
+        .await;
+        let logs = Request::get(format!("/v1/client/fs/logs/{}", id.as_str().unwrap()));
+        let mut lines =
+            api(port).lines(logs.query("task", "t").query("type", "stdout").query("plain", true)).await.unwrap();
+        let mut said = Vec::new();
+        while let Some(line) = lines.next().await.unwrap() {
+            said.push(line);
+        }
+        said
+    };
+    let said = output_of("raw_exec", &config).await;
     let quota = (100 * 1_000_000 / of_core / 10).max(1000);
     assert_eq!(said[0], format!("cpu.max {quota} 100000"));
     assert!(said[1].contains("riops=900") && said[1].contains("wbps=5000000"), "{said:?}");
     let rest = ["pids.max 30", "memory.max 33554432", "memory.swap.max 0", "nice 4, files 100 200"];
     assert_eq!(said[2..], rest);
+    // A container has the same limits at the root of its own cgroup namespace. The machine's root is its ramdisk.
+    assert_eq!(output_of("exec", &config).await, said);
 }

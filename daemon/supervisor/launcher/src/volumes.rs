@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::sys::stat::fstat;
 use nix::unistd::{chdir, fchdir};
 use nomadd_executor::container::{Mount, Recursion, Source};
 use nomadd_executor::report::Failed;
@@ -58,6 +59,10 @@ impl Volumes {
     fn place(&self, index: usize, planned: &Planned, root: &OwnedFd) -> io::Result<()> {
         let staged = paths::locate(&self.tree, Path::new(&index.to_string()), Resolve::Exact)?;
         let target = paths::target(root, &planned.mount.target, paths::kind(&staged)?)?;
+        if fstat(&target)?.st_dev == fstat(&self.tree)?.st_dev {
+            // The target is in the scratch tmpfs, and would be unmounted with it.
+            return Err(Errno::EBUSY.into());
+        }
         mount(Some(&in_proc(&staged)), &in_proc(&target), NONE, MsFlags::MS_MOVE, NONE)?;
         planned.propagation.map_or(Ok(()), |flags| scratch::propagate(&in_proc(&staged), flags | MsFlags::MS_REC))
     }

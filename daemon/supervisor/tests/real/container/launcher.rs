@@ -198,3 +198,15 @@ async fn mounts_below_a_volume_stay_on_the_host_and_are_read_only_with_it() {
     mount(&["umount", "-R", place]);
     assert_eq!((out.unwrap().as_str(), found), ("read-only\n", [true, true]));
 }
+
+#[tokio::test]
+async fn a_volume_is_rejected_where_the_launcher_keeps_the_others() {
+    if skip() {
+        return;
+    }
+    let host = Host::new();
+    let change =
+        |container: &mut ContainerSpec| container.mounts.push(Mount::bind("/usr", "/proc/fs/x", Access::ReadOnly));
+    let error = host.refusal(spec(&host, "web", "true", change)).await.chain();
+    assert!(error.contains("mount /usr at /proc/fs/x"), "{error}");
+}

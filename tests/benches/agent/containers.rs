@@ -1,0 +1,79 @@
+//! How long from a job to its running container, and the memory that stays beside a container.
+
+use std::time::Instant;
+
+use nomadd_tests::image::Registry;
+use nomadd_tests::load::http::{Connection, request};
+use nomadd_tests::{Agent, process, until};
+use serde_json::{Value, json};
+use tokio::io::AsyncReadExt as _;
+use tokio::net::unix::pipe;
+
+use super::rows::{Better, latency, row};
+use super::tasks::job;
+
+const JOBS: usize = 70;
+/// The first jobs pull the image and warm caches up, and are not counted.
+const WARM: usize = 10;
+/// How many containers run while memory is measured.
+const RUNNING: usize = 20;
+
+/// PUT /v1/jobs → the container's program runs; then the PSS of each container's executor.
+pub async fn start_and_memory() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let volume = format!("client {{\n  host_volume \"pipes\" {{\n    path = {:?}\n  }}\n}}\n", directory.path());
+    let agent = Agent::start(&["-dev"], &volume).await;
+    agent.node_ready().await;
+    let registry = Registry::start().await;
+    let image = registry.push("bench:1", "", &[]);
+    let path = directory.path().join("started");
+    let made = std::process::Command::new("mkfifo").arg("-m666").arg(&path).status();
+    assert!(made.is_ok_and(|status| status.success()), "mkfifo works");
+    let mut started = pipe::OpenOptions::new().read_write(true).open_receiver(&path).expect("the pipe opens");
+    let mut connection = Connection::open(agent.port).await.expect("a connection");
+    let mut samples = Vec::new();
+    for number in 0..JOBS {
+        let name = format!("container-{number}");
+        let body = request("PUT", "/v1/jobs", container_job(&name, &image).to_string().as_bytes());
+        let start = Instant::now();
+        let reply = connection.send(&body).await.expect("an answer");
+        assert_eq!(reply.status, 200, "{}", String::from_utf8_lossy(&reply.body));
+        started.read_u8().await.expect("the task writes");
+        if number >= WARM {
+            samples.push(start.elapsed().as_secs_f64() * 1000.0);
+        }
+        // The first job stays, so that the image is never collected.
+        if (1..=JOBS - RUNNING).contains(&number) {
+            let purge = request("DELETE", &format!("/v1/job/{name}?purge=true"), b"");
+            connection.send(&purge).await.expect("an answer");
+        }
+    }
+    let load = format!("{} jobs one after the other; image present, host network, one volume", JOBS - WARM);
+    latency("PUT /v1/jobs to the container running", &samples, 80.0, &load);
+    let executors = until("only the containers that stay are left", || async {
+        let children = process::children(agent.pid());
+        if children.len() == RUNNING { Ok(children) } else { Err(children) }
+    })
+    .await;
+    let sizes: Vec<f64> = executors.into_iter().map(pss_megabytes).collect();
+    let load = format!("{RUNNING} containers; the executor, since the launcher has exited");
+    row("memory that stays beside each container (PSS)", "MB", Better::Lower, &sizes, 1.0, &load);
+}
+
+fn container_job(name: &str, image: &str) -> Value {
+    let mut job = job(name, "service", 1, "trap 'exit 0' TERM INT; echo > /pipes/started; sleep 1000 & wait");
+    let group = &mut job["Job"]["TaskGroups"][0];
+    group["Volumes"] = json!({"p": {"Name": "p", "Type": "host", "Source": "pipes"}});
+    let task = &mut group["Tasks"][0];
+    task["Driver"] = "docker".into();
+    task["Config"]["image"] = image.into();
+    task["Config"]["network_mode"] = "host".into();
+    task["VolumeMounts"] = json!([{"Volume": "p", "Destination": "/pipes"}]);
+    job
+}
+
+fn pss_megabytes(pid: u32) -> f64 {
+    let text = std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).expect("the executor runs");
+    let line = text.lines().find_map(|line| line.strip_prefix("Pss:")).expect("a line for the PSS");
+    line.trim_end_matches("kB").trim().parse::<f64>().expect("a number") / 1024.0
+}

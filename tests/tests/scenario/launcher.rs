@@ -1,0 +1,52 @@
+//! The programs as `cargo install` leaves them, in one directory outside the checkout, with and without a usable launcher.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::Command;
+
+use nomadd_tests::Agent;
+use nomadd_tests::agent::binary;
+use nomadd_tests::image::Registry;
+
+use super::containers::{docker, events, output, run, skip, until_status};
+use super::jobs;
+
+/// Another process writes the copy, since a file that this one has open for writing cannot be executed.
+fn install(from: &Path, to: &Path) {
+    assert!(Command::new("install").args(["-m", "755"]).arg(from).arg(to).status().unwrap().success());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn installed_programs_run_tasks_and_a_missing_or_failing_launcher_is_named() {
+    let directory = tempfile::tempdir().unwrap();
+    for name in ["nomadd", "nomadd-executor", "nomadd-image"] {
+        install(&binary(name), &directory.path().join(name));
+    }
+    let mut agent = Agent::prepare(&["-dev"], "");
+    agent.program = directory.path().join("nomadd");
+    agent.restart().await;
+    agent.node_ready().await;
+    let log = agent.log();
+    assert!(log.contains("nomadd-launcher is missing") && log.contains("cargo install --locked --git"), "{log}");
+    assert_eq!(output(&agent, "plain", &jobs::batch("plain", 1, "echo plain")).await, "plain\n");
+    if skip(&agent).await {
+        return;
+    }
+    let registry = Registry::start().await;
+    let image = registry.push("installed:1", "echo from the image > etc/motd", &[]);
+    let job = |name: &str| docker(&jobs::batch(name, 1, "cat /etc/motd"), &image, "");
+    let fails_with = async |name: &str, cause: &str| {
+        run(&agent, name, &job(name)).await;
+        let events = events(&until_status(&agent, name, "failed").await);
+        assert!(events.contains(cause), "{events}");
+    };
+    let launcher = directory.path().join("nomadd-launcher");
+    install(Path::new("/bin/false"), &launcher);
+    fails_with("broken", "nomadd-launcher failed: it exited with code 1").await;
+    install(&binary("nomadd-launcher"), &launcher);
+    fs::set_permissions(&launcher, fs::Permissions::from_mode(0o757)).unwrap();
+    fails_with("writable", "because other users can write to").await;
+    fs::set_permissions(&launcher, fs::Permissions::from_mode(0o755)).unwrap();
+    assert_eq!(output(&agent, "works", &job("works")).await, "from the image\n");
+}
