@@ -223,6 +223,7 @@ impl Isolation {
             container.seccomp = Seccomp::Default;
         }
         let Program { file, arguments } = program;
+        nomadd_supervisor::program::make_executable(&file, &task_directory);
         let arguments = arguments.into_iter().map(OsString::from);
         Ok(ProcessSpec {
             id,

@@ -92,6 +92,7 @@ impl RawExec {
         let command = config.text("command");
         let local = task_directory.join("local");
         let path = env.get("PATH").map(String::as_str);
+        program::make_executable(Path::new(&command), &task_directory);
         let program = program::find(&command, &task_directory, &[&local, &task_directory], path)?;
         let arguments = config.texts("args").into_iter().map(OsString::from);
         let mounts = volume_mounts(volumes, &task_directory)?;

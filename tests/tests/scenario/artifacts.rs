@@ -54,6 +54,10 @@ async fn a_task_finds_its_artifacts_and_a_failed_one_is_an_event_without_secrets
     let script = "local/app/tool; cat $NOMAD_ALLOC_DIR/data/t.txt secrets/own";
     assert_eq!(output(&agent, "good", &job("good", script, &blocks.concat())).await.trim(), "unpacked\nabcabc");
 
+    let program = block(&format!("http://{}/app.sh", serve(b"#!/bin/sh\necho ran\n".to_vec())), "");
+    let direct = job("direct", "", &program).replace("command = \"/bin/sh\"", "command = \"local/app.sh\"");
+    assert_eq!(output(&agent, "direct", &direct).await.trim(), "ran");
+
     for (name, source, reason) in [
         (
             "sum",
