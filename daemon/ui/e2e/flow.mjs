@@ -30,7 +30,7 @@ const row = (page, text) => page.getByRole("row").filter({ hasText: text });
 await withPage(async (page) => {
   await step("errors are marked at their place", async () => {
     await page.goto("/ui/jobs/run");
-    await typeInEditor(page, "Variables", "\nword = nothing");
+    await typeInEditor(page, "Variables", "# Greeting\nword = nothing");
     await typeInEditor(page, "Job source", SOURCE);
     await button(page, "Variables, line 2").click();
     await sees(page.getByRole("textbox", { name: "Variables" }).locator(".cm-lintRange-error"), "nothing");

@@ -8,7 +8,8 @@ export const plural = (value: number, noun: string) => `${count(value)} ${noun}$
 export const entries = <T>(map: Dict<T>) => Object.entries(map ?? {});
 export const values = <T>(map: Dict<T>) => Object.values(map ?? {});
 export const sum = <T>(items: T[], of: (item: T) => number) => items.reduce((total, item) => total + of(item), 0);
-export const compare = new Intl.Collator("en", { numeric: true }).compare;
+const collator = new Intl.Collator("en", { numeric: true });
+export const compare = (a: string, b: string) => collator.compare(a, b);
 export const includes = (search: string, ...texts: (string | undefined)[]) =>
   texts.some((text) => text?.toLowerCase().includes(search.trim().toLowerCase()));
 
