@@ -70,6 +70,8 @@ fn file(mut fields: Fields) -> Result<Namespace, Failure> {
         description: fields.text("description")?.unwrap_or_default(),
         quota: fields.text("quota")?.unwrap_or_default(),
         meta: fields.map("meta")?.unwrap_or_default(),
+        required_extra_claims: fields.map("required_extra_claims")?.unwrap_or_default(),
+        optional_extra_claims: fields.map("optional_extra_claims")?.unwrap_or_default(),
         ..Namespace::default()
     };
     if let Some(mut block) = fields.block("capabilities")? {
@@ -89,11 +91,11 @@ fn file(mut fields: Fields) -> Result<Namespace, Failure> {
         });
         block.finish()?;
     }
-    for foreign in ["vault", "consul"] {
+    for (foreign, reason) in
+        [("vault", "each task names its Vault cluster itself"), ("consul", "an agent has at most one Consul cluster")]
+    {
         if fields.block(foreign)?.is_some() {
-            return Err(Failure::new(format!(
-                "Error parsing input: a {foreign} block cannot be in force: there is no {foreign}"
-            )));
+            return Err(Failure::new(format!("Error parsing input: a {foreign} block cannot be in force: {reason}")));
         }
     }
     fields.finish()?;
@@ -110,6 +112,7 @@ mod tests {
             name = "team-b"
             description = "team b"
             meta { owner = "bob" }
+            required_extra_claims { team = "b" }
             capabilities {
               enabled_task_drivers = ["raw_exec"]
               disabled_network_modes = ["bridge"]
@@ -122,6 +125,7 @@ mod tests {
         let read = |text| file(Fields::parse("team-b.hcl", text)?);
         let namespace = read(text).unwrap_or_else(|failure| panic!("{}", failure.message));
         assert_eq!((namespace.name.as_str(), namespace.meta["owner"].as_str()), ("team-b", "bob"));
+        assert_eq!(namespace.required_extra_claims["team"], "b");
         let capabilities = namespace.capabilities.unwrap_or_default();
         assert_eq!(
             (capabilities.enabled_task_drivers, capabilities.disabled_network_modes),
