@@ -3,20 +3,22 @@
 use std::io;
 use std::sync::Arc;
 
+use futures_util::Stream;
 use nomadd_model::NodeId;
 use nomadd_runtime::Runtime;
 use nomadd_state::CommandSet;
-use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
+use openraft::storage::{EntryResponder, IOFlushed, LogState, RaftLogStorage, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
+use openraft::type_config::alias::SnapshotOf;
 use openraft::{OptionalSend, RaftLogReader as _, StorageError};
 
 use super::{Log, Synced, Writer, locked};
 use crate::disk::{Disk, RealDisk};
 use crate::machine::{Applied, Machine, Published};
 use crate::membership::ServerId;
-use crate::snapshots::Snapshots;
+use crate::snapshots::{SnapshotFile, Snapshots};
 use crate::testing::Scratch;
-use crate::types::{Entry, LogId, Types, Vote, log_id};
+use crate::types::{Entry, LogId, SnapshotMeta, StoredMembership, Types, Vote, log_id};
 
 impl From<u64> for ServerId {
     fn from(number: u64) -> Self {
@@ -66,6 +68,39 @@ impl RaftLogStorage<Types> for AnyStart {
     }
 }
 
+/// The state machine, with the step that the network takes before a snapshot is installed: it copies the file into this
+/// server's directory.
+struct Receiving(Machine);
+
+impl RaftStateMachine<Types> for Receiving {
+    type SnapshotData = SnapshotFile;
+    type SnapshotBuilder = <Machine as RaftStateMachine<Types>>::SnapshotBuilder;
+
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, sent: SnapshotFile) -> io::Result<()> {
+        let path = self.0.snapshots.folder().join("received.tmp");
+        std::fs::copy(&sent.path, &path)?;
+        self.0.install_snapshot(meta, SnapshotFile { path, ..sent }).await
+    }
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
+        self.0.applied_state().await
+    }
+    async fn apply<S>(&mut self, entries: S) -> io::Result<()>
+    where
+        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + OptionalSend,
+    {
+        self.0.apply(entries).await
+    }
+    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Self::SnapshotBuilder> {
+        self.0.try_create_snapshot_builder(force).await
+    }
+    async fn get_snapshot_builder(&mut self) -> Self::SnapshotBuilder {
+        self.0.get_snapshot_builder().await
+    }
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Types, SnapshotFile>>> {
+        self.0.get_current_snapshot().await
+    }
+}
+
 fn open(scratch: &Scratch) -> (Writer, Log, Machine) {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::default());
     let published = Arc::new(Published::new(Applied::default()));
@@ -78,11 +113,11 @@ fn open(scratch: &Scratch) -> (Writer, Log, Machine) {
 
 struct OnDisk;
 
-impl StoreBuilder<Types, AnyStart, Machine, (Writer, Scratch)> for OnDisk {
-    async fn build(&self) -> Result<((Writer, Scratch), AnyStart, Machine), StorageError<Types>> {
+impl StoreBuilder<Types, AnyStart, Receiving, (Writer, Scratch)> for OnDisk {
+    async fn build(&self) -> Result<((Writer, Scratch), AnyStart, Receiving), StorageError<Types>> {
         let scratch = Scratch::new("suite");
         let (writer, log, machine) = open(&scratch);
-        Ok(((writer, scratch), AnyStart(log), machine))
+        Ok(((writer, scratch), AnyStart(log), Receiving(machine)))
     }
 }
 
