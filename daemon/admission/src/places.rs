@@ -91,3 +91,29 @@ fn is_allowed(pool: &str, configuration: &NamespaceNodePoolConfiguration) -> boo
         None => !denied.iter().any(|pattern| glob(pattern, pool)),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_default_pool_of_a_namespace_is_always_allowed() {
+        let rules = |default: &str, allowed: Option<&[&str]>, denied: &[&str]| NamespaceNodePoolConfiguration {
+            default: default.into(),
+            allowed: allowed.map(|list| list.iter().map(ToString::to_string).collect()),
+            denied: denied.iter().map(ToString::to_string).collect(),
+        };
+        for (rules, pool, expected) in [
+            (rules("", None, &[]), "gpu", true),
+            (rules("gpu", Some(&[]), &[]), "gpu", true),
+            (rules("gpu", Some(&[]), &[]), "default", false),
+            (rules("", Some(&["g*"]), &[]), "gpu", true),
+            (rules("", Some(&["g*"]), &[]), "arm", false),
+            (rules("", Some(&["g*"]), &[]), "default", true),
+            (rules("", None, &["a*"]), "arm", false),
+            (rules("", None, &["a*"]), "gpu", true),
+        ] {
+            assert_eq!(is_allowed(pool, &rules), expected, "{rules:?} {pool}");
+        }
+    }
+}

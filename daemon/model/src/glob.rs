@@ -33,25 +33,4 @@ mod tests {
             assert_eq!(glob(pattern, name), expected, "{pattern} {name}");
         }
     }
-
-    #[test]
-    fn the_default_pool_of_a_namespace_is_always_allowed() {
-        let rules = |default: &str, allowed: Option<&[&str]>, denied: &[&str]| NamespaceNodePoolConfiguration {
-            default: default.into(),
-            allowed: allowed.map(|list| list.iter().map(ToString::to_string).collect()),
-            denied: denied.iter().map(ToString::to_string).collect(),
-        };
-        for (rules, pool, expected) in [
-            (rules("", None, &[]), "gpu", true),
-            (rules("gpu", Some(&[]), &[]), "gpu", true),
-            (rules("gpu", Some(&[]), &[]), "default", false),
-            (rules("", Some(&["g*"]), &[]), "gpu", true),
-            (rules("", Some(&["g*"]), &[]), "arm", false),
-            (rules("", Some(&["g*"]), &[]), "default", true),
-            (rules("", None, &["a*"]), "arm", false),
-            (rules("", None, &["a*"]), "gpu", true),
-        ] {
-            assert_eq!(is_allowed(pool, &rules), expected, "{rules:?} {pool}");
-        }
-    }
 }
