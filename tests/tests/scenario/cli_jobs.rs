@@ -41,8 +41,8 @@ async fn events(agent: &Agent, id: &str, expected: &[&str]) {
 async fn rolling_updates_go_as_recorded() {
     let agent = Agent::dev().await;
     let Some(session) = Session::open("03-rolling-update", &agent) else { return };
-    // The recorded deadlines are multiples of the reschedule delay. A replacement that is alive at that very moment
-    // would make the revert place a canary and wait for its promotion.
+    // The recorded deadlines are multiples of the reschedule delay, so what they meet would depend on the load.
+    // These fall between two attempts, when the failed allocation waits for its replacement.
     rewrite(&agent, "roll-v4-broken-revert.nomad.hcl", "\"20s\"", "\"18s\"");
     rewrite(&agent, "roll-v6-broken.nomad.hcl", "\"10s\"", "\"13s\"");
     session.play(&[1, 2, 3]).await;
@@ -215,6 +215,7 @@ async fn tasks_behave_as_recorded() {
     client.restart().await;
     session.play(&[25]).await;
     let id = allocation(&agent, "keep", "running").await;
+    agent.ctl(&["deployment", "status", "-monitor", &deployment(&agent, "keep", 0).await]).await.ok();
     client.kill();
     assert_eq!(allocation(&agent, "keep", "unknown").await, id);
     assert!(agent.ctl(&["node", "status"]).await.ok().contains("disconnected"));
