@@ -69,7 +69,8 @@ fn is_of_earlier_version(situation: &Situation<'_>, allocation: &Allocation) -> 
 
 /// How many canaries a group has to have before its update may go on; 0 once they are promoted, or if it needs none.
 pub fn wanted(situation: &Situation<'_>, group: &TaskGroup, destructive: &Set) -> usize {
-    let is_update = || destructive.values().any(|found| is_of_earlier_version(situation, found));
+    // Canaries protect what runs. An allocation that has failed is simply replaced, as after a revert.
+    let is_update = || destructive.values().any(|found| !is_terminal(found) && is_of_earlier_version(situation, found));
     let wanted = match situation.deployment.and_then(|found| found.task_groups.get(&group.name)) {
         Some(state) if deployment::is_canarying(situation.deployment, &group.name) => state.desired_canaries,
         None if !situation.batch && !situation.was_deployed(&group.name) && is_update() => {

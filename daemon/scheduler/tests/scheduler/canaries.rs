@@ -90,6 +90,20 @@ fn a_change_in_place_or_of_the_count_makes_no_canaries() {
 }
 
 #[test]
+fn a_revert_that_replaces_only_failed_allocations_makes_no_canaries() {
+    let mut world = World::new();
+    world.add_nodes(2, |_, _| {});
+    world.run(web(2, 1, "a"));
+    settle(&mut world);
+    world.run(web(2, 0, "broken"));
+    let broken = world.live("web").into_iter().find(|one| one.job_version == 1).unwrap();
+    world.client(broken.id, ClientStatus::Failed);
+    world.run(web(2, 1, "a"));
+    settle(&mut world);
+    assert_eq!((live(&world).as_str(), deployment(&world).status), ("0v2 1v2", DeploymentStatus::Successful));
+}
+
+#[test]
 fn more_canaries_than_the_count_are_cut_back_by_the_promotion() {
     let mut world = canarying(1, 3);
     assert_eq!(live(&world), "0v0 0v1* 1v1* 2v1*");
