@@ -27,7 +27,7 @@ client {\n cpu_total_compute = 4000\n memory_total_mb = 16384\n}
 discovery {\n dns_address = "off"\n consul_api_address = "off"\n}
 `,
 );
-const agent = spawn(join(programs, "nomadd"), ["agent", "-dev", `-config=${directory}/agent.hcl`], {
+const agent = spawn(join(programs, "nomadd"), ["agent", "-dev", "-log-level=warn", `-config=${directory}/agent.hcl`], {
   stdio: ["ignore", "ignore", "inherit"],
 });
 const exited = once(agent, "exit");
