@@ -141,9 +141,10 @@ impl Acl {
 
     /// Whether the caller may know of a namespace: it has a capability there, or a rule for its variables.
     pub fn allows_seeing_namespace(&self, namespace: &str) -> bool {
-        self.management
-            || closest(&self.namespaces, namespace).is_some_and(Granted::has_any)
-            || self.allows_some_variable(namespace)
+        match closest(&self.namespaces, namespace) {
+            Some(granted) if granted.deny => false,
+            granted => granted.is_some_and(Granted::has_any) || self.allows_some_variable(namespace),
+        }
     }
 
     /// Whether the caller may read the services of a namespace. Every workload may, in every namespace.

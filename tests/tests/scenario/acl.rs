@@ -21,7 +21,7 @@ async fn run_in(agent: &Agent, root: &Token, name: &str) -> Value {
     root.put(agent, &format!("/v1/var/{name}-var?namespace={name}"), &json!({"Items": {"a": "b"}})).await;
     root.put(agent, "/v1/jobs", &json!({"Job": job(&format!("{name}-job"), name)})).await;
     until("the task runs", || async {
-        let allocation = root.get(agent, &format!("/v1/allocations?namespace={name}")).await[0].take();
+        let allocation = root.get(agent, &format!("/v1/allocations?namespace={name}")).await[0].clone();
         if allocation["ClientStatus"] == "running" { Ok(allocation) } else { Err(allocation) }
     })
     .await

@@ -284,7 +284,7 @@ async fn what_was_passed_on_too_often_is_answered_here_and_the_agent_answers_for
 async fn what_is_not_there_yet_says_so() {
     let (app, _) = agent(0);
     for (request, status, text) in [
-        ("GET /v1/acl/tokens", "501", "this build has no ACLs"),
+        ("GET /v1/acl/identity", "501", "/v1/acl/identity is not there yet"),
         ("GET /v1/client/identity", "501", "/v1/client/identity is not there yet"),
         ("GET /v1/client/allocation/x/pause", "500", "Enterprise only"),
         ("GET /v1/nothing", "404", ""),

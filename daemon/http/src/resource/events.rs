@@ -44,7 +44,9 @@ pub async fn stream(app: &App, call: Call) -> Answered {
     };
     let topics: Vec<&str> =
         call.parameters.iter().filter(|(name, _)| name == "topic").map(|(_, value)| value.as_str()).collect();
-    if let Some(wrong) = topics.iter().find(|topic| topic.is_empty() || topic.starts_with(':') || topic.ends_with(':'))
+    if let Some(wrong) = topics
+        .iter()
+        .find(|topic| topic.is_empty() || topic.starts_with(':') || topic.ends_with(':') || topic.contains("::"))
     {
         return Err(Failure::bad_request(format!(
             "Invalid topic query: {wrong:?} is neither TOPIC nor TOPIC:KEY, such as Job or Job:web"

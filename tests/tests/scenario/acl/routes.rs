@@ -104,6 +104,7 @@ async fn every_route_refuses_strangers_and_admits_the_right_capability() {
             let is_fine = match rule {
                 _ if status == 403 => text.starts_with("Permission denied: this needs"),
                 Access::PerItem => !text.contains("hidden"),
+                Access::Variables if status == 200 => text == "[]",
                 // The handler refuses the method before it reads the namespace.
                 Access::InBody(_) | Access::Variables => status == 405,
                 _ => false,

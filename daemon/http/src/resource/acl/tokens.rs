@@ -52,6 +52,7 @@ pub async fn list(app: &App, call: Call) -> Answered {
 
 /// `GET /v1/acl/token/self`.
 pub async fn own(app: &App, call: Call) -> Answered {
+    call.must_get()?;
     let accessor = call.access.grant.accessor_id.clone();
     if accessor != ANONYMOUS {
         return one(app, call, Some(&accessor)).await;
