@@ -66,8 +66,18 @@ fn waits(task: &Task, group: &TaskGroup, kind: JobType) -> Problems {
 }
 
 fn resources(resources: &Resources) -> Problems {
-    let Resources { cpu, cores, devices, disk_mb, iops: _, memory_mb, memory_max_mb, numa: _, networks: _, secrets_mb } =
-        resources;
+    let Resources {
+        cpu,
+        cores,
+        devices,
+        disk_mb: _,
+        iops: _,
+        memory_mb,
+        memory_max_mb,
+        numa: _,
+        networks: _,
+        secrets_mb,
+    } = resources;
     let mut problems = Problems::default();
     problems.push_if(*cores > 0 && *cpu > 0, "Task can only ask for 'cpu' or 'cores' resource, not both.");
     if *cores < 0 {
@@ -79,8 +89,6 @@ fn resources(resources: &Resources) -> Problems {
     if *memory_mb < 10 {
         problems.push(format!("minimum MemoryMB value is 10; got {memory_mb}"));
     }
-    problems
-        .push_if(*disk_mb > 0, "Task can't ask for disk resources, they have to be specified at the task group level.");
     for (index, device) in devices.iter().enumerate() {
         let mut inner = Problems::default();
         inner.push_if(

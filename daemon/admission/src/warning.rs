@@ -105,6 +105,11 @@ fn group_warnings(group: &TaskGroup) -> Vec<String> {
     for task in &group.tasks {
         let mut of_task = crate::identity::warnings(task);
         of_task.extend(nomadd_taskconfig::check(&task.driver, &Value::Object(task.config.clone())).unwrap_or_default());
+        if task.resources.disk_mb > 0 {
+            of_task.push(
+                "disk in a task's resources has no effect: set size in the group's ephemeral_disk block".to_owned(),
+            );
+        }
         if task.resources.iops > 0 {
             of_task
                 .push("IOPS has been deprecated as of Nomad 0.9.0. Please remove IOPS from resource block.".to_owned());

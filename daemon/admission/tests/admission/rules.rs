@@ -433,3 +433,9 @@ fn a_vault_block_implies_an_identity_and_no_author_chooses_a_parent() {
     assert_eq!(taken.job.task_groups[0].tasks[0].identities[0].name, "vault_default");
     assert!(taken.job.parent_id.is_empty() && taken.warnings[0].contains("policies"), "{:?}", taken.warnings);
 }
+
+#[test]
+fn disk_in_a_task_is_taken_with_a_warning() {
+    let taken = admitted(&with(|job| job["TaskGroups"][0]["Tasks"][0]["Resources"] = json!({"DiskMB": 100}))).unwrap();
+    assert!(taken.warnings[0].contains("ephemeral_disk"), "{:?}", taken.warnings);
+}
