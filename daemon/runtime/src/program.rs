@@ -53,9 +53,11 @@ fn writable_by_others(path: &Path) -> Option<PathBuf> {
     let entry = path.parent().and_then(|parent| fs::canonicalize(parent).ok()).zip(path.file_name());
     let paths = entry.map(|(directory, name)| directory.join(name)).into_iter().chain(fs::canonicalize(path).ok());
     // The sticky bit of /tmp protects a directory in it, but anyone may have put a file there first.
-    let open = |path: PathBuf| {
-        path.ancestors().enumerate().find(|(depth, path)| is_open(path, *depth > 1)).map(|(_, path)| path.to_owned())
-    };
+    // Above the helper's own directory, one that holds the agent too is no new risk: its writers can replace the agent.
+    let agent = env::current_exe().unwrap_or_default();
+    let is_risk =
+        |(depth, path): &(usize, &Path)| !(*depth > 1 && agent.starts_with(path)) && is_open(path, *depth > 1);
+    let open = |path: PathBuf| path.ancestors().enumerate().find(is_risk).map(|(_, path)| path.to_owned());
     paths.filter_map(open).next()
 }
 
