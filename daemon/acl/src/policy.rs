@@ -14,6 +14,8 @@ pub const MAX_POLICY_BYTES: usize = data::MAX_FILE;
 const BLOCKS: &str = "namespace, node_pool, host_volume, kv, agent, node, operator, plugin, quota, sentinel";
 
 type Block = BTreeMap<String, Entry>;
+/// A block with its label and its position.
+type Labelled<'a> = (Option<&'a str>, &'a Place, &'a Block);
 
 /// Rules that do not parse.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -108,7 +110,7 @@ fn blocks<'a>(name: &str, entry: &'a Entry) -> Result<Vec<(&'a Place, &'a Block)
 }
 
 /// The blocks of an entry with their labels. A block that has `policy` or `capabilities` itself has no label.
-fn labelled<'a>(name: &str, entry: &'a Entry) -> Result<Vec<(Option<&'a str>, &'a Place, &'a Block)>, PolicyError> {
+fn labelled<'a>(name: &str, entry: &'a Entry) -> Result<Vec<Labelled<'a>>, PolicyError> {
     let mut found = Vec::new();
     for (place, outer) in blocks(name, entry)? {
         let has_paths = |entry: &Entry| matches!(&entry.node, Node::Block(block) if block.contains_key("path"));

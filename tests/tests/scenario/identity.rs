@@ -71,11 +71,11 @@ async fn turning_acls_on_withholds_data_from_templates_and_disturbs_no_task() {
     let address = agent.address();
     let put = async |token: &str, path: &str, body: &str| {
         let (header, url) = (format!("X-Nomad-Token: {token}"), format!("{address}/v1/{path}"));
-        let attempt = async || {
+        until(path, || async {
             let (status, body) = curl(&["-X", "PUT", "-H", &header, "--data-binary", body, &url]).await;
             if status == 200 { Ok(body) } else { Err(body) }
-        };
-        until(path, || attempt()).await
+        })
+        .await
     };
     let items = |value: &str| json!({"Items": {"v": value}}).to_string();
     put("", "kv/app/color", "red").await;

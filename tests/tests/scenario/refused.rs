@@ -50,7 +50,7 @@ fn a_wrong_configuration_is_refused_with_its_place() {
     let file = folder.path().join("agent.hcl");
     let cases = [
         ("server {\n  enabled = \"perhaps\"\n}\n", vec!["agent.hcl:2", "enabled", "perhaps"]),
-        ("acl {\n  enabled = true\n}\n", vec!["acl"]),
+        ("audit {\n  enabled = true\n}\n", vec!["audit"]),
         ("ports {\n  http = 99999999\n}\n", vec!["agent.hcl:2", "99999999"]),
     ];
     for (text, parts) in cases {
