@@ -70,7 +70,9 @@ async fn rolling_updates_go_as_recorded() {
     for number in [21, 22, 24, 26] {
         session.play_on(number, &paused, &[]).await;
     }
-    session.play(&[30, 33, 34, 38]).await;
+    session.play(&[30, 33, 34]).await;
+    let not_hex = agent.ctl(&["deployment", "status", "zzzz"]).await.code(1).err;
+    assert!(not_hex.contains("Invalid UUID: encoding/hex: invalid byte: U+007A 'z'"), "{not_hex}");
     session.play_on(39, &deployment(&agent, "roll", 8).await, &[]).await;
     session.play(&[43, 44]).await;
     deployment(&agent, "race", 0).await;
