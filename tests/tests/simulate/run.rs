@@ -109,6 +109,9 @@ async fn live(seed: u64, mutant: Option<Mutant>) -> Outcome {
         exclusion::start(&desk, &Dice::new(seed, 4));
         let children = mutant.is_none_or(Mutant::needs_children).then(|| children::start(&desk, Dice::new(seed, 5)));
         let operator = mutant.is_none().then(|| tokio::spawn(rollout::operate(Arc::clone(&desk), Dice::new(seed, 6))));
+        if matches!(mutant, None | Some(Mutant::AppliedTwice)) {
+            tokio::spawn(work::scaler(Arc::clone(&desk), Dice::new(seed, 7)));
+        }
         if mischief.servers {
             tokio::spawn(care::bury(Arc::clone(&desk), Arc::clone(&net)));
         }

@@ -254,6 +254,22 @@ pub async fn rival(desk: Arc<Desk>) {
     }
 }
 
+/// An autoscaler that records events and changes no count. Each write appends to a list, so unlike nearly every other command it
+/// leaves a trace when a server applies it twice.
+pub async fn scaler(desk: Arc<Desk>, dice: Dice) {
+    while !desk.stopped() {
+        tokio::time::sleep(dice.millis(100, 500)).await;
+        let target = [("Group".to_owned(), "g".to_owned())].into();
+        let request = nomadd_model::ScalingRequest { target, ..Default::default() };
+        let scale = async |server: Server| {
+            nomadd_server::jobs::scale(&server, &Caller::anonymous(), "default", "web", request).await
+        };
+        if desk.call(scale).await.is_some() {
+            desk.count("scaling events");
+        }
+    }
+}
+
 /// The job of the squatter.
 const SQUAT: &str = "squat";
 
