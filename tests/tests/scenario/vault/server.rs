@@ -19,7 +19,9 @@ pub struct Vault {
 impl Vault {
     /// `None` if the program is not installed.
     pub async fn start(flags: &[&str]) -> Option<Self> {
-        let (directory, address) = (tempfile::tempdir().expect("a directory"), format!("127.0.0.1:{}", free_port()));
+        // Vault listens on the next port too, for its cluster.
+        let port = std::iter::repeat_with(free_port).find(|port| free_port() == port + 1)?;
+        let (directory, address) = (tempfile::tempdir().expect("a directory"), format!("127.0.0.1:{port}"));
         let log = std::fs::File::create(directory.path().join("log")).expect("a file");
         let mut command = Command::new("vault");
         command.args([
