@@ -56,7 +56,7 @@ impl Listener {
         for address in addresses {
             match TcpListener::bind(address).await {
                 Ok(listener) => listeners.push(listener),
-                // Whoever has the port would receive the authorization code.
+                // The process that holds the port would receive the authorization code.
                 Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => return Err(failed(error)),
                 Err(error) => last_error = error,
             }
