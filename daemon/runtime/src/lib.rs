@@ -4,6 +4,7 @@
 //! Impure rooms take a `Runtime` and never call the system clock, the random source or `tokio::spawn` by themselves, so that a
 //! simulation can hold them. Uses no other room but `model`.
 
+mod backoff;
 pub mod clock;
 pub mod listen;
 pub mod log;
@@ -13,6 +14,7 @@ pub mod program;
 pub mod seeds;
 pub mod tasks;
 
+pub use backoff::Backoff;
 pub use clock::Clock;
 pub use pool::Pool;
 pub use seeds::Seeds;
