@@ -3,20 +3,17 @@
 mod auth_method;
 mod binding_rule;
 mod policy;
+mod resource;
 mod role;
 pub mod token;
 
 use clap::Subcommand;
-use nomadd_api::{Request, segment};
 use nomadd_model::Time;
 use serde::Serialize;
-use serde::de::DeserializeOwned;
 
-use super::job::read;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::Output;
-use crate::table::Table;
 
 /// A command about access control.
 #[derive(Debug, Subcommand)]
@@ -54,43 +51,11 @@ impl Acl {
     }
 }
 
-/// The path of one object. An empty ID would name the route that creates objects.
-fn path(kind: &str, id: &str) -> Result<String, Failure> {
-    if id.is_empty() {
-        return Err(Failure::new(format!("The name or ID of the {kind} is empty: is a variable not set?")));
-    }
-    Ok(format!("/v1/acl/{kind}/{}", segment(id)))
-}
-
 /// Prints an object as JSON or through a template if that is wanted, and else as `text` has it.
 fn show<T: Serialize>(object: &T, output: &Output, text: impl FnOnce(&T) -> String) -> Outcome {
     if !output.print(object)? {
         println!("{}", text(object));
     }
-    Ok(0)
-}
-
-/// Lists objects. `-json` prints the answer as it came, since lists have fewer fields than the objects.
-async fn list<T: DeserializeOwned>(
-    context: &Context,
-    path: &str,
-    (doing, none): (&str, &str),
-    output: &Output,
-    table: impl FnOnce(&[T]) -> Table,
-) -> Outcome {
-    let objects: Option<Vec<serde_json::Value>> = read::get(context, Request::get(path), doing).await?;
-    let objects = objects.unwrap_or_default();
-    if !output.print(&objects)? {
-        let objects: Vec<T> = serde_json::from_value(objects.into())
-            .map_err(|error| Failure::request(doing, &nomadd_api::ApiError::Decode(error)))?;
-        println!("{}", if objects.is_empty() { none.to_owned() } else { table(&objects).text() });
-    }
-    Ok(0)
-}
-
-async fn delete(context: &Context, path: String, doing: &str, done: String) -> Outcome {
-    read::get::<serde::de::IgnoredAny>(context, Request::delete(path), doing).await?;
-    println!("{done}");
     Ok(0)
 }
 

@@ -2,16 +2,24 @@
 
 use std::collections::BTreeMap;
 
-use nomadd_api::Request;
 use nomadd_model::{AclAuthMethod, AclAuthMethodConfig, Duration, TextDuration};
 use serde_json::{Map, Value};
 
-use super::{path, read};
+use super::resource::{Edit, Resource};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
+use crate::input;
 use crate::output::Output;
 use crate::table::{Block, Table};
-use crate::{input, text};
+
+const RESOURCE: Resource = Resource {
+    route: "auth-method",
+    list_route: "auth-methods",
+    singular: "ACL auth method",
+    plural: "ACL auth methods",
+    read_verb: "reading",
+    empty_list: "No ACL auth methods found",
+};
 
 /// A command about auth methods.
 #[derive(Debug, clap::Subcommand)]
@@ -22,9 +30,7 @@ pub enum Command {
         #[arg(long)]
         name: String,
         #[command(flatten)]
-        fields: Fields,
-        #[command(flatten)]
-        output: Output,
+        edit: Edit<Fields>,
     },
     /// Delete an auth method and its binding rules
     Delete {
@@ -45,9 +51,7 @@ pub enum Command {
         /// The method's name
         name: String,
         #[command(flatten)]
-        fields: Fields,
-        #[command(flatten)]
-        output: Output,
+        edit: Edit<Fields>,
     },
 }
 
@@ -89,44 +93,25 @@ impl Fields {
             ("token-locality", method.token_locality.is_empty()),
             ("config", method.config.is_none()),
         ];
-        match required.iter().find(|(_, is_missing)| *is_missing) {
-            Some((flag, _)) => Err(Failure::new(format!("An ACL auth method needs the -{flag} flag"))),
-            None => Ok(method),
-        }
+        RESOURCE.require(&required).map(|()| method)
     }
 }
 
 impl Command {
     pub async fn run(self, context: &Context) -> Outcome {
         let (method, output, title) = match self {
-            Self::Create { name, fields, output } => {
-                let method = fields.merged(AclAuthMethod { name: name.into(), ..AclAuthMethod::default() })?;
-                let request = Request::put("/v1/acl/auth-method");
-                (
-                    read::send(context, request, &method, "creating ACL auth method").await?,
-                    output,
-                    "Created ACL auth method:\n",
-                )
+            Self::Create { name, edit } => {
+                let method = edit.fields.merged(AclAuthMethod { name: name.into(), ..AclAuthMethod::default() })?;
+                (RESOURCE.create(None, &method, context).await?, edit.output, "Created ACL auth method:\n")
             }
             Self::Delete { name } => {
-                let done = format!("ACL auth method {name} successfully deleted");
-                return super::delete(context, path("auth-method", &name)?, "deleting ACL auth method", done).await;
+                return RESOURCE.delete(&name, &format!("ACL auth method {name} successfully deleted"), context).await;
             }
-            Self::Info { name, output } => (
-                read::get(context, Request::get(path("auth-method", &name)?), "reading ACL auth method").await?,
-                output,
-                "",
-            ),
-            Self::List(output) => {
-                let words = ("listing ACL auth methods", "No ACL auth methods found");
-                return super::list(context, "/v1/acl/auth-methods", words, &output, table).await;
-            }
-            Self::Update { name, fields, output } => {
-                let path = path("auth-method", &name)?;
-                let method =
-                    fields.merged(read::get(context, Request::get(&path), "reading ACL auth method").await?)?;
-                let updated = read::send(context, Request::put(path), &method, "updating ACL auth method").await?;
-                (updated, output, "Updated ACL auth method:\n")
+            Self::Info { name, output } => (RESOURCE.read(&name, context).await?, output, ""),
+            Self::List(output) => return RESOURCE.list(&output, context, table).await,
+            Self::Update { name, edit } => {
+                let method = RESOURCE.update(&name, context, |method| edit.fields.merged(method)).await?;
+                (method, edit.output, "Updated ACL auth method:\n")
             }
         };
         super::show(&method, &output, |method| format!("{title}{}", describe(method, context)))
@@ -152,7 +137,7 @@ fn read_config(argument: &str) -> Result<AclAuthMethodConfig, Failure> {
     let known = AclAuthMethodConfig::FIELDS;
     for (key, value) in &fields {
         if !known.iter().any(|name| name.eq_ignore_ascii_case(key)) {
-            let meant = text::closest(key, known.iter().copied());
+            let meant = nomadd_text::nearest(key, known.iter().copied());
             let advice = meant
                 .map_or_else(|| format!("the keys are {}", known.join(", ")), |name| format!("did you mean {name:?}?"));
             return Err(wrong(format!("{key:?} is not known; {advice}")));

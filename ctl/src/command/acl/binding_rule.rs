@@ -1,14 +1,22 @@
 //! `acl binding-rule`.
 
-use nomadd_api::Request;
 use nomadd_model::AclBindingRule;
 
-use super::{path, read};
+use super::resource::{Edit, Resource};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::Output;
 use crate::table::{Block, Table};
 use crate::text::or_none;
+
+const RESOURCE: Resource = Resource {
+    route: "binding-rule",
+    list_route: "binding-rules",
+    singular: "ACL binding rule",
+    plural: "ACL binding rules",
+    read_verb: "reading",
+    empty_list: "No ACL binding rules found",
+};
 
 /// A command about binding rules.
 #[derive(Debug, clap::Subcommand)]
@@ -16,9 +24,7 @@ pub enum Command {
     /// Create a binding rule
     Create {
         #[command(flatten)]
-        fields: Fields,
-        #[command(flatten)]
-        output: Output,
+        edit: Edit<Fields>,
     },
     /// Delete a binding rule
     Delete {
@@ -42,9 +48,7 @@ pub enum Command {
         #[arg(long)]
         no_merge: bool,
         #[command(flatten)]
-        fields: Fields,
-        #[command(flatten)]
-        output: Output,
+        edit: Edit<Fields>,
     },
 }
 
@@ -82,43 +86,31 @@ impl Fields {
             ("bind-type", rule.bind_type.is_empty()),
             ("bind-name", rule.bind_name.is_empty() && !is_management),
         ];
-        match required.iter().find(|(_, is_missing)| *is_missing) {
-            Some((flag, _)) => Err(Failure::new(format!("An ACL binding rule needs the -{flag} flag"))),
-            None => Ok(rule),
-        }
+        RESOURCE.require(&required).map(|()| rule)
     }
 }
 
 impl Command {
     pub async fn run(self, context: &Context) -> Outcome {
         let (rule, output) = match self {
-            Self::Create { fields, output } => {
-                let (request, rule) = (Request::put("/v1/acl/binding-rule"), fields.merged(AclBindingRule::default())?);
-                (read::send(context, request, &rule, "creating ACL binding rule").await?, output)
+            Self::Create { edit } => {
+                (RESOURCE.create(None, &edit.fields.merged(AclBindingRule::default())?, context).await?, edit.output)
             }
             Self::Delete { id } => {
-                let done = format!("ACL binding rule {id} successfully deleted");
-                return super::delete(context, path("binding-rule", &id)?, "deleting ACL binding rule", done).await;
+                return RESOURCE.delete(&id, &format!("ACL binding rule {id} successfully deleted"), context).await;
             }
-            Self::Info { id, output } => (
-                read::get(context, Request::get(path("binding-rule", &id)?), "reading ACL binding rule").await?,
-                output,
-            ),
-            Self::List(output) => {
-                let words = ("listing ACL binding rules", "No ACL binding rules found");
-                return super::list(context, "/v1/acl/binding-rules", words, &output, table).await;
-            }
-            Self::Update { id, no_merge, fields, output } => {
-                let path = path("binding-rule", &id)?;
-                let mut rule: AclBindingRule =
-                    read::get(context, Request::get(&path), "reading ACL binding rule").await?;
-                if no_merge {
-                    rule = AclBindingRule { id: rule.id, auth_method: rule.auth_method, ..AclBindingRule::default() };
-                }
-                (
-                    read::send(context, Request::put(path), &fields.merged(rule)?, "updating ACL binding rule").await?,
-                    output,
-                )
+            Self::Info { id, output } => (RESOURCE.read(&id, context).await?, output),
+            Self::List(output) => return RESOURCE.list(&output, context, table).await,
+            Self::Update { id, no_merge, edit: Edit { fields, output } } => {
+                let change = |rule: AclBindingRule| {
+                    fields.merged(match no_merge {
+                        true => {
+                            AclBindingRule { id: rule.id, auth_method: rule.auth_method, ..AclBindingRule::default() }
+                        }
+                        false => rule,
+                    })
+                };
+                (RESOURCE.update(&id, context, change).await?, output)
             }
         };
         super::show(&rule, &output, text)

@@ -4,13 +4,23 @@ use nomadd_api::Request;
 use nomadd_model::{AclPolicy, AclToken, JobAcl};
 use serde::de::IgnoredAny;
 
-use super::{path, read};
+use super::resource::Resource;
+use crate::command::job::read;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::Output;
 use crate::specfile;
 use crate::table::{Block, Table};
-use crate::text::{or_none, printable};
+use crate::text::{or_none, printable_lines};
+
+const RESOURCE: Resource = Resource {
+    route: "policy",
+    list_route: "policies",
+    singular: "ACL policy",
+    plural: "ACL policies",
+    read_verb: "fetching info on",
+    empty_list: "No policies found",
+};
 
 /// A command about policies.
 #[derive(Debug, clap::Subcommand)]
@@ -59,19 +69,15 @@ pub struct Apply {
 
 impl Command {
     pub async fn run(self, context: &Context) -> Outcome {
-        let listing = ("listing ACL policies", "No policies found");
         match self {
             Self::Apply(args) => apply(args, context).await,
             Self::Delete { name } => {
-                let done = format!("Successfully deleted {name} policy!");
-                super::delete(context, path("policy", &name)?, "deleting ACL policy", done).await
+                RESOURCE.delete(&name, &format!("Successfully deleted {name} policy!"), context).await
             }
             Self::Info { name, output } => {
-                let request = Request::get(path("policy", &name)?);
-                let policy = read::get(context, request, "fetching info on ACL policy").await?;
-                super::show(&policy, &output, |policy| text(policy, context))
+                super::show(&RESOURCE.read(&name, context).await?, &output, |policy| text(policy, context))
             }
-            Self::List(output) => super::list(context, "/v1/acl/policies", listing, &output, table).await,
+            Self::List(output) => RESOURCE.list(&output, context, table).await,
             Self::Own(output) => {
                 // A workload identity is no token, so this may fail.
                 let token = context.client.call::<AclToken>(Request::get("/v1/acl/token/self")).await;
@@ -79,7 +85,7 @@ impl Command {
                     println!("This is a management token. No individual policies are assigned.");
                     return Ok(0);
                 }
-                super::list(context, "/v1/acl/policy/self", listing, &output, workload_table).await
+                Resource { list_route: "policy/self", ..RESOURCE }.list(&output, context, workload_table).await
             }
         }
     }
@@ -106,7 +112,7 @@ async fn apply(args: Apply, context: &Context) -> Outcome {
     let (_, rules) = specfile::read_spec(&file)?;
     let description = description.unwrap_or_default();
     let policy = AclPolicy { name: name.as_str().into(), description, rules, job_acl, ..AclPolicy::default() };
-    read::send::<_, IgnoredAny>(context, Request::put(path("policy", &name)?), &policy, "writing ACL policy").await?;
+    read::send::<_, IgnoredAny>(context, Request::put(RESOURCE.path(&name)?), &policy, "writing ACL policy").await?;
     println!("Successfully wrote {name:?} ACL policy!");
     if let Some(workload) = policy.job_acl.filter(|workload| workload.job_id.is_empty()) {
         eprintln!("Because of -namespace, every workload in namespace {:?} now has this policy", &*workload.namespace);
@@ -128,7 +134,7 @@ fn text(policy: &AclPolicy, context: &Context) -> String {
             Block::new().with("Namespace", namespace).with("JobID", job_id).with("Group", group).with("Task", task);
         text.push_str(&format!("\n\n{}\n{}", context.bold("Associated Workload"), block.text()));
     }
-    let line = |line: &str| line.split('\t').map(printable).collect::<Vec<_>>().join("\t") + "\n";
+    let line = |line: &str| printable_lines(line) + "\n";
     format!("{text}\n\n{}\n\n{}", context.bold("Rules"), policy.rules.lines().map(line).collect::<String>())
 }
 

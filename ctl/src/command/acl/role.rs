@@ -1,14 +1,22 @@
 //! `acl role`.
 
-use nomadd_api::Request;
 use nomadd_model::{AclPolicyLink, AclRole};
 
-use super::{path, read};
+use super::resource::{Edit, Resource};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::Output;
 use crate::table::{Block, Table};
 use crate::text::or_none;
+
+const RESOURCE: Resource = Resource {
+    route: "role",
+    list_route: "roles",
+    singular: "ACL role",
+    plural: "ACL roles",
+    read_verb: "reading",
+    empty_list: "No ACL roles found",
+};
 
 /// A command about roles.
 #[derive(Debug, clap::Subcommand)]
@@ -16,9 +24,7 @@ pub enum Command {
     /// Create a role
     Create {
         #[command(flatten)]
-        fields: Fields,
-        #[command(flatten)]
-        output: Output,
+        edit: Edit<Fields>,
     },
     /// Delete a role
     Delete {
@@ -45,9 +51,7 @@ pub enum Command {
         #[arg(long)]
         no_merge: bool,
         #[command(flatten)]
-        fields: Fields,
-        #[command(flatten)]
-        output: Output,
+        edit: Edit<Fields>,
     },
 }
 
@@ -85,28 +89,22 @@ impl Fields {
 impl Command {
     pub async fn run(self, context: &Context) -> Outcome {
         let (role, output) = match self {
-            Self::Create { fields, output } => {
-                let role = fields.merged(AclRole::default())?;
-                (read::send(context, Request::put("/v1/acl/role"), &role, "creating ACL role").await?, output)
+            Self::Create { edit } => {
+                (RESOURCE.create(None, &edit.fields.merged(AclRole::default())?, context).await?, edit.output)
             }
             Self::Delete { id } => {
-                let done = format!("ACL role {id} successfully deleted");
-                return super::delete(context, path("role", &id)?, "deleting ACL role", done).await;
+                return RESOURCE.delete(&id, &format!("ACL role {id} successfully deleted"), context).await;
             }
             Self::Info { id, by_name, output } => {
-                let request = Request::get(path(if by_name { "role/name" } else { "role" }, &id)?);
-                (read::get(context, request, "reading ACL role").await?, output)
+                let resource = if by_name { Resource { route: "role/name", ..RESOURCE } } else { RESOURCE };
+                (resource.read(&id, context).await?, output)
             }
-            Self::List(output) => {
-                let words = ("listing ACL roles", "No ACL roles found");
-                return super::list(context, "/v1/acl/roles", words, &output, table).await;
-            }
-            Self::Update { id, no_merge, fields, output } => {
-                let path = path("role", &id)?;
-                let stored: AclRole = read::get(context, Request::get(&path), "reading ACL role").await?;
-                let role =
-                    fields.merged(if no_merge { AclRole { id: stored.id, ..AclRole::default() } } else { stored })?;
-                (read::send(context, Request::put(path), &role, "updating ACL role").await?, output)
+            Self::List(output) => return RESOURCE.list(&output, context, table).await,
+            Self::Update { id, no_merge, edit: Edit { fields, output } } => {
+                let change = |role: AclRole| {
+                    fields.merged(if no_merge { AclRole { id: role.id, ..AclRole::default() } } else { role })
+                };
+                (RESOURCE.update(&id, context, change).await?, output)
             }
         };
         super::show(&role, &output, text)

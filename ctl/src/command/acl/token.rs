@@ -3,12 +3,22 @@
 use nomadd_api::Request;
 use nomadd_model::{AclRoleLink, AclToken, BootstrapRequest, Duration, ObjectId, Redacted, TextDuration};
 
-use super::{path, read};
+use super::resource::{Edit, Resource};
+use crate::command::job::read;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::Output;
 use crate::table::{Block, Table};
 use crate::{input, text};
+
+const RESOURCE: Resource = Resource {
+    route: "token",
+    list_route: "tokens",
+    singular: "token",
+    plural: "ACL tokens",
+    read_verb: "fetching",
+    empty_list: "No tokens found",
+};
 
 /// A command about tokens.
 #[derive(Debug, clap::Subcommand)]
@@ -37,9 +47,7 @@ pub enum Command {
         /// The token's accessor ID
         accessor: String,
         #[command(flatten)]
-        fields: Fields,
-        #[command(flatten)]
-        output: Output,
+        edit: Edit<Fields>,
     },
 }
 
@@ -133,31 +141,25 @@ impl Command {
                     ..AclToken::default()
                 };
                 fields.apply(&mut token);
-                let path = accessor.map_or_else(|| Ok("/v1/acl/token".to_owned()), |id| path("token", &id))?;
-                (read::send(context, Request::put(path), &token, "creating token").await?, output)
+                (RESOURCE.create(accessor.as_deref(), &token, context).await?, output)
             }
             Self::Delete { accessor } => {
-                let done = format!("Token {accessor} successfully deleted");
-                return super::delete(context, path("token", &accessor)?, "deleting token", done).await;
+                return RESOURCE.delete(&accessor, &format!("Token {accessor} successfully deleted"), context).await;
             }
-            Self::Info { accessor, output } => {
-                (read::get(context, Request::get(path("token", &accessor)?), "fetching token").await?, output)
-            }
-            Self::List(output) => {
-                let words = ("listing ACL tokens", "No tokens found");
-                return super::list(context, "/v1/acl/tokens", words, &output, table).await;
-            }
+            Self::Info { accessor, output } => (RESOURCE.read(&accessor, context).await?, output),
+            Self::List(output) => return RESOURCE.list(&output, context, table).await,
             Self::Own(_) if context.client.token.is_empty() => {
                 return Err(Failure::new("No token present in the environment or set via the -token flag"));
             }
             Self::Own(output) => {
                 (read::get(context, Request::get("/v1/acl/token/self"), "fetching self token").await?, output)
             }
-            Self::Update { accessor, fields, output } => {
-                let path = path("token", &accessor)?;
-                let mut token = read::get(context, Request::get(&path), "fetching token").await?;
-                fields.apply(&mut token);
-                (read::send(context, Request::put(path), &token, "updating token").await?, output)
+            Self::Update { accessor, edit: Edit { fields, output } } => {
+                let change = |mut token| {
+                    fields.apply(&mut token);
+                    Ok(token)
+                };
+                (RESOURCE.update(&accessor, context, change).await?, output)
             }
         };
         show(&token, &output)
