@@ -318,11 +318,8 @@ pub fn write(path: &Path, text: &str, access: Access) -> anyhow::Result<()> {
 
 /// Reads a file; an error sounds like Go's.
 pub fn read(path: &str) -> Result<String, String> {
-    std::fs::read_to_string(path).map_err(|error| match error.kind() {
-        std::io::ErrorKind::NotFound => format!("open {path}: no such file or directory"),
-        std::io::ErrorKind::PermissionDenied => format!("open {path}: permission denied"),
-        _ => format!("open {path}: {error}"),
-    })
+    const MAX_PEM_BYTES: usize = 8 << 20;
+    crate::input::text(path, MAX_PEM_BYTES).map_err(|error| format!("open {path}: {error}"))
 }
 
 #[cfg(test)]

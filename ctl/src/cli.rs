@@ -11,7 +11,7 @@ use clap::{CommandFactory as _, Parser};
 
 use crate::command::Command;
 use crate::context::{Context, Global};
-use crate::failure::{Failure, program};
+use crate::failure::program;
 
 /// nomadctl runs and looks at jobs, nodes and allocations of a nomadd or Nomad cluster.
 #[derive(Debug, Parser)]
@@ -47,7 +47,7 @@ pub fn run(arguments: Vec<String>) -> ExitCode {
     let reactor = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(reactor) => reactor,
         Err(error) => {
-            eprintln!("Error: {error}");
+            eprintln!("Error: {}", nomadd_text::error_chain(&error));
             return ExitCode::FAILURE;
         }
     };
@@ -62,7 +62,8 @@ pub fn run(arguments: Vec<String>) -> ExitCode {
     reactor.shutdown_background();
     match ended {
         Ok(code) => ExitCode::from(code),
-        Err(Failure { code, message }) => {
+        Err(failure) => {
+            let (code, message) = (failure.code, failure.to_string());
             if !message.is_empty() {
                 let message = if red { format!("\u{1b}[91m{message}\u{1b}[0m") } else { message };
                 eprintln!("{message}");
@@ -202,7 +203,7 @@ fn suggest(error: &mut clap::Error, arguments: &[String]) {
     let within = arguments.iter().skip(1).take_while(|word| *word != wrong);
     let group = within.fold(&tree, |group, word| group.find_subcommand(word).unwrap_or(group));
     let known = group.get_subcommands().filter(|command| !command.is_hide_set()).map(clap::Command::get_name);
-    let meant = crate::text::closest(wrong, known).map(str::to_owned);
+    let meant = nomadd_text::nearest(wrong, known).map(str::to_owned);
     error.remove(ContextKind::SuggestedSubcommand);
     if let Some(meant) = meant {
         error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(vec![meant]));

@@ -17,16 +17,36 @@ pub type Outcome = Result<u8, Failure>;
 /// The exit code that shells give to a program whose reader has gone.
 const READER_GONE: u8 = 141;
 
+/// The text with which servers reject a request while there is no leader.
+const NO_LEADER: &str = "No cluster leader";
+
+/// Whether a request failed because the cluster has no leader. The API has no status code for it.
+pub fn is_no_leader(error: &ApiError) -> bool {
+    matches!(error, ApiError::Status { body, .. } if body.contains(NO_LEADER))
+}
+
+/// Makes a message fit for the terminal: no errno numbers, and no control characters but line breaks and tabs.
+fn sanitize(message: &str) -> String {
+    crate::text::printable_lines(&nomadd_text::without_errno(message))
+}
+
+impl std::fmt::Display for Failure {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&sanitize(&self.message))
+    }
+}
+
 impl Failure {
     /// An ordinary failure, exit code 1.
     pub fn new(message: impl Into<String>) -> Self {
-        Self { code: 1, message: message.into() }
+        Self { code: 1, message: sanitize(&message.into()) }
     }
-    /// A failed request: `Error doing x: Unexpected response code: 500 (…)`.
+    /// A failed request: `Error <doing>: <cause>`, with advice if there is any.
     pub fn request(doing: &str, error: &ApiError) -> Self {
         let hint = match error {
             ApiError::Unreachable { address, .. } => format!("\n{}", nobody(address)),
-            ApiError::Status { body, .. } if body.contains("No cluster leader") => format!("\n{}", no_leader()),
+            // A server that knows the cause appends it after a colon, and general advice would only distract from it.
+            ApiError::Status { body, .. } if body.ends_with(NO_LEADER) => format!("\n{}", no_leader()),
             _ => String::new(),
         };
         Self::new(format!("Error {doing}: {}{hint}", chain(error)))
@@ -55,6 +75,7 @@ pub fn program() -> &'static str {
 /// A command of this program for something in a namespace, as it can be copied. `name` may have flags behind it.
 pub fn command(name: &str, namespace: &str, arguments: &str) -> String {
     let program = program();
+    let arguments = crate::text::printable(arguments);
     match namespace {
         "" | "default" => format!("{program} {name} {arguments}"),
         namespace => format!("{program} {name} -namespace {namespace} {arguments}"),
@@ -89,16 +110,15 @@ fn no_leader() -> String {
     )
 }
 
-/// An error with its causes on one line.
-pub fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        text.push_str(": ");
-        text.push_str(&cause.to_string());
-        source = cause.source();
+/// Formats an error with its sources for the terminal.
+///
+/// The API rejects invalid input with status 400 or, as Nomad does, 500. Those codes are left out, because they
+/// suggest a fault of the server.
+pub fn chain(error: &(dyn std::error::Error + 'static)) -> String {
+    match error.downcast_ref::<ApiError>() {
+        Some(error @ ApiError::Status { status: 400 | 500, body }) if !body.is_empty() => sanitize(&error.reason()),
+        _ => sanitize(&nomadd_text::error_chain(error)),
     }
-    text
 }
 
 #[cfg(test)]
@@ -116,5 +136,28 @@ mod tests {
             let (first, next) = message.split_once('\n').unwrap();
             assert!(first.starts_with("Error querying jobs: ") && next.contains(helps), "{message}");
         }
+    }
+
+    fn message(status: u16, body: &str) -> String {
+        Failure::request("applying namespace", &ApiError::Status { status, body: body.to_owned() }).message
+    }
+
+    #[test]
+    fn rejected_input_is_reported_without_the_status_code() {
+        assert_eq!(message(500, "invalid name"), "Error applying namespace: invalid name");
+        assert_eq!(message(400, "invalid name"), "Error applying namespace: invalid name");
+        assert!(message(403, "Permission denied").contains("Unexpected response code: 403 (Permission denied)"));
+        assert!(message(500, "").contains("Unexpected response code: 500"));
+    }
+
+    #[test]
+    fn a_known_cause_replaces_the_general_advice() {
+        assert!(!message(500, "No cluster leader: 2 servers are in other regions").contains("server join"));
+    }
+
+    #[test]
+    fn messages_have_no_errno_and_no_control_characters() {
+        let failure = Failure::new("a\u{1b}[31m\r:\n\t* Permission denied (os error 13)");
+        assert_eq!(failure.to_string(), "a\\x1b[31m\\r:\n\t* Permission denied");
     }
 }

@@ -3,42 +3,65 @@
 use std::io::{self, Read};
 use std::path::Path;
 
-/// The longest token that is read from a file.
-const MAX_SECRET_BYTES: usize = 64 << 10;
+use nomadd_fs::{ReadError, ReadErrorKind};
 
-/// Why a file cannot be used. The caller names the file.
+/// The size limit for a token file.
+const MAX_SECRET_BYTES: usize = 64 << 10;
+/// The size limit for a snapshot or a raw request body: the largest request that an agent accepts.
+pub const MAX_UPLOAD_BYTES: usize = 2 << 30;
+
+/// Why a file cannot be used. The caller names the file, because some paths may be mistyped secrets.
 #[derive(Debug, thiserror::Error)]
 pub enum InputError {
     #[error("{}", reason(.0))]
     Io(io::Error),
-    #[error("the file is too large; at most {0} bytes are read")]
-    TooLarge(usize),
-    #[error(transparent)]
-    Encoding(#[from] nomadd_hcl::DecodeError),
-    #[error("it must hold one token and nothing else")]
+    /// The file is too large, or is not text.
+    #[error("{0}")]
+    Content(ReadErrorKind),
+    #[error("it must contain exactly one token")]
     NotOneToken,
 }
 
-/// An I/O error without its number.
+impl From<ReadError> for InputError {
+    fn from(error: ReadError) -> Self {
+        match error.kind {
+            ReadErrorKind::Io(error) => Self::Io(error),
+            other => Self::Content(other),
+        }
+    }
+}
+
+impl InputError {
+    /// Returns the kind of the I/O error, if it is one.
+    pub fn io_kind(&self) -> Option<io::ErrorKind> {
+        if let Self::Io(error) = self { Some(error.kind()) } else { None }
+    }
+}
+
+/// Formats an I/O error as Go does: in lower case and without the errno number.
 pub fn reason(error: &io::Error) -> String {
     let text = error.to_string();
-    text.split_once(" (os error").map_or_else(|| text.clone(), |(words, _)| words.to_lowercase())
+    if error.raw_os_error().is_some() { nomadd_text::without_errno(&text).to_lowercase() } else { text }
 }
 
-/// The content as it is.
+/// Reads a file or standard input unchanged.
 pub fn bytes(path: impl AsRef<Path>, limit: usize) -> Result<Vec<u8>, InputError> {
-    let reader: Box<dyn Read> = match path.as_ref() {
-        path if path.as_os_str() == "-" => Box::new(io::stdin()),
-        path => Box::new(std::fs::File::open(path).map_err(InputError::Io)?),
-    };
-    let mut bytes = Vec::new();
-    reader.take(limit as u64 + 1).read_to_end(&mut bytes).map_err(InputError::Io)?;
-    if bytes.len() > limit { Err(InputError::TooLarge(limit)) } else { Ok(bytes) }
+    if path.as_ref().as_os_str() == "-" { stream(io::stdin(), limit) } else { file(path, limit) }
 }
 
-/// The content of a text file in UTF-8 or UTF-16.
+/// Reads a file unchanged. `-` is an ordinary name here.
+pub fn file(path: impl AsRef<Path>, limit: usize) -> Result<Vec<u8>, InputError> {
+    Ok(nomadd_fs::read_bytes(path, limit as u64)?)
+}
+
+/// Reads an open stream to its end.
+pub fn stream(reader: impl Read, limit: usize) -> Result<Vec<u8>, InputError> {
+    Ok(nomadd_fs::read_bytes_from(reader, "standard input", limit as u64)?)
+}
+
+/// Reads a file or standard input as text in UTF-8 or UTF-16.
 pub fn text(path: impl AsRef<Path>, limit: usize) -> Result<String, InputError> {
-    Ok(nomadd_hcl::decode(&bytes(path, limit)?)?)
+    nomadd_text::decode(&bytes(path, limit)?).map_err(|error| InputError::Content(ReadErrorKind::Decode(error)))
 }
 
 /// A token, without the blanks and line ends around it.

@@ -7,7 +7,7 @@ mod refusal;
 mod remote;
 
 use std::collections::BTreeMap;
-use std::io::Read as _;
+use std::io::ErrorKind;
 use std::path::Path;
 
 use nomadd_jobspec::{Dialect, Options, SIZE_LIMIT, Source, Variables};
@@ -107,30 +107,14 @@ pub async fn read(path: &str, flags: &Flags) -> Result<JobFile, Failure> {
     Ok(file)
 }
 
-/// The text of a job file.
+/// Reads the text of a local job file.
 fn content(path: &str) -> Result<String, String> {
-    let mut bytes = Vec::new();
-    let limit = SIZE_LIMIT as u64 + 1;
-    if path == "-" {
-        std::io::stdin().lock().take(limit).read_to_end(&mut bytes).map_err(|error| error.to_string())?;
-    } else {
-        let whole = std::path::absolute(path).unwrap_or_else(|_| path.into());
-        let open = |error: std::io::Error| match error.kind() {
-            std::io::ErrorKind::NotFound => {
-                format!("source path error: stat {}: no such file or directory", whole.display())
-            }
-            _ => format!("{}: {error}", whole.display()),
-        };
-        if whole.is_dir() {
-            return Err(format!("{} is a folder, not a job file", whole.display()));
-        }
-        let file = std::fs::File::open(&whole).map_err(open)?;
-        file.take(limit).read_to_end(&mut bytes).map_err(open)?;
-    }
-    if bytes.len() > SIZE_LIMIT {
-        return Err(format!("the file is too large; at most {SIZE_LIMIT} bytes are read"));
-    }
-    nomadd_hcl::decode(&bytes).map_err(|error| error.to_string())
+    let absolute = std::path::absolute(path).unwrap_or_else(|_| path.into());
+    crate::input::text(path, SIZE_LIMIT).map_err(|error| match error.io_kind() {
+        Some(ErrorKind::NotFound) => format!("source path error: stat {}: {error}", absolute.display()),
+        Some(ErrorKind::IsADirectory) => format!("{} is a directory, not a job file", absolute.display()),
+        _ => error.to_string(),
+    })
 }
 
 /// Whether a text is the API's JSON, as `job inspect` writes it. The JSON form of HCL has the key `job` instead.

@@ -75,7 +75,7 @@ pub async fn watch(context: &Context, id: &str, length: Length) -> Result<Ended,
         // Nomad watches on for ever here: a deployment without a single placement has no deadline.
         if unplaced && deployment::is_empty(context, &deployment_id).await? {
             head(context, "Nothing could be placed: the job waits for capacity");
-            let why = command("job why", &evaluation.namespace, &evaluation.job_id);
+            let why = command("job why", &evaluation.namespace, &text::shell_word(&evaluation.job_id));
             detail(&format!("See what would help: {why}"));
             return Ok(Ended { unplaced, deployment: None });
         }
@@ -147,12 +147,12 @@ fn finished(context: &Context, evaluation: &Evaluation, length: Length) {
 
 /// A headline: `==> ` and the time.
 pub fn head(context: &Context, text: &str) {
-    println!("{}", context.bold(&format!("==> {}: {text}", text::local(text::now()))));
+    println!("{}", context.bold(&format!("==> {}: {}", text::local(text::now()), text::printable(text))));
 }
 
 /// A detail below a headline: four spaces and the time.
 pub fn detail(text: &str) {
-    println!("    {}: {text}", text::local(text::now()));
+    println!("    {}: {}", text::local(text::now()), text::printable(text));
 }
 
 /// What was told already.

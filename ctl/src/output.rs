@@ -113,7 +113,10 @@ fn whole(value: &mut Value, complete: Complete) {
 /// The ids (or names) of a list or of one thing, one a line.
 fn names(value: &Value) -> String {
     let name = |item: &Value| {
-        ["ID", "Name", "Accessor"].iter().find_map(|key| item.get(key)?.as_str().map(str::to_owned)).unwrap_or_default()
+        ["ID", "Name", "Accessor"]
+            .iter()
+            .find_map(|key| item.get(key)?.as_str().map(crate::text::printable))
+            .unwrap_or_default()
     };
     match value {
         Value::Array(items) => items.iter().map(|item| format!("{}\n", name(item))).collect(),
@@ -121,6 +124,7 @@ fn names(value: &Value) -> String {
     }
 }
 
+mod fields;
 mod template;
 
 #[cfg(test)]

@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 use nomadd_hcl::data::{self, Entry, Node, Numbers, Place};
 
 use crate::failure::Failure;
-use crate::text;
 pub use file::{Syntax, read, read_spec, write_private};
 
 /// The keys of a block that are not yet taken.
@@ -24,6 +23,17 @@ pub struct Fields {
 /// Whether a text is an object in the API's JSON. The JSON form of HCL has its keys in lower case.
 pub fn is_api_json(text: &str) -> bool {
     serde_json::from_str::<BTreeMap<String, serde::de::IgnoredAny>>(text).is_ok_and(|keys| keys.contains_key("Name"))
+}
+
+/// Parses an object in the API's JSON. Top-level keys that are not among `known` draw a warning, since Nomad ignores them.
+pub fn parse_api_json<T: serde::de::DeserializeOwned>(name: &str, text: &str, known: &[&str]) -> Result<T, Failure> {
+    let failed = |error| Failure::new(format!("Failed to parse input {name}: {error}"));
+    let keys: BTreeMap<String, serde::de::IgnoredAny> = serde_json::from_str(text).map_err(failed)?;
+    for key in keys.keys().filter(|key| !known.iter().any(|field| field.eq_ignore_ascii_case(key))) {
+        let hint = nomadd_text::nearest(key, known.iter().copied()).map(|field| format!("; did you mean {field:?}?"));
+        eprintln!("Warning: {name}: the unknown key {key:?} is ignored{}", hint.unwrap_or_default());
+    }
+    serde_json::from_str(text).map_err(failed)
 }
 
 fn wrong(place: &Place, sentence: impl std::fmt::Display) -> Failure {
@@ -191,11 +201,7 @@ impl Fields {
 
     /// The failure for a required key that is absent. If it is only misspelt, that is what is reported.
     pub fn missing(&self, key: &str, hint: &str) -> Failure {
-        match self
-            .entries
-            .iter()
-            .find(|(typed, _)| text::closest(&typed.to_lowercase(), [key]).is_some() && close(key, typed))
-        {
+        match self.entries.iter().find(|(typed, _)| nomadd_text::nearest(typed, [key]).is_some()) {
             Some((typed, entry)) => wrong(&entry.place, format!("{typed:?} is not known here; did you mean {key:?}?")),
             None => wrong(&self.place, format!("{key} is missing: {hint}")),
         }
@@ -205,8 +211,7 @@ impl Fields {
     pub fn finish(self) -> Result<(), Failure> {
         let Some((key, entry)) = self.entries.first_key_value() else { return Ok(()) };
         let known = || self.known.iter().copied();
-        let near = text::closest(&snake_case(key), known())
-            .or_else(|| known().find(|known| close(known, key)))
+        let near = nomadd_text::nearest(&snake_case(key), known())
             .or_else(|| known().find(|known| key.len() > 3 && known.starts_with(key.as_str())));
         let hint = match near {
             Some(known) => format!("; did you mean {known:?}?"),
@@ -241,18 +246,6 @@ fn one_block(key: &str, entry: Entry) -> Result<(Place, BTreeMap<String, Entry>)
     }
 }
 
-/// Whether one word may be a slip of the other: the same letters but for one, or for order.
-fn close(known: &str, typed: &str) -> bool {
-    let sorted = |word: &str| {
-        let mut letters: Vec<char> = word.to_lowercase().chars().collect();
-        letters.sort_unstable();
-        letters
-    };
-    let (known, typed) = (sorted(known), sorted(typed));
-    let common = known.iter().filter(|letter| typed.contains(letter)).count();
-    known.len().abs_diff(typed.len()) <= 1 && common + 1 >= known.len().max(typed.len())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -267,6 +260,14 @@ mod tests {
         assert_eq!(fields.text("description").ok().flatten(), None);
         let failure = fields.finish().err().map(|failure| failure.message).unwrap_or_default();
         assert_eq!(failure, "Error parsing f.hcl:6:1: \"descripton\" is not known here; did you mean \"description\"?");
+    }
+
+    #[test]
+    fn the_nearest_key_is_suggested_and_not_its_opposite() {
+        let mut fields = Fields::parse("f.hcl", "disabled_task_driver = []\n").unwrap();
+        fields.texts("enabled_task_drivers").unwrap();
+        fields.texts("disabled_task_drivers").unwrap();
+        assert!(fields.finish().unwrap_err().message.ends_with("did you mean \"disabled_task_drivers\"?"));
     }
 
     #[test]

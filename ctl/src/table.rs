@@ -14,7 +14,7 @@ pub struct Table {
 impl Table {
     /// A table with its header.
     pub fn new<T: ToString>(header: &[T]) -> Self {
-        Self { rows: vec![header.iter().map(ToString::to_string).collect()] }
+        Self { rows: vec![header.iter().map(|cell| printable(&cell.to_string())).collect()] }
     }
     /// Adds a row; an empty cell stays empty.
     pub fn row<T: ToString>(&mut self, cells: impl IntoIterator<Item = T>) {
@@ -94,7 +94,7 @@ mod tests {
     fn control_characters_stay_text() {
         let mut table = Table::new(&["ID"]);
         table.row(["a\nb\u{1b}[31m"]);
-        assert_eq!(table.text(), "ID\na\\nb\\u{1b}[31m");
+        assert_eq!(table.text(), "ID\na\\nb\\x1b[31m");
         assert_eq!(Block::new().with("a\r", "b\u{202e}").text(), "a\\r = b\\u{202e}");
     }
 }

@@ -7,6 +7,9 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use nomadd_model::{Duration, Time};
 
+/// The size limit for a time zone file. `TZ` may name any path.
+const MAX_ZONE_BYTES: usize = 1 << 20;
+
 /// How much of an id is shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Length {
@@ -62,7 +65,7 @@ fn zone(variable: Option<&str>) -> TimeZone {
     };
     let path = Path::new("/usr/share/zoneinfo").join(name);
     let inside = !name.is_empty() && !Path::new(name).components().any(|step| step == Component::ParentDir);
-    let file = inside.then(|| std::fs::read(path).ok()).flatten();
+    let file = inside.then(|| crate::input::file(path, MAX_ZONE_BYTES).ok()).flatten();
     let read = file.and_then(|bytes| TimeZone::tzif(name, &bytes).ok());
     read.or_else(|| TimeZone::posix(name).ok()).unwrap_or(TimeZone::UTC)
 }
@@ -146,18 +149,15 @@ pub fn or_none(text: &str) -> &str {
     if text.is_empty() { "<none>" } else { text }
 }
 
-/// Text from users or plugins with its control characters escaped, so that it cannot break a line or command the terminal.
+/// Escapes control characters, so that text from users or plugins cannot break a line or control the terminal.
 pub fn printable(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for c in text.chars() {
-        // The ranges are the characters that reverse the direction of what follows them.
-        if c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
-            out.extend(c.escape_default());
-        } else {
-            out.push(c);
-        }
-    }
-    out
+    nomadd_text::escape_control(text).into_owned()
+}
+
+/// Like [`printable`], but keeps line breaks and tabs. For messages that span several lines.
+pub fn printable_lines(text: &str) -> String {
+    let line = |line: &str| line.split('\t').map(printable).collect::<Vec<_>>().join("\t");
+    text.replace("\r\n", "\n").split('\n').map(line).collect::<Vec<_>>().join("\n")
 }
 
 /// A word of a suggested command, in quotes if a shell would interpret it.
@@ -166,30 +166,6 @@ pub fn shell_word(word: &str) -> String {
         return word.to_owned();
     }
     format!("'{}'", printable(word).replace('\'', "'\\''"))
-}
-
-/// The known word that differs least, when it differs little.
-pub fn closest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    let far = |known: &str| {
-        let known: Vec<char> = known.chars().collect();
-        let mut row: Vec<usize> = (0..=known.len()).collect();
-        for (i, a) in word.chars().enumerate() {
-            let mut diagonal = row[0];
-            row[0] = i + 1;
-            for (j, b) in known.iter().enumerate() {
-                let cost = usize::from(a != *b) + diagonal;
-                diagonal = row[j + 1];
-                row[j + 1] = cost.min(row[j] + 1).min(row[j + 1] + 1);
-            }
-        }
-        row[known.len()]
-    };
-    known
-        .into_iter()
-        .map(|known| (far(known), known))
-        .filter(|(far, known)| *far <= 2 && *far < known.len())
-        .min()
-        .map(|(_, known)| known)
 }
 
 #[cfg(test)]

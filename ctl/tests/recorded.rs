@@ -247,7 +247,7 @@ fn the_end_of_a_batch_job_is_waited_for_where_it_shows() {
     ];
     let address = serve(answers.into());
     let (_, err, _) = run(&address, &["job", "run", "-wait", &format!("{address}/jobs/far.nomad.hcl")]);
-    assert!(err.contains("(of the job)"), "{err}");
+    assert!(err.contains(": of the job"), "{err}");
 }
 
 #[test]
@@ -379,7 +379,7 @@ fn templates_name_what_an_agent_says_of_itself_as_in_go() {
 fn without_a_leader_the_way_to_the_raft_servers_is_told() {
     let none = answered("GET /v1/operator/raft/configuration", "500 Internal Server Error", "No cluster leader");
     let (_, err, code) = run(&serve([none].into()), &["operator", "raft", "list-peers"]);
-    assert!(code == 1 && err.ends_with("(No cluster leader)\nWith -stale any server answers\n"), "{err}");
+    assert!(code == 1 && err.ends_with(": No cluster leader\nWith -stale any server answers\n"), "{err}");
 }
 
 #[test]

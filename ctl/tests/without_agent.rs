@@ -81,7 +81,7 @@ fn files_that_cannot_be_read_are_named() {
     let expected = "Error getting job struct: Error parsing job file from stdin:\nstdin:2,3-7: Unsupported block type; Blocks of type \"grop\" are not expected here. Did you mean \"group\"?";
     assert!(wrong.err.starts_with(expected), "{}", wrong.err);
     let folder_given = run(&whole, &["job", "run", "."], "");
-    assert!(folder_given.err.contains("is a folder, not a job file"), "{}", folder_given.err);
+    assert!(folder_given.err.contains("is a directory, not a job file"), "{}", folder_given.err);
     let address = run(&whole, &["job", "run", "http://ann:secret@127.0.0.1:9/x.hcl"], "");
     let expected = "Error getting job struct: Error getting jobfile from \"http://127.0.0.1:9/x.hcl\": Get \"http://127.0.0.1:9/x.hcl\": dial tcp";
     assert!(address.err.starts_with(expected), "{}", address.err);
@@ -282,4 +282,70 @@ fn what_cannot_be_seen_in_a_job_file_is_named() {
         let ran = run(folder.path(), &["run", "-output", "-"], &job);
         assert!(ran.code == code && ran.err.contains(named), "{named}: {}", ran.err);
     }
+}
+
+#[test]
+fn every_input_file_has_a_size_limit() {
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::File::create(directory.path().join("huge")).unwrap().set_len(3 << 30).unwrap();
+    for command in [
+        "job validate huge",
+        "job run -output -var-file huge -",
+        "namespace apply huge",
+        "node pool apply huge",
+        "volume create huge",
+        "acl policy apply p huge",
+        "acl bootstrap huge",
+        "acl auth-method create -name m -config @huge",
+        "var put a/b @huge",
+        "kv put k @huge",
+        "kv import @huge",
+        "template render huge",
+        "fmt huge",
+        "tls ca info huge",
+        "tls cert create -cli -ca huge",
+        "operator api -d @huge /v1/jobs",
+        "operator snapshot restore huge",
+        "operator root keyring import huge",
+        "job status -address https://127.0.0.1:9 -ca-cert huge",
+    ] {
+        let ran = run(directory.path(), &command.split(' ').collect::<Vec<_>>(), JOB);
+        assert!(ran.code == 1 && ran.err.contains("larger than the limit of"), "{command}: {}", ran.err);
+    }
+}
+
+#[test]
+fn certificates_are_read_as_editors_save_them() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = |name: &str| directory.path().join(name);
+    assert_eq!(run(directory.path(), &["tls", "ca", "create"], "").code, 0);
+    let pem = format!("\u{feff}{}", std::fs::read_to_string(path("nomad-agent-ca.pem")).unwrap());
+    std::fs::create_dir(path("cas")).unwrap();
+    std::fs::write(path("cas/bom.pem"), &pem).unwrap();
+    std::fs::write(path("cas/utf16.pem"), pem.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>()).unwrap();
+    std::fs::write(path("cas/._bom.pem"), b"\0\x05\x16\x07").unwrap();
+    for file in ["cas/bom.pem", "cas/utf16.pem"] {
+        let ran = run(directory.path(), &["tls", "ca", "info", file], "");
+        assert!(ran.out.contains("Nomad Agent CA"), "{file}: {}", ran.err);
+    }
+    let ran = run(directory.path(), &["job", "status", "-address", "https://127.0.0.1:9", "-ca-path", "cas"], "");
+    assert!(ran.err.contains("connection refused"), "{}", ran.err);
+}
+
+#[test]
+fn specification_files_report_what_is_ignored_or_missing() {
+    let directory = tempfile::tempdir().unwrap();
+    let ran = run(directory.path(), &["namespace", "apply", "-"], "\u{feff}{\"Name\": \"a\", \"Descripton\": \"x\"}");
+    assert!(ran.err.contains("did you mean \"Description\"?") && ran.err.contains("dial tcp"), "{}", ran.err);
+    let ran = run(directory.path(), &["namespace", "apply", "nope.hcl"], "");
+    assert_eq!(ran.err, "Error reading nope.hcl: no such file or directory\n");
+}
+
+#[test]
+fn a_file_that_is_read_as_hcl1_draws_a_warning() {
+    let directory = tempfile::tempdir().unwrap();
+    let job = "job \"x\" {\n  meta {\n    \"a\" = 1\n  }\n}\n";
+    let ran = run(directory.path(), &["run", "-output", "-"], job);
+    assert!(ran.code == 0 && ran.err.contains("stdin:3") && ran.err.contains("read as HCL1"), "{}", ran.err);
+    assert!(!run(directory.path(), &["run", "-output", "-hcl1", "-"], job).err.contains("read as HCL1"));
 }

@@ -8,8 +8,9 @@ use std::process::{Command, ExitCode};
 pub fn exec(command: &str, arguments: &[String]) -> ExitCode {
     let program = beside_this().unwrap_or_else(|| PathBuf::from("nomadd"));
     let error = Command::new(&program).arg(command).args(arguments).exec();
+    let error = nomadd_text::error_chain(&error);
     eprintln!(
-        "Error starting {}: {error}: install nomadd beside {} or in a folder of PATH",
+        "Error starting {}: {error}: install nomadd next to {} or in a directory on PATH",
         program.display(),
         std::env::current_exe().unwrap_or_default().display()
     );

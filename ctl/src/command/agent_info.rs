@@ -32,7 +32,7 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     for (part, figures) in &agent.stats {
         println!("{part}");
         for (name, value) in figures {
-            println!("  {name} = {value}");
+            println!("  {name} = {}", crate::text::printable(value));
         }
     }
     Ok(0)

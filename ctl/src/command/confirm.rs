@@ -1,15 +1,18 @@
 //! Questions that want a yes.
 
-use std::io::{BufRead as _, Write as _};
+use std::io::{BufRead as _, Read as _, Write as _};
 
 use crate::failure::Failure;
+
+/// Standard input may be a file without line breaks.
+const MAX_ANSWER_BYTES: u64 = 1024;
 
 /// Asks a question; only a clear yes is one.
 pub fn ask(question: &str) -> Result<bool, Failure> {
     print!("{question} [y/N] ");
     let _ = std::io::stdout().flush();
     let mut answer = String::new();
-    let read = std::io::stdin().lock().read_line(&mut answer);
+    let read = std::io::stdin().lock().take(MAX_ANSWER_BYTES).read_line(&mut answer);
     match read {
         Ok(0) => Err(Failure::new("Failed to parse answer: EOF")),
         Err(error) => Err(Failure::new(format!("Failed to parse answer: {error}"))),

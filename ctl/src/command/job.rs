@@ -10,6 +10,7 @@ pub mod history;
 pub mod init;
 pub mod inspect;
 pub mod logs;
+pub mod names;
 pub mod periodic;
 pub mod plan;
 pub mod promote;

@@ -2,6 +2,7 @@
 
 use nomadd_api::ListOptions;
 
+use crate::context::Context;
 use crate::failure::program;
 use crate::text::shell_word;
 
@@ -21,6 +22,19 @@ impl Page {
     pub fn options(&self) -> ListOptions {
         ListOptions { per_page: self.per_page, next_token: self.page_token.clone(), ..ListOptions::default() }
     }
+}
+
+/// Prints the command for the next page to standard output, as Nomad does, if there is one. `flags` are those that
+/// selected the list; empty ones are left out.
+pub fn print_next(command: &str, flags: &[(&str, &str)], per_page: Option<u64>, token: &str, context: &Context) {
+    if token.is_empty() {
+        return;
+    }
+    let per_page = per_page.map(|count| count.to_string()).unwrap_or_default();
+    let common = [("namespace", context.client.namespace.as_str()), ("per-page", &per_page), ("page-token", token)];
+    let set = flags.iter().chain(&common).filter(|(_, value)| !value.is_empty());
+    let flags: String = set.map(|(name, value)| format!(" -{name} {}", shell_word(value))).collect();
+    println!("\nResults have been paginated. To get the next page run:\n\n{} {command}{flags}", program());
 }
 
 /// Says on standard error how to get the next page, if there is one.

@@ -83,7 +83,7 @@ pub fn choose<'a>(found: &'a SearchResponse, id: &str) -> Result<&'a str, Failur
                     .iter()
                     .map(|name| {
                         if matches!(*kind, "jobs" | "namespaces" | "node_pools" | "plugins" | "volumes") {
-                            name.clone()
+                            crate::text::printable(name)
                         } else {
                             Length::Short.id(name)
                         }

@@ -1,6 +1,5 @@
 //! Files of this host, for a job file's functions such as `file` and `fileset`.
 
-use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use nomadd_jobspec::{FileError, Files};
@@ -21,11 +20,7 @@ impl Local {
 
 impl Files for Local {
     fn read(&self, path: &str) -> Result<Vec<u8>, FileError> {
-        let mut bytes = Vec::new();
-        let file = std::fs::File::open(self.0.join(path)).map_err(failed)?;
-        // One byte more shows that it is too large; a device may never end.
-        file.take(nomadd_jobspec::VALUE_LIMIT + 1).read_to_end(&mut bytes).map_err(failed)?;
-        Ok(bytes)
+        nomadd_fs::read_bytes(self.0.join(path), nomadd_jobspec::VALUE_LIMIT).map_err(|error| failed(error.into()))
     }
     fn exists(&self, path: &str) -> Result<bool, FileError> {
         match std::fs::metadata(self.0.join(path)) {
@@ -69,7 +64,7 @@ impl Files for Local {
 fn failed(error: std::io::Error) -> FileError {
     match error.kind() {
         std::io::ErrorKind::NotFound => FileError::NotFound,
-        _ => FileError::Failed(error.to_string()),
+        _ => FileError::Failed(crate::input::reason(&error)),
     }
 }
 

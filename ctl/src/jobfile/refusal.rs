@@ -11,15 +11,7 @@ use crate::failure::Failure;
 impl JobFile {
     /// A failed request with this job.
     pub fn refused(&self, doing: &str, error: &ApiError) -> Failure {
-        let Failure { code, message } = match error {
-            // The status 500 of a list of validation errors would suggest that the servers are at fault.
-            ApiError::Status { status: 400 | 500, body }
-                if body.lines().next().is_some_and(|line| line.ends_with(" occurred:")) =>
-            {
-                Failure::new(format!("Error {doing}: {body}"))
-            }
-            _ => Failure::request(doing, error),
-        };
+        let Failure { code, message } = Failure::request(doing, error);
         let places = if let ApiError::Status { body, .. } = error { self.places(body) } else { String::new() };
         Failure { code, message: message + &places }
     }

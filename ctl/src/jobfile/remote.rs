@@ -60,8 +60,7 @@ async fn follow(mut address: String) -> Result<String, String> {
                 format!("the connection broke off: {error}")
             }
         })?;
-        let text = String::from_utf8(body.to_bytes().to_vec());
-        return text.map_err(|error| format!("not UTF-8 at byte {}", error.utf8_error().valid_up_to()));
+        return nomadd_text::decode(&body.to_bytes()).map_err(|error| error.to_string());
     }
     Err(format!("the server sends on more than {MOST_STEPS} times"))
 }

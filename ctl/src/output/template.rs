@@ -5,17 +5,39 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use gotmpl::{Template, TemplateError, Value};
+use gotmpl::{MissingKey, Template, TemplateError, Value};
 
-/// The text that a template makes of an answer, with a line end.
+use super::fields;
+
+/// Renders a template, with a trailing newline.
+///
+/// As in Nomad, a field that the object does not have is an error, while a missing key of a map such as `Meta` is not.
 pub fn render(template: &str, answer: &serde_json::Value) -> Result<String, TemplateError> {
-    let mut text = Template::new("format")
-        .func("json", |values| Ok(Value::String(json(values.first(), false).into())))
-        .func("prettyjson", |values| Ok(Value::String(json(values.first(), true).into())))
-        .parse(template)?
-        .execute_to_string(&value(answer))?;
+    let mut text = parse(template, MissingKey::Invalid)?.execute_to_string(&value(answer))?;
+    check_fields(template, answer)?;
     text.push('\n');
     Ok(text)
+}
+
+fn parse(template: &str, missing: MissingKey) -> Result<Template, TemplateError> {
+    Template::new("format")
+        .missing_key(missing)
+        .func("json", |values| Ok(Value::String(json(values.first(), false).into())))
+        .func("prettyjson", |values| Ok(Value::String(json(values.first(), true).into())))
+        .parse(template)
+}
+
+/// Finds unknown fields. JSON does not tell objects from maps, so the template runs strictly on a copy of the data.
+/// Each key that it misses is added wherever it may be absent; a key that is still missing then is unknown.
+fn check_fields(template: &str, answer: &serde_json::Value) -> Result<(), TemplateError> {
+    let strict = parse(template, MissingKey::Error)?;
+    let mut data = answer.clone();
+    while let Err(TemplateError::MissingKey { key }) = strict.execute_to_string(&value(&data)) {
+        if !fields::add_optional(&mut data, &key) {
+            return Err(TemplateError::Exec(format!("can't evaluate field {key}; -json shows the fields")));
+        }
+    }
+    Ok(())
 }
 
 fn value(answer: &serde_json::Value) -> Value {
@@ -72,5 +94,15 @@ mod tests {
             assert_eq!(render(template, &answer).unwrap(), expected);
         }
         assert!(render("{{.x", &answer).is_err());
+    }
+
+    #[test]
+    fn an_unknown_field_is_an_error_but_a_missing_map_key_is_not() {
+        let job = serde_json::json!({"ID": "web", "Meta": {"a": "1"}, "TaskGroups": [{"Name": "g"}]});
+        for template in ["{{.Nope}}", "{{.Meta.b}}{{.Id}}", "{{range .TaskGroups}}{{.Nmae}}{{end}}"] {
+            assert!(render(template, &job).unwrap_err().to_string().contains("can't evaluate field"), "{template}");
+        }
+        assert_eq!(render("{{.Meta.b}} {{len .Meta}}", &job).unwrap(), "<no value> 1\n");
+        assert_eq!(render("{{if .DependsOn}}waits{{end}}", &job).unwrap(), "\n");
     }
 }

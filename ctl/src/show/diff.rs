@@ -5,6 +5,7 @@
 use nomadd_model::{FieldDiff, JobDiff, ObjectDiff, TaskDiff, TaskGroupDiff};
 
 use crate::context::Context;
+use crate::text::printable;
 
 /// The whole difference without a line end at the end; `verbose` shows what is inside of new and deleted parts.
 pub fn job(diff: &JobDiff, verbose: bool, context: &Context) -> String {
@@ -30,7 +31,7 @@ struct Widths {
 
 impl Widths {
     fn of(fields: &[FieldDiff], objects: &[ObjectDiff]) -> Self {
-        let name = fields.iter().map(|field| field.name.len()).max().unwrap_or(0);
+        let name = fields.iter().map(|field| printable(&field.name).len()).max().unwrap_or(0);
         let mut widths = Self { name, marker: 0 };
         widths.markers(fields.iter().map(|field| &*field.kind));
         widths.markers(objects.iter().map(|object| &*object.kind));
@@ -137,7 +138,7 @@ impl Painter<'_> {
     fn parts(&self, out: &mut String, fields: &[FieldDiff], objects: &[ObjectDiff], indent: usize, widths: Widths) {
         for field in fields {
             let padding = spaces(widths.marker - width(&field.kind));
-            let before = spaces(widths.name - field.name.len());
+            let before = spaces(widths.name - printable(&field.name).len());
             let values = match field.kind.as_str() {
                 "Deleted" => format!("{:?}", Quoted(&field.old)),
                 "Edited" => format!("{:?} => {:?}", Quoted(&field.old), Quoted(&field.new)),
@@ -148,13 +149,13 @@ impl Painter<'_> {
             out.push_str(&format!(
                 "{}{marker}{padding}{}: {before}{values}{annotations}\n",
                 spaces(indent),
-                field.name
+                printable(&field.name)
             ));
         }
         for object in objects {
             let padding = widths.marker - width(&object.kind);
             let marker = self.marker(&object.kind);
-            out.push_str(&format!("{}{marker}{}{} {{\n", spaces(indent), spaces(padding), object.name));
+            out.push_str(&format!("{}{marker}{}{} {{\n", spaces(indent), spaces(padding), printable(&object.name)));
             let inner = Widths::of(&object.fields, &object.objects);
             self.parts(out, &object.fields, &object.objects, indent + padding + 2, inner);
             out.push_str(&format!("{}}}\n", spaces(indent + width(&object.kind) + padding)));
@@ -180,6 +181,7 @@ impl std::fmt::Debug for Quoted<'_> {
                 '\u{b}' => f.write_str("\\v")?,
                 '\u{c}' => f.write_str("\\f")?,
                 c if (c as u32) < 0x20 || c == '\u{7f}' => write!(f, "\\x{:02x}", c as u32)?,
+                c if nomadd_text::is_terminal_control(c) => write!(f, "\\u{:04x}", c as u32)?,
                 c => write!(f, "{c}")?,
             }
         }

@@ -1,11 +1,12 @@
 //! Reading and writing the files themselves.
 
-use std::io::{self, Read, Write as _};
+use std::io::{self, Write as _};
 use std::path::Path;
 
 use nomadd_hcl::data::MAX_FILE;
 
 use crate::failure::Failure;
+use crate::input::{self, InputError};
 
 /// The name of standard input in errors.
 const STDIN: &str = "<stdin>";
@@ -30,17 +31,8 @@ impl Syntax {
 }
 
 /// The name for errors and the decoded text of a file, or of standard input for `-`.
-pub fn read(name: &str) -> io::Result<(String, String)> {
-    let (name, reader): (&str, Box<dyn Read>) = match name {
-        "-" => (STDIN, Box::new(io::stdin())),
-        _ => (name, Box::new(std::fs::File::open(name)?)),
-    };
-    let mut bytes = Vec::new();
-    reader.take(MAX_FILE as u64 + 1).read_to_end(&mut bytes)?;
-    if bytes.len() > MAX_FILE {
-        return Err(io::Error::other(format!("the file is too large; at most {MAX_FILE} bytes are read")));
-    }
-    Ok((name.to_owned(), nomadd_hcl::decode(&bytes).map_err(io::Error::other)?))
+pub fn read(name: &str) -> Result<(String, String), InputError> {
+    Ok((if name == "-" { STDIN } else { name }.to_owned(), input::text(name, MAX_FILE)?))
 }
 
 /// As `read`, with a failure that names the file.

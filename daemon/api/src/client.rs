@@ -7,7 +7,6 @@ use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue};
 use hyper::{Method, Response};
-use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use rustix::net::sockopt;
 use serde::Serialize;
@@ -249,7 +248,7 @@ impl Client {
         let described = self.described(&request);
         let broken = |error: hyper::Error| self.broken(&described, Box::new(error));
         let (mut sender, connection) =
-            hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
+            nomadd_http1::handshake(stream, nomadd_http1::Options::default()).await.map_err(broken)?;
         // The connection lives as long as its answer is read; it ends by itself.
         tokio::spawn(connection);
         let mut builder = hyper::Request::builder()

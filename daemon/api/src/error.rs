@@ -47,6 +47,13 @@ impl ApiError {
     pub fn status(&self) -> Option<u16> {
         if let Self::Status { status, .. } = self { Some(*status) } else { None }
     }
+    /// Returns the error's message without the status code, if the agent sent one.
+    pub fn reason(&self) -> String {
+        match self {
+            Self::Status { status, body } => format!("{body}{}", advised(*status, body)),
+            other => nomadd_text::error_chain(other),
+        }
+    }
     /// Whether there is no such thing.
     pub fn is_not_found(&self) -> bool {
         self.status() == Some(404)
@@ -58,13 +65,15 @@ fn advised(status: u16, body: &str) -> String {
     crate::tls::advice(status, body).map(|helps| format!("; {helps}")).unwrap_or_default()
 }
 
+/// Formats an I/O error as Go does: in lower case and without the errno number.
+pub(crate) fn io_reason(error: &std::io::Error) -> String {
+    let text = error.to_string();
+    if error.raw_os_error().is_some() { nomadd_text::without_errno(&text).to_lowercase() } else { text }
+}
+
 /// How Go's programs say that nobody answers: `dial tcp 127.0.0.1:4646: connect: connection refused`.
 fn dialled(address: &Address, error: &std::io::Error) -> String {
-    let mut why = error.to_string();
-    if let Some(end) = why.find(" (os error") {
-        why.truncate(end);
-        why = why.to_lowercase();
-    }
+    let why = io_reason(error);
     let call = if error.raw_os_error().is_some() { "connect: " } else { "" };
     match address {
         Address::Unix(path) => format!("dial unix {}: {call}{why}", path.display()),

@@ -15,6 +15,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use crate::client::Stream;
+use crate::error::io_reason;
 
 /// The settings of TLS; none of them is needed for an agent whose certificate the system trusts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -55,7 +56,7 @@ pub enum TlsError {
         source: PemError,
     },
     /// The folder of CAs.
-    #[error("Error loading CA Directory: open {}: {}", .folder.display(), plain(.error))]
+    #[error("Error loading CA Directory: open {}: {}", .folder.display(), io_reason(.error))]
     Folder {
         /// The folder.
         folder: PathBuf,
@@ -93,18 +94,10 @@ pub enum TlsError {
     Setup(rustls::Error),
 }
 
-fn plain(error: &io::Error) -> String {
-    let text = error.to_string();
-    match text.find(" (os error") {
-        Some(end) => text[..end].to_lowercase(),
-        None => text,
-    }
-}
-
 fn pem_text(file: &Path, error: &PemError) -> String {
     match error {
-        PemError::Io(error) => format!("open {}: {}", file.display(), plain(error)),
-        PemError::NoItemsFound => format!("{}: no PEM data of that kind in it", file.display()),
+        PemError::Io(error) => format!("open {}: {}", file.display(), io_reason(error)),
+        PemError::NoItemsFound => format!("{}: it contains no PEM block of the required type", file.display()),
         other => format!("{}: {other}", file.display()),
     }
 }
@@ -166,18 +159,11 @@ impl Tls {
     }
 }
 
-/// Reads a PEM file of bounded size, without the byte order mark that some editors write.
+/// Reads a PEM file in any text encoding, up to a size limit.
 fn read_pem(file: &Path) -> Result<Vec<u8>, PemError> {
-    use std::io::Read as _;
-    const MAX_BYTES: u64 = 8 << 20;
-    let mut pem = Vec::new();
-    let read = std::fs::File::open(file).and_then(|file| file.take(MAX_BYTES + 1).read_to_end(&mut pem));
-    let invalid = |reason| Err(PemError::Io(io::Error::other(reason)));
-    match (read.map_err(PemError::Io)? as u64, pem.as_slice()) {
-        (length, _) if length > MAX_BYTES => invalid("the file is too large; at most 8 MiB are read"),
-        (_, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) => invalid("the file is in UTF-16; save it with the encoding UTF-8"),
-        (_, [0xef, 0xbb, 0xbf, rest @ ..] | rest) => Ok(rest.to_vec()),
-    }
+    const MAX_PEM_BYTES: u64 = 8 << 20;
+    let text = nomadd_fs::read_text(file, MAX_PEM_BYTES).map_err(|error| PemError::Io(error.into()))?;
+    Ok(text.into_bytes())
 }
 
 fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, PemError> {
@@ -204,7 +190,7 @@ fn roots(file: Option<&Path>, folder: Option<&Path>) -> Result<RootCertStore, Tl
     let wrong = |error| TlsError::Folder { folder: folder.to_owned(), error };
     for entry in std::fs::read_dir(folder).map_err(wrong)? {
         let file = entry.map_err(wrong)?.path();
-        if file.is_file() {
+        if file.is_file() && !nomadd_fs::is_editor_or_os_file(&file) {
             let found = certificates(&file).map_err(|source| TlsError::Ca { file, source })?;
             roots.add_parsable_certificates(found);
         }
@@ -240,7 +226,7 @@ impl Refused {
             None if error.kind() == io::ErrorKind::UnexpectedEof => {
                 Self(format!("tls: the connection was closed during the handshake; {}", help::PLAIN))
             }
-            None => Self(format!("tls: {}", plain(error))),
+            None => Self(format!("tls: {}", io_reason(error))),
         }
     }
 

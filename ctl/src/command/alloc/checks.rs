@@ -31,7 +31,10 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     let chosen = choose::allocation(&context, prefix, Length::of(args.verbose)).await?;
     let request = Request::get(format!("/v1/client/allocation/{}/checks", chosen.id));
     let answer = chosen.client.call::<Value>(request).await;
-    let value = answer.map_err(|error| Failure::request("querying allocation checks", &error))?.value;
+    let value = match answer {
+        Ok(answer) => answer.value,
+        Err(error) => return Err(chosen.explain("", Failure::request("querying allocation checks", &error)).await),
+    };
     if let Some(text) = args.output.render(&value)? {
         print!("{text}");
         return Ok(0);
@@ -60,8 +63,9 @@ fn table(checks: &BTreeMap<String, AllocCheckStatus>) -> String {
             ("StatusCode", if check.status_code == 0 { String::new() } else { check.status_code.to_string() }),
             ("Mode", check.mode.clone()),
             ("Timestamp", text::local(Time(check.timestamp.saturating_mul(1_000_000_000)))),
-            ("Output", check.output.lines().map(text::printable).collect::<Vec<_>>().join("\n")),
         ];
+        let output = check.output.lines().map(text::printable).collect::<Vec<_>>().join("\n");
+        let rows = [&rows.map(|(key, value)| (key, text::printable(&value)))[..], &[("Output", output)]].concat();
         for (key, value) in rows.iter().filter(|(_, value)| !value.is_empty()) {
             out.push_str(&format!("\n{key:<11} =  {value}"));
         }

@@ -1,13 +1,16 @@
 //! Which allocation and which task somebody means: by id, or any of a job; the only task, or a named one.
 
 use nomadd_api::{Client, Request};
-use nomadd_model::{AllocationListStub, ClientStatus, Job};
+use nomadd_model::{AllocationListStub, ClientStatus, Job, JobStatus, TaskStatus};
 use serde_json::Value;
 
 use crate::command::{find, job};
 use crate::context::Context;
 use crate::failure::{Failure, command};
 use crate::text::{self, Length};
+
+/// How often a command that waits checks for a new allocation.
+const PLACEMENT_POLL: std::time::Duration = std::time::Duration::from_millis(500);
 
 /// An allocation, and a client of its namespace.
 #[derive(Debug)]
@@ -25,33 +28,88 @@ pub async fn allocation(context: &Context, prefix: &str, length: Length) -> Resu
     Ok(Chosen { id: found.id.to_string(), client })
 }
 
-/// An allocation of a job with the group and task, unless they are "": the newest running one, or the newest at all.
-pub async fn of_job(context: &Context, prefix: &str, group: &str, task: &str) -> Result<Chosen, Failure> {
-    let found = job::resolve::job(&context.client, prefix).await?;
-    let asked = found.client.call::<Option<Vec<AllocationListStub>>>(Request::get(found.path("/allocations"))).await;
-    let all = asked.map_err(|error| Failure::request("querying job allocations", &error))?.value.unwrap_or_default();
-    let here = all.into_iter().filter(|allocation| group.is_empty() || allocation.task_group == group);
-    // The job says which groups have the task, because an allocation that has not started reports no tasks.
-    let mut groups = Vec::new();
-    if !task.is_empty() {
-        let asked = found.client.call::<Job>(Request::get(found.path(""))).await;
-        let job = asked.map_err(|error| Failure::request("querying job", &error))?.value;
-        let with_task = job.task_groups.iter().filter(|group| group.tasks.iter().any(|known| *known.name == *task));
-        groups.extend(with_task.map(|group| group.name.to_string()));
+/// The flags and arguments that select an allocation.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Selector<'a> {
+    /// An allocation ID or prefix; with `by_job`, a job ID or prefix.
+    pub prefix: &'a str,
+    /// Whether `-job` is set.
+    pub by_job: bool,
+    /// The required task group, or "" for any.
+    pub group: &'a str,
+    /// The required task, or "" for any.
+    pub task: &'a str,
+    /// Whether to wait for a matching allocation to be placed.
+    pub wait: bool,
+}
+
+/// Selects an allocation by its ID, or with `-job` the best match among those of a job.
+pub async fn select(context: &Context, selector: Selector<'_>, length: Length) -> Result<Chosen, Failure> {
+    if selector.by_job {
+        return of_job(context, selector).await;
     }
-    let newest = here.max_by_key(|found| {
-        let has_task = groups.iter().any(|group| *found.task_group == **group) || found.task_states.contains_key(task);
-        (has_task, found.client_status == ClientStatus::Running, found.create_index, found.id)
+    if !selector.group.is_empty() {
+        eprintln!("Warning: -group has no effect without -job");
+    }
+    allocation(context, selector.prefix, length).await
+}
+
+/// Selects among the allocations of a job that have the group and the task: the newest in which the task runs, else
+/// the newest running one, else the newest.
+pub async fn of_job(context: &Context, selector: Selector<'_>) -> Result<Chosen, Failure> {
+    let Selector { prefix, group, task, wait, by_job: _ } = selector;
+    let (found, context) = job::read::job(prefix, context).await?;
+    let mut is_announced = false;
+    loop {
+        let all = job::read::allocations(&found, &context, false).await?;
+        if task.is_empty()
+            && let Some(id) = best(&all, None, group, task)
+        {
+            return Ok(Chosen { id, client: found.client });
+        }
+        let job: Job = job::read::get(&context, Request::get(found.path("")), "querying job").await?;
+        if let Some(id) = best(&all, Some(&job), group, task) {
+            return Ok(Chosen { id, client: found.client });
+        }
+        job::names::check(&job, &all, &[group], &[task])?;
+        let suggest = |name| command(name, &found.client.namespace, &text::shell_word(&found.id));
+        if job.periodic.is_some() || job::status::block::is_parameterized(&job) {
+            return Err(Failure::new(format!(
+                "Job {:?} has no allocations of its own: name one of the child jobs that '{}' lists",
+                found.id,
+                suggest("job status")
+            )));
+        }
+        let mut missing = format!("Job {:?} has no allocations", found.id);
+        missing.extend((!group.is_empty()).then(|| format!(" in group {group:?}")));
+        missing.extend((!task.is_empty()).then(|| format!(" with task {task:?}")));
+        if !wait || job.stop || job.status == JobStatus::Dead {
+            return Err(Failure::new(format!("{missing}: '{}' shows why", suggest("job why"))));
+        }
+        if !std::mem::replace(&mut is_announced, true) {
+            eprintln!("{missing} yet; waiting for one ('{}' shows why)", suggest("job why"));
+        }
+        tokio::time::sleep(PLACEMENT_POLL).await;
+    }
+}
+
+/// Returns the ID of the best match. An allocation that has not started reports no tasks, so the job supplies them.
+fn best(allocations: &[AllocationListStub], job: Option<&Job>, group: &str, task: &str) -> Option<String> {
+    let has_task = |allocation: &AllocationListStub| {
+        if !allocation.task_states.is_empty() {
+            return allocation.task_states.contains_key(task);
+        }
+        let groups = job.iter().flat_map(|job| &job.task_groups).filter(|group| *group.name == *allocation.task_group);
+        groups.flat_map(|group| &group.tasks).any(|known| *known.name == *task)
+    };
+    let matching = allocations.iter().filter(|allocation| {
+        (group.is_empty() || *allocation.task_group == *group) && (task.is_empty() || has_task(allocation))
     });
-    let id = newest.map(|found| found.id.to_string()).ok_or_else(|| {
-        let of_group = if group.is_empty() { String::new() } else { format!(" in group {group:?}") };
-        Failure::new(format!(
-            "Job {:?} has no allocations{of_group}: '{}' tells why",
-            found.id,
-            command("job why", &found.client.namespace, &found.id)
-        ))
-    })?;
-    Ok(Chosen { id, client: found.client })
+    let best = matching.max_by_key(|allocation| {
+        let task_runs = allocation.task_states.get(task).is_some_and(|state| state.state == TaskStatus::Running);
+        (task_runs, allocation.client_status == ClientStatus::Running, allocation.create_index, allocation.id)
+    });
+    best.map(|allocation| allocation.id.to_string())
 }
 
 impl Chosen {
@@ -72,10 +130,58 @@ impl Chosen {
         known(task, &self.tasks().await?)
     }
 
+    /// Reads the states of the allocation and its tasks.
+    pub async fn state(&self) -> Result<AllocationListStub, Failure> {
+        let response = self.client.call(Request::get(format!("/v1/allocation/{}", self.id))).await;
+        Ok(response.map_err(|error| Failure::request("querying allocation", &error))?.value)
+    }
+
+    /// Appends to a failure why the task is not running, if that is so. With "" it covers all tasks.
+    pub async fn explain(&self, task: &str, failure: Failure) -> Failure {
+        // A failure without a message is a closed pipe.
+        if failure.message.is_empty() {
+            return failure;
+        }
+        let Some(reason) = self.state().await.ok().and_then(|state| not_running(&state, task)) else { return failure };
+        let status = command("alloc status", &self.client.namespace, &Length::Short.id(&self.id));
+        Failure { message: format!("{}\n{reason}\nSee '{status}'", failure.message.trim_end()), ..failure }
+    }
+
     /// The only task, or a failure that lists them.
     pub async fn only_task(&self) -> Result<String, Failure> {
         pick(&self.id, &self.tasks().await?)
     }
+}
+
+/// Describes why a task, or with "" the allocation, is not running. Returns `None` if it is.
+pub fn not_running(allocation: &AllocationListStub, task: &str) -> Option<String> {
+    let id = Length::Short.id(allocation.id);
+    if allocation.task_states.is_empty() {
+        return Some(match allocation.client_status {
+            ClientStatus::Pending => format!("Allocation {id:?} is pending: its node has not started it yet"),
+            ClientStatus::Running => return None,
+            status => format!("Allocation {id:?} is {status}, and none of its tasks has started"),
+        });
+    }
+    if matches!(allocation.client_status, ClientStatus::Lost | ClientStatus::Unknown) {
+        return Some(format!("Allocation {id:?} is {}: its node is not connected", allocation.client_status));
+    }
+    let states = || allocation.task_states.iter().filter(|(name, _)| task.is_empty() || name.as_str() == task);
+    if states().next().is_none() || states().any(|(_, state)| state.state == TaskStatus::Running) {
+        return None;
+    }
+    let lines = states().map(|(name, state)| {
+        let event = state.events.last().map(|event| format!(" ({}: {})", event.kind, event.display_message()));
+        let mut line = format!("Task {:?} is {}{}", name.as_str(), state.state, event.unwrap_or_default());
+        // A task that has never started usually waits for others: prestart tasks, or for a poststop task the main ones.
+        if state.state == TaskStatus::Pending && state.started_at.0 == 0 {
+            let running = allocation.task_states.iter().filter(|(_, other)| other.state == TaskStatus::Running);
+            let names: Vec<_> = running.map(|(name, _)| format!("{:?}", name.as_str())).collect();
+            line.extend((!names.is_empty()).then(|| format!("; running now: {}", names.join(", "))));
+        }
+        text::printable(&line)
+    });
+    Some(lines.collect::<Vec<_>>().join("\n"))
 }
 
 fn tasks(allocation: &Value) -> Vec<String> {
@@ -89,8 +195,8 @@ fn known(task: &str, tasks: &[String]) -> Result<(), Failure> {
     if tasks.iter().any(|known| known == task) {
         return Ok(());
     }
-    let list: String = tasks.iter().map(|task| format!("\n  * {task}")).collect();
-    let meant = text::closest(task, tasks.iter().map(String::as_str));
+    let list: String = tasks.iter().map(|task| format!("\n  * {}", text::printable(task))).collect();
+    let meant = nomadd_text::nearest(task, tasks.iter().map(String::as_str));
     let hint = meant.map(|name| format!("\nDid you mean {name:?}?")).unwrap_or_default();
     Err(Failure::new(format!("Could not find task named: {task}, found:{list}{hint}")))
 }
@@ -100,7 +206,7 @@ fn pick(id: &str, tasks: &[String]) -> Result<String, Failure> {
         [only] => Ok(only.clone()),
         [] => Err(Failure::new(format!("Could not find tasks of allocation {:?}", Length::Short.id(id)))),
         many => {
-            let list: String = many.iter().map(|task| format!("  * {task}\n")).collect();
+            let list: String = many.iter().map(|task| format!("  * {}\n", text::printable(task))).collect();
             Err(Failure::new(format!(
                 "Allocation {:?} is running the following tasks:\n{list}\nPlease specify the task.",
                 Length::Short.id(id)
@@ -111,7 +217,46 @@ fn pick(id: &str, tasks: &[String]) -> Result<String, Failure> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+
+    fn stub(index: u64, group: &str, status: &str, states: Value) -> AllocationListStub {
+        let id = format!("{index:08}-0000-0000-0000-000000000000");
+        let stub =
+            json!({"ID": id, "CreateIndex": index, "TaskGroup": group, "ClientStatus": status, "TaskStates": states});
+        serde_json::from_value(stub).unwrap()
+    }
+
+    #[test]
+    fn the_allocation_is_selected_after_group_and_task_are_applied() {
+        let job: Job =
+            serde_json::from_value(json!({"TaskGroups": [{"Name": "c", "Tasks": [{"Name": "late"}]}]})).unwrap();
+        let all = [
+            stub(1, "a", "running", json!({"api": {"State": "running"}})),
+            stub(2, "a", "running", json!({"api": {"State": "pending"}})),
+            stub(3, "b", "running", json!({"shell": {"State": "running"}})),
+            stub(4, "c", "pending", Value::Null),
+        ];
+        let best = |group, task| best(&all, Some(&job), group, task).map(|id| id[7..8].to_owned());
+        for (group, task, expected) in [
+            ("", "", Some("3")),
+            ("", "api", Some("1")),
+            ("", "late", Some("4")),
+            ("a", "", Some("2")),
+            ("b", "api", None),
+        ] {
+            assert_eq!(best(group, task).as_deref(), expected, "{group} {task}");
+        }
+    }
+
+    #[test]
+    fn a_task_that_is_not_running_is_explained() {
+        let allocation = stub(1, "g", "pending", json!({"init": {"State": "running"}, "web": {"State": "pending"}}));
+        assert_eq!(not_running(&allocation, "web").unwrap(), "Task \"web\" is pending; running now: \"init\"");
+        assert_eq!((not_running(&allocation, "init"), not_running(&allocation, "")), (None, None));
+        assert!(not_running(&stub(1, "g", "pending", Value::Null), "").unwrap().contains("has not started it yet"));
+    }
 
     #[test]
     fn one_task_is_chosen_and_of_several_one_must_be_named() {

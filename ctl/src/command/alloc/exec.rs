@@ -7,7 +7,7 @@ use tokio::io::AsyncReadExt as _;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
-use super::choose;
+use super::choose::{self, Selector};
 use super::stream::{self, To};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome, chain};
@@ -65,10 +65,8 @@ pub async fn run(args: Args, context: Context) -> Outcome {
         Some((_, [])) => return Err(Failure::usage("A command is required", "alloc exec")),
         Some((first, command)) => (first, command),
     };
-    let chosen = match args.job {
-        true => choose::of_job(&context, first, &args.group, &args.task).await?,
-        false => choose::allocation(&context, first, Length::Short).await?,
-    };
+    let selector = Selector { prefix: first, by_job: args.job, group: &args.group, task: &args.task, wait: false };
+    let chosen = choose::select(&context, selector, Length::Short).await?;
     let task = if args.task.is_empty() {
         chosen.only_task().await?
     } else {
@@ -78,7 +76,10 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     let words = serde_json::to_string(command).map_err(|error| Failure::new(error.to_string()))?;
     let request =
         Request::get(format!("/v1/client/allocation/{}/exec", chosen.id)).query("task", &task).query("command", words);
-    args.session.run(&chosen.client, request, &context, "alloc exec").await
+    match args.session.run(&chosen.client, request, &context, "alloc exec").await {
+        Err(failure) => Err(chosen.explain(&task, failure).await),
+        done => done,
+    }
 }
 
 impl Session {

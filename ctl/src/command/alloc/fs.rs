@@ -1,9 +1,9 @@
 //! `alloc fs`: the folders and files of an allocation.
 
 use nomadd_api::{ApiError, Request};
-use nomadd_model::AllocFileInfo;
+use nomadd_model::{AllocFileInfo, ClientStatus};
 
-use super::choose::{self, Chosen};
+use super::choose::{self, Chosen, Selector};
 use super::stream::{self, Part, Shown, To};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome, chain};
@@ -58,11 +58,9 @@ pub async fn run(args: Args, context: Context) -> Outcome {
         _ => return Err(Failure::usage("This command takes one or two arguments: <allocation> <path>", "alloc fs")),
     };
     let part = stream::part(args.tail, args.lines, args.bytes).map_err(|text| Failure::usage(text, "alloc fs"))?;
-    let chosen = match args.job {
-        true => choose::of_job(&context, first, &args.group, "").await?,
-        false => choose::allocation(&context, first, Length::of(args.verbose)).await?,
-    };
-    let file: AllocFileInfo = ask(&chosen, "stat", path).await?;
+    let selector = Selector { prefix: first, by_job: args.job, group: &args.group, task: "", wait: args.follow };
+    let chosen = choose::select(&context, selector, Length::of(args.verbose)).await?;
+    let file = file_info(&chosen, path, args.follow).await?;
     if args.stat {
         return print(&args.output, &file, || stat(&file, args.machine));
     }
@@ -81,6 +79,27 @@ pub async fn run(args: Args, context: Context) -> Outcome {
             done.map_err(|error| Failure::new(format!("error reading file: {}", chain(&error))))?.map(|()| 0)
         }
         _ = tokio::signal::ctrl_c() => Ok(0),
+    }
+}
+
+/// Reads a file's metadata. With `follow` it waits for the file while the allocation is pending.
+async fn file_info(chosen: &Chosen, path: &str, follow: bool) -> Result<AllocFileInfo, Failure> {
+    let request = Request::get(format!("/v1/client/fs/stat/{}", chosen.id)).query("path", path);
+    let (mut may_appear, mut is_announced) = (follow, false);
+    loop {
+        let error = match chosen.client.call(request.clone()).await {
+            Ok(response) => return Ok(response.value),
+            Err(error) => error,
+        };
+        // Like Nomad, the agent reports a missing file with one of several status codes.
+        if !may_appear || !matches!(error.status(), Some(400 | 404 | 500)) {
+            return Err(chosen.explain("", Failure::new(chain(&error))).await);
+        }
+        may_appear = chosen.state().await?.client_status == ClientStatus::Pending;
+        if may_appear && !std::mem::replace(&mut is_announced, true) {
+            eprintln!("Waiting for {path:?}: the allocation is pending");
+        }
+        tokio::time::sleep(stream::START_POLL).await;
     }
 }
 

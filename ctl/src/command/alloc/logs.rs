@@ -1,15 +1,15 @@
 //! `alloc logs`: what a task wrote, and what it goes on to write.
 
-use nomadd_api::{ApiError, Request};
+use std::sync::Once;
 
-use super::choose::{self, Chosen};
-use super::stream::{self, Shown, To};
+use nomadd_api::{ApiError, Request};
+use nomadd_model::{ClientStatus, TaskStatus};
+
+use super::choose::{self, Chosen, Selector};
+use super::stream::{self, START_POLL, Shown, To};
 use crate::context::Context;
 use crate::failure::{self, Failure, Outcome};
 use crate::text::Length;
-
-/// How often `-f` checks whether a task has started.
-const START_POLL: std::time::Duration = std::time::Duration::from_millis(250);
 
 /// Whose output, which, and how much of it.
 #[derive(Debug, clap::Args)]
@@ -60,10 +60,9 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     };
     let part = stream::part(args.tail, args.lines, args.bytes).map_err(|text| Failure::usage(text, "alloc logs"))?;
     let task = args.task.clone().or(task);
-    let chosen = match args.job {
-        true => choose::of_job(&context, first, &args.group, task.as_deref().unwrap_or_default()).await?,
-        false => choose::allocation(&context, first, Length::of(args.verbose)).await?,
-    };
+    let named = task.as_deref().unwrap_or_default();
+    let selector = Selector { prefix: first, by_job: args.job, group: &args.group, task: named, wait: args.follow };
+    let chosen = choose::select(&context, selector, Length::of(args.verbose)).await?;
     let task = match task {
         Some(task) => task,
         None => chosen
@@ -77,9 +76,10 @@ pub async fn run(args: Args, context: Context) -> Outcome {
         named => named,
     };
     let both = out && error;
+    let announce = Once::new();
     let of = |kind: &'static str, to: To| {
         let shown = Shown { part, follow: args.follow, to };
-        one(&chosen, &task, kind, shown)
+        one(&chosen, &task, kind, shown, &announce)
     };
     let to_stderr = if both { To::Stderr } else { To::Stdout };
     let streams = async {
@@ -102,27 +102,27 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     }
 }
 
-async fn one(chosen: &Chosen, task: &str, kind: &'static str, shown: Shown) -> Result<(), Failure> {
+/// Prints one log. With `-f` it waits for a pending task, and `announce` makes both logs report that only once.
+async fn one(chosen: &Chosen, task: &str, kind: &'static str, shown: Shown, announce: &Once) -> Result<(), Failure> {
     let request = Request::get(format!("/v1/client/fs/logs/{}", chosen.id)).query("task", task).query("type", kind);
     let mut may_start = shown.follow;
     loop {
         match stream::show(&chosen.client, request.clone(), shown).await {
             // The task may start between the two requests, so the first answer that it is not pending gets one more try.
             Err(error) if error.is_not_found() && may_start => {
-                may_start = is_pending(chosen, task).await?;
+                chosen.must_have(task).await?;
+                let allocation = chosen.state().await?;
+                may_start = matches!(allocation.client_status, ClientStatus::Pending | ClientStatus::Running)
+                    && allocation.task_states.get(task).is_none_or(|state| state.state == TaskStatus::Pending);
+                if let Some(reason) = choose::not_running(&allocation, task).filter(|_| may_start) {
+                    announce.call_once(|| eprintln!("Waiting for the task to start. {reason}"));
+                }
                 tokio::time::sleep(START_POLL).await;
             }
-            result => return result.map_err(|error| refused(kind, &error))?,
+            Err(error) => return Err(chosen.explain(task, refused(kind, &error)).await),
+            Ok(written) => return written,
         }
     }
-}
-
-/// Whether the task has yet to start.
-async fn is_pending(chosen: &Chosen, task: &str) -> Result<bool, Failure> {
-    chosen.must_have(task).await?;
-    let allocation = chosen.read().await?;
-    let is_live = matches!(allocation["ClientStatus"].as_str(), Some("pending" | "running"));
-    Ok(is_live && matches!(allocation["TaskStates"][task]["State"].as_str(), None | Some("pending")))
 }
 
 fn refused(kind: &str, error: &ApiError) -> Failure {

@@ -44,12 +44,14 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     if !task.is_empty() {
         chosen.must_have(&task).await?;
     }
-    let body = AllocationRestartRequest { all_tasks: args.all_tasks, task_name: task };
+    let body = AllocationRestartRequest { all_tasks: args.all_tasks, task_name: task.clone() };
     let request = Request::put(format!("/v1/client/allocation/{}/restart", chosen.id)).json(&body);
     let sent = match request {
         Ok(request) => chosen.client.bytes(request).await.map(|_| ()),
         Err(error) => Err(error),
     };
-    sent.map_err(|error| Failure::new(format!("Failed to restart allocation:\n\n{}", failure::chain(&error))))?;
-    Ok(0)
+    let Err(error) = sent else { return Ok(0) };
+    Err(chosen
+        .explain(&task, Failure::new(format!("Failed to restart allocation:\n\n{}", failure::chain(&error))))
+        .await)
 }

@@ -40,12 +40,12 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     if !task.is_empty() {
         chosen.must_have(&task).await?;
     }
-    let body = AllocSignalRequest { signal: args.signal, task };
+    let body = AllocSignalRequest { signal: args.signal, task: task.clone() };
     let request = Request::put(format!("/v1/client/allocation/{}/signal", chosen.id)).json(&body);
     let sent = match request {
         Ok(request) => chosen.client.bytes(request).await.map(|_| ()),
         Err(error) => Err(error),
     };
-    sent.map_err(|error| Failure::request("signalling allocation", &error))?;
-    Ok(0)
+    let Err(error) = sent else { return Ok(0) };
+    Err(chosen.explain(&task, Failure::request("signalling allocation", &error)).await)
 }

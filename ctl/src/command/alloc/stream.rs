@@ -39,6 +39,8 @@ pub struct Shown {
     pub to: To,
 }
 
+/// How often `-f` checks whether a task has started or a file exists.
+pub const START_POLL: Duration = Duration::from_millis(250);
 /// How many bytes of the end are read for each line that is wanted, at first.
 const LINE: u64 = 256;
 /// At most so much of the end is read for the last lines, in bytes.

@@ -4,8 +4,9 @@ use nomadd_api::{ApiError, Request};
 use nomadd_model::Evaluation;
 use serde_json::Value;
 
+use crate::command::page;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome, program};
+use crate::failure::{Failure, Outcome};
 use crate::hint;
 use crate::output::Output;
 use crate::show::evaluations::failures;
@@ -59,13 +60,8 @@ pub async fn run(args: Args, context: Context) -> Outcome {
         true => println!("No evals found"),
         false => println!("{}", table(&found, Length::of(args.verbose))),
     }
-    if !answer.meta.next_token.is_empty() {
-        println!(
-            "\nResults have been paginated. To get the next page run:\n\n{} eval list -page-token {}",
-            program(),
-            answer.meta.next_token
-        );
-    }
+    let flags = [("job", args.job.as_str()), ("status", &args.status), ("filter", &args.filter)];
+    page::print_next("eval list", &flags, args.per_page, &answer.meta.next_token, &context);
     hint::web_ui(&context, "evaluations", "/evaluations").await;
     Ok(0)
 }

@@ -46,8 +46,7 @@ fn must_know(topic: &str) -> Result<(), Failure> {
     if name.is_empty() || TOPICS.contains(&name) {
         return Ok(());
     }
-    let same = TOPICS.into_iter().find(|known| known.eq_ignore_ascii_case(name));
-    let hint = match same.or_else(|| crate::text::closest(name, TOPICS)) {
+    let hint = match nomadd_text::nearest(name, TOPICS) {
         Some(meant) => format!("did you mean {meant:?}?"),
         None => format!("there are {}", TOPICS[1..].join(", ")),
     };
@@ -122,6 +121,7 @@ fn text(event: &Value) -> String {
     }
     let namespace = word("Namespace");
     let key = if namespace.is_empty() { word("Key").to_owned() } else { format!("{namespace}/{}", word("Key")) };
+    let key = crate::text::printable(&key);
     format!(
         "{:>8}  {:<10}  {:<29}  {key}  {}\n",
         event["Index"].to_string(),

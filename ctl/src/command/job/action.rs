@@ -4,7 +4,7 @@ use nomadd_api::Request;
 use nomadd_model::JobAction;
 
 use super::read;
-use crate::command::alloc::choose;
+use crate::command::alloc::choose::{self, Chosen, Selector};
 use crate::command::alloc::exec::Session;
 use crate::command::{arguments, find};
 use crate::context::Context;
@@ -60,16 +60,20 @@ pub async fn run(args: Args, context: Context) -> Outcome {
         let action = select(&actions, name, &group, &task)?;
         (group, task) = (action.task_group_name.to_string(), action.task_name.to_string());
     }
-    let id = match allocation {
-        Some(allocation) => allocation.id.to_string(),
-        None => choose::of_job(&context, &found.id, &group, &task).await?.id,
+    let selector = Selector { prefix: &found.id, by_job: true, group: &group, task: &task, wait: false };
+    let chosen = match allocation {
+        Some(allocation) => Chosen { id: allocation.id.to_string(), client: context.client.clone() },
+        None => choose::of_job(&context, selector).await?,
     };
     let request = Request::get(found.path("/action"))
         .query("action", name)
-        .query("allocID", id)
+        .query("allocID", &chosen.id)
         .query("group", group)
-        .query("task", task);
-    args.session.run(&context.client, request, &context, "job action").await
+        .query("task", &task);
+    match args.session.run(&context.client, request, &context, "job action").await {
+        Err(failure) => Err(chosen.explain(&task, failure).await),
+        done => done,
+    }
 }
 
 /// The one action of this name; an empty group or task matches all.

@@ -100,7 +100,7 @@ pub async fn run(args: Args, context: Context) -> Outcome {
 
 fn read(source: &str) -> Result<Vec<u8>, Failure> {
     input::bytes(source, MAX_INPUT_BYTES).map_err(|error| match error {
-        InputError::TooLarge(_) => {
+        InputError::Content(_) => {
             Failure::new(format!("Error reading input data: {source}: a payload is limited to 16384 bytes"))
         }
         error => Failure::new(format!("Error reading input data: {source}: {error}")),

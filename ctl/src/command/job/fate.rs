@@ -97,7 +97,9 @@ fn told(namespace: &str, id: &str, fate: Fate) -> String {
     match fate {
         Fate::Succeeded => format!("Job {id:?} succeeded"),
         Fate::Overrun => format!("Job {id:?} was ended by max_run_duration before it was done"),
-        Fate::Failed(_) => format!("Job {id:?} failed: see '{}'", command("job why", namespace, id)),
+        Fate::Failed(_) => {
+            format!("Job {id:?} failed: see '{}'", command("job why", namespace, &crate::text::shell_word(id)))
+        }
     }
 }
 
@@ -117,7 +119,7 @@ fn left_alone(namespace: &str, id: &str, kind: JobType, fate: Fate) -> Failure {
         Fate::Overrun => "was ended by max_run_duration",
         Fate::Failed(_) => "had failed",
     };
-    let stop = command("job stop", namespace, id);
+    let stop = command("job stop", namespace, &crate::text::shell_word(id));
     let mut message = format!(
         "Nothing ran: job {id:?} was registered without a change, and {had} before\n\
          To run it again, have a value in its file change each time, as 'meta {{ run = uuidv4() }}' does, \
@@ -125,7 +127,7 @@ fn left_alone(namespace: &str, id: &str, kind: JobType, fate: Fate) -> Failure {
     );
     // A sysbatch job has no second try on a node.
     if matches!(fate, Fate::Failed(_)) && kind == JobType::Batch {
-        let again = command("job eval -force-reschedule", namespace, id);
+        let again = command("job eval -force-reschedule", namespace, &crate::text::shell_word(id));
         message.push_str(&format!("; '{again}' tries again what failed"));
     }
     Failure { code: NOTHING_RAN, message }

@@ -58,7 +58,7 @@ pub async fn run(args: Args, context: Context) -> Outcome {
             let versions = answer["Versions"].as_array_mut().map(std::mem::take).unwrap_or_default();
             let wanted = versions.into_iter().find(|job| job["Version"] == version);
             wanted.ok_or_else(|| {
-                let history = command("job history", &found.client.namespace, &found.id);
+                let history = command("job history", &found.client.namespace, &crate::text::shell_word(&found.id));
                 Failure::new(format!(
                     "Error inspecting job: job {:?} has no version {version}: '{history}' lists those that are kept",
                     found.id

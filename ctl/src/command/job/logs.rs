@@ -104,6 +104,11 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     if args.journal || args.since.is_some() || args.until.is_some() {
         return journal::run(&args, last, &found, &context).await;
     }
+    if args.group.is_some() || args.task.is_some() {
+        let job = read::get(&context, Request::get(found.path("")), "querying job").await?;
+        let allocations = read::allocations(&found, &context, false).await?;
+        super::names::check(&job, &allocations, args.group.as_deref().as_slice(), args.task.as_deref().as_slice())?;
+    }
     if args.follow {
         let mut open: BTreeSet<(AllocationId, String, &'static str)> = BTreeSet::new();
         let mut last = last;
@@ -141,7 +146,7 @@ pub async fn run(args: Args, context: Context) -> Outcome {
         }
     }
     if count == 0 {
-        return Err(Failure::new(format!("No allocation of job {:?} has logs yet", found.id)));
+        return Err(Failure::new(format!("No allocation of job {:?} has logs yet; -f waits for them", found.id)));
     }
     if broken > 0 {
         return Err(Failure::new(format!("{broken} of {count} logs could not be read to their end")));
@@ -221,7 +226,8 @@ async fn look(found: &Found, context: &Context, index: u64) -> Result<(Vec<Alloc
     let request = Request::get(found.path("/allocations")).query("index", index).query("wait", "30s");
     let answer = context.client.call::<Option<Vec<AllocationListStub>>>(request).await;
     let answer = answer.map_err(|error| Failure::request("retrieving allocations", &error))?;
-    Ok((answer.value.unwrap_or_default(), answer.meta.index))
+    // The index is 0 until the first allocation exists, and a query with index 0 would not block.
+    Ok((answer.value.unwrap_or_default(), answer.meta.index.max(1)))
 }
 
 /// Copies lines to the printer until they are over. Agents are restarted while tasks run on: what broke off is tried again, less
@@ -271,7 +277,7 @@ fn logs(allocation: &AllocationListStub, args: &Args, context: &Context) -> Vec<
         .flat_map(|(task, _)| {
             let id = &id;
             kinds.iter().map(move |kind| {
-                let prefix = prefix(context, &crate::text::printable(&format!("{id} {task}")), kind);
+                let prefix = prefix(context, &format!("{id} {task}"), kind);
                 Log { allocation: allocation.id, task: task.to_string(), kind, prefix, pattern: args.grep.clone() }
             })
         })
@@ -281,5 +287,5 @@ fn logs(allocation: &AllocationListStub, args: &Args, context: &Context) -> Vec<
 /// What stands before a line: whose it is, with a mark for its stream.
 fn prefix(context: &Context, whose: &str, kind: &str) -> String {
     let (style, mark) = if kind == "stderr" { ("31", "!") } else { ("36", "|") };
-    context.paint(style, &format!("{whose} {mark}"))
+    context.paint(style, &format!("{} {mark}", crate::text::printable(whose)))
 }

@@ -86,6 +86,15 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     };
     let (found, context) = read::job(prefix, &context).await?;
     let mut allocations = read::allocations(&found, &context, false).await?;
+    if !args.groups.is_empty() || !args.tasks.is_empty() {
+        let job: Job = read::get(&context, Request::get(found.path("")), "retrieving job").await?;
+        let [groups, tasks] = [&args.groups, &args.tasks].map(|names| Vec::from_iter(names.iter().map(String::as_str)));
+        super::names::check(&job, &allocations, &groups, &tasks)?;
+    }
+    for allocation in allocations.iter().filter(|allocation| is_skipped(allocation, &args)) {
+        let id = Length::of(args.verbose).id(allocation.id);
+        eprintln!("Skipping allocation {id:?}: it is {}, not running", allocation.client_status);
+    }
     allocations.retain(|allocation| is_wanted(allocation, &args));
     allocations.reverse();
     let Some(size) = batch_size(&args.batch_size, allocations.len()) else {
@@ -95,7 +104,6 @@ pub async fn run(args: Args, context: Context) -> Outcome {
         )));
     };
     if allocations.is_empty() {
-        must_know(&args, &read::get(&context, Request::get(found.path("")), "retrieving job").await?)?;
         println!("No allocations to restart");
         return Ok(0);
     }
@@ -151,18 +159,11 @@ fn failed(failure: &Failure, args: &Args) -> Result<usize, Failure> {
     Ok(1)
 }
 
-/// Refuses groups and tasks that the job does not have.
-fn must_know(args: &Args, job: &Job) -> Result<(), Failure> {
-    let groups: Vec<&str> = job.task_groups.iter().map(|group| group.name.as_str()).collect();
-    let tasks = job.task_groups.iter().flat_map(|group| &group.tasks);
-    let tasks: Vec<&str> = tasks.map(|task| task.name.as_str()).collect();
-    for (kind, named, known) in [("group", &args.groups, groups), ("task", &args.tasks, tasks)] {
-        if let Some(wrong) = named.iter().find(|name| !known.contains(&name.as_str())) {
-            let (id, all) = (&job.id, known.join(", "));
-            return Err(Failure::new(format!("Job {id:?} has no {kind} {wrong:?}, but {all}")));
-        }
-    }
-    Ok(())
+/// Whether an allocation should be running but is not, so that the user expects its restart.
+fn is_skipped(allocation: &AllocationListStub, args: &Args) -> bool {
+    allocation.desired_status == DesiredStatus::Run
+        && matches!(allocation.client_status, ClientStatus::Pending | ClientStatus::Unknown)
+        && (args.groups.is_empty() || args.groups.iter().any(|group| **group == *allocation.task_group))
 }
 
 /// Whether an allocation runs, and is of the groups and has the tasks that were named.
@@ -320,7 +321,7 @@ async fn reschedule(
                 return Err(Failure::new(format!(
                     "Error restarting allocation: {:?} is stopped, and none could take its place: see '{}'",
                     length.id(allocation.id),
-                    command("job why", &found.client.namespace, &found.id)
+                    command("job why", &found.client.namespace, &crate::text::shell_word(&found.id))
                 )));
             }
             _ => {}

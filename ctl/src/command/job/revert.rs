@@ -46,7 +46,7 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     };
     let body = JobRevertRequest { job_id: found.id.clone(), job_version, ..JobRevertRequest::default() };
     let request = Request::put(found.path("/revert"));
-    let answer: JobRegisterResponse = read::send(&context, request, &body, "retrieving job versions").await?;
+    let answer: JobRegisterResponse = read::send(&context, request, &body, "reverting job").await?;
     run::warnings(&answer.warnings, &context);
     if answer.eval_id.is_none() {
         return Ok(0);

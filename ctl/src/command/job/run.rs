@@ -124,12 +124,12 @@ async fn register(
     match context.client.call(request).await {
         Ok(answer) => Ok(answer.value),
         Err(error) => {
-            let text = error.to_string();
+            // The API has no status code for a failed index check.
+            let text = error.reason();
             match text.find("Enforcing job modify index") {
                 Some(start) => {
-                    let reason = text[start..].strip_suffix(')').unwrap_or(&text[start..]);
                     let next = format!("Run '{} job plan' again: it prints the index to pass on", program());
-                    Err(Failure::new(format!("{reason}\nJob not updated\n{next}")))
+                    Err(Failure::new(format!("{}\nJob not updated\n{next}", &text[start..])))
                 }
                 None => Err(file.refused("submitting job", &error)),
             }
@@ -140,13 +140,16 @@ async fn register(
 /// What the reader of the file found odd: standard error, so that output stays what the servers said.
 pub fn say(warnings: &[String]) {
     for warning in warnings {
-        eprintln!("Warning: {warning}");
+        eprintln!("Warning: {}", text::printable_lines(warning));
     }
 }
 
 /// What the servers found odd.
 pub fn warnings(warnings: &str, context: &Context) {
     if !warnings.is_empty() {
-        println!("{}\n", context.paint("1;33", &format!("Job Warnings:\n{}", warnings.trim_end())));
+        println!(
+            "{}\n",
+            context.paint("1;33", &format!("Job Warnings:\n{}", text::printable_lines(warnings.trim_end())))
+        );
     }
 }

@@ -44,7 +44,7 @@ pub async fn run(args: Args, context: Context) -> Outcome {
         Some(group) => return Err(Failure::new(format!("Group {group} not found within job"))),
         None if status.task_groups.len() == 1 => status.task_groups.into_keys().next().unwrap_or_default(),
         None => {
-            let groups: Vec<String> = status.task_groups.into_keys().collect();
+            let groups: Vec<String> = status.task_groups.keys().map(|name| crate::text::printable(name)).collect();
             return Err(Failure::new(format!("Group name required: the job has the groups {}", groups.join(", "))));
         }
     };

@@ -1,5 +1,7 @@
 //! `namespace apply`: writes a namespace from a file, from standard input, or from its name and flags.
 
+use std::io::ErrorKind;
+
 use nomadd_api::Request;
 use nomadd_model::{Namespace, NamespaceCapabilities, NamespaceNodePoolConfiguration};
 
@@ -27,11 +29,19 @@ pub struct Args {
 /// Writes it.
 pub async fn run(args: Args, context: Context) -> Outcome {
     let input = arguments::one(&args.input, "<input>", "namespace apply")?;
+    // A namespace's name has no dot or slash, so with one the argument can only be a path.
+    let may_be_name = input != "-" && !input.contains(['.', '/']);
     let namespace = match specfile::read(input) {
-        Ok((name, text)) if args.json || specfile::is_api_json(&text) => json(&name, &text)?,
-        Ok((name, text)) => file(Fields::parse(&name, &text)?)?,
-        // No such file: it is a name.
-        Err(error) if input != "-" && error.kind() == std::io::ErrorKind::NotFound => {
+        Ok((name, text)) => {
+            if args.description.is_some() || args.quota.is_some() {
+                eprintln!("Warning: -description and -quota are ignored when a file is given");
+            }
+            match args.json || specfile::is_api_json(&text) {
+                true => specfile::parse_api_json(&name, &text, Namespace::FIELDS)?,
+                false => file(Fields::parse(&name, &text)?)?,
+            }
+        }
+        Err(error) if may_be_name && matches!(error.io_kind(), Some(ErrorKind::NotFound | ErrorKind::IsADirectory)) => {
             named(input, &args, &context).await?
         }
         Err(error) => return Err(Failure::new(format!("Error reading {input}: {error}"))),
@@ -58,10 +68,6 @@ async fn named(name: &str, args: &Args, context: &Context) -> Result<Namespace, 
         namespace.quota.clone_from(quota);
     }
     Ok(namespace)
-}
-
-fn json(name: &str, text: &str) -> Result<Namespace, Failure> {
-    serde_json::from_str(text).map_err(|error| Failure::new(format!("Failed to parse input {name}: {error}")))
 }
 
 fn file(mut fields: Fields) -> Result<Namespace, Failure> {

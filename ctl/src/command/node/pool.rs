@@ -11,9 +11,10 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::list::{self, Columns};
+use crate::command::page;
 use crate::command::{arguments, job};
 use crate::context::Context;
-use crate::failure::{Failure, Outcome, program};
+use crate::failure::{Failure, Outcome};
 use crate::output::Output;
 use crate::table::{Block, Table};
 use crate::text::{Length, or_none};
@@ -72,16 +73,6 @@ impl Page {
     }
 }
 
-/// Says how to go on where there is more.
-fn more(next_token: &str, command: &str) {
-    if !next_token.is_empty() {
-        println!(
-            "\nResults have been paginated. To get the next page run:\n\n{} node pool {command} -page-token {next_token}",
-            program()
-        );
-    }
-}
-
 /// Which pools.
 #[derive(Debug, clap::Args)]
 pub struct List {
@@ -135,7 +126,7 @@ async fn all(args: List, context: &Context) -> Outcome {
         table.row([&pool.name, or_none(&pool.description)]);
     }
     println!("{}", if table.is_empty() { "No node pools".to_owned() } else { table.text() });
-    more(&next_token, "list");
+    page::print_next("node pool list", &[("filter", &args.filter)], args.page.per_page, &next_token, context);
     Ok(0)
 }
 
@@ -158,7 +149,8 @@ async fn one(
         Some(text) => print!("{text}"),
         None => {
             println!("{}", show(value, &args, context)?);
-            more(&next_token, &format!("{command} {name}"));
+            let command = format!("node pool {command} {name}");
+            page::print_next(&command, &[("filter", &args.filter)], args.page.per_page, &next_token, context);
         }
     }
     Ok(0)

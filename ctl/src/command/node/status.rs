@@ -8,8 +8,9 @@ use serde_json::Value;
 
 use super::list::{self, Columns};
 use crate::command::find;
+use crate::command::page;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome, chain, program};
+use crate::failure::{Failure, Outcome, chain};
 use crate::hint;
 use crate::output::Output;
 use crate::show::allocations::newest_first_of;
@@ -131,13 +132,7 @@ async fn all(args: &Args, context: &Context) -> Outcome {
         };
         println!("{}", list::table(&nodes, length, Columns { of_pool: false, os: args.os, running }));
     }
-    if !answer.meta.next_token.is_empty() {
-        println!(
-            "\nResults have been paginated. To get the next page run:\n\n{} node status -page-token {}",
-            program(),
-            answer.meta.next_token
-        );
-    }
+    page::print_next("node status", &[("filter", &args.filter)], args.per_page, &answer.meta.next_token, context);
     hint::web_ui(context, "and manage Nomad clients", "/clients").await;
     Ok(0)
 }

@@ -1,7 +1,7 @@
 //! `operator api`: any request to the agent's HTTP API, with the flags that curl users know.
 
 use std::fs::File;
-use std::io::{Read as _, Seek as _};
+use std::io::Seek as _;
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::FileTypeExt as _;
 
@@ -12,6 +12,7 @@ use crate::command::alloc::stream::{self, To};
 use crate::command::arguments;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome, chain};
+use crate::input::MAX_UPLOAD_BYTES;
 
 /// What to send.
 #[derive(Debug, clap::Args)]
@@ -139,8 +140,8 @@ fn input(method: Option<&str>) -> Result<Option<Vec<u8>>, Failure> {
     if !is_meant {
         return Ok(None);
     }
-    let mut bytes = Vec::new();
-    input.read_to_end(&mut bytes).map_err(failed)?;
+    let bytes = crate::input::stream(input, MAX_UPLOAD_BYTES)
+        .map_err(|error| Failure::new(format!("Error reading stdin: {error}")))?;
     Ok(Some(bytes).filter(|bytes| !bytes.is_empty()))
 }
 
@@ -151,16 +152,10 @@ fn is_waiting() -> bool {
 }
 
 fn read(body: &str) -> Result<Vec<u8>, Failure> {
-    let failed = |name: &str, error: std::io::Error| Failure::new(format!("Error reading body from {name}: {error}"));
-    if body == "-" {
-        let mut bytes = Vec::new();
-        std::io::stdin().read_to_end(&mut bytes).map_err(|error| failed("standard input", error))?;
-        return Ok(bytes);
-    }
-    match body.strip_prefix('@') {
-        Some(file) => std::fs::read(file).map_err(|error| failed(file, error)),
-        None => Ok(body.as_bytes().to_vec()),
-    }
+    let Some(path) = crate::input::path_of(body) else { return Ok(body.as_bytes().to_vec()) };
+    let name = if path == "-" { "standard input" } else { path };
+    crate::input::bytes(path, MAX_UPLOAD_BYTES)
+        .map_err(|error| Failure::new(format!("Error reading body from {name}: {error}")))
 }
 
 /// The same request for a shell. Token and password stay in their variables; a password of the address is left out.

@@ -12,7 +12,7 @@ mod progress;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use nomadd_api::{ApiError, Client, Request};
+use nomadd_api::{Client, Request};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -77,7 +77,7 @@ pub(crate) struct Wanted {
 
 async fn has_leader(client: &Client) -> bool {
     let leader = client.call::<String>(Request::get("/v1/status/leader")).await;
-    !matches!(leader, Err(ApiError::Status { body, .. }) if body.contains("No cluster leader"))
+    !leader.is_err_and(|error| crate::failure::is_no_leader(&error))
 }
 
 /// The exit code when agents answered, but what they said could not be kept; as in Nomad.
@@ -186,7 +186,7 @@ fn head(args: &Args, chosen: &Chosen, about: &Value, client: &Client, namespace:
         ("Interval", args.interval.clone()),
         ("Duration", args.duration.clone()),
     ];
-    rows.iter().map(|(name, value)| format!("{name:>17}: {value}\n")).collect()
+    rows.iter().map(|(name, value)| format!("{name:>17}: {}\n", text::printable(value))).collect()
 }
 
 /// The flags, for whoever reads the archive. Of a token only whether there was one.

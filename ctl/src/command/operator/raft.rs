@@ -54,10 +54,7 @@ impl Raft {
 
 async fn list(args: List, context: &Context) -> Outcome {
     let failed = |error: ApiError| {
-        let next = match &error {
-            ApiError::Status { body, .. } if body.contains("No cluster leader") => "\nWith -stale any server answers",
-            _ => "",
-        };
+        let next = if crate::failure::is_no_leader(&error) { "\nWith -stale any server answers" } else { "" };
         Failure::new(format!("Failed to retrieve raft configuration: {}{next}", chain(&error)))
     };
     let request = Request::get("/v1/operator/raft/configuration").query("stale", if args.stale { "true" } else { "" });

@@ -75,7 +75,14 @@ impl Scheduler {
 
 async fn get(args: Get, context: &Context) -> Outcome {
     let failed = |error: ApiError| Failure::request("querying scheduler configuration", &error);
-    let value = context.client.call::<Value>(Request::get(PATH)).await.map_err(failed)?.value;
+    let start = std::time::Instant::now();
+    let nomadd_api::Answer { mut value, meta } =
+        context.client.call::<Value>(Request::get(PATH)).await.map_err(failed)?;
+    // Nomad prints the query metadata under the names of its Go client. `Index` stays for scripts that read it.
+    if let Some(fields) = value.as_object_mut() {
+        fields.insert("LastIndex".to_owned(), meta.index.into());
+        fields.insert("RequestTime".to_owned(), u64::try_from(start.elapsed().as_nanos()).unwrap_or(u64::MAX).into());
+    }
     if let Some(text) = args.output.render(&value)? {
         print!("{text}");
         return Ok(0);

@@ -13,6 +13,7 @@ use tokio::io::AsyncWriteExt as _;
 use crate::command::{agent, arguments};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome, chain};
+use crate::input;
 use crate::text;
 
 /// A command about snapshots.
@@ -102,7 +103,10 @@ async fn fetch(context: &Context, request: Request, file: &Path) -> Result<(), F
     let answer = context.client.send(request).await.map_err(|error| failed(chain(&error)))?;
     let promised = answer.headers().get("Digest").and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned();
     let mut body = answer.into_body();
-    let mut out = tokio::fs::File::create(file).await.map_err(|error| writing(file, &error))?;
+    // A snapshot contains tokens and job secrets.
+    let mut options = tokio::fs::OpenOptions::new();
+    options.write(true).create(true).truncate(true).mode(0o600);
+    let mut out = options.open(file).await.map_err(|error| writing(file, &error))?;
     let mut sum = Sha256::new();
     while let Some(frame) = body.frame().await {
         let Ok(data) = frame.map_err(|error| failed(chain(&error)))?.into_data() else { continue };
@@ -119,13 +123,13 @@ async fn fetch(context: &Context, request: Request, file: &Path) -> Result<(), F
 
 async fn restore(args: Restore, context: &Context) -> Outcome {
     let file = arguments::one(&args.file, "<file>", "operator snapshot restore")?;
-    let bytes = tokio::fs::read(file).await;
+    let bytes = input::file(file, input::MAX_UPLOAD_BYTES);
     let bytes = bytes.map_err(|error| Failure::new(format!("Error opening snapshot file {file}: {error}")))?;
     let request = Request::put(PATH).query("force", if args.force { "true" } else { "" });
     let answer = context.client.call::<Value>(request.bytes(bytes)).await;
     let answer = answer.map_err(|error| Failure::new(format!("Failed to get restore snapshot: {}", chain(&error))))?;
     for warning in answer.value["Warnings"].as_array().into_iter().flatten() {
-        eprintln!("Warning: {}", warning.as_str().unwrap_or_default());
+        eprintln!("Warning: {}", text::printable_lines(warning.as_str().unwrap_or_default()));
     }
     println!("Snapshot Restored");
     Ok(0)

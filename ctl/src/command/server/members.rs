@@ -47,6 +47,9 @@ pub async fn run(args: Args, context: Context) -> Outcome {
         return Ok(0);
     }
     println!("{}", table(&members, &leaders, args.verbose || args.detailed));
+    if let Some(hint) = region_hint(&members).filter(|_| leaders.values().all(String::is_empty)) {
+        eprintln!("{hint}");
+    }
     if !unknown.is_empty() {
         let noun = if unknown.len() == 1 { "error" } else { "errors" };
         let list: String = unknown.iter().map(|text| format!("\n\t* {text}")).collect();
@@ -54,6 +57,23 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     }
     hint::web_ui(&context, "and manage Nomad servers", "/servers").await;
     Ok(0)
+}
+
+/// Explains a missing leader if the servers would reach `bootstrap_expect` together, but in no single region.
+fn region_hint(members: &[AgentMember]) -> Option<String> {
+    let alive = || members.iter().filter(|member| member.status == "alive");
+    let expected: usize = alive().filter_map(|member| tag(member, "expect").parse().ok()).min()?;
+    let mut regions = BTreeMap::<&str, usize>::new();
+    for member in members {
+        *regions.entry(tag(member, "region")).or_default() += 1;
+    }
+    (alive().count() >= expected && regions.values().all(|count| *count < expected)).then(|| {
+        format!(
+            "These servers are in different regions ({}), and bootstrap_expect = {expected} counts only those of one \
+             region. To form one cluster, set the same region on all of them.",
+            crate::text::printable(&Vec::from_iter(regions.into_keys()).join(", "))
+        )
+    })
 }
 
 fn tag<'a>(member: &'a AgentMember, name: &str) -> &'a str {
@@ -130,5 +150,16 @@ mod tests {
         let expected = "Name             Address    Port   Status  Leader  Raft Version  Build  Datacenter  Region\n\
                         dev-node.global  127.0.0.1  14648  alive   true    3             2.0.5  dc1         global";
         assert_eq!(table(&[member], &leaders, false), expected);
+    }
+
+    #[test]
+    fn servers_in_different_regions_are_named_as_the_cause_of_a_missing_leader() {
+        let server = |region: &str| -> AgentMember {
+            serde_json::from_value(serde_json::json!({"Status": "alive", "Tags": {"region": region, "expect": "3"}}))
+                .unwrap()
+        };
+        assert!(region_hint(&["a", "b", "c"].map(server)).unwrap().contains("different regions (a, b, c)"));
+        assert_eq!(region_hint(&["a", "a", "a", "b"].map(server)), None);
+        assert_eq!(region_hint(&["a", "a"].map(server)), None);
     }
 }

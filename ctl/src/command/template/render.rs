@@ -1,7 +1,6 @@
 //! `template render`: print a template with the cluster's services and variables.
 
-use std::io::{Read, Write as _};
-use std::path::Path;
+use std::io::Write as _;
 use std::time::Duration;
 
 use nomadd_api::ApiError;
@@ -11,6 +10,7 @@ use nomadd_template::{Engine, Inputs, MAX_TEMPLATE_BYTES, Rendered, Request};
 use super::source::Source;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
+use crate::input;
 
 /// Each level of nested lookups takes one pass.
 const MAX_PASSES: usize = 64;
@@ -43,8 +43,9 @@ pub struct Args {
 pub async fn run(args: Args, context: Context) -> Outcome {
     let Args { watch, engine, left_delimiter, right_delimiter, error_on_missing_key, file } = args;
     let failed = |reason: &dyn std::fmt::Display| Failure::new(format!("Error rendering {file}: {reason}"));
-    let content = if file == "-" { read(std::io::stdin()) } else { read_path(Path::new(&file)) };
-    let text = decode(content.map_err(|error| failed(&error))?).map_err(|error| failed(&error))?;
+    let content = input::bytes(&file, MAX_TEMPLATE_BYTES).map_err(|error| failed(&error))?;
+    // The text keeps its line endings, as it does in a task.
+    let text = nomadd_text::decode_verbatim(&content).map_err(|error| failed(&error))?;
     let engine = Engine::select(&engine.unwrap_or_default(), &file).map_err(|error| failed(&error))?;
     let (left_delim, right_delim) = (left_delimiter.unwrap_or_default(), right_delimiter.unwrap_or_default());
     nomadd_template::check(&text, engine, &left_delim, &right_delim).map_err(|error| failed(&error))?;
@@ -85,7 +86,7 @@ pub async fn run(args: Args, context: Context) -> Outcome {
                 let mut stdout = std::io::stdout().lock();
                 stdout.write_all(output).and_then(|()| stdout.flush()).map_err(|error| Failure::unwritten(&error))?;
             }
-            Err(reason) if follows => eprintln!("{file}: {reason}"),
+            Err(reason) if follows => eprintln!("{}", failed(reason)),
             Err(reason) => return Err(failed(reason)),
         }
         if !follows {
@@ -117,32 +118,15 @@ async fn render(request: &Request, source: &mut Source<'_>) -> Result<Rendered, 
             }
         }
         for path in &rendered.files {
-            let content =
-                || read_path(Path::new(path)).map(Bytes).map_err(|error| format!("cannot read {path:?}: {error}"));
+            let content = || {
+                input::file(path, MAX_TEMPLATE_BYTES)
+                    .map(Bytes)
+                    .map_err(|error| format!("cannot read {path:?}: {error}"))
+            };
             inputs.files.entry(path.clone()).or_insert_with(content);
         }
         if inputs.data.len() + inputs.files.len() == known {
             return Ok(rendered);
         }
     }
-}
-
-/// Text in UTF-8 keeps its line endings, as it does in a task.
-fn decode(bytes: Vec<u8>) -> Result<String, nomadd_hcl::DecodeError> {
-    match std::str::from_utf8(&bytes) {
-        Ok(text) if !text.contains('\0') => Ok(text.strip_prefix('\u{feff}').unwrap_or(text).to_owned()),
-        _ => nomadd_hcl::decode(&bytes),
-    }
-}
-
-fn read_path(path: &Path) -> std::io::Result<Vec<u8>> {
-    read(std::fs::File::open(path)?)
-}
-
-fn read(input: impl Read) -> std::io::Result<Vec<u8>> {
-    let mut content = Vec::new();
-    if input.take(MAX_TEMPLATE_BYTES as u64 + 1).read_to_end(&mut content)? > MAX_TEMPLATE_BYTES {
-        return Err(std::io::Error::other(format!("the file is larger than {} MiB", MAX_TEMPLATE_BYTES >> 20)));
-    }
-    Ok(content)
 }

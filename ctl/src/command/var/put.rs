@@ -1,7 +1,5 @@
 //! `var put`: create a variable or replace its items, from arguments, files and standard input.
 
-use std::io::Read;
-
 use nomadd_api::Checked;
 use nomadd_model::{MAX_VARIABLE_BYTES, Variable};
 
@@ -10,6 +8,7 @@ use super::spec;
 use crate::command::find;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
+use crate::input::{self, InputError};
 use crate::specfile::{self, Syntax};
 
 /// What to store.
@@ -74,24 +73,19 @@ pub async fn run(args: Args, context: &Context) -> Outcome {
     Ok(0)
 }
 
-/// The file that an argument names: `@FILE`, or `-` for standard input.
-fn file_reference(word: &str) -> Option<&str> {
-    if word == "-" { Some(word) } else { word.strip_prefix('@') }
-}
-
 /// Builds the variable from the positional arguments.
 fn assemble(words: &[String], syntax: Option<Syntax>) -> Result<Variable, Failure> {
     let (path, rest) = match words {
         [] => return Err(Failure::usage("Not enough arguments (expected >1, got 0)", "var put")),
-        [first, rest @ ..] if file_reference(first).is_none() => (Some(first.as_str()), rest),
+        [first, rest @ ..] if input::path_of(first).is_none() => (Some(first.as_str()), rest),
         all => (None, all),
     };
     if path.is_some_and(|path| path.contains('=')) {
         return Err(Failure::usage("The first argument must be the variable's path, not an item", "var put"));
     }
-    let spec_file = rest.first().and_then(|word| file_reference(word));
+    let spec_file = rest.first().and_then(|word| input::path_of(word));
     let pairs = &rest[usize::from(spec_file.is_some())..];
-    let from_stdin = pairs.iter().filter_map(|pair| file_reference(pair.split_once('=')?.1)).chain(spec_file);
+    let from_stdin = pairs.iter().filter_map(|pair| input::path_of(pair.split_once('=')?.1)).chain(spec_file);
     if from_stdin.filter(|file| *file == "-").count() > 1 {
         return Err(Failure::new("Standard input can be read only once"));
     }
@@ -126,22 +120,17 @@ fn assemble(words: &[String], syntax: Option<Syntax>) -> Result<Variable, Failur
 
 /// A value as it is typed, or the bytes of the file that it names, unchanged.
 fn item_value(key: &str, value: &str) -> Result<String, Failure> {
-    let Some(file) = file_reference(value) else {
+    let Some(file) = input::path_of(value) else {
         return Ok(value.strip_prefix("\\@").map_or_else(|| value.to_owned(), |rest| format!("@{rest}")));
     };
     let failed = |why: &dyn std::fmt::Display| Failure::new(format!("Error reading the value of {key:?}: {why}"));
-    let reader: Box<dyn Read> = match file {
-        "-" => Box::new(std::io::stdin()),
-        // The name is left out of the error: it may be a password that begins with @.
-        _ => Box::new(std::fs::File::open(file).map_err(|error| {
+    // The name is left out of the error: it may be a password that begins with @.
+    let bytes = input::bytes(file, MAX_VARIABLE_BYTES).map_err(|error| match error {
+        InputError::Io(_) => {
             failed(&format_args!("{error}; a value that begins with @ names a file, and \\@ is a literal @"))
-        })?),
-    };
-    let mut bytes = Vec::new();
-    reader.take(MAX_VARIABLE_BYTES as u64 + 1).read_to_end(&mut bytes).map_err(|error| failed(&error))?;
-    if bytes.len() > MAX_VARIABLE_BYTES {
-        return Err(failed(&"variables are limited to 64KiB in total size"));
-    }
+        }
+        _ => failed(&"variables are limited to 64KiB in total size"),
+    })?;
     String::from_utf8(bytes)
         .map_err(|_| failed(&"it is not UTF-8 text; save it as UTF-8, or encode binary data with base64"))
 }

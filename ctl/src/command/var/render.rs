@@ -97,7 +97,7 @@ fn quoted(text: &str) -> String {
         let opens_template = c == '$' && chars.peek() == Some(&'{');
         match c {
             '"' | '\\' | '\n' | '\r' | '\t' => out.extend(c.escape_default()),
-            c if c.is_control() || opens_template => drop(write!(out, "\\u{:04x}", u32::from(c))),
+            c if nomadd_text::is_terminal_control(c) || opens_template => drop(write!(out, "\\u{:04x}", u32::from(c))),
             c => out.push(c),
         }
     }

@@ -72,7 +72,7 @@ fn load(args: &Register, command: &str, context: &Context) -> Result<Spec, Failu
 
 fn warn(warnings: &str) {
     if !warnings.is_empty() {
-        eprintln!("Volume Warnings:\n{warnings}");
+        eprintln!("Volume Warnings:\n{}", crate::text::printable_lines(warnings));
     }
 }
 

@@ -65,7 +65,7 @@ pub async fn run(args: &Args, last: Option<usize>, found: &Found, context: &Cont
         return Err(Failure::new(format!("No allocation of job {:?} {text}", found.id)));
     }
     if sources.is_empty() {
-        let files = failure::command("job logs", &found.client.namespace, &found.id);
+        let files = failure::command("job logs", &found.client.namespace, &crate::text::shell_word(&found.id));
         let text = "No journal could be read. Log files have no times, so --since, --until and --journal need one";
         return Err(Failure::new(format!(
             "{text}:\n{}\n'{files}' shows what the log files have.",
@@ -106,7 +106,7 @@ pub async fn run(args: &Args, last: Option<usize>, found: &Found, context: &Cont
 
 /// The hosts of allocations, with their names.
 fn nodes(allocations: &[AllocationListStub]) -> BTreeMap<NodeId, String> {
-    allocations.iter().map(|allocation| (allocation.node_id, allocation.node_name.to_string())).collect()
+    allocations.iter().map(|allocation| (allocation.node_id, text::printable(&allocation.node_name))).collect()
 }
 
 /// The other hosts that the job may use. Servers forget allocations that ended a while ago, and clients then remove
@@ -120,7 +120,7 @@ async fn others(
     let nodes: Option<Vec<NodeListStub>> = read::get(context, Request::get("/v1/nodes"), "querying nodes").await?;
     let mut nodes = nodes.unwrap_or_default();
     nodes.retain(|node| node.status == NodeStatus::Ready && is_in_reach(&job, node) && !known.contains_key(&node.id));
-    Ok(nodes.into_iter().map(|node| (node.id, node.name.to_string())).collect())
+    Ok(nodes.into_iter().map(|node| (node.id, text::printable(&node.name))).collect())
 }
 
 /// Whether a node is in the pool and the datacenters of a job.
@@ -231,7 +231,7 @@ async fn next(lines: &mut Lines) -> Result<Option<JournalLine>, String> {
     while let Some(text) = lines.next().await.map_err(told)? {
         let value: Value = serde_json::from_str(&text).map_err(|error| format!("{text:?} is not JSON: {error}"))?;
         if let Some(error) = value["Error"].as_str() {
-            return Err(error.to_owned());
+            return Err(text::printable(error));
         }
         if value.as_object().is_some_and(|fields| !fields.is_empty()) {
             return JournalLine::deserialize(value).map(Some).map_err(|error| error.to_string());

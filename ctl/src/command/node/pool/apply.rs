@@ -24,7 +24,7 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     let (name, text) =
         specfile::read(input).map_err(|error| Failure::new(format!("Failed to read input {input}: {error}")))?;
     let pool = if args.json || specfile::is_api_json(&text) {
-        serde_json::from_str(&text).map_err(|error| Failure::new(format!("Failed to parse input {name}: {error}")))?
+        specfile::parse_api_json(&name, &text, NodePool::FIELDS)?
     } else {
         file(Fields::parse(&name, &text)?)?
     };

@@ -273,7 +273,7 @@ impl Capture {
                 let Some((line, count)) = clean(line) else { continue };
                 let line = format!("{}\n", self.without_token(line));
                 (kept, masked) = (kept + line.len(), masked + count);
-                out.write_all(line.as_bytes()).map_err(|error| error.to_string())?;
+                out.write_all(line.as_bytes()).map_err(|error| chain(&error))?;
                 if kept > MOST_LOG {
                     return Err(format!("only the first {} MiB are kept", MOST_LOG >> 20));
                 }

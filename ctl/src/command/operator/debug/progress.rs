@@ -17,7 +17,7 @@ impl Progress {
     /// A line that stays.
     pub(super) fn line(&self, text: &str) {
         self.clear();
-        println!("    {text}");
+        println!("    {}", crate::text::printable(text));
     }
     /// A line that stays with `-verbose`.
     pub(super) fn detail(&self, text: &str) {

@@ -1,0 +1,134 @@
+//! Knows which keys of an API response may be absent, so that `-t` can tell them from misspelt fields.
+
+use nomadd_model as model;
+use serde_json::{Map, Value};
+
+use super::Complete;
+
+/// Fields that hold a map whose keys are data, not field names.
+const MAPS: &[&str] = &[
+    "Attributes",
+    "CSIControllerPlugins",
+    "CSINodePlugins",
+    "CanaryMeta",
+    "ClaimMappings",
+    "ClassEligibility",
+    "ClassExhausted",
+    "ClassFiltered",
+    "ConstraintFiltered",
+    "Context",
+    "Controllers",
+    "DesiredTGUpdates",
+    "Details",
+    "DimensionExhausted",
+    "Drivers",
+    "Dynamic",
+    "Env",
+    "FailedTGAllocs",
+    "GetterHeaders",
+    "GetterOptions",
+    "Header",
+    "HostNetworks",
+    "HostVolumes",
+    "Items",
+    "Labels",
+    "Links",
+    "ListClaimMappings",
+    "Meta",
+    "Nodes",
+    "NodesAvailable",
+    "OptionalExtraClaims",
+    "Parameters",
+    "QueuedAllocations",
+    "ReadAllocs",
+    "RequiredExtraClaims",
+    "ResourcesExhausted",
+    "Scores",
+    "Secrets",
+    "Segments",
+    "Static",
+    "Summary",
+    "TaggedAddresses",
+    "Tags",
+    "Target",
+    "TaskGroups",
+    "TaskLifecycles",
+    "TaskResources",
+    "TaskStates",
+    "Tasks",
+    "Updates",
+    "VolumeContext",
+    "Volumes",
+    "WriteAllocs",
+];
+
+/// Fields that have no schema at any depth.
+const FREE_FORM: &[&str] = &["Config", "Policy", "Stats"];
+
+/// The types that omit empty fields from their JSON.
+const WITH_OMITTED_FIELDS: &[Complete] = &[
+    model::AclToken::complete,
+    model::AllocFileInfo::complete,
+    model::Allocation::complete,
+    model::AllocationListStub::complete,
+    model::Attribute::complete,
+    model::CSIInfo::complete,
+    model::CSIVolume::complete,
+    model::Evaluation::complete,
+    model::HostVolume::complete,
+    model::Job::complete,
+    model::JobListStub::complete,
+    model::JobPlanResponse::complete,
+    model::NetworkResource::complete,
+    model::NodeListStub::complete,
+    model::NodePool::complete,
+    model::Port::complete,
+    model::PortMapping::complete,
+    model::ServiceCheck::complete,
+    model::ServiceDetail::complete,
+    model::Task::complete,
+    model::TaskGroup::complete,
+    model::Template::complete,
+    model::Variable::complete,
+    model::VariableMetadata::complete,
+    model::VolumeRequest::complete,
+];
+
+/// Adds `key` as null to every object that may lack it. Returns whether anything was added.
+pub fn add_optional(data: &mut Value, key: &str) -> bool {
+    let mut omitted = Map::new();
+    WITH_OMITTED_FIELDS.iter().for_each(|complete| complete(&mut omitted));
+    add(data, key, if omitted.contains_key(key) { Scope::Subtree } else { Scope::Nowhere })
+}
+
+/// Where the key may be absent.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    Nowhere,
+    Object,
+    Subtree,
+}
+
+fn add(data: &mut Value, key: &str, scope: Scope) -> bool {
+    let inherited = if scope == Scope::Subtree { scope } else { Scope::Nowhere };
+    let mut added = false;
+    match data {
+        Value::Array(items) => items.iter_mut().for_each(|item| added |= add(item, key, inherited)),
+        Value::Object(fields) => {
+            for (name, field) in fields.iter_mut() {
+                let scope = match name.as_str() {
+                    name if inherited == Scope::Subtree || FREE_FORM.contains(&name) => Scope::Subtree,
+                    name if MAPS.contains(&name) => Scope::Object,
+                    _ => Scope::Nowhere,
+                };
+                added |= add(field, key, scope);
+            }
+            if scope != Scope::Nowhere && !fields.contains_key(key) {
+                fields.insert(key.to_owned(), Value::Null);
+                added = true;
+            }
+        }
+        _ => {}
+    }
+    added
+}
