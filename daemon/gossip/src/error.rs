@@ -193,9 +193,6 @@ pub enum ForceLeaveError {
     /// There is none of this name.
     #[error("no member has the name {0}")]
     Unknown(Text),
-    /// It is this agent.
-    #[error("{0} is this agent: leave instead")]
-    Own(Text),
     /// The agent is stopping.
     #[error("the agent is stopping")]
     Stopped,

@@ -4,8 +4,6 @@
 //! the ring. Cluster-wide commands are `room/keys.rs`.
 
 use std::fmt;
-use std::io::Write as _;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
@@ -170,17 +168,12 @@ impl Keyring {
 }
 
 fn read(file: &Path) -> Result<Option<Vec<GossipKey>>, KeyringError> {
-    let failed = |source| KeyringError::File { path: file.to_owned(), source };
-    let length = match std::fs::metadata(file) {
-        Ok(metadata) => metadata.len(),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-        Err(source) => return Err(failed(source)),
+    let text = match nomadd_fs::read_text(file, FILE_MOST) {
+        Ok(text) => text,
+        Err(error) if error.is_not_found() => return Ok(None),
+        Err(error) => return Err(KeyringError::File { path: file.to_owned(), source: error.into() }),
     };
-    if length > FILE_MOST {
-        return Err(KeyringError::Content(file.to_owned()));
-    }
-    let text = std::fs::read(file).map_err(failed)?;
-    let keys: Vec<String> = serde_json::from_slice(&text).map_err(|_| KeyringError::Content(file.to_owned()))?;
+    let keys: Vec<String> = serde_json::from_str(&text).map_err(|_| KeyringError::Content(file.to_owned()))?;
     if keys.is_empty() || keys.len() > KEYS_MOST {
         return Err(KeyringError::Content(file.to_owned()));
     }
@@ -194,17 +187,7 @@ fn write(file: &Path, keys: &[GossipKey]) -> Result<(), KeyringError> {
     if let Some(folder) = file.parent() {
         std::fs::create_dir_all(folder).map_err(failed)?;
     }
-    let beside = file.with_extension("new");
-    // A file left by an earlier stop might be readable for others: never write a key into it.
-    let _ = std::fs::remove_file(&beside);
-    let mut made =
-        std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&beside).map_err(failed)?;
-    made.write_all(&text).and_then(|()| made.sync_all()).map_err(failed)?;
-    std::fs::rename(&beside, file).map_err(failed)?;
-    if let Some(folder) = file.parent() {
-        std::fs::File::open(folder).and_then(|folder| folder.sync_all()).map_err(failed)?;
-    }
-    Ok(())
+    nomadd_fs::write_atomic(file, text, 0o600, nomadd_fs::Durability::Synced).map_err(failed)
 }
 
 #[cfg(test)]
@@ -256,10 +239,19 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("serf.keyring");
         let ring = Keyring::load(&file, Some(&generate_key().unwrap())).unwrap().unwrap();
-        // A folder in the place of the new file: it cannot be made.
-        std::fs::create_dir(file.with_extension("new")).unwrap();
+        // A file cannot replace a directory.
+        std::fs::remove_file(&file).unwrap();
+        std::fs::create_dir(&file).unwrap();
         let key = GossipKey::from_base64(&generate_key().unwrap()).unwrap();
         assert!(matches!(ring.install(key), Err(KeyringError::File { .. })));
         assert_eq!(ring.keys().len(), 1);
+    }
+
+    #[test]
+    fn file_with_a_byte_order_mark_is_read() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let key = generate_key().unwrap();
+        std::fs::write(&file, format!("\u{feff}[\r\n{key:?}\r\n]")).unwrap();
+        assert_eq!(Keyring::load(file.path(), None).unwrap().unwrap().keys()[0].to_base64(), key);
     }
 }

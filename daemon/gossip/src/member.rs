@@ -57,6 +57,16 @@ pub struct Member {
     pub status: Status,
     /// Higher in each of its lives.
     pub generation: u64,
+    /// An operator ran `force-leave` on it within the last minute or so, but it still responds.
+    pub force_leave_pending: bool,
+}
+
+impl Member {
+    /// The status for the API. A live member shows as `leaving` after `force-leave`, as in Nomad. [`Self::status`] stays
+    /// `alive`, so that a mistyped name cannot remove a healthy server from Raft.
+    pub const fn reported_status(&self) -> Status {
+        if self.force_leave_pending { Status::Leaving } else { self.status }
+    }
 }
 
 /// Whether a member that is made to leave also vanishes from the lists.

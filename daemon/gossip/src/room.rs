@@ -46,6 +46,7 @@ const ORDERS_MOST: usize = 256;
 /// How often an echo request is sent before the other member counts as unreachable, and the wait after each.
 const ECHO_ATTEMPTS: usize = 6;
 const ECHO_WAIT: Duration = Duration::from_millis(150);
+const KEY_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// What the loop last showed.
 struct View {
@@ -74,6 +75,8 @@ struct Room {
     /// The answer to a newcomer that asks for the servers. The servers' own pool has none.
     introduction: ArcSwap<Vec<u8>>,
     counters: Counters,
+    /// When a key mismatch was last logged.
+    key_warning: Mutex<Option<Instant>>,
     counts: Mutex<(Dropped, u64, Option<String>)>,
 }
 
@@ -87,6 +90,17 @@ impl Room {
         });
         self.orders.send(order).await.ok()?;
         answer.await.ok()
+    }
+
+    /// Logs a key mismatch at most once per [`KEY_WARNING_INTERVAL`], because peers retry every few seconds. The host
+    /// pool stays quiet: servers distribute its keys, so a mismatch there resolves itself.
+    fn warn_key_mismatch(&self, message: std::fmt::Arguments<'_>) {
+        let is_host_pool = !self.introduction.load().is_empty();
+        let mut last = self.key_warning.lock().unwrap_or_else(PoisonError::into_inner);
+        if !is_host_pool && last.is_none_or(|last| last.elapsed() >= KEY_WARNING_INTERVAL) {
+            *last = Some(Instant::now());
+            tracing::warn!("{message}");
+        }
     }
 
     fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
@@ -158,6 +172,7 @@ impl Gossip {
             keeping: tokio::sync::Mutex::default(),
             introduction: ArcSwap::default(),
             counters: Counters::default(),
+            key_warning: Mutex::default(),
             counts: Mutex::default(),
         });
         room.spawn(Turn { core, room: Arc::clone(&room), socket, orders: waiting, began }.run());
@@ -221,6 +236,7 @@ impl Gossip {
             tags: BTreeMap::new(),
             status: Status::Left,
             generation: 0,
+            force_leave_pending: false,
         })
     }
 

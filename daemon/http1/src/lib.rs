@@ -55,7 +55,7 @@ where
         builder.max_buf_size(size.max(8192));
     }
     let (sender, connection) = builder.handshake(TokioIo::new(stream)).await?;
-    Ok((sender, Connection(Some(Box::pin(connection)))))
+    Ok((sender, Connection(Some(Box::pin(connection.with_upgrades())))))
 }
 
 /// The future that does a connection's I/O. It has no error of its own: a failure reaches the request or its body.

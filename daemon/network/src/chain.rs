@@ -126,7 +126,13 @@ fn input(configuration: &Configuration, plugin: &Map<String, Value>, wish: &Wish
 /// Arguments as plugins get them. What would end an argument in a value is replaced by `_`.
 pub fn arguments<'a>(pairs: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
     let safe = |text: &str| text.replace([';', '=', '\0', '\n'], "_");
-    let texts = pairs.into_iter().map(|(name, value)| format!("{}={}", safe(name), safe(value)));
+    let texts = pairs.into_iter().map(|(name, value)| {
+        let (safe_name, safe_value) = (safe(name), safe(value));
+        if safe_name != name || safe_value != value {
+            tracing::warn!(argument = name, "CNI_ARGS cannot carry `;`, `=` or a line break; replaced by `_`");
+        }
+        format!("{safe_name}={safe_value}")
+    });
     texts.collect::<Vec<_>>().join(";")
 }
 

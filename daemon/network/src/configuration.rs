@@ -3,7 +3,7 @@
 //! Files are CNI's: a list (`plugins`) or one plugin (`type`). Nothing is run here.
 
 use std::fs;
-use std::io::{self, Read as _};
+use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 
@@ -156,7 +156,7 @@ impl Configuration {
 
     /// Reads a file's content: a list of plugins, or one.
     pub fn parse(text: &[u8]) -> Result<Self, String> {
-        Self::assemble(object(text)?, |_| Ok(Vec::new()))
+        Self::assemble(object(&nomadd_text::decode(text).map_err(|error| error.to_string())?)?, |_| Ok(Vec::new()))
     }
 
     /// The same, with the plugins that `beside` finds for the network's name after those of the list.
@@ -206,9 +206,17 @@ fn highest_version(top: &Plugin) -> Option<String> {
     VERSIONS.into_iter().rfind(|version| offered.contains(version)).map(str::to_owned)
 }
 
-fn object(text: &[u8]) -> Result<Plugin, String> {
-    let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
-    match serde_json::from_slice(text).map_err(|error| error.to_string())? {
+fn read_object(path: &Path) -> Result<Plugin, ConfigurationError> {
+    let malformed = |reason| ConfigurationError::Malformed { path: path.to_owned(), reason };
+    let text = nomadd_fs::read_text(path, LONGEST_FILE).map_err(|error| match error.kind {
+        nomadd_fs::ReadErrorKind::Io(source) => ConfigurationError::Read { path: path.to_owned(), source },
+        other => malformed(other.to_string()),
+    })?;
+    object(&text).map_err(malformed)
+}
+
+fn object(text: &str) -> Result<Plugin, String> {
+    match serde_json::from_str(text).map_err(|error| error.to_string())? {
         Value::Object(object) => Ok(object),
         _ => Err("it is not a JSON object".to_owned()),
     }
@@ -220,16 +228,11 @@ fn plugins_beside(folder: &Path, network: &str) -> Result<Vec<Plugin>, String> {
         return Ok(Vec::new());
     }
     let paths = fs::read_dir(folder.join(network)).into_iter().flatten().flatten().map(|entry| entry.path());
+    let paths = paths.filter(|path| !nomadd_fs::is_editor_or_os_file(path));
     let mut paths: Vec<PathBuf> =
         paths.filter(|path| path.extension() == Some("conf".as_ref())).take(MOST_FILES).collect();
     paths.sort();
-    let read = |path: &PathBuf| {
-        let mut text = Vec::new();
-        let read = fs::File::open(path).and_then(|file| file.take(LONGEST_FILE).read_to_end(&mut text));
-        let plugin = read.map_err(|error| error.to_string()).and_then(|_| object(&text));
-        plugin.map_err(|reason| format!("its plugin {}: {reason}", path.display()))
-    };
-    paths.iter().map(read).collect()
+    paths.iter().map(|path| read_object(path).map_err(|error| nomadd_text::error_chain(&error))).collect()
 }
 
 /// The program of a plugin.
@@ -255,32 +258,22 @@ pub fn find(folder: &Path, name: &str) -> Result<Configuration, ConfigurationErr
 /// Every network among the files of a folder, by the files' names, and what is wrong with other files. A folder that is not there
 /// has none.
 pub fn all(folder: &Path) -> Result<(Vec<Configuration>, Vec<ConfigurationError>), ConfigurationError> {
-    let unreadable = |path: &Path| {
-        let path = path.to_owned();
-        |source| ConfigurationError::Read { path, source }
-    };
     let entries = match fs::read_dir(folder) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok((Vec::new(), Vec::new())),
-        entries => entries.map_err(unreadable(folder))?,
+        entries => entries.map_err(|source| ConfigurationError::Read { path: folder.to_owned(), source })?,
     };
-    let is_one =
-        |path: &PathBuf| path.extension().and_then(|end| end.to_str()).is_some_and(|end| ENDINGS.contains(&end));
+    let is_one = |path: &PathBuf| {
+        path.extension().and_then(|end| end.to_str()).is_some_and(|end| ENDINGS.contains(&end))
+            && !nomadd_fs::is_editor_or_os_file(path)
+    };
     let mut paths: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).filter(is_one).take(MOST_FILES).collect();
     paths.sort();
     let (mut found, mut problems) = (Vec::<Configuration>::new(), Vec::new());
     for path in paths {
-        let mut text = Vec::new();
-        let read = fs::File::open(&path).and_then(|file| file.take(LONGEST_FILE + 1).read_to_end(&mut text));
-        let parsed = match read {
-            Err(source) => Err(unreadable(&path)(source)),
-            Ok(_) if text.len() as u64 > LONGEST_FILE => {
-                let reason = format!("it is longer than {LONGEST_FILE} bytes");
-                Err(ConfigurationError::Malformed { path, reason })
-            }
-            Ok(_) => object(&text)
-                .and_then(|top| Configuration::assemble(top, |name| plugins_beside(folder, name)))
-                .map_err(|reason| ConfigurationError::Malformed { path, reason }),
-        };
+        let parsed = read_object(&path).and_then(|top| {
+            Configuration::assemble(top, |name| plugins_beside(folder, name))
+                .map_err(|reason| ConfigurationError::Malformed { path, reason })
+        });
         match parsed {
             // As elsewhere the first file of a name counts.
             Ok(configuration) if found.iter().any(|known| known.name == configuration.name) => {}
@@ -375,5 +368,21 @@ mod tests {
         write("20-torn.conf", "{");
         assert!(matches!(find(folder.path(), "other"), Err(ConfigurationError::Malformed { .. })));
         assert_eq!(all(&folder.path().join("nowhere")).unwrap().0, []);
+    }
+
+    #[test]
+    fn utf16_is_read_and_macos_metadata_files_are_skipped() {
+        let directory = tempfile::tempdir().unwrap();
+        fs::create_dir(directory.path().join("mine")).unwrap();
+        let write = |name: &str, bytes: &[u8]| fs::write(directory.path().join(name), bytes).unwrap();
+        let list = "\u{feff}{\"cniVersion\":\"1.0.0\",\r\n\"name\":\"mine\",\"plugins\":[{\"type\":\"ptp\"}]}";
+        write("mine.conflist", &list.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>());
+        write("._mine.conflist", b"\0\x05\x16\x07");
+        write("mine/._10.conf", b"\0\x05\x16\x07");
+        let (found, problems) = all(directory.path()).unwrap();
+        assert_eq!((found.len(), problems.len()), (1, 0), "{problems:?}");
+        write("huge.conf", &vec![b' '; 2 << 20]);
+        let error = find(directory.path(), "huge").unwrap_err().to_string();
+        assert!(error.contains("huge.conf") && error.contains("limit of 1 MiB"), "{error}");
     }
 }

@@ -118,9 +118,12 @@ fn is_loopback(server: &str) -> bool {
 pub fn unfit(dns: &DNSConfig) -> Option<&str> {
     let all = [&dns.servers, &dns.searches, &dns.options];
     let texts = all.into_iter().flatten().flatten();
-    texts
-        .map(String::as_str)
-        .find(|text| text.is_empty() || text.chars().any(|letter| letter.is_control() || letter == ' '))
+    texts.map(String::as_str).find(|text| !is_single_field(text))
+}
+
+/// Whether `text` stays one field of one line when it is written to `hosts` or `resolv.conf`.
+pub(crate) fn is_single_field(text: &str) -> bool {
+    !text.is_empty() && !text.contains(|c: char| c.is_control() || c.is_whitespace())
 }
 
 #[cfg(test)]

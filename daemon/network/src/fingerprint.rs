@@ -37,7 +37,10 @@ pub fn programs(folders: &[PathBuf]) -> BTreeMap<String, PathBuf> {
     for entry in folders.iter().filter_map(|folder| fs::read_dir(folder).ok()).flatten().flatten() {
         let is_program = fs::metadata(entry.path())
             .is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o111 != 0);
-        if let (true, Ok(name)) = (is_program && found.len() < MOST, entry.file_name().into_string()) {
+        if let (true, Ok(name)) = (
+            is_program && found.len() < MOST && !nomadd_fs::is_editor_or_os_file(entry.path()),
+            entry.file_name().into_string(),
+        ) {
             found.entry(name).or_insert_with(|| entry.path());
         }
     }

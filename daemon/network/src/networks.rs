@@ -13,7 +13,8 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use nomadd_model::spec::DNSConfig;
-use nomadd_runtime::Runtime;
+use nomadd_runtime::{Backoff, Runtime};
+use nomadd_text::error_chain;
 use tokio::sync::{Mutex, OnceCell, Semaphore};
 
 use crate::chain::{Plugins, Wish};
@@ -163,6 +164,9 @@ pub enum AttachError {
     /// The wish itself.
     #[error("{0:?} cannot stand in a resolv.conf")]
     Unfit(String),
+    /// The hostname would break its line in `hosts`.
+    #[error("hostname {0:?} is not a valid DNS name")]
+    InvalidHostname(String),
     /// The agent is shutting down.
     #[error("the agent is shutting down")]
     ShuttingDown,
@@ -255,6 +259,9 @@ impl Networks {
         if let Some(unfit) = request.dns.as_ref().and_then(files::unfit) {
             return Err(AttachError::Unfit(unfit.to_owned()));
         }
+        if !request.hostname.is_empty() && !files::is_single_field(&request.hostname) {
+            return Err(AttachError::InvalidHostname(request.hostname.clone()));
+        }
         let folder = self.folder(&request.id);
         let configuration = match &request.mode {
             Mode::Host | Mode::None => None,
@@ -325,7 +332,7 @@ impl Networks {
             self.admit().await;
         }
         let Some(configuration) = record.configuration.clone() else { return Ok(()) };
-        let mut pause = PAUSE;
+        let mut backoff = Backoff::new(PAUSE, LONGEST_PAUSE).with_jitter(&self.runtime.seeds, 1.0);
         for attempt in 1.. {
             let error = match self.add(record, &configuration).await {
                 Ok(result) => match outcome::read(&result) {
@@ -350,8 +357,7 @@ impl Networks {
             // A plugin that does not find what it has not made says so: the next try tells.
             drop(self.plugins.del(&configuration, &record.wish, &record.result).await);
             record.result = serde_json::Value::Null;
-            tokio::time::sleep(pause + self.runtime.seeds.jitter(pause)).await;
-            pause *= 2;
+            backoff.sleep().await;
         }
         Ok(())
     }
@@ -421,7 +427,7 @@ impl Networks {
             self.left().remove(id);
             return Ok(());
         }
-        let record = Record::read(&folder).map_err(|error| error.to_string())?;
+        let record = Record::read(&folder).map_err(|error| error_chain(&error))?;
         if record.as_ref().is_some_and(|record| record.configuration.is_some()) {
             self.outwait_orphans(id).await;
         }
@@ -460,17 +466,17 @@ impl Networks {
         {
             // Once more: another program may have held the lock of iptables for too long.
             let again = self.plugins.del(configuration, &record.wish, &record.result).await;
-            problem = again.err().map(|_| error.to_string());
+            problem = again.err().map(|_| error_chain(&error));
         }
         let (path, folder, complete) = (folder.join(NAMESPACE), folder.to_owned(), problem.is_none());
         let removed = self.runtime.pool.run(move || {
             // With the namespace its devices go, whatever the plugins did.
-            namespace::remove(&path).map_err(|error| error.to_string())?;
+            namespace::remove(&path).map_err(|error| error_chain(&error))?;
             if !complete {
                 return Ok(());
             }
             match fs::remove_dir_all(&folder) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error.to_string()),
+                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error_chain(&error)),
                 _ => Ok(()),
             }
         });
@@ -513,7 +519,7 @@ impl Networks {
     pub async fn sweep(&self, ids: Vec<String>) {
         // Who gets one of their ports before it is their turn has to know.
         self.left().extend(ids.iter().cloned());
-        let mut pause = PAUSE;
+        let mut backoff = Backoff::new(PAUSE, LONGEST_PAUSE);
         loop {
             let mut is_clean = true;
             for id in &ids {
@@ -532,8 +538,7 @@ impl Networks {
             if is_clean {
                 return;
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(LONGEST_PAUSE);
+            backoff.sleep().await;
         }
     }
 
@@ -595,5 +600,20 @@ fn attachment(record: &Record, folder: &Path) -> Attachment {
         dns: dns.clone(),
         hostname: (!hostname.is_empty()).then(|| hostname.clone()),
         files: files.filter(|(path, _)| path.exists()).collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn hostname_with_a_line_break_is_rejected() {
+        let directory = tempfile::tempdir().unwrap();
+        let networks = Networks::new(Config::new(directory.path().to_owned(), PathBuf::new()), Runtime::simulated(1));
+        let request = Request { id: "a".to_owned(), hostname: "web\n192.0.2.1 db".to_owned(), ..Request::default() };
+        let error = networks.attach(&request).await.unwrap_err();
+        assert!(error.to_string().ends_with("is not a valid DNS name"), "{error}");
+        assert_eq!(fs::read_dir(&directory).unwrap().count(), 0);
     }
 }

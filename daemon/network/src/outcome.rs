@@ -67,7 +67,13 @@ pub fn gateway(result: &Value) -> Option<IpAddr> {
 fn dns(value: &Value) -> Option<DNSConfig> {
     let texts = |key: &str| {
         let list = value[key].as_array().map(Vec::as_slice).unwrap_or_default();
-        let texts: Vec<String> = list.iter().take(MOST).filter_map(Value::as_str).map(str::to_owned).collect();
+        let texts: Vec<String> = list
+            .iter()
+            .take(MOST)
+            .filter_map(Value::as_str)
+            .filter(|text| crate::files::is_single_field(text))
+            .map(str::to_owned)
+            .collect();
         (!texts.is_empty()).then_some(texts)
     };
     let found = DNSConfig { servers: texts("nameservers"), searches: texts("search"), options: texts("options") };
@@ -119,5 +125,11 @@ mod tests {
             assert!(error.contains(expected), "{error}");
         }
         assert_eq!(read(&json!({ "ips": [{ "address": "10.1.2.3/8" }] })).unwrap().address, "10.1.2.3");
+    }
+
+    #[test]
+    fn dns_values_cannot_add_lines_to_resolv_conf() {
+        let found = dns(&serde_json::json!({"search": ["a.example", "b\nnameserver 192.0.2.1"]})).unwrap();
+        assert_eq!(found.searches, Some(vec!["a.example".to_owned()]));
     }
 }

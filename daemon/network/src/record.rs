@@ -5,9 +5,9 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
+use nomadd_fs::{Durability, write_atomic};
 use nomadd_model::spec::DNSConfig;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -62,10 +62,7 @@ impl Record {
 
     /// Writes it into a folder, whole or not at all.
     pub fn write(&self, folder: &Path) -> io::Result<()> {
-        let fresh = folder.join(format!("{FILE}.new"));
-        let mut file = fs::OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(&fresh)?;
-        io::Write::write_all(&mut file, &serde_json::to_vec_pretty(self)?)?;
-        fs::rename(&fresh, folder.join(FILE))
+        write_atomic(folder.join(FILE), serde_json::to_vec_pretty(self)?, 0o600, Durability::Unsynced)
     }
 
     /// Reads it; `None` where there is none that this release understands.

@@ -115,8 +115,7 @@ impl TaskResolver {
             if fs::read_to_string(&path).is_ok_and(|old| old == text) {
                 return Ok(path);
             }
-            let temporary = path.with_extension("new");
-            fs::write(&temporary, text).and_then(|()| fs::rename(temporary, &path)).map(|()| path)
+            nomadd_fs::write_atomic(&path, text, 0o644, nomadd_fs::Durability::Unsynced).map(|()| path)
         };
         let written = self.pool.run(write).await.ok()?;
         written.inspect_err(|error| tracing::warn!(%error, "cannot write {}", self.config.file.display())).ok()

@@ -111,7 +111,7 @@ pub enum OpenError {
     #[error("{0}")]
     Halted(Arc<str>),
     /// openraft did not start.
-    #[error("the consensus does not start: {0}")]
+    #[error("the consensus does not start: {}", nomadd_text::without_errno(.0))]
     Start(String),
 }
 
@@ -270,7 +270,8 @@ pub enum ProposeError {
     },
     /// The log cannot be written; the room is being opened again.
     #[error(
-        "the log cannot be written ({reason}): whether this write was kept is not known; reads go on, and writes do once the disk answers"
+        "the log cannot be written ({}): whether this write was kept is not known; reads go on, and writes do once the disk answers",
+        nomadd_text::without_errno(reason)
     )]
     Storage {
         /// What failed.

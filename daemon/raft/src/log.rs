@@ -437,7 +437,7 @@ impl Shared {
         self.failed.send_if_modified(|failed| {
             let first = failed.is_none();
             if first {
-                *failed = Some(error.to_string().into());
+                *failed = Some(nomadd_text::error_chain(error).into());
             }
             first
         });

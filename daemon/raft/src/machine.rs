@@ -381,10 +381,7 @@ pub(crate) fn read(proposal: &Proposal, known: CommandSet) -> Result<(Time, Comm
         return Ok(fresh);
     }
     let (now, command) = proposal.stored.split_first_chunk::<8>().ok_or("it is too short")?;
-    let command = Command::decode(command).map_err(|error| {
-        let source = std::error::Error::source(&error).map(|source| format!(": {source}")).unwrap_or_default();
-        format!("{error}{source}")
-    })?;
+    let command = Command::decode(command).map_err(|error| nomadd_text::error_chain(&error))?;
     match command.since() {
         needed if needed > known => {
             Err(format!("it needs command set {needed} of a newer release, and this one knows sets up to {known}"))

@@ -317,7 +317,7 @@ impl Raft {
         let answer = self.peer(id, server).say(&word, WHO).await.map_err(|error| MembershipError::Unreachable {
             name: name.clone(),
             address: address.clone(),
-            reason: crate::room::chain(&error),
+            reason: nomadd_text::error_chain(&error),
         })?;
         if answer.id != id {
             return Err(MembershipError::Stranger { address, found: answer.id, id });

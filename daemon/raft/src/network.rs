@@ -328,8 +328,7 @@ impl RaftNetworkV2<Types> for Peer {
     }
 
     fn backoff(&self) -> Option<Backoff> {
-        let waits = (0..5).map(|doublings| Duration::from_millis(20 << doublings));
-        Some(Backoff::new(waits.chain(std::iter::repeat(Duration::from_millis(400)))))
+        Some(Backoff::new(nomadd_runtime::Backoff::new(Duration::from_millis(20), Duration::from_millis(400))))
     }
 }
 

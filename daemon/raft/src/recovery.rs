@@ -34,9 +34,10 @@ struct Listed {
 /// Reads the operator's list; the reason when it cannot be used.
 fn read(bytes: &[u8], me: ServerId) -> Result<BTreeMap<ServerId, (String, bool)>, String> {
     if bytes.len() > MOST {
-        return Err("it is too long".to_owned());
+        return Err("it is larger than the limit of 1 MiB".to_owned());
     }
-    let listed: Vec<Listed> = serde_json::from_slice(bytes).map_err(|error| {
+    let text = nomadd_text::decode(bytes).map_err(|error| error.to_string())?;
+    let listed: Vec<Listed> = serde_json::from_str(&text).map_err(|error| {
         format!(
             "{error}; it is a list like [{{\"id\": \"SERVER-ID\", \"address\": \"HOST:PORT\", \"non_voter\": false}}]"
         )
@@ -189,5 +190,13 @@ mod tests {
         for (term, index, covered) in [(2, 4, true), (3, 9, true), (4, 9, false), (4, 10, false)] {
             assert_eq!(recovered.covers(log_id(term, index)), covered, "entry {index} of term {term}");
         }
+    }
+
+    #[test]
+    fn peers_file_may_be_utf16() {
+        let id = ServerId(nomadd_model::NodeId([1; 16]));
+        let text = format!("\u{feff}[{{\"id\": \"{id}\",\r\n\"address\": \"s1:4647\"}}]");
+        let bytes: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        assert_eq!(read(&bytes, id).unwrap()[&id], ("s1:4647".to_owned(), false));
     }
 }

@@ -143,7 +143,7 @@ impl Spool {
                         let read = archive::read(&mut FileReader::new(Arc::clone(file)), u64::MAX, self.commands);
                         let kind = |error| match error {
                             SnapshotError::Io { source, .. } => failed(source),
-                            error => Fault::Unreadable(crate::room::chain(&error)),
+                            error => Fault::Unreadable(nomadd_text::error_chain(&error)),
                         };
                         read.map_err(kind)?.1
                     }

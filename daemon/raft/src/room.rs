@@ -13,7 +13,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use nomadd_runtime::Backoff;
 use nomadd_state::State;
+use nomadd_text::error_chain;
 use openraft::async_runtime::WatchReceiver as _;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
@@ -33,6 +35,10 @@ const LOOK: Duration = Duration::from_millis(250);
 /// after a crash.
 const REST: Duration = Duration::from_secs(5);
 const NEXT_TO_NONE: u64 = 256 << 10;
+
+/// The backoff between attempts to reopen the log after a disk failure.
+const MIN_RESTART_BACKOFF: Duration = Duration::from_millis(100);
+const MAX_RESTART_BACKOFF: Duration = Duration::from_secs(5);
 
 /// What the handle asks of the room.
 #[derive(Debug)]
@@ -113,11 +119,12 @@ impl Room {
                 return drop(ready.send(Err(error)));
             }
         };
-        let mut wait = Backoff::default();
+        let mut backoff =
+            Backoff::new(MIN_RESTART_BACKOFF, MAX_RESTART_BACKOFF).with_jitter(&self.config.runtime.seeds, 0.25);
         loop {
             let order = match &running {
                 Some(up) => self.watch_over(up).await,
-                None => match tokio::time::timeout(wait.next(&self.config), self.orders.recv()).await {
+                None => match tokio::time::timeout(backoff.next_delay(), self.orders.recv()).await {
                     Ok(order) => Event::Order(order),
                     Err(_) => Event::Retry,
                 },
@@ -169,7 +176,7 @@ impl Room {
                         self.fail(reason);
                         self.stop(up).await;
                     }
-                    wait = Backoff::default();
+                    backoff.reset();
                 }
                 Event::Retry => {
                     if self.shared.published.halted.get().is_some() {
@@ -180,14 +187,14 @@ impl Room {
                             tracing::info!("the log can be written again");
                             self.shared.restarts.fetch_add(1, Ordering::Relaxed);
                             running = Some(up);
-                            wait = Backoff::default();
+                            backoff.reset();
                         }
                         Err(error) => {
                             tracing::error!(
                                 error = &error as &dyn std::error::Error,
                                 "cannot start again from the disk"
                             );
-                            self.fail(chain(&error).into());
+                            self.fail(error_chain(&error).into());
                         }
                     }
                 }
@@ -278,30 +285,6 @@ enum Event {
     Order(Option<Order>),
     Failed(Arc<str>),
     Retry,
-}
-
-/// How long to wait before the next start: 100 ms, doubled up to 5 s, with jitter.
-#[derive(Default)]
-struct Backoff(u32);
-
-impl Backoff {
-    fn next(&mut self, config: &Config) -> Duration {
-        let wait = Duration::from_millis(100 << self.0.min(6)).min(Duration::from_secs(5));
-        self.0 += 1;
-        wait + config.runtime.seeds.jitter(wait / 4)
-    }
-}
-
-/// An error and what caused it, in one line.
-pub(crate) fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        text.push_str(": ");
-        text.push_str(&cause.to_string());
-        source = cause.source();
-    }
-    text
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! What workers on followers and the leader say to each other: evaluations, plans, acknowledgements.
 
-use nomadd_model::{Duration, Evaluation, EvaluationId, Plan, Time, noun};
+use nomadd_model::{Duration, Evaluation, EvaluationId, Plan, Text, Time, noun};
 
 noun! {
     /// A worker wants an evaluation, and waits for one so long.
@@ -8,6 +8,8 @@ noun! {
         pub wait: Duration = "Wait",
         /// Which worker it is, by a number of its own: it has nothing in hand any more when it asks. 0: it does not say.
         pub worker: u64 = "Worker",
+        /// The scheduler types that the worker runs; empty for all.
+        pub schedulers: Vec<Text> = "Schedulers",
     }
 
     /// An evaluation, when there is one.

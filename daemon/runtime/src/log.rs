@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use nomadd_model::{Time, words};
+use nomadd_text::{error_chain, escape_control, is_terminal_control, without_errno};
 use tokio::sync::broadcast;
 use tracing::field::{Field, Visit};
 use tracing::subscriber::Interest;
@@ -160,17 +161,13 @@ impl<S: Subscriber> Layer<S> for Lines {
         event.record(&mut fields);
         let module = target.strip_prefix("nomadd_").unwrap_or(target).replace("::", ".");
         let now = self.clock.now();
-        let mut text = format!("{} {:<7} {module}: {}", stamp(now, 3), format!("[{level}]"), fields.message);
+        let text = text_line(now, level, &module, &fields);
         let mut json = serde_json::Map::new();
         json.insert("@level".into(), level.as_str().to_ascii_lowercase().into());
         json.insert("@message".into(), fields.message.into());
         json.insert("@module".into(), module.into());
         json.insert("@timestamp".into(), stamp(now, 6).into());
-        for (index, (name, value)) in fields.rest.into_iter().enumerate() {
-            let quoted = value.is_empty() || value.contains([' ', '"', '\n', '=']);
-            let colon = if index == 0 { ":" } else { "" };
-            let _infallible =
-                if quoted { write!(text, "{colon} {name}={value:?}") } else { write!(text, "{colon} {name}={value}") };
+        for (name, value) in fields.rest {
             json.insert(name.into(), value.into());
         }
         let line = Line { level, text: text.into(), json: serde_json::Value::Object(json).to_string().into() };
@@ -191,6 +188,20 @@ impl<S: Subscriber> Layer<S> for Lines {
     }
 }
 
+/// Formats an event as one line. Control characters are escaped, so that a job or task name can neither forge a line
+/// nor control the terminal.
+fn text_line(now: Time, level: Level, module: &str, fields: &Fields) -> String {
+    let message = escape_control(&fields.message);
+    let mut text = format!("{} {:<7} {module}: {message}", stamp(now, 3), format!("[{level}]"));
+    for (index, (name, value)) in fields.rest.iter().enumerate() {
+        let quoted = value.is_empty() || value.contains([' ', '"', '=']) || value.contains(is_terminal_control);
+        let colon = if index == 0 { ":" } else { "" };
+        let _infallible =
+            if quoted { write!(text, "{colon} {name}={value:?}") } else { write!(text, "{colon} {name}={value}") };
+    }
+    text
+}
+
 /// A time of one width, so that the lines of a log stand in columns: digits after the second are as many as are asked for.
 fn stamp(time: Time, digits: usize) -> String {
     let nanos = time.0.rem_euclid(1_000_000_000);
@@ -205,25 +216,20 @@ struct Fields {
     rest: Vec<(&'static str, String)>,
 }
 impl Fields {
-    fn put(&mut self, field: &Field, value: String) {
-        if field.name() == "message" { self.message = value } else { self.rest.push((field.name(), value)) }
+    fn put(&mut self, name: &'static str, value: &str) {
+        let value = without_errno(value).into_owned();
+        if name == "message" { self.message = value } else { self.rest.push((name, value)) }
     }
 }
 impl Visit for Fields {
     fn record_str(&mut self, field: &Field, value: &str) {
-        self.put(field, value.to_owned());
+        self.put(field.name(), value);
     }
     fn record_error(&mut self, field: &Field, value: &(dyn std::error::Error + 'static)) {
-        let mut text = value.to_string();
-        let mut source = value.source();
-        while let Some(cause) = source {
-            let _infallible = write!(text, ": {cause}");
-            source = cause.source();
-        }
-        self.put(field, text);
+        self.put(field.name(), &error_chain(value));
     }
     fn record_debug(&mut self, field: &Field, value: &dyn std::fmt::Debug) {
-        self.put(field, format!("{value:?}"));
+        self.put(field.name(), &format!("{value:?}"));
     }
 }
 
@@ -237,5 +243,16 @@ mod tests {
         assert_eq!(stamp(noon, 3), "2026-11-21T12:00:00.000Z");
         assert_eq!(stamp(Time(noon.0 + 7_000_999), 3), "2026-11-21T12:00:00.007Z");
         assert_eq!(stamp(Time(noon.0 + 120_456_789), 6), "2026-11-21T12:00:00.120456Z");
+    }
+
+    #[test]
+    fn lines_contain_no_errno_or_control_character() {
+        let mut fields = Fields::default();
+        fields.put("message", "task a\nb\x1b[2J failed");
+        fields.put("job", "x\x1b\u{202e}");
+        fields.put("error", &std::io::Error::from_raw_os_error(2).to_string());
+        let line = text_line(Time(1_795_262_400_000_000_000), Level::Warn, "client", &fields);
+        let expected = r#"client: task a\nb\x1b[2J failed: job="x\u{1b}\u{202e}" error="No such file or directory""#;
+        assert_eq!(line, format!("2026-11-21T12:00:00.000Z [WARN]  {expected}"));
     }
 }

@@ -25,7 +25,8 @@ pub fn missing(name: &str, places: &[PathBuf]) -> String {
         None => place.display().to_string(),
     };
     format!(
-        "the binary {name} is missing; looked for {}; reinstall the nomadd package, or run `cargo install --locked --git {} {name}`",
+        "the binary {name} is missing; looked for {}; reinstall the nomadd package, or run `cargo install --locked --git {} \
+         nomadd nomadctl nomadd-executor nomadd-launcher nomadd-image`",
         places.iter().map(describe).collect::<Vec<_>>().join(", "),
         env!("CARGO_PKG_REPOSITORY"),
     )
@@ -35,7 +36,9 @@ pub fn missing(name: &str, places: &[PathBuf]) -> String {
 fn beside(program: &Path, name: &str) -> Vec<PathBuf> {
     let directory = program.parent().unwrap_or(Path::new("/"));
     let up = directory.parent().unwrap_or(Path::new("/"));
-    vec![directory.join(name), up.join(name), up.join("libexec/nomadd").join(name), up.join("lib/nomadd").join(name)]
+    let build_tree = directory.ends_with("deps").then(|| up.join(name));
+    let packaged = ["libexec/nomadd", "lib/nomadd"].map(|place| up.join(place).join(name));
+    [directory.join(name)].into_iter().chain(build_tree).chain(packaged).collect()
 }
 
 /// The file or directory through which another user could replace the helper at `path`, or the link that leads to it.
@@ -72,6 +75,7 @@ mod tests {
         let places = beside(Path::new("/usr/bin/nomadd"), "nomadd-executor");
         assert!(places.contains(&"/usr/bin/nomadd-executor".into()));
         assert!(places.contains(&"/usr/libexec/nomadd/nomadd-executor".into()));
+        assert!(!places.contains(&"/usr/nomadd-executor".into()));
         assert!(beside(Path::new("/t/debug/deps/x-1"), "nomadd-image").contains(&"/t/debug/nomadd-image".into()));
     }
 

@@ -14,6 +14,8 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::Backoff;
+
 /// The pause before a loop is restarted for the first time; it doubles with each restart.
 const MIN_RESTART_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_RESTART_BACKOFF: Duration = Duration::from_secs(30);
@@ -155,14 +157,13 @@ impl Tasks {
         F: Future<Output = ()> + Send + 'static,
     {
         self.spawn(kind, async move {
-            let mut backoff = MIN_RESTART_BACKOFF;
+            let mut backoff = Backoff::new(MIN_RESTART_BACKOFF, MAX_RESTART_BACKOFF);
             loop {
                 let future = Box::pin(start());
                 let exit = run_to_exit(future).await;
                 // A loop whose input closes during shutdown is cancelled within this pause, and logs nothing.
-                tokio::time::sleep(backoff).await;
+                backoff.sleep().await;
                 tracing::error!(name, ?exit, "a background loop has ended unexpectedly and is restarted");
-                backoff = (backoff * 2).min(MAX_RESTART_BACKOFF);
             }
         });
     }

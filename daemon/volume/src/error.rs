@@ -41,7 +41,7 @@ pub enum Error {
     #[error("host volume plugin {id:?}: {operation}: {reason}")]
     HostPlugin { id: String, operation: &'static str, reason: String },
     /// A file operation failed.
-    #[error("cannot {action} {}: {source}", .path.display())]
+    #[error("cannot {action} {}: {}", .path.display(), nomadd_text::error_chain(.source))]
     Io { action: &'static str, path: PathBuf, source: io::Error },
     /// The agent is shutting down.
     #[error("the agent is shutting down")]

@@ -1,10 +1,11 @@
 //! A directory of small JSON records that survive a power loss, and names that are safe in paths.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
+use nomadd_fs::{Durability, write_atomic};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -78,14 +79,7 @@ impl Records {
         let (directory, path) = (self.0.clone(), self.path(key));
         blocking(move || {
             create_private(&directory)?;
-            let write = || {
-                let new = path.with_extension("new");
-                let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
-                file.write_all(&serde_json::to_vec(&record)?)?;
-                file.sync_all()?;
-                fs::rename(&new, &path)?;
-                File::open(&directory)?.sync_all()
-            };
+            let write = || write_atomic(&path, serde_json::to_vec(&record)?, 0o600, Durability::Synced);
             write().map_err(Error::io("write", &path))
         })
         .await

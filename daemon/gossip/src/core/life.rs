@@ -183,7 +183,6 @@ impl Core {
                     Status::Leaving | Status::Left => {}
                 }
             }
-            What::Forced { .. } if own => {}
             What::Forced { prune } => {
                 let prune = if prune { Prune::Remove } else { Prune::Keep };
                 self.forced(now, &name, generation, prune);
@@ -252,9 +251,6 @@ impl Core {
 
     /// Makes a member that is down leave the lists of all; one that lives is only marked for a while, should it fall.
     pub fn force_leave(&mut self, now: Now, name: &Text, prune: Prune) -> Result<(), ForceLeaveError> {
-        if *name == self.identity.name {
-            return Err(ForceLeaveError::Own(name.clone()));
-        }
         let Some(record) = self.table.get(name) else {
             return match self.table.tomb(name) {
                 Some(_) => Ok(()),
@@ -331,6 +327,7 @@ impl Core {
         // At the bound all that are down make way at once: strangers may have made them up.
         let is_full = self.table.len().max(self.foca.iter_membership_state().len()) >= self.pace.members;
         self.table.reap(if is_full { self.date(now) } else { self.oldest(now) });
+        self.table.expire_forced(|at| now.at.saturating_sub(at) >= FORCED_FOR);
         let over = self.fallen.values().filter(|(at, _)| is_full || *at <= now.at);
         for identity in over.map(|(_, identity)| identity.clone()).collect::<Vec<_>>() {
             self.fallen.remove(&identity.address);

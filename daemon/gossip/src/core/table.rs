@@ -106,6 +106,15 @@ impl Table {
         self.tombs.retain(|_, tomb| tomb.since > since);
     }
 
+    /// Drops the force-leave marks for whose time `is_expired` returns true.
+    pub fn expire_forced(&mut self, is_expired: impl Fn(Duration) -> bool) {
+        for record in self.records.values_mut() {
+            if record.forced.take_if(|(_, at)| is_expired(*at)).is_some() {
+                self.revision += 1;
+            }
+        }
+    }
+
     /// As others see it.
     pub fn members(&self) -> Vec<Member> {
         let shown = |record: &Record| Member {
@@ -114,6 +123,7 @@ impl Table {
             tags: record.tags.clone(),
             status: record.status,
             generation: record.identity.generation,
+            force_leave_pending: record.forced.is_some() && record.status.is_present(),
         };
         self.records.values().map(shown).collect()
     }

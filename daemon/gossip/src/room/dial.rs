@@ -66,7 +66,11 @@ async fn connect(room: &Room, to: SocketAddr) -> Result<Session<TcpStream>, Join
         if let StreamError::Shut(why) = &error {
             room.counters.shut(*why);
         }
-        failed(to, error)
+        let error = failed(to, error);
+        if matches!(error, JoinError::OtherKey { .. } | JoinError::KeyWanted { .. } | JoinError::NoKeyThere { .. }) {
+            room.warn_key_mismatch(format_args!("gossip failed: {error}"));
+        }
+        error
     })
 }
 
@@ -88,7 +92,7 @@ fn failed(address: SocketAddr, error: StreamError) -> JoinError {
             let reason = "it closed the connection: is it the port of `ports.serf`?".to_owned();
             JoinError::Unreachable { address, reason }
         }
-        StreamError::Io(error) => JoinError::Unreachable { address, reason: error.to_string() },
+        StreamError::Io(error) => JoinError::Unreachable { address, reason: nomadd_text::error_chain(&error) },
         StreamError::Told(Told::UnknownKey) | StreamError::Shut(Shut::WrongKey) => JoinError::OtherKey { address },
         StreamError::Told(Told::KeyWanted) | StreamError::Shut(Shut::Encrypted) => JoinError::KeyWanted { address },
         StreamError::Told(Told::NoKey) | StreamError::Shut(Shut::Unencrypted) => JoinError::NoKeyThere { address },

@@ -48,14 +48,11 @@ pub fn keep_peers(folder: &Path, peers: &[SocketAddr]) -> io::Result<()> {
 }
 
 fn read(file: &Path) -> Option<String> {
-    (fs::metadata(file).ok()?.len() <= FILE_MOST).then(|| fs::read_to_string(file).ok())?
+    nomadd_fs::read_text(file, FILE_MOST).ok()
 }
 
 fn replace(folder: &Path, name: &str, content: &[u8]) -> io::Result<()> {
-    let beside = folder.join(format!("{name}.new"));
-    fs::write(&beside, content)?;
-    fs::File::open(&beside)?.sync_all()?;
-    fs::rename(beside, folder.join(name))
+    nomadd_fs::write_atomic(folder.join(name), content, 0o644, nomadd_fs::Durability::Synced)
 }
 
 #[cfg(test)]

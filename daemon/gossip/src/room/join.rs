@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::lookup_host;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::{Room, dial};
 use crate::core::{Answered, Why};
@@ -70,7 +70,8 @@ async fn one(room: &Arc<Room>, address: SocketAddr) -> Result<usize, JoinError> 
 
 /// Looks for the members of the last run until somebody is there.
 pub async fn rejoin(room: Arc<Room>, peers: Vec<SocketAddr>) {
-    let mut pause = Duration::from_secs(1);
+    let mut backoff =
+        nomadd_runtime::Backoff::new(Duration::from_secs(1), PAUSE_MOST).with_jitter(&room.runtime.seeds, 0.25);
     loop {
         for peer in &peers {
             match one(&room, *peer).await {
@@ -84,8 +85,7 @@ pub async fn rejoin(room: Arc<Room>, peers: Vec<SocketAddr>) {
                 Err(error) => tracing::debug!(%peer, %error, "a member of the last run is not reached"),
             }
         }
-        sleep(pause + room.runtime.seeds.jitter(pause / 4)).await;
-        pause = (pause * 2).min(PAUSE_MOST);
+        backoff.sleep().await;
         if room.with(|core, _| !core.present().is_empty()).await != Some(false) {
             return;
         }
@@ -106,7 +106,8 @@ async fn resolve(text: &str, port: u16) -> Result<Vec<SocketAddr>, JoinError> {
     }
     let found =
         timeout(RESOLVE, lookup_host((host, port))).await.map_err(|_| failed("the resolver does not answer"))?;
-    let mut addresses: Vec<_> = found.map_err(|error| failed(&error.to_string()))?.take(ADDRESSES_MOST).collect();
+    let mut addresses: Vec<_> =
+        found.map_err(|error| failed(&nomadd_text::error_chain(&error)))?.take(ADDRESSES_MOST).collect();
     addresses.sort_unstable();
     addresses.dedup();
     if addresses.is_empty() { Err(failed("the name has no address")) } else { Ok(addresses) }

@@ -144,16 +144,9 @@ async fn apply(room: &Arc<Room>, keyring: Keyring, operation: KeyOperation) -> R
             }
         };
         let keys = keyring.keys().iter().map(WireKey::from).collect();
-        Response::Keyring { keys, error: done.err().map(|error| reason(&error)) }
+        Response::Keyring { keys, error: done.err().map(|error| nomadd_text::error_chain(&error)) }
     };
     room.runtime.pool.run(work).await.unwrap_or_else(|error| Response::Refused { reason: error.to_string() })
-}
-
-fn reason(error: &KeyringError) -> String {
-    match std::error::Error::source(error) {
-        Some(source) => format!("{error}: {source}"),
-        None => error.to_string(),
-    }
 }
 
 fn count(report: &mut KeyringReport, of: &Identity, response: Response) {

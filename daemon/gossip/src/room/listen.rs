@@ -9,6 +9,7 @@ use tokio::time::{sleep, timeout};
 use super::dial::QUESTIONS_MOST;
 use super::{Room, keys};
 use crate::hosts::{LOCATE, answer_locate};
+use crate::seal::Shut;
 use crate::stream::{Session, StreamError};
 use crate::wire::{Request, Response, decode, encode};
 
@@ -19,8 +20,8 @@ const CONNECTIONS_MOST: usize = 64;
 pub async fn serve(room: Arc<Room>, listener: TcpListener) {
     let places = Arc::new(Semaphore::new(CONNECTIONS_MOST));
     loop {
-        let stream = match listener.accept().await {
-            Ok((stream, _)) => stream,
+        let (stream, peer) = match listener.accept().await {
+            Ok(accepted) => accepted,
             Err(error) => {
                 // Out of file descriptors, mostly: it passes.
                 tracing::debug!(%error, "a gossip connection was not accepted");
@@ -37,7 +38,15 @@ pub async fn serve(room: Arc<Room>, listener: TcpListener) {
             let _place = place;
             let bound = for_room.pace.exchange * 2;
             match timeout(bound, connection(&for_room, stream)).await {
-                Ok(Err(StreamError::Shut(why))) => for_room.counters.shut(why),
+                Ok(Err(StreamError::Shut(why))) => {
+                    for_room.counters.shut(why);
+                    if why != Shut::Foreign {
+                        for_room.warn_key_mismatch(format_args!(
+                            "rejected gossip from {}: {why}; all servers need the same `encrypt` key",
+                            peer.ip().to_canonical()
+                        ));
+                    }
+                }
                 Ok(Err(StreamError::TooLarge)) => for_room.counters.oversized(),
                 // Ends, breaks and slowness of others are no events.
                 _ => {}

@@ -89,8 +89,6 @@ fn a_failed_member_is_made_to_leave_and_can_come_back() {
         world.until(10 * SECOND, "the death is known", |world| world.status(3, &gone) == Some(Status::Failed));
         let unknown = world.with(3, |core, now| core.force_leave(now, &"nobody".into(), prune));
         assert_eq!(unknown, Err(ForceLeaveError::Unknown("nobody".into())));
-        let own = Text::from(name(3));
-        assert!(matches!(world.with(3, |core, now| core.force_leave(now, &own, prune)), Err(ForceLeaveError::Own(_))));
         world.with(3, |core, now| core.force_leave(now, &gone.as_str().into(), prune)).unwrap();
         let wanted = match prune {
             Prune::Keep => Some(Status::Left),
@@ -121,6 +119,24 @@ fn a_member_that_is_made_to_leave_before_its_death_is_noticed_has_left_though_cl
     world.began.0 += 3_600_000_000_000;
     world.until(10 * SECOND, "the death is known", |world| world.status(3, &gone) != Some(Status::Alive));
     assert_eq!(world.status(3, &gone), Some(Status::Left));
+}
+
+#[test]
+fn live_member_is_reported_as_leaving_for_a_minute_after_force_leave() {
+    for target in [2, 3] {
+        let mut world = World::joined(15, 5);
+        let target = Text::from(name(target));
+        let is_everywhere = |world: &World, expected: Status| {
+            world.hosts.iter().all(|host| {
+                let member = host.core.table().members().into_iter().find(|member| member.name == target).unwrap();
+                member.status == Status::Alive && member.reported_status() == expected
+            })
+        };
+        world.with(3, |core, now| core.force_leave(now, &target, Prune::Keep)).unwrap();
+        world.until(10 * SECOND, "it is reported as leaving", |world| is_everywhere(world, Status::Leaving));
+        world.run(80 * SECOND);
+        assert!(is_everywhere(&world, Status::Alive));
+    }
 }
 
 #[test]

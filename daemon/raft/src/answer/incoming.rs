@@ -134,7 +134,7 @@ async fn install(
 ) -> Result<(), String> {
     let checked = shared.blocking(move || -> Result<_, String> {
         file.sync().map_err(|error: io::Error| format!("it cannot be made durable: {error}"))?;
-        snapshots::check(file).map_err(|error| crate::room::chain(&error))
+        snapshots::check(file).map_err(|error| nomadd_text::error_chain(&error))
     });
     let meta = checked.await.map_err(|error| error.to_string())??;
     tracing::info!(index = meta.last_log_id.map_or(0, |id| id.index), bytes = size, "installing the leader's snapshot");

@@ -48,7 +48,7 @@ pub(super) async fn send(peer: &Peer, vote: Vote, snapshot: SnapshotFile) -> Res
     let mut offset = 0;
     let mut data = Vec::new();
     let mut waited = Duration::ZERO;
-    let mut pause = Duration::from_millis(5);
+    let mut backoff = nomadd_runtime::Backoff::new(Duration::from_millis(5), Duration::from_millis(250));
     loop {
         let length = data.len() as u64;
         let request = encode(&ask(offset, std::mem::take(&mut data)));
@@ -84,9 +84,9 @@ pub(super) async fn send(peer: &Peer, vote: Vote, snapshot: SnapshotFile) -> Res
         } else if waited > INSTALL {
             return Err(to_streaming(&NoAnswer::Late { id: peer.id, name }));
         } else if length == 0 {
-            tokio::time::sleep(pause).await;
-            waited += pause;
-            pause = (pause * 2).min(Duration::from_millis(250));
+            let delay = backoff.next_delay();
+            tokio::time::sleep(delay).await;
+            waited += delay;
         }
     }
 }

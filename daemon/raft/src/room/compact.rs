@@ -5,8 +5,9 @@ use std::sync::atomic::Ordering;
 
 use nomadd_runtime::TaskKind;
 use nomadd_state::State;
+use nomadd_text::error_chain;
 
-use super::{Room, Running, chain};
+use super::{Room, Running};
 use crate::error::SnapshotError;
 use crate::machine::Applied;
 use crate::shared::{Core, blocking};
@@ -83,8 +84,8 @@ impl Room {
                 (result, Some(up))
             }
             Err(error) => {
-                self.fail(chain(&error).into());
-                (result.and(Err(SnapshotError::Start(chain(&error)))), None)
+                self.fail(error_chain(&error).into());
+                (result.and(Err(SnapshotError::Start(error_chain(&error)))), None)
             }
         }
     }

@@ -8,10 +8,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use nomadd_text::error_chain;
 use openraft::{ServerState, SnapshotPolicy};
 use tokio::sync::mpsc;
 
-use super::{Room, Running, chain};
+use super::{Room, Running};
 use crate::config::Bootstrap;
 use crate::error::OpenError;
 use crate::handle::{Leadership, Recovered};
@@ -173,7 +174,7 @@ impl Room {
                 (Arc::clone(&self.shared.snapshots), applied.clone(), self.config.runtime.clock.now());
             let written = self.shared.blocking(move || snapshots.rewrite(&written, now)).await;
             let failed = |error: String| OpenError::Start(format!("the snapshot cannot be written anew: {error}"));
-            written.map_err(|error| failed(error.to_string()))?.map_err(|error| failed(chain(&error)))?;
+            written.map_err(|error| failed(error.to_string()))?.map_err(|error| failed(error_chain(&error)))?;
             self.machine.install(applied).await.map_err(|error| failed(error.to_string()))?;
         }
         recovery::done(&*self.config.disk, &self.folder)?;
@@ -234,7 +235,7 @@ impl Room {
         let failed = |error: String| {
             OpenError::Start(format!("what is applied and not in the log cannot be written as a snapshot: {error}"))
         };
-        written.map_err(|error| failed(error.to_string()))?.map_err(|error| failed(chain(&error)))?;
+        written.map_err(|error| failed(error.to_string()))?.map_err(|error| failed(error_chain(&error)))?;
         tracing::info!(index, "entries that the failed disk had not taken are kept in a snapshot");
         Ok(())
     }

@@ -13,6 +13,7 @@ use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use nomadd_model::Text;
 use nomadd_runtime::TaskKind;
+use nomadd_text::without_errno;
 use rustls::pki_types::ServerName;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout};
@@ -48,8 +49,8 @@ impl Failure {
         match self {
             Self::Refused => RpcError::ConnectionRefused { address },
             Self::Silent => RpcError::Silent { address },
-            Self::Lost(reason) => RpcError::Lost { address, reason },
-            Self::Address(reason) => RpcError::Address { address, reason },
+            Self::Lost(reason) => RpcError::Lost { address, reason: without_errno(&reason).into_owned() },
+            Self::Address(reason) => RpcError::Address { address, reason: without_errno(&reason).into_owned() },
             Self::Security(reason) => RpcError::Security { address, reason },
             Self::NotTls => RpcError::Security { address, reason: not_tls() },
             Self::Busy => RpcError::Busy,

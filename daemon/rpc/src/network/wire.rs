@@ -73,10 +73,7 @@ pub(crate) fn spell(error: &RpcError) -> (&'static str, String) {
     };
     let mut text = match error {
         RpcError::Refused(text) | RpcError::Security { reason: text, .. } => text.clone(),
-        RpcError::Codec(error) => {
-            let cause = std::error::Error::source(error).map(|cause| format!(": {cause}"));
-            format!("{error}{}", cause.unwrap_or_default())
-        }
+        RpcError::Codec(error) => nomadd_text::error_chain(error),
         other => other.to_string(),
     };
     if text.len() > MOST_TEXT {

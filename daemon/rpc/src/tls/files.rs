@@ -1,7 +1,5 @@
 //! The files of `tls { ca_file, cert_file, key_file }`: read, checked for what can be checked alone, named in errors.
 
-use std::fs::File;
-use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -59,7 +57,7 @@ pub enum TlsError {
         source: PemError,
     },
     /// A file without what it is for.
-    #[error("{setting} {file:?} holds no {what}")]
+    #[error("{setting} {file:?} holds no {what}{hint}")]
     Empty {
         /// The setting that names it.
         setting: &'static str,
@@ -67,6 +65,8 @@ pub enum TlsError {
         file: PathBuf,
         /// What is missing.
         what: &'static str,
+        /// The likely cause with a leading separator, or "".
+        hint: &'static str,
     },
     /// Certificates of a CA that cannot be used.
     #[error("tls.ca_file {file:?} cannot be used")]
@@ -130,22 +130,40 @@ pub(crate) struct Material {
     pub(crate) key: PrivateKeyDer<'static>,
 }
 
-/// What is in a file; a device may have no end.
-fn read(file: &Path) -> Result<Vec<u8>, PemError> {
-    let mut bytes = Vec::new();
-    File::open(file).and_then(|file| file.take(MAX_FILE + 1).read_to_end(&mut bytes)).map_err(PemError::Io)?;
-    if bytes.len() as u64 > MAX_FILE {
-        return Err(PemError::Io(io::Error::other(format!("it has more than {MAX_FILE} bytes"))));
+/// Reads a PEM file and undoes what editors and copying do to one: UTF-16, byte order marks (`cat` puts them in the
+/// middle of a bundle), indentation and no-break spaces.
+fn read_pem(setting: &'static str, file: &Path) -> Result<Vec<u8>, TlsError> {
+    let bytes = nomadd_fs::read_bytes(file, MAX_FILE).map_err(|error| TlsError::File {
+        setting,
+        file: file.to_owned(),
+        source: PemError::Io(error.into()),
+    })?;
+    // The text between PEM sections may be in any encoding.
+    let Ok(text) = nomadd_text::decode(&bytes) else { return Ok(bytes) };
+    let text = text.replace('\u{feff}', "").replace('\u{a0}', " ");
+    Ok(text.lines().flat_map(|line| [line.trim(), "\n"]).collect::<String>().into_bytes())
+}
+
+/// Explains why a file lacks the PEM section that its setting needs.
+fn hint(bytes: &[u8]) -> &'static str {
+    let text = String::from_utf8_lossy(bytes);
+    if matches!(bytes, [0x30, 0x81..=0x83, ..] | [0x30, _, 0x02, ..]) {
+        ": it is in DER or PKCS #12 format; convert it to PEM with openssl"
+    } else if text.contains("BEGIN ENCRYPTED PRIVATE KEY") {
+        ": it has a key that is protected by a passphrase; the agent needs the output of `openssl pkey -in FILE`"
+    } else if text.contains("BEGIN CERTIFICATE-") || text.contains("PRIVATE KEY-") {
+        "; are the certificate and the key swapped?"
+    } else {
+        ""
     }
-    Ok(bytes)
 }
 
 fn certificates(setting: &'static str, file: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let wrong = |source| TlsError::File { setting, file: file.to_owned(), source };
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(file).map_err(wrong)?).collect();
-    let found = found.map_err(wrong)?;
+    let pem = read_pem(setting, file)?;
+    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
+    let found = found.map_err(|source| TlsError::File { setting, file: file.to_owned(), source })?;
     if found.is_empty() {
-        return Err(TlsError::Empty { setting, file: file.to_owned(), what: "certificate" });
+        return Err(TlsError::Empty { setting, file: file.to_owned(), what: "certificate", hint: hint(&pem) });
     }
     Ok(found)
 }
@@ -158,11 +176,52 @@ impl TlsFiles {
         }
         let chain = certificates("tls.cert_file", &self.cert)?;
         let setting = "tls.key_file";
-        let key =
-            read(&self.key).and_then(|bytes| PrivateKeyDer::from_pem_slice(&bytes)).map_err(|source| match source {
-                PemError::NoItemsFound => TlsError::Empty { setting, file: self.key.clone(), what: "private key" },
-                source => TlsError::File { setting, file: self.key.clone(), source },
-            })?;
+        let (pem, file) = (read_pem(setting, &self.key)?, self.key.clone());
+        let key = PrivateKeyDer::from_pem_slice(&pem).map_err(|source| match source {
+            PemError::NoItemsFound => TlsError::Empty { setting, file, what: "private key", hint: hint(&pem) },
+            source => TlsError::File { setting, file, source },
+        })?;
         Ok(Material { roots: Arc::new(roots), chain, key })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PEM: &str = "-----BEGIN CERTIFICATE-----\nAQID\n-----END CERTIFICATE-----\n";
+
+    fn load(content: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, content).unwrap();
+        certificates("tls.ca_file", file.path())
+    }
+
+    #[test]
+    fn pem_is_read_however_it_was_saved() {
+        let twice = PEM.repeat(2);
+        let expected = vec![CertificateDer::from(vec![1, 2, 3]); 2];
+        for content in [
+            format!("\u{feff}{PEM}\u{feff}{PEM}").into_bytes(),
+            format!("\u{feff}{twice}").encode_utf16().flat_map(u16::to_le_bytes).collect(),
+            twice.replace('\n', "\r\n").into_bytes(),
+            twice.replace('\n', "\r").into_bytes(),
+            twice.replace(' ', "\u{a0}").replace('\n', "\n  ").into_bytes(),
+            [&b"friendlyName: caf\xe9\n"[..], twice.as_bytes()].concat(),
+        ] {
+            assert_eq!(load(&content).unwrap(), expected, "{content:?}");
+        }
+    }
+
+    #[test]
+    fn wrong_format_is_named() {
+        for (content, cause) in [
+            (&b"\x30\x82\x01\x0a\x00"[..], "DER"),
+            (PEM.replace("CERTIFICATE", "ENCRYPTED PRIVATE KEY").as_bytes(), "passphrase"),
+            (PEM.replace("CERTIFICATE", "PRIVATE KEY").as_bytes(), "swapped"),
+        ] {
+            let error = load(content).unwrap_err().to_string();
+            assert!(error.contains(cause), "{error}");
+        }
     }
 }

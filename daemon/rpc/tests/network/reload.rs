@@ -136,7 +136,7 @@ async fn files_that_are_wrong_are_named_and_change_nothing() {
         [TlsFiles { ca: "/dev/zero".into(), ..good.clone() }, TlsFiles { key: "/dev/zero".into(), ..good.clone() }]
     {
         let error = listening.network.reload(&endless).unwrap_err();
-        assert!(format!("{error:?}").contains("it has more than"), "{error:?}");
+        assert!(format!("{error:?}").contains("larger than the limit of 4 MiB"), "{error:?}");
     }
     let empty = TlsFiles { cert: good.key.clone(), ..good.clone() };
     let error = listening.network.reload(&empty).unwrap_err();

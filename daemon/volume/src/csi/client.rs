@@ -94,12 +94,12 @@ impl CsiClient {
         Q: prost::Message + Clone + 'static,
         A: prost::Message + Default + 'static,
     {
-        let mut attempt = 1;
+        let (mut attempt, mut backoff) = (1, nomadd_runtime::Backoff::new(FIRST_BACKOFF, FIRST_BACKOFF * ATTEMPTS));
         loop {
             match self.attempt(path, request.clone(), self.timeout).await {
                 Ok(answer) => return Ok(answer),
                 Err(status) if attempt < ATTEMPTS && matches!(status.code(), Code::Unavailable | Code::Aborted) => {
-                    tokio::time::sleep(FIRST_BACKOFF * attempt).await;
+                    backoff.sleep().await;
                     attempt += 1;
                 }
                 Err(status) => return Err(call_error(path, &status, secrets)),
@@ -138,6 +138,7 @@ impl CsiClient {
         while let Some(source) = error.source() {
             error = source;
         }
+        let error = nomadd_text::error_chain(error);
         Status::unavailable(format!("cannot reach the plugin at {}: {error}", self.socket.display()))
     }
 }

@@ -43,6 +43,7 @@ pub(super) async fn fingerprint_all(settings: &HostSettings) -> BTreeMap<String,
         };
         let is_executable = |it: std::fs::Metadata| it.is_file() && it.permissions().mode() & 0o111 != 0;
         let plugins = entries.flatten().filter(|entry| entry.path().metadata().is_ok_and(is_executable));
+        let plugins = plugins.filter(|entry| !nomadd_fs::is_editor_or_os_file(entry.path()));
         Ok(plugins.filter_map(|entry| entry.file_name().into_string().ok()).collect())
     });
     let ids = ids.await.inspect_err(|error| tracing::error!(%error, "host volume plugins are not available"));
@@ -122,7 +123,9 @@ pub(super) async fn run(
     let mut command = tokio::process::Command::new(&program);
     command.arg(operation).env_clear().env("PATH", PATH).env("DHV_OPERATION", operation).envs(variables);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
-    let mut child = command.spawn().map_err(|error| failed(format!("cannot run {}: {error}", program.display())))?;
+    let mut child = command
+        .spawn()
+        .map_err(|error| failed(format!("cannot run {}: {}", program.display(), spawn_failure(&program, &error))))?;
     let mut group = ProcessGroup(child.id().map(|id| Pid::from_raw(id.cast_signed())));
 
     let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
@@ -141,7 +144,7 @@ pub(super) async fn run(
     let status = tokio::time::timeout(timeout, finished).await;
     let status = status.map_err(|_| failed(format!("it did not finish within {timeout:?} and was killed")))?;
     group.0 = None;
-    let status = status.map_err(|error| failed(error.to_string()))?;
+    let status = status.map_err(|error| failed(nomadd_text::error_chain(&error)))?;
     if status.success() {
         return Ok(stdout);
     }
@@ -150,9 +153,41 @@ pub(super) async fn run(
     Err(failed(format!("{status}: {}", message.trim().chars().take(MAX_MESSAGE).collect::<String>())))
 }
 
+/// Explains a failed `exec`. For a script with CRLF line ends the kernel reports only that a file is missing.
+fn spawn_failure(program: &std::path::Path, error: &std::io::Error) -> String {
+    use std::io::Read as _;
+    let mut start = Vec::new();
+    drop(std::fs::File::open(program).and_then(|file| file.take(256).read_to_end(&mut start)));
+    let first_line = start.split(|byte| *byte == b'\n').next().unwrap_or_default();
+    if first_line.starts_with(b"\xef\xbb\xbf#!") {
+        "the script starts with a byte order mark; save it as UTF-8 without one".to_owned()
+    } else if first_line.starts_with(b"#!") && first_line.contains(&b'\r') {
+        "the script has Windows (CRLF) line endings; convert them with dos2unix".to_owned()
+    } else {
+        nomadd_text::error_chain(error)
+    }
+}
+
 /// Keeps the start of a stream and discards the rest, so that the plugin never blocks. A read error ends the stream.
 async fn read_start(stream: Option<impl AsyncRead + Unpin>, start: &mut Vec<u8>) {
     let Some(mut stream) = stream else { return };
     drop((&mut stream).take(MAX_OUTPUT).read_to_end(start).await);
     drop(tokio::io::copy(&mut stream, &mut tokio::io::sink()).await);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn spawn_failure_names_the_encoding_of_a_script() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let explain = |script: &str| {
+            std::fs::write(&file, script).unwrap();
+            spawn_failure(file.path(), &std::io::Error::from_raw_os_error(2))
+        };
+        assert!(explain("#!/bin/sh\r\nexit 0\r\n").contains("CRLF"));
+        assert!(explain("\u{feff}#!/bin/sh\n").contains("byte order mark"));
+        assert_eq!(explain("#!/absent\n"), "No such file or directory");
+    }
 }
