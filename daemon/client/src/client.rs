@@ -1,6 +1,7 @@
 //! The handle on a running client, and the set of its allocations.
 
 mod assigned;
+mod job_table;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -185,7 +186,13 @@ impl Client {
     pub async fn end_everything(&self) {
         // Servers still want it all, and have it placed again.
         self.0.host_stops.store(true, Ordering::Release);
-        let all: Vec<Arc<Shared>> = self.0.lock().values().cloned().collect();
+        for wave in self.0.shutdown_waves() {
+            self.destroy_all(wave).await;
+        }
+        self.0.context.storage.release_base_dirs().await;
+    }
+
+    async fn destroy_all(&self, all: Vec<Arc<Shared>>) {
         for shared in &all {
             // One that is over needs no telling.
             drop(shared.runner.send(Message::End).await);
@@ -202,7 +209,6 @@ impl Client {
         for removal in removals {
             drop(removal.await);
         }
-        self.0.context.storage.release_base_dirs().await;
     }
 
     async fn ask(
@@ -250,6 +256,13 @@ impl Inner {
 
     fn unbegun(&self) -> MutexGuard<'_, BTreeMap<AllocationId, AllocationId>> {
         self.unbegun.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The allocations in the order of a shutdown. CSI plugins come last, because the others need them to unmount their volumes.
+    pub(crate) fn shutdown_waves(&self) -> [Vec<Arc<Shared>>; 2] {
+        let all: Vec<Arc<Shared>> = self.lock().values().cloned().collect();
+        let (plugins, others) = all.into_iter().partition(|shared| shared.lock().is_active_plugin());
+        [others, plugins]
     }
 
     /// An allocation of this node.

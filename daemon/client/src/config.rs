@@ -12,6 +12,9 @@ use nomadd_network::{Bridge, Discovery};
 
 use crate::vault::VaultConfig;
 
+/// The default of `client.max_kill_timeout`.
+pub(crate) const DEFAULT_MAX_KILL_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// The setup of a client.
 #[derive(Clone, Debug)]
 pub struct ClientConfig {
@@ -282,7 +285,7 @@ impl ClientConfig {
             network: NetworkConfig::default(),
             min_dynamic_port: 20_000,
             max_dynamic_port: 32_000,
-            max_kill_timeout: Duration::from_secs(30),
+            max_kill_timeout: DEFAULT_MAX_KILL_TIMEOUT,
             node_max_allocs: 0,
             cgroup_parent: "nomad.slice".to_owned(),
             supervisor: nomadd_supervisor::Choice::Auto,

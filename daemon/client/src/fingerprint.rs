@@ -18,9 +18,9 @@ mod supervision;
 mod volumes;
 
 use nomadd_driver::Registry;
-use nomadd_model::{FEATURES_ATTRIBUTE, Feature, Node, NodeId, NodeStatus, Text, Time};
+use nomadd_model::{FEATURES_ATTRIBUTE, Feature, MAX_KILL_TIMEOUT_ATTRIBUTE, Node, NodeId, NodeStatus, Text, Time};
 
-use crate::config::ClientConfig;
+use crate::config::{ClientConfig, DEFAULT_MAX_KILL_TIMEOUT};
 
 pub use cloud::follow as cloud;
 pub(crate) use cpu::parse_list;
@@ -49,14 +49,6 @@ pub enum FingerprintError {
         /// Its value.
         value: String,
     },
-    /// What a volume names is missing.
-    #[error("host_volume {name:?}: there is nothing at {}", path.display())]
-    HostVolume {
-        /// The volume's name.
-        name: String,
-        /// Where it should be.
-        path: std::path::PathBuf,
-    },
 }
 
 /// The node, before it is registered; its volumes are asked for apart, for that may take a while.
@@ -76,6 +68,9 @@ pub fn node(config: &ClientConfig, drivers: &Registry, id: NodeId, now: Time) ->
     node.meta = config.meta.iter().map(|(key, value)| (Text::from(key), Text::from(value))).collect();
     set(&mut node, FEATURES_ATTRIBUTE, Feature::advertised());
     set(&mut node, "nomad.service_discovery", true);
+    if config.max_kill_timeout != DEFAULT_MAX_KILL_TIMEOUT {
+        set(&mut node, MAX_KILL_TIMEOUT_ATTRIBUTE, config.max_kill_timeout);
+    }
     for (name, value) in &config.attributes {
         set(&mut node, name, value);
     }
@@ -90,7 +85,7 @@ pub fn node(config: &ClientConfig, drivers: &Registry, id: NodeId, now: Time) ->
     cpu::fingerprint(&mut node, config)?;
     memory::fingerprint(&mut node, config);
     storage::fingerprint(&mut node, config);
-    network::fingerprint(&mut node, config)?;
+    network::fingerprint(&mut node, config);
     cgroups::fingerprint(&mut node);
     signals::fingerprint(&mut node);
     drivers::fingerprint(&mut node, drivers, now);
@@ -179,13 +174,20 @@ mod tests {
     }
 
     #[test]
-    fn a_device_or_core_that_is_not_there_is_named() {
+    fn a_core_that_does_not_exist_is_named() {
         let text = |change: fn(&mut ClientConfig)| {
             let mut config = ClientConfig::dev(std::env::temp_dir());
             change(&mut config);
             fingerprint(&config).unwrap_err().to_string()
         };
-        assert!(text(|config| config.network_interface = Some("nope0".to_owned())).contains("\"nope0\""));
         assert!(text(|config| config.reserved.cores = "9999".to_owned()).contains("\"9999\""));
+    }
+
+    #[test]
+    fn a_node_whose_network_interface_is_missing_starts_without_a_default_network() {
+        let mut config = ClientConfig::dev(std::env::temp_dir());
+        config.network_interface = Some("nope0".to_owned());
+        let node = fingerprint(&config).unwrap();
+        assert!(node.node_resources.networks.iter().all(|network| network.mode != "host"));
     }
 }

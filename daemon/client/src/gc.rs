@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use nomadd_model::{AllocationId, ClientStatus, Duration, EphemeralDisk, Time};
+use nomadd_text::error_chain;
 
 use crate::allocation::runner;
 use crate::allocation::shared::{RequestError, Shared, View};
@@ -14,7 +15,6 @@ use crate::client::{Client, Inner};
 use crate::config::GcConfig;
 use crate::context::Context;
 use crate::directory::{AllocationDirectory, STRAYS};
-use crate::error_chain::chain;
 use crate::stats;
 
 /// How long files stay for the allocation that replaces theirs, once that is due: it comes when there is room for it.
@@ -108,7 +108,7 @@ async fn collect(inner: &Arc<Inner>) {
 async fn clear(context: &Context, shared: &Shared) -> bool {
     let _alone = shared.alone().await;
     let directory = shared.directory.clone();
-    let destroyed = context.removals.run(move || directory.destroy().map_err(|error| chain(&error)));
+    let destroyed = context.removals.run(move || directory.destroy().map_err(|error| error_chain(&error)));
     match destroyed.await {
         Ok(Ok(())) => {
             tracing::info!(id = %shared.id, "removed the files of an allocation; servers do not know yet that it is over");

@@ -5,9 +5,9 @@
 //! finish. Work that outlives a call belongs in a [`Background`], which ends when it is dropped.
 
 pub mod alloc;
-mod backoff;
 mod files;
 pub mod handle;
+mod retry;
 pub mod task;
 mod task_files;
 

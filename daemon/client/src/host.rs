@@ -31,18 +31,8 @@ impl Client {
         // The next heartbeat says that nothing may be placed here any more.
         inner.beat.notify_one();
         server::tell_event(inner, connection, HOST_STOPS).await;
-        let all: Vec<Arc<Shared>> = inner.lock().values().cloned().collect();
-        for shared in &all {
-            // One that is over needs no telling.
-            drop(shared.runner.send(Message::HostStops).await);
-        }
-        for shared in &all {
-            while tokio::time::timeout(PATIENCE, shared.runner.closed()).await.is_err() {
-                if shared.lock().hangs() {
-                    tracing::warn!(id = %shared.id, "processes of an allocation hang in the kernel; they end with the host");
-                    break;
-                }
-            }
+        for wave in inner.shutdown_waves() {
+            suspend_all(&wave).await;
         }
         let told = async {
             while inner.context.updates.waiting() > 0 {
@@ -57,5 +47,21 @@ impl Client {
     /// How many allocations still run something.
     pub fn running(&self) -> usize {
         self.0.lock().values().filter(|shared| !shared.runner.is_closed()).count()
+    }
+}
+
+/// Stops allocations until the next boot, and waits for those that can exit.
+async fn suspend_all(all: &[Arc<Shared>]) {
+    for shared in all {
+        // One that is over needs no telling.
+        drop(shared.runner.send(Message::HostStops).await);
+    }
+    for shared in all {
+        while tokio::time::timeout(PATIENCE, shared.runner.closed()).await.is_err() {
+            if shared.lock().hangs() {
+                tracing::warn!(id = %shared.id, "processes of an allocation hang in the kernel; they end with the host");
+                break;
+            }
+        }
     }
 }

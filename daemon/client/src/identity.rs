@@ -1,10 +1,11 @@
 //! Who a node is: its id and the secret that proves it, made once and kept in the state directory.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Read as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
+use nomadd_fs::{Durability, write_atomic};
 use nomadd_model::NodeId;
 use nomadd_rpc::NodeSecret;
 
@@ -74,7 +75,7 @@ pub fn open(state_dir: &Path) -> Result<(Identity, StateLock), IdentityError> {
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let identity = make()?;
-            write(state_dir, &path, identity).map_err(failed("write", &path))?;
+            write(&path, identity).map_err(failed("write", &path))?;
             identity
         }
         Err(source) => return Err(failed("open", &path)(source)),
@@ -106,14 +107,9 @@ fn parse(text: &str) -> Option<Identity> {
 }
 
 /// Written whole or not at all, and durable: a node that forgot itself would leave its allocations behind.
-fn write(state_dir: &Path, path: &Path, identity: Identity) -> io::Result<()> {
+fn write(path: &Path, identity: Identity) -> io::Result<()> {
     let secret: String = identity.secret.0.iter().map(|byte| format!("{byte:02x}")).collect();
-    let fresh = state_dir.join("node.new");
-    let mut file = OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(&fresh)?;
-    file.write_all(format!("{FORMAT}\n{}\n{secret}\n", identity.id).as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&fresh, path)?;
-    File::open(state_dir)?.sync_all()
+    write_atomic(path, format!("{FORMAT}\n{}\n{secret}\n", identity.id), 0o600, Durability::Synced)
 }
 
 #[cfg(test)]

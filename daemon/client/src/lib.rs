@@ -15,7 +15,6 @@ mod context;
 mod control;
 pub mod directory;
 pub mod environment;
-mod error_chain;
 pub mod exec;
 pub mod fingerprint;
 pub mod fs;

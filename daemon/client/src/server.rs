@@ -12,28 +12,16 @@ use nomadd_rpc::{
     NodeAllocationUpdateResponse, NodeAllocations, NodeAllocationsRequest, NodeEventsRequest, NodeHeartbeatRequest,
     NodeHeartbeatResponse, NodeRegisterRequest, NodeRegisterResponse, RpcError,
 };
-use nomadd_runtime::TaskKind;
+use nomadd_runtime::{Backoff, TaskKind};
+use nomadd_text::error_chain;
 
 use crate::allocation::shared::Message;
 use crate::client::Inner;
-use crate::error_chain::chain;
 use crate::fingerprint;
 
-/// The pauses between tries: short at first (the server may just be starting), with jitter.
-struct Backoff {
-    next: Duration,
-    most: Duration,
-}
-
-impl Backoff {
-    fn new(most: Duration) -> Self {
-        Self { next: Duration::from_millis(5), most }
-    }
-    async fn pause(&mut self, inner: &Inner) {
-        let jitter = inner.context.runtime.seeds.jitter(self.next / 4);
-        tokio::time::sleep(self.next + jitter).await;
-        self.next = (self.next * 2).min(self.most);
-    }
+/// The first retry comes quickly, because the server may be just starting.
+fn backoff(inner: &Inner, max: Duration) -> Backoff {
+    Backoff::new(Duration::from_millis(5), max).with_jitter(&inner.context.runtime.seeds, 0.25)
 }
 
 const LONGEST_REGISTER: Duration = Duration::from_secs(15);
@@ -117,13 +105,17 @@ pub async fn keep_registered(inner: Arc<Inner>, connection: Arc<dyn Connection>)
 }
 
 async fn register(inner: &Inner, connection: &dyn Connection) -> Duration {
-    let mut backoff = Backoff::new(LONGEST_REGISTER);
+    let mut backoff = backoff(inner, LONGEST_REGISTER);
     let mut told = String::new();
     loop {
         let node = Node { status: inner.status(), ..(*inner.context.node()).clone() };
         let request = NodeRegisterRequest { node, secret: inner.context.identity.secret };
         match limited(call::<_, NodeRegisterResponse>(connection, Method::NodeRegister, &request)).await {
             Ok(answer) => {
+                // Later registrations only update the node's attributes.
+                if *inner.registered.borrow() == 0 {
+                    tracing::info!(node_id = %request.node.id, name = %request.node.name, "node registered");
+                }
                 inner.contact();
                 inner.context.updates.numbered(answer.reported);
                 return inner.granted(answer.heartbeat_ttl);
@@ -137,10 +129,10 @@ async fn register(inner: &Inner, connection: &dyn Connection) -> Duration {
                         tracing::error!(%error, "the servers refuse this node; it goes on asking");
                         told = reason;
                     }
-                } else if backoff.next >= backoff.most {
+                } else if backoff.is_at_max() {
                     tracing::warn!(%error, "cannot register this node; trying again");
                 }
-                backoff.pause(inner).await;
+                backoff.sleep().await;
                 inner.check_contact();
             }
         }
@@ -150,7 +142,7 @@ async fn register(inner: &Inner, connection: &dyn Connection) -> Duration {
 /// Holds the subscription to the node's allocations.
 pub async fn keep_subscribed(inner: Arc<Inner>, connection: Arc<dyn Connection>) {
     let mut registered = inner.registered.subscribe();
-    let mut backoff = Backoff::new(LONGEST_SUBSCRIBE);
+    let mut backoff = backoff(&inner, LONGEST_SUBSCRIBE);
     loop {
         if registered.wait_for(|count| *count > 0).await.is_err() {
             return;
@@ -171,7 +163,7 @@ pub async fn keep_subscribed(inner: Arc<Inner>, connection: Arc<dyn Connection>)
                 while let Some(message) = updates.next::<NodeAllocations>().await {
                     match message {
                         Ok(allocations) => {
-                            backoff = Backoff::new(LONGEST_SUBSCRIBE);
+                            backoff.reset();
                             inner.contact();
                             inner.apply(allocations);
                         }
@@ -190,7 +182,7 @@ pub async fn keep_subscribed(inner: Arc<Inner>, connection: Arc<dyn Connection>)
             }
             Err(error) => tracing::debug!(%error, "cannot subscribe to this node's allocations; trying again"),
         }
-        backoff.pause(&inner).await;
+        backoff.sleep().await;
     }
 }
 
@@ -215,7 +207,7 @@ pub async fn keep_noting_contact(inner: Arc<Inner>) {
         }
         let store = inner.context.store.clone();
         if let Ok(Err(error)) = inner.context.pool.run(move || store.put_contact(heard)).await {
-            tracing::warn!(error = chain(&error), "the next agent will not know how long servers were silent");
+            tracing::warn!(error = error_chain(&error), "the next agent will not know how long servers were silent");
         }
         noted = heard;
     }
@@ -245,7 +237,7 @@ pub async fn tell_event(inner: &Inner, connection: &dyn Connection, message: &st
 /// Tells servers what became of allocations, one batch at a time.
 pub async fn keep_telling(inner: Arc<Inner>, connection: Arc<dyn Connection>) {
     let mut registered = inner.registered.subscribe();
-    let mut backoff = Backoff::new(LONGEST_UPDATE);
+    let mut backoff = backoff(&inner, LONGEST_UPDATE);
     loop {
         if registered.wait_for(|count| *count > 0).await.is_err() {
             return;
@@ -267,7 +259,7 @@ pub async fn keep_telling(inner: Arc<Inner>, connection: Arc<dyn Connection>) {
             }
             Ok(answer) => {
                 tracing::trace!(index = answer.index, count = batch.updates.len(), "told what became of allocations");
-                backoff = Backoff::new(LONGEST_UPDATE);
+                backoff.reset();
                 inner.context.updates.acknowledge(&batch);
                 if answer.services_deferred {
                     resend_services_later(&inner, &batch.updates);
@@ -279,7 +271,7 @@ pub async fn keep_telling(inner: Arc<Inner>, connection: Arc<dyn Connection>) {
                     tracing::warn!(%error, "a server refuses what became of allocations; trying again");
                 }
                 inner.context.updates.retry();
-                backoff.pause(&inner).await;
+                backoff.sleep().await;
             }
         }
     }

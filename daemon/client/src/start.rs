@@ -97,7 +97,7 @@ impl Client {
         let drivers = Registry::new(&setup)?;
         let mut node = fingerprint::node(&config, &drivers, identity.id, runtime.clock.now())?;
         fingerprint::supervision(&mut node, supervisor.enforcement());
-        let Volumes { offered, silent } = fingerprint::volumes(&config.host_volumes, &BTreeMap::new()).await?;
+        let Volumes { offered, silent } = fingerprint::volumes(&config.host_volumes, &BTreeMap::new()).await;
         node.host_volumes = offered;
         let kept = store.restore()?;
         let metadata = Dynamic::restore(&store)?;

@@ -9,10 +9,11 @@
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use nomadd_fs::{Durability, write_atomic};
 use nomadd_model::{AllocationId, Duration, Job, Text, noun};
 use nomadd_rpc::AssignedAllocation;
 use serde::Serialize;
@@ -150,12 +151,12 @@ impl Store {
 
     /// Keeps what servers assigned.
     pub fn put_assigned(&self, assigned: &AssignedAllocation) -> Result<(), StoreError> {
-        write(&self.make(assigned.allocation.id)?, ASSIGNED, assigned, Lasting::Process)
+        write(&self.make(assigned.allocation.id)?, ASSIGNED, assigned, Durability::Unsynced)
     }
 
     /// Keeps how far an allocation is.
     pub fn put_progress(&self, id: AllocationId, progress: &StoredProgress) -> Result<(), StoreError> {
-        write(&self.allocation(id), PROGRESS, progress, Lasting::Process)
+        write(&self.allocation(id), PROGRESS, progress, Durability::Unsynced)
     }
 
     /// Saves the state of a hook.
@@ -165,7 +166,7 @@ impl Store {
         for path in [&self.allocation(key.allocation).join(HOOKS), &directory] {
             create_directory(path)?;
         }
-        write(&directory, key.hook, state, Lasting::Process)
+        write(&directory, key.hook, state, Durability::Unsynced)
     }
 
     /// The saved state of a hook.
@@ -180,7 +181,7 @@ impl Store {
 
     /// Keeps what operators changed of the node's metadata; nobody else knows it, so it outlasts a power loss.
     pub fn put_metadata(&self, changes: &Changes) -> Result<(), StoreError> {
-        write(&self.own, METADATA, changes, Lasting::Power)
+        write(&self.own, METADATA, changes, Durability::Synced)
     }
 
     /// What operators changed of the node's metadata.
@@ -191,7 +192,7 @@ impl Store {
     /// Keeps when a server last answered, since the boot of the host.
     pub fn put_contact(&self, heard: std::time::Duration) -> Result<(), StoreError> {
         let heard = Duration(i64::try_from(heard.as_nanos()).unwrap_or(i64::MAX));
-        write(&self.own, CONTACT, &StoredContact { boot: boot(), heard }, Lasting::Process)
+        write(&self.own, CONTACT, &StoredContact { boot: boot(), heard }, Durability::Unsynced)
     }
 
     /// When a server last answered, if the host was not booted anew since.
@@ -266,13 +267,14 @@ impl Store {
                 self.put_progress(assigned.allocation.id, progress)?;
             }
         }
-        write(&self.own, BOOT, &boot, Lasting::Power)
+        write(&self.own, BOOT, &boot, Durability::Synced)
     }
 }
 
-/// Allocations of one version of a job have it together, as when servers sent it.
-fn share(jobs: &mut BTreeMap<(u64, u64), Arc<Job>>, job: &mut Arc<Job>) {
-    let known = jobs.entry((job.create_index, job.version)).or_insert_with(|| Arc::clone(job));
+/// Deduplicates equal jobs. A stored job has only its allocation's group, except in state written by release 0.1.
+fn share(jobs: &mut BTreeMap<(u64, u64, Option<Text>), Arc<Job>>, job: &mut Arc<Job>) {
+    let group = job.task_groups.first().map(|group| group.name.clone());
+    let known = jobs.entry((job.create_index, job.version, group)).or_insert_with(|| Arc::clone(job));
     if known == job {
         job.clone_from(known);
     }
@@ -295,32 +297,11 @@ fn system(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StoreErr
     move |source| StoreError::System { what, path, source }
 }
 
-/// What a file has to outlast.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Lasting {
-    /// The agent.
-    Process,
-    /// A power loss.
-    Power,
-}
-
-fn write<T: Serialize>(directory: &Path, name: &str, value: &T, lasting: Lasting) -> Result<(), StoreError> {
+fn write<T: Serialize>(directory: &Path, name: &str, value: &T, durability: Durability) -> Result<(), StoreError> {
     let mut bytes = vec![FORMAT];
     value.serialize(&mut rmp_serde::Serializer::new(&mut bytes).with_struct_map())?;
-    let (fresh, path) = (directory.join(format!("{name}.new")), directory.join(name));
-    let written = fs::OpenOptions::new()
-        .create(true)
-        .truncate(true)
-        .write(true)
-        .mode(0o600)
-        .open(&fresh)
-        .and_then(|mut file| {
-            io::Write::write_all(&mut file, &bytes)?;
-            if lasting == Lasting::Power { file.sync_all() } else { Ok(()) }
-        })
-        .and_then(|()| fs::rename(&fresh, &path))
-        .and_then(|()| if lasting == Lasting::Power { fs::File::open(directory)?.sync_all() } else { Ok(()) });
-    written.map_err(system("write", &path))
+    let path = directory.join(name);
+    write_atomic(&path, bytes, 0o600, durability).map_err(system("write", &path))
 }
 
 /// `None` for a file that is missing or torn.
@@ -375,11 +356,11 @@ mod tests {
         let directory = store.allocation(allocation.id);
         let assigned = AssignedAllocation { allocation, job: None };
         for file in [PROGRESS, ASSIGNED] {
-            let taken = directory.join(format!("{file}.new"));
+            let taken = directory.join(file);
             fs::create_dir_all(&taken).unwrap();
             assert!(store.begin(&assigned, &StoredProgress::default()).is_err(), "{file}");
-            assert!(matches!(store.restore().unwrap()[..], [Kept::Torn(_)]), "{file}");
             fs::remove_dir(taken).unwrap();
+            assert!(matches!(store.restore().unwrap()[..], [Kept::Torn(_)]), "{file}");
         }
         store.begin(&assigned, &StoredProgress::default()).unwrap();
         assert!(matches!(store.restore().unwrap()[..], [Kept::Whole(..)]));
@@ -428,7 +409,7 @@ mod tests {
             store.put_progress(id, &StoredProgress { tasks, ..StoredProgress::default() }).unwrap();
         }
         assert_eq!(put_off(), [false, false, false]);
-        write(dir.path(), BOOT, &"another", Lasting::Process).unwrap();
+        write(dir.path(), BOOT, &"another", Durability::Unsynced).unwrap();
         // The power took how far it was.
         fs::write(store.allocation(AllocationId::from_random([3; 16])).join(PROGRESS), b"").unwrap();
         assert_eq!(put_off(), [false, true, true]);
@@ -454,7 +435,7 @@ mod tests {
         store.put_contact(heard).unwrap();
         assert_eq!(Store::open(dir.path()).unwrap().contact().unwrap(), Some(heard));
         let before = StoredContact { boot: "another".to_owned(), heard: Duration::from_secs(1) };
-        write(dir.path(), CONTACT, &before, Lasting::Process).unwrap();
+        write(dir.path(), CONTACT, &before, Durability::Unsynced).unwrap();
         assert_eq!(store.contact().unwrap(), None);
     }
 

@@ -31,14 +31,11 @@ impl VolumeNews {
 
 impl Client {
     /// Puts the volumes of a new configuration in the place of the old ones: servers learn it at once, new tasks find them,
-    /// and tasks that run keep what they have mounted. On an error all stays as it was.
-    pub async fn set_host_volumes(
-        &self,
-        volumes: BTreeMap<String, HostVolume>,
-    ) -> Result<VolumeNews, FingerprintError> {
+    /// and tasks that run keep what they have mounted.
+    pub async fn reload_host_volumes(&self, volumes: BTreeMap<String, HostVolume>) -> VolumeNews {
         self.0.context.storage.fingerprint_host_plugins().await;
         let before = self.0.context.node();
-        let Volumes { mut offered, silent } = fingerprint::volumes(&volumes, &before.host_volumes).await?;
+        let Volumes { mut offered, silent } = fingerprint::volumes(&volumes, &before.host_volumes).await;
         let (mut news, mut reading) = (VolumeNews::default(), 0);
         self.0.context.change_node(|node| {
             // Dynamic host volumes have an ID, and are not part of the configuration.
@@ -54,7 +51,15 @@ impl Client {
             self.0.context.metadata.register_anew();
         }
         self.0.expect_volumes(silent, reading);
-        Ok(news)
+        news
+    }
+
+    /// See [`Self::reload_host_volumes`].
+    pub async fn set_host_volumes(
+        &self,
+        volumes: BTreeMap<String, HostVolume>,
+    ) -> Result<VolumeNews, FingerprintError> {
+        Ok(self.reload_host_volumes(volumes).await)
     }
 }
 

@@ -2,6 +2,9 @@
 //!
 //! Inputs in, actions out; time and seeds are parameters. `runner.rs` performs the actions.
 
+mod force_stop;
+mod restart_order;
+
 use std::collections::BTreeMap;
 
 use nomadd_model::{
@@ -9,6 +12,7 @@ use nomadd_model::{
     TaskStatus, Text, Time, detail, noun, words,
 };
 
+use self::force_stop::Force;
 use crate::allocation::health::{self, ChecksHealth, Health, HealthRules};
 use crate::allocation::rules::{GroupRules, Judge, Role, Rules};
 use crate::allocation::task::{Action, Input, KillWish, Phase, RestartWish, StoredTask, TaskMachine, shift};
@@ -84,6 +88,8 @@ pub enum AllocationInput {
     Found(Vec<(Text, Input)>),
     /// Servers no longer want it.
     Stop(KillWish),
+    /// Limits the poststop tasks of a stopping allocation to their `kill_timeout`.
+    ForceStop,
     /// The host shuts down: its tasks end as in any stop, and the allocation is put off until the host is back.
     HostStops,
     /// The host is back, and servers still want it.
@@ -134,6 +140,8 @@ pub struct AllocationMachine {
     health: Option<AllocDeploymentStatus>,
     checks: ChecksHealth,
     put_off: bool,
+    /// Not persisted: servers send the order again after a restart of the agent.
+    force: Force,
 }
 
 impl AllocationMachine {
@@ -152,6 +160,7 @@ impl AllocationMachine {
             health: None,
             checks: ChecksHealth::default(),
             put_off: false,
+            force: Force::None,
         }
     }
 
@@ -181,12 +190,13 @@ impl AllocationMachine {
             health,
             checks: ChecksHealth::default(),
             put_off,
+            force: Force::None,
         }
     }
 
     /// What is kept of it.
     pub fn stored(&self) -> StoredProgress {
-        let Self { group: _, tasks, begun, cause, stage, until, wish, health, checks: _, put_off } = self;
+        let Self { group: _, tasks, begun, cause, stage, until, wish, health, checks: _, put_off, force: _ } = self;
         StoredProgress {
             tasks: tasks.iter().map(|(name, task)| (name.clone(), task.stored().clone())).collect(),
             begun: *begun,
@@ -228,6 +238,13 @@ impl AllocationMachine {
     /// The tasks by name.
     pub fn tasks(&self) -> &BTreeMap<Text, TaskMachine> {
         &self.tasks
+    }
+    /// Returns the task events that were recorded since the last call.
+    pub fn take_new_events(&mut self) -> Vec<(Text, TaskEvent)> {
+        let tasks = self.tasks.iter_mut();
+        tasks
+            .flat_map(|(name, task)| task.take_new_events().into_iter().map(move |event| (name.clone(), event)))
+            .collect()
     }
     /// The health that was decided.
     pub fn health(&self) -> Option<&AllocDeploymentStatus> {
@@ -293,7 +310,7 @@ impl AllocationMachine {
             // It became so while nobody looked, and is still to be told.
             Health::Healthy | Health::Unhealthy => now,
         });
-        tasks.chain(delay).chain(overrun).chain(health).min()
+        tasks.chain(delay).chain(overrun).chain(self.poststop_deadline()).chain(health).min()
     }
 
     /// The wall clock was set, by more than it runs wrong: what has begun did so as long ago as before, and no wait is longer or
@@ -301,6 +318,9 @@ impl AllocationMachine {
     pub fn clock_was_set(&mut self, by: Duration) {
         shift(&mut self.begun, by);
         shift(&mut self.until, by);
+        if let Force::Since(since) = &mut self.force {
+            shift(since, by);
+        }
         self.checks.clock_was_set(by);
         self.tasks.values_mut().for_each(|task| task.clock_was_set(by));
     }
@@ -325,6 +345,7 @@ impl AllocationMachine {
                 }
                 self.end(Cause::Unwanted, wish, now);
             }
+            AllocationInput::ForceStop => self.force_stop(),
             AllocationInput::HostStops if self.put_off => {}
             AllocationInput::HostStops => self.end(Cause::HostStops, KillWish::Delayed, now),
             // What counts from its beginning, health and the time it may run, counts from now on.
@@ -349,12 +370,7 @@ impl AllocationMachine {
                 self.record(name.as_ref(), &event);
                 return actions;
             }
-            AllocationInput::RestartAll => {
-                let reason = "User requested all tasks to restart";
-                for name in self.names(|_, task| task.rules().role != Role::Poststop) {
-                    self.task(&name, Input::Rerun { reason: reason.to_owned() }, now, seed, &mut actions);
-                }
-            }
+            AllocationInput::RestartAll => self.restart_all(now, seed, &mut actions),
             AllocationInput::Signaled(name, signal) => {
                 if let Some(task) = self.tasks.get_mut(&name) {
                     task.event(TaskEvent::new(Kind::Signaling, now).with(detail::TASK_SIGNAL, signal));
@@ -394,20 +410,6 @@ impl AllocationMachine {
         }
         self.watch_health(now);
         actions
-    }
-
-    fn restart(
-        &mut self,
-        which: Option<&Text>,
-        reason: &str,
-        wish: RestartWish,
-        now: Time,
-        seed: u64,
-        actions: &mut Vec<TaskAction>,
-    ) {
-        for name in self.names(|name, _| which.is_none_or(|which| which == name)) {
-            self.task(&name, Input::Restart { reason: reason.to_owned(), wish }, now, seed, actions);
-        }
     }
 
     fn fail_task(&mut self, name: &Text, reason: String, now: Time, seed: u64, actions: &mut Vec<TaskAction>) {
@@ -467,7 +469,9 @@ impl AllocationMachine {
             }
             let before = (self.stage, self.alive_count());
             self.advance_end(now, seed, actions);
+            self.advance_restarts(now, seed, actions);
             let begun = self.begin_ready(now, seed, actions);
+            self.stop_overdue_poststop(now, seed, actions);
             if !begun && before == (self.stage, self.alive_count()) {
                 return;
             }
@@ -524,7 +528,12 @@ impl AllocationMachine {
         if self.wish == KillWish::None {
             self.wish = wish;
         }
-        self.until = now.plus(self.group.shutdown_delay);
+        let delay = self.group.shutdown_delay;
+        self.until = now.plus(delay);
+        if delay.0 > 0 {
+            let kind = if self.wish == KillWish::AtOnce { Kind::SkippedShutdownDelay } else { Kind::ShutdownDelay };
+            self.tell_living(&TaskEvent::new(kind, now).with(detail::DELAY, delay.as_nanos()));
+        }
     }
 
     /// Ends the tasks in order: the leader alone, the others together, the sidecars; poststop only when time is over.

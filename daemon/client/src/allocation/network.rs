@@ -16,6 +16,7 @@ use nomadd_network::{Attachment, Kept, Mode, PortMapping, Request, chain};
 use nomadd_rpc::AssignedAllocation;
 use nomadd_runtime::TaskKind;
 use nomadd_supervisor::cgroup;
+use nomadd_text::error_chain;
 use serde_json::Value;
 
 pub use self::addresses::present;
@@ -23,7 +24,6 @@ use crate::allocation::shared::group_of;
 use crate::config::Reach;
 use crate::context::Context;
 use crate::environment::{Environment, has_own_network, port_map};
-use crate::error_chain;
 
 /// The drivers whose tasks may have a network of their own in a group that uses the host's.
 const CONTAINERS: [&str; 3] = nomadd_driver::docker::NAMES;
@@ -127,12 +127,17 @@ pub async fn set_up(context: &Context, assigned: &AssignedAllocation, environmen
 
 /// These names go into the files that the tasks resolve with, and may hold meta that whoever dispatches the job has chosen.
 fn check_names(request: &Request) -> Result<(), String> {
-    let dns = request.dns.iter().flat_map(|dns| [&dns.servers, &dns.searches, &dns.options]).flatten().flatten();
-    let mut names = dns.map(|text| ("dns", text)).chain([("hostname", &request.hostname)]);
-    match names.find(|(key, text)| text.contains(char::is_control) || *key == "hostname" && text.contains(' ')) {
-        Some((key, text)) => Err(format!(
-            "{key} in the network block is {text:?} after interpolation, which has a newline or other white space; check the \
-             meta values in it"
+    let mut dns = request.dns.iter().flat_map(|dns| [&dns.servers, &dns.searches, &dns.options]).flatten().flatten();
+    let hostname = &request.hostname;
+    if hostname.contains(|c: char| c.is_control() || c.is_whitespace() || c == '#') {
+        return Err(format!(
+            "hostname {hostname:?} is not a valid DNS name; check the values that are interpolated into it"
+        ));
+    }
+    match dns.find(|text| text.contains(char::is_control)) {
+        Some(text) => Err(format!(
+            "the dns block has {text:?} after interpolation, which contains a control character; check the values that are \
+             interpolated into it"
         )),
         None => Ok(()),
     }
@@ -181,7 +186,7 @@ async fn attach(
     }
     clear(context, &request.ports).await?;
     let attached = networks.attach(request).await.map_err(|error| {
-        let reason = error_chain::chain(&error);
+        let reason = error_chain(&error);
         match scope {
             Scope::Group => reason,
             Scope::Container => {

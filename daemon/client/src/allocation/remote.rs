@@ -13,14 +13,13 @@ use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
 use http_body_util::{BodyExt as _, Empty, Limited};
-use hyper::body::Incoming;
-use hyper::client::conn::http1;
 use hyper::header::LOCATION;
 use hyper::{Request, Response, StatusCode};
-use hyper_util::rt::TokioIo;
+use nomadd_http1::{Options, ResponseBody};
 use nomadd_model::{AllocationId, ClientStatus, NodeId, Redacted, Time};
 use nomadd_rpc::{RpcError, TunnelHello};
-use nomadd_runtime::{Pool, TaskKind};
+use nomadd_runtime::{Backoff, Pool, TaskKind};
+use nomadd_text::error_chain;
 use serde::Deserialize;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -29,7 +28,6 @@ use crate::allocation::archive::{self, ArchiveError};
 use crate::allocation::shared::Hold;
 use crate::context::Context;
 use crate::directory::AllocationDirectory;
-use crate::error_chain::chain;
 use crate::node::DEFAULT_IDENTITY;
 
 /// How many bytes of an archive are passed on at a time.
@@ -132,7 +130,9 @@ pub struct Fetch {
 /// Waits until the previous allocation is over, and brings its files into a directory of their own beside the new ones.
 /// The caller puts them in their place, or removes them. Files that stay behind are lost, so it is tried more than once.
 pub async fn fetch(context: &Arc<Context>, mut what: Fetch) -> Result<AllocationDirectory, RemoteError> {
-    let (mut pause, mut line) = (PAUSE, 1);
+    // Gives up once the delay has passed the maximum.
+    let mut backoff = Backoff::new(PAUSE, LONGEST_PAUSE * 2).with_jitter(&context.runtime.seeds, 1.0);
+    let mut line = 1;
     loop {
         match bring(context, &what).await {
             // It was stopped before it had them, as when its node was drained, too.
@@ -140,14 +140,13 @@ pub async fn fetch(context: &Arc<Context>, mut what: Fetch) -> Result<Allocation
                 (what.previous, line) = (before, line + 1);
                 continue;
             }
-            Err(error) if error.may_pass() && pause <= LONGEST_PAUSE => {
-                let (previous, reason) = (what.previous, chain(&error));
+            Err(error) if error.may_pass() && !backoff.is_at_max() => {
+                let (previous, reason) = (what.previous, error_chain(&error));
                 tracing::warn!(%previous, reason, "the files of an allocation did not come; asking again");
             }
             done => return done,
         }
-        tokio::time::sleep(pause + context.runtime.seeds.jitter(pause)).await;
-        pause *= 2;
+        backoff.sleep().await;
     }
 }
 
@@ -182,7 +181,7 @@ async fn ask_for_files(
     context: &Arc<Context>,
     what: &Fetch,
     id: AllocationId,
-) -> Result<Response<Incoming>, RemoteError> {
+) -> Result<Response<ResponseBody>, RemoteError> {
     let path = format!("/v1/client/allocation/{id}/snapshot");
     match (ask(context, &path, None).await, what.tasks.first()) {
         (Err(RemoteError::Refused { status: StatusCode::FORBIDDEN, .. }), Some(task)) => {
@@ -279,7 +278,7 @@ pub async fn wait_for_end(context: &Arc<Context>, id: AllocationId) -> Result<Op
             },
             Err(RemoteError::Refused { status: StatusCode::NOT_FOUND, .. }) => return Err(RemoteError::Gone),
             Err(error) => {
-                tracing::debug!(previous = %id, error = chain(&error), "no server says how the previous allocation is; asking again");
+                tracing::debug!(previous = %id, error = error_chain(&error), "no server says how the previous allocation is; asking again");
                 tokio::time::sleep(PAUSE + context.runtime.seeds.jitter(PAUSE)).await;
             }
         }
@@ -301,22 +300,17 @@ async fn ask(
     context: &Arc<Context>,
     path: &str,
     token: Option<Redacted<String>>,
-) -> Result<Response<Incoming>, RemoteError> {
+) -> Result<Response<ResponseBody>, RemoteError> {
     let http = |error: hyper::Error| RemoteError::Http(error.into());
     let asked = async {
         let tunnel = context.connection.tunnel(TunnelHello::Http).await?;
-        let (mut sender, driver) = http1::handshake(TokioIo::new(tunnel)).await.map_err(http)?;
-        context.runtime.tasks.spawn(TaskKind::HttpConnection, async move {
-            // Its end is seen by who reads the answer.
-            let _ended = driver.await;
-        });
         let mut request = Request::get(path).header("host", "nomadd");
         if let Some(Redacted(token)) = token {
             request = request.header("x-nomad-token", token);
         }
         let request = request.body(Empty::<Bytes>::new());
         let request = request.map_err(|error| RemoteError::Http(error.into()))?;
-        sender.send_request(request).await.map_err(http)
+        nomadd_http1::send(tunnel, request, Options::default()).await.map_err(http)
     };
     let response = tokio::time::timeout(PATIENCE, asked).await.map_err(|_| RemoteError::Late(PATIENCE))??;
     if response.status() == StatusCode::OK {
@@ -333,13 +327,13 @@ async fn ask(
 }
 
 /// The allocation to which a node sends who asks for the files of another one.
-fn left_with(response: &Response<Incoming>) -> Option<AllocationId> {
+fn left_with(response: &Response<ResponseBody>) -> Option<AllocationId> {
     let place = response.headers().get(LOCATION)?.to_str().ok()?;
     place.strip_prefix("/v1/client/allocation/")?.strip_suffix("/snapshot")?.parse().ok()
 }
 
 /// The next piece of a body; `None` at its end.
-async fn next(body: &mut Incoming, patience: Duration) -> Option<io::Result<Bytes>> {
+async fn next(body: &mut ResponseBody, patience: Duration) -> Option<io::Result<Bytes>> {
     loop {
         return match tokio::time::timeout(patience, body.frame()).await {
             Ok(None) => None,
@@ -355,7 +349,7 @@ async fn next(body: &mut Incoming, patience: Duration) -> Option<io::Result<Byte
 
 /// Hands a body to blocking work, piece by piece.
 async fn take(
-    mut body: Incoming,
+    mut body: ResponseBody,
     pool: &Pool,
     work: impl FnOnce(Pieces) -> Result<(), ArchiveError> + Send + 'static,
 ) -> Result<(), RemoteError> {
@@ -409,7 +403,7 @@ pub fn serve(context: &Context, root: PathBuf, tasks: Vec<String>, hold: Hold) -
         drop(hold);
         let failed = match packed {
             Ok(Ok(())) => return,
-            Ok(Err(error)) => chain(&error),
+            Ok(Err(error)) => error_chain(&error),
             Err(error) => error.to_string(),
         };
         // The receiver may be what failed.
@@ -475,9 +469,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn files_come_also_when_it_is_their_turn_only_later() {
         let (ours, mut theirs) = tokio::io::duplex(1024);
-        let (mut sender, driver) = http1::handshake(TokioIo::new(ours)).await.unwrap();
-        tokio::spawn(driver);
-        let asked = sender.send_request(Request::new(Empty::<Bytes>::new()));
+        let asked = nomadd_http1::send(ours, Request::new(Empty::<Bytes>::new()), Options::default());
         let answered = async {
             assert!(theirs.read(&mut [0; 1024]).await.unwrap() > 0);
             theirs.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\n").await.unwrap();

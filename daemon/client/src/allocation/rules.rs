@@ -82,6 +82,16 @@ pub struct Rules {
 }
 
 impl Rules {
+    /// The task's position in the stop order: the leader, the other tasks, sidecars, poststop tasks.
+    pub fn stop_rank(&self) -> u8 {
+        match self.role {
+            _ if self.leader => 0,
+            Role::Prestart | Role::Main | Role::Poststart => 1,
+            Role::PrestartSidecar | Role::PoststartSidecar => 2,
+            Role::Poststop => 3,
+        }
+    }
+
     /// The rules of a task of a group; no kill waits longer than `longest_kill`.
     pub fn of(kind: JobType, group: &TaskGroup, task: &Task, longest_kill: Duration) -> Self {
         Self {

@@ -5,6 +5,7 @@
 //! signals, and `report` updates servers.
 
 mod adopt;
+mod event_log;
 mod hooks;
 mod host;
 mod memory_gate;
@@ -21,7 +22,8 @@ use nomadd_model::{Allocation, ClientStatus, Duration, JobType, MigrateStrategy,
 use nomadd_rpc::{AllocationUpdate, AssignedAllocation};
 use nomadd_runtime::{Clock, Tasks};
 use nomadd_supervisor::TaskHandleId;
-use tokio::sync::mpsc;
+use nomadd_text::error_chain;
+use tokio::sync::{mpsc, oneshot};
 
 use crate::allocation::machine::{AllocationInput, AllocationMachine, StoredProgress};
 use crate::allocation::rules::{GroupRules, Judge, rules_of};
@@ -30,7 +32,6 @@ use crate::allocation::task::{Input, KillWish};
 use crate::allocation::task_runner::{TaskControl, driver};
 use crate::context::Context;
 use crate::directory::AllocationDirectory;
-use crate::error_chain::chain;
 use crate::hooks::{AllocEnd, AllocOrigin};
 use crate::updates::Urgency;
 use hooks::Hooks;
@@ -309,11 +310,13 @@ impl Runner {
             Message::ResendServices => self.services.resend(),
             Message::Cancelled(task) => self.input(AllocationInput::Task(task, Input::StartCancelled)),
             Message::Event(task, event) => self.input(AllocationInput::Event(task, event)),
+            Message::HookRestart(None, reason, wish) => {
+                self.prepare_restart(Restart::ByHook(reason, wish), oneshot::channel().0);
+            }
             Message::HookRestart(task, reason, wish) => self.input(AllocationInput::HookRestart(task, reason, wish)),
             Message::HookKill(task, reason) => self.input(AllocationInput::HookKill(task, reason)),
-            Message::Restart(Restart::All, reply) => self.prepare_restart_all(reply),
-            Message::Restart(which, reply) => self.restart(which, reply),
-            Message::RestartAllNow(reply) => self.restart(Restart::All, reply),
+            Message::Restart(which, reply) => self.prepare_restart(which, reply),
+            Message::RestartNow(which, reply) => self.restart(which, reply),
             Message::RestartedAll => self.hooks.end_restart(),
             Message::Signal(task, signal, reply) => self.signal(task.as_ref(), &signal, reply),
             // Nothing of it runs, and nothing begins before servers have spoken.
@@ -322,12 +325,15 @@ impl Runner {
             Message::End => {
                 self.agent_exits = true;
                 self.input(AllocationInput::Stop(KillWish::AtOnce));
+                self.input(AllocationInput::ForceStop);
                 self.give_up_held();
             }
             Message::HostStops => self.host_stops(),
             Message::Remove => {
                 self.removal = Removal::WhenOver;
                 self.input(AllocationInput::Stop(KillWish::Delayed));
+                // No user can force an allocation to stop that servers no longer know.
+                self.input(AllocationInput::ForceStop);
                 self.give_up_held();
             }
         }
@@ -345,6 +351,7 @@ impl Runner {
         let (now, seed) = (self.now(), self.context.runtime.seeds.seed());
         self.observe_checks(now);
         let actions = self.machine.handle(input, now, seed);
+        self.log_new_events();
         self.order_tasks(&actions);
     }
 
@@ -364,6 +371,9 @@ impl Runner {
         let hurry = self.assigned.allocation.desired_transition.no_shutdown_delay == Some(true);
         let wish = if hurry { KillWish::AtOnce } else { KillWish::Delayed };
         self.input(AllocationInput::Stop(wish));
+        if self.assigned.allocation.desired_transition.force_stop == Some(true) {
+            self.input(AllocationInput::ForceStop);
+        }
     }
 
     /// Servers sent the allocation again: stop it, or take what changed in place.
@@ -436,7 +446,7 @@ impl Runner {
         if let Ok(Err(error)) = written.await {
             // The tasks go on, and it is tried again; one complaint is enough.
             if !before {
-                let (id, error) = (self.shared.id, chain(&error));
+                let (id, error) = (self.shared.id, error_chain(&error));
                 tracing::error!(%id, error, "cannot keep the state of an allocation");
             }
             (self.kept, self.is_unkept) = (None, true);
@@ -453,7 +463,7 @@ impl Runner {
         while let Some(message) = self.inbox.recv().await {
             match message {
                 Message::Remove => removed = true,
-                Message::Restart(_, reply) | Message::RestartAllNow(reply) => {
+                Message::Restart(_, reply) | Message::RestartNow(_, reply) => {
                     drop(reply.send(Err(RequestError::ShouldNotRun)))
                 }
                 Message::Signal(_, _, reply) => drop(reply.send(Err(RequestError::NotRunning))),
@@ -483,12 +493,12 @@ pub async fn remove(context: &Arc<Context>, shared: &Arc<Shared>) {
     }
     Hooks::new(context, shared).destroy().await;
     let removed = context.removals.run(move || {
-        let destroyed = directory.destroy().map_err(|error| chain(&error));
+        let destroyed = directory.destroy().map_err(|error| error_chain(&error));
         if destroyed.is_err() {
             // There it is tried again at intervals, and no later allocation takes what is left for all that there was.
             drop(directory.set_aside());
         }
-        store.remove(id).map_err(|error| chain(&error)).and(destroyed)
+        store.remove(id).map_err(|error| error_chain(&error)).and(destroyed)
     });
     if let Ok(Err(error)) = removed.await {
         tracing::error!(%id, error, "cannot remove an allocation's files");

@@ -120,8 +120,8 @@ pub enum Message {
     ResendServices,
     /// Restart tasks.
     Restart(Restart, Reply),
-    /// The group's services are deregistered and its shutdown delay is over: restart all tasks now.
-    RestartAllNow(Reply),
+    /// The group's services are deregistered and its shutdown delay is over: restart the tasks now.
+    RestartNow(Restart, Reply),
     /// A restart of all tasks has ended their old processes.
     RestartedAll,
     /// Send a signal to the running tasks, or to one.
@@ -143,6 +143,8 @@ pub enum Restart {
     Running,
     /// One that runs.
     Task(Text),
+    /// The running ones, for a reason that a hook gives.
+    ByHook(String, RestartWish),
     /// All, also those that have ended.
     All,
 }
@@ -332,6 +334,11 @@ impl View {
     /// Whether all that runs of it hangs in the kernel, although it was killed.
     pub fn hangs(&self) -> bool {
         !self.running.is_empty() && self.running.values().all(|running| running.handle.trouble().borrow().remains)
+    }
+    /// Whether the allocation runs a CSI plugin and is not stopping.
+    pub fn is_active_plugin(&self) -> bool {
+        let mut tasks = self.group().into_iter().flat_map(|(_, group)| &group.tasks);
+        !self.assigned.allocation.desired_status.is_terminal() && tasks.any(|task| task.csi_plugin_config.is_some())
     }
     /// A task of its group.
     pub fn task(&self, name: &str) -> Option<&Task> {

@@ -5,6 +5,7 @@
 
 use nomadd_driver::PrepareError;
 use nomadd_model::{Duration, TaskEvent, TaskEventKind as Kind, TaskState, TaskStatus, Time, detail, noun, words};
+use nomadd_text::without_errno;
 
 use crate::allocation::restart::{Ending, RestartTracker, Verdict};
 use crate::allocation::rules::{Role, Rules};
@@ -163,6 +164,8 @@ pub enum Input {
         /// Whether it counts as a failure.
         wish: RestartWish,
     },
+    /// A queued restart may begin: the tasks that stop before this one have exited.
+    RestartTurn,
     /// It shall run anew with all other tasks, also when it has ended.
     Rerun {
         /// The reason that people read.
@@ -200,15 +203,18 @@ pub(super) fn shift(time: &mut Time, by: Duration) {
     }
 }
 
-/// The event with the beginnings of its details.
-fn shortened(event: TaskEvent) -> TaskEvent {
-    if event.details().all(|(_, text)| text.len() <= LONGEST_DETAIL) {
+/// Removes errno numbers from the details of an event, and truncates long ones.
+fn sanitized(event: TaskEvent) -> TaskEvent {
+    if event.details().all(|(_, text)| text.len() <= LONGEST_DETAIL && without_errno(text).len() == text.len()) {
         return event;
     }
     let bare = TaskEvent::new(event.kind, event.time);
-    event.details().fold(bare, |short, (key, text)| match text.len() <= LONGEST_DETAIL {
-        true => short.with(key, text),
-        false => short.with(key, format!("{}…", &text[..text.floor_char_boundary(LONGEST_DETAIL)])),
+    event.details().fold(bare, |clean, (key, text)| {
+        let text = without_errno(text);
+        match text.len() <= LONGEST_DETAIL {
+            true => clean.with(key, text),
+            false => clean.with(key, format!("{}…", &text[..text.floor_char_boundary(LONGEST_DETAIL)])),
+        }
     })
 }
 
@@ -217,20 +223,21 @@ fn shortened(event: TaskEvent) -> TaskEvent {
 pub struct TaskMachine {
     rules: Rules,
     stored: StoredTask,
+    new_events: Vec<TaskEvent>,
 }
 
 impl TaskMachine {
     /// A task that was just received.
     pub fn new(rules: Rules, now: Time) -> Self {
-        let mut machine = Self { rules, stored: StoredTask::default() };
+        let mut machine = Self { rules, stored: StoredTask::default(), new_events: Vec::new() };
         machine.event(TaskEvent::new(Kind::Received, now));
         machine
     }
     /// A task as it was kept.
     pub fn restored(rules: Rules, mut stored: StoredTask) -> Self {
         // Those of an earlier release may be of any length.
-        stored.state.events = stored.state.events.into_iter().map(shortened).collect();
-        Self { rules, stored }
+        stored.state.events = stored.state.events.into_iter().map(sanitized).collect();
+        Self { rules, stored, new_events: Vec::new() }
     }
     /// What is kept of it.
     pub fn stored(&self) -> &StoredTask {
@@ -332,7 +339,30 @@ impl TaskMachine {
         if state.events.len() >= MOST_EVENTS {
             state.events.remove(0);
         }
-        state.events.push(shortened(event));
+        let event = sanitized(event);
+        self.new_events.push(event.clone());
+        state.events.push(event);
+    }
+
+    /// Returns the events that were recorded since the last call.
+    pub fn take_new_events(&mut self) -> Vec<TaskEvent> {
+        std::mem::take(&mut self.new_events)
+    }
+
+    /// Marks a running task for a restart that begins with [`Input::RestartTurn`].
+    pub fn queue_restart(&mut self, reason: &str, wish: RestartWish, now: Time) {
+        if self.stored.phase == Phase::Running {
+            self.event(TaskEvent::new(Kind::RestartSignal, now).with(detail::RESTART_REASON, reason));
+            if !self.will_rerun() {
+                self.stored.restart = wish;
+            }
+        }
+    }
+
+    /// Whether the task is to be restarted and its old process has not exited yet.
+    pub fn is_restarting(&self) -> bool {
+        self.stored.restart != RestartWish::None
+            && matches!(self.stored.phase, Phase::Running | Phase::ShuttingDown | Phase::Stopping)
     }
 
     /// Takes an input and says what to do.
@@ -356,10 +386,10 @@ impl TaskMachine {
             (Input::Tick, Phase::ShuttingDown) if now >= self.stored.until => Some(self.stop()),
             (Input::Kill { reason, wish }, _) => self.kill(&reason, wish, now),
             (Input::Restart { reason, wish }, Phase::Running) => {
-                self.event(TaskEvent::new(Kind::RestartSignal, now).with(detail::RESTART_REASON, reason));
-                self.stored.restart = wish;
-                Some(self.stop())
+                self.queue_restart(&reason, wish, now);
+                self.begin_to_end(KillWish::Delayed, now)
             }
+            (Input::RestartTurn, Phase::Running) if self.is_restarting() => self.begin_to_end(KillWish::Delayed, now),
             (Input::Adopted { at }, _) => self.adopted(at, now),
             (Input::NotStarted, Phase::Starting) if self.stored.kill != KillWish::None => {
                 self.die(now);
@@ -451,7 +481,7 @@ impl TaskMachine {
         match self.stored.phase {
             Phase::Running => {
                 self.stored.restart = RestartWish::Again;
-                Some(self.stop())
+                self.begin_to_end(KillWish::Delayed, now)
             }
             Phase::Dead | Phase::Delaying => {
                 self.wait_for_turn();
@@ -543,6 +573,8 @@ impl TaskMachine {
                 self.die(now);
                 None
             }
+            // A restart had begun the shutdown delay.
+            Phase::ShuttingDown if wish == KillWish::AtOnce => Some(self.stop()),
             // Starting: `started` goes on from here; stopping: `exited` does.
             _ => None,
         }

@@ -76,6 +76,11 @@ impl TaskControl {
         });
     }
 
+    /// Whether the current process was ordered to stop.
+    pub fn is_stopping(&self) -> bool {
+        self.orders.borrow().stop.is_some()
+    }
+
     /// Has the `update` hooks run.
     pub fn update(&self) {
         self.order(|orders| orders.updates += 1);

@@ -2,10 +2,9 @@
 
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
-use hyper::body::Incoming;
 use hyper::header::{self, HeaderValue};
 use hyper::{Request, Response, StatusCode, Uri};
-use hyper_util::rt::TokioIo;
+use nomadd_http1::{Options, ResponseBody};
 use nomadd_model::{CheckState, Provider};
 
 use crate::checks::connect::{self, ProbeError};
@@ -48,17 +47,13 @@ fn judge(status: StatusCode, body: &[u8], provider: Provider) -> CheckResult {
 async fn exchange(probe: &HttpProbe) -> Result<Response<Vec<u8>>, ProbeError> {
     let request = request(probe)?;
     let stream = connect::stream(&probe.endpoint, probe.https.then_some(&probe.tls), b"http/1.1").await?;
-    let handshake = hyper::client::conn::http1::Builder::new().max_buf_size(MAX_BUFFER).handshake(TokioIo::new(stream));
-    let (mut sender, connection) = handshake.await?;
-    connect::drive(connection, async {
-        let (head, body) = sender.send_request(request).await?.into_parts();
-        Ok(Response::from_parts(head, body_start(body).await))
-    })
-    .await
+    let options = Options { max_buffer: Some(MAX_BUFFER), ..Options::default() };
+    let (head, body) = nomadd_http1::send(stream, request, options).await?.into_parts();
+    Ok(Response::from_parts(head, body_start(body).await))
 }
 
 /// The status decides the check, so a body that breaks off is only shorter.
-async fn body_start(mut body: Incoming) -> Vec<u8> {
+async fn body_start(mut body: ResponseBody) -> Vec<u8> {
     let mut start = Vec::new();
     while start.len() < MAX_OUTPUT
         && let Some(Ok(frame)) = body.frame().await

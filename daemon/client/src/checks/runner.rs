@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use nomadd_model::CheckState;
+use nomadd_text::error_chain;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::checks::connect::{self, ProbeError};
 use crate::checks::spec::{CheckResult, CheckSpec, Probe};
 use crate::checks::tracker::{RestartWatch, Streak};
 use crate::checks::{grpc, http};
-use crate::error_chain::chain;
 use crate::hooks::handle::{AllocHandle, RestartKind, TaskHandle};
 use crate::services::spec::Owner;
 
@@ -79,5 +79,5 @@ async fn script(task: &TaskHandle, argv: &[String], timeout: Duration) -> CheckR
 }
 
 fn failure(error: &dyn std::error::Error) -> CheckResult {
-    CheckResult::new(CheckState::Critical, &format!("nomad: {}", chain(error)))
+    CheckResult::new(CheckState::Critical, &format!("nomad: {}", error_chain(error)))
 }

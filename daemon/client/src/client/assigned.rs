@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use nomadd_model::{AllocDeploymentStatus, Allocation, AllocationId, Bytes, ClientStatus, Job, Time};
+use nomadd_model::{AllocDeploymentStatus, Allocation, AllocationId, ClientStatus, Time};
 use nomadd_rpc::{AllocationUpdate, AssignedAllocation, KnownAllocation, NodeAllocations};
 use nomadd_runtime::TaskKind;
 
 use super::Inner;
+use super::job_table::attach_jobs;
 use crate::allocation::remote::LONGEST_LINE;
 use crate::allocation::runner::{self, Before, Crowd, Origin, Previous, Runner};
 use crate::allocation::shared::{Hold, Message, Occasion, Shared, group_of, is_canary};
@@ -44,7 +45,7 @@ impl Inner {
     /// Takes what a server says of this node's allocations.
     pub fn apply(self: &Arc<Self>, message: NodeAllocations) {
         let NodeAllocations { index, full, mut changed, removed, jobs, same, founded } = message;
-        hand_out(&jobs, &mut changed);
+        attach_jobs(&jobs, &mut changed);
         changed.extend(same.into_iter().filter_map(|id| self.alike(id)));
         let mut gone = removed;
         if full {
@@ -227,19 +228,4 @@ pub(crate) fn line(all: &BTreeMap<AllocationId, Arc<Shared>>, newest: Allocation
         all.get(&previous)
     });
     line.take(LONGEST_LINE).map_while(|one| Some((Arc::clone(one), one.hold()?))).collect()
-}
-
-/// Gives allocations their jobs, which a message carries once each. An allocation without one goes on with the job it has.
-fn hand_out(jobs: &[Bytes], changed: &mut [AssignedAllocation]) {
-    let mut read: Vec<Arc<Job>> = Vec::with_capacity(jobs.len());
-    for job in jobs {
-        match nomadd_rpc::decode::<Job>(&job.0) {
-            Ok(job) => read.push(Arc::new(job)),
-            Err(error) => tracing::error!(%error, "a job of a server cannot be read"),
-        }
-    }
-    for assigned in changed.iter_mut().filter(|assigned| assigned.job.is_none()) {
-        let wanted = &assigned.allocation;
-        assigned.job = read.iter().find(|job| wanted.is_of(job)).cloned();
-    }
 }

@@ -12,8 +12,10 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use nomadd_runtime::Backoff;
+use nomadd_text::error_chain;
+
 use crate::context::Context;
-use crate::error_chain::chain;
 use crate::fingerprint::{read, set};
 
 /// Where all of these platforms answer their machines, and nobody else.
@@ -77,14 +79,15 @@ impl Cloud {
 pub async fn follow(context: Arc<Context>) {
     let found = Cloud::find(|file| read(&format!("/sys/class/dmi/id/{file}")));
     let Some(cloud) = found.filter(|cloud| cloud.is_wanted(&context.config.options)) else { return };
-    let mut pause = PAUSE;
+    // Gives up once the delay has passed the maximum.
+    let mut backoff = Backoff::new(PAUSE, LONGEST_PAUSE * 2).with_jitter(&context.runtime.seeds, 1.0);
     let told = loop {
         let error = match service::ask(cloud, SERVICE).await {
             Ok(told) => break told,
-            Err(error) => chain(&error),
+            Err(error) => error_chain(&error),
         };
         let fingerprinter = cloud.fingerprinter();
-        if pause > LONGEST_PAUSE {
+        if backoff.is_at_max() {
             tracing::warn!(
                 fingerprinter,
                 error,
@@ -93,8 +96,7 @@ pub async fn follow(context: Arc<Context>) {
             return;
         }
         tracing::debug!(fingerprinter, error, "the platform does not say what this machine is; asking again");
-        tokio::time::sleep(pause + context.runtime.seeds.jitter(pause)).await;
-        pause *= 2;
+        backoff.sleep().await;
     };
     let found = attributes::of(cloud, &told);
     context.change_node(|node| found.iter().for_each(|(name, value)| set(node, name, value)));

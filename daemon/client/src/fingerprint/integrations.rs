@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use nomadd_discovery::upstream::Consul;
+use nomadd_runtime::Backoff;
 
 use crate::context::Context;
 use crate::fingerprint::set;
@@ -28,17 +29,16 @@ async fn probe<E: std::fmt::Display, F: Future<Output = Result<Attributes, E>>>(
     system: &str,
     ask: impl Fn() -> F,
 ) {
-    let mut backoff = MIN_BACKOFF;
+    let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&context.runtime.seeds, 0.25);
     loop {
         match ask().await {
             Ok(found) => {
                 return context.node.update(|node| found.iter().for_each(|(name, value)| set(node, name, value)));
             }
-            Err(error) if backoff == MIN_BACKOFF => tracing::warn!(%error, "{system} does not answer; retrying"),
+            Err(error) if backoff.is_at_min() => tracing::warn!(%error, "{system} does not answer; retrying"),
             Err(_) => {}
         }
-        tokio::time::sleep(backoff + context.runtime.seeds.jitter(backoff / 4)).await;
-        backoff = (backoff * 2).min(MAX_BACKOFF);
+        backoff.sleep().await;
     }
 }
 

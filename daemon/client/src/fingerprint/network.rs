@@ -51,15 +51,18 @@ impl Uplink {
 }
 
 /// Adds devices, addresses and the node's own address.
-pub fn fingerprint(node: &mut Node, config: &ClientConfig) -> Result<(), FingerprintError> {
+pub fn fingerprint(node: &mut Node, config: &ClientConfig) {
     bridges(node, config);
     let interfaces = interfaces(config);
-    addresses(node, config, &interfaces, uplink(&interfaces, default_route().as_deref(), None))?;
+    if let Err(error) = addresses(node, config, &interfaces, uplink(&interfaces, default_route().as_deref(), None)) {
+        // A VPN's device may come up after the agent.
+        tracing::warn!("{error}; until it has an address, jobs with ports in the default network are not placed here");
+        look_beside(node, config, &interfaces);
+    }
     host_networks(node, config);
     node.node_resources.min_dynamic_port = i64::from(config.min_dynamic_port);
     node.node_resources.max_dynamic_port = i64::from(config.max_dynamic_port);
     node.reserved_resources.networks.reserved_host_ports.clone_from(&config.reserved.ports);
-    Ok(())
 }
 
 /// Follows the host's addresses, for ever: after a boot DHCP may be slower than the agent, and later it may give another one. New
@@ -81,9 +84,12 @@ pub async fn follow(context: Arc<Context>, registered: watch::Sender<u64>) {
 fn renew(context: &Context) -> bool {
     let interfaces = interfaces(&context.config);
     let routed = context.uplink.find(&interfaces);
-    let look = |node: &mut Node| match routed {
-        Some(_) => drop(addresses(node, &context.config, &interfaces, routed)),
-        None => look_beside(node, &context.config, &interfaces),
+    let look = |node: &mut Node| {
+        let is_chosen =
+            routed.is_some() || context.config.network_interface.as_ref().is_some_and(|name| !name.is_empty());
+        if !is_chosen || addresses(node, &context.config, &interfaces, routed).is_err() {
+            look_beside(node, &context.config, &interfaces);
+        }
     };
     let known = context.node();
     let mut found = Node::clone(&known);
@@ -179,10 +185,10 @@ fn bridges(node: &mut Node, config: &ClientConfig) {
         Ok((found, problems)) => {
             modes.extend(found.into_iter().map(|configuration| format!("cni/{}", configuration.name)));
             for problem in problems {
-                tracing::warn!(error = crate::error_chain::chain(&problem), "a CNI network is left out");
+                tracing::warn!(error = nomadd_text::error_chain(&problem), "a CNI network is left out");
             }
         }
-        Err(error) => tracing::warn!(error = crate::error_chain::chain(&error), "no CNI networks"),
+        Err(error) => tracing::warn!(error = nomadd_text::error_chain(&error), "no CNI networks"),
     }
     for mode in modes {
         node.node_resources.networks.push(NetworkResource { mode: mode.clone(), ..NetworkResource::default() });

@@ -13,7 +13,6 @@ use rustix::io::Errno;
 use tokio::sync::oneshot;
 
 use crate::config::HostVolume;
-use crate::fingerprint::FingerprintError;
 
 /// How long a file system may take to say whether a folder is there.
 const PATIENCE: Duration = Duration::from_secs(if cfg!(test) { 60 } else { 3 });
@@ -37,34 +36,42 @@ pub struct Silent {
 }
 
 impl Silent {
-    /// Waits for the answer, however long: the volume if its folder is there.
+    /// Waits without a time limit until the volume's path exists.
     pub async fn answered(self) -> Option<HostVolumeInfo> {
         let Self { volume, answer } = self;
-        let is_there = answer.await.ok()?;
         let HostVolumeInfo { name, path, .. } = &volume;
-        if is_there {
-            tracing::info!("host_volume {name:?}: {path} answers now");
-        } else {
-            tracing::error!("host_volume {name:?}: there is nothing at {path}");
+        if !answer.await.ok()? {
+            warn_missing(name, path);
+            look(path.into(), once_it_exists).await.ok()?;
         }
-        is_there.then_some(volume)
+        tracing::info!("host_volume {name:?}: {path} is available now");
+        Some(volume)
     }
 }
 
-/// Looks at the volumes of a configuration. Each must be there. One that does not answer stays offered if it was
-/// `before`: its tasks wait for it as they did.
+/// Probes the configured volumes. One that is missing is not offered until it appears. One whose file system does not respond
+/// stays offered if it was `before`, so that its tasks wait for it as they did.
 pub async fn fingerprint(
     configured: &BTreeMap<String, HostVolume>,
     before: &BTreeMap<String, HostVolumeInfo>,
-) -> Result<Volumes, FingerprintError> {
+) -> Volumes {
     look_at_all(configured, before, is_there).await
+}
+
+fn warn_missing(name: &str, path: &str) {
+    tracing::warn!("host_volume {name:?}: {path} does not exist; the volume is not offered to jobs until it does");
+}
+
+/// A probe that has no answer while the path is missing.
+fn once_it_exists(path: &Path) -> Option<bool> {
+    is_there(path).filter(|exists| *exists)
 }
 
 async fn look_at_all(
     configured: &BTreeMap<String, HostVolume>,
     before: &BTreeMap<String, HostVolumeInfo>,
     is_there: fn(&Path) -> Option<bool>,
-) -> Result<Volumes, FingerprintError> {
+) -> Volumes {
     // All at a time: many that do not answer take no longer than one.
     let looks: Vec<_> =
         configured.iter().map(|(name, volume)| (name, volume, look(volume.path.clone(), is_there))).collect();
@@ -77,7 +84,10 @@ async fn look_at_all(
             Ok(Ok(true)) => {
                 volumes.offered.insert(name.clone(), volume);
             }
-            Ok(Ok(false)) => return Err(FingerprintError::HostVolume { name: name.clone(), path: path.clone() }),
+            Ok(Ok(false)) => {
+                warn_missing(name, &volume.path);
+                volumes.silent.push(Silent { volume, answer: look(path.clone(), once_it_exists) });
+            }
             Ok(Err(_)) => tracing::error!(
                 "host_volume {name:?}: jobs cannot have it, for no thread can be started to look at {}; reload the agent \
                  (SIGHUP) when the host has room for one",
@@ -98,7 +108,7 @@ async fn look_at_all(
             }
         }
     }
-    Ok(volumes)
+    volumes
 }
 
 /// Whether something is there; `None` while its file system only fails, as after an error of its disk.
@@ -144,13 +154,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_volume_must_be_there_and_may_be_a_file() {
+    async fn a_volume_may_be_a_file_and_a_missing_one_is_offered_when_it_appears() {
         for place in ["/", "/etc/passwd"] {
-            let found = fingerprint(&volume(place), &BTreeMap::new()).await.unwrap().offered;
+            let found = fingerprint(&volume(place), &BTreeMap::new()).await.offered;
             assert_eq!((found["data"].path.as_str(), found["data"].read_only), (place, true));
         }
-        let error = fingerprint(&volume("/no/such/folder"), &BTreeMap::new()).await.unwrap_err().to_string();
-        assert_eq!(error, "host_volume \"data\": there is nothing at /no/such/folder");
+        let dir = crate::testing::TempDir::new("volume");
+        let path = dir.path().join("late");
+        let mut found = fingerprint(&volume(path.to_str().unwrap()), &BTreeMap::new()).await;
+        assert!(found.offered.is_empty());
+        std::fs::create_dir(&path).unwrap();
+        assert_eq!(found.silent.pop().unwrap().answered().await.unwrap().name, "data");
     }
 
     #[test]
@@ -178,12 +192,12 @@ mod tests {
             Some(true)
         }
         let configured = volume("/mnt/slow");
-        let mut first = look_at_all(&configured, &BTreeMap::new(), late).await.unwrap();
+        let mut first = look_at_all(&configured, &BTreeMap::new(), late).await;
         let (id, name, path) = (String::new(), "data".to_owned(), "/mnt/slow".to_owned());
         let expected = HostVolumeInfo { id, name, path, read_only: true };
         let before = BTreeMap::from([("data".to_owned(), expected.clone())]);
-        let again = look_at_all(&configured, &before, late).await.unwrap();
-        let moved = look_at_all(&volume("/mnt/other"), &before, late).await.unwrap();
+        let again = look_at_all(&configured, &before, late).await;
+        let moved = look_at_all(&volume("/mnt/other"), &before, late).await;
         assert!(first.offered.is_empty() && moved.offered.is_empty());
         assert_eq!(again.offered, before, "what jobs have they keep");
         ANSWERS.store(true, Ordering::Relaxed);

@@ -146,6 +146,8 @@ impl Root {
             let count = rustix::io::pread(file.as_fd(), &mut head, 0).unwrap_or(0);
             head.truncate(count);
             info.content_type = info::content_type(&name, &head);
+        } else {
+            "application/octet-stream".clone_into(&mut info.content_type);
         }
         Ok(info)
     }

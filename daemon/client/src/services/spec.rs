@@ -35,6 +35,11 @@ pub enum ServiceError {
     /// The service has no address.
     #[error("service {0:?}: {1}")]
     Address(String, AddressError),
+    /// Interpolation put a control character into a value that templates and DNS pass on.
+    #[error(
+        "service {0:?}: its name or address contains a control character; check the values that are interpolated into it"
+    )]
+    ControlCharacter(String),
     /// A check cannot run.
     #[error("check {check:?} of service {service:?}: {problem}")]
     Check {
@@ -133,6 +138,9 @@ impl Workload<'_> {
         let (name, label) = (self.text(&service.name), self.text(&service.port_label));
         let address = self.addresses.resolve(&service.address_mode, &self.text(&service.address), &label);
         let (address, port) = address.map_err(|error| ServiceError::Address(name.clone(), error))?;
+        if name.contains(char::is_control) || address.contains(char::is_control) {
+            return Err(ServiceError::ControlCharacter(name));
+        }
         let canary = is_canary(self.assigned);
         let tags = if canary && !service.canary_tags.is_empty() { &service.canary_tags } else { &service.tags };
         let meta = if canary && !service.canary_meta.is_empty() { &service.canary_meta } else { &service.meta };

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use nomadd_model::{HostVolume, HostVolumeInfo, VolumeOutcome};
-use nomadd_runtime::TaskKind;
+use nomadd_runtime::{Backoff, TaskKind};
 
 use crate::storage::{Storage, StorageError};
 
@@ -40,10 +40,10 @@ impl Storage {
         self.runtime.tasks.spawn(TaskKind::Background, async move {
             let (mut failed, ()) = tokio::join!(storage.restore_all(recorded), storage.fingerprint_host_plugins());
             storage.host_restored.send_replace(true);
-            let mut pause = FIRST_BACKOFF;
+            let mut backoff = Backoff::new(FIRST_BACKOFF, MAX_BACKOFF).with_jitter(&storage.runtime.seeds, 0.25);
             while !failed.is_empty() {
-                tokio::time::sleep(pause + storage.runtime.seeds.jitter(pause / 4)).await;
-                (failed, pause) = (storage.restore_all(failed).await, MAX_BACKOFF.min(pause * 2));
+                backoff.sleep().await;
+                failed = storage.restore_all(failed).await;
             }
         });
         drop(tokio::time::timeout(START_WAIT, self.host_volumes_restored()).await);

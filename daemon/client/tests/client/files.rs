@@ -46,6 +46,7 @@ async fn files_are_listed_described_and_read() {
     assert_eq!(inside, ["drwxr-xr-x local", "drwx------ private", "drwx------ secrets", "dtrwxrwxrwx tmp"]);
     let stat = files.stat("web/local/x.json").await.unwrap();
     assert_eq!((stat.name.as_str(), stat.size, stat.content_type.as_str()), ("x.json", 3, "application/json"));
+    assert_eq!(files.stat("alloc/logs/").await.unwrap().content_type, "application/octet-stream");
     let mut reader = files.read("/alloc/logs/web.stdout.0", 2, Some(4)).await.unwrap();
     assert_eq!(reader.next().await.unwrap().unwrap(), b"2345");
     assert!(reader.next().await.unwrap().is_none());

@@ -297,7 +297,7 @@ async fn a_task_whose_executor_does_not_answer_ends_in_order_when_nobody_wants_i
     let agent = Agent::start(&server, &dir).await;
     server.stop(id);
     let next = server.assign(allocation(JobType::Batch, vec![script("web", &says("second"))]));
-    let waits = format!("The task waits for the end of allocation {id}");
+    let waits = format!("Waiting for allocation {id} to stop");
     let is_told = |update: &nomadd_rpc::AllocationUpdate| {
         messages(update, "web").iter().any(|message| message.starts_with(&waits))
     };
@@ -374,7 +374,8 @@ async fn state_that_the_disk_did_not_take_is_kept_once_it_does_though_nothing_ch
     })
     .await;
     agent.client.signal(id, Some("web"), "SIGCONT").await.unwrap();
-    until("it was tried", || kept.with_extension("new").exists()).await;
+    // The runner tries to persist the first event before it takes the second request.
+    agent.client.signal(id, Some("web"), "SIGCONT").await.unwrap();
     fs::remove_dir(&kept).unwrap();
     until("it is kept", || kept.is_file()).await;
     agent.crash().await;

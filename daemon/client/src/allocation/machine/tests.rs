@@ -325,9 +325,9 @@ fn a_restart_of_all_runs_the_hooks_again_in_order_when_all_have_ended() {
     story.started("main");
     story.started("after");
     story.exited("after", 0);
-    assert_eq!(story.input(AllocationInput::RestartAll), ["stop main", "stop side"]);
-    assert_eq!(story.exited("side", 130), NOTHING, "the main task still works");
-    assert_eq!(story.exited("main", 130), ["start init", "start side"]);
+    assert_eq!(story.input(AllocationInput::RestartAll), ["stop main"]);
+    assert_eq!(story.exited("main", 130), ["stop side"]);
+    assert_eq!(story.exited("side", 130), ["start init", "start side"]);
     story.started("side");
     story.started("init");
     assert_eq!(story.exited("init", 0), ["start main"]);
@@ -556,5 +556,70 @@ fn a_clock_that_is_set_makes_no_time_shorter_or_longer() {
         assert_eq!(story.machine.tasks()["web"].state().started_at, at(hour));
         story.tick(601 + hour);
         assert!(story.machine.is_ending(), "its time is over");
+    }
+}
+
+/// A running main task with a running prestart sidecar.
+fn main_with_sidecar() -> Story {
+    let tasks = [("main", rules(Role::Main)), ("side", rules(Role::PrestartSidecar))];
+    let mut story = Story::new(GroupRules::default(), &tasks);
+    story.begin();
+    story.started("side");
+    story.started("main");
+    story
+}
+
+#[test]
+fn a_restart_stops_the_sidecar_last_and_starts_it_first() {
+    let mut story = main_with_sidecar();
+    assert_eq!(story.input(AllocationInput::Restart(None)), ["stop main"]);
+    assert_eq!(story.exited("main", 130), ["stop side"]);
+    assert_eq!(story.exited("side", 130), ["start side"]);
+    assert_eq!(story.started("side"), ["start main"]);
+}
+
+#[test]
+fn a_stop_during_an_ordered_restart_starts_nothing() {
+    let mut story = main_with_sidecar();
+    story.input(AllocationInput::Restart(None));
+    assert_eq!(story.stop(), NOTHING);
+    assert_eq!(story.exited("main", 130), ["stop side"]);
+    assert_eq!(story.exited("side", 130), NOTHING);
+    assert!(story.machine.is_done());
+}
+
+#[test]
+fn the_groups_shutdown_delay_is_announced() {
+    let group = GroupRules { shutdown_delay: Duration::from_secs(10), ..GroupRules::default() };
+    let mut story = Story::new(group, &[("main", rules(Role::Main))]);
+    story.begin();
+    story.started("main");
+    story.stop();
+    assert_eq!(story.last_event("main"), "Waiting for shutdown_delay of 10s before killing the task.");
+}
+
+#[test]
+fn a_forced_stop_limits_a_poststop_task_to_its_kill_timeout() {
+    for is_forced_early in [false, true] {
+        let tasks = [("main", rules(Role::Main)), ("cleanup", rules(Role::Poststop))];
+        let mut story = Story::new(GroupRules::default(), &tasks);
+        story.begin();
+        story.started("main");
+        story.stop();
+        if is_forced_early {
+            assert_eq!(story.input(AllocationInput::ForceStop), NOTHING);
+        }
+        story.tick(100);
+        assert_eq!(story.exited("main", 0), ["start cleanup"]);
+        story.started("cleanup");
+        if !is_forced_early {
+            assert_eq!(story.machine.deadline(at(100)), None);
+            assert_eq!(story.input(AllocationInput::ForceStop), NOTHING);
+        }
+        assert_eq!(story.machine.deadline(at(100)), Some(at(105)));
+        assert_eq!(story.tick(105), ["stop cleanup"]);
+        assert!(story.last_event("cleanup").starts_with("Forced stop"));
+        assert_eq!(story.exited("cleanup", 130), NOTHING, "it is not restarted");
+        assert_eq!(story.machine.status().0, ClientStatus::Complete);
     }
 }

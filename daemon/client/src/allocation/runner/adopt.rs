@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use nomadd_model::Text;
 use nomadd_supervisor::{Adopted, LossReason, TaskHandleId};
+use nomadd_text::error_chain;
 
 use super::Runner;
 use crate::allocation::machine::{AllocationInput, StoredProgress};
@@ -13,7 +14,6 @@ use crate::allocation::shared::Running;
 use crate::allocation::task::{Input, Phase, StoredTask};
 use crate::allocation::task_runner::driver::{self, Attempt};
 use crate::allocation::task_runner::process;
-use crate::error_chain::chain;
 use crate::hooks::{AllocOrigin, TaskOrigin, TaskStart};
 
 /// How long an executor may take to answer when its task is to end: longer than one that works ever does.
@@ -111,7 +111,7 @@ impl Runner {
             None => tokio::time::timeout(LAST_PATIENCE, found).await,
         };
         if let Ok(found) = found {
-            return found.map_err(|error| chain(&error));
+            return found.map_err(|error| error_chain(&error));
         }
         let (signal, timeout) = self.kill_config(name);
         // One that was stopping has its signal from the earlier agent, unless the executor hung even then. To some, as

@@ -5,12 +5,13 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
+use nomadd_text::error_chain;
+
 use super::Runner;
 use super::host::Host;
 use crate::allocation::machine::AllocationInput;
 use crate::allocation::shared::{Shared, group_of};
 use crate::context::Context;
-use crate::error_chain::chain;
 use crate::hooks::{self, AllocEnd, AllocHandle, AllocHook, AllocOrigin};
 
 /// How long the `prerun` of a restored allocation runs before it can be cancelled.
@@ -83,7 +84,7 @@ impl Runner {
                 break;
             };
             if let Err(error) = outcome {
-                let error = chain(&*error);
+                let error = error_chain(&*error);
                 tracing::error!(id = %self.shared.id, hook = name, error, "cannot set up an allocation");
                 self.input(AllocationInput::NotSetUp(format!("failed to setup alloc: {error}")));
                 // Tasks that are already running still need what the later hooks restore.

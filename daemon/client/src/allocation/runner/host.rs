@@ -3,11 +3,12 @@
 
 use std::sync::Arc;
 
+use nomadd_text::error_chain;
+
 use super::Runner;
 use super::prev_alloc::reach;
 use crate::allocation::machine::AllocationInput;
 use crate::directory::DirectoryError;
-use crate::error_chain::chain;
 use crate::hooks::AllocOrigin;
 
 /// How the host is to the allocation.
@@ -70,7 +71,7 @@ impl Runner {
         });
         let found = found.await;
         if let Ok(Err(error)) = found {
-            let error = chain(&error);
+            let error = error_chain(&error);
             tracing::error!(id = %self.shared.id, error, "cannot make the directories of an allocation");
             self.input(AllocationInput::NotSetUp(format!("failed to setup alloc: {error}")));
         }

@@ -8,24 +8,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nomadd_driver::Registry;
-use nomadd_model::{AllocatedResources, Allocation, AllocationId, Task, TaskGroup};
+use nomadd_model::{AllocatedResources, Allocation, AllocationId, Task, TaskGroup, TaskStatus, Text};
 use nomadd_rpc::AssignedAllocation;
+use nomadd_text::error_chain;
 
 use super::Runner;
 use super::memory_gate::{self, Crowd};
 use crate::allocation::machine::AllocationInput;
 use crate::allocation::previous;
 use crate::allocation::remote::{self, Fetch, RemoteError};
+use crate::allocation::rules::Role;
 use crate::allocation::shared::{Hold, Message, RequestError, Shared, group_of};
 use crate::context::Context;
 use crate::directory::{AllocationDirectory, Reach};
-use crate::error_chain::chain;
 
 const MIB: u64 = 1 << 20;
 /// How long an allocation that waits for room on the disk waits before it tries again.
 const ROOM: Duration = Duration::from_secs(5);
 /// How long an allocation waits for the end of another one before it says so.
-const LONG: Duration = Duration::from_secs(10);
+const LONG: Duration = Duration::from_secs(2);
 /// How many allocations people are told at most that one waits for.
 const MOST_NAMED: usize = 5;
 
@@ -109,10 +110,13 @@ impl Runner {
     pub(super) async fn inherit(&mut self, before: &mut Before) -> Option<AllocationDirectory> {
         // Also when nobody wants it any more: as soon as it is over, servers give others the room that those still have.
         for one in &before.ends {
-            let soon = tokio::time::timeout(LONG, one.runner.closed());
-            if self.unless(Self::goes_with_host, soon).await?.is_err() {
-                self.note(format!("The task waits for the end of allocation {}, whose place it takes", one.id));
-                self.unless(Self::goes_with_host, one.runner.closed()).await?;
+            let mut reported = String::new();
+            while self.unless(Self::goes_with_host, tokio::time::timeout(LONG, one.runner.closed())).await?.is_err() {
+                let message = waiting_message(one);
+                if message != reported {
+                    reported.clone_from(&message);
+                    self.note(message);
+                }
             }
         }
         if let Some(crowd) = before.crowd.take() {
@@ -122,7 +126,13 @@ impl Runner {
             let context = Arc::clone(&self.context);
             // Again also when nobody wants it any more: the one that replaces it waits for this one only. What servers do not know, or
             // hear nothing of, has ended as far as anybody can tell.
-            drop(self.unless(Self::goes_with_agent, remote::wait_for_end(&context, previous)).await?);
+            let mut ended = Box::pin(remote::wait_for_end(&context, previous));
+            if self.unless(Self::goes_with_agent, tokio::time::timeout(LONG, &mut ended)).await?.is_err() {
+                self.note(format!(
+                    "Waiting for allocation {previous} to stop on its node, because it may write to the same volumes"
+                ));
+                drop(self.unless(Self::goes_with_agent, ended).await?);
+            }
         }
         let afar = match before.files.as_mut()? {
             Previous::Here(line) => {
@@ -167,7 +177,7 @@ impl Runner {
     pub(super) async fn prepare(&mut self, inherited: Option<AllocationDirectory>) -> Result<(), String> {
         let mut is_told = false;
         while let Err(error) = self.try_to_prepare(inherited.clone()).await {
-            let reason = chain(&*error);
+            let reason = error_chain(&*error);
             if inherited.is_none() || !needs_room(&*error) {
                 return Err(reason);
             }
@@ -210,7 +220,7 @@ impl Runner {
                     return Err(error.into());
                 }
                 // As in Nomad it begins without them.
-                tracing::error!(id = %assigned.allocation.id, error = chain(&error), "the files of the previous allocation stay behind");
+                tracing::error!(id = %assigned.allocation.id, error = error_chain(&error), "the files of the previous allocation stay behind");
             }
             // Now the next one finds the files here.
             shared.lock().built |= begins;
@@ -235,7 +245,16 @@ impl Runner {
         };
         let fetched = if migrates {
             let context = self.context.clone();
-            self.unless(Self::is_given_up, remote::fetch(&context, fetch)).await?
+            let mut fetched = Box::pin(remote::fetch(&context, fetch));
+            match self.unless(Self::is_given_up, tokio::time::timeout(LONG, &mut fetched)).await? {
+                Ok(fetched) => fetched,
+                Err(_) => {
+                    self.note(format!(
+                        "Waiting for allocation {previous} to stop and for its ephemeral disk to be migrated"
+                    ));
+                    self.unless(Self::is_given_up, fetched).await?
+                }
+            }
         } else {
             Err(RemoteError::NotHere)
         };
@@ -243,7 +262,7 @@ impl Runner {
             Ok(directory) => return Some(directory),
             Err(error) => error,
         };
-        let reason = chain(&error);
+        let reason = error_chain(&error);
         tracing::warn!(id = %self.shared.id, %previous, reason, "the files of the previous allocation stay behind");
         let text = format!(
             "The files of the previous allocation {previous} stay behind, and the task begins without them: {reason}"
@@ -306,6 +325,21 @@ impl Runner {
             matches!(message, Message::OutOfContact | Message::End | Message::HostStops | Message::Remove)
         };
         self.shared.lock().assigned.allocation.desired_status.is_terminal() || self.early.iter().any(ends)
+    }
+}
+
+/// The task event of an allocation that waits for `other` to stop. Only poststop tasks have no time limit, so they are named.
+fn waiting_message(other: &Shared) -> String {
+    let view = other.lock();
+    let is_poststop = |name: &Text| view.task(name).is_some_and(|task| Role::of(task) == Role::Poststop);
+    let mut running = view.said.task_states.iter().filter(|(_, task)| task.state == TaskStatus::Running);
+    let message = format!("Waiting for allocation {} to stop", other.id);
+    match running.find(|(name, _)| is_poststop(name)) {
+        Some((name, _)) => format!(
+            "{message}: its poststop task \"{name}\" is still running; to end it, run `nomadctl alloc stop -no-shutdown-delay {}`",
+            other.id.short()
+        ),
+        None => message,
     }
 }
 

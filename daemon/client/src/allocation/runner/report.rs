@@ -5,6 +5,8 @@ use nomadd_rpc::AllocationUpdate;
 
 use super::Runner;
 use crate::allocation::network;
+use crate::allocation::shared::group_of;
+use crate::environment::has_own_network;
 use crate::updates::Urgency;
 
 impl Runner {
@@ -44,9 +46,11 @@ impl Runner {
         self.reported = Some(update);
     }
 
-    /// The network of its own, as long as it has one.
+    /// The status of the allocation's own network while it exists. In the host's network it is empty, as in Nomad.
     pub(super) fn network_status(&self) -> Option<AllocNetworkStatus> {
-        network::current(&self.context, &self.assigned).as_deref().and_then(network::status)
+        let own = network::current(&self.context, &self.assigned).as_deref().and_then(network::status);
+        let uses_host = group_of(&self.assigned).is_some_and(|(_, group)| !has_own_network(group));
+        own.or_else(|| uses_host.then(AllocNetworkStatus::default))
     }
 
     /// What servers believed when they last sent the allocation.

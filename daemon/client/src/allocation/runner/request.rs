@@ -1,6 +1,6 @@
 //! What people ask of an allocation that runs: restarts and signals.
 
-use nomadd_model::Text;
+use nomadd_model::{TaskEvent, TaskEventKind, Text, detail};
 use nomadd_runtime::TaskKind;
 use nomadd_supervisor::{Handle, signals};
 use tokio::sync::oneshot;
@@ -11,18 +11,27 @@ use crate::allocation::shared::{Message, Reply, RequestError, Restart, group_of}
 use crate::allocation::task::{Phase, TaskMachine};
 
 impl Runner {
-    /// Restarts all tasks. The group's services leave first, and come back when the old processes have ended. The restart goes on
-    /// if the caller disconnects, or the services would stay away.
-    pub(super) fn prepare_restart_all(&mut self, reply: Reply) {
+    /// Restarts tasks. Unless only one is restarted, the group's services are deregistered for the group's `shutdown_delay` and
+    /// until the old processes have exited. The restart continues if the caller disconnects, or they would stay deregistered.
+    pub(super) fn prepare_restart(&mut self, which: Restart, reply: Reply) {
         let group = group_of(&self.assigned).map(|(_, group)| group).filter(|group| !group.services.is_empty());
-        let Some(group) = group.filter(|_| !self.machine.is_ending()) else { return self.restart(Restart::All, reply) };
-        let (delay, runner) = (group.shutdown_delay.unwrap_or_default().to_std(), self.shared.runner.clone());
+        let delay = group.map(|group| group.shutdown_delay.unwrap_or_default()).filter(|delay| match which {
+            Restart::All => true,
+            Restart::Running | Restart::ByHook(..) => delay.0 > 0,
+            Restart::Task(_) => false,
+        });
+        let Some(delay) = delay.filter(|_| !self.machine.is_ending()) else { return self.restart(which, reply) };
+        if delay.0 > 0 {
+            let event = TaskEvent::new(TaskEventKind::ShutdownDelay, self.now()).with(detail::DELAY, delay.as_nanos());
+            self.input(AllocationInput::Event(None, event));
+        }
+        let (delay, runner) = (delay.to_std(), self.shared.runner.clone());
         self.hooks.begin_restart();
         self.tasks.spawn(TaskKind::Request, async move {
             let (restarted, outcome) = oneshot::channel();
             drop(tokio::time::timeout(delay, runner.closed()).await);
             // A runner that is gone drops the message, and with it the sender of the outcome.
-            drop(runner.send(Message::RestartAllNow(restarted)).await);
+            drop(runner.send(Message::RestartNow(which, restarted)).await);
             let outcome = outcome.await.unwrap_or(Err(RequestError::ShouldNotRun));
             drop(runner.send(Message::RestartedAll).await);
             drop(reply.send(outcome));
@@ -47,6 +56,7 @@ impl Runner {
         self.input(match which {
             Restart::Running => AllocationInput::Restart(None),
             Restart::Task(task) => AllocationInput::Restart(Some(task)),
+            Restart::ByHook(reason, wish) => AllocationInput::HookRestart(None, reason, wish),
             Restart::All => AllocationInput::RestartAll,
         });
         self.tasks.spawn(TaskKind::Request, async move {

@@ -1,10 +1,10 @@
 //! Connects the allocation's service registry to the health machine, to servers and to the disk.
 
 use nomadd_model::ServiceInstance;
+use nomadd_text::error_chain;
 
 use super::Runner;
 use crate::allocation::rules::Role;
-use crate::error_chain::chain;
 use crate::services::registry::SavedChecks;
 use crate::services::spec::{self, Owner};
 use crate::store::HookKey;
@@ -41,7 +41,7 @@ impl Runner {
         match self.context.pool.run(move || store.hook_state(&key)).await {
             Ok(Ok(saved)) => self.services.saved = saved.unwrap_or_default(),
             Ok(Err(error)) => {
-                tracing::warn!(id = %self.shared.id, error = chain(&error), "cannot read the saved checks")
+                tracing::warn!(id = %self.shared.id, error = error_chain(&error), "cannot read the saved checks")
             }
             Err(_shutting_down) => {}
         }
@@ -84,7 +84,9 @@ impl Runner {
         let (store, key, state) = (self.context.store.clone(), self.checks_key(), saved.clone());
         match self.context.pool.run(move || store.put_hook_state(&key, &state)).await {
             Ok(Ok(())) => self.services.saved = saved,
-            Ok(Err(error)) => tracing::warn!(id = %self.shared.id, error = chain(&error), "cannot save the checks"),
+            Ok(Err(error)) => {
+                tracing::warn!(id = %self.shared.id, error = error_chain(&error), "cannot save the checks")
+            }
             Err(_shutting_down) => {}
         }
     }

@@ -201,3 +201,27 @@ fn a_start_that_came_to_nothing_is_made_again_unless_the_task_is_to_end() {
     assert_eq!(task.handle(Input::NotStarted, at(1), 0), None);
     assert!(task.is_dead());
 }
+
+#[test]
+fn every_kind_of_restart_waits_for_the_shutdown_delay() {
+    let restart = |wish| Input::Restart { reason: String::new(), wish };
+    let rerun = Input::Rerun { reason: String::new() };
+    for input in [restart(RestartWish::Requested), restart(RestartWish::Failure), rerun] {
+        let mut task = running(Rules { shutdown_delay: Duration::from_secs(3), ..rules() });
+        assert_eq!(task.handle(input, at(1), 0), None);
+        assert_eq!(task.clone().handle(kill(KillWish::AtOnce), at(2), 0), Some(Action::Stop));
+        assert_eq!(task.handle(Input::Tick, at(4), 0), Some(Action::Stop));
+        task.handle(exit(0), at(5), 0);
+        assert_eq!((task.state().restarts, task.is_dead()), (1, false));
+    }
+}
+
+#[test]
+fn events_have_no_errno_numbers_and_are_handed_out_once() {
+    let mut task = TaskMachine::new(rules(), at(0));
+    task.handle(Input::Begin, at(0), 0);
+    assert_eq!(task.take_new_events().len(), 2);
+    task.handle(Input::StartFailed(StartFailure::fatal(std::io::Error::from_raw_os_error(13))), at(1), 0);
+    assert_eq!(task.take_new_events()[0].display_message(), "Permission denied");
+    assert!(task.take_new_events().is_empty());
+}

@@ -9,6 +9,7 @@ use nomadd_model::{Text, Time};
 use nomadd_rpc::AssignedAllocation;
 use nomadd_supervisor::start::Again;
 use nomadd_supervisor::{Handle, Labels, LogSpec, TaskHandleId, users};
+use nomadd_text::error_chain;
 use serde_json::Value;
 
 use super::process;
@@ -18,7 +19,6 @@ use crate::allocation::task::{Exit, Retry, StartFailure, Step};
 use crate::allocation::{network, task_env};
 use crate::context::Context;
 use crate::directory::{AllocationDirectory, Owner};
-use crate::error_chain::chain;
 use crate::hooks::TaskStart;
 
 /// A disk with fewer free bytes than this counts as full.
@@ -44,7 +44,14 @@ pub async fn start(
     let assigned = shared.assigned();
     let mut notes = std::mem::take(&mut start.notes);
     let task = task_context(context, shared, name, start, attempt.restarts)?;
+    if let Some(wanted) = task_of(&assigned, name).map(|task| task.kill_timeout)
+        && wanted > context.config.max_kill_timeout
+    {
+        let limit = context.config.max_kill_timeout;
+        notes.push(format!("kill_timeout {wanted} is capped at {limit} by this node's client.max_kill_timeout"));
+    }
     let (preparing, driver) = (Arc::clone(context), driver_of(&assigned, name).to_owned());
+    notes.extend(context.drivers.warnings(&driver, &task));
     let (directory, task_name) = (shared.directory.clone(), name.clone());
     let prepared = context.starts.run(move || {
         let launch = preparing.drivers.prepare(&driver, task)?;
@@ -55,7 +62,7 @@ pub async fn start(
         Ok(Ok((launch, Ok(())))) => launch,
         Ok(Ok((_, Err(error)))) => {
             destroy_task(context, &assigned, name).await;
-            return Err(StartFailure::recoverable(chain(&error)));
+            return Err(StartFailure::recoverable(error_chain(&error)));
         }
         Ok(Err(error)) => return Err(StartFailure::of_driver(&error)),
         Err(error) => return Err(StartFailure::new(Step::Driver, error, Retry::Useful)),

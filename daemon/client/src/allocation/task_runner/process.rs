@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use nomadd_driver::docker::Notice;
+use nomadd_runtime::Backoff;
 use nomadd_supervisor::{ExitStatus, Handle, SignalError, Trouble};
 
 use crate::allocation::task::Exit;
@@ -29,6 +30,7 @@ pub async fn stop(handle: &Handle, signal: i32, timeout: Duration, emit: impl Fn
 /// for nobody knows how long: its task is killed once it has had its time. Returns how much of that is left.
 async fn request_stop(handle: &Handle, signal: i32, timeout: Duration) -> Duration {
     const TRIES: u32 = 5;
+    let mut backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(120));
     for attempt in 0..TRIES {
         match handle.stop(signal, timeout).await {
             Ok(()) => return timeout,
@@ -42,8 +44,7 @@ async fn request_stop(handle: &Handle, signal: i32, timeout: Duration) -> Durati
             }
             Err(error) => {
                 tracing::warn!(%error, attempt, "cannot stop a task; trying again");
-                let pause = Duration::from_secs(5 * 4_u64.pow(attempt)).min(Duration::from_secs(120));
-                tokio::time::sleep(pause).await;
+                backoff.sleep().await;
             }
         }
     }

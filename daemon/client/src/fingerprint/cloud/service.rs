@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Empty, Limited};
-use hyper::client::conn::http1;
 use hyper::{Method, Request, StatusCode};
-use hyper_util::rt::TokioIo;
+use nomadd_http1::Options;
 use serde_json::{Map, Value};
 use tokio::net::TcpStream;
 
@@ -93,16 +92,10 @@ async fn exchange(
     }
     let request = request.body(Empty::<Bytes>::new()).map_err(unusable)?;
     let stream = TcpStream::connect(service).await.map_err(unusable)?;
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(unusable)?;
-    let answered = async move {
-        let response = sender.send_request(request).await.map_err(unusable)?;
-        let status = response.status();
-        let body = Limited::new(response.into_body(), MOST).collect().await.map_err(AskError::Unusable)?;
-        Ok::<_, AskError>((status, String::from_utf8_lossy(&body.to_bytes()).trim().to_owned()))
-    };
-    // The connection ends with its sender; what goes wrong with it, the answer tells.
-    let (_ended, answered) = tokio::join!(connection, answered);
-    answered
+    let response = nomadd_http1::send(stream, request, Options::default()).await.map_err(unusable)?;
+    let status = response.status();
+    let body = Limited::new(response.into_body(), MOST).collect().await.map_err(AskError::Unusable)?;
+    Ok((status, String::from_utf8_lossy(&body.to_bytes()).trim().to_owned()))
 }
 
 fn unusable(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> AskError {
@@ -116,6 +109,7 @@ mod tests {
     use hyper::body::Incoming;
     use hyper::server::conn::http1::Builder;
     use hyper::service::service_fn;
+    use hyper_util::rt::TokioIo;
     use tokio::net::TcpListener;
 
     use super::*;

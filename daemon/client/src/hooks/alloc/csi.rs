@@ -9,8 +9,9 @@ use async_trait::async_trait;
 use nomadd_model::spec::VolumeRequest;
 use nomadd_model::{TaskGroup, VolumeError};
 use nomadd_rpc::{Acknowledged, Method, RpcError, VolumeClaimRequest, VolumeClaimResponse, VolumeReleaseRequest};
+use nomadd_runtime::Backoff;
 use nomadd_volume::csi::Grant;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::hooks::alloc::SetupError;
 use crate::hooks::{AllocEnd, AllocHandle, AllocHook, AllocOrigin, MountedVolume};
@@ -167,12 +168,13 @@ struct Retry<'a> {
     alloc: &'a AllocHandle,
     subject: String,
     reason: String,
-    pause: Duration,
+    backoff: Backoff,
 }
 
 impl<'a> Retry<'a> {
     fn new(alloc: &'a AllocHandle, subject: String) -> Self {
-        Self { alloc, subject, reason: String::new(), pause: FIRST_BACKOFF }
+        let backoff = Backoff::new(FIRST_BACKOFF, MAX_BACKOFF).with_jitter(&alloc.runtime().seeds, 0.25);
+        Self { alloc, subject, reason: String::new(), backoff }
     }
 
     /// Runs a step, and says so if it is slow and no better reason has been given.
@@ -181,7 +183,7 @@ impl<'a> Retry<'a> {
         if let Ok(done) = timeout(SLOW_STEP, &mut work).await {
             return done;
         }
-        if self.reason.is_empty() || self.pause < MAX_BACKOFF {
+        if self.reason.is_empty() || !self.backoff.is_at_max() {
             self.report(reason.to_owned()).await;
         }
         work.await
@@ -192,7 +194,7 @@ impl<'a> Retry<'a> {
             return Err(error);
         }
         self.report(error.message).await;
-        self.back_off().await;
+        self.backoff.sleep().await;
         Ok(())
     }
 
@@ -202,7 +204,7 @@ impl<'a> Retry<'a> {
             tracing::warn!(alloc = %self.alloc.id(), %reason, "an allocation is waiting for {}", self.subject);
             self.reason = reason;
         }
-        self.back_off().await;
+        self.backoff.sleep().await;
     }
 
     async fn report(&mut self, reason: String) {
@@ -210,10 +212,5 @@ impl<'a> Retry<'a> {
             self.alloc.waiting_for(format!("Waiting for {}: {reason}", self.subject)).await;
             self.reason = reason;
         }
-    }
-
-    async fn back_off(&mut self) {
-        sleep(self.pause + self.alloc.runtime().seeds.jitter(self.pause / 4)).await;
-        self.pause = MAX_BACKOFF.min(self.pause * 2);
     }
 }

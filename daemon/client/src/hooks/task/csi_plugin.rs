@@ -9,6 +9,7 @@ use async_trait::async_trait;
 use nomadd_driver::TaskVolume;
 use nomadd_model::spec::TaskCSIPluginConfig;
 use nomadd_model::{CSIInfo, Task, TaskEventKind};
+use nomadd_runtime::Backoff;
 use nomadd_supervisor::container::{Access, Propagation};
 use nomadd_volume::csi::{CsiClient, Plugin, PluginKind, fingerprint};
 use tokio::time::{Instant, sleep, timeout};
@@ -169,13 +170,12 @@ impl Monitor {
     }
 
     async fn first_fingerprint(&self, health_timeout: Duration) -> Result<CSIInfo, StorageError> {
-        let (started, mut pause) = (Instant::now(), FIRST_PROBE);
+        let (started, mut backoff) = (Instant::now(), Backoff::new(FIRST_PROBE, MAX_STARTUP_PROBE));
         loop {
             match fingerprint(&self.plugin.client, self.kind, None).await {
-                Err(_) if started.elapsed() < health_timeout => sleep(pause).await,
+                Err(_) if started.elapsed() < health_timeout => backoff.sleep().await,
                 result => return result,
             }
-            pause = MAX_STARTUP_PROBE.min(pause * 2);
         }
     }
 

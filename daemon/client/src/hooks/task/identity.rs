@@ -10,7 +10,7 @@ use nomadd_model::spec::WorkloadIdentity;
 use nomadd_model::{Redacted, Task, TaskEventKind, Time};
 use serde::{Deserialize, Serialize};
 
-use crate::hooks::backoff::Backoff;
+use crate::hooks::retry::Retry;
 use crate::hooks::{Background, StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart, task_files};
 use crate::node::DEFAULT_IDENTITY;
 
@@ -88,11 +88,11 @@ async fn renew(task: TaskHandle, block: WorkloadIdentity, mut renew_at: Option<T
 
 /// Has servers sign an identity of the task, and waits for as long as they cannot.
 pub(super) async fn sign(task: &TaskHandle, name: &str) -> Redacted<String> {
-    let mut backoff = Backoff::new();
+    let mut retry = Retry::new();
     loop {
         match task.sign_identity(name).await {
             Ok(jwt) => return jwt,
-            Err(error) => backoff.pause(task, format!("Identity[{name}]: no server has signed it: {error}")).await,
+            Err(error) => retry.pause(task, format!("Identity[{name}]: no server has signed it: {error}")).await,
         }
     }
 }

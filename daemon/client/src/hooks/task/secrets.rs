@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::vault::Session;
 use crate::access::{Access, Read, authorize};
-use crate::hooks::backoff::Backoff;
+use crate::hooks::retry::Retry;
 use crate::hooks::{StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart, task_files};
 
 const PRIVATE_NAME: &str = "secrets";
@@ -80,13 +80,13 @@ impl SecretsHook {
             }
             ("vault", Some(session)) => {
                 let query = SecretQuery { operation: SecretOperation::Read, path, data: Redacted::default() };
-                let mut backoff = Backoff::new();
+                let mut retry = Retry::new();
                 loop {
                     match session.vault().query(&session.token(), &query).await {
                         Ok(response) => {
                             return Ok(vault_items(&response, setting("engine").as_deref() == Some("kv_v2")));
                         }
-                        Err(error) if error.is_outage() => backoff.pause(task, failed(&error.to_string())).await,
+                        Err(error) if error.is_outage() => retry.pause(task, failed(&error.to_string())).await,
                         Err(error) => return Err(StartFailure::recoverable(failed(&error.to_string()))),
                     }
                 }

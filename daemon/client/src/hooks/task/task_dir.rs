@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use nomadd_text::error_chain;
 
 use super::identity;
 use crate::context::Context;
-use crate::error_chain::chain;
 use crate::hooks::task_files::PRIVATE_MB;
 use crate::hooks::{StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart};
 
@@ -39,6 +39,6 @@ impl TaskHook for TaskDirHook {
             directory.build_task(&name, definition.resources.secrets_mb)?;
             if has_credentials { directory.keep_private_in_memory(&name, PRIVATE_MB) } else { Ok(()) }
         });
-        built.await.map_err(StartFailure::recoverable)?.map_err(|error| StartFailure::recoverable(chain(&error)))
+        built.await.map_err(StartFailure::recoverable)?.map_err(|error| StartFailure::recoverable(error_chain(&error)))
     }
 }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 pub(super) use self::secrets::SecretWatch;
 pub(super) use self::session::Session;
 use super::identity;
-use crate::hooks::backoff::Backoff;
+use crate::hooks::retry::Retry;
 use crate::hooks::{Background, StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart, task_files};
 use crate::vault::{Due, Lease, VaultError};
 
@@ -89,7 +89,7 @@ impl Login {
 
     /// Logs in, and waits for as long as Vault has no answer.
     async fn log_in(&self) -> Result<Token, VaultError> {
-        let (mut backoff, name) = (Backoff::new(), format!("vault_{}", session::cluster(&self.block)));
+        let (mut retry, name) = (Retry::new(), format!("vault_{}", session::cluster(&self.block)));
         loop {
             // An outage may last longer than an identity.
             let jwt = identity::sign(&self.task, &name).await;
@@ -99,7 +99,7 @@ impl Login {
                     let secret = Redacted(auth["client_token"].as_str().unwrap_or_default().to_owned());
                     return Ok(Token { secret, lease: Lease::granted(&auth, now) });
                 }
-                Err(error) if error.is_outage() => backoff.pause(&self.task, not_logged_in(&error)).await,
+                Err(error) if error.is_outage() => retry.pause(&self.task, not_logged_in(&error)).await,
                 Err(error) => return Err(error),
             }
         }
@@ -114,11 +114,11 @@ impl Login {
                 }
                 self.renew_to_the_end(token).await;
             }
-            let mut backoff = Backoff::new();
+            let mut retry = Retry::new();
             let new = loop {
                 match self.log_in().await {
                     Ok(token) => break token,
-                    Err(error) => backoff.pause(&self.task, not_logged_in(&error)).await,
+                    Err(error) => retry.pause(&self.task, not_logged_in(&error)).await,
                 }
             };
             if let Err(message) = self.publish(&new).await {
@@ -135,13 +135,13 @@ impl Login {
         let (clock, vault) = (&self.task.alloc().runtime().clock, self.session.vault());
         while let Due::Renew(time) = token.lease.due() {
             tokio::time::sleep(time.since(clock.now()).to_std()).await;
-            let mut backoff = Backoff::new();
+            let mut retry = Retry::new();
             token.lease = loop {
                 let now = clock.now();
                 match vault.renew_token(&token.secret, token.lease.increment).await {
                     Ok(seconds) => break token.lease.renewed(seconds, now),
                     Err(error) if error.is_outage() => {
-                        backoff.pause(&self.task, format!("Vault: cannot renew the token: {error}")).await;
+                        retry.pause(&self.task, format!("Vault: cannot renew the token: {error}")).await;
                     }
                     Err(_) => return,
                 }

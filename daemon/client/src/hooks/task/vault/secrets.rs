@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::sync::watch;
 
-use crate::hooks::backoff::Backoff;
+use crate::hooks::retry::Retry;
 use crate::hooks::{Background, TaskHandle, task_files};
 use crate::services::spec::sha256_hex;
 use crate::vault::{Due, Lease, Vault, VaultError};
@@ -121,7 +121,7 @@ impl Work {
 
     /// Fetches the secret. A refusal is retried like an outage: the secret or the policy may be written later.
     async fn fetch(&self) -> Secret {
-        let mut backoff = Backoff::new();
+        let mut retry = Retry::new();
         loop {
             let (token, now) = (self.token.borrow().clone(), self.task.alloc().runtime().clock.now());
             match self.vault.query(&token, &self.query).await {
@@ -131,7 +131,7 @@ impl Work {
                     self.save(&secret).await;
                     return secret;
                 }
-                Err(error) => backoff.pause(&self.task, format!("Template: {}: {error}", self.query)).await,
+                Err(error) => retry.pause(&self.task, format!("Template: {}: {error}", self.query)).await,
             }
         }
     }
@@ -151,14 +151,14 @@ impl Work {
             if matches!(due, Due::Replace(_)) {
                 return;
             }
-            let mut backoff = Backoff::new();
+            let mut retry = Retry::new();
             secret.lease = loop {
                 let now = clock.now();
                 match self.renew(secret).await {
                     Ok(seconds) => break secret.lease.renewed(seconds, now),
                     Err(error) if error.is_outage() && !secret.lease.has_ended(now) => {
                         let reason = format!("Template: cannot renew the lease of {}: {error}", self.query);
-                        backoff.pause(&self.task, reason).await;
+                        retry.pause(&self.task, reason).await;
                     }
                     Err(_) => return,
                 }

@@ -1,9 +1,10 @@
-//! The pauses of a hook that waits out a failure of servers or of Vault, and the event that names the failure.
+//! Backoff for hooks that wait out a failure of servers or Vault, with a task event that names the failure.
 
 use std::time::Duration;
 
 use nomadd_model::TaskEventKind;
-use tokio::time::{Instant, sleep};
+use nomadd_runtime::Backoff;
+use tokio::time::Instant;
 
 use crate::hooks::TaskHandle;
 
@@ -13,15 +14,16 @@ const MAX_BACKOFF: Duration = Duration::from_secs(10);
 const QUIET_TIME: Duration = Duration::from_secs(1);
 
 /// The state of one series of retries.
-pub(crate) struct Backoff {
-    next: Duration,
+pub(crate) struct Retry {
+    /// Created at the first failure, which brings the source of jitter.
+    backoff: Option<Backoff>,
     started: Instant,
     reported: String,
 }
 
-impl Backoff {
+impl Retry {
     pub fn new() -> Self {
-        Self { next: MIN_BACKOFF, started: Instant::now(), reported: String::new() }
+        Self { backoff: None, started: Instant::now(), reported: String::new() }
     }
 
     /// Waits before the next attempt. Each distinct reason is reported once.
@@ -30,7 +32,7 @@ impl Backoff {
             task.emit(TaskEventKind::HookMessage, format!("{reason}; retrying")).await;
             self.reported = reason;
         }
-        sleep(self.next + task.alloc().runtime().seeds.jitter(self.next / 2)).await;
-        self.next = (self.next * 2).min(MAX_BACKOFF);
+        let new = || Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&task.alloc().runtime().seeds, 0.5);
+        self.backoff.get_or_insert_with(new).sleep().await;
     }
 }

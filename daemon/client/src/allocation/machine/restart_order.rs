@@ -1,0 +1,51 @@
+//! Restarts of several tasks. They stop in the same order as when the allocation stops: leader, other tasks, sidecars.
+
+use std::collections::BTreeSet;
+
+use nomadd_model::{Text, Time};
+
+use super::{AllocationMachine, TaskAction};
+use crate::allocation::rules::Role;
+use crate::allocation::task::{Input, Phase, RestartWish};
+
+impl AllocationMachine {
+    /// Restarts one task, or all running ones.
+    pub(super) fn restart(
+        &mut self,
+        which: Option<&Text>,
+        reason: &str,
+        wish: RestartWish,
+        now: Time,
+        seed: u64,
+        actions: &mut Vec<TaskAction>,
+    ) {
+        if let Some(name) = which {
+            return self.task(name, Input::Restart { reason: reason.to_owned(), wish }, now, seed, actions);
+        }
+        let running = self.tasks.values().filter(|task| task.phase() == Phase::Running);
+        let ranks: BTreeSet<u8> = running.map(|task| task.rules().stop_rank()).collect();
+        // Tasks that stop in order also start in order. After a failure the restart policy of each decides instead.
+        let wish = if wish == RestartWish::Requested && ranks.len() > 1 { RestartWish::Again } else { wish };
+        self.tasks.values_mut().for_each(|task| task.queue_restart(reason, wish, now));
+    }
+
+    /// Runs all tasks again in lifecycle order, including those that have finished.
+    pub(super) fn restart_all(&mut self, now: Time, seed: u64, actions: &mut Vec<TaskAction>) {
+        let reason = "User requested all tasks to restart";
+        for name in self.names(|_, task| task.rules().role != Role::Poststop) {
+            match self.tasks.get_mut(&name) {
+                Some(task) if task.phase() == Phase::Running => task.queue_restart(reason, RestartWish::Again, now),
+                _ => self.task(&name, Input::Rerun { reason: reason.to_owned() }, now, seed, actions),
+            }
+        }
+    }
+
+    /// Begins the queued restarts that are next in the stop order.
+    pub(super) fn advance_restarts(&mut self, now: Time, seed: u64, actions: &mut Vec<TaskAction>) {
+        let restarting = self.tasks.values().filter(|task| task.is_restarting());
+        let next = restarting.map(|task| task.rules().stop_rank()).min().filter(|_| !self.is_ending());
+        for name in self.names(|_, task| Some(task.rules().stop_rank()) == next) {
+            self.task(&name, Input::RestartTurn, now, seed, actions);
+        }
+    }
+}

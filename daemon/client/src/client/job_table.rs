@@ -1,0 +1,95 @@
+//! Gives each assigned allocation a copy of its job that has only the allocation's own task group.
+//!
+//! The copy is persisted and compared once per allocation, so the whole job would cost quadratically in the number of groups.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use nomadd_model::{Allocation, Bytes, Job, Text};
+use nomadd_rpc::AssignedAllocation;
+
+/// Attaches the jobs of a message to its allocations. An allocation whose job is not in the message keeps the one it has.
+pub(super) fn attach_jobs(encoded: &[Bytes], changed: &mut [AssignedAllocation]) {
+    let mut table = JobTable::default();
+    for job in encoded {
+        match nomadd_rpc::decode::<Job>(&job.0) {
+            Ok(job) => table.insert(job),
+            Err(error) => tracing::error!(%error, "cannot decode a job received from a server"),
+        }
+    }
+    for assigned in changed.iter_mut().filter(|assigned| assigned.job.is_none()) {
+        assigned.job = table.job_for(&assigned.allocation);
+    }
+}
+
+/// Namespace, ID, create index and version of a job.
+type VersionKey = (Text, Text, u64, u64);
+
+/// The job versions of one message.
+#[derive(Default)]
+struct JobTable(BTreeMap<VersionKey, Version>);
+
+struct Version {
+    /// The job without task groups.
+    header: Arc<Job>,
+    groups: BTreeMap<Text, Arc<Job>>,
+}
+
+impl JobTable {
+    fn insert(&mut self, mut job: Job) {
+        let groups = std::mem::take(&mut job.task_groups);
+        let key = (job.namespace.clone(), job.id.clone(), job.create_index, job.version);
+        let version = self.0.entry(key).or_insert_with(|| Version { header: Arc::new(job), groups: BTreeMap::new() });
+        for group in groups {
+            let name = group.name.clone();
+            version.groups.insert(name, Arc::new(Job { task_groups: vec![group], ..Job::clone(&version.header) }));
+        }
+    }
+
+    /// For an unknown group this returns the header, so that the allocation fails with an error that names the group.
+    fn job_for(&self, allocation: &Allocation) -> Option<Arc<Job>> {
+        let Allocation { namespace, job_id, job_create_index, job_version, task_group, .. } = allocation;
+        let version = self.0.get(&(namespace.clone(), job_id.clone(), *job_create_index, *job_version))?;
+        Some(Arc::clone(version.groups.get(task_group).unwrap_or(&version.header)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use nomadd_model::TaskGroup;
+
+    use super::*;
+
+    fn attached(groups: usize, wanted: &[(&str, u64)]) -> Vec<AssignedAllocation> {
+        let group = |number| TaskGroup { name: format!("g{number}").into(), ..TaskGroup::default() };
+        let job = Job { version: 3, task_groups: (0..groups).map(group).collect(), ..Job::default() };
+        let assigned = wanted.iter().map(|&(group, job_version)| AssignedAllocation {
+            allocation: Allocation {
+                namespace: job.namespace.clone(),
+                task_group: group.into(),
+                job_version,
+                ..Allocation::default()
+            },
+            job: None,
+        });
+        let mut assigned: Vec<_> = assigned.collect();
+        attach_jobs(&[Bytes(nomadd_rpc::encode(&job).unwrap())], &mut assigned);
+        assigned
+    }
+
+    #[test]
+    fn the_size_of_an_assignment_does_not_depend_on_the_number_of_groups() {
+        let size = |groups| nomadd_rpc::encode(&attached(groups, &[("g7", 3)])[0]).unwrap().len();
+        assert_eq!(size(50), size(500));
+    }
+
+    #[test]
+    fn allocations_get_their_own_group_and_share_it() {
+        let all = attached(3, &[("g1", 3), ("g1", 3), ("unknown", 3), ("g1", 4)]);
+        let job = |index: usize| all[index].job.as_ref().unwrap();
+        assert_eq!(job(0).task_groups.iter().map(|group| group.name.as_str()).collect::<Vec<_>>(), ["g1"]);
+        assert!(Arc::ptr_eq(job(0), job(1)));
+        assert!(job(2).task_groups.is_empty());
+        assert!(all[3].job.is_none(), "that version is not in the message");
+    }
+}
