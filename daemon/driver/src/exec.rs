@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_below_what_is_the_hosts_needs_a_folder_there() {
+    fn a_volume_may_be_mounted_anywhere_below_the_root() {
         let at = |destination: &str| {
             let mut task = context(json!({"command": "sh"}));
             task.volumes = vec![crate::task::TaskVolume {
@@ -157,14 +157,10 @@ mod tests {
             }];
             Exec::new(&IsolationConfig::default()).unwrap().prepare(task).map(drop).map_err(|error| error.to_string())
         };
-        for destination in ["/srv/site", "data", "/usr/share"] {
+        for destination in ["/srv/site", "data", "/usr/share", "/usr/share/no-such-site"] {
             assert_eq!(at(destination), Ok(()));
         }
-        let error = at("/usr/share/no-such-site").unwrap_err();
-        assert!(
-            error.contains("/usr/share/no-such-site is not on this host, and the task sees the host's /usr"),
-            "{error}"
-        );
+        assert!(at("/usr/../..").is_err());
     }
 
     #[test]

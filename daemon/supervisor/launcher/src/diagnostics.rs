@@ -42,6 +42,17 @@ impl ErrorLog {
     }
 }
 
+/// Replaces each `Os { code: 2, kind: NotFound, message: "…" }`, the debug form of an I/O error, with its message.
+fn plain_os_errors(line: &str) -> String {
+    let mut parts = line.split("Os { code: ");
+    let mut plain = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let message = part.split_once("message: \"").and_then(|(_, rest)| rest.split_once("\" }"));
+        plain.extend(message.map_or([part, ""], <[&str; 2]>::from));
+    }
+    plain
+}
+
 struct Collector {
     file: File,
     launcher: u32,
@@ -63,7 +74,7 @@ impl Subscriber for Collector {
                 name => write!(line, ", {name}: {value:?}"),
             };
         });
-        drop((&self.file).write_all(format!("{}\n", line.replace('\n', " ")).as_bytes()));
+        drop((&self.file).write_all(format!("{}\n", plain_os_errors(&line).replace('\n', " ")).as_bytes()));
     }
 
     fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
@@ -77,4 +88,15 @@ impl Subscriber for Collector {
     fn enter(&self, _: &span::Id) {}
 
     fn exit(&self, _: &span::Id) {}
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn logged_io_errors_lose_their_errno() {
+        let line = format!("mount failed, err: Io({:?})", io::Error::from_raw_os_error(2));
+        assert_eq!(plain_os_errors(&line), "mount failed, err: Io(No such file or directory)");
+    }
 }

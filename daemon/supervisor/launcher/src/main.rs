@@ -8,6 +8,7 @@ mod container;
 mod diagnostics;
 mod guard;
 mod init;
+mod mirror;
 mod paths;
 mod plan;
 mod scratch;

@@ -1,5 +1,6 @@
 //! Resolves paths beneath a root to descriptors, so that no symbolic link in an image or a volume leads to the host.
 
+use std::ffi::OsStr;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
@@ -39,6 +40,11 @@ pub fn open(path: &Path) -> io::Result<OwnedFd> {
     }
 }
 
+/// Opens an entry of a directory as a handle, without following a symbolic link.
+pub fn entry(directory: &OwnedFd, name: &OsStr) -> io::Result<OwnedFd> {
+    Ok(fcntl::openat(directory, name, HANDLE | OFlag::O_NOFOLLOW, Mode::empty())?)
+}
+
 /// The path by which `mount` reaches a descriptor, relative to `/proc`.
 pub fn in_proc(file: &OwnedFd) -> PathBuf {
     format!("self/fd/{}", file.as_raw_fd()).into()
@@ -66,28 +72,59 @@ pub fn locate(directory: &OwnedFd, path: &Path, resolve: Resolve) -> io::Result<
 /// Opens a path inside the root, and creates it with its parents if it is missing. The end of a dangling link is created:
 /// images have `/etc/resolv.conf` as a link into a `/run` that they leave empty.
 pub fn target(root: &OwnedFd, path: &Path, kind: Kind) -> io::Result<OwnedFd> {
-    create(root, path, kind, Resolve::InRoot, MAX_LINKS)
+    mount_point(root, path, kind, &mut |_| Err(Errno::EROFS.into()))
+}
+
+/// Replaces a read-only directory with a writable one and returns the replacement.
+pub type MakeWritable<'a> = dyn FnMut(&OwnedFd) -> io::Result<OwnedFd> + 'a;
+
+/// Like [`target`], but calls `make_writable` if the path must be created in a read-only directory.
+pub fn mount_point(
+    root: &OwnedFd,
+    path: &Path,
+    kind: Kind,
+    make_writable: &mut MakeWritable<'_>,
+) -> io::Result<OwnedFd> {
+    create(root, path, kind, Resolve::InRoot, MAX_LINKS, make_writable)
 }
 
 /// Opens or creates the directory of exactly this path inside the root; a link on the way is rejected.
 pub fn exact_directory(root: &OwnedFd, path: &Path) -> io::Result<OwnedFd> {
-    create(root, path, Kind::Directory, Resolve::Exact, 0)
+    create(root, path, Kind::Directory, Resolve::Exact, 0, &mut |_| Err(Errno::EROFS.into()))
 }
 
-fn create(root: &OwnedFd, path: &Path, kind: Kind, resolve: Resolve, links: usize) -> io::Result<OwnedFd> {
+fn create(
+    root: &OwnedFd,
+    path: &Path,
+    kind: Kind,
+    resolve: Resolve,
+    links: usize,
+    make_writable: &mut MakeWritable<'_>,
+) -> io::Result<OwnedFd> {
     match locate(root, path, resolve) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         found => return found,
     }
     let (parent, name) = path.parent().zip(path.file_name()).ok_or(Errno::EINVAL)?;
-    let directory = create(root, parent, Kind::Directory, resolve, links)?;
+    let directory = create(root, parent, Kind::Directory, resolve, links, make_writable)?;
     if let Ok(link) = fcntl::readlinkat(&directory, name) {
-        return create(root, &parent.join(link), kind, resolve, links.checked_sub(1).ok_or(Errno::ELOOP)?);
+        return create(
+            root,
+            &parent.join(link),
+            kind,
+            resolve,
+            links.checked_sub(1).ok_or(Errno::ELOOP)?,
+            make_writable,
+        );
     }
     let new_file = OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_WRONLY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
-    let created = match kind {
-        Kind::Directory => stat::mkdirat(&directory, name, Mode::from_bits_truncate(0o755)),
-        Kind::File => fcntl::openat(&directory, name, new_file, Mode::from_bits_truncate(0o644)).map(drop),
+    let create_in = |directory: &OwnedFd| match kind {
+        Kind::Directory => stat::mkdirat(directory, name, Mode::from_bits_truncate(0o755)),
+        Kind::File => fcntl::openat(directory, name, new_file, Mode::from_bits_truncate(0o644)).map(drop),
+    };
+    let created = match create_in(&directory) {
+        Err(Errno::EROFS) => create_in(&make_writable(&directory)?),
+        created => created,
     };
     match created {
         Ok(()) | Err(Errno::EEXIST) => locate(root, path, resolve),

@@ -14,6 +14,7 @@ use nomadd_executor::container::{Mount, Recursion, Source};
 use nomadd_executor::report::Failed;
 use nomadd_executor::sys::mount::{self as tree, Extent};
 
+use crate::mirror;
 use crate::paths::{self, Kind, Resolve, in_proc};
 use crate::plan::Planned;
 use crate::scratch::{self, MOUNT_POINT, NONE, Scratch};
@@ -49,16 +50,27 @@ impl Volumes {
             tree::attach(&self.tree, paths::locate(root, Path::new(MOUNT_POINT), Resolve::Exact)?)
         };
         attach().map_err(Failed::step("make a place for mounts"))?;
+        let mut mirrors = Vec::new();
         for (index, planned) in self.plan.iter().enumerate() {
-            self.place(index, planned, root).map_err(failed(&planned.mount))?;
+            self.place(index, planned, root, &mut mirrors).map_err(failed(&planned.mount))?;
+        }
+        for mirror in mirrors {
+            tree::set(mirror, tree::READ_ONLY, Extent::One)
+                .map_err(Failed::step("make a mount point's parent read-only"))?;
         }
         let removed = umount2(&in_proc(&self.tree), MntFlags::MNT_DETACH).and_then(|()| chdir("/"));
         removed.map_err(Into::into).map_err(Failed::step("remove the place for mounts"))
     }
 
-    fn place(&self, index: usize, planned: &Planned, root: &OwnedFd) -> io::Result<()> {
+    /// Moves one mount to its target. Mirrors that were needed for the mount point are added to `mirrors`.
+    fn place(&self, index: usize, planned: &Planned, root: &OwnedFd, mirrors: &mut Vec<OwnedFd>) -> io::Result<()> {
         let staged = paths::locate(&self.tree, Path::new(&index.to_string()), Resolve::Exact)?;
-        let target = paths::target(root, &planned.mount.target, paths::kind(&staged)?)?;
+        let mut make_writable = |directory: &OwnedFd| -> io::Result<OwnedFd> {
+            let mirror = mirror::cover(directory, &in_proc(&self.tree).join(format!("mirror-{}", mirrors.len())))?;
+            mirrors.push(mirror.try_clone()?);
+            Ok(mirror)
+        };
+        let target = paths::mount_point(root, &planned.mount.target, paths::kind(&staged)?, &mut make_writable)?;
         if fstat(&target)?.st_dev == fstat(&self.tree)?.st_dev {
             // The target is in the scratch tmpfs, and would be unmounted with it.
             return Err(Errno::EBUSY.into());
