@@ -29,7 +29,7 @@ impl Denied {
     pub(crate) fn look_up(&self, text: &str) -> Result<User, PrepareError> {
         let found = users::lookup(text).map_err(|error| match error {
             UserError::UnknownUser(_) => PrepareError::UnknownUser(text.to_owned()),
-            other => PrepareError::User { user: text.to_owned(), reason: other.to_string() },
+            other => PrepareError::User { user: text.to_owned(), reason: nomadd_text::error_chain(&other) },
         })?;
         let denied = |kind, id, key| PrepareError::Denied { driver: self.driver, kind, id, key };
         let within = |ranges: &[(u32, u32)], id: u32| ranges.iter().any(|(first, last)| (*first..=*last).contains(&id));

@@ -31,6 +31,7 @@ use nomadd_supervisor::{Handle, ProcessSpec, TaskHandleId};
 pub use nomadd_taskconfig::docker::NAMES;
 use nomadd_taskconfig::docker::image::ImageSource;
 use nomadd_taskconfig::docker::keys;
+use nomadd_text::error_chain;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags};
 use rustix::io::Errno;
 use serde_json::Value;
@@ -81,7 +82,7 @@ impl Docker {
             if !rustix::process::geteuid().is_root() {
                 return Err("Driver must run as root".to_owned());
             }
-            let store = Store::open(images).map_err(|error| chain(&error))?;
+            let store = Store::open(images).map_err(|error| error_chain(&error))?;
             Ok(Arc::new(Puller::new(helper?, store)))
         };
         Self { config: config.clone(), puller: open() }
@@ -97,6 +98,11 @@ impl Docker {
     /// Why tasks cannot use it; none if they can.
     pub fn absent(&self) -> Option<&str> {
         self.puller.as_ref().err().map(String::as_str)
+    }
+
+    /// The plugin's `pids_limit`, or 0 if it sets none.
+    pub fn pids_limit(&self) -> u64 {
+        self.config.pids_limit
     }
 
     /// What a node says of it besides its name.
@@ -165,7 +171,7 @@ impl Docker {
                 tell(notice);
             }
         });
-        brought.await.map_err(|error| image_error(what, &image, chain(&error), error.again()))
+        brought.await.map_err(|error| image_error(what, &image, error_chain(&error), error.again()))
     }
 
     /// The process of a task whose image is here, with a root made anew in the folder that is the second. Blocks.
@@ -177,7 +183,7 @@ impl Docker {
         keys::refuse_absent(&config)?;
         let name = config.text("image");
         let gone = || image_error("find", &name, "it has just been removed".to_owned(), Again::Worthwhile);
-        let host = |error: &dyn std::error::Error| image_error("use", &name, chain(error), Again::Worthwhile);
+        let host = |error: &dyn std::error::Error| image_error("use", &name, error_chain(error), Again::Worthwhile);
         let hold = store.hold().map_err(|error| host(&error))?;
         let digest = task.image.take().ok_or_else(gone)?;
         let image: Image = store.image(&digest, &Platform::here()).map_err(|error| host(&error))?.ok_or_else(gone)?;
@@ -230,7 +236,7 @@ impl Docker {
             // The root stays too, so that the next sweep tries again.
             tracing::warn!(%error, id, "cannot unmount a volume of a container");
         } else if let Err(error) = root::release(puller.store(), id) {
-            tracing::warn!(error = chain(&error), id, "cannot remove the root of a container");
+            tracing::warn!(error = error_chain(&error), id, "cannot remove the root of a container");
         }
     }
 
@@ -268,7 +274,7 @@ impl Docker {
             }
             // Somebody has the store just now: the next time will do.
             Ok(_) => {}
-            Err(error) => tracing::warn!(error = chain(&error), "cannot remove images"),
+            Err(error) => tracing::warn!(error = error_chain(&error), "cannot remove images"),
         }
     }
 
@@ -319,17 +325,8 @@ fn locate(root: &OwnedFd, path: &Path, flags: OFlags, within: ResolveFlags) -> r
 }
 
 fn image_error(what: &'static str, image: &str, reason: String, again: Again) -> PrepareError {
+    let reason = nomadd_text::without_errno(&reason).into_owned();
     PrepareError::Image { what, image: image.to_owned(), reason, again: again == Again::Worthwhile }
-}
-
-fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        text.push_str(&format!(": {error}"));
-        cause = error.source();
-    }
-    text
 }
 
 /// Says now and then how far a pull is: only long ones are told of, each time a good part has come.

@@ -14,6 +14,7 @@ use nomadd_supervisor::{ProcessSpec, users};
 use nomadd_taskconfig::capability;
 use nomadd_taskconfig::isolation::{Mode, check, is_plain, mode, named_capabilities, work_dir};
 use nomadd_taskconfig::resources::Wanted;
+use nomadd_text::error_chain;
 
 use crate::denied::Denied;
 use crate::identity;
@@ -166,11 +167,8 @@ impl Isolation {
                 let reason = format!("must not be set beside user = {user:?} of the task");
                 return Err(config.error("dynamic_user", &reason).into());
             }
-            (None, true) => users::dynamic(&id).map_err(|error| {
-                let cause = std::error::Error::source(&error).map(|cause| format!(": {cause}"));
-                let reason = format!("{error}{}", cause.unwrap_or_default());
-                PrepareError::User { user: "(dynamic_user)".into(), reason }
-            })?,
+            (None, true) => users::dynamic(&id)
+                .map_err(|error| PrepareError::User { user: "(dynamic_user)".into(), reason: error_chain(&error) })?,
             // By another group, such as `shadow`, any user would read files of the host that are not for him.
             (Some(user), false) if user.contains(':') => {
                 let reason = "name no group after it, its groups are always its own".to_owned();
@@ -178,7 +176,7 @@ impl Isolation {
             }
             (user, false) => self.denied.look_up(user.as_deref().unwrap_or(DEFAULT_USER))?,
         };
-        identity::fill(&mut env, &user);
+        let login = identity::fill(&mut env, &user);
         let working_directory = work_dir(config)?;
         let mut container = ContainerSpec::new(&task_directory);
         container.namespaces.pid = share(mode(config, "pid_mode")?.unwrap_or(self.pid));
@@ -204,7 +202,7 @@ impl Isolation {
         for (from, to) in network.files {
             container.mounts.push(Mount::bind(from, to, Access::ReadOnly));
         }
-        self.check_volumes(&volumes)?;
+
         container.mounts.extend(volume_mounts(volumes)?);
         // What the agent keeps beside the task is not the task's.
         container.masked_paths.push("/private".into());
@@ -223,8 +221,9 @@ impl Isolation {
             container.seccomp = Seccomp::Default;
         }
         let Program { file, arguments } = program;
+        let file = PathBuf::from(login.interpolate(&file.to_string_lossy()));
         nomadd_supervisor::program::make_executable(&file, &task_directory);
-        let arguments = arguments.into_iter().map(OsString::from);
+        let arguments = arguments.iter().map(|argument| OsString::from(login.interpolate(argument)));
         Ok(ProcessSpec {
             id,
             labels,
@@ -246,27 +245,6 @@ impl Isolation {
             kill_signal,
             kill_timeout,
         })
-    }
-
-    /// Below what is the host's nothing can be made: a volume there needs a folder that the host has.
-    fn check_volumes(&self, volumes: &[TaskVolume]) -> Result<(), PrepareError> {
-        for TaskVolume { name, destination, .. } in volumes {
-            let target = Path::new("/").join(destination);
-            let over = self.root.iter().filter(|(from, _)| from.exists());
-            let over = over.filter_map(|(from, to)| Some((from, to, target.strip_prefix(to).ok()?)));
-            let nearest = over.min_by_key(|(.., inside)| inside.components().count());
-            if let Some((from, to, inside)) = nearest
-                && !from.join(inside).exists()
-            {
-                let to = to.display();
-                let reason = format!(
-                    "is not on this host, and the task sees the host's {to} read-only: make it there, or mount the volume somewhere else"
-                );
-                let (name, destination) = (name.clone(), destination.clone());
-                return Err(PrepareError::Volume { name, destination, reason });
-            }
-        }
-        Ok(())
     }
 
     /// Checks what nothing of the host is needed for, but what the agent allows.

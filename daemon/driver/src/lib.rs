@@ -17,12 +17,14 @@ mod resources;
 pub mod task;
 #[cfg(test)]
 mod testing;
+mod warnings;
 
 pub use docker::DockerConfig;
 pub use isolation::IsolationConfig;
 pub use mock::MockSpec;
 pub use nomadd_oci::Digest as ImageDigest;
 pub use nomadd_oci::artifact;
+pub use nomadd_oci::locate::declare_built_in as declare_image_helper_built_in;
 pub use nomadd_oci::store::remove_tree;
 pub use nomadd_taskconfig::schema;
 pub use qemu::QemuConfig;

@@ -238,7 +238,8 @@ fn arguments(
         "-machine".into(),
         format!("type={machine},accel={accelerator}"),
         "-name".into(),
-        name.replace(',', ",,"),
+        // The emulator would read the text before an equals sign as an option name.
+        name.replace(',', ",,").replace('=', "_"),
         "-m".into(),
         format!("{memory}M"),
         "-drive".into(),

@@ -82,19 +82,18 @@ impl RawExec {
         let config = Reader::of(NAME, &KEYS, &config)?;
         let rlimits = resources::apply(check(&config)?, &config, &mut limits)?;
         let user = user.filter(|user| !user.is_empty());
-        if let Some(found) = self.check_user(user.as_deref())?.filter(|_| user.is_some()) {
-            identity::fill(&mut env, &found);
-        }
+        let found = self.check_user(user.as_deref())?.filter(|_| user.is_some());
+        let login = found.map(|found| identity::fill(&mut env, &found)).unwrap_or_default();
         let (work_dir, oom_score_adj) = (work_dir(&config)?, oom_score_adj(&config)?);
         let denied = config.texts("denied_envvars");
         let is_denied = |name: &str| self.denied_variables.iter().chain(&denied).any(|pattern| matches(pattern, name));
         let env: std::collections::BTreeMap<_, _> = env.into_iter().filter(|(name, _)| !is_denied(name)).collect();
-        let command = config.text("command");
+        let command = login.interpolate(&config.text("command"));
         let local = task_directory.join("local");
         let path = env.get("PATH").map(String::as_str);
         program::make_executable(Path::new(&command), &task_directory);
         let program = program::find(&command, &task_directory, &[&local, &task_directory], path)?;
-        let arguments = config.texts("args").into_iter().map(OsString::from);
+        let arguments = config.texts("args").into_iter().map(|argument| OsString::from(login.interpolate(&argument)));
         let mounts = volume_mounts(volumes, &task_directory)?;
         Ok(ProcessSpec {
             id,

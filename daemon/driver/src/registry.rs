@@ -14,7 +14,7 @@ use crate::java::{self, Java};
 use crate::mock::{self, MockSpec};
 use crate::qemu::{self, Qemu, QemuConfig};
 use crate::raw_exec::{self, RawExec, RawExecConfig};
-use crate::schema::{ConfigError, closest};
+use crate::schema::ConfigError;
 use crate::task::TaskContext;
 
 /// Drivers that Nomad has and this build or this host may not have.
@@ -398,10 +398,15 @@ impl Registry {
         self.docker.collect_all();
     }
 
+    /// Returns warnings about the values of a task's configuration that this node caps or ignores.
+    pub fn warnings(&self, driver: &str, task: &TaskContext) -> Vec<String> {
+        crate::warnings::of_task(driver, task, self.docker.pids_limit())
+    }
+
     /// What a task comes to. Blocks for small files and the user database: call it on a thread that may.
     pub fn prepare(&self, driver: &str, task: TaskContext) -> Result<Launch, PrepareError> {
         if !self.available().contains(&driver) {
-            let hint = closest(driver, self.available());
+            let hint = nomadd_taskconfig::intended_driver(driver, self.available());
             return Err(PrepareError::NoDriver { driver: driver.to_owned(), hint });
         }
         // A disk may have gone since the node offered the volume.

@@ -181,7 +181,9 @@ pub async fn fetch_with(
     let (reason, again) = match run(helper, &request, progress).await {
         Ok(None) => return Ok(()),
         Ok(Some(failure)) => failure,
-        Err(error) => (format!("the helper {} failed: {error}", helper.display()), Again::Worthwhile),
+        Err(error) => {
+            (format!("the helper {} failed: {}", helper.display(), nomadd_text::error_chain(&error)), Again::Worthwhile)
+        }
     };
     Err(ArtifactError { artifact: artifact.display_source(), reason, recoverable: again == Again::Worthwhile })
 }
@@ -198,7 +200,7 @@ async fn run(
         return Ok(Some(("its source, options and headers are longer than 256 KiB".to_owned(), Again::Pointless)));
     }
     let names = INHERITED.into_iter().chain(request.config.set_environment_variables.iter().map(String::as_str));
-    let mut child = Command::new(helper)
+    let mut child = Command::from(crate::locate::command(helper))
         .arg("artifact")
         .env_clear()
         .envs(names.filter_map(|name| Some((name, std::env::var_os(name)?))))

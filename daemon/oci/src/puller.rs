@@ -185,7 +185,7 @@ impl Puller {
     ) -> Result<Digest, PullError> {
         let fail = |source: std::io::Error| PullError::Helper { helper: self.helper.clone(), source: Arc::new(source) };
         let text = serde_json::to_string(request).map_err(|error| fail(error.into()))?;
-        let mut command = Command::new(&self.helper);
+        let mut command = Command::from(crate::locate::command(&self.helper));
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
         match archive {
             // Nothing of it is secret.

@@ -10,7 +10,7 @@ use std::io;
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use rustix::fs::{Mode, OFlags};
 use rustix::mount::{MountFlags, UnmountFlags};
@@ -220,7 +220,7 @@ fn overlay(image: &Image, upper: &Path, work: &Path, root: &Path) -> io::Result<
 fn copy(image: &Image, helper: &Path, to: &Path) -> Result<(), String> {
     let order = wire::Copy { layers: image.directories.clone(), to: to.to_owned() };
     let order = serde_json::to_string(&order).map_err(|error| error.to_string())?;
-    let mut command = Command::new(helper);
+    let mut command = crate::locate::command(helper);
     command.arg("copy").arg(order).stdin(Stdio::null());
     let output = command.output().map_err(|error| format!("cannot run {}: {error}", helper.display()))?;
     match output.status.success() {

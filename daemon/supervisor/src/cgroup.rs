@@ -167,7 +167,7 @@ impl Cgroups {
         for controller in Controller::ALL {
             if let Err(reason) = hierarchies.ready(controller, &parent) {
                 hierarchies.drop_controller(controller);
-                missing.insert(controller, reason);
+                missing.insert(controller, nomadd_text::without_errno(&reason).into_owned());
             }
         }
         let enforcement = Enforcement::without(missing, hierarchies.disks());

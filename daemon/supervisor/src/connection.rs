@@ -16,12 +16,13 @@ use nomadd_executor::record::{Record, RecordError};
 use nomadd_executor::report::{CROWDED, Exited, REMAINS, Started, loss_of};
 use nomadd_executor::{cgroup, process};
 use nomadd_model::Time;
-use nomadd_runtime::{Clock, Pool};
+use nomadd_runtime::{Backoff, Clock, Pool};
+use nomadd_text::without_errno;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::logs::Loss;
 use crate::process::{ExitStatus, SignalError, Trouble};
@@ -165,7 +166,7 @@ fn answer(record: &Record, waiting: &mut BTreeMap<u64, oneshot::Sender<Result<()
     let result = match record.kind().as_str() {
         "ok" => Ok(()),
         _ if record.text("ended").is_some() => Err(SignalError::Ended),
-        _ => Err(SignalError::Refused(record.text("message").unwrap_or_default())),
+        _ => Err(SignalError::Refused(without_errno(&record.text("message").unwrap_or_default()).into_owned())),
     };
     // Who asked may have gone.
     drop(answer.send(result));
@@ -242,7 +243,8 @@ pub async fn end_without_executor(pool: &Pool, clock: &Clock, started: &Started)
 /// Kills what a dead executor left, and waits until nothing of it runs. What hangs in the kernel goes on writing when
 /// its disk answers: no other run of the task may begin before.
 pub async fn end_orphans(pool: &Pool, started: &Started) {
-    let (mut pause, mut patience) = (Duration::from_millis(5), Instant::now() + REMINDER);
+    let mut backoff = Backoff::new(Duration::from_millis(5), Duration::from_secs(1));
+    let mut patience = Instant::now() + REMINDER;
     loop {
         let orphans = started.clone();
         let found = pool.run(move || kill_task(&orphans)).await.unwrap_or(Found::Some);
@@ -258,8 +260,7 @@ pub async fn end_orphans(pool: &Pool, started: &Started) {
             tracing::warn!(pid, "what was killed of a task does not end, as when its disk hangs; waiting for it");
             patience = Instant::now() + REMINDER;
         }
-        sleep(pause).await;
-        pause = (pause * 2).min(Duration::from_secs(1));
+        backoff.sleep().await;
     }
     let cgroups = started.cgroups.clone();
     drop(pool.run(move || cgroup::remove(&cgroups)).await);

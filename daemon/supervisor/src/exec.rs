@@ -14,13 +14,13 @@ use std::path::{Path, PathBuf};
 use nomadd_executor::SEALED_NAME;
 use nomadd_executor::record::Record;
 use nomadd_executor::report::{Failed, Stage, Started};
-use nomadd_executor::spec::{Command, ExecSpec, Terminal};
+use nomadd_executor::spec::{Command, ExecSpec, Inside, Terminal};
 use nomadd_runtime::{Pool, Runtime, TaskKind};
 use tokio::net::unix::pipe;
 use tokio::sync::{oneshot, watch};
 
 use crate::program::{self, ProgramError};
-use crate::users::{self, UserError};
+use crate::users::{self, User, UserError};
 use crate::{connection, container, sys, usage};
 
 pub use session::{ExecControl, ExecExit, ExecSession, Input, Output};
@@ -169,6 +169,12 @@ fn spawn(helper: &Path, task: Task, request: &ExecRequest) -> Result<Spawned, Ex
         let program = program::find(command, working_directory, &[], env.get("PATH").map(String::as_str))?;
         (program, user.as_deref().map(users::lookup).transpose()?)
     };
+    let mut env = env.clone();
+    for (name, value) in
+        user.clone().or_else(|| host_user_of(inside.as_ref()?, request)).iter().flat_map(User::login_variables)
+    {
+        env.entry(name.to_owned()).or_insert(value);
+    }
     let user = user.filter(|user| sys::user_id() == 0 || user.uid != sys::user_id()).map(|user| user.credentials());
     let container = inside.as_ref().and_then(|inside| inside.container.as_ref());
     let uid = container.map(|container| container.user.uid).or(user.as_ref().map(|user| user.uid));
@@ -237,6 +243,15 @@ fn spawn(helper: &Path, task: Task, request: &ExecRequest) -> Result<Spawned, Ex
     }
 }
 
+/// Looks up the user of an exec or java task, whose root is its task directory and whose users are the host's.
+///
+/// Returns `None` for a container of an image, which has its own user database.
+fn host_user_of(inside: &Inside, request: &ExecRequest) -> Option<User> {
+    let container = inside.container.as_ref().filter(|container| container.root == request.working_directory)?;
+    let by_id = || format!("{}:{}", container.user.uid, container.user.gid);
+    users::lookup(&request.user.clone().unwrap_or_else(by_id)).ok()
+}
+
 /// The network namespace of a process, where it is not this one's.
 fn network_of(pid: i32) -> Option<PathBuf> {
     let path = PathBuf::from(format!("/proc/{pid}/ns/net"));
@@ -254,10 +269,11 @@ fn refused(record: &Record, program: PathBuf) -> ExecError {
     let what = match stage {
         Stage::Exec => format!("cannot execute {}", program.display()),
         Stage::Container => format!("cannot {what}"),
+        Stage::Rlimit => format!("cannot set {what}"),
         Stage::WorkingDirectory => format!("cannot enter {what}"),
         Stage::Cgroup => format!("cannot join the task's cgroup by {what}"),
         Stage::Network => format!("cannot join the task's network {what}"),
         _ => what,
     };
-    ExecError::Start { what, source: io::Error::from_raw_os_error(errno) }
+    ExecError::Start { what, source: crate::start::reported_error(errno) }
 }

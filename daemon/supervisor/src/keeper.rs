@@ -16,7 +16,7 @@ use std::time::Duration;
 use nomadd_executor::report::{Failed, Stage, Started};
 use nomadd_executor::spec::{Cgroup, Command, Creator, JournalSpec, LogFiles, TaskSpec, UnitSpec};
 use nomadd_executor::{EXIT_FILE, LAUNCHER_NAME, SEALED_NAME, STATE_FILE, cgroup, process};
-use nomadd_runtime::{Pool, Runtime, TaskKind};
+use nomadd_runtime::{Backoff, Pool, Runtime, TaskKind};
 use tokio::io::AsyncWriteExt;
 use tokio::net::UnixStream;
 use tokio::net::unix::OwnedWriteHalf;
@@ -264,7 +264,8 @@ impl Keeper {
     /// Looks again for as long as the system does not let the files be read, as when too many are open: that says
     /// nothing of the task, which would be killed if it could not be found.
     async fn see(&self, state_directory: &Path) -> Result<Found, AdoptError> {
-        let (mut pause, mut reminder) = (Duration::from_millis(20), Instant::now());
+        let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
+        let mut reminder = Instant::now();
         let last = Instant::now() + UNREADABLE_LIMIT;
         let may_pass = |error: &io::Error| match error.raw_os_error() {
             // What was read is no record.
@@ -281,8 +282,7 @@ impl Keeper {
                 tracing::warn!(%error, path = %path.display(), "cannot see yet what became of a task; looking again");
                 reminder = Instant::now() + REMINDER;
             }
-            sleep(pause).await;
-            pause = (pause * 2).min(Duration::from_secs(1));
+            backoff.sleep().await;
         }
     }
 

@@ -140,7 +140,7 @@ pub enum StartError {
         source: io::Error,
     },
     /// The container, or the task's own mounts, cannot be made.
-    #[error("cannot {what}, which the task's surroundings need")]
+    #[error("cannot {what}")]
     Container {
         /// The step.
         what: String,
@@ -161,11 +161,14 @@ pub enum StartError {
         source: io::Error,
     },
     /// A resource limit cannot be set.
-    #[error("cannot set resource {what}")]
-    Rlimit {
-        /// The limit.
-        what: String,
-        /// The system's reason.
+    #[error("cannot set {0}")]
+    Rlimit(String),
+    /// The agent is root, but the kernel rejects the user or its groups.
+    #[error("cannot run as {user}")]
+    SetUser {
+        /// The user and group IDs.
+        user: String,
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
@@ -215,19 +218,12 @@ impl StartError {
 
     /// This error and its causes in one line, as a task event tells it.
     pub fn chain(&self) -> String {
-        let mut text = self.to_string();
-        let mut cause = std::error::Error::source(self);
-        while let Some(error) = cause {
-            text.push_str(": ");
-            text.push_str(&error.to_string());
-            cause = error.source();
-        }
-        text
+        nomadd_text::error_chain(self)
     }
 
     pub(crate) fn from_report(failed: Failed, spec: &ProcessSpec) -> Self {
         let Failed { stage, errno, what } = failed;
-        let source = io::Error::from_raw_os_error(errno);
+        let source = reported_error(errno);
         let contained = spec.container.is_some();
         let program = if contained && stage == Stage::Exec { PathBuf::from(&what) } else { spec.program.clone() };
         match (stage, errno) {
@@ -241,6 +237,7 @@ impl StartError {
             (Stage::Exec, libc::E2BIG) => Self::TooLong(program),
             (Stage::Exec | Stage::Terminal, _) => Self::Exec { program, source },
             (Stage::User, libc::EBUSY) => Self::UserTaken { user: what },
+            (Stage::User, _) if crate::sys::user_id() == 0 => Self::SetUser { user: what, source },
             (Stage::User, _) => Self::NotRoot { user: spec.user.clone().unwrap_or_default() },
             (Stage::WorkingDirectory, _) => {
                 Self::WorkingDirectory { directory: spec.working_directory.clone(), source }
@@ -248,7 +245,7 @@ impl StartError {
             (Stage::Cgroup, _) => Self::Cgroup { what, source },
             (Stage::Log, _) => Self::Log { directory: spec.log.directory.clone(), source },
             (Stage::State, _) => Self::State { directory: spec.state_directory.clone(), source },
-            (Stage::Rlimit, _) => Self::Rlimit { what, source },
+            (Stage::Rlimit, _) => Self::Rlimit(what),
             (Stage::Fork, _) => Self::Fork { what, source },
             (Stage::Network, _) => Self::Network { what, source },
             (Stage::Launcher, _) => Self::Launcher(what),
@@ -256,4 +253,9 @@ impl StartError {
             (Stage::Spec, _) => Self::Refused(what),
         }
     }
+}
+
+/// Converts the `errno` of an executor's report. Zero means that there is none, and would be displayed as "Success".
+pub(crate) fn reported_error(errno: i32) -> io::Error {
+    if errno == 0 { io::ErrorKind::InvalidInput.into() } else { io::Error::from_raw_os_error(errno) }
 }

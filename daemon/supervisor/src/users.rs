@@ -26,6 +26,13 @@ pub struct User {
 }
 
 impl User {
+    /// The values of `HOME`, `USER` and `LOGNAME` for this user. A user without a passwd entry is named by its ID.
+    pub fn login_variables(&self) -> [(&'static str, String); 3] {
+        let name = self.name.as_ref().map_or_else(|| self.uid.to_string(), |name| name.to_string_lossy().into_owned());
+        let home = self.home.as_ref().map_or_else(|| "/".to_owned(), |home| home.display().to_string());
+        [("HOME", home), ("USER", name.clone()), ("LOGNAME", name)]
+    }
+
     /// The numbers a process takes on.
     pub fn credentials(&self) -> Credentials {
         Credentials { uid: self.uid, gid: self.gid, groups: self.groups.clone() }

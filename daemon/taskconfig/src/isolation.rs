@@ -80,6 +80,15 @@ pub fn check(config: &Reader<'_>) -> Result<Wanted, ConfigError> {
     Wanted::read(config)
 }
 
+/// Warns about a combination of java keys that the JVM ignores, or that names nothing to run.
+pub fn java_warning(config: &Reader<'_>) -> Option<ConfigError> {
+    if !config.has("jar_path") && !config.has("class") {
+        return Some(config.error("jar_path", "is not set, and neither is class, so the task will fail to start"));
+    }
+    let is_ignored = !config.text("jar_path").is_empty() && config.has("class_path");
+    is_ignored.then(|| config.error("class_path", "has no effect with jar_path: the JVM uses the JAR's Class-Path"))
+}
+
 /// Whose namespace of a kind the task asks for, if it says so.
 pub fn mode(config: &Reader<'_>, key: &str) -> Result<Option<Mode>, ConfigError> {
     let word = config.text(key);

@@ -18,7 +18,7 @@ pub mod schema;
 use serde_json::Value;
 
 pub use schema::ConfigError;
-use schema::{Key, Reader, closest};
+use schema::{Key, Reader};
 
 /// The drivers that run processes.
 const PROCESS_DRIVERS: [&str; 5] = ["exec", "java", "mock_driver", "qemu", "raw_exec"];
@@ -49,17 +49,27 @@ pub fn check(driver: &str, config: &Value) -> Result<Vec<String>, ValidateError>
         "qemu" => drop(qemu::check(&read(&qemu::KEYS)?)?),
         "raw_exec" => drop(raw_exec::check(&read(&raw_exec::KEYS)?)?),
         "exec" => drop(isolation::check(&read(&isolation::EXEC_KEYS)?)?),
-        "java" => drop(isolation::check(&read(&isolation::JAVA_KEYS)?)?),
+        "java" => {
+            let config = read(&isolation::JAVA_KEYS)?;
+            isolation::check(&config)?;
+            return Ok(isolation::java_warning(&config).iter().map(ToString::to_string).collect());
+        }
         "mock_driver" => schema::check(driver, &mock::KEYS, config)?,
         name if docker::NAMES.contains(&name) => return Ok(docker::check(driver, config)?),
         name if SIMILAR_PLUGINS.contains(&name) => {}
         _ => {
-            if let Some(hint) = closest(driver, docker::NAMES.into_iter().chain(PROCESS_DRIVERS)) {
+            if let Some(hint) = intended_driver(driver, docker::NAMES.into_iter().chain(PROCESS_DRIVERS)) {
                 return Err(ValidateError::Driver { driver: driver.to_owned(), hint });
             }
         }
     }
     Ok(Vec::new())
+}
+
+/// Returns the driver that `name` probably misspells.
+pub fn intended_driver<'a>(name: &str, drivers: impl IntoIterator<Item = &'a str>) -> Option<String> {
+    // Two edits turn almost any three-letter plugin name, such as `ecs`, into a built-in one.
+    nomadd_text::nearest(name, drivers).filter(|driver| name.len() > 3 || driver.starts_with(name)).map(str::to_owned)
 }
 
 #[cfg(test)]
@@ -90,6 +100,25 @@ mod tests {
         }
         for driver in ["somebody-elses", "ecs", "lxc", "containerd-driver", "exec2"] {
             assert_eq!(check(driver, &json!({"x": 1})), Ok(Vec::new()));
+        }
+    }
+
+    #[test]
+    fn java_keys_that_cannot_take_effect_draw_a_warning() {
+        assert!(check("java", &json!({"jar_path": "a.jar", "class_path": "lib"})).unwrap()[0].contains("no effect"));
+        assert!(check("java", &json!({"args": ["a"]})).unwrap()[0].contains("will fail to start"));
+        assert_eq!(check("java", &json!({"class": "Main", "class_path": "lib"})), Ok(Vec::new()));
+    }
+
+    #[test]
+    fn a_foreign_runtime_or_volume_plugin_is_rejected_with_the_alternative() {
+        let plugin = json!({"target": "/a", "volume_options": {"driver_config": {"name": "rexray"}}});
+        for (config, alternative) in [
+            (json!({"image": "x", "runtime": "nvidia"}), "with devices"),
+            (json!({"image": "x", "mount": plugin}), "CSI or host volume"),
+        ] {
+            let error = check("docker", &config).unwrap_err().to_string();
+            assert!(error.contains(alternative), "{error}");
         }
     }
 }

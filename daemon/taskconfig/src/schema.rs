@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use nomadd_text::{nearest, without_errno};
 use serde_json::Value;
 
 /// One key of a driver's configuration.
@@ -91,13 +92,6 @@ fn suggest(word: Option<&str>) -> String {
     word.map(|word| format!("; did you mean {word:?}?")).unwrap_or_default()
 }
 
-/// The word of a list that is close enough to be what was meant: two edits away at most, and no more than half of it wrong.
-pub fn closest<'a>(word: &str, among: impl IntoIterator<Item = &'a str>) -> Option<String> {
-    let distances = among.into_iter().map(|known| (strsim::damerau_levenshtein(word, known), known));
-    let (distance, known) = distances.min()?;
-    (distance <= 2 && 2 * distance <= word.len()).then(|| known.to_owned())
-}
-
 /// Checks a configuration against its driver's keys; values that are still to be interpolated are let pass.
 pub fn check(driver: &str, keys: &[Key], config: &Value) -> Result<(), ConfigError> {
     Reader::new(driver, keys, config, Phase::AsWritten).map(drop)
@@ -147,7 +141,7 @@ impl<'a> Reader<'a> {
         for (name, value) in object.into_iter().flatten() {
             let Some(key) = keys.iter().find(|key| key.name == name) else {
                 let mut error = empty.error(name, "is not known");
-                error.suggestion = closest(name, keys.iter().map(|key| key.name));
+                error.suggestion = nearest(name, keys.iter().map(|key| key.name)).map(str::to_owned);
                 return Err(error);
             };
             if value.is_null() {
@@ -185,7 +179,7 @@ impl<'a> Reader<'a> {
 
     /// An error about a key.
     pub fn error(&self, key: &str, reason: &str) -> ConfigError {
-        let (driver, key, reason) = (self.driver.clone(), key.to_owned(), reason.to_owned());
+        let (driver, key, reason) = (self.driver.clone(), key.to_owned(), without_errno(reason).into_owned());
         ConfigError { driver, key, reason, suggestion: None }
     }
 

@@ -85,7 +85,8 @@ impl Names {
         hostname: &str,
         address: Option<&str>,
     ) -> io::Result<Vec<Mount>> {
-        let of_host = |path: &str| fs::read_to_string(path).unwrap_or_default();
+        // A Latin-1 comment must not cost the container the whole file.
+        let of_host = |path: &str| String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned();
         let own = address.map_or("127.0.1.1", |address| if address.is_empty() { "127.0.0.1" } else { address });
         let base = match find(given, HOSTS_FILE) {
             Some(path) => Some(fs::read_to_string(path)?),

@@ -9,11 +9,12 @@ use std::time::Duration;
 use nomadd_oci::image::Healthcheck;
 use nomadd_supervisor::exec::{ExecRequest, Output};
 use nomadd_supervisor::{ExecSession, Handle};
+use nomadd_text::error_chain;
 use tokio::io::AsyncReadExt as _;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::Notice;
 use super::care::Care;
-use super::{Notice, chain};
 
 /// What Docker takes where an image says nothing.
 const USUAL_PAUSE: Duration = Duration::from_secs(30);
@@ -157,7 +158,7 @@ pub async fn watch(
 
 /// Runs the command once; in a clause why it did not answer that all is well.
 async fn ask(handle: &Handle, request: &ExecRequest, limit: Duration) -> Result<(), String> {
-    let session = handle.exec(request.clone()).await.map_err(|error| chain(&error))?;
+    let session = handle.exec(request.clone()).await.map_err(|error| error_chain(&error))?;
     let ExecSession { stdin, stdout, stderr, control } = session;
     drop(stdin);
     let (mut out, mut err) = (Vec::new(), Vec::new());

@@ -6,7 +6,7 @@ mod program;
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::Read as _;
+
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
@@ -99,12 +99,8 @@ pub fn load(path: &str, task_directory: &Path, given: Given<'_>) -> Result<Secco
     if file.metadata().map_err(|error| refuse(&error))?.len() == 0 {
         return Err(refuse(&"it is empty"));
     }
-    let mut text = Vec::new();
-    file.take(MOST_BYTES + 1).read_to_end(&mut text).map_err(|error| refuse(&error))?;
-    if text.len() as u64 > MOST_BYTES {
-        return Err(refuse(&"it is larger than 1 MiB"));
-    }
-    read(&text, given).map_err(|reason| refuse(&reason))
+    let text = nomadd_fs::read_text_from(file, path, MOST_BYTES).map_err(|error| refuse(&error.kind))?;
+    read(text.as_bytes(), given).map_err(|reason| refuse(&reason))
 }
 
 fn read(text: &[u8], given: Given<'_>) -> Result<Seccomp, String> {

@@ -1,7 +1,7 @@
 //! `plugin "docker" { config { … } }` of the agent: what operators allow and how images are kept.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nomadd_oci::wire::RegistryAccess;
@@ -12,6 +12,7 @@ use crate::schema::{ConfigError, Key, Kind, Reader, key};
 
 /// The settings of a Docker that ran on this host, whose mirrors and volumes still count.
 pub(super) const DOCKER_SETTINGS: &str = "/etc/docker/daemon.json";
+const MAX_DOCKER_FILE_BYTES: u64 = 1 << 20;
 
 /// The plugin's settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -85,6 +86,8 @@ impl Default for DockerConfig {
     }
 }
 
+/// The values of `extra_labels` that have an effect.
+const EXTRA_LABELS: [&str; 6] = ["job_id", "job_name", "task_group_name", "namespace", "node_id", "*"];
 const AUTH: [Key; 2] = [key("config", Kind::Text), key("helper", Kind::Text)];
 const TLS: [Key; 3] = [key("cert", Kind::Text), key("key", Kind::Text), key("ca", Kind::Text)];
 const LOGGING: [Key; 4] =
@@ -248,7 +251,59 @@ impl DockerConfig {
                 config.allowed_modes.insert(kind.to_owned(), modes.texts(kind));
             }
         }
+        warnings.extend(
+            config
+                .warnings(&read)?
+                .into_iter()
+                .map(|(key, reason)| format!("plugin {driver:?}: config key {key:?} {reason}")),
+        );
         Ok((config, warnings))
+    }
+
+    /// Lists the accepted keys whose values have no effect or cannot work, each with the reason.
+    fn warnings(&self, read: &Reader<'_>) -> Result<Vec<(&'static str, String)>, ConfigError> {
+        let mut warnings = Vec::new();
+        if read.texts("allow_runtimes").iter().any(|name| name == "nvidia") {
+            warnings.push(("allow_runtimes", "has no effect: tasks with runtime = \"nvidia\" are rejected".to_owned()));
+        }
+        for gc in read.blocks("gc", &GC)? {
+            if gc
+                .blocks("dangling_containers", &DANGLING)?
+                .iter()
+                .any(|it| it.has("period") || it.has("creation_grace"))
+            {
+                warnings.push((
+                    "gc.dangling_containers",
+                    "has no effect: orphaned containers are removed when the agent starts".to_owned(),
+                ));
+            }
+        }
+        for label in self.extra_labels.iter().filter(|label| !EXTRA_LABELS.contains(&label.as_str())) {
+            warnings.push((
+                "extra_labels",
+                format!("contains {label:?}, which has no effect; use {}", EXTRA_LABELS.join(", ")),
+            ));
+        }
+        for registry in self.insecure_registries.iter().filter(|registry| registry.contains("://")) {
+            warnings.push((
+                "insecure_registries",
+                format!("contains {registry:?}, which matches no registry: write HOST[:PORT]"),
+            ));
+        }
+        if !(0..=1000).contains(&self.oom_score_adj) {
+            warnings.push((
+                "oom_score_adj",
+                "is outside 0 to 1000, so containers that do not set their own will fail".to_owned(),
+            ));
+        }
+        for (key, timeout) in
+            [("image_pull_timeout", self.image_pull_timeout), ("pull_activity_timeout", self.pull_activity_timeout)]
+        {
+            if timeout.is_zero() {
+                warnings.push((key, "is zero, so image pulls will time out at once".to_owned()));
+            }
+        }
+        Ok(warnings)
     }
 
     /// How a registry is reached.
@@ -256,7 +311,7 @@ impl DockerConfig {
         let all = self
             .registry_mirrors
             .clone()
-            .unwrap_or_else(|| dockers_mirrors(&std::fs::read(DOCKER_SETTINGS).unwrap_or_default()));
+            .unwrap_or_else(|| dockers_mirrors(&read_docker_file(Path::new(DOCKER_SETTINGS))));
         let mirrors = all.into_iter().filter(|(of, _)| of == registry).map(|(_, url)| url).collect();
         RegistryAccess { insecure: self.insecure_registries.clone(), certs_dirs: self.certs_dirs.clone(), mirrors }
     }
@@ -270,9 +325,18 @@ fn mirror(text: &str) -> Option<(String, String)> {
     is_plain.then(|| (registry.to_ascii_lowercase(), url.trim_end_matches('/').to_owned()))
 }
 
-fn dockers_mirrors(settings: &[u8]) -> Vec<(String, String)> {
-    let settings = settings.strip_prefix("\u{feff}".as_bytes()).unwrap_or(settings);
-    let settings: Value = serde_json::from_slice(settings).unwrap_or_default();
+/// Reads a file that Docker left on this host. A missing file is empty; an unreadable one is also logged.
+pub(super) fn read_docker_file(path: &Path) -> String {
+    nomadd_fs::read_text(path, MAX_DOCKER_FILE_BYTES).unwrap_or_else(|error| {
+        if !error.is_not_found() {
+            tracing::warn!(%error, "ignoring a Docker configuration file");
+        }
+        String::new()
+    })
+}
+
+fn dockers_mirrors(settings: &str) -> Vec<(String, String)> {
+    let settings: Value = serde_json::from_str(settings).unwrap_or_default();
     settings["registry-mirrors"].as_array().into_iter().flatten().filter_map(|url| mirror(url.as_str()?)).collect()
 }
 
@@ -313,7 +377,7 @@ mod tests {
         assert_eq!(config.registry_access("ghcr.io").mirrors, ["http://cache.example:5000"]);
         assert!(config.registry_access("quay.io").mirrors.is_empty());
         assert!(matches!(&warnings[..], [only] if only.contains("selinuxlabel")), "{warnings:?}");
-        let dockers = dockers_mirrors(br#"{"registry-mirrors": ["https://hub.example"]}"#);
+        let dockers = dockers_mirrors(r#"{"registry-mirrors": ["https://hub.example"]}"#);
         assert_eq!(dockers, [("docker.io".to_owned(), "https://hub.example".to_owned())]);
     }
 
@@ -334,6 +398,21 @@ mod tests {
         ] {
             let error = DockerConfig::read("docker", &settings).unwrap_err().to_string();
             assert!(error.contains(reason), "{error}");
+        }
+    }
+
+    #[test]
+    fn values_without_effect_draw_a_warning_that_names_the_key() {
+        for (settings, key) in [
+            (json!({"allow_runtimes": ["runc", "nvidia"]}), "allow_runtimes"),
+            (json!({"gc": {"dangling_containers": {"period": "5m"}}}), "gc.dangling_containers"),
+            (json!({"extra_labels": ["job_name", "node_name"]}), "extra_labels"),
+            (json!({"insecure_registries": ["http://registry.example"]}), "insecure_registries"),
+            (json!({"oom_score_adj": -5}), "oom_score_adj"),
+            (json!({"image_pull_timeout": "0s"}), "image_pull_timeout"),
+        ] {
+            let (_, warnings) = DockerConfig::read("docker", &settings).unwrap();
+            assert!(matches!(&warnings[..], [only] if only.contains(&format!("{key:?}"))), "{warnings:?}");
         }
     }
 }

@@ -553,7 +553,12 @@ impl Making<'_> {
     }
 
     fn host_error(&self, what: &'static str, error: &std::io::Error) -> PrepareError {
-        PrepareError::Image { what, image: self.config.text("image"), reason: error.to_string(), again: true }
+        PrepareError::Image {
+            what,
+            image: self.config.text("image"),
+            reason: nomadd_text::error_chain(error),
+            again: true,
+        }
     }
 }
 

@@ -33,9 +33,10 @@ pub fn open_in(root: &Path, path: &str) -> io::Result<File> {
 /// Finds `USER`, `USER:GROUP` (names or numbers; empty is root) and more groups; a clause when there is none such.
 pub fn find(root: &Path, wanted: &str, more: &[String]) -> Result<User, String> {
     let read = |path: &str| {
-        let mut text = String::new();
-        match open_in(root, path).and_then(|file| file.take(MOST).read_to_string(&mut text)) {
-            Ok(_) => text,
+        let mut bytes = Vec::new();
+        match open_in(root, path).and_then(|file| file.take(MOST).read_to_end(&mut bytes)) {
+            // Full names in these files are often Latin-1.
+            Ok(_) => String::from_utf8_lossy(&bytes).into_owned(),
             // An image without users has root and numbers.
             Err(_) => String::new(),
         }

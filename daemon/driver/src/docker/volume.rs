@@ -5,14 +5,14 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use nomadd_oci::{Store, wire};
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags};
 use serde_json::Value;
 use std::os::fd::AsRawFd as _;
 
-use super::settings::DOCKER_SETTINGS;
+use super::settings::{DOCKER_SETTINGS, read_docker_file};
 
 /// The directory of a volume, which is made if there is none. `root` is that of the container, `copy` where in it the
 /// content of a new one comes from.
@@ -55,7 +55,7 @@ fn dockers(settings: &Value) -> PathBuf {
 
 /// What a file of Docker's says; nothing if there is none.
 fn json(path: &Path) -> Value {
-    serde_json::from_slice(&fs::read(path).unwrap_or_default()).unwrap_or_default()
+    serde_json::from_str(&read_docker_file(path)).unwrap_or_default()
 }
 
 /// Where Docker has files in a volume of that name: a database that found a new one in its place would begin anew.
@@ -93,7 +93,7 @@ fn fill(new: &Path, root: &Path, inside: &Path, helper: &Path) -> io::Result<()>
     // The helper opens it by the path that it really has: nobody else writes in a root that no container has yet.
     let from = fs::read_link(format!("/proc/self/fd/{}", from.as_raw_fd()))?;
     let order = serde_json::to_string(&wire::Copy { layers: vec![from], to: new.to_owned() })?;
-    let output = Command::new(helper).arg("copy").arg(order).stdin(Stdio::null()).output()?;
+    let output = nomadd_oci::locate::command(helper).arg("copy").arg(order).stdin(Stdio::null()).output()?;
     match output.status.success() {
         true => Ok(()),
         false => Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned())),

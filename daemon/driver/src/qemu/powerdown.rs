@@ -13,7 +13,7 @@ use nomadd_supervisor::{ExitStatus, Handle, Process, SignalError, StatsError, Tr
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::{AGENT, MONITOR};
 
@@ -31,9 +31,11 @@ impl Machine {
     }
 
     /// Whether somebody was asked to end the guest in order.
-    async fn is_asked(&self) -> bool {
-        matches!(timeout(PATIENCE, self.tell_agent()).await, Ok(Ok(())))
-            || matches!(timeout(PATIENCE, self.press()).await, Ok(Ok(())))
+    async fn is_asked(&self, kill_timeout: Duration) -> bool {
+        // A silent guest agent must leave the guest time to react to the power button.
+        let limit = PATIENCE.min(kill_timeout / 3);
+        matches!(timeout(limit, self.tell_agent()).await, Ok(Ok(())))
+            || matches!(timeout(limit, self.press()).await, Ok(Ok(())))
     }
 
     /// Has the guest's agent shut it down, if one answers.
@@ -71,8 +73,9 @@ impl Process for Machine {
 
     async fn stop(&self, signal: i32, patience: Duration) -> Result<(), SignalError> {
         // The executor keeps the time; the signal that it sends must do nothing to a guest that was asked.
-        let signal = if self.is_asked().await { libc::SIGCONT } else { signal };
-        self.inner.stop(signal, patience).await
+        let started = Instant::now();
+        let signal = if self.is_asked(patience).await { libc::SIGCONT } else { signal };
+        self.inner.stop(signal, patience.saturating_sub(started.elapsed())).await
     }
 
     async fn kill(&self) -> Result<(), SignalError> {

@@ -49,8 +49,11 @@ pub fn main() -> ExitCode {
             ExitCode::SUCCESS
         }
         Err(Failure { reason, again }) => {
-            let reason =
-                reason.chars().map(|letter| if letter.is_control() { ' ' } else { letter }).take(1000).collect();
+            let reason = nomadd_text::without_errno(&reason)
+                .chars()
+                .map(|letter| if letter.is_control() { ' ' } else { letter })
+                .take(1000)
+                .collect();
             report(&ArtifactEvent::Failed { reason, again });
             ExitCode::FAILURE
         }

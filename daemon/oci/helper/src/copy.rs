@@ -32,7 +32,7 @@ pub fn main(argument: &str) -> ExitCode {
     match copied {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("{error}");
+            eprintln!("{}", nomadd_text::error_chain(&error));
             ExitCode::FAILURE
         }
     }

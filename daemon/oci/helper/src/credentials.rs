@@ -57,6 +57,14 @@ struct Kept {
     secret: Secret,
 }
 
+/// Reads an optional credentials file in the agent's home directory, such as `.netrc`; an unreadable one is empty.
+///
+/// Invalid UTF-8 is replaced, so that a Latin-1 comment does not hide the entries.
+pub fn read_optional(path: &Path) -> String {
+    let bytes = nomadd_fs::read_bytes(path, MOST).unwrap_or_default();
+    nomadd_text::decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned())
+}
+
 /// The credentials for a registry, `HOST` or `HOST:PORT`.
 pub fn find(credentials: &Credentials, registry: &str) -> Result<RegistryAuth, Failure> {
     let Credentials { own, file, helper, soft_fail } = credentials;
@@ -91,12 +99,10 @@ fn keys(registry: &str) -> Vec<String> {
 
 fn of_file(path: &Path, registry: &str) -> Result<Option<RegistryAuth>, String> {
     let fail = |reason: &dyn std::fmt::Display| format!("{}: {reason}", path.display());
-    let mut text = String::new();
-    let file = std::fs::File::open(path).map_err(|error| fail(&error))?;
-    file.take(MOST).read_to_string(&mut text).map_err(|error| fail(&error))?;
+    let text = nomadd_fs::read_text(path, MOST).map_err(|error| fail(&error.kind))?;
     // What serde says of a text that it cannot read may cite it; only the place is told.
     let of_place = |error: serde_json::Error| fail(&format!("line {} is not as Docker writes it", error.line()));
-    let config: ConfigFile = serde_json::from_str(text.trim_start_matches('\u{feff}')).map_err(of_place)?;
+    let config: ConfigFile = serde_json::from_str(&text).map_err(of_place)?;
     let keys = keys(registry);
     if let Some((key, helper)) = keys.iter().find_map(|key| config.cred_helpers.get_key_value(key)) {
         return of_program(helper, key);

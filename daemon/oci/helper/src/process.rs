@@ -4,6 +4,7 @@ use std::error::Error;
 use std::io::{self, Write as _};
 
 use nomadd_oci::wire::{Again, Event};
+use nomadd_text::{error_chain, without_errno};
 use rustix::process::{Resource, Rlimit, setrlimit};
 use serde::Serialize;
 
@@ -32,23 +33,8 @@ impl Failure {
 
     /// Of this host: another try may find it better.
     pub fn host(error: impl Error) -> Self {
-        Self::worthwhile(chain(&error))
+        Self::worthwhile(error_chain(&error))
     }
-}
-
-/// An error and its causes in one line.
-pub fn chain(error: &dyn Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        let more = error.to_string();
-        if !text.contains(&more) {
-            text.push_str(": ");
-            text.push_str(&more);
-        }
-        cause = error.source();
-    }
-    text
 }
 
 /// Bounds what this process may use.
@@ -80,8 +66,11 @@ pub fn say(line: &impl Serialize) {
 /// Tells the daemon that nothing came of it.
 pub fn fail(Failure { reason, again }: Failure) {
     // One line of bounded length, whatever a stranger wrote into it.
-    let reason: String =
-        reason.chars().map(|letter| if letter.is_control() { ' ' } else { letter }).take(2000).collect();
+    let reason: String = without_errno(&reason)
+        .chars()
+        .map(|letter| if letter.is_control() { ' ' } else { letter })
+        .take(2000)
+        .collect();
     say(&Event::Failed { reason, again });
 }
 

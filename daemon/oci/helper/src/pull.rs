@@ -68,7 +68,7 @@ fn run(finished: &Arc<AtomicBool>) -> Result<(), Failure> {
     process::say(&Event::Ready { manifest: here.manifest });
     // Also those that were there: a pull that came to nothing has left them, and the next boot would take them.
     if let Err(error) = store.sync(&here.layers) {
-        eprintln!("{}", process::chain(&error));
+        eprintln!("{}", nomadd_text::error_chain(&error));
     }
     Ok(())
 }
@@ -294,8 +294,9 @@ impl Pull<'_> {
         let (mut stream, continues) = registry.blob(&layer.digest, incoming.taken).await?;
         let mut known = if continues { 0 } else { incoming.taken };
         while let Some(bytes) = self.patiently(stream.next()).await? {
-            let broken =
-                |error| Failure::worthwhile(format!("the registry's connection broke: {}", process::chain(&error)));
+            let broken = |error| {
+                Failure::worthwhile(format!("the registry's connection broke: {}", nomadd_text::error_chain(&error)))
+            };
             let bytes = match bytes {
                 Ok(bytes) => bytes,
                 Err(_) if incoming.taken >= layer.size => break,

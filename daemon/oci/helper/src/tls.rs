@@ -13,6 +13,9 @@ use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootC
 
 use crate::process::Failure;
 
+/// The size limit of a file in `certs.d`.
+const MAX_PEM_BYTES: u64 = 4 << 20;
+
 /// What a client trusts beside the host's certificates, and how it identifies itself.
 #[derive(Default)]
 pub struct Trust {
@@ -32,6 +35,7 @@ impl Trust {
     pub fn add_directory(&mut self, directory: &Path) -> Result<(), Failure> {
         let mut paths: Vec<PathBuf> =
             std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
+        paths.retain(|path| !nomadd_fs::is_editor_or_os_file(path));
         paths.sort();
         for path in paths {
             match path.extension().and_then(|extension| extension.to_str()) {
@@ -75,9 +79,11 @@ fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Failur
 
 fn read_pem<T>(path: &Path, what: &str, parse: impl Fn(&[u8]) -> Result<T, pem::Error>) -> Result<T, Failure> {
     let name = path.display();
-    let text = std::fs::read(path).map_err(|error| Failure::worthwhile(format!("cannot read {name}: {error}")))?;
+    let bytes = nomadd_fs::read_bytes(path, MAX_PEM_BYTES).map_err(|error| Failure::worthwhile(error.to_string()))?;
+    // Text outside the PEM blocks may be in any encoding.
+    let text = nomadd_text::decode(&bytes).map(String::into_bytes).unwrap_or(bytes);
     // The parser's own message can quote the file, which may be a key.
-    parse(text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text)).map_err(|_| {
+    parse(&text).map_err(|_| {
         Failure::worthwhile(format!("{name} holds no {what} in PEM format; save it as ASCII text with its BEGIN line"))
     })
 }

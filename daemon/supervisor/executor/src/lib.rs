@@ -17,6 +17,7 @@ pub mod program;
 pub mod record;
 pub mod report;
 pub mod reserve;
+mod rlimit;
 mod seccomp;
 pub mod spec;
 pub mod sys;

@@ -29,7 +29,8 @@ pub fn take_user(container: &ContainerSpec, command: &Command) -> Result<(), Fai
     let is_loose = container.new_privileges == NewPrivileges::Allow && container.seccomp != Seccomp::Off;
     let for_filter = if is_loose { 1_u64 << seccomp::CAP_SYS_ADMIN } else { 0 };
     for number in (0..CAPABILITIES.len() as u32).filter(|number| !all.contains(number)) {
-        kernel::drop_from_bounding(number).map_err(Failed::step(format_args!("drop capability {number}")))?;
+        kernel::drop_from_bounding(number)
+            .map_err(Failed::step(format_args!("drop {}", CAPABILITIES[number as usize])))?;
     }
     if is_loose || !ambient.is_empty() {
         kernel::keep_capabilities().map_err(Failed::step("keep capabilities"))?;
@@ -40,7 +41,7 @@ pub fn take_user(container: &ContainerSpec, command: &Command) -> Result<(), Fai
     let (permitted, inheritable) = if *uid == 0 { (bits(&all), 0) } else { (bits(&ambient), bits(&ambient)) };
     kernel::set_capabilities(permitted | for_filter, inheritable).map_err(Failed::step("set capabilities"))?;
     for number in ambient {
-        kernel::raise_ambient(number).map_err(Failed::step(format_args!("keep capability {number}")))?;
+        kernel::raise_ambient(number).map_err(Failed::step(format_args!("keep {}", CAPABILITIES[number as usize])))?;
     }
     // Links of /proc may lead out of the root; what is outside has no path here.
     std::env::set_current_dir(&command.working_directory)

@@ -11,6 +11,7 @@ use crate::container::ContainerSpec;
 use crate::privileges;
 use crate::process::kill;
 use crate::report::{Failed, Stage};
+use crate::rlimit;
 use crate::spec::{Command, Credentials};
 use crate::sys::{self, rights};
 
@@ -26,13 +27,10 @@ pub fn limit(command: &Command) -> Result<(), Failed> {
         joined.map_err(|error| Failed::path(Stage::Network, &error, path))?;
     }
     if command.nice != 0 {
-        let nice = command.nice;
-        sys::set_nice(nice)
-            .map_err(|error| Failed::system(Stage::Rlimit, &error, format_args!("priority: nice = {nice}")))?;
+        rlimit::set_nice(command.nice)?;
     }
     for (number, soft, hard) in &command.rlimits {
-        sys::set_rlimit(*number, *soft, *hard)
-            .map_err(|error| Failed::system(Stage::Rlimit, &error, format_args!("limit {number} = {soft}:{hard}")))?;
+        rlimit::set(*number, *soft, *hard)?;
     }
     Ok(())
 }

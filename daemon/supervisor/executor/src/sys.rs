@@ -317,6 +317,14 @@ pub fn set_rlimit(number: u32, soft: u64, hard: u64) -> io::Result<()> {
     check(unsafe { libc::setrlimit(number as _, &limit) }).map(drop)
 }
 
+/// Returns the hard value of a resource limit of this process.
+pub fn hard_rlimit(number: u32) -> io::Result<u64> {
+    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+    // SAFETY: the pointer is to a live local.
+    check(unsafe { libc::getrlimit(number as _, &mut limit) })?;
+    Ok(limit.rlim_max)
+}
+
 /// Sets how little this process claims of the processors.
 pub fn set_nice(nice: i32) -> io::Result<()> {
     // SAFETY: integers.

@@ -4,10 +4,10 @@
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
-use nomadd_runtime::Runtime;
+use nomadd_runtime::{Backoff, Runtime};
 use serde::ser::Serialize;
 use tokio::sync::{Mutex, Semaphore};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use zbus::zvariant::DynamicType;
 use zbus::{Connection, Fd, Message, OwnedObjectPath, Variant, fdo};
 
@@ -21,6 +21,8 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(30);
 const CONNECT_LIMIT: Duration = Duration::from_secs(10);
 /// How often a call is made again when the bus is gone: with the pauses, for 12 to 18 seconds.
 const TRIES: u32 = 10;
+const MIN_BACKOFF: Duration = Duration::from_millis(50);
+const MAX_BACKOFF: Duration = Duration::from_millis(1600);
 
 const DESTINATION: &str = "org.freedesktop.systemd1";
 const MANAGER: &str = "/org/freedesktop/systemd1";
@@ -165,13 +167,13 @@ impl Bus {
         B: Serialize + DynamicType + Sync,
     {
         let (mut tries, mut attempt) = (Tries::One, 1);
+        let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&self.runtime.seeds, 1.0);
         loop {
             match self.once(path, interface, method, body).await {
                 Err(error @ (BusError::Gone(_) | BusError::Late { .. })) if attempt < TRIES => {
                     tracing::debug!(%error, method, attempt, "systemd does not answer; trying again");
                     (tries, attempt) = (Tries::Several, attempt + 1);
-                    let pause = Duration::from_millis(50 << attempt.min(6));
-                    sleep(pause.mul_f64(0.5 + 0.5 * self.runtime.seeds.seed() as f64 / u64::MAX as f64)).await;
+                    backoff.sleep().await;
                 }
                 result => return (result, tries),
             }

@@ -127,7 +127,10 @@ const ABSENT_TEXTS: [(&str, &str); 5] = [
     ("ipv6_address", "is not supported: the addresses of a group's network are given by its CNI configuration"),
     ("isolation", "is for Windows: leave it out"),
     ("mac_address", "is not supported: leave it out, the network gives one"),
-    ("volume_driver", "is not supported: there are no volume plugins of Docker here; use a volume block"),
+    (
+        "volume_driver",
+        "is not supported: Docker volume plugins are not available; use a CSI or host volume with volume and volume_mount blocks",
+    ),
 ];
 
 /// Values that mean what happens anyway.
@@ -164,7 +167,15 @@ pub fn refuse_absent(config: &Reader<'_>) -> Result<(), ConfigError> {
     }
     let runtime = config.text("runtime");
     if !matches!(runtime.as_str(), "" | "runc" | "crun" | "youki") {
-        let reason = format!("is {runtime:?}, and this agent runs containers itself: leave it out");
+        let alternative = match runtime.as_str() {
+            "nvidia" => {
+                "pass the GPU with devices (/dev/nvidia0, /dev/nvidiactl, /dev/nvidia-uvm) and mount the driver's libraries with volumes"
+            }
+            _ => "for stronger isolation use security_opt with a seccomp profile, or the qemu driver",
+        };
+        let reason = format!(
+            "is {runtime:?}, but this agent runs containers itself and has no other runtimes: remove the key; {alternative}"
+        );
         return Err(config.error("runtime", &reason));
     }
     for option in config.texts("security_opt") {

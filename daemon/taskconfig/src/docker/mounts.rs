@@ -241,7 +241,7 @@ fn block(mount: &Reader<'_>) -> Result<MountConfig, String> {
                     let name = driver.text("name");
                     if !matches!(name.as_str(), "" | "local") {
                         return Err(format!(
-                            "asks for the volume driver {name:?}, and there are no volume plugins of Docker here; use a volume block"
+                            "asks for the volume driver {name:?}, but Docker volume plugins are not available; use a CSI or host volume with volume and volume_mount blocks, or the driver \"local\" for NFS and CIFS"
                         ));
                     }
                     given = driver.map("options");

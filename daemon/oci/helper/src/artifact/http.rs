@@ -78,8 +78,8 @@ pub fn credentials(url: &Url) -> Option<(String, String)> {
 
 /// Follows redirects to a successful response. `headers` and the credentials of `source` are for the origin of `source`.
 async fn get(client: &Client, mut url: Url, source: &Url, headers: &HeaderMap) -> Result<Response, Failure> {
-    let netrc = std::env::var_os("HOME").and_then(|home| std::fs::read(Path::new(&home).join(".netrc")).ok());
-    let netrc = String::from_utf8_lossy(&netrc.unwrap_or_default()).into_owned();
+    let read_netrc = |home| crate::credentials::read_optional(&Path::new(&home).join(".netrc"));
+    let netrc = std::env::var_os("HOME").map(read_netrc).unwrap_or_default();
     for _ in 0..=MAX_REDIRECTS {
         let is_upgrade =
             url.scheme() == "https" && url.host() == source.host() && (url.port(), source.port()) == (None, None);

@@ -32,11 +32,11 @@ impl Keys {
         }
         let usual = || Some(Path::new(&variable("HOME")?).join(".aws/credentials"));
         let file = variable("AWS_SHARED_CREDENTIALS_FILE").map(PathBuf::from).or_else(usual);
-        let text = file.and_then(|file| std::fs::read(file).ok()).unwrap_or_default();
+        let text = file.as_deref().map(crate::credentials::read_optional).unwrap_or_default();
         let named = profile.cloned().or_else(|| variable("AWS_PROFILE"));
-        match (Self::of_profile(&String::from_utf8_lossy(&text), named.as_deref().unwrap_or("default")), named) {
+        match (Self::of_profile(&text, named.as_deref().unwrap_or("default")), named) {
             (None, Some(name)) => Err(Failure::worthwhile(format!(
-                "the agent's ~/.aws/credentials (UTF-8) has no keys for the profile {name:?}"
+                "the agent's ~/.aws/credentials  has no keys for the profile {name:?}"
             ))),
             (keys, _) => Ok(keys),
         }
