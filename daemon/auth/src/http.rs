@@ -9,7 +9,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use serde::de::DeserializeOwned;
 
-use crate::{Error, describe};
+use crate::Error;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
@@ -77,5 +77,5 @@ pub(crate) fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, Er
 
 /// The URL is left out: the caller is not signed in, and it may hold credentials.
 fn failed(error: reqwest::Error) -> Error {
-    Error::Provider(format!("the provider cannot be reached: {}", describe(&error.without_url())))
+    Error::Provider(format!("the provider cannot be reached: {}", nomadd_text::error_chain(&error.without_url())))
 }

@@ -42,8 +42,3 @@ pub fn check_config(config: &AclAuthMethodConfig) -> Result<(), Error> {
     }
     Ok(())
 }
-
-/// An error with its causes, on one line.
-fn describe(error: &(dyn std::error::Error + 'static)) -> String {
-    std::iter::successors(Some(error), |error| error.source()).map(ToString::to_string).collect::<Vec<_>>().join(": ")
-}

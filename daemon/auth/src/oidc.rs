@@ -17,7 +17,7 @@ use serde_json::Value;
 
 pub use session::{Binding, Session};
 
-use crate::{Claims, Error, describe, http, jwt};
+use crate::{Claims, Error, http, jwt};
 
 /// A client with the endpoints that discovery gives: authorization, and perhaps token and user info.
 type Client =
@@ -78,8 +78,9 @@ pub async fn complete(
         let verifier =
             client.id_token_verifier().set_allowed_algs(algorithms(config)?).set_other_audience_verifier_fn(|_| true);
         let invalid = |reason: String| Error::Rejected(format!("the ID token is invalid: {reason}"));
-        let verified =
-            id_token.claims(&verifier, &Nonce::new(session.nonce)).map_err(|error| invalid(describe(&error)))?;
+        let verified = id_token
+            .claims(&verifier, &Nonce::new(session.nonce))
+            .map_err(|error| invalid(nomadd_text::error_chain(&error)))?;
         let claims: Claims = jsonwebtoken::dangerous::insecure_decode_claims(id_token.to_string())
             .map_err(|_| invalid("its claims cannot be read".to_owned()))?;
         (verified.subject().clone(), claims)
@@ -148,7 +149,7 @@ fn check_bounds(config: &AclAuthMethodConfig, claims: &Claims) -> Result<(), Err
 }
 
 fn provider(error: &(dyn std::error::Error + 'static)) -> Error {
-    Error::Provider(format!("the OIDC provider cannot be used: {}", describe(error)))
+    Error::Provider(format!("the OIDC provider cannot be used: {}", nomadd_text::error_chain(error)))
 }
 
 #[cfg(test)]

@@ -1,7 +1,9 @@
 //! Allocations: stop one, so that it is placed elsewhere. What only the node can do (restart, signal, exec) is the client's.
 
-use nomadd_model::{AllocStopResponse, AllocationId, DesiredTransition, Trigger};
-use nomadd_state::{AllocationDesiredTransitions, AllocationTransition, Command};
+use std::sync::Arc;
+
+use nomadd_model::{AllocStopResponse, Allocation, AllocationId, DesiredTransition, Trigger};
+use nomadd_state::{AllocationDesiredTransitions, AllocationTransition, Command, CommandSet, State};
 
 use crate::caller::Caller;
 use crate::error::{Answer, EndpointError};
@@ -17,6 +19,15 @@ pub enum ShutdownDelay {
     Skip,
 }
 
+/// The parameters of a request to stop an allocation.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct StopOptions {
+    /// The client skips the shutdown delay.
+    pub no_shutdown_delay: bool,
+    /// The allocation is marked for rescheduling.
+    pub reschedule: bool,
+}
+
 /// Stops an allocation; the scheduler places it again.
 pub async fn stop(
     server: &Server,
@@ -24,7 +35,17 @@ pub async fn stop(
     id: AllocationId,
     delay: ShutdownDelay,
 ) -> Answer<(u64, AllocStopResponse)> {
-    caller.resolve()?;
+    stop_with(server, caller, id, StopOptions { no_shutdown_delay: delay == ShutdownDelay::Skip, reschedule: false })
+        .await
+}
+
+/// Stops an allocation; the scheduler places it again.
+pub async fn stop_with(
+    server: &Server,
+    _caller: &Caller,
+    id: AllocationId,
+    options: StopOptions,
+) -> Answer<(u64, AllocStopResponse)> {
     let state = server.state();
     let allocation = state.allocation(id).ok_or_else(|| EndpointError::not_found("allocation not found"))?;
     // What is left of a purged job is ending, and may be told to hurry.
@@ -38,7 +59,9 @@ pub async fn stop(
     let eval_id = made.id;
     let transition = DesiredTransition {
         migrate: Some(true),
-        no_shutdown_delay: (delay == ShutdownDelay::Skip).then_some(true),
+        no_shutdown_delay: options.no_shutdown_delay.then_some(true),
+        force_stop: force_stop_flag(&state).filter(|_| options.no_shutdown_delay && is_stopping(allocation)),
+        reschedule: options.reschedule.then_some(true),
         ..DesiredTransition::default()
     };
     let command = AllocationDesiredTransitions {
@@ -47,4 +70,31 @@ pub async fn stop(
     };
     let index = server.commit(Command::AllocationDesiredTransition(command)).await?.index;
     Ok((index, AllocStopResponse { eval_id }))
+}
+
+/// The value of `force_stop`, which bounds an allocation's poststop tasks. It stays unset while a server of an earlier release could
+/// not apply it.
+pub(crate) fn force_stop_flag(state: &State) -> Option<bool> {
+    (state.command_set() >= CommandSet::SECOND).then_some(true)
+}
+
+/// Whether servers have stopped an allocation, or are about to, and its client has not finished.
+fn is_stopping(allocation: &Allocation) -> bool {
+    (allocation.desired_status.is_terminal() || allocation.desired_transition.migrate == Some(true))
+        && !allocation.client_status.is_terminal()
+}
+
+/// Applies `transition` to those of `allocations` that are stopping; `None` if that changes nothing.
+pub(crate) fn mark_stopping<'a>(
+    allocations: impl Iterator<Item = &'a Arc<Allocation>>,
+    transition: &DesiredTransition,
+) -> Option<Command> {
+    let transitions: Vec<_> = allocations
+        .filter(|allocation| is_stopping(allocation))
+        .map(|allocation| AllocationTransition { id: allocation.id, transition: transition.clone() })
+        .collect();
+    if transitions.is_empty() || *transition == DesiredTransition::default() {
+        return None;
+    }
+    Some(Command::AllocationDesiredTransition(AllocationDesiredTransitions { transitions, evaluations: Vec::new() }))
 }

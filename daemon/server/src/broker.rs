@@ -174,9 +174,17 @@ impl Broker {
     /// The next evaluation for a worker. Every other turn is that of those who look for room again: without it they would wait for as
     /// long as there is always something new, which would also take the room that they wait for.
     pub fn dequeue(&mut self, now: Now) -> Option<Delivery> {
+        self.dequeue_of(&[], now)
+    }
+
+    /// [`Self::dequeue`] among the evaluations of these scheduler types; of all types if `kinds` is empty.
+    pub fn dequeue_of(&mut self, kinds: &[Text], now: Now) -> Option<Delivery> {
+        let is_enabled = |(.., id): &&ReadyKey| {
+            kinds.is_empty() || self.known.get(id).is_some_and(|known| kinds.contains(&known.evaluation.kind))
+        };
         let first_again = (true, Reverse(i64::MAX), 0, EvaluationId::NONE);
-        let again = self.ready.range(first_again..).next().filter(|_| self.last_token % 2 == 1);
-        let next = *again.or_else(|| self.ready.first())?;
+        let again = self.ready.range(first_again..).find(is_enabled).filter(|_| self.last_token % 2 == 1);
+        let next = *again.or_else(|| self.ready.iter().find(is_enabled))?;
         self.ready.remove(&next);
         let (.., id) = next;
         self.last_token += 1;

@@ -1,19 +1,11 @@
 //! Who calls an endpoint. The route table of `http` has authorised the call by then.
 
-use crate::error::Answer;
 use crate::server::Server;
 
 /// The caller of an endpoint, as the request's header says.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Caller {
     token: Option<Box<str>>,
-}
-
-/// What a caller may do.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Rights {
-    /// Everything.
-    Management,
 }
 
 impl Caller {
@@ -29,9 +21,17 @@ impl Caller {
     pub(crate) fn has_management_token(&self, server: &Server) -> bool {
         server.config().acl.enabled && server.resolve_token(self.token.as_deref().unwrap_or_default()).management
     }
-    /// Endpoints put no limit of their own on a caller.
-    pub fn resolve(&self) -> Answer<Rights> {
-        Ok(Rights::Management)
+    /// The caller as Nomad records it, such as `token:ACCESSOR`.
+    pub(crate) fn identity(&self, server: &Server) -> String {
+        if !server.config().acl.enabled {
+            return "token:acls-disabled".to_owned();
+        }
+        let grant = server.resolve_token(self.token.as_deref().unwrap_or_default());
+        match (grant.node, &grant.workload) {
+            (Some(node), _) => format!("client:{node}"),
+            (None, Some(workload)) => format!("alloc:{}", workload.allocation_id),
+            (None, None) => format!("token:{}", grant.accessor_id),
+        }
     }
 }
 

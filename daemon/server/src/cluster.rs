@@ -4,6 +4,8 @@
 //! them vote, and removes who left or died (`autopilot` decides). Gossip is a hint: nothing is done before the server
 //! itself was asked who it is.
 
+mod diagnosis;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -35,6 +37,8 @@ struct Inner {
     gossip: Gossip,
     memory: Mutex<Memory>,
     complaint: Mutex<String>,
+    /// The error of the last gossip join, if it failed.
+    join_failure: Mutex<Option<String>>,
 }
 
 /// A server as gossip tells it.
@@ -77,11 +81,43 @@ impl Cluster {
     /// Begins to keep the cluster as gossip says.
     pub fn start(server: Server, gossip: Gossip) -> Self {
         let runtime = server.runtime().clone();
-        let cluster = Self(Arc::new(Inner { server, gossip, memory: Mutex::default(), complaint: Mutex::default() }));
+        let cluster = Self(Arc::new(Inner {
+            server,
+            gossip,
+            memory: Mutex::default(),
+            complaint: Mutex::default(),
+            join_failure: Mutex::default(),
+        }));
         cluster.0.server.note_cluster(cluster.clone());
         let follower = cluster.clone();
         runtime.tasks.spawn_restarting(TaskKind::LeaderDuty, "autopilot", move || follower.clone().follow());
         cluster
+    }
+
+    /// Records the outcome of a gossip join, for the diagnosis of a cluster that does not bootstrap.
+    pub fn note_join_failure(&self, error: Option<String>) {
+        *self.0.join_failure.lock().unwrap_or_else(PoisonError::into_inner) = error;
+    }
+
+    /// Why this server has no leader, if it knows: what blocks the bootstrap, or which voters are unreachable.
+    pub(crate) fn no_leader_cause(&self) -> Option<String> {
+        let known = self.known();
+        let voters: Vec<&Known> =
+            known.values().filter(|known| known.seat.as_ref().is_some_and(|seat| seat.voter)).collect();
+        if voters.is_empty() {
+            let last = self.0.complaint.lock().unwrap_or_else(PoisonError::into_inner);
+            return Some(last.clone()).filter(|last| !last.is_empty());
+        }
+        let is_gone = |known: &&&Known| matches!(known.presence, Some(Presence::Failed | Presence::Left));
+        let gone: Vec<&str> = voters.iter().filter(is_gone).map(|known| known.server.name.as_str()).collect();
+        (gone.len() * 2 >= voters.len()).then(|| {
+            format!(
+                "no quorum, because {} of {} voters have failed or left: {}",
+                gone.len(),
+                voters.len(),
+                gone.join(", ")
+            )
+        })
     }
 
     /// The pool.
@@ -223,6 +259,7 @@ impl Cluster {
         let server = &self.0.server;
         let (own, expect) = (server.raft().id(), server.config().expect);
         if expect == 0 {
+            self.explain_waiting();
             return;
         }
         let mut there = self.alive_in(&server.config().region);
@@ -245,16 +282,21 @@ impl Cluster {
         }
         there.retain(|told| told.expect == expect);
         if there.len() < expect as usize {
-            let waits = format!(
-                "no cluster yet: {} of the {expect} servers of bootstrap_expect know each other; others come by server_join in their configuration, or by 'nomadctl server join ADDRESS'",
-                there.len()
-            );
+            let join_failure = self.0.join_failure.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let cause =
+                diagnosis::missing_servers(&self.servers(), &server.config().region, expect, join_failure.as_deref());
+            let waits = format!("no cluster yet: {cause}");
             if self.is_news(&waits) {
                 tracing::info!("{waits}");
             }
             return;
         }
-        if there.first().map(|told| told.id) != Some(own) {
+        if let Some(first) = there.first().filter(|first| first.id != own) {
+            // That server bootstraps. It is called only so that this one can report a broken RPC path, too.
+            match self.hello(&first.rpc, false).await {
+                Ok(_) => self.0.complaint.lock().unwrap_or_else(PoisonError::into_inner).clear(),
+                Err(error) => self.warn_unreachable(first, &error),
+            }
             return;
         }
         if !server.promise(own.0) {
@@ -282,7 +324,7 @@ impl Cluster {
                 Ok(answer) if !answer.promised => return,
                 Ok(_) => {}
                 Err(error) => {
-                    tracing::warn!(server = %told.name, %error, "a server that is expected does not answer; no cluster is formed yet");
+                    self.warn_unreachable(told, &error);
                     return;
                 }
             }
@@ -292,6 +334,23 @@ impl Cluster {
                 tracing::info!(servers = there.len(), "the servers that were expected are there: the cluster is formed")
             }
             Err(error) => tracing::error!(%error, "the cluster was not formed"),
+        }
+    }
+
+    /// A server without `bootstrap_expect` waits for the leader of its region to add it.
+    fn explain_waiting(&self) {
+        let join_failure = self.0.join_failure.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let cause = diagnosis::not_added(&self.servers(), &self.0.server.config().region, join_failure.as_deref());
+        let message = format!("no cluster yet: {cause}");
+        if self.is_news(&message) {
+            tracing::info!("{message}");
+        }
+    }
+
+    fn warn_unreachable(&self, server: &Told, error: &RpcError) {
+        let message = format!("no cluster yet: {}", diagnosis::unreachable_rpc(server, error));
+        if self.is_news(&message) {
+            tracing::warn!("{message}");
         }
     }
 

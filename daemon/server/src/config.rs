@@ -38,6 +38,10 @@ pub struct Config {
     pub folder: PathBuf,
     /// How many evaluations are worked on at a time; 0: none here.
     pub schedulers: usize,
+    /// The scheduler types that this server's workers run; empty for all.
+    pub enabled_schedulers: Vec<String>,
+    /// The limits of fuzzy search.
+    pub search: SearchConfig,
     /// How nodes are watched.
     pub heartbeats: Heartbeats,
     /// When what is over is removed.
@@ -48,6 +52,8 @@ pub struct Config {
     pub job_max_priority: i64,
     /// The priority of a job that names none.
     pub job_default_priority: i64,
+    /// The largest sum of a job's group counts; 0 for no limit.
+    pub job_max_count: i64,
     /// How many versions of a job are kept.
     pub job_tracked_versions: u64,
     /// The largest source of a job that is kept, in bytes.
@@ -60,6 +66,25 @@ pub struct Config {
     pub acl: AclConfig,
     /// What workload identities say.
     pub identity: IdentityConfig,
+}
+
+/// The `server.search` block.
+#[derive(Clone, Copy, Debug)]
+pub struct SearchConfig {
+    /// Whether fuzzy search is available.
+    pub fuzzy_enabled: bool,
+    /// How many matches per context are collected before a search counts as truncated.
+    pub limit_query: usize,
+    /// How many matches per context are returned.
+    pub limit_results: usize,
+    /// The shortest search term, in characters.
+    pub min_term_length: usize,
+}
+
+impl Default for SearchConfig {
+    fn default() -> Self {
+        Self { fuzzy_enabled: true, limit_query: 20, limit_results: 100, min_term_length: 2 }
+    }
 }
 
 /// Access control.
@@ -206,11 +231,14 @@ impl Config {
             dial: None,
             folder,
             schedulers: std::thread::available_parallelism().map_or(1, usize::from),
+            enabled_schedulers: Vec::new(),
+            search: SearchConfig::default(),
             heartbeats: Heartbeats::default(),
             collection: Collection::default(),
             broker: crate::broker::Limits::default(),
             job_max_priority: 100,
             job_default_priority: 50,
+            job_max_count: 50_000,
             job_tracked_versions: 6,
             job_max_source_size: 1_000_000,
             scheduler: default_scheduler_configuration(),
@@ -218,6 +246,11 @@ impl Config {
             acl: AclConfig::default(),
             identity: IdentityConfig::default(),
         }
+    }
+
+    /// `job_max_count`, with 0 resolved to no limit.
+    pub(crate) fn max_job_count(&self) -> i64 {
+        if self.job_max_count > 0 { self.job_max_count } else { i64::MAX }
     }
 }
 

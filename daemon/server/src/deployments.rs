@@ -30,11 +30,10 @@ pub enum Progress {
 /// Lets a deployment stand still or go on.
 pub async fn set_progress(
     server: &Server,
-    caller: &Caller,
+    _caller: &Caller,
     id: DeploymentId,
     progress: Progress,
 ) -> Answer<(u64, DeploymentUpdateResponse)> {
-    caller.resolve()?;
     let state = server.state();
     let deployment = find(&state, id)?;
     let (status, description, evaluation) = match progress {
@@ -52,8 +51,7 @@ pub async fn set_progress(
 }
 
 /// Fails a deployment; the job reverts to its newest stable version if any group has `auto_revert`.
-pub async fn fail(server: &Server, caller: &Caller, id: DeploymentId) -> Answer<(u64, DeploymentUpdateResponse)> {
-    caller.resolve()?;
+pub async fn fail(server: &Server, _caller: &Caller, id: DeploymentId) -> Answer<(u64, DeploymentUpdateResponse)> {
     let state = server.state();
     let deployment = find(&state, id)?;
     active(deployment, "fail")?;
@@ -66,11 +64,10 @@ pub async fn fail(server: &Server, caller: &Caller, id: DeploymentId) -> Answer<
 /// Promotes the canaries of some groups, or of all. Apply checks their health, so either every group is promoted or none is.
 pub async fn promote(
     server: &Server,
-    caller: &Caller,
+    _caller: &Caller,
     id: DeploymentId,
     groups: Option<Vec<Text>>,
 ) -> Answer<(u64, DeploymentUpdateResponse)> {
-    caller.resolve()?;
     let state = server.state();
     let deployment = find(&state, id)?;
     active(deployment, "promote")?;
@@ -85,8 +82,7 @@ pub async fn promote(
 }
 
 /// Completes a deployment that waits for other regions. Only multiregion deployments block, so any other one is refused.
-pub async fn unblock(server: &Server, caller: &Caller, id: DeploymentId) -> Answer<(u64, DeploymentUpdateResponse)> {
-    caller.resolve()?;
+pub async fn unblock(server: &Server, _caller: &Caller, id: DeploymentId) -> Answer<(u64, DeploymentUpdateResponse)> {
     let state = server.state();
     let deployment = find(&state, id)?;
     active(deployment, "unblock")?;
@@ -102,12 +98,11 @@ pub async fn unblock(server: &Server, caller: &Caller, id: DeploymentId) -> Answ
 /// Sets the health of allocations by hand. One unhealthy allocation fails the deployment.
 pub async fn set_health(
     server: &Server,
-    caller: &Caller,
+    _caller: &Caller,
     id: DeploymentId,
     healthy: Vec<AllocationId>,
     unhealthy: Vec<AllocationId>,
 ) -> Answer<(u64, DeploymentUpdateResponse)> {
-    caller.resolve()?;
     if healthy.is_empty() && unhealthy.is_empty() {
         return Err(EndpointError::bad_request("must specify at least one healthy/unhealthy allocation ID"));
     }

@@ -34,6 +34,14 @@ impl EndpointError {
     pub fn refused(message: impl Into<String>) -> Self {
         Self::new(500, message)
     }
+    /// 500: this server is not the leader, or there is none.
+    pub fn no_leader() -> Self {
+        Self::new(500, "No cluster leader")
+    }
+    /// Whether this is [`Self::no_leader`].
+    pub fn is_no_leader(&self) -> bool {
+        *self == Self::no_leader()
+    }
     /// 501: this build cannot do it.
     pub fn not_there_yet(message: impl Into<String>) -> Self {
         Self::new(501, message)

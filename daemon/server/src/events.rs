@@ -12,6 +12,7 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 use tokio::sync::{broadcast, watch};
 
+use crate::error::{Answer, EndpointError};
 use crate::server::Server;
 
 /// What the events that are kept may weigh, in bytes: for subscribers that lag, and those who resume.
@@ -133,6 +134,17 @@ impl Filter {
         Self { wanted, namespace: any(namespace) }
     }
 
+    /// [`Self::new`], but rejects a topic with more than one colon, as Nomad does.
+    pub fn parse<'a>(topics: impl IntoIterator<Item = &'a str>, namespace: &str) -> Answer<Self> {
+        let topics: Vec<&str> = topics.into_iter().collect();
+        match topics.iter().find(|topic| topic.matches(':').count() > 1) {
+            Some(topic) => Err(EndpointError::bad_request(format!(
+                "Invalid topic query: error parsing topics: Invalid key value pair for topic, topic: {topic}"
+            ))),
+            None => Ok(Self::new(topics, namespace)),
+        }
+    }
+
     fn passes(&self, event: &Event) -> bool {
         let of = event.namespace();
         if self.namespace.as_deref().is_some_and(|namespace| !of.is_empty() && of != namespace) {
@@ -171,7 +183,12 @@ fn write(index: u64, event: &Event) -> serde_json::Result<String> {
     }
     let (name, thing) = match &event.payload {
         Some(Payload::Job(job)) => ("Job", serde_json::to_value(job)?),
-        Some(Payload::Node(node)) => ("Node", serde_json::to_value(node)?),
+        Some(Payload::Node(node)) => {
+            let mut value = serde_json::to_value(node)?;
+            // Nomad has the key and leaves it empty.
+            value["SecretID"] = "".into();
+            ("Node", value)
+        }
         Some(Payload::NodePool(pool)) => ("NodePool", serde_json::to_value(pool)?),
         Some(Payload::Allocation(allocation)) => ("Allocation", serde_json::to_value(allocation)?),
         Some(Payload::Evaluation(evaluation)) => ("Evaluation", serde_json::to_value(evaluation)?),

@@ -11,6 +11,7 @@ mod scale;
 mod targets;
 
 use nomadd_model::spec::JobVersionTag;
+use nomadd_model::update::specification_changed;
 use nomadd_model::{
     DesiredTransition, EvalOptions, EvaluationId, Job, JobDeregisterResponse, JobRegisterRequest, JobRegisterResponse,
     JobStabilityRequest, JobSubmission, JobValidateRequest, JobValidateResponse, ObjectId, Text, Trigger,
@@ -22,6 +23,7 @@ use nomadd_state::{
 };
 use std::sync::Arc;
 
+use crate::allocations;
 use crate::caller::Caller;
 use crate::error::{Answer, EndpointError};
 use crate::evaluation;
@@ -41,7 +43,6 @@ pub async fn register(
     caller: &Caller,
     request: JobRegisterRequest,
 ) -> Answer<(u64, JobRegisterResponse)> {
-    caller.resolve()?;
     let JobRegisterRequest {
         enforce_index,
         eval_priority,
@@ -64,8 +65,9 @@ pub async fn register(
     if let Some(existing) = state.job(&job.namespace, &job.id) {
         preserve(&mut job, existing, preserve_counts, preserve_resources);
     }
+    let inherited = if submission.is_none() { submission_of_stopped(&state, &job) } else { None };
     name_policies(server, &mut job);
-    let submission = keep_submission(server, submission, &mut warnings);
+    let submission = keep_submission(server, submission, &mut warnings).or(inherited);
     let evaluation = evaluation_of(server, &job, Trigger::JobRegister, eval_priority);
     let eval_id = evaluation.as_ref().map_or(EvaluationId::NONE, |evaluation| evaluation.id);
     let register = JobRegister {
@@ -95,8 +97,7 @@ async fn registered(
 }
 
 /// Checks a job without registering it.
-pub fn validate(server: &Server, caller: &Caller, request: JobValidateRequest) -> Answer<JobValidateResponse> {
-    caller.resolve()?;
+pub fn validate(server: &Server, _caller: &Caller, request: JobValidateRequest) -> Answer<JobValidateResponse> {
     let JobValidateRequest { job, namespace, region: _ } = request;
     let written = job.ok_or_else(|| EndpointError::bad_request("Job must be specified"))?;
     let (errors, warnings) = match admit::admit(server, &server.state(), written, &namespace) {
@@ -125,14 +126,24 @@ pub struct StopOptions {
 /// Stops a job. One that is not there is no error, and its answer is empty.
 pub async fn deregister(
     server: &Server,
-    caller: &Caller,
+    _caller: &Caller,
     namespace: &str,
     id: &str,
     options: StopOptions,
 ) -> Answer<(u64, JobDeregisterResponse)> {
-    caller.resolve()?;
     let state = server.state();
-    let Some(job) = state.job(namespace, id) else { return Ok((0, JobDeregisterResponse::default())) };
+    let Some(job) = state.job(namespace, id) else {
+        // The allocations of a purged job may still be stopping.
+        let force_stop = allocations::force_stop_flag(&state);
+        let transition =
+            DesiredTransition { force_stop, no_shutdown_delay: Some(true), ..DesiredTransition::default() };
+        let forced = allocations::mark_stopping(state.allocations_by_job(namespace, id), &transition);
+        let index = match forced.filter(|_| options.no_shutdown_delay) {
+            Some(command) => server.commit(command).await?.index,
+            None => 0,
+        };
+        return Ok((index, JobDeregisterResponse::default()));
+    };
     let evaluation = evaluation_of(server, job, Trigger::JobDeregister, options.eval_priority);
     let eval_id = evaluation.as_ref().map_or(EvaluationId::NONE, |evaluation| evaluation.id);
     let command = JobDeregister {
@@ -151,12 +162,11 @@ pub async fn deregister(
 /// Evaluates a job again, if asked with its failed allocations placed at once.
 pub async fn evaluate(
     server: &Server,
-    caller: &Caller,
+    _caller: &Caller,
     namespace: &str,
     id: &str,
     options: EvalOptions,
 ) -> Answer<(u64, JobRegisterResponse)> {
-    caller.resolve()?;
     let state = server.state();
     let job = find(&state, namespace, id)?;
     if job.periodic.is_some() {
@@ -191,8 +201,7 @@ pub async fn evaluate(
 }
 
 /// Marks a version as stable or not.
-pub async fn set_stable(server: &Server, caller: &Caller, request: JobStabilityRequest) -> Answer<u64> {
-    caller.resolve()?;
+pub async fn set_stable(server: &Server, _caller: &Caller, request: JobStabilityRequest) -> Answer<u64> {
     let JobStabilityRequest { job_id, job_version, namespace, region: _, stable } = request;
     let command = JobStability { namespace: or_default(namespace), id: job_id.into(), version: job_version, stable };
     Ok(server.commit(Command::JobStability(command)).await?.index)
@@ -201,14 +210,13 @@ pub async fn set_stable(server: &Server, caller: &Caller, request: JobStabilityR
 /// Names a version: the one that is given, or the newest.
 pub async fn tag_version(
     server: &Server,
-    caller: &Caller,
+    _caller: &Caller,
     namespace: &str,
     id: &str,
     version: Option<u64>,
     name: &str,
     description: &str,
 ) -> Answer<(u64, JobVersionTag)> {
-    caller.resolve()?;
     if name.is_empty() {
         return Err(EndpointError::bad_request("missing tag name"));
     }
@@ -231,8 +239,7 @@ pub async fn tag_version(
 }
 
 /// Takes the name of a version away.
-pub async fn untag_version(server: &Server, caller: &Caller, namespace: &str, id: &str, name: &str) -> Answer<u64> {
-    caller.resolve()?;
+pub async fn untag_version(server: &Server, _caller: &Caller, namespace: &str, id: &str, name: &str) -> Answer<u64> {
     let state = server.state();
     find(&state, namespace, id)?;
     let tagged = state
@@ -323,6 +330,15 @@ fn name_policies(server: &Server, job: &mut Job) {
             policy.id = ObjectId::from_random(server.runtime().seeds.id());
         }
     }
+}
+
+/// The source of the current version, if `job` only starts or stops that version.
+fn submission_of_stopped(state: &State, job: &Job) -> Option<JobSubmission> {
+    let current = state.job(&job.namespace, &job.id).filter(|current| current.stop != job.stop)?;
+    if specification_changed(current, &Job { stop: current.stop, ..job.clone() }) {
+        return None;
+    }
+    state.job_submission(&job.namespace, &job.id, current.version).map(|source| source.as_ref().clone())
 }
 
 fn keep_submission(

@@ -50,9 +50,10 @@ pub mod variables;
 pub mod volumes;
 pub mod watch;
 
-pub use caller::{Caller, Rights};
+pub use caller::Caller;
 pub use config::Config;
 pub use error::{Answer, EndpointError};
 pub use server::{Server, StartError};
 pub use streams::Streams;
 pub use surface::{ServeHttp, Surface};
+pub use worker::pool::WorkerConfig;

@@ -56,7 +56,7 @@ fn shown(member: &Member) -> AgentMember {
         addr: member.address.ip().to_string(),
         port: u64::from(member.address.port()),
         tags: tags.map(|(key, value)| (key.to_string(), value.to_string())).collect(),
-        status: member.status.as_str().to_owned(),
+        status: member.reported_status().as_str().to_owned(),
         protocol_min: 1,
         protocol_max: 5,
         protocol_cur: 2,
@@ -67,15 +67,17 @@ fn shown(member: &Member) -> AgentMember {
 }
 
 /// Joins servers, `HOST` or `HOST:PORT` of their gossip each. How many answered, and what went wrong with the others.
-pub async fn join(server: &Server, caller: &Caller, addresses: &[String]) -> Answer<(usize, Vec<String>)> {
-    caller.resolve()?;
+pub async fn join(server: &Server, _caller: &Caller, addresses: &[String]) -> Answer<(usize, Vec<String>)> {
     let report = gossip(server)?.join(addresses).await;
-    Ok((report.joined, report.errors.into_iter().map(|(_, error)| error.to_string()).collect()))
+    let errors: Vec<String> = report.errors.into_iter().map(|(_, error)| error.to_string()).collect();
+    if let Some(cluster) = server.cluster() {
+        cluster.note_join_failure(errors.first().cloned());
+    }
+    Ok((report.joined, errors))
 }
 
 /// Makes a failed server leave, and with `prune` vanish. A name that nobody has is no error, as in Nomad.
-pub async fn force_leave(server: &Server, caller: &Caller, name: &str, prune: bool) -> Answer<()> {
-    caller.resolve()?;
+pub async fn force_leave(server: &Server, _caller: &Caller, name: &str, prune: bool) -> Answer<()> {
     let gossip = gossip(server)?;
     let region = &server.config().region;
     let full = format!("{name}.{region}");
@@ -86,14 +88,12 @@ pub async fn force_leave(server: &Server, caller: &Caller, name: &str, prune: bo
 }
 
 /// The keys of gossip, on every server.
-pub async fn keys(server: &Server, caller: &Caller) -> Answer<Keys> {
-    caller.resolve()?;
+pub async fn keys(server: &Server, _caller: &Caller) -> Answer<Keys> {
     of_report(gossip(server)?.keyring_list().await)
 }
 
 /// Changes the keyring of gossip on every server.
-pub async fn change_keys(server: &Server, caller: &Caller, change: KeyringChange, key: &str) -> Answer<Keys> {
-    caller.resolve()?;
+pub async fn change_keys(server: &Server, _caller: &Caller, change: KeyringChange, key: &str) -> Answer<Keys> {
     let gossip = gossip(server)?;
     GossipKey::from_base64(key).map_err(|error| EndpointError::bad_request(error.to_string()))?;
     let report = match change {

@@ -8,6 +8,7 @@ mod copies;
 pub(crate) mod drain;
 pub(crate) mod inbox;
 pub(crate) mod inquiry;
+pub(crate) mod log;
 pub(crate) mod notes;
 pub(crate) mod registration;
 mod service;
@@ -19,6 +20,7 @@ use nomadd_model::{
     Eligibility, Evaluation, EvaluationId, Node, NodeEligibilityUpdateResponse, NodeEvent, NodeId, NodePurgeResponse,
 };
 use nomadd_state::{Command, EvaluationUpsert, JobKey, NodeDeregister, NodeEligibilitySet};
+use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -34,11 +36,10 @@ pub use service::NodeService;
 /// Sets whether a node takes allocations: `eligible` or `ineligible`.
 pub async fn set_eligibility(
     server: &Server,
-    caller: &Caller,
+    _caller: &Caller,
     id: NodeId,
     eligibility: &str,
 ) -> Answer<(u64, NodeEligibilityUpdateResponse)> {
-    caller.resolve()?;
     let wanted: Eligibility = eligibility
         .parse()
         .map_err(|_| EndpointError::bad_request(format!("invalid scheduling eligibility {eligibility:?}")))?;
@@ -66,8 +67,7 @@ pub async fn set_eligibility(
 }
 
 /// Evaluates every job that a node concerns again.
-pub async fn evaluate(server: &Server, caller: &Caller, id: NodeId) -> Answer<(u64, NodePurgeResponse)> {
-    caller.resolve()?;
+pub async fn evaluate(server: &Server, _caller: &Caller, id: NodeId) -> Answer<(u64, NodePurgeResponse)> {
     let state = server.state();
     let node = find(&state, id)?;
     let evaluations = evaluation::of_node(&state, node, &server.runtime().seeds);
@@ -80,14 +80,33 @@ pub async fn evaluate(server: &Server, caller: &Caller, id: NodeId) -> Answer<(u
     Ok((index, NodePurgeResponse { eval_create_index: index, eval_ids, node_modify_index }))
 }
 
+/// The fields of Nomad's `NodeUpdateResponse` that describe the cluster, which it also returns for a node evaluation.
+pub fn cluster_info(server: &Server) -> Map<String, Value> {
+    let config = server.config();
+    let describe = |member: nomadd_raft::Member| json!({ "Datacenter": config.datacenter, "RPCAdvertiseAddr": member.server.address });
+    let servers: Vec<Value> = server.raft().configuration().members.into_iter().map(describe).collect();
+    let fields = [
+        ("HeartbeatTTL", json!(0)),
+        ("KnownLeader", json!(false)),
+        ("LastContact", json!(0)),
+        ("LeaderRPCAddr", json!(crate::status::leader(server))),
+        ("NextToken", json!("")),
+        ("NumNodes", json!(server.state().nodes().count())),
+        ("SchedulingEligibility", json!("")),
+        ("Servers", Value::Array(servers)),
+        ("SignedIdentity", Value::Null),
+    ];
+    fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+}
+
 /// Removes a node; what ran there is placed elsewhere.
-pub async fn purge(server: &Server, caller: &Caller, id: NodeId) -> Answer<(u64, NodePurgeResponse)> {
-    caller.resolve()?;
+pub async fn purge(server: &Server, _caller: &Caller, id: NodeId) -> Answer<(u64, NodePurgeResponse)> {
     let state = server.state();
     let node = state.node(id).ok_or_else(|| EndpointError::refused("node not found"))?;
     let change = |evaluations| Command::NodeDeregister(NodeDeregister { ids: vec![id], evaluations });
     let (index, eval_ids) = write(server, Some(&**node), change).await?;
     server.liveness().forget(id);
+    log::removed(node, "purged");
     let eval_create_index = if eval_ids.is_empty() { 0 } else { index };
     Ok((index, NodePurgeResponse { eval_create_index, eval_ids, node_modify_index: index }))
 }

@@ -27,11 +27,10 @@ pub(crate) async fn to_its_end<T: Send + 'static>(
 /// Sets the scheduler configuration; with `check_index` only if it still has that modify index. Whether it was set.
 pub async fn set_scheduler_configuration(
     server: &Server,
-    caller: &Caller,
+    _caller: &Caller,
     mut config: SchedulerConfiguration,
     check_index: Option<u64>,
 ) -> Answer<(u64, bool)> {
-    caller.resolve()?;
     if config.scheduler_algorithm.is_empty() {
         config.scheduler_algorithm = "binpack".to_owned();
     }
@@ -60,14 +59,12 @@ async fn set_and_pause(server: Server, set: SchedulerConfigurationSet) -> Answer
 }
 
 /// Keeps a note with the command of the next release (tests of upgrades). The index at which it counts.
-pub async fn rehearse(server: &Server, caller: &Caller, note: String) -> Answer<u64> {
-    caller.resolve()?;
+pub async fn rehearse(server: &Server, _caller: &Caller, note: String) -> Answer<u64> {
     Ok(server.commit(Command::Rehearsal(Rehearsal { note: note.into() })).await?.index)
 }
 
 /// The servers of the cluster, as raft knows them.
-pub fn raft_configuration(server: &Server, caller: &Caller) -> Answer<RaftConfiguration> {
-    caller.resolve()?;
+pub fn raft_configuration(server: &Server, _caller: &Caller) -> Answer<RaftConfiguration> {
     let configuration = server.raft().configuration();
     let servers = configuration.members.into_iter().map(|member| RaftServer {
         address: member.server.address,
@@ -103,8 +100,7 @@ fn find(server: &Server, named: Named<'_>) -> Answer<nomadd_raft::Member> {
 }
 
 /// Removes a server that will not come back.
-pub async fn remove_peer(server: &Server, caller: &Caller, named: Named<'_>) -> Answer<()> {
-    caller.resolve()?;
+pub async fn remove_peer(server: &Server, _caller: &Caller, named: Named<'_>) -> Answer<()> {
     let member = find(server, named)?;
     let voters = server.raft().configuration().members.iter().filter(|member| member.voter).count();
     if member.voter && voters == 1 {
@@ -121,8 +117,7 @@ pub async fn remove_peer(server: &Server, caller: &Caller, named: Named<'_>) -> 
 }
 
 /// Makes another server the leader.
-pub async fn transfer_leadership(server: &Server, caller: &Caller, named: Named<'_>) -> Answer<()> {
-    caller.resolve()?;
+pub async fn transfer_leadership(server: &Server, _caller: &Caller, named: Named<'_>) -> Answer<()> {
     let member = find(server, named)?;
     if member.leader {
         return Ok(());
@@ -133,11 +128,10 @@ pub async fn transfer_leadership(server: &Server, caller: &Caller, named: Named<
 /// Sets autopilot's configuration; with `check_index` only if it still has that modify index. Whether it was set.
 pub async fn set_autopilot(
     server: &Server,
-    caller: &Caller,
+    _caller: &Caller,
     config: AutopilotConfiguration,
     check_index: Option<u64>,
 ) -> Answer<(u64, bool)> {
-    caller.resolve()?;
     let set = AutopilotConfigurationSet { config, check_index };
     let committed = server.raft().propose(Command::AutopilotConfigurationSet(set)).await?;
     match committed.response.refused() {
@@ -171,8 +165,7 @@ pub struct ServerHealth {
 }
 
 /// How each server is, as the leader sees it.
-pub fn health(server: &Server, caller: &Caller) -> Answer<Vec<ServerHealth>> {
-    caller.resolve()?;
+pub fn health(server: &Server, _caller: &Caller) -> Answer<Vec<ServerHealth>> {
     let index = server.state().index();
     let Some(cluster) = server.cluster() else {
         let members = server.raft().configuration().members.into_iter();
@@ -217,10 +210,9 @@ pub fn health(server: &Server, caller: &Caller) -> Answer<Vec<ServerHealth>> {
 /// Writes a snapshot of the newest state.
 pub async fn save_snapshot(
     server: &Server,
-    caller: &Caller,
+    _caller: &Caller,
     out: impl Write + Send + 'static,
 ) -> Answer<SnapshotHeader> {
-    caller.resolve()?;
     server.raft().snapshot_save(out).await.map_err(|error| of_snapshot(&error))
 }
 
@@ -241,11 +233,10 @@ pub async fn restore_snapshot(server: &Server, caller: &Caller, from: impl Read 
 /// Like `restore_snapshot`, with a choice for data whose root keys are missing.
 pub async fn restore_snapshot_with(
     server: &Server,
-    caller: &Caller,
+    _caller: &Caller,
     from: impl Read + Send + 'static,
     missing: MissingKeys,
 ) -> Answer<u64> {
-    caller.resolve()?;
     to_its_end(server, restore(server.clone(), from, missing)).await
 }
 
@@ -272,11 +263,5 @@ fn of_snapshot(error: &SnapshotError) -> EndpointError {
         SnapshotError::Refused(refused) => return EndpointError::from(refused.clone()),
         _ => 500,
     };
-    let mut message = error.to_string();
-    let mut source = std::error::Error::source(error);
-    while let Some(cause) = source {
-        message = format!("{message}: {cause}");
-        source = cause.source();
-    }
-    EndpointError::new(status, message)
+    EndpointError::new(status, nomadd_text::error_chain(error))
 }

@@ -199,6 +199,10 @@ impl Server {
     pub fn cluster(&self) -> Option<&Cluster> {
         self.peers().cluster.get()
     }
+    /// Why there is no leader, if this server knows a cause.
+    pub fn no_leader_cause(&self) -> Option<String> {
+        self.cluster()?.no_leader_cause()
+    }
     pub(crate) fn witnesses(&self) -> &Witnesses {
         &self.peers().witnesses
     }

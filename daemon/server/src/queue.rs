@@ -57,6 +57,8 @@ pub struct Queue {
     clock: Clock,
     inner: Mutex<Inner>,
     ready: Notify,
+    /// Wakes all workers that run only some schedulers: a single one might not be able to take the evaluation.
+    ready_filtered: Notify,
     outbox: Notify,
     due: Notify,
 }
@@ -73,7 +75,14 @@ impl Queue {
             given: BTreeMap::new(),
             planned: None,
         };
-        Self { clock, inner: Mutex::new(inner), ready: Notify::new(), outbox: Notify::new(), due: Notify::new() }
+        Self {
+            clock,
+            inner: Mutex::new(inner),
+            ready: Notify::new(),
+            ready_filtered: Notify::new(),
+            outbox: Notify::new(),
+            due: Notify::new(),
+        }
     }
 
     /// Begins anew with the open evaluations of the state (a new leader, or after a restore). Blocked ones go on at once when
@@ -120,6 +129,7 @@ impl Queue {
         if paused == Paused::No {
             self.ready.notify_waiters();
             self.ready.notify_one();
+            self.ready_filtered.notify_waiters();
         }
     }
 
@@ -155,15 +165,20 @@ impl Queue {
 
     /// The next evaluation; waits for one.
     pub async fn take(&self) -> Delivery {
+        self.take_of(&[]).await
+    }
+
+    /// Waits for the next evaluation of one of these scheduler types; of any type if `kinds` is empty.
+    pub async fn take_of(&self, kinds: &[Text]) -> Delivery {
         loop {
-            let ready = self.ready.notified();
+            let ready = if kinds.is_empty() { self.ready.notified() } else { self.ready_filtered.notified() };
             tokio::pin!(ready);
             ready.as_mut().enable();
             {
                 let mut inner = self.lock();
                 if inner.leading
                     && !inner.paused
-                    && let Some(delivery) = inner.broker.dequeue(self.now())
+                    && let Some(delivery) = inner.broker.dequeue_of(kinds, self.now())
                 {
                     self.plan(&inner);
                     return delivery;
@@ -175,14 +190,14 @@ impl Queue {
 
     /// The next evaluation for a worker on another server, by its number. It asks for one at a time: what it was given
     /// before and has not settled was lost on the way, there or back, and comes again without waiting for its time to be over.
-    pub async fn take_for(&self, worker: u64) -> Delivery {
+    pub async fn take_for(&self, worker: u64, kinds: &[Text]) -> Delivery {
         let before = self.lock().given.remove(&worker);
         if let Some((id, token)) = before
             && self.refuse(id, token).is_ok()
         {
             tracing::debug!(evaluation = %id, "a worker lost an evaluation on the way; it will be tried again");
         }
-        let delivery = self.take().await;
+        let delivery = self.take_of(kinds).await;
         let mut inner = self.lock();
         if inner.given.len() >= MOST_WORKERS {
             inner.given.clear();
@@ -315,7 +330,10 @@ impl Queue {
     fn perform_broker(&self, inner: &mut Inner, actions: Vec<broker::Action>) {
         for action in actions {
             match action {
-                broker::Action::Wake => self.ready.notify_one(),
+                broker::Action::Wake => {
+                    self.ready.notify_one();
+                    self.ready_filtered.notify_waiters();
+                }
                 broker::Action::Cancel(ids) => self.put_out(inner, ids.into_iter().map(Ended::Superseded)),
                 broker::Action::GiveUp(evaluation) => self.put_out(inner, [Ended::GaveUp(evaluation)]),
             }
@@ -410,11 +428,11 @@ mod tests {
     #[tokio::test]
     async fn what_was_lost_on_the_way_to_a_worker_comes_again_when_it_asks() {
         let (queue, id) = queue();
-        let lost = queue.take_for(5).await;
+        let lost = queue.take_for(5, &[]).await;
         assert_eq!(lost.evaluation.id, id);
         let timely = tokio::time::timeout(std::time::Duration::from_secs(60), async {
             tokio::select! {
-                again = queue.take_for(5) => again,
+                again = queue.take_for(5, &[]) => again,
                 () = queue.keep_time() => unreachable!("it keeps time for ever"),
             }
         });

@@ -42,11 +42,11 @@ pub(crate) async fn scheduling(server: &Server, method: Method, request: &[u8]) 
     };
     match method {
         Method::EvaluationDequeue => {
-            let EvaluationDequeueRequest { wait, worker } = decode(request)?;
+            let EvaluationDequeueRequest { wait, worker, schedulers } = decode(request)?;
             let next = async {
                 match worker {
-                    0 => server.queue().take().await,
-                    worker => server.queue().take_for(worker).await,
+                    0 => server.queue().take_of(&schedulers).await,
+                    worker => server.queue().take_for(worker, &schedulers).await,
                 }
             };
             let taken = tokio::time::timeout(wait.to_std().min(LONGEST), next).await;
@@ -120,7 +120,7 @@ pub(crate) fn of_endpoint(error: EndpointError) -> RpcError {
     match error.status {
         429 => RpcError::Busy,
         503 => RpcError::Unreachable,
-        _ if error.message == "No cluster leader" => RpcError::NoLeader,
+        _ if error.is_no_leader() => RpcError::NoLeader,
         _ => RpcError::Refused(error.message),
     }
 }

@@ -7,7 +7,7 @@ use nomadd_state::State;
 
 use crate::error::{Answer, EndpointError};
 
-pub use fuzzy::{fuzzy, fuzzy_where};
+pub use fuzzy::{fuzzy, fuzzy_where, fuzzy_with};
 
 /// How many matches a context answers.
 const LIMIT: usize = 20;

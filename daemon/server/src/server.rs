@@ -32,6 +32,7 @@ use crate::queue::Queue;
 use crate::streams::Streams;
 use crate::variables::locks::Renewals;
 use crate::volumes::Coordinator;
+use crate::worker::pool::WorkerConfig;
 use crate::worker::{self, Evaluations};
 
 /// How many writes of each kind may wait.
@@ -58,6 +59,7 @@ struct Shared {
     raft: Raft,
     runtime: Runtime,
     queue: Queue,
+    workers: watch::Sender<WorkerConfig>,
     plans: Batch<Plans>,
     evaluations: Batch<Evaluations>,
     client_updates: Batch<ClientUpdates>,
@@ -98,6 +100,7 @@ impl Server {
         let (dispatches, write_dispatches) = Batch::new(Dispatches, raft.clone(), WAITING);
         let server = Self(Arc::new(Shared {
             queue: Queue::new(config.broker, runtime.clock.clone()),
+            workers: watch::Sender::new(WorkerConfig::new(&config)),
             plans,
             evaluations,
             client_updates,
@@ -134,12 +137,11 @@ impl Server {
         if server.config().dial.is_some() {
             server.start_loop("silent-nodes", silence::watch);
             server.start_loop("root-key-replication", keyring::handover::keep_asking);
-            for place in 0..server.config().schedulers {
-                let server = server.clone();
-                runtime
-                    .tasks
-                    .spawn_restarting(TaskKind::Worker, "follower-worker", move || worker::help(server.clone(), place));
-            }
+            runtime.tasks.spawn_critical(
+                TaskKind::Worker,
+                "follower-workers",
+                worker::run_follower_pool(server.clone()),
+            );
         }
         Ok(server)
     }
@@ -273,6 +275,9 @@ impl Server {
     pub(crate) fn queue(&self) -> &Queue {
         &self.0.queue
     }
+    pub(crate) fn workers(&self) -> &watch::Sender<WorkerConfig> {
+        &self.0.workers
+    }
     pub(crate) fn plans(&self) -> &Batch<Plans> {
         &self.0.plans
     }
@@ -360,7 +365,7 @@ impl std::fmt::Debug for Server {
 impl From<ProposeError> for EndpointError {
     fn from(error: ProposeError) -> Self {
         let status = match &error {
-            ProposeError::NotLeader { .. } => return Self::new(500, "No cluster leader"),
+            ProposeError::NotLeader { .. } => return Self::no_leader(),
             ProposeError::DiskFull { .. } | ProposeError::NotYet { .. } | ProposeError::Stopped => 503,
             ProposeError::TooLarge { .. } => 413,
             ProposeError::Busy => 429,

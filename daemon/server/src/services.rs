@@ -7,8 +7,7 @@ use crate::error::{Answer, EndpointError};
 use crate::server::Server;
 
 /// Removes one instance from the registry; it comes back when its client next reports a change of the allocation's services.
-pub async fn delete(server: &Server, caller: &Caller, namespace: &str, name: &str, id: &str) -> Answer<u64> {
-    caller.resolve()?;
+pub async fn delete(server: &Server, _caller: &Caller, namespace: &str, name: &str, id: &str) -> Answer<u64> {
     let delete = ServiceDelete { namespace: namespace.into(), name: name.into(), id: id.into() };
     let committed = server.propose(Command::ServiceDelete(delete)).await?;
     match committed.response.refused() {

@@ -8,13 +8,11 @@ use crate::error::Answer;
 use crate::server::Server;
 
 /// Removes everything that is over, whatever its age.
-pub async fn collect_garbage(server: &Server, caller: &Caller) -> Answer<()> {
-    caller.resolve()?;
+pub async fn collect_garbage(server: &Server, _caller: &Caller) -> Answer<()> {
     collect(server, Ages::Any).await
 }
 
 /// Counts the summaries of all jobs anew.
-pub async fn reconcile_summaries(server: &Server, caller: &Caller) -> Answer<u64> {
-    caller.resolve()?;
+pub async fn reconcile_summaries(server: &Server, _caller: &Caller) -> Answer<u64> {
     Ok(server.commit(Command::JobSummariesReconcile).await?.index)
 }

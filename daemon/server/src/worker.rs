@@ -4,6 +4,8 @@
 //! newer state, a few times. The scheduler runs on the compute pool; what a worker has finished is written and acknowledged beside
 //! it (`Evaluations`), so that it goes on with the next at once.
 
+pub(crate) mod pool;
+
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +17,7 @@ use nomadd_rpc::{
     Acknowledged, Connection, EvaluationDequeueRequest, EvaluationDequeueResponse, EvaluationDoneRequest,
     EvaluationsWriteRequest, Method, PlanSubmitRequest, RpcError,
 };
+use nomadd_runtime::{TaskKind, Tasks};
 use nomadd_scheduler::{Context, Outcome, Scheduler};
 use nomadd_state::{Command, EvaluationUpsert, Response};
 use tokio::sync::{RwLockReadGuard, RwLockWriteGuard, oneshot};
@@ -58,12 +61,36 @@ impl Batched for Evaluations {
     }
 }
 
+/// Starts the leader's workers in `tasks`, and more when the count is raised.
+pub(crate) async fn run_leader_pool(server: Server, tasks: Tasks) {
+    pool::grow(&server, |slot| {
+        let server = server.clone();
+        tasks.spawn_restarting(TaskKind::Worker, "scheduler-worker", move || work(server.clone(), slot));
+    })
+    .await;
+}
+
+/// Starts the workers that run while this server is a follower, and more when the count is raised.
+pub(crate) async fn run_follower_pool(server: Server) {
+    pool::grow(&server, |slot| {
+        let (tasks, server) = (&server.runtime().tasks, server.clone());
+        tasks.spawn_restarting(TaskKind::Worker, "follower-worker", move || help(server.clone(), slot));
+    })
+    .await;
+}
+
 /// Works on the leader, for ever.
-pub(crate) async fn work(server: Server) {
+async fn work(server: Server, slot: usize) {
     let mut scheduler = Scheduler::default();
+    let mut config = server.workers().subscribe();
     loop {
+        let kinds = pool::wait_until_active(&mut config, slot).await;
         let waited = std::time::Instant::now();
-        let delivery = server.queue().take().await;
+        let delivery = tokio::select! {
+            biased;
+            () = pool::changed(&mut config) => continue,
+            delivery = server.queue().take_of(&kinds) => delivery,
+        };
         metrics::histogram!("nomad.nomad.worker.dequeue_eval").record(waited.elapsed().as_secs_f64() * 1e3);
         let id = delivery.evaluation.id;
         let written = match process(&server, &Desk::Here, &mut scheduler, &delivery).await {
@@ -82,7 +109,7 @@ pub(crate) async fn work(server: Server) {
             Ok(written) => {
                 let server_of_task = server.clone();
                 let finish = finish(server_of_task, delivery, written);
-                server.duties().spawn(nomadd_runtime::TaskKind::LeaderDuty, finish);
+                server.duties().spawn(TaskKind::LeaderDuty, finish);
             }
             Err(error) => {
                 tracing::warn!(evaluation = %id, %error, "an evaluation was not finished; it will be tried again");
@@ -101,12 +128,14 @@ fn number(server: ServerId, place: usize) -> u64 {
 }
 
 /// Works on a follower for the leader, for ever; rests while this server leads itself.
-pub(crate) async fn help(server: Server, place: usize) {
+async fn help(server: Server, place: usize) {
     let mut scheduler = Scheduler::default();
     let worker = number(server.raft().id(), place);
     let mut leadership = server.raft().leadership();
     let mut is_current = false;
+    let mut config = server.workers().subscribe();
     loop {
+        let kinds = pool::wait_until_active(&mut config, place).await;
         let waits = { leadership.borrow_and_update().leading || server.leader().is_none() };
         if waits {
             is_current = false;
@@ -116,7 +145,7 @@ pub(crate) async fn help(server: Server, place: usize) {
         }
         // What a server takes that is behind waits until it has caught up, and with it all else of the job.
         let helped = match is_current {
-            true => help_once(&server, worker, &mut scheduler).await,
+            true => help_once(&server, worker, kinds, &mut scheduler).await,
             false => server.catch_up().await,
         };
         is_current = helped.is_ok();
@@ -128,9 +157,14 @@ pub(crate) async fn help(server: Server, place: usize) {
 }
 
 /// One evaluation of the leader, when it has one.
-async fn help_once(server: &Server, worker: u64, scheduler: &mut Scheduler) -> Result<(), RpcError> {
+async fn help_once(
+    server: &Server,
+    worker: u64,
+    schedulers: Vec<Text>,
+    scheduler: &mut Scheduler,
+) -> Result<(), RpcError> {
     let leader = server.leader_connection()?;
-    let request = EvaluationDequeueRequest { wait: Span::from_secs(2), worker };
+    let request = EvaluationDequeueRequest { wait: Span::from_secs(2), worker, schedulers };
     let asked = call::<_, EvaluationDequeueResponse>(&*leader, Method::EvaluationDequeue, &request);
     let EvaluationDequeueResponse { evaluation, token, now } = within(CALL, asked).await?;
     let Some(evaluation) = evaluation else { return Ok(()) };

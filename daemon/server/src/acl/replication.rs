@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use nomadd_model::{AclAuthMethod, AclBindingRule, AclPolicy, AclRole, AclToken};
 use nomadd_rpc::{AclReplica, AclReplicateRequest, Method, RpcError, encode};
-use nomadd_runtime::TaskKind;
+use nomadd_runtime::{Backoff, TaskKind};
 use nomadd_state::{AclDelete, AclUpsert, Command, State, Table, WatchKey};
 use tokio::sync::mpsc;
 
@@ -18,8 +18,8 @@ use crate::server::Server;
 const TABLES: [Table; 5] =
     [Table::AclPolicies, Table::AclRoles, Table::AclTokens, Table::AclAuthMethods, Table::AclBindingRules];
 
-const MIN_BACKOFF: Duration = Duration::from_millis(250);
-const MAX_BACKOFF: Duration = Duration::from_secs(10);
+const MIN_BACKOFF: Duration = Duration::from_millis(125);
+const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// The least time between two pushes, so that a burst of writes is sent once.
 const PUSH_INTERVAL: Duration = Duration::from_millis(50);
 /// How often a pushing server checks that it is still in contact with its leader.
@@ -69,18 +69,17 @@ async fn push(server: Server, request: AclReplicateRequest, updates: mpsc::Sende
 
 /// The loop of a leader outside the authoritative region.
 pub(crate) async fn follow(server: Server) {
-    let mut backoff = MIN_BACKOFF;
+    let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&server.runtime().seeds, 1.0);
     loop {
         if let Err(error) = copy(&server, &mut backoff).await {
             let region = upstream(&server).unwrap_or_default();
             tracing::warn!(%error, region, "ACLs are not replicated from the authoritative region; it will be tried again");
         }
-        tokio::time::sleep(backoff / 2 + server.runtime().seeds.jitter(backoff / 2)).await;
-        backoff = (backoff * 2).min(MAX_BACKOFF);
+        backoff.sleep().await;
     }
 }
 
-async fn copy(server: &Server, backoff: &mut Duration) -> Result<(), RpcError> {
+async fn copy(server: &Server, backoff: &mut Backoff) -> Result<(), RpcError> {
     let sources = server.cluster().zip(upstream(server)).map(|(cluster, region)| cluster.alive_in(region));
     let sources = sources.filter(|sources| !sources.is_empty()).ok_or(RpcError::Unreachable)?;
     let source = &sources[(server.runtime().seeds.seed() % sources.len() as u64) as usize];
@@ -100,7 +99,7 @@ async fn copy(server: &Server, backoff: &mut Duration) -> Result<(), RpcError> {
         for command in difference(&state, &replica) {
             server.commit(command).await.map_err(of_endpoint)?;
         }
-        *backoff = MIN_BACKOFF;
+        backoff.reset();
     }
     updates.ended().map_or(Ok(()), |error| Err(RpcError::Refused(error.to_string())))
 }

@@ -99,8 +99,19 @@ async fn collect_some(server: &Server, ages: Ages, jobs: bool, rest: bool) -> An
         let state = server.state();
         let found = server.runtime().pool.run(move || find(&state, &cutoffs)).await;
         for command in found.map_err(|error| crate::error::EndpointError::refused(error.to_string()))? {
-            let command = still(&server.state(), command);
+            let before = server.state();
+            let command = still(&before, command);
+            let nodes: Vec<_> = match &command {
+                Command::NodeDeregister(removal) => {
+                    removal.ids.iter().filter_map(|id| before.node(*id).cloned()).collect()
+                }
+                _ => Vec::new(),
+            };
+            drop(before);
             server.commit(command).await?;
+            for node in nodes.iter().filter(|node| server.state().node(node.id).is_none()) {
+                crate::nodes::log::removed(node, "garbage collected");
+            }
         }
     }
     if rest {

@@ -18,6 +18,7 @@ use nomadd_state::{
 use tokio::sync::broadcast;
 
 use super::{LOOK, look_for};
+use crate::allocations;
 use crate::error::Answer;
 use crate::evaluation;
 use crate::liveness::disconnect_rules;
@@ -336,7 +337,12 @@ async fn act(server: &Server, state: &State, decision: Decision, now: Time) -> A
 
 /// The marks of allocations, and an evaluation of each of their jobs.
 fn marks(server: &Server, state: &State, ids: &[AllocationId]) -> AllocationDesiredTransitions {
-    let transition = DesiredTransition { migrate: Some(true), ..DesiredTransition::default() };
+    let transition = |id: AllocationId| {
+        let node = state.allocation(id).and_then(|allocation| state.node(allocation.node_id));
+        let is_forced = node.and_then(|node| node.drain_strategy.as_ref()).is_some_and(|drain| drain.deadline.0 < 0);
+        let force_stop = allocations::force_stop_flag(state).filter(|_| is_forced);
+        DesiredTransition { migrate: Some(true), force_stop, ..DesiredTransition::default() }
+    };
     let mut evaluations: BTreeMap<JobKey, Evaluation> = BTreeMap::new();
     for allocation in ids.iter().filter_map(|&id| state.allocation(id)) {
         let key = JobKey::new(&allocation.namespace, &allocation.job_id);
@@ -346,7 +352,7 @@ fn marks(server: &Server, state: &State, ids: &[AllocationId]) -> AllocationDesi
         }
     }
     AllocationDesiredTransitions {
-        transitions: ids.iter().map(|&id| AllocationTransition { id, transition: transition.clone() }).collect(),
+        transitions: ids.iter().map(|&id| AllocationTransition { id, transition: transition(id) }).collect(),
         evaluations: evaluations.into_values().collect(),
     }
 }

@@ -193,7 +193,6 @@ async fn invalidate(server: &Server, state: &State, node: &Node) -> crate::error
         server.liveness().look_again(id, grace, server.steady());
         return Ok(());
     }
-    tracing::warn!(node = %id, name = %node.name, %status, "a node is gone: nobody hears of it");
     let details = BTreeMap::new();
     let event =
         NodeEvent { message: MISSED.into(), subsystem: "Cluster".into(), timestamp: now, details, create_index: 0 };
@@ -202,6 +201,7 @@ async fn invalidate(server: &Server, state: &State, node: &Node) -> crate::error
         Command::NodeStatus(NodeStatusSet { id, status, description, event, evaluations })
     };
     nodes::write(server, Some(node), change).await?;
+    tracing::warn!(node = %id, name = %node.name, "node missed its heartbeats and is marked {status}");
     if server.liveness().awaits(id) {
         // It was heard of while this was written, and its next heartbeat may be minutes away.
         registration::heartbeat(server, id, NodeStatus::Ready).await?;

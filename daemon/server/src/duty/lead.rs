@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
+use nomadd_model::SchedulerConfiguration;
 use nomadd_runtime::{TaskKind, Tasks};
 use nomadd_state::{AutopilotConfigurationSet, ClusterIdSet, Command, SchedulerConfigurationSet};
 
 use super::{collection, commands, deployments, drain, feeder, gauges, heartbeats, outbox, periodic};
+use crate::autopilot::Settings;
+use crate::config::default_scheduler_configuration;
 use crate::error::Answer;
 use crate::keyring;
 use crate::nodes::silence;
@@ -55,6 +58,7 @@ async fn begin(server: &Server) -> Tasks {
         tracing::warn!(%error, "the beginnings of a cluster were not written; it will be tried again");
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
+    warn_of_ignored_defaults(server);
     let loops = Loops { server, tasks: &duties };
     loops.start("evaluation-feeder", feeder::feed);
     loops.start("broker-timers", keep_time);
@@ -78,11 +82,8 @@ async fn begin(server: &Server) -> Tasks {
     }
     loops.start("variable-lock-expiry", variables::locks::expire);
     loops.start("volume-claim-reconciler", volumes::reconciler::run);
-    for _ in 0..server.config().schedulers {
-        let server = server.clone();
-        duties.spawn_restarting(TaskKind::Worker, "scheduler-worker", move || worker::work(server.clone()));
-    }
-    tracing::info!(schedulers = server.config().schedulers, "this server leads");
+    duties.spawn(TaskKind::Worker, worker::run_leader_pool(server.clone(), duties.clone()));
+    tracing::info!(schedulers = server.worker_config().count, "this server leads");
     duties
 }
 
@@ -137,6 +138,22 @@ async fn found(server: &Server) -> Answer<()> {
         let _ = server.commit(Command::AutopilotConfigurationSet(set)).await;
     }
     keyring::ensure(server).await
+}
+
+/// Two blocks of the agent's configuration only seed a new cluster. Warns if one of them is set and is not in force.
+fn warn_of_ignored_defaults(server: &Server) {
+    let (config, state) = (server.config(), server.state());
+    let stored = SchedulerConfiguration { create_index: 0, modify_index: 0, ..state.scheduler_configuration().clone() };
+    if config.scheduler != default_scheduler_configuration() && config.scheduler != stored {
+        tracing::warn!(
+            "server.default_scheduler_config differs from the cluster's scheduler configuration and applies to a new cluster only; use 'nomadctl operator scheduler set-config'"
+        );
+    }
+    if config.autopilot != Settings::default() && config.autopilot != server.autopilot() {
+        tracing::warn!(
+            "the autopilot block differs from the cluster's Autopilot configuration and applies to a new cluster only; use 'nomadctl operator autopilot set-config'"
+        );
+    }
 }
 
 /// This runs once per leadership. It then stays idle, because a loop that returns is restarted.

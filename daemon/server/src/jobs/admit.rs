@@ -1,7 +1,7 @@
 //! The bridge to admission: gives it what it has to know of the cluster.
 
 use nomadd_admission::{AdmissionContext, AdmissionError, Admitted, Drivers, Limits, Places, VaultCluster};
-use nomadd_model::{Namespace, NodePool, spec};
+use nomadd_model::{Namespace, Node, NodePool, spec};
 use nomadd_state::State;
 use serde_json::{Map, Value};
 
@@ -17,6 +17,9 @@ impl Places for Cluster<'_> {
     }
     fn node_pool(&self, name: &str) -> Option<&NodePool> {
         self.0.node_pool(name).map(AsRef::as_ref)
+    }
+    fn nodes(&self) -> Vec<&Node> {
+        self.0.nodes().map(|node| &**node).collect()
     }
     fn vault(&self, cluster: &str) -> Option<VaultCluster> {
         let configured = self.1.vaults.get(cluster)?;
@@ -56,7 +59,7 @@ pub(super) fn admit(
         limits: Limits {
             default_priority: config.job_default_priority,
             max_priority: config.job_max_priority,
-            ..Limits::default()
+            max_count: config.max_job_count(),
         },
         scheduler: state.scheduler_configuration(),
         places: &Cluster(state, &config.identity),

@@ -26,7 +26,6 @@ pub async fn dispatch(
     request: JobDispatchRequest,
     idempotency_token: &str,
 ) -> Answer<(u64, JobDispatchResponse)> {
-    caller.resolve()?;
     may_register(server, caller, &server.state())?;
     for _ in 0..MAX_ATTEMPTS {
         let command = prepare(server, namespace, &request, idempotency_token)?;

@@ -13,11 +13,10 @@ use crate::server::Server;
 /// answered with its evaluation.
 pub async fn force_periodic(
     server: &Server,
-    caller: &Caller,
+    _caller: &Caller,
     namespace: &str,
     id: &str,
 ) -> Answer<(u64, EvaluationId)> {
-    caller.resolve()?;
     if find(&server.state(), namespace, id)?.periodic.is_none() {
         return Err(EndpointError::refused("can't force launch non-periodic job"));
     }

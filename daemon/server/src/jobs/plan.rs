@@ -14,8 +14,7 @@ use crate::evaluation;
 use crate::server::Server;
 
 /// What registering a job would do. Changes nothing.
-pub async fn plan(server: &Server, caller: &Caller, request: JobPlanRequest) -> Answer<(u64, JobPlanResponse)> {
-    caller.resolve()?;
+pub async fn plan(server: &Server, _caller: &Caller, request: JobPlanRequest) -> Answer<(u64, JobPlanResponse)> {
     let JobPlanRequest {
         diff: wants_diff,
         job,

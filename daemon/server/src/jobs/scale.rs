@@ -12,9 +12,6 @@ use crate::error::{Answer, EndpointError};
 use crate::evaluation;
 use crate::server::Server;
 
-/// The most allocations that all groups of a job may ask for.
-const MOST: i64 = 50_000;
-
 /// Sets the count of a group, or only notes what a scaler says.
 pub async fn scale(
     server: &Server,
@@ -23,7 +20,6 @@ pub async fn scale(
     id: &str,
     request: ScalingRequest,
 ) -> Answer<(u64, JobRegisterResponse)> {
-    caller.resolve()?;
     let ScalingRequest {
         count,
         error,
@@ -59,7 +55,7 @@ pub async fn scale(
     };
     let previous = found.count;
     if let Some(count) = count {
-        check_bounds(&state, job, group, count).map_err(EndpointError::bad_request)?;
+        check_bounds(&state, job, group, count, server.config().max_job_count()).map_err(EndpointError::bad_request)?;
     }
     // The new count of a periodic or parameterized job applies to its next children.
     let evaluation = (count.is_some() && !nomadd_state::is_parent(job))
@@ -91,7 +87,7 @@ pub async fn scale(
     ))
 }
 
-fn check_bounds(state: &State, job: &Job, group: &str, count: i64) -> Result<(), String> {
+fn check_bounds(state: &State, job: &Job, group: &str, count: i64, max_total: i64) -> Result<(), String> {
     let active = state
         .latest_deployment(&job.namespace, &job.id)
         .is_some_and(|deployment| deployment.status.is_active() && deployment.job_create_index == job.create_index);
@@ -108,8 +104,8 @@ fn check_bounds(state: &State, job: &Job, group: &str, count: i64) -> Result<(),
     }
     let others = job.task_groups.iter().filter(|other| other.name != *group).map(|other| other.count);
     let total = others.fold(count, i64::saturating_add);
-    if total > MOST {
-        return Err(format!("total count was greater than configured job_max_count: {total} > {MOST}"));
+    if total > max_total {
+        return Err(format!("total count was greater than configured job_max_count: {total} > {max_total}"));
     }
     Ok(())
 }

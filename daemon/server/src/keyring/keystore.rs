@@ -1,10 +1,11 @@
 //! The keystore file of a server: the key that its wrappings of root keys are encrypted with. Mode 0600, made once.
 
-use std::fs::{File, OpenOptions};
-use std::io::{Read as _, Write as _};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::fs::File;
+use std::io::Read as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use nomadd_fs::{Durability, write_atomic};
 use nomadd_model::{KeyId, Text};
 use nomadd_state::Wrapping;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
@@ -93,7 +94,7 @@ impl Keystore {
                 if !matches!(made, Some(Ok(()))) {
                     return Err(KeystoreError::Random { path });
                 }
-                write(folder, &path, &bytes).map_err(io("write"))?;
+                write_atomic(&path, &bytes, 0o600, Durability::Synced).map_err(io("write"))?;
                 bytes
             }
             Err(error) => return Err(io("open")(error)),
@@ -125,20 +126,6 @@ impl Keystore {
         bytes.truncate(plain);
         Some(bytes)
     }
-}
-
-/// Writes it beside its place first, so that it is there whole or not at all.
-fn write(folder: &Path, path: &Path, bytes: &[u8]) -> std::io::Result<()> {
-    let beside = path.with_extension("tmp");
-    match std::fs::remove_file(&beside) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&beside)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    std::fs::rename(&beside, path)?;
-    File::open(folder)?.sync_all()
 }
 
 #[cfg(test)]

@@ -32,7 +32,7 @@ impl Held {
         let count: usize = missing.values().sum();
         let ids: Vec<_> = missing.keys().map(ToString::to_string).collect();
         Err(format!(
-            "the snapshot has {count} variables or volume secrets that are encrypted with root keys that this cluster lacks ({}), so nothing was restored: import the keys first with `nomadctl operator root keyring import`, or restore with -force and import them later",
+            "the snapshot has {count} variables, volume secrets or KV entries that are encrypted with root keys that this cluster lacks ({}), so nothing was restored: import the keys first with `nomadctl operator root keyring import`, or restore with -force and import them later",
             ids.join(", ")
         ))
     }

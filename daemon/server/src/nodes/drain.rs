@@ -1,18 +1,16 @@
 //! Operators begin, change and cancel the drain of a node. What then happens to its allocations is `duty::drain`'s.
 
 use nomadd_model::{
-    DrainMetadata, DrainSpec, DrainStrategy, Eligibility, Node, NodeDrainUpdateResponse, NodeId,
+    DesiredTransition, DrainMetadata, DrainSpec, DrainStrategy, Eligibility, Node, NodeDrainUpdateResponse, NodeId,
     NodeUpdateDrainRequest, Time,
 };
 use nomadd_state::{Command, NodeDrainSet};
 
 use super::{event, find, write};
+use crate::allocations;
 use crate::caller::Caller;
 use crate::error::Answer;
 use crate::server::Server;
-
-/// Who asked, while everybody may.
-const ANYBODY: &str = "token:acls-disabled";
 
 /// How a drain ended, or that it has not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,7 +40,6 @@ pub async fn drain(
     id: NodeId,
     request: NodeUpdateDrainRequest,
 ) -> Answer<(u64, NodeDrainUpdateResponse)> {
-    caller.resolve()?;
     // The path says which node; what the body says of that is not looked at, as in Nomad.
     let NodeUpdateDrainRequest { drain_spec, mark_eligible, meta, node_id: _ } = request;
     let state = server.state();
@@ -55,9 +52,14 @@ pub async fn drain(
         (Some(_), None) => Some("Node drain disabled"),
         (None, None) => None,
     };
+    // The drainer marks only what still runs, so a forced drain reaches allocations that are already stopping here.
+    let is_forced = strategy.as_ref().is_some_and(|strategy| strategy.deadline.0 < 0);
+    let force_stop = allocations::force_stop_flag(&state).filter(|_| is_forced);
+    let transition = DesiredTransition { force_stop, ..DesiredTransition::default() };
+    let forced = allocations::mark_stopping(state.allocations_by_node(id), &transition);
     let stage = if strategy.is_some() { Stage::Draining } else { Stage::Canceled };
     let last_drain = message.map(|_| told(node, strategy.as_ref(), stage, now)).map(|told| DrainMetadata {
-        accessor_id: ANYBODY.to_owned(),
+        accessor_id: caller.identity(server),
         meta: if meta.is_empty() { told.meta.clone() } else { meta },
         ..told
     });
@@ -68,6 +70,9 @@ pub async fn drain(
         Command::NodeDrain(NodeDrainSet { id, strategy, mark_eligible, of: None, last_drain, event, evaluations })
     };
     let (index, eval_ids) = write(server, back.then_some(&**node), change).await?;
+    if let Some(command) = forced {
+        server.commit(command).await?;
+    }
     let eval_create_index = if eval_ids.is_empty() { 0 } else { index };
     Ok((index, NodeDrainUpdateResponse { eval_create_index, eval_ids, node_modify_index: index }))
 }

@@ -8,7 +8,7 @@ use nomadd_state::{Command, NodeEventEntry, NodeRegister, NodeStatusSet};
 use crate::error::{Answer, EndpointError};
 use crate::evaluation;
 use crate::liveness::held_for;
-use crate::nodes::{copies, event, write};
+use crate::nodes::{copies, event, log, write};
 use crate::server::Server;
 
 /// A node that is held back asks again not sooner.
@@ -44,6 +44,7 @@ pub(crate) async fn register(server: &Server, mut node: Node, secret: SecretId) 
         let concerned = is_interesting(old.map(AsRef::as_ref), &node).then_some(&*node);
         let change = |evaluations| Command::NodeRegister(NodeRegister { node: node.clone(), secret, evaluations });
         write(server, concerned, change).await?;
+        log::status_reported(&node, old.map(|old| old.status), node.status);
     }
     let ttl = server.heard(id);
     Ok((server.state().index(), held.map_or(ttl, |held| held.min(ttl))))
@@ -98,6 +99,7 @@ pub(crate) async fn heartbeat(server: &Server, id: NodeId, status: NodeStatus) -
             Command::NodeStatus(NodeStatusSet { id, status, event, evaluations, ..NodeStatusSet::default() })
         };
         write(server, concerned, change).await?;
+        log::status_reported(node, Some(node.status), status);
     }
     if status == NodeStatus::Down {
         server.liveness().forget(id);

@@ -40,7 +40,7 @@ fn rpc_error(error: EndpointError) -> RpcError {
     match error.status {
         429 => RpcError::Busy,
         503 => RpcError::Unreachable,
-        _ if error.message == "No cluster leader" => RpcError::NoLeader,
+        _ if error.is_no_leader() => RpcError::NoLeader,
         _ => RpcError::Refused(error.message),
     }
 }

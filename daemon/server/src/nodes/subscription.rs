@@ -215,7 +215,11 @@ impl Subscriber<'_> {
         let order = |job: &Arc<Job>| Arc::as_ptr(job);
         jobs.sort_unstable_by_key(order);
         jobs.dedup_by_key(|job| order(job));
-        let encoded = |job: Arc<Job>| self.server.inboxes().jobs().encoded(&job).map(|encoded| (encoded, job));
+        let encoded = |job: Arc<Job>| {
+            let allocations = message.changed.iter().map(|told| &told.allocation).filter(|found| found.is_of(&job));
+            let encoded = self.server.inboxes().jobs().encoded_for(&job, allocations.map(|found| &found.task_group))?;
+            Ok((encoded, job))
+        };
         let mut jobs = jobs.into_iter().map(encoded).collect::<Result<Vec<(Bytes, Arc<Job>)>, CodecError>>()?;
         while message.changed.len() > 1 && jobs.iter().map(|(job, _)| job.0.len()).sum::<usize>() > MOST_JOBS {
             self.leave_half(&mut message);

@@ -6,14 +6,9 @@ use nomadd_model::{FuzzyMatch, FuzzySearchRequest, FuzzySearchResponse, Job};
 use nomadd_state::State;
 
 use super::{Scope, Visible, contexts, of_context, storage};
+use crate::config::SearchConfig;
 use crate::error::{Answer, EndpointError};
 
-/// The shortest text that is looked for, in characters.
-const SHORTEST: usize = 2;
-/// How many matches of a context are looked at.
-const QUERY: usize = 20;
-/// How many matches a context answers.
-const RESULTS: usize = 100;
 /// Contexts whose ids are UUIDs: searched by prefix.
 const BY_PREFIX: [&str; 3] = ["evals", "deployment", "scaling_policy"];
 /// What fuzzy search finds within jobs.
@@ -44,9 +39,24 @@ pub fn fuzzy_where(
     request: &FuzzySearchRequest,
     visible: Visible<'_>,
 ) -> Answer<FuzzySearchResponse> {
+    fuzzy_with(&SearchConfig::default(), state, namespace, request, visible)
+}
+
+/// [`fuzzy_where`] within the limits of `server.search`.
+pub fn fuzzy_with(
+    config: &SearchConfig,
+    state: &State,
+    namespace: &str,
+    request: &FuzzySearchRequest,
+    visible: Visible<'_>,
+) -> Answer<FuzzySearchResponse> {
+    if !config.fuzzy_enabled {
+        return Err(EndpointError::refused("fuzzy search is not enabled"));
+    }
+    let (min_length, limit) = (config.min_term_length, config.limit_query.min(config.limit_results));
     let length = request.text.chars().count();
-    if length < SHORTEST {
-        let text = format!("fuzzy search query must be at least {SHORTEST} characters, got {length}");
+    if length < min_length {
+        let text = format!("fuzzy search query must be at least {min_length} characters, got {length}");
         return Err(EndpointError::refused(text));
     }
     let within = WITHIN_JOBS.into_iter().find(|known| *known == request.context);
@@ -103,8 +113,8 @@ pub fn fuzzy_where(
             continue;
         }
         matches.sort_by(|a, b| (a.0, &a.1.id, &a.1.scope).cmp(&(b.0, &b.1.id, &b.1.scope)));
-        let truncated = matches.len() > QUERY.min(RESULTS);
-        matches.truncate(QUERY.min(RESULTS));
+        let truncated = matches.len() > limit;
+        matches.truncate(limit);
         response.matches.insert(context.to_owned(), matches.into_iter().map(|(_, found)| found).collect());
         response.truncations.insert(context.to_owned(), truncated);
     }

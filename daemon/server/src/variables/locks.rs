@@ -70,8 +70,7 @@ impl Timers {
 }
 
 /// Takes the lock on a variable, which is created if it does not exist. Items in the request replace the stored ones.
-pub async fn acquire_lock(server: &Server, caller: &Caller, request: Variable) -> Answer<Written> {
-    caller.resolve()?;
+pub async fn acquire_lock(server: &Server, _caller: &Caller, request: Variable) -> Answer<Written> {
     validate::location(&server.state(), &request)?;
     validate::items(&request.items)?;
     let (ttl, delay) = validate::lock_times(&request.lock.clone().unwrap_or_default())?;
@@ -87,8 +86,7 @@ pub async fn acquire_lock(server: &Server, caller: &Caller, request: Variable) -
 }
 
 /// Frees a lock at once and keeps the variable.
-pub async fn release_lock(server: &Server, caller: &Caller, request: Variable) -> Answer<Written> {
-    caller.resolve()?;
+pub async fn release_lock(server: &Server, _caller: &Caller, request: Variable) -> Answer<Written> {
     require_lock_id(&request)?;
     if !request.items.is_empty() {
         return Err(EndpointError::bad_request("lock release operation doesn't take variable items"));
@@ -102,8 +100,7 @@ pub async fn release_lock(server: &Server, caller: &Caller, request: Variable) -
 }
 
 /// Restarts the time of a lock. Nothing is written.
-pub async fn renew_lock(server: &Server, caller: &Caller, request: Variable) -> Answer<Written> {
-    caller.resolve()?;
+pub async fn renew_lock(server: &Server, _caller: &Caller, request: Variable) -> Answer<Written> {
     require_lock_id(&request)?;
     // A deposed leader must not confirm a lock that its successor may free.
     server.barrier().await?;

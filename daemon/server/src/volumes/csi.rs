@@ -43,16 +43,14 @@ pub async fn create(server: &Server, caller: &Caller, volumes: Vec<CSIVolume>) -
 }
 
 /// Removes a volume from the state and leaves its data alone.
-pub async fn deregister(server: &Server, caller: &Caller, namespace: &str, id: &str, force: Force) -> Answer<u64> {
-    caller.resolve()?;
+pub async fn deregister(server: &Server, _caller: &Caller, namespace: &str, id: &str, force: Force) -> Answer<u64> {
     find(&server.state(), namespace, id)?;
     let deregister = CsiVolumeDeregister { namespace: namespace.into(), id: id.into(), force: force == Force::Yes };
     Ok(server.commit(Command::CsiVolumeDeregister(deregister)).await?.index)
 }
 
 /// Deletes a volume and its data. It is first marked in the state, which fails while it has claims and keeps new ones away.
-pub async fn delete(server: &Server, caller: &Caller, namespace: &str, id: &str, secrets: SecretMap) -> Answer<u64> {
-    caller.resolve()?;
+pub async fn delete(server: &Server, _caller: &Caller, namespace: &str, id: &str, secrets: SecretMap) -> Answer<u64> {
     let (key, owned) = (key_of(namespace, id), server.clone());
     to_its_end(server, async move {
         let _lock = owned.volumes().csi_volumes.lock(key.clone()).await;
@@ -74,13 +72,12 @@ pub async fn delete(server: &Server, caller: &Caller, namespace: &str, id: &str,
 /// Releases the claims of a node's ended allocations; with `force` also without the node's confirmation.
 pub async fn detach(
     server: &Server,
-    caller: &Caller,
+    _caller: &Caller,
     namespace: &str,
     id: &str,
     node: NodeId,
     force: Force,
 ) -> Answer<u64> {
-    caller.resolve()?;
     let state = server.state();
     let stored = find(&state, namespace, id)?;
     let mut claims: Vec<_> = stored.claims.iter().filter(|claim| claim.node_id == node).collect();
@@ -101,8 +98,7 @@ pub async fn detach(
 }
 
 /// Plugins are computed from the nodes and jobs that run them, so one that exists is in use, and an unused one is already gone.
-pub async fn delete_plugin(server: &Server, caller: &Caller, id: &str) -> Answer<u64> {
-    caller.resolve()?;
+pub async fn delete_plugin(server: &Server, _caller: &Caller, id: &str) -> Answer<u64> {
     let index = server.barrier().await?;
     if server.state().csi_plugin(id).is_some() {
         return Err(EndpointError::refused(format!(
@@ -118,11 +114,10 @@ pub(super) fn find(state: &State, namespace: &str, id: &str) -> Answer<Arc<Store
 
 async fn define_all(
     server: &Server,
-    caller: &Caller,
+    _caller: &Caller,
     volumes: Vec<CSIVolume>,
     origin: Origin,
 ) -> Answer<(u64, Vec<CSIVolume>)> {
-    caller.resolve()?;
     if !(1..=MAX_VOLUMES).contains(&volumes.len()) {
         return Err(EndpointError::bad_request(format!("a request must define 1 to {MAX_VOLUMES} volumes")));
     }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use nomadd_model::{SecretMap, Time};
-use nomadd_runtime::TaskKind;
+use nomadd_runtime::{Backoff, TaskKind};
 use nomadd_state::{JobKey, ReleaseAction, State, Table, WatchKey};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -85,14 +85,14 @@ pub(crate) async fn run(server: Server) {
 
 /// Repeats a piece of work until nothing more can be done about it.
 async fn perform(server: Server, work: Work, finished: mpsc::Sender<Work>) {
-    let (mut backoff, mut logged) = (MIN_BACKOFF, None);
+    let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&server.runtime().seeds, 0.25);
+    let mut logged = None;
     while let Err(error) = attempt(&server, &work).await {
         if logged.as_ref() != Some(&error) {
             tracing::warn!(?work, %error, "a volume operation failed; it will be tried again");
             logged = Some(error);
         }
-        tokio::time::sleep(backoff + server.runtime().seeds.jitter(backoff / 4)).await;
-        backoff = (backoff * 2).min(MAX_BACKOFF);
+        backoff.sleep().await;
     }
     let _loop_ended = finished.send(work).await;
 }

@@ -104,7 +104,7 @@ async fn what_runs_of_a_purged_job_is_looked_at_again_when_its_evaluation_has_fa
 
 /// The next evaluation that is due. The leader lets nobody wait for longer than a few seconds.
 async fn given(leader: &InProcess) -> EvaluationDequeueResponse {
-    let request = EvaluationDequeueRequest { wait: Duration::from_secs(60), worker: 7 };
+    let request = EvaluationDequeueRequest { wait: Duration::from_secs(60), worker: 7, schedulers: Vec::new() };
     loop {
         let given: EvaluationDequeueResponse = call(leader, Method::EvaluationDequeue, &request).await.unwrap();
         if given.evaluation.is_some() {

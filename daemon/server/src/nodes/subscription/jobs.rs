@@ -1,55 +1,103 @@
-//! Job versions as they are sent to nodes, encoded once for all of them. Bounded; what is not here is encoded again.
+//! Job versions in the form that is sent to nodes, with a bounded cache so that a job is encoded once for all nodes.
+//!
+//! A job with many groups is cut down to the groups of the allocations in the message. Otherwise the bytes sent would grow with the
+//! square of the number of groups.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-use nomadd_model::{Bytes, Job};
+use nomadd_model::{Bytes, Job, Text};
 use nomadd_rpc::{CodecError, encode};
 
-/// So many jobs are kept.
-const MOST: usize = 256;
-/// Jobs with more bytes than this are not kept.
-const LARGE: usize = 64 << 10;
+/// How many jobs are cached.
+const MAX_CACHED_JOBS: usize = 256;
+/// Larger encodings are not cached.
+const MAX_CACHED_BYTES: usize = 64 << 10;
+/// A job with up to this many groups is sent whole, which lets all nodes share one encoding.
+const MAX_WHOLE_GROUPS: usize = 4;
 
-/// Encoded jobs, by where they are in memory. The place of one that has gone is held, so that no other can be there.
+/// Encoded jobs by their address in memory. The `Weak` keeps the address of a dropped job from being reused.
 #[derive(Debug, Default)]
-pub(crate) struct EncodedJobs(Mutex<BTreeMap<usize, (Weak<Job>, Bytes)>>);
+pub(crate) struct EncodedJobs(Mutex<BTreeMap<usize, (Weak<Job>, Cached)>>);
+
+#[derive(Clone, Debug)]
+enum Cached {
+    Whole(Bytes),
+    /// The job without its groups.
+    Header(Arc<Job>),
+}
 
 impl EncodedJobs {
-    /// The job, encoded.
-    pub(crate) fn encoded(&self, job: &Arc<Job>) -> Result<Bytes, CodecError> {
-        let place = Arc::as_ptr(job) as usize;
-        if let Some((_, encoded)) = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&place) {
-            return Ok(encoded.clone());
-        }
-        let encoded = Bytes(encode(&**job)?);
-        if encoded.0.len() <= LARGE {
-            let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            if kept.len() >= MOST {
-                kept.clear();
+    /// Encodes a job with at least the named groups.
+    pub(crate) fn encoded_for<'a>(
+        &self,
+        job: &Arc<Job>,
+        groups: impl Iterator<Item = &'a Text>,
+    ) -> Result<Bytes, CodecError> {
+        match self.cached(job)? {
+            Cached::Whole(encoded) => Ok(encoded),
+            Cached::Header(header) => {
+                let names: BTreeSet<&Text> = groups.collect();
+                let task_groups = job.task_groups.iter().filter(|group| names.contains(&group.name)).cloned().collect();
+                encode(&Job { task_groups, ..Job::clone(&header) }).map(Bytes)
             }
-            kept.insert(place, (Arc::downgrade(job), encoded.clone()));
         }
-        Ok(encoded)
+    }
+
+    fn cached(&self, job: &Arc<Job>) -> Result<Cached, CodecError> {
+        let address = Arc::as_ptr(job) as usize;
+        if let Some((_, cached)) = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&address) {
+            return Ok(cached.clone());
+        }
+        let cached = if job.task_groups.len() <= MAX_WHOLE_GROUPS {
+            Cached::Whole(Bytes(encode(&**job)?))
+        } else {
+            Cached::Header(Arc::new(Job { task_groups: Vec::new(), ..Job::clone(job) }))
+        };
+        if !matches!(&cached, Cached::Whole(encoded) if encoded.0.len() > MAX_CACHED_BYTES) {
+            let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            if cache.len() >= MAX_CACHED_JOBS {
+                cache.clear();
+            }
+            cache.insert(address, (Arc::downgrade(job), cached.clone()));
+        }
+        Ok(cached)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use nomadd_model::TaskGroup;
+    use nomadd_rpc::decode;
+
     use super::*;
 
     #[test]
-    fn a_job_is_encoded_once_and_no_more_than_some_are_kept() {
+    fn a_job_is_encoded_once_and_the_cache_is_bounded() {
         let jobs = EncodedJobs::default();
+        let encoded = |job: &Arc<Job>| jobs.encoded_for(job, std::iter::empty()).unwrap();
         let job = Arc::new(Job { id: "a".into(), ..Job::default() });
-        let first = jobs.encoded(&job).unwrap();
-        assert_eq!(nomadd_rpc::decode::<Job>(&first.0).unwrap(), *job);
-        assert_eq!(jobs.encoded(&job).unwrap(), first);
-        assert_eq!((jobs.0.lock().unwrap().len(), Arc::strong_count(&job)), (1, 1), "it goes with who has it");
-        let others: Vec<_> = (0..MOST).map(|n| Arc::new(Job { version: n as u64 + 1, ..Job::default() })).collect();
+        let first = encoded(&job);
+        assert_eq!(decode::<Job>(&first.0).unwrap(), *job);
+        assert_eq!(encoded(&job), first);
+        assert_eq!((jobs.0.lock().unwrap().len(), Arc::strong_count(&job)), (1, 1), "the cache does not keep it alive");
+        let others: Vec<_> =
+            (0..MAX_CACHED_JOBS).map(|n| Arc::new(Job { version: n as u64 + 1, ..Job::default() })).collect();
         for other in &others {
-            assert_eq!(nomadd_rpc::decode::<Job>(&jobs.encoded(other).unwrap().0).unwrap().version, other.version);
+            assert_eq!(decode::<Job>(&encoded(other).0).unwrap().version, other.version);
         }
-        assert!(jobs.0.lock().unwrap().len() <= MOST);
+        assert!(jobs.0.lock().unwrap().len() <= MAX_CACHED_JOBS);
+    }
+
+    #[test]
+    fn the_bytes_for_one_allocation_do_not_grow_with_the_number_of_groups() {
+        let for_one_group = |count: usize| {
+            let group = |n| TaskGroup { name: format!("g{n}").into(), ..TaskGroup::default() };
+            let job = Arc::new(Job { id: "a".into(), task_groups: (0..count).map(group).collect(), ..Job::default() });
+            EncodedJobs::default().encoded_for(&job, std::iter::once(&Text::from("g7"))).unwrap()
+        };
+        assert_eq!(for_one_group(50), for_one_group(500));
+        let sent: Job = decode(&for_one_group(500).0).unwrap();
+        assert_eq!((&*sent.id, sent.task_groups.len(), &*sent.task_groups[0].name), ("a", 1, "g7"));
     }
 }

@@ -1,0 +1,123 @@
+//! Explains why a new cluster has not bootstrapped, from what gossip reports. Pure.
+
+use nomadd_gossip::Status;
+
+use super::Told;
+
+/// How many servers a message lists by name.
+const MAX_NAMED: usize = 5;
+
+/// Why fewer than `expect` servers of `region` are ready to bootstrap. `join_failure` is the last error of a gossip join.
+pub(super) fn missing_servers(servers: &[Told], region: &str, expect: u32, join_failure: Option<&str>) -> String {
+    let (local, foreign): (Vec<&Told>, Vec<&Told>) = servers.iter().partition(|server| server.region == region);
+    let is_alive = |server: &Told| server.status == Status::Alive;
+    let ready = local.iter().filter(|server| is_alive(server) && server.expect == expect).count();
+    let mut causes = Vec::new();
+    let elsewhere = foreign.iter().filter(|server| is_alive(server));
+    if let Some(names) = list(elsewhere.map(|server| format!("{} (region {:?})", server.name, server.region.as_str())))
+    {
+        causes.push(format!(
+            "servers of other regions do not count: {names}; give all servers of one cluster the same `region`"
+        ));
+    }
+    let passive = local.iter().filter(|server| is_alive(server) && server.expect == 0);
+    if let Some(names) = list(passive.map(|server| server.name.to_string())) {
+        causes.push(format!(
+            "servers without bootstrap_expect do not count: {names}; set bootstrap_expect = {expect} there"
+        ));
+    }
+    let failed = local.iter().filter(|server| server.status == Status::Failed);
+    if let Some(names) = list(failed.map(|server| server.name.to_string())) {
+        causes.push(format!("failed servers do not count: {names}; start them, or check their gossip port"));
+    }
+    causes.extend(join_failure.map(|error| format!("the last join failed: {error}")));
+    if causes.is_empty() {
+        causes.push("add the others with server_join, or with 'nomadctl server join ADDRESS'".to_owned());
+    }
+    format!(
+        "{ready} of the {expect} servers of bootstrap_expect have joined in region {region:?}; {}",
+        causes.join("; ")
+    )
+}
+
+/// Why a server without `bootstrap_expect` is in no cluster. `servers` includes that server.
+pub(super) fn not_added(servers: &[Told], region: &str, join_failure: Option<&str>) -> String {
+    let alive = || servers.iter().filter(|server| server.status == Status::Alive);
+    let foreign = list(alive().filter(|server| server.region != region).map(|server| server.name.to_string()));
+    let cause = match (foreign, join_failure) {
+        _ if alive().filter(|server| server.region == region).count() > 1 => {
+            "if the cluster is new, set bootstrap_expect on its servers".to_owned()
+        }
+        (Some(names), _) => format!("all servers that it knows belong to other regions: {names}; check `region`"),
+        (None, Some(error)) => format!("the last join failed: {error}"),
+        (None, None) => "it knows no other server yet".to_owned(),
+    };
+    format!("this server has no bootstrap_expect and waits for the leader of region {region:?} to add it; {cause}")
+}
+
+/// Why a server that gossip reports alive does not answer an RPC.
+pub(super) fn unreachable_rpc(server: &Told, error: &impl std::fmt::Display) -> String {
+    format!(
+        "{} is alive in gossip, but RPC to {} fails ({error}); check that both servers have the same `tls` settings and CA, and check its advertise.rpc and the firewall",
+        server.name, server.rpc
+    )
+}
+
+fn list(names: impl Iterator<Item = String>) -> Option<String> {
+    let mut names: Vec<String> = names.collect();
+    names.sort();
+    if names.len() > MAX_NAMED {
+        let rest = names.split_off(MAX_NAMED);
+        names.push(format!("and {} more", rest.len()));
+    }
+    (!names.is_empty()).then(|| names.join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use nomadd_model::NodeId;
+    use nomadd_raft::ServerId;
+
+    use super::*;
+
+    fn server(name: &str, region: &str, expect: u32) -> Told {
+        Told {
+            id: ServerId(NodeId([1; 16])),
+            name: format!("{name}.{region}").into(),
+            region: region.into(),
+            rpc: "127.0.0.1:4647".to_owned(),
+            expect,
+            status: Status::Alive,
+        }
+    }
+
+    #[test]
+    fn servers_of_other_regions_are_named_and_no_join_is_advised() {
+        let servers = [server("a", "north", 3), server("b", "south", 3), server("c", "west", 3)];
+        let text = missing_servers(&servers, "north", 3, None);
+        assert!(text.starts_with("1 of the 3 servers"), "{text}");
+        assert!(text.contains(r#"b.south (region "south"), c.west (region "west")"#), "{text}");
+        assert!(!text.contains("server join"), "{text}");
+    }
+
+    #[test]
+    fn servers_without_bootstrap_expect_failed_servers_and_join_errors_are_named() {
+        let failed = Told { status: Status::Failed, ..server("c", "global", 3) };
+        let servers = [server("a", "global", 3), server("b", "global", 0), failed];
+        let text = missing_servers(&servers, "global", 3, Some("wrong gossip key"));
+        for cause in ["without bootstrap_expect do not count: b.global", "do not count: c.global", "wrong gossip key"] {
+            assert!(text.contains(cause), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_server_that_joined_only_another_region_is_told_so() {
+        let text = not_added(&[server("a", "north", 0), server("b", "south", 1)], "north", None);
+        assert!(text.contains("belong to other regions: b.south"), "{text}");
+    }
+
+    #[test]
+    fn a_join_is_advised_when_no_other_server_is_known() {
+        assert!(missing_servers(&[server("a", "global", 3)], "global", 3, None).contains("nomadctl server join"));
+    }
+}

@@ -1,0 +1,73 @@
+//! Overrides that reach an allocation whose client does not finish stopping it, as with a poststop task that hangs.
+
+use nomadd_model::{AllocationId, DesiredStatus, DrainSpec, Duration, NodeUpdateDrainRequest};
+use nomadd_server::jobs::{self, StopOptions};
+use nomadd_server::{Caller, allocations, nodes};
+
+use crate::harness::{Behaviour, FakeNode, Host, job, live, running};
+
+/// A job that runs on a node which no longer reports.
+async fn unresponsive() -> (Host, FakeNode, AllocationId) {
+    let host = Host::start(|_| ()).await;
+    let node = FakeNode::start(&host, 1, Behaviour::Run).await;
+    host.register(job("web", |_| ())).await;
+    host.until("it runs", |state| (running(state, "web") == 1).then_some(())).await;
+    let id = live(&host.server.state(), "web")[0].id;
+    node.stop();
+    (host, node, id)
+}
+
+async fn stop(host: &Host, id: AllocationId, options: StopOptions) {
+    jobs::deregister(&host.server, &Caller::anonymous(), "default", "web", options).await.unwrap();
+    host.until("it is stopping", |state| (state.allocation(id)?.desired_status == DesiredStatus::Stop).then_some(()))
+        .await;
+}
+
+async fn drain(host: &Host, node: &FakeNode, deadline: Duration) {
+    let drain_spec = Some(DrainSpec { deadline, ..DrainSpec::default() });
+    let request = NodeUpdateDrainRequest { drain_spec, ..NodeUpdateDrainRequest::default() };
+    nodes::drain(&host.server, &Caller::anonymous(), node.id, request).await.unwrap();
+}
+
+fn is_forced(host: &Host, id: AllocationId) -> bool {
+    host.server.state().allocation(id).unwrap().desired_transition.force_stop == Some(true)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_forced_drain_reaches_an_allocation_that_is_already_stopping() {
+    let (host, node, id) = unresponsive().await;
+    stop(&host, id, StopOptions::default()).await;
+    drain(&host, &node, Duration::from_secs(3600)).await;
+    assert!(!is_forced(&host, id));
+    drain(&host, &node, Duration(-1)).await;
+    assert!(is_forced(&host, id));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_forced_drain_forces_the_allocations_that_it_stops() {
+    let (host, node, id) = unresponsive().await;
+    drain(&host, &node, Duration(-1)).await;
+    host.until("it is forced", |state| state.allocation(id)?.desired_transition.force_stop.filter(|forced| *forced))
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_shutdown_delay_reaches_the_allocations_of_a_job_that_is_already_purged() {
+    let (host, _node, id) = unresponsive().await;
+    let purge = StopOptions { purge: true, ..StopOptions::default() };
+    stop(&host, id, purge).await;
+    assert!(!is_forced(&host, id));
+    stop(&host, id, StopOptions { no_shutdown_delay: true, ..purge }).await;
+    assert!(is_forced(&host, id));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_second_alloc_stop_without_shutdown_delay_forces_it() {
+    let (host, _node, id) = unresponsive().await;
+    let options = allocations::StopOptions { no_shutdown_delay: true, reschedule: true };
+    allocations::stop_with(&host.server, &Caller::anonymous(), id, options).await.unwrap();
+    assert_eq!(host.server.state().allocation(id).unwrap().desired_transition.reschedule, Some(true));
+    assert!(!is_forced(&host, id));
+    allocations::stop_with(&host.server, &Caller::anonymous(), id, options).await.unwrap();
+    assert!(is_forced(&host, id));
+}
