@@ -82,6 +82,8 @@ noun! {
     /// What servers want to happen to an allocation next.
     pub struct DesiredTransition {
         pub force_reschedule: Option<bool> = "ForceReschedule",
+        /// Not in Nomad: the client also stops poststop tasks, after their `kill_timeout`. Since command set 2.
+        pub force_stop: Option<bool> = "ForceStop" [omit],
         pub migrate: Option<bool> = "Migrate",
         pub migrate_disable_placement: Option<bool> = "MigrateDisablePlacement",
         pub no_shutdown_delay: Option<bool> = "NoShutdownDelay",

@@ -7,6 +7,9 @@ use crate::words;
 /// The node attribute that lists the features, separated by commas. Clients of release 0.1 do not set it.
 pub const FEATURES_ATTRIBUTE: &str = "nomadd.features";
 
+/// The node attribute that holds `client.max_kill_timeout` as a duration. It is absent when the default applies.
+pub const MAX_KILL_TIMEOUT_ATTRIBUTE: &str = "nomadd.max_kill_timeout";
+
 words! {
     /// A capability that clients of earlier releases lack.
     pub enum Feature {

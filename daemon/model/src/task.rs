@@ -14,6 +14,9 @@ use crate::spec::{
 };
 use crate::value::{Duration, Text};
 
+/// The names under which jobs can select the container driver.
+pub const CONTAINER_DRIVERS: [&str; 3] = ["docker", "oci", "podman"];
+
 noun! {
     /// One process of a group.
     pub struct Task {

@@ -11,7 +11,7 @@ use crate::job::Job;
 use crate::resources::{NetworkResource, Resources};
 use crate::service::Service;
 use crate::spec::{Consul, ConsulConnect};
-use crate::task::Task;
+use crate::task::{CONTAINER_DRIVERS, Task};
 use crate::value::Text;
 
 /// The first thing found that makes an update destructive.
@@ -60,8 +60,9 @@ pub fn tasks_updated(old: &Job, new: &Job, group: &str) -> Option<Difference> {
     if a.restart_policy.render_templates != b.restart_policy.render_templates {
         return of_group("restart.render_templates");
     }
+    let new_tasks: BTreeMap<&Text, &Task> = b.tasks.iter().map(|task| (&task.name, task)).collect();
     a.tasks.iter().find_map(|task| {
-        let what = match b.tasks.iter().find(|other| other.name == task.name) {
+        let what = match new_tasks.get(&task.name) {
             Some(other) => task_updated(task, other, (old, a), (new, b)),
             None => Some("name"),
         };
@@ -98,11 +99,9 @@ fn task_updated(a: &Task, b: &Task, old: (&Job, &TaskGroup), new: (&Job, &TaskGr
         affinities: _,
         constraints: _,
         dispatch_payload: _,
-        kill_signal: _,
         kill_timeout: _,
         kind: _,
         leader: _,
-        lifecycle: _,
         meta: _,
         name: _,
         scaling_policies: _,
@@ -117,6 +116,8 @@ fn task_updated(a: &Task, b: &Task, old: (&Job, &TaskGroup), new: (&Job, &TaskGr
         env,
         identities,
         identity,
+        kill_signal,
+        lifecycle,
         log_config,
         resources,
         restart_policy: _,
@@ -127,6 +128,7 @@ fn task_updated(a: &Task, b: &Task, old: (&Job, &TaskGroup), new: (&Job, &TaskGr
         volume_mounts,
     } = a;
     let renders = |task: &Task| task.restart_policy.as_ref().is_some_and(|restart| restart.render_templates);
+    let is_container = CONTAINER_DRIVERS.contains(&driver.as_str());
     let different = [
         ("driver", *driver != b.driver),
         ("user", *user != b.user),
@@ -141,6 +143,12 @@ fn task_updated(a: &Task, b: &Task, old: (&Job, &TaskGroup), new: (&Job, &TaskGr
         ("volume_mount", *volume_mounts != b.volume_mounts),
         ("identity", *identity != b.identity || *identities != b.identities),
         ("logs.disabled", log_config.disabled != b.log_config.disabled),
+        // The executor reads its log limits once, when the task starts.
+        ("logs", !log_config.disabled && *log_config != b.log_config),
+        ("lifecycle", *lifecycle != b.lifecycle),
+        // A container falls back to its image's STOPSIGNAL, which is resolved when it starts.
+        ("kill_signal", is_container && kill_signal.is_empty() != b.kill_signal.is_empty()),
+        ("vault_namespace", vault.is_some() && old.0.vault_namespace != new.0.vault_namespace),
         ("restart.render_templates", renders(a) != renders(b)),
         ("network", networks_updated(&resources.networks, &b.resources.networks)),
         ("resources", resources_updated(resources, &b.resources)),
@@ -148,7 +156,8 @@ fn task_updated(a: &Task, b: &Task, old: (&Job, &TaskGroup), new: (&Job, &TaskGr
     if let Some((what, _)) = different.into_iter().find(|(_, different)| *different) {
         return Some(what);
     }
-    (old.0.merged_meta(old.1, a) != new.0.merged_meta(new.1, b)).then_some("meta")
+    let is_same_meta = a.meta == b.meta && old.1.meta == new.1.meta && old.0.meta == new.0.meta;
+    (!is_same_meta && old.0.merged_meta(old.1, a) != new.0.merged_meta(new.1, b)).then_some("meta")
 }
 
 /// Networks by what was asked for; a port that a plan filled in is no difference.
@@ -286,12 +295,26 @@ mod tests {
     }
 
     #[test]
+    fn settings_that_a_client_cannot_apply_to_a_running_task_are_destructive() {
+        assert_eq!(after(|job| job.task_groups[0].tasks[0].log_config.max_files = 3), Some("logs"));
+        assert_eq!(after(|job| job.task_groups[0].tasks[0].log_config.max_file_size_mb = 3), Some("logs"));
+        assert_eq!(after(|job| job.task_groups[0].tasks[0].lifecycle = Some(Default::default())), Some("lifecycle"));
+        let container = |signal: &str| {
+            let mut job = job();
+            job.task_groups[0].tasks[0].driver = "docker".into();
+            job.task_groups[0].tasks[0].kill_signal = signal.into();
+            job
+        };
+        let what = |old, new| tasks_updated(&container(old), &container(new), "g").map(|difference| difference.what);
+        assert_eq!((what("SIGHUP", ""), what("SIGHUP", "SIGINT")), (Some("kill_signal"), None));
+    }
+
+    #[test]
     fn what_servers_and_services_use_is_in_place() {
         assert_eq!(after(|job| job.priority = 70), None);
         assert_eq!(after(|job| job.task_groups[0].count = 7), None);
         assert_eq!(after(|job| job.task_groups[0].restart_policy.attempts = 9), None);
         assert_eq!(after(|job| job.task_groups[0].tasks[0].kill_signal = "SIGHUP".into()), None);
-        assert_eq!(after(|job| job.task_groups[0].tasks[0].log_config.max_files = 3), None);
         assert_eq!(after(|job| job.task_groups[0].services.push(Service::default())), None);
         assert_eq!(after(|job| job.task_groups[0].consul = Some(Consul::default())), None);
     }

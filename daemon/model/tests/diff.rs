@@ -136,7 +136,7 @@ fn a_change_is_found_in_its_block_and_labelled_by_what_it_forces() {
     assert_eq!((group, task), (none.clone(), pair("KillSignal", "Added")));
     assert_eq!(forces, ["forces create/destroy update"]);
     let (_, task, forces) = change(|job| job["TaskGroups"][0]["Tasks"][0]["LogConfig"] = json!({"MaxFiles": 3}));
-    assert_eq!((task, forces), (pair("LogConfig", "Edited"), vec!["forces in-place update".to_owned()]));
+    assert_eq!((task, forces), (pair("LogConfig", "Edited"), vec!["forces create/destroy update".to_owned()]));
     let (_, task, forces) = change(|job| job["TaskGroups"][0]["Tasks"][0]["RestartPolicy"] = json!({"Attempts": 9}));
     assert_eq!((task, forces), (pair("RestartPolicy", "Edited"), vec!["forces in-place update".to_owned()]));
     let (_, task, _) = change(|job| job["TaskGroups"][0]["Tasks"][0]["Config"]["map"][0]["k"] = json!(2));

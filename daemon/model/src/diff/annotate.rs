@@ -67,7 +67,6 @@ fn replaces(task: &TaskDiff) -> bool {
     task.fields.iter().filter(differs).any(|field| field.name != "KillTimeout")
         || task.objects.iter().filter(|object| object.kind != "None").any(|object| match object.name.as_str() {
             "Service" | "Constraint" | "Affinity" | "Spread" => false,
-            "LogConfig" => object.fields.iter().filter(differs).any(|field| field.name == "Disabled"),
             "RestartPolicy" => object.fields.iter().filter(differs).any(|field| field.name == "RenderTemplates"),
             _ => true,
         })

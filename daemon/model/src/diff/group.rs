@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::object::{
-    Flat, Kind, block, edited, fields, flatten, from_flat, named_blocks, plain, set, set_of_blocks, words,
+    Flat, Kind, block, edited, fields, flatten, from_flat, index_by, named_blocks, plain, set, set_of_blocks, words,
 };
 use super::{Detail, of, service, spreads, task};
 use crate::group::{ScalingPolicy, TaskGroup};
@@ -16,15 +16,9 @@ use crate::value::Text;
 /// The groups of two jobs, matched and ordered by name; those that are equal are there as `None`.
 pub(super) fn groups(old: Option<&Job>, new: Option<&Job>, detail: Detail) -> Vec<TaskGroupDiff> {
     let (old, new) = (of(old, |job| &job.task_groups), of(new, |job| &job.task_groups));
-    let names: BTreeSet<&Text> = old.iter().chain(new).map(|group| &group.name).collect();
-    let find = |groups: &'_ [TaskGroup], name: &Text| groups.iter().position(|group| group.name == *name);
-    names
-        .into_iter()
-        .map(|name| {
-            let (old, new) = (find(old, name).map(|index| &old[index]), find(new, name).map(|index| &new[index]));
-            group(name, old, new, detail)
-        })
-        .collect()
+    let (old, new) = (index_by(old, |group| group.name.clone()), index_by(new, |group| group.name.clone()));
+    let names: BTreeSet<&Text> = old.keys().chain(new.keys()).collect();
+    names.into_iter().map(|name| group(name, old.get(name).copied(), new.get(name).copied(), detail)).collect()
 }
 
 fn group(name: &Text, old: Option<&TaskGroup>, new: Option<&TaskGroup>, detail: Detail) -> TaskGroupDiff {

@@ -208,31 +208,44 @@ pub(super) fn set<T: Serialize + PartialEq>(name: &str, old: &[T], new: &[T], de
 }
 
 /// As `set`; `compare` is called with one side only, for what the other side does not have.
-pub(super) fn set_of_blocks<T: PartialEq>(
+pub(super) fn set_of_blocks<T: Serialize + PartialEq>(
     old: &[T],
     new: &[T],
     compare: impl Fn(Option<&T>, Option<&T>) -> Option<ObjectDiff>,
 ) -> Vec<ObjectDiff> {
-    let gone = old.iter().filter(|block| !new.contains(block)).filter_map(|block| compare(Some(block), None));
-    let come = new.iter().filter(|block| !old.contains(block)).filter_map(|block| compare(None, Some(block)));
+    if old == new {
+        return Vec::new();
+    }
+    // Blocks have no order or hash of their own, so they are indexed by their JSON.
+    let key = |block: &T| serde_json::to_string(block).unwrap_or_default();
+    let (in_old, in_new) = (index_by(old, key), index_by(new, key));
+    let gone =
+        old.iter().filter(|block| !in_new.contains_key(&key(block))).filter_map(|block| compare(Some(block), None));
+    let come =
+        new.iter().filter(|block| !in_old.contains_key(&key(block))).filter_map(|block| compare(None, Some(block)));
     let mut objects: Vec<ObjectDiff> = gone.chain(come).collect();
     objects.sort_by(object_order);
     objects
 }
 
 /// A list of blocks that `key` names; those with the same key are compared with each other.
-pub(super) fn named_blocks<T: PartialEq, K: PartialEq>(
+pub(super) fn named_blocks<T, K: Ord>(
     old: &[T],
     new: &[T],
     key: impl Fn(&T) -> K,
     compare: impl Fn(Option<&T>, Option<&T>) -> Option<ObjectDiff>,
 ) -> Vec<ObjectDiff> {
-    let partner = |block: &T, others: &[T]| others.iter().position(|other| key(other) == key(block));
-    let kept = old.iter().map(|block| (Some(block), partner(block, new).and_then(|index| new.get(index))));
-    let come = new.iter().filter(|block| partner(block, old).is_none()).map(|block| (None, Some(block)));
+    let (in_old, in_new) = (index_by(old, &key), index_by(new, &key));
+    let kept = old.iter().map(|block| (Some(block), in_new.get(&key(block)).copied()));
+    let come = new.iter().filter(|block| !in_old.contains_key(&key(block))).map(|block| (None, Some(block)));
     let mut objects: Vec<ObjectDiff> = kept.chain(come).filter_map(|(old, new)| compare(old, new)).collect();
     objects.sort_by(object_order);
     objects
+}
+
+/// Indexes blocks by `key`. Of several with one key, the first is used.
+pub(super) fn index_by<T, K: Ord>(blocks: &[T], key: impl Fn(&T) -> K) -> BTreeMap<K, &T> {
+    blocks.iter().rev().map(|block| (key(block), block)).collect()
 }
 
 fn field_order(a: &FieldDiff, b: &FieldDiff) -> Ordering {

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::object::{
-    Kind, block, edited, fields, flatten, flatten_deep, from_flat, named_blocks, plain, set, set_of_blocks, words,
+    Kind, block, edited, fields, flatten, flatten_deep, from_flat, index_by, named_blocks, plain, set, set_of_blocks,
+    words,
 };
 use super::{Detail, group, of, service};
 use crate::plan::{ObjectDiff, TaskDiff};
@@ -14,14 +15,9 @@ use crate::value::Text;
 
 /// Tasks matched and ordered by name; those that are equal are there as `None`.
 pub(super) fn tasks(old: &[Task], new: &[Task], detail: Detail) -> Vec<TaskDiff> {
-    let names: BTreeSet<&Text> = old.iter().chain(new).map(|task| &task.name).collect();
-    names
-        .into_iter()
-        .map(|name| {
-            let find = |task: &&Task| task.name == *name;
-            task(name, old.iter().find(find), new.iter().find(find), detail)
-        })
-        .collect()
+    let (old, new) = (index_by(old, |task| task.name.clone()), index_by(new, |task| task.name.clone()));
+    let names: BTreeSet<&Text> = old.keys().chain(new.keys()).collect();
+    names.into_iter().map(|name| task(name, old.get(name).copied(), new.get(name).copied(), detail)).collect()
 }
 
 fn task(name: &Text, old: Option<&Task>, new: Option<&Task>, detail: Detail) -> TaskDiff {
