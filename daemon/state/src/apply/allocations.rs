@@ -192,8 +192,8 @@ impl Applier<'_> {
             let changed = self.change_allocation(entry.id, None, |allocation| {
                 merge(&mut allocation.desired_transition, &entry.transition);
                 allocation.modify_index = index;
-                if entry.transition.no_shutdown_delay.is_some() {
-                    // Of all wishes the only one that its node carries out.
+                if entry.transition.no_shutdown_delay.is_some() || entry.transition.force_stop.is_some() {
+                    // These are the only transitions that the client acts on.
                     allocation.alloc_modify_index = index;
                 }
                 allocation.modify_time = now.unix_nanos();
@@ -211,10 +211,17 @@ impl Applier<'_> {
 
 /// What the later wish says counts; what it leaves open stays.
 fn merge(transition: &mut DesiredTransition, later: &DesiredTransition) {
-    let DesiredTransition { force_reschedule, migrate, migrate_disable_placement, no_shutdown_delay, reschedule } =
-        later;
+    let DesiredTransition {
+        force_reschedule,
+        force_stop,
+        migrate,
+        migrate_disable_placement,
+        no_shutdown_delay,
+        reschedule,
+    } = later;
     let parts = [
         (&mut transition.force_reschedule, force_reschedule),
+        (&mut transition.force_stop, force_stop),
         (&mut transition.migrate, migrate),
         (&mut transition.migrate_disable_placement, migrate_disable_placement),
         (&mut transition.no_shutdown_delay, no_shutdown_delay),

@@ -6,7 +6,7 @@ use nomadd_model::update::specification_changed;
 use nomadd_model::{AllocationId, Job, JobStatus, Text, Time};
 
 use super::{Applier, summaries, versions};
-use crate::command::{JobDelete, JobDeregister, JobRegister};
+use crate::command::{CommandSet, JobDelete, JobDeregister, JobRegister};
 use crate::event::{EventKind, Subject};
 use crate::key::JobKey;
 use crate::response::{Refused, Response};
@@ -105,6 +105,18 @@ impl Applier<'_> {
         touched.summary = true;
     }
 
+    /// Writes a version that the server derives from the current one by a stop or a scale. It inherits that version's source,
+    /// except under the first command set, whose servers would not store it.
+    pub(crate) fn put_derived_version(&mut self, key: &JobKey, job: Job, current: &Arc<Job>, tracked: u64) {
+        // Read first: writing the new version may drop the current one from the history.
+        let source = self.state.job_submission(&key.namespace, &key.id, current.version).cloned();
+        let source = source.filter(|_| self.state.command_set >= CommandSet::SECOND);
+        self.put_job(key, Arc::new(job), Some(current), tracked);
+        if let (Some(source), Some(record)) = (source, self.existing_record_mut(key)) {
+            record.submissions.insert(current.version.saturating_add(1), source);
+        }
+    }
+
     /// Takes a job from the children of one job to those of another; an empty name is no job.
     fn change_parent(&mut self, key: &JobKey, status: JobStatus, old: &str, new: &str) {
         if old == new {
@@ -142,7 +154,8 @@ impl Applier<'_> {
             return not_found("job", &id);
         };
         if no_shutdown_delay {
-            self.skip_shutdown_delay(&key);
+            let force_stop = purge && self.state.command_set >= CommandSet::SECOND;
+            self.skip_shutdown_delay(&key, force_stop.then_some(true));
         }
         let changed = purge || !job.stop;
         if purge {
@@ -154,15 +167,15 @@ impl Applier<'_> {
             if submit_time != 0 {
                 stopped.submit_time = submit_time;
             }
-            self.put_job(&key, Arc::new(stopped), Some(&job), 0);
+            self.put_derived_version(&key, stopped, &job, 0);
             self.event(EventKind::JobDeregistered, Subject::Job(key.clone()));
         }
         self.evaluations(evaluation);
         self.job_response(&key, changed)
     }
 
-    /// Also for those that are ending: their nodes hear of it.
-    fn skip_shutdown_delay(&mut self, key: &JobKey) {
+    /// Marks every allocation that its client has not finished, including those that are already stopping.
+    fn skip_shutdown_delay(&mut self, key: &JobKey, force_stop: Option<bool>) {
         let live: Vec<AllocationId> = self
             .state
             .allocations_by_job(&key.namespace, &key.id)
@@ -172,7 +185,9 @@ impl Applier<'_> {
         for id in live {
             let index = self.index;
             self.change_allocation(id, None, |allocation| {
-                allocation.desired_transition.no_shutdown_delay = Some(true);
+                let transition = &mut allocation.desired_transition;
+                transition.no_shutdown_delay = Some(true);
+                transition.force_stop = force_stop.or(transition.force_stop);
                 allocation.modify_index = index;
                 allocation.alloc_modify_index = index;
             });

@@ -37,7 +37,7 @@ impl Applier<'_> {
             if submit_time != 0 {
                 scaled.submit_time = submit_time;
             }
-            self.put_job(&key, Arc::new(scaled), Some(&job), tracked_versions);
+            self.put_derived_version(&key, scaled, &job, tracked_versions);
             self.event(EventKind::JobRegistered, Subject::Job(key.clone()));
         }
         let event = ScalingEvent {

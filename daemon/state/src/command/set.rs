@@ -69,6 +69,11 @@ impl Command {
                 command.updates.iter().map(AllocationClientUpdate::since).max().unwrap_or(CommandSet::FIRST)
             }
             Self::RootKeyUpsert(command) if !command.key.rsa_public_key.0.is_empty() => CommandSet::SECOND,
+            Self::AllocationDesiredTransition(command)
+                if command.transitions.iter().any(|entry| entry.transition.force_stop.is_some()) =>
+            {
+                CommandSet::SECOND
+            }
             Self::PlanResults(command) => {
                 let mut batches = command.plans.iter().flat_map(|plan| &plan.placements);
                 if batches.any(|batch| batch.job_version.is_some()) { CommandSet::SECOND } else { CommandSet::FIRST }

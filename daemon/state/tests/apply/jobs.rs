@@ -320,3 +320,22 @@ fn a_namespace_goes_when_its_jobs_are_dead_and_not_before() {
     assert!(cluster.apply(delete()).response.refused().is_none());
     assert!(cluster.state.namespace("team").is_none());
 }
+
+#[test]
+fn versions_made_by_scale_and_stop_keep_the_source() {
+    let mut cluster = Cluster::new();
+    cluster.accept(Command::CommandSetRaise(CommandSetRaise { set: 2 }));
+    cluster.register(1);
+    let job = Arc::new(Job { priority: 70, ..(*cluster.job()).clone() });
+    let submission = Some(JobSubmission { source: "job \"j\" {}".into(), ..JobSubmission::default() });
+    cluster.accept(Command::JobRegister(JobRegister { job, submission, ..JobRegister::default() }));
+    // More versions than the history holds.
+    for count in 2..12 {
+        let (namespace, id, group) = ("default".into(), "j".into(), "web".into());
+        cluster.accept(Command::JobScale(JobScale { namespace, id, group, count: Some(count), ..JobScale::default() }));
+    }
+    let stop = JobDeregister { namespace: "default".into(), id: "j".into(), ..JobDeregister::default() };
+    cluster.accept(Command::JobDeregister(stop));
+    assert_eq!(cluster.job().version, 12);
+    assert_eq!(cluster.state.job_submission("default", "j", 12).unwrap().source, "job \"j\" {}");
+}
