@@ -37,7 +37,7 @@ impl Rule {
     pub fn new(left: &str, operator: &str, right: &str) -> Self {
         let (left_target, right_target) = (Target::parse(left), Target::parse(right));
         Self {
-            test: Test::parse(operator, right_target.literal()),
+            test: Test::parse(operator, right_target.literal()).for_attribute(left),
             text: format!("{left} {operator} {right}"),
             unique: left_target.is_unique() || right_target.is_unique(),
             left: left_target,

@@ -56,6 +56,8 @@ pub enum Test {
         strict: bool,
         /// The parsed right side.
         requirements: Option<Requirements>,
+        /// Whether the left side is a kernel version; see [`Version::parse_node_value`].
+        is_kernel: bool,
     },
     /// An unanchored search; `None` as above.
     Regexp(Option<Regex>),
@@ -108,7 +110,8 @@ impl Test {
             ">=" => Self::Order(Comparison::GreaterOrEqual),
             "version" | "semver" => {
                 let strict = operator == "semver";
-                Self::Version { strict, requirements: right.and_then(|right| Requirements::parse(right, strict).ok()) }
+                let requirements = right.and_then(|right| Requirements::parse(right, strict).ok());
+                Self::Version { strict, requirements, is_kernel: false }
             }
             "regexp" => Self::Regexp(right.and_then(|right| Regex::new(right).ok())),
             "set_contains" | "set_contains_all" => Self::ContainsAll,
@@ -116,6 +119,32 @@ impl Test {
             "is_set" => Self::IsSet,
             "is_not_set" => Self::IsNotSet,
             _ => Self::Unknown,
+        }
+    }
+
+    /// Adapts the test to the attribute on its left side, as the job names it.
+    #[must_use]
+    pub fn for_attribute(mut self, name: &str) -> Self {
+        if let Self::Version { is_kernel, .. } = &mut self {
+            *is_kernel = name.contains("kernel");
+        }
+        self
+    }
+
+    /// Why a node's value cannot be compared in the way that the operator suggests, as a clause that follows the value.
+    pub fn incomparable(&self, left: &str, right: &str) -> Option<&'static str> {
+        match self {
+            Self::Version { strict, is_kernel, .. } => match Version::parse_node_value(left, *is_kernel) {
+                None => Some("is not a version, so it never matches"),
+                Some(version) if !strict && version.is_prerelease() && !self.compare(left, right) => {
+                    Some("is a pre-release; the operator \"semver\" compares those, \"version\" does not")
+                }
+                Some(_) => None,
+            },
+            Self::Order(_) if right.parse::<f64>().is_ok() && left.parse::<f64>().is_err() => {
+                Some("is not a number, so it is compared as text; use the operator \"version\" for versions")
+            }
+            _ => None,
         }
     }
 
@@ -137,8 +166,8 @@ impl Test {
         match self {
             Self::Equal => left == right,
             Self::Order(comparison) => comparison.holds(order(left, right)),
-            Self::Version { strict, requirements } => {
-                let Some(version) = Version::parse(left) else { return false };
+            Self::Version { strict, requirements, is_kernel } => {
+                let Some(version) = Version::parse_node_value(left, *is_kernel) else { return false };
                 match requirements {
                     Some(requirements) => requirements.match_version(&version),
                     None => Requirements::parse(right, *strict).is_ok_and(|parsed| parsed.match_version(&version)),
@@ -273,6 +302,33 @@ mod tests {
         ] {
             assert_eq!(check(operator, Some(left), Some(right)), expected, "{left} {operator} {right}");
         }
+    }
+
+    #[test]
+    fn distribution_kernels_compare_as_their_release() {
+        let kernels = [
+            "6.1.0-18-amd64",
+            "5.15.0-105-generic",
+            "6.8.9-300.fc40.x86_64",
+            "5.14.0-427.13.1.el9_4.x86_64",
+            "5.15.153.1-microsoft-standard-WSL2",
+            "6.9.1-arch1-1",
+            "6.1.21-v8+",
+            "6.6.31+rpt-rpi-v8",
+        ];
+        let holds = |left, operator, right| {
+            Test::parse(operator, Some(right)).for_attribute("${attr.kernel.version}").holds(Some(left), Some(right))
+        };
+        for (kernel, operator) in kernels.into_iter().flat_map(|kernel| [(kernel, "version"), (kernel, "semver")]) {
+            assert!(holds(kernel, operator, ">= 4.19.0, < 7"), "{kernel} {operator}");
+            assert!(!holds(kernel, operator, ">= 6.10"), "{kernel} {operator}");
+        }
+        assert!(holds("6.1.0-18-amd64", "semver", ">= 6.1.0") && holds("6.1.0-18-amd64", "version", "~> 6.1"));
+        assert!(holds("5.15.0-105-generic", "version", ">= 5.15.0-99"));
+        assert!(!holds("5.15.0-99-generic", "semver", ">= 5.15.0-105"));
+        assert!(!holds("6.9.0-rc3", "semver", ">= 6.9.0"));
+        assert!(check("version", Some("6.8.9-300.fc40.x86_64"), Some(">= 4.19")), "whatever the attribute is called");
+        assert!(!check("semver", Some("1.0.0-0.3.7"), Some(">= 1.0.0")), "a numeric pre-release stays one");
     }
 
     #[test]

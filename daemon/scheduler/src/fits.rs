@@ -23,23 +23,23 @@ pub fn in_place(placer: &Placer<'_>, ask: &Ask<'_>, allocation: &Allocation) -> 
 
 /// Whether the other allocations of the job let this one be here.
 fn distinct(placer: &Placer<'_>, ask: &Ask<'_>, allocation: &Allocation, node: &Node) -> bool {
-    if ask.distinct_hosts.is_none() && ask.distinct_properties.is_empty() {
+    let state = placer.state;
+    let is_other = |other: &Allocation| other.id != allocation.id && is_live(other) && !placer.is_stopped(other.id);
+    if let Some(scope) = ask.distinct_hosts {
+        let conflicts = |other: &Allocation| {
+            (&other.namespace, &other.job_id) == (&allocation.namespace, &allocation.job_id)
+                && (scope == Scope::Job || other.task_group == allocation.task_group)
+        };
+        if state.allocations_by_node(allocation.node_id).any(|other| conflicts(other) && is_other(other)) {
+            return false;
+        }
+    }
+    if ask.distinct_properties.is_empty() {
         return true;
     }
-    let others: Vec<_> = placer
-        .state
-        .allocations_by_job(&allocation.namespace, &allocation.job_id)
-        .filter(|other| other.id != allocation.id && is_live(other) && !placer.is_stopped(other.id))
-        .collect();
-    let counts = |scope: Scope, other: &Allocation| scope == Scope::Job || other.task_group == allocation.task_group;
-    if let Some(scope) = ask.distinct_hosts
-        && others.iter().any(|other| other.node_id == allocation.node_id && counts(scope, other))
-    {
-        return false;
-    }
     let mut properties = feasible::distinct::Properties::new(ask);
-    for other in others {
-        if let Some(node) = placer.state.node(other.node_id) {
+    for other in state.allocations_by_job(&allocation.namespace, &allocation.job_id).filter(|other| is_other(other)) {
+        if let Some(node) = state.node(other.node_id) {
             properties.count(node, other.task_group == allocation.task_group, true);
         }
     }

@@ -63,11 +63,13 @@ pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>,
     let random = Random::new(context.seed ^ 0x5eed, evaluation.id);
     let mut placer = Placer::new(state, fleet, job.as_deref().unwrap_or(&empty), random);
     let gatekeeper = Gatekeeper::new(state, job.as_deref());
+    let specified = job.iter().flat_map(|job| &job.task_groups).map(|group| (&group.name, group));
+    let specified: HashMap<_, _> = specified.collect();
     let mut results: Vec<(Text, GroupResult)> = Vec::new();
     for (name, mut allocations) in groups {
         report.plan.stops.extend(bury(&situation, &mut allocations));
         reconnect::await_nodes(&situation, &mut allocations);
-        let group = job.as_deref().and_then(|job| job.group(&name));
+        let group = specified.get(&name).copied();
         let mut updates = Updates::new(state, job.as_deref(), &name);
         let mut new_id = || EvaluationId(ids.id());
         let mut result = reconcile::group::reconcile(
@@ -93,8 +95,9 @@ pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>,
         apply_changes(report, &mut placer, result, active.map(|found| found.id));
     }
     if let Some(job) = job.as_deref().filter(|_| !stopped) {
+        let mut ending = None;
         for (name, result) in results {
-            let Some(group) = job.group(&name) else { continue };
+            let Some(&group) = specified.get(&name) else { continue };
             let active = deployment.as_ref().filter(|found| found.status.is_active());
             let deployment_id =
                 active.filter(|found| found.task_groups.contains_key(&name)).map(|found| found.id).unwrap_or_default();
@@ -114,7 +117,7 @@ pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>,
                     context,
                     ids: &mut ids,
                     state,
-                    ending: None,
+                    ending: &mut ending,
                 }
                 .place(Vec::new(), place);
                 placer.reach = reach;
@@ -128,7 +131,7 @@ pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>,
                 context,
                 ids: &mut ids,
                 state,
-                ending: None,
+                ending: &mut ending,
             }
             .place(destructive, place);
         }
@@ -310,9 +313,12 @@ struct GroupPlacement<'a, 'b, 'c> {
     context: &'b Context,
     ids: &'b mut Random,
     state: &'a State,
-    /// What servers no longer want and has not ended yet, by the number in its name; found when it is first asked for.
-    ending: Option<HashMap<u64, Vec<Arc<Allocation>>>>,
+    /// Built on first use, and shared by all groups of the job.
+    ending: &'b mut Option<StoppingAllocations>,
 }
+
+/// Allocations that are stopping but still hold resources, by group and by the index in their name.
+type StoppingAllocations = HashMap<(Text, u64), Vec<Arc<Allocation>>>;
 
 impl GroupPlacement<'_, '_, '_> {
     fn place(mut self, destructive: Vec<Place>, mut place: Vec<Place>) {
@@ -408,17 +414,16 @@ impl GroupPlacement<'_, '_, '_> {
         let (state, job, group) = (self.state, self.ask.job, &self.ask.group.name);
         // Once for all: a job of twenty thousand that is run again would else be looked through twenty thousand times.
         let by_index = self.ending.get_or_insert_with(|| {
-            let mut by_index: HashMap<u64, Vec<Arc<Allocation>>> = HashMap::new();
+            let mut by_index = StoppingAllocations::new();
             let ending = state
                 .allocations_by_job(&job.namespace, &job.id)
-                .filter(|found| found.desired_status.is_terminal() && state.holds_resources(found))
-                .filter(|found| found.task_group == *group);
+                .filter(|found| found.desired_status.is_terminal() && state.holds_resources(found));
             for found in ending {
-                by_index.entry(index_of(found)).or_default().push(found.clone());
+                by_index.entry((found.task_group.clone(), index_of(found))).or_default().push(found.clone());
             }
             by_index
         });
-        let mut ending = by_index.get(&request.index).cloned().unwrap_or_default();
+        let mut ending = by_index.get(&(group.clone(), request.index)).cloned().unwrap_or_default();
         ending.retain(|found| !self.placer.is_stopped(found.id));
         if ending.is_empty() {
             return None;

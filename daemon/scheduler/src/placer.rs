@@ -24,13 +24,6 @@ mod standing;
 
 pub use run::Run;
 
-/// An allocation of the job that counts for anti-affinity, spreads and `distinct_*`.
-#[derive(Debug, Clone)]
-struct Live {
-    row: u32,
-    group: Text,
-}
-
 /// What one evaluation takes and frees.
 pub struct Placer<'a> {
     /// The state that is looked at.
@@ -43,7 +36,8 @@ pub struct Placer<'a> {
     pub random: Random,
     job: &'a Job,
     algorithm: Algorithm,
-    live: BTreeMap<AllocationId, Live>,
+    /// The rows of the job's allocations that count for anti-affinity, spreads and `distinct_*`, by group.
+    live: BTreeMap<Text, BTreeMap<AllocationId, u32>>,
     /// The rows that this plan takes, where they count for the groups that come after.
     placed: Vec<u32>,
     ledgers: HashMap<u32, Ledger>,
@@ -92,10 +86,10 @@ impl<'a> Placer<'a> {
         let configuration = state.scheduler_configuration();
         let pool = feasible::pool_algorithm(state.node_pool(&job.node_pool).map(|pool| &**pool));
         let name = pool.map_or_else(|| configuration.scheduler_algorithm.clone(), |name| name.to_string());
-        let mut live = BTreeMap::new();
+        let mut live: BTreeMap<Text, BTreeMap<AllocationId, u32>> = BTreeMap::new();
         for allocation in state.allocations_by_job(&job.namespace, &job.id) {
             if let Some(row) = fleet.find(allocation.node_id).filter(|_| is_live(allocation)) {
-                live.insert(allocation.id, Live { row, group: allocation.task_group.clone() });
+                live.entry(allocation.task_group.clone()).or_default().insert(allocation.id, row);
             }
         }
         Self {
@@ -124,7 +118,9 @@ impl<'a> Placer<'a> {
         if !self.changes.stopped.insert(allocation.id) {
             return;
         }
-        self.live.remove(&allocation.id);
+        if let Some(group) = self.live.get_mut(&allocation.task_group) {
+            group.remove(&allocation.id);
+        }
         self.charge(allocation, false);
     }
 
@@ -136,9 +132,13 @@ impl<'a> Placer<'a> {
         if let Some(row) =
             self.fleet.find(allocation.node_id).filter(|_| is_live(allocation) && self.is_own(allocation))
         {
-            self.live.insert(allocation.id, Live { row, group: allocation.task_group.clone() });
+            self.live.entry(allocation.task_group.clone()).or_default().insert(allocation.id, row);
         }
         self.charge(allocation, true);
+    }
+
+    fn live_row(&self, allocation: &Allocation) -> Option<u32> {
+        self.live.get(&allocation.task_group)?.get(&allocation.id).copied()
     }
 
     fn is_own(&self, allocation: &Allocation) -> bool {

@@ -4,9 +4,6 @@
 
 use nomadd_model::Node;
 
-/// Longer names are not compared for slips of the pen, in bytes.
-const LONGEST_NAME: usize = 100;
-
 /// Where a value comes from.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Target {
@@ -90,12 +87,13 @@ impl Target {
             _ => return None,
         };
         let digits = |name: &str| name.bytes().filter(u8::is_ascii_digit).collect::<Vec<_>>();
-        let near = known.keys().filter(|name| name.len() <= LONGEST_NAME && name.len().abs_diff(wrong.len()) <= 2);
-        let near = near.filter(|name| digits(name) == digits(wrong));
-        let (slips, name) = near.map(|name| (strsim::osa_distance(wrong, name), name)).min()?;
-        // `cpu.id` is no slip for `cpu.os`.
-        let last = wrong.rsplit('.').next().unwrap_or_default();
-        (slips <= 2 && 2 * slips < last.len()).then(|| format!("${{{kind}.{name}}}"))
+        let wanted_digits = digits(wrong);
+        let candidates = known.keys().map(|name| name.as_str()).filter(|name| digits(name) == wanted_digits);
+        let name = nomadd_text::nearest(wrong, candidates)?;
+        // A short last segment is a different word, not a typo: `cpu.id` does not mean `cpu.os`.
+        let [written, known] = [wrong.as_str(), name].map(|name| name.rsplit('.').next().unwrap_or_default());
+        (written.len() > 4 || written == known || nomadd_text::nearest(written, [known]).is_some())
+            .then(|| format!("${{{kind}.{name}}}"))
     }
 }
 

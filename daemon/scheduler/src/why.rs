@@ -14,13 +14,14 @@ use nomadd_state::{Gates, State};
 use crate::ask::Ask;
 use crate::feasible;
 use crate::fleet::Fleet;
+use crate::generic::by_group;
 use crate::ids::Random;
-use crate::offer::{Ledger, amount_on, usable_cores};
-use crate::rank::binpack::Amount;
+use crate::offer::Ledger;
 use crate::reconcile::canary::is_canary;
 use crate::reconcile::classify::{is_done, is_succeeded, is_terminal};
 use crate::reconcile::{deployment, reschedule};
 
+mod capacity;
 mod dependencies;
 mod distinct;
 mod obstacles;
@@ -62,8 +63,14 @@ pub fn why(state: &State, job: &Job) -> Vec<Explanation> {
     explanations.extend(explain_evaluations(state, job));
     let gates = state.gates(job);
     let fleet = Fleet::new(state);
+    let by_group: BTreeMap<_, _> = by_group(state, &job.namespace, &job.id, Some(job)).into_iter().collect();
+    let evaluations = state.evaluations_by_job(&job.namespace, &job.id);
+    let blocked = evaluations.filter(|evaluation| evaluation.status == EvaluationStatus::Blocked);
+    let blocked: BTreeSet<&Text> = blocked.flat_map(|evaluation| evaluation.failed_tg_allocs.keys()).collect();
     for group in &job.task_groups {
-        explanations.extend(explain_group(state, &fleet, job, group, &gates));
+        let allocations = by_group.get(&group.name).map_or(&[][..], Vec::as_slice);
+        let status = GroupStatus { allocations, is_blocked: blocked.contains(&group.name) };
+        explanations.extend(explain_group(state, &fleet, job, group, &gates, status));
     }
     explanations
 }
@@ -94,12 +101,28 @@ fn explain_evaluations(state: &State, job: &Job) -> Option<Explanation> {
     })
 }
 
-fn explain_group(state: &State, fleet: &Fleet, job: &Job, group: &TaskGroup, gates: &Gates) -> Option<Explanation> {
+/// One group's share of the job's allocations and evaluations.
+#[derive(Clone, Copy)]
+struct GroupStatus<'a> {
+    allocations: &'a [Arc<Allocation>],
+    /// Whether a blocked evaluation waits to place the group. During an update this can hold although no allocation is missing.
+    is_blocked: bool,
+}
+
+fn explain_group(
+    state: &State,
+    fleet: &Fleet,
+    job: &Job,
+    group: &TaskGroup,
+    gates: &Gates,
+    status: GroupStatus<'_>,
+) -> Option<Explanation> {
+    let GroupStatus { allocations, is_blocked } = status;
     let mut explanation = Explanation { group: group.name.clone(), ..Explanation::default() };
     let is_old = |one: &Allocation| one.job_version != job.version;
-    let allocations: Vec<_> = state
-        .allocations_by_job(&job.namespace, &job.id)
-        .filter(|one| one.task_group == group.name && one.job_create_index == job.create_index)
+    let allocations: Vec<_> = allocations
+        .iter()
+        .filter(|one| one.job_create_index == job.create_index)
         // A batch that ended under an older version says nothing about this one.
         .filter(|one| !(job.kind.is_batch() && is_old(one) && is_terminal(one)))
         .collect();
@@ -125,10 +148,6 @@ fn explain_group(state: &State, fleet: &Fleet, job: &Job, group: &TaskGroup, gat
     };
     let missing = wanted.saturating_sub(counted);
     let outdated = wanted.min(counted).saturating_sub(counted - old);
-    // The old version goes on while the new one has no place: then nothing is missing by number.
-    let is_blocked = state.evaluations_by_job(&job.namespace, &job.id).any(|evaluation| {
-        evaluation.status == EvaluationStatus::Blocked && evaluation.failed_tg_allocs.contains_key(&group.name)
-    });
     // Failed ones hold their places: their own story, below, says whether and when they are tried again.
     let failed = allocations.iter().filter(|one| holds_as_failed(one)).count().min(missing);
     // A system job does not count the nodes that it cannot use, but those that only need an upgrade are worth naming.
@@ -295,89 +314,10 @@ fn explain_missing(
         }
     }
     if !feasible_nodes.is_empty() {
-        explain_resources(state, fleet, ask, &feasible_nodes, explanation);
+        capacity::explain_resources(state, fleet, ask, &feasible_nodes, explanation);
     } else if served.is_empty() {
-        explain_size(fleet, ask, &excluded, explanation);
+        capacity::explain_size(fleet, ask, &excluded, explanation);
     }
-}
-
-/// No node may run it: what none of them would have room for either is said at once, not after the rest was mended.
-fn explain_size(fleet: &Fleet, ask: &Ask<'_>, nodes: &[&Node], explanation: &mut Explanation) {
-    let Some(asked) = nodes.first().map(|node| amount_on(ask, node)) else { return };
-    for ((dimension, asked, unit), best) in dimensions(asked).into_iter().zip(most_free(fleet, nodes)) {
-        if let Some((most, node)) = best.filter(|(most, _)| *most < asked) {
-            explanation.reasons.push(format!(
-                "none of these has enough free {dimension} either: largest free {dimension} is {most} {unit} on node {}, \
-                 the group asks {asked} {unit}",
-                node.name
-            ));
-        }
-    }
-}
-
-/// The parts of an amount with their names and units.
-fn dimensions(Amount { cpu, memory, disk }: Amount) -> [(&'static str, i64, &'static str); 3] {
-    [("cpu", cpu, "MHz"), ("memory", memory, "MB"), ("disk", disk, "MB")]
-}
-
-/// For each of the dimensions: the most that one of the nodes has free, and that node.
-fn most_free<'n>(fleet: &Fleet, nodes: &[&'n Node]) -> [Option<(i64, &'n Node)>; 3] {
-    let mut best = [None; 3];
-    for node in nodes {
-        let Some(row) = fleet.find(node.id).and_then(|row| fleet.row(row)) else { continue };
-        for (slot, (_, free, _)) in best.iter_mut().zip(dimensions(row.capacity.minus(row.used))) {
-            if slot.is_none_or(|(most, _)| free > most) {
-                *slot = Some((free, *node));
-            }
-        }
-    }
-    best
-}
-
-/// The nodes may run it and have no room: what is free at most, against what is asked.
-fn explain_resources(state: &State, fleet: &Fleet, ask: &Ask<'_>, nodes: &[&Node], explanation: &mut Explanation) {
-    let mut short: BTreeMap<&'static str, usize> = BTreeMap::new();
-    let (mut fitting, mut out_of_cores) = (Vec::new(), 0);
-    for node in nodes {
-        let Some(row) = fleet.find(node.id).and_then(|row| fleet.row(row)) else { continue };
-        match row.misfit(amount_on(ask, node)) {
-            Some(dimension) => *short.entry(dimension).or_default() += 1,
-            None if cores_free(state, node) < ask.cores => out_of_cores += 1,
-            None => fitting.push(*node),
-        }
-    }
-    let asked = nodes.first().map(|node| amount_on(ask, node)).unwrap_or_default();
-    for ((dimension, asked, unit), best) in dimensions(asked).into_iter().zip(most_free(fleet, nodes)) {
-        let (Some(count), Some((most, node))) = (short.get(dimension), best) else { continue };
-        explanation.reasons.push(format!(
-            "{count} of {} suitable nodes have not enough free {dimension}: largest free {dimension} is {most} {unit} \
-             on node {}, the group asks {asked} {unit}",
-            nodes.len(),
-            node.name,
-        ));
-        let help = match most {
-            1.. if most >= asked / 2 => {
-                format!("ask for at most {most} {unit} of {dimension}, stop something, or add a node")
-            }
-            _ => format!("stop something or add a node with at least {asked} {unit} of free {dimension}"),
-        };
-        explanation.suggestions.push(help);
-    }
-    if let Some(count) = short.get("max allocation exceeded") {
-        explanation.reasons.push(format!("{count} of {} suitable nodes take no more allocations", nodes.len()));
-    }
-    if out_of_cores > 0 {
-        let text = format!("{out_of_cores} of {} suitable nodes do not have {} free cores", nodes.len(), ask.cores);
-        explanation.reasons.push(text);
-    }
-    if !fitting.is_empty() {
-        explain_named(state, ask, nodes, &fitting, explanation);
-    }
-}
-
-fn cores_free(state: &State, node: &Node) -> usize {
-    let usage = state.node_usage(node.id);
-    usable_cores(node).into_iter().filter(|core| !usage.is_some_and(|usage| usage.core_is_taken(*core))).count()
 }
 
 /// There is room in numbers: then `distinct_*`, ports, devices or the deployment are in the way, or it takes a moment.

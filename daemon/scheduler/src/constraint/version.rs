@@ -22,6 +22,8 @@ pub struct Version {
     /// How many segments were written; `1.2` stands for 1.2.0.
     written: usize,
     prerelease: String,
+    /// Whether `prerelease` is a distribution's package release (`18-amd64`), which does not sort before the version itself.
+    is_packaged: bool,
 }
 
 impl Version {
@@ -48,7 +50,46 @@ impl Version {
         while segments.len() < 3 {
             segments.push(0);
         }
-        Some(Self { segments, written, prerelease: prerelease.to_owned() })
+        Some(Self { segments, written, prerelease: prerelease.to_owned(), is_packaged: false })
+    }
+
+    /// Parses a node's value, which may carry a distribution's suffix: `6.1.0-18-amd64`, `6.8.9-300.fc40.x86_64`.
+    ///
+    /// A suffix counts as a distribution's if it is not valid SemVer, or if it starts with a digit and contains a letter.
+    /// For a kernel (`is_kernel`), every suffix but `rc` does.
+    pub fn parse_node_value(text: &str, is_kernel: bool) -> Option<Self> {
+        let Some(version) = Self::parse(text) else { return Self::parse_packaged(text) };
+        let suffix = version.prerelease.as_str();
+        let looks_packaged =
+            suffix.starts_with(|c: char| c.is_ascii_digit()) && suffix.contains(|c: char| c.is_ascii_alphabetic());
+        let is_packaged = looks_packaged || is_kernel && !suffix.is_empty() && !suffix.starts_with("rc");
+        Some(Self { is_packaged, ..version })
+    }
+
+    /// Parses at least two numbers and a suffix that SemVer does not allow.
+    fn parse_packaged(text: &str) -> Option<Self> {
+        let (numbers, suffix) = text.trim().split_once(['-', '+', '_'])?;
+        let version = Self::parse(numbers).filter(|version| version.written > 1 && version.prerelease.is_empty())?;
+        let is_suffix = suffix.chars().all(|c| c.is_ascii_alphanumeric() || "._-+~".contains(c));
+        is_suffix.then(|| Self { prerelease: suffix.to_owned(), is_packaged: !suffix.starts_with("rc"), ..version })
+    }
+
+    /// Whether this is a pre-release, which the `version` operator matches only against pre-releases of the same version.
+    pub fn is_prerelease(&self) -> bool {
+        !self.prerelease.is_empty() && !self.is_packaged
+    }
+
+    /// Orders a packaged version against a requirement. The suffix counts only as far as the requirement spells it out.
+    fn compare_packaged(&self, wanted: &Self) -> Ordering {
+        self.compare_segments(wanted).then_with(|| {
+            if ["rc", "alpha", "beta"].iter().any(|word| wanted.prerelease.starts_with(word)) {
+                return Ordering::Greater;
+            }
+            let mut own = suffix_parts(&self.prerelease);
+            let mut orderings = suffix_parts(&wanted.prerelease)
+                .map(|part| own.next().map_or(Ordering::Less, |own| compare_prereleases(own, part)));
+            orderings.find(|ordering| ordering.is_ne()).unwrap_or(Ordering::Equal)
+        })
     }
 
     fn segment(&self, at: usize) -> u64 {
@@ -75,6 +116,10 @@ impl Ord for Version {
             (false, false) => compare_prereleases(&self.prerelease, &other.prerelease),
         })
     }
+}
+
+fn suffix_parts(suffix: &str) -> impl Iterator<Item = &str> {
+    suffix.split(|c: char| !c.is_ascii_alphanumeric()).filter(|part| !part.is_empty())
 }
 
 fn is_identifiers(text: &str) -> bool {
@@ -139,7 +184,8 @@ impl Requirements {
                 "~>" => Operator::Pessimistic,
                 _ => return Err(VersionError::Malformed(part.to_owned())),
             };
-            let version = Version::parse(part.get(digits..).unwrap_or_default());
+            let version = part.get(digits..).unwrap_or_default();
+            let version = Version::parse(version).or_else(|| Version::parse_packaged(version));
             all.push((operator, version.ok_or_else(|| VersionError::Malformed(part.to_owned()))?));
         }
         Ok(Self { all, strict })
@@ -151,18 +197,18 @@ impl Requirements {
     }
 
     fn one(&self, operator: Operator, version: &Version, wanted: &Version) -> bool {
+        let ordering = if version.is_packaged { version.compare_packaged(wanted) } else { version.cmp(wanted) };
         match operator {
-            Operator::Equal => return version == wanted || version.cmp(wanted).is_eq(),
-            Operator::Different => return version.cmp(wanted).is_ne(),
+            Operator::Equal => return ordering.is_eq(),
+            Operator::Different => return ordering.is_ne(),
             _ => {}
         }
         // By the loose rules a pre-release only satisfies a requirement that itself names one of the same base.
-        let (is, named) = (!version.prerelease.is_empty(), !wanted.prerelease.is_empty());
+        let (is, named) = (version.is_prerelease(), !version.is_packaged && !wanted.prerelease.is_empty());
         let bases_differ = version.compare_segments(wanted).is_ne();
         if !self.strict && (is && (!named || bases_differ) || operator == Operator::Pessimistic && !is && named) {
             return false;
         }
-        let ordering = version.cmp(wanted);
         match operator {
             Operator::Greater => ordering.is_gt(),
             Operator::Less => ordering.is_lt(),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use nomadd_model::{AllocatedResources, Allocation, Node};
 
 use super::standing::{CANDIDATE, OutKind, Standings, UNSEEN};
-use super::{Choice, Live, Placer, Request};
+use super::{Choice, Placer, Request};
 use crate::ask::{Ask, Scope};
 use crate::feasible;
 use crate::feasible::distinct::Properties;
@@ -81,9 +81,17 @@ impl<'a, 'b> Run<'a, 'b> {
     /// Counts what is there already.
     fn count_live(&mut self, placer: &Placer<'_>) {
         let ask = self.ask;
-        let live = placer.live.values().map(|Live { row, group }| (*row, *group == ask.group.name));
-        // A group is placed in one run: what was placed before is of others.
-        for (row, same_group) in live.chain(placer.placed.iter().map(|row| (*row, false))) {
+        let own = placer.live.get(&ask.group.name).into_iter().flat_map(|rows| rows.values());
+        // Other groups matter only to a job-level `distinct_*` constraint.
+        let counts_job = ask.distinct_hosts == Some(Scope::Job)
+            || ask.distinct_properties.iter().any(|property| property.scope == Scope::Job);
+        let others = counts_job.then(|| {
+            let groups = placer.live.iter().filter(|(name, _)| **name != ask.group.name);
+            // A group is placed in one run, so earlier placements belong to other groups.
+            groups.flat_map(|(_, rows)| rows.values()).chain(&placer.placed)
+        });
+        let others = others.into_iter().flatten().map(|row| (*row, false));
+        for (row, same_group) in own.map(|row| (*row, true)).chain(others) {
             bump(&mut self.job_count, row, 1);
             let Some(node) = placer.fleet.node(row) else { continue };
             if same_group {
@@ -262,7 +270,7 @@ impl<'a, 'b> Run<'a, 'b> {
 
     /// Stops an allocation (of whatever job) for the placements to come.
     pub fn stop(&mut self, placer: &mut Placer<'_>, allocation: &Allocation) {
-        let counted = placer.live.get(&allocation.id).map(|live| live.row);
+        let counted = placer.live_row(allocation);
         placer.stop(allocation);
         self.recount(placer, allocation, counted, false);
     }
@@ -270,7 +278,7 @@ impl<'a, 'b> Run<'a, 'b> {
     /// Takes a stop back.
     pub fn unstop(&mut self, placer: &mut Placer<'_>, allocation: &Allocation) {
         placer.unstop(allocation);
-        let counted = placer.live.get(&allocation.id).map(|live| live.row);
+        let counted = placer.live_row(allocation);
         self.recount(placer, allocation, counted, true);
     }
 

@@ -11,6 +11,9 @@ use crate::placer::is_live;
 
 /// Takes out of `nodes` those that may have no more of the group. Answers how many by each rule, in words.
 pub(super) fn rule_out(state: &State, ask: &Ask<'_>, nodes: &mut Vec<&Node>) -> BTreeMap<String, usize> {
+    if ask.distinct_hosts.is_none() && ask.distinct_properties.is_empty() {
+        return BTreeMap::new();
+    }
     let (mut hosts, mut properties) = (BTreeSet::new(), Properties::new(ask));
     for other in counted(state, ask) {
         let same_group = other.task_group == ask.group.name;

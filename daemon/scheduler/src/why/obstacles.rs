@@ -73,7 +73,11 @@ fn is_of_plugins(rule: &Rule) -> bool {
 fn broken(rule: &Rule, node: &Node) -> Obstacle {
     let (id, name) = (node.id.to_string(), &node.name);
     let help = match rule.left.resolve(node, &id) {
-        Some(value) => format!("change the constraint `{}`: on {name} it is {value:?}", rule.text),
+        Some(value) => {
+            let cause = rule.right.resolve(node, &id).and_then(|right| rule.test.incomparable(value, right));
+            let cause = cause.map(|cause| format!(", which {cause}")).unwrap_or_default();
+            format!("change the constraint `{}`: on {name} it is {value:?}{cause}", rule.text)
+        }
         None if is_of_plugins(rule) => {
             format!("install the CNI plugins on {name} (`nomadctl doctor` there names the package)")
         }

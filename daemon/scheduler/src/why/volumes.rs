@@ -31,7 +31,9 @@ impl<'a> Unplaced<'a> {
     pub(super) fn new(state: &State, ask: &Ask<'a>) -> Self {
         let (job, group) = (ask.job, ask.group);
         let (mut planned, mut placed) = (Planned::default(), BTreeSet::new());
-        let live = state.allocations_by_job(&job.namespace, &job.id).filter(|one| is_live(one));
+        // Only volumes depend on the other allocations, so most groups skip the scan.
+        let all = (!group.volumes.is_empty()).then(|| state.allocations_by_job(&job.namespace, &job.id));
+        let live = all.into_iter().flatten().filter(|one| is_live(one));
         for allocation in live.filter(|one| one.task_group == group.name) {
             // An allocation of an older version would be stopped for its replacement.
             match allocation.is_of(job) {

@@ -52,10 +52,34 @@ fn missing_drivers_constraints_and_memory_are_counted_and_the_nearest_node_is_na
          - 1 of 4 nodes do not satisfy `${attr.kernel.name} = linux`\n\
          - 1 of 4 nodes lack driver raw_exec\n\
          - 2 of 2 suitable nodes have not enough free memory: largest free memory is 1500 MB on node n3, the group asks 2048 MB\n\
-         > ask for at most 1500 MB of memory, stop something, or add a node\n\
          > change the constraint `${attr.kernel.name} = linux`: on n1 it is \"plan9\"\n\
-         > enable or install driver raw_exec on a node"
+         > enable or install driver raw_exec on a node\n\
+         > no suitable node has that much memory at all (largest: 1500 MB): lower `memory` of task t, or add a node"
     );
+}
+
+#[test]
+fn stopping_something_is_advised_only_if_the_group_fits_an_empty_node() {
+    let mut world = World::new();
+    world.add_nodes(1, |_, node| node.node_resources.memory.memory_mb = 1_000);
+    for id in ["first", "second"] {
+        let mut large = job(id, 1);
+        large.task_groups[0].tasks[0].resources.memory_mb = 600;
+        world.run(large);
+    }
+    let text = explain(&world, "second");
+    assert!(text.ends_with("> ask for at most 400 MB of memory, stop something, or add a node"), "{text}");
+}
+
+#[test]
+fn a_value_that_is_no_version_is_named_as_the_cause() {
+    let mut world = World::new();
+    world.add_nodes(1, |_, node| drop(node.meta.insert("release".into(), "sid".into())));
+    let mut web = job("web", 1);
+    web.constraints = vec![constraint("${meta.release}", "version", ">= 12")];
+    world.run(web);
+    let text = explain(&world, "web");
+    assert!(text.contains("it is \"sid\", which is not a version"), "{text}");
 }
 
 #[test]
@@ -121,7 +145,7 @@ fn a_system_job_is_explained_by_the_nodes_that_lack_it() {
         explain(&world, "agent"),
         "g: 1 of 2 are not placed, 1 are running\n\
          - 1 of 1 suitable nodes have not enough free memory: largest free memory is 100 MB on node n0, the group asks 256 MB\n\
-         > stop something or add a node with at least 256 MB of free memory"
+         > no suitable node has that much memory at all (largest: 100 MB): lower `memory` of task t"
     );
 }
 
@@ -176,7 +200,7 @@ fn a_new_version_is_explained_while_the_old_one_runs() {
         explain(&world, "web"),
         "g: 3 of 3 are still of an older version, 3 are running\n\
          - 1 of 1 suitable nodes have not enough free memory: largest free memory is 7424 MB on node n, the group asks 900000 MB\n\
-         > stop something or add a node with at least 900000 MB of free memory"
+         > no suitable node has that much memory at all (largest: 8192 MB): lower `memory` of task t, or add a node"
     );
     web.task_groups[0].tasks[0].resources.memory_mb = 300;
     world.run(web);

@@ -1,0 +1,125 @@
+//! Explains a lack of CPU, memory, disk or cores, and whether stopping other work could help.
+
+use std::collections::BTreeMap;
+
+use nomadd_model::{Node, Task};
+use nomadd_state::State;
+
+use super::{Explanation, explain_named};
+use crate::ask::Ask;
+use crate::fleet::Fleet;
+use crate::offer::{amount_on, usable_cores};
+use crate::rank::binpack::Amount;
+
+/// No node may run it: what none of them would have room for either is said at once, not after the rest was mended.
+pub(super) fn explain_size(fleet: &Fleet, ask: &Ask<'_>, nodes: &[&Node], explanation: &mut Explanation) {
+    let Some(asked) = nodes.first().map(|node| amount_on(ask, node)) else { return };
+    for ((dimension, asked, unit), best) in dimensions(asked).into_iter().zip(most_free(fleet, nodes)) {
+        if let Some((most, node)) = best.filter(|(most, _)| *most < asked) {
+            explanation.reasons.push(format!(
+                "none of these has enough free {dimension} either: largest free {dimension} is {most} {unit} on node {}, \
+                 the group asks {asked} {unit}",
+                node.name
+            ));
+        }
+    }
+}
+
+/// The parts of an amount with their names and units.
+fn dimensions(Amount { cpu, memory, disk }: Amount) -> [(&'static str, i64, &'static str); 3] {
+    [("cpu", cpu, "MHz"), ("memory", memory, "MB"), ("disk", disk, "MB")]
+}
+
+/// For each of the dimensions: the most that one of the nodes has free, and that node.
+fn most_free<'n>(fleet: &Fleet, nodes: &[&'n Node]) -> [Option<(i64, &'n Node)>; 3] {
+    let mut best = [None; 3];
+    for node in nodes {
+        let Some(row) = fleet.find(node.id).and_then(|row| fleet.row(row)) else { continue };
+        for (slot, (_, free, _)) in best.iter_mut().zip(dimensions(row.capacity.minus(row.used))) {
+            if slot.is_none_or(|(most, _)| free > most) {
+                *slot = Some((free, *node));
+            }
+        }
+    }
+    best
+}
+
+/// The nodes may run it and have no room: what is free at most, against what is asked.
+pub(super) fn explain_resources(
+    state: &State,
+    fleet: &Fleet,
+    ask: &Ask<'_>,
+    nodes: &[&Node],
+    explanation: &mut Explanation,
+) {
+    let mut short: BTreeMap<&'static str, usize> = BTreeMap::new();
+    let (mut fitting, mut out_of_cores) = (Vec::new(), 0);
+    for node in nodes {
+        let Some(row) = fleet.find(node.id).and_then(|row| fleet.row(row)) else { continue };
+        match row.misfit(amount_on(ask, node)) {
+            Some(dimension) => *short.entry(dimension).or_default() += 1,
+            None if cores_free(state, node) < ask.cores => out_of_cores += 1,
+            None => fitting.push(*node),
+        }
+    }
+    let asked = nodes.first().map(|node| amount_on(ask, node)).unwrap_or_default();
+    for ((dimension, asked, unit), best) in dimensions(asked).into_iter().zip(most_free(fleet, nodes)) {
+        let (Some(count), Some((most, node))) = (short.get(dimension), best) else { continue };
+        explanation.reasons.push(format!(
+            "{count} of {} suitable nodes have not enough free {dimension}: largest free {dimension} is {most} {unit} \
+             on node {}, the group asks {asked} {unit}",
+            nodes.len(),
+            node.name,
+        ));
+        let help = oversize_advice(fleet, ask, nodes, dimension, asked).unwrap_or_else(|| match most {
+            1.. if most >= asked / 2 => {
+                format!("ask for at most {most} {unit} of {dimension}, stop something, or add a node")
+            }
+            _ => format!("stop something or add a node with at least {asked} {unit} of free {dimension}"),
+        });
+        explanation.suggestions.push(help);
+    }
+    if let Some(count) = short.get("max allocation exceeded") {
+        explanation.reasons.push(format!("{count} of {} suitable nodes take no more allocations", nodes.len()));
+    }
+    if out_of_cores > 0 {
+        let text = format!("{out_of_cores} of {} suitable nodes do not have {} free cores", nodes.len(), ask.cores);
+        explanation.reasons.push(text);
+        let largest = nodes.iter().map(|node| usable_cores(node).len()).max().unwrap_or(0);
+        if largest < ask.cores {
+            explanation.suggestions.push(format!(
+                "no suitable node has that many cores at all (largest: {largest}): lower `cores`, or add a node"
+            ));
+        }
+    }
+    if !fitting.is_empty() {
+        explain_named(state, ask, nodes, &fitting, explanation);
+    }
+}
+
+fn cores_free(state: &State, node: &Node) -> usize {
+    let usage = state.node_usage(node.id);
+    usable_cores(node).into_iter().filter(|core| !usage.is_some_and(|usage| usage.core_is_taken(*core))).count()
+}
+
+/// The advice for a group that is larger than every one of `nodes`, even if they ran nothing else.
+fn oversize_advice(fleet: &Fleet, ask: &Ask<'_>, nodes: &[&Node], dimension: &str, asked: i64) -> Option<String> {
+    let rows = nodes.iter().filter_map(|node| fleet.row(fleet.find(node.id)?));
+    let capacities = rows.flat_map(|row| dimensions(row.capacity)).filter(|(name, ..)| *name == dimension);
+    let (_, largest, unit) = capacities.max().filter(|(_, largest, _)| *largest < asked)?;
+    let of_largest_task = |key: &str, size: fn(&Task) -> i64| {
+        let task = ask.group.tasks.iter().max_by_key(|task| size(task));
+        format!("`{key}` of task {}", task.map_or("", |task| task.name.as_str()))
+    };
+    let setting = match dimension {
+        "memory" => of_largest_task("memory", |task| task.resources.memory_mb),
+        "cpu" if ask.cores > 0 => of_largest_task("cores", |task| task.resources.cores),
+        "cpu" => of_largest_task("cpu", |task| task.resources.cpu),
+        _ => "`size` of the group's `ephemeral_disk`".to_owned(),
+    };
+    // A system job needs every node, so another node would not help.
+    let alternative = if ask.job.kind.is_system() { "" } else { ", or add a node" };
+    Some(format!(
+        "no suitable node has that much {dimension} at all (largest: {largest} {unit}): lower {setting}{alternative}"
+    ))
+}
