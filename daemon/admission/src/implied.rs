@@ -6,13 +6,11 @@
 use std::collections::BTreeSet;
 
 use nomadd_model::spec::Constraint;
-use nomadd_model::{BRIDGE_PLUGINS, Job, NetworkResource, Port, Service, Task, TaskGroup};
+use nomadd_model::{BRIDGE_PLUGINS, CONTAINER_DRIVERS, Job, NetworkResource, Port, Service, Task, TaskGroup};
 use serde_json::Value;
 
 /// How old the CNI plugins of a node may be.
 const OLDEST_PLUGIN: &str = ">= 0.4.0";
-/// The names of the driver for containers: its tasks get a network of their own where the group has none and they need one.
-pub(crate) const CONTAINERS: [&str; 3] = ["docker", "oci", "podman"];
 
 /// Adds the implied constraints; what is there already is not added again.
 pub(crate) fn add_constraints(job: &mut Job) {
@@ -59,7 +57,7 @@ fn needs_bridge(group: &TaskGroup) -> bool {
 /// ports has another number inside. The client decides by the same rule (`allocation/network.rs`), when it knows the numbers that
 /// were drawn.
 fn is_container_on_bridge(group: &TaskGroup, task: &Task) -> bool {
-    if !CONTAINERS.contains(&task.driver.as_str()) {
+    if !CONTAINER_DRIVERS.contains(&task.driver.as_str()) {
         return false;
     }
     match task.config.get("network_mode").and_then(Value::as_str).unwrap_or_default() {

@@ -87,7 +87,7 @@ fn submission(job: &Job, context: &AdmissionContext<'_>) -> Problems {
         problems.push(format!("job priority must be between [1, {}]", limits.max_priority));
     }
     let count = job.task_groups.iter().fold(0_i64, |sum, group| sum.saturating_add(group.count.max(0)));
-    if count > limits.max_count {
+    if limits.max_count > 0 && count > limits.max_count {
         problems.push(format!("total count was greater than configured job_max_count: {count} > {}", limits.max_count));
     }
     problems.push_if(!job.payload.0.is_empty(), "job can't be submitted with a payload, only dispatched");

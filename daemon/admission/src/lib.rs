@@ -25,9 +25,11 @@ mod unsupported;
 mod volume;
 mod warning;
 
+use std::collections::BTreeMap;
+
 use nomadd_model::canonicalize::{CanonicalizeError, Settings, canonicalize};
 use nomadd_model::{
-    Job, JobStatus, JobType, Namespace, NodePool, ObjectId, ScalingPolicy, SchedulerConfiguration, Time, spec,
+    Job, JobStatus, JobType, Namespace, Node, NodePool, ObjectId, ScalingPolicy, SchedulerConfiguration, Time, spec,
 };
 use serde_json::{Map, Value};
 
@@ -65,7 +67,7 @@ pub struct Limits {
     pub default_priority: i64,
     /// The highest priority.
     pub max_priority: i64,
-    /// The most allocations that all groups of a job may ask for.
+    /// The most allocations that all groups of a job may ask for; 0 means no limit.
     pub max_count: i64,
 }
 
@@ -85,6 +87,10 @@ pub trait Places {
     /// The Vault cluster of that name, if it is enabled. Without a server every one is taken to be.
     fn vault(&self, _cluster: &str) -> Option<VaultCluster> {
         Some(VaultCluster::default())
+    }
+    /// The cluster's nodes, for warnings that depend on their attributes. Without a server there are none.
+    fn nodes(&self) -> Vec<&Node> {
+        Vec::new()
     }
 }
 
@@ -200,12 +206,14 @@ fn keep(job: &mut Job, context: &AdmissionContext<'_>) {
     job.create_index = 0;
     job.modify_index = 0;
     job.job_modify_index = 0;
+    let old_groups = context.existing.into_iter().flat_map(|existing| &existing.task_groups);
+    let old_groups: BTreeMap<_, _> = old_groups.map(|group| (&group.name, group)).collect();
     for group in &mut job.task_groups {
-        let old = context.existing.and_then(|existing| existing.group(&group.name));
+        let old = old_groups.get(&group.name);
         if let Some(policy) = &mut group.scaling {
             keep_id(policy, old.and_then(|old| old.scaling.as_ref()));
         }
-        for task in &mut group.tasks {
+        for task in group.tasks.iter_mut().filter(|task| !task.scaling_policies.is_empty()) {
             let old = old.and_then(|old| old.task(&task.name));
             for policy in &mut task.scaling_policies {
                 let old = old.and_then(|old| old.scaling_policies.iter().find(|old| old.kind == policy.kind));

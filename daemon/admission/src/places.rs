@@ -1,9 +1,8 @@
 //! Where a job may be: its region, its namespace, its node pool, and what the namespace allows. Called by `job`.
 
-use nomadd_model::{Job, Namespace, NamespaceNodePoolConfiguration, glob};
+use nomadd_model::{CONTAINER_DRIVERS, Job, Namespace, NamespaceNodePoolConfiguration, glob};
 
 use crate::AdmissionContext;
-use crate::implied::CONTAINERS;
 use crate::problems::Problems;
 
 /// The region, namespace and node pool that the job names, and what the namespace allows.
@@ -30,7 +29,7 @@ fn allowed(job: &Job, namespace: &Namespace) -> Problems {
         let (enabled, mut disabled) = (&capabilities.enabled_task_drivers, capabilities.disabled_task_drivers.clone());
         // Who disables docker means its containers, and these have other names, too.
         if disabled.iter().any(|name| name == "docker") {
-            disabled.extend(CONTAINERS.map(str::to_owned).into_iter().filter(|name| !enabled.contains(name)));
+            disabled.extend(CONTAINER_DRIVERS.map(str::to_owned).into_iter().filter(|name| !enabled.contains(name)));
         }
         problems.extend(refused("task driver", drivers, enabled, &disabled, job));
         let modes = job.task_groups.iter().flat_map(|group| {

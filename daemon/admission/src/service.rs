@@ -20,7 +20,8 @@ pub(crate) fn of_group(group: &TaskGroup) -> Problems {
         providers.len() > 1,
         "Multiple service providers used: task group services must use the same provider",
     );
-    let known = |task: &str| group.task(task).is_some();
+    let tasks: BTreeSet<&str> = group.tasks.iter().map(|task| task.name.as_str()).collect();
+    let known = |task: &str| tasks.contains(task);
     for (index, service) in group.services.iter().enumerate() {
         let name = &service.name;
         problems.nest(format_args!("Service[{index}] {name} validation failed"), check(service));

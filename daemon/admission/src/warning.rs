@@ -1,14 +1,20 @@
-//! What an author should know of a job that is taken all the same.
+//! Warnings for a job that is accepted. This file has Nomad's own warnings; the modules below it add nomadd's.
+
+mod comparisons;
+mod limits;
+mod no_effect;
+mod references;
 
 use nomadd_model::{Job, TaskGroup};
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 use crate::AdmissionContext;
 
 pub(crate) fn warnings(job: &Job, context: &AdmissionContext<'_>) -> Vec<String> {
     let mut warnings = Vec::new();
+    let nodes = context.places.nodes();
     for group in &job.task_groups {
-        let of_group = group_warnings(group);
+        let of_group = group_warnings(job, group);
         if !of_group.is_empty() {
             let text = crate::error_text(&of_group);
             warnings.push(format!("Group {:?} has warnings: {text}", group.name));
@@ -35,6 +41,10 @@ pub(crate) fn warnings(job: &Job, context: &AdmissionContext<'_>) -> Vec<String>
     for group in &job.task_groups {
         warnings.extend(shutdown_delay(group));
     }
+    warnings.extend(no_effect::of_job(job));
+    warnings.extend(comparisons::check(job, &nodes));
+    warnings.extend(references::check(job, &nodes));
+    warnings.extend(limits::check(job, &nodes));
     warnings
 }
 
@@ -46,7 +56,7 @@ fn oversubscription(job: &Job, context: &AdmissionContext<'_>) -> bool {
     of_pool.unwrap_or(context.scheduler.memory_oversubscription_enabled)
 }
 
-fn group_warnings(group: &TaskGroup) -> Vec<String> {
+fn group_warnings(job: &Job, group: &TaskGroup) -> Vec<String> {
     let mut warnings = Vec::new();
     let count = group.count;
     if let Some(update) = &group.update
@@ -71,45 +81,11 @@ fn group_warnings(group: &TaskGroup) -> Vec<String> {
         warnings
             .push("mbits has been deprecated as of Nomad 0.12.0. Please remove mbits from the network block".into());
     }
-    for network in &group.networks {
-        let mode = network.mode.as_str();
-        if matches!(mode, "" | "host") && !network.hostname.is_empty() {
-            warnings
-                .push("hostname of a network of mode \"host\" has no effect: tasks there have the host's name".into());
-        }
-        if matches!(mode, "" | "host" | "none") && network.cni.is_some() {
-            warnings
-                .push("cni of a network of mode \"host\" or \"none\" has no effect: no CNI plugin sets it up".into());
-        }
-    }
-    for service in group.services.iter().chain(group.tasks.iter().flat_map(|task| &task.services)) {
-        let has_notes = service.checks.iter().any(|check| !check.notes.is_empty());
-        let unused = [
-            (service.enable_tag_override, "enable_tag_override"),
-            (!service.kind.is_empty(), "kind"),
-            (has_notes, "notes in a check"),
-        ];
-        for (_, key) in unused.into_iter().filter(|(is_set, _)| *is_set) {
-            warnings.push(format!("{key} of service {:?} has no effect: the registry does not store it", service.name));
-        }
-    }
-    let named = group.networks.iter().any(|network| {
-        network.dns.is_some() || (!network.hostname.is_empty() && !matches!(network.mode.as_str(), "" | "host"))
-    });
-    for task in group.tasks.iter().filter(|task| named && task.driver == "raw_exec") {
-        warnings.push(format!(
-            "dns and hostname of the network have no effect on task {:?}: raw_exec sees the files and the name of the host",
-            task.name
-        ));
-    }
+    warnings.extend(no_effect::of_group(group));
     for task in &group.tasks {
         let mut of_task = crate::identity::warnings(task);
         of_task.extend(nomadd_taskconfig::check(&task.driver, &Value::Object(task.config.clone())).unwrap_or_default());
-        if task.resources.disk_mb > 0 {
-            of_task.push(
-                "disk in a task's resources has no effect: set size in the group's ephemeral_disk block".to_owned(),
-            );
-        }
+        of_task.extend(no_effect::of_task(job, task));
         if task.resources.iops > 0 {
             of_task
                 .push("IOPS has been deprecated as of Nomad 0.9.0. Please remove IOPS from resource block.".to_owned());
@@ -128,26 +104,11 @@ fn group_warnings(group: &TaskGroup) -> Vec<String> {
         if task.templates.iter().any(|template| template.vault_grace.0 != 0) {
             of_task.push("VaultGrace has been deprecated as of Nomad 0.11 and ignored since Vault 0.5. Please remove VaultGrace / vault_grace from template block.".to_owned());
         }
-        if keeps_logs_elsewhere(&task.config) {
-            of_task.push(
-                "logging.config has no effect here: the task's logs block says how large its log files grow and how many are kept"
-                    .to_owned(),
-            );
-        }
         if !of_task.is_empty() {
             warnings.push(format!("Task {:?} has warnings: {}", task.name, crate::error_text(&of_task)));
         }
     }
     warnings
-}
-
-/// Whether a container's configuration has options for a log driver of Docker (`logging { config { … } }`), as a block or a
-/// list of it.
-fn keeps_logs_elsewhere(config: &Map<String, Value>) -> bool {
-    let blocks = |value: &Value| value.as_array().cloned().unwrap_or_else(|| vec![value.clone()]);
-    let logging = config.get("logging").map(blocks).unwrap_or_default();
-    let options = logging.iter().filter_map(|logging| logging.get("config")).flat_map(blocks);
-    options.into_iter().any(|options| options.as_object().is_some_and(|options| !options.is_empty()))
 }
 
 /// A service without a delay loses requests while it is stopped.

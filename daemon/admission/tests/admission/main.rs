@@ -3,18 +3,20 @@
 #![expect(clippy::unwrap_used, reason = "a test that cannot read its input has failed")]
 
 mod rules;
+mod warnings;
 
 use std::path::Path;
 
 use nomadd_admission::{
     AdmissionContext, AdmissionError, Admitted, Drivers, Limits, NoDrivers, Places, admit, warning_text,
 };
-use nomadd_model::{Job, Namespace, NodePool, SchedulerConfiguration, Time, spec};
+use nomadd_model::{Job, Namespace, Node, NodePool, SchedulerConfiguration, Time, spec};
 use serde_json::{Value, json};
 
 struct Cluster {
     namespaces: Vec<Namespace>,
     pools: Vec<NodePool>,
+    nodes: Vec<Node>,
     scheduler: SchedulerConfiguration,
 }
 
@@ -24,6 +26,9 @@ impl Places for Cluster {
     }
     fn node_pool(&self, name: &str) -> Option<&NodePool> {
         self.pools.iter().find(|pool| pool.name == name)
+    }
+    fn nodes(&self) -> Vec<&Node> {
+        self.nodes.iter().collect()
     }
 }
 
@@ -36,6 +41,7 @@ fn cluster() -> Cluster {
                 "NodePoolConfiguration": {"Default": "gpu"}})),
         ],
         pools: ["default", "gpu"].map(|name| NodePool { name: name.into(), ..NodePool::default() }).into(),
+        nodes: Vec::new(),
         scheduler: SchedulerConfiguration::default(),
     }
 }
