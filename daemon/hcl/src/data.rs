@@ -27,7 +27,7 @@ pub const MAX_FILE: usize = 1 << 20;
 pub struct Place {
     /// The file, or `command line`.
     pub file: String,
-    /// Line and column, from 1; 0 where there is none (flags, JSON values).
+    /// Line and column, from 1; 0 where there is none (flags).
     pub line: usize,
     /// The column.
     pub column: usize,
@@ -114,7 +114,7 @@ pub fn parse(file: &str, text: &str) -> Result<BTreeMap<String, Entry>, Problem>
 
 /// As `parse`, with a choice of how numbers are read.
 pub fn parse_with(file: &str, text: &str, numbers: Numbers) -> Result<BTreeMap<String, Entry>, Problem> {
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    let text = &*nomadd_text::normalize(text);
     if text.len() > MAX_FILE {
         let sentence = format!("the file has {} bytes; at most {MAX_FILE} are read", text.len());
         return Err(Problem { place: Place { file: file.to_owned(), line: 0, column: 0 }, sentence });
@@ -123,11 +123,13 @@ pub fn parse_with(file: &str, text: &str, numbers: Numbers) -> Result<BTreeMap<S
         return json::parse(file, text, numbers);
     }
     // Heredocs and the ends of comments must not depend on the editor that saved the file.
-    let text = text.replace(if text.contains('\n') { "\r\n" } else { "\r" }, "\n");
+    let text = text.replace("\r\n", "\n");
     let lower = Lower { file: File::new(file, &text), numbers };
     // These files are HCL1 by origin, where `${` and `%{` are ordinary text. HCL2 would interpret them.
     let has_templates = text.contains("${") || text.contains("%{");
+    // Only the HCL1 parser ends a comment at a lone CR, which a file with mixed line ends may have.
     if !has_templates
+        && !text.contains('\r')
         && let Ok(body) = native::parse_body(&text)
         && let Ok(entries) = lower.body(&body, 0)
     {
@@ -139,7 +141,14 @@ pub fn parse_with(file: &str, text: &str, numbers: Numbers) -> Result<BTreeMap<S
             hcl1::NOT_A_VALUE => problem.detail.clone(),
             _ => format!("this is not HCL: {}", problem.detail),
         };
-        Problem { place: lower.place(problem.span), sentence }
+        Problem { place: lower.place(problem.span), sentence: with_hint(sentence, problem.suggestion.clone()) }
     })?;
     lower.body(&body, 0)
+}
+
+fn with_hint(message: String, hint: Option<String>) -> String {
+    match hint {
+        Some(hint) => format!("{message}; {hint}"),
+        None => message,
+    }
 }

@@ -64,10 +64,9 @@ impl Diagnostic {
     pub fn at(file: &File<'_>, problem: Problem) -> Self {
         let Details { span, summary, detail, suggestion } = *problem.0;
         let ((line, column), (end_line, end_column)) = (file.place(span.start), file.place(span.end));
-        let mut source_line = file.line(line).to_owned();
-        if source_line.len() > LINE_LIMIT {
-            source_line = source_line.chars().take(LINE_LIMIT).collect();
-        }
+        // One replacement for each control character keeps the carets aligned and the terminal safe.
+        let printable = |c: char| if c != '\t' && nomadd_text::is_terminal_control(c) { '\u{fffd}' } else { c };
+        let source_line = file.line(line).chars().take(LINE_LIMIT).map(printable).collect();
         let (file, summary) = (file.name.to_owned(), summary.into_owned());
         Self { file, line, column, end_line, end_column, summary, detail, source_line, suggestion }
     }
@@ -165,24 +164,26 @@ impl Problem {
         self.suggestion = Some(suggestion.into());
         self
     }
+
+    /// Adds a hint if this syntax error is probably caused by something in `source` that an editor does not show.
+    pub fn with_invisible_cause(self, source: &str) -> Self {
+        let offset = self.span.start as usize;
+        match nomadd_text::lookalike_hint(source, offset).or_else(|| padded_heredoc_hint(source, offset)) {
+            Some(hint) => self.hint(hint),
+            None => self,
+        }
+    }
 }
 
-/// More known names than this are not compared.
-const CANDIDATES: usize = 200;
-
-/// The known name that a misspelt one probably means: at most two edits away, and not a wholly different word.
-pub fn nearest<'n>(wrong: &str, known: impl IntoIterator<Item = &'n str>) -> Option<&'n str> {
-    if wrong.len() > 64 {
-        return None;
-    }
-    let wrong = wrong.to_lowercase();
-    let length = wrong.chars().count();
-    known
-        .into_iter()
-        .take(CANDIDATES)
-        .filter(|name| name.len() <= 64)
-        .map(|name| (strsim::osa_distance(&wrong, name), name))
-        .filter(|(edits, name)| *edits <= 2 && *edits < name.chars().count().min(length).max(1))
-        .min()
-        .map(|(_, name)| name)
+/// Finds a `<<TAG` with trailing whitespace at or before `offset`. The heredoc's body is then parsed as HCL, so the
+/// error can appear lines later.
+fn padded_heredoc_hint(source: &str, offset: usize) -> Option<String> {
+    let end = offset + source.get(offset..)?.lines().next().map_or(0, str::len);
+    let is_padded = |line: &str| {
+        let tag = line.trim_end().rsplit_once("<<").map_or("", |(_, tag)| tag);
+        let is_tag = !tag.is_empty() && tag.chars().all(|c| c.is_alphanumeric() || matches!(c, '_' | '-'));
+        is_tag && line.ends_with([' ', '\t'])
+    };
+    let line = source[..end].lines().position(is_padded)? + 1;
+    Some(format!("nothing may follow <<WORD in line {line}, not even a blank"))
 }

@@ -22,8 +22,7 @@ const MAX_ALIGNMENT: usize = 512;
 
 /// Formats a job file or a data file. `name` is the file's name in errors.
 pub fn format(name: &str, text: &str) -> Result<String, Box<Diagnostic>> {
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    let text = if text.contains('\n') { text.to_owned() } else { text.replace('\r', "\n") };
+    let text = nomadd_text::normalize(text);
     let located = |problem| Box::new(Diagnostic::at(&File::new(name, &text), problem));
     let syntax = syntax(&text).map_err(located)?;
     let tokens = lexer::tokens(&text, syntax);

@@ -35,7 +35,12 @@ pub fn parse_body(source: &str) -> Outcome<Body> {
 }
 
 pub(crate) fn parse(source: &str, grammar: Grammar) -> Outcome<Body> {
-    Reader { source, grammar, at: 0 }.items(0, None)
+    Reader { source, grammar, at: 0 }.items(0, None).map_err(|problem| {
+        match nomadd_text::lookalike_hint(source, problem.span.start as usize) {
+            Some(hint) => problem.hint(hint),
+            None => problem,
+        }
+    })
 }
 
 /// Whether nothing in a file speaks of HCL2: then it may be read as HCL1 without having been asked for.
@@ -119,7 +124,7 @@ impl<'a> Reader<'a> {
             let rest = self.rest().trim_start_matches(is_blank);
             self.at = self.source.len() - rest.len();
             if rest.starts_with('#') || rest.starts_with("//") {
-                self.at += rest.find('\n').unwrap_or(rest.len());
+                self.at += rest.find(['\r', '\n']).unwrap_or(rest.len());
             } else if let Some(inside) = rest.strip_prefix("/*") {
                 let Some(end) = inside.find("*/") else { return self.invalid(self.at, "this comment is never closed") };
                 self.at += end + 4;

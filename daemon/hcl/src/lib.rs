@@ -8,7 +8,6 @@
 
 pub mod data;
 pub mod diagnostic;
-mod encoding;
 mod format;
 pub mod hcl1;
 pub mod native;
@@ -17,5 +16,4 @@ mod scan;
 pub mod source;
 pub mod tree;
 
-pub use encoding::{DecodeError, decode};
 pub use format::format;

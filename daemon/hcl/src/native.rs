@@ -32,21 +32,24 @@ const MISPLACED: &str = "Argument or block definition required";
 
 /// Reads a whole file.
 pub fn parse_body(source: &str) -> Outcome<Body> {
+    let body = parse_structure(source).map_err(|problem| problem.with_invisible_cause(source))?;
+    Lower { source, fixed: None }.body(&body)
+}
+
+fn parse_structure(source: &str) -> Outcome<structure::Body> {
     let scanned = scan::scan(source);
     if let Err(problem) = &scanned
         && problem.summary != scan::UNCLOSED_BLOCK
     {
-        return scanned.map(|()| Body::default());
+        return scanned.map(|()| structure::Body::default());
     }
-    let parsed = parser::parse_body(source).map_err(|error| name_invisible(source, syntax_problem(source, &error)));
-    let body = match (scanned, parsed) {
-        (Ok(()), Ok(body)) => body,
-        (Ok(()), Err(problem)) => return Err(problem),
-        // What stands in the wrong place comes before the brace that is missing in the end.
-        (Err(_), Err(problem)) if problem.summary == MISPLACED => return Err(problem),
-        (Err(problem), _) => return Err(problem),
-    };
-    Lower { source, fixed: None }.body(&body)
+    let parsed = parser::parse_body(source).map_err(|error| syntax_problem(source, &error));
+    match (scanned, parsed) {
+        (Ok(()), parsed) => parsed,
+        // A misplaced token is reported before a brace that is missing at the end.
+        (Err(_), Err(problem)) if problem.summary == MISPLACED => Err(problem),
+        (Err(problem), _) => Err(problem),
+    }
 }
 
 /// Reads an expression that stands alone. With `fixed` all spans are this one.
@@ -60,7 +63,7 @@ pub fn parse_expression(source: &str, fixed: Option<Span>) -> Outcome<Expression
             problem.summary = "Extra characters after expression".into();
             problem.detail = "An expression was read, but what follows does not belong to it.".to_owned();
         }
-        at(problem)
+        at(problem.with_invisible_cause(source))
     })?;
     Lower { source, fixed }.expression(&expression)
 }
@@ -75,25 +78,6 @@ pub fn parse_template(source: &str, fixed: Span) -> Outcome<Expression> {
     let lower = Lower { source, fixed: Some(fixed) };
     let kind = lower.template(&template, template::Form::Quoted)?;
     Ok(lower.wrap(kind, fixed))
-}
-
-/// Names a character in the line of an error that looks right but is not.
-fn name_invisible(source: &str, problem: Problem) -> Problem {
-    let (before, after) = source.split_at_checked(problem.span.start as usize).unwrap_or((source, ""));
-    let before = before.rsplit('\n').next().unwrap_or_default();
-    let line = format!("{before}{}", after.lines().next().unwrap_or_default());
-    let opens_heredoc = line.trim_end().rsplit_once("<<").is_some_and(|(_, tag)| !tag.contains([' ', '"']));
-    let hint = match after.trim_start_matches([' ', '\t']).chars().next() {
-        Some('\u{2018}'..='\u{201f}') => "this is a curly quote: write \" instead".to_owned(),
-        Some(c) if !c.is_ascii() && (c.is_whitespace() || matches!(c, '\u{200b}'..='\u{200f}' | '\u{feff}')) => {
-            format!("this is a no-break or invisible space (U+{:04X}): write an ordinary one", u32::from(c))
-        }
-        _ if opens_heredoc && line.ends_with([' ', '\t']) => {
-            "nothing may follow <<WORD in its line, not even a blank".to_owned()
-        }
-        _ => return problem,
-    };
-    problem.hint(hint)
 }
 
 fn place(mut problem: Problem, fixed: Option<Span>) -> Problem {

@@ -9,9 +9,10 @@ mod map;
 use std::collections::BTreeMap;
 
 use dynamic::DynamicForm;
+use nomadd_text::nearest;
 use serde_json::Value as Json;
 
-use crate::diagnostic::{Outcome, Problem, nearest};
+use crate::diagnostic::{Outcome, Problem};
 use crate::evaluate::{Evaluator, REPORTED, Scope};
 use crate::node::{Field, Node};
 use crate::rules;

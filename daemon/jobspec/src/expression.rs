@@ -23,7 +23,7 @@ pub fn parse_value(source: Source<'_>) -> Result<Json, Errors> {
 
 /// Reads a file of lines `name = value`, in HCL or JSON.
 pub fn parse_variable_file(source: Source<'_>) -> Result<BTreeMap<String, Json>, Errors> {
-    let text = source.text.strip_prefix('\u{feff}').unwrap_or(source.text);
+    let text = &*nomadd_text::normalize(source.text);
     let values = read_variable_file(text, &Evaluator::new(None, Time(0), 0));
     let file = File::new(source.name, text);
     let values = values

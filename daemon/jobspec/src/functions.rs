@@ -19,7 +19,9 @@ use std::sync::{Arc, LazyLock};
 #[cfg(test)]
 pub(crate) use encoding::to_json_text;
 
-use crate::diagnostic::{Outcome, Problem, nearest};
+use nomadd_text::nearest;
+
+use crate::diagnostic::{Outcome, Problem};
 use crate::evaluate::{Evaluator, Host, Scope};
 use crate::number::Number;
 use crate::source::Span;

@@ -53,10 +53,10 @@ impl Node {
 /// Reads one JSON text.
 pub(crate) fn read(source: &str) -> Outcome<Node> {
     let mut reader = Reader { source, text: source.as_bytes(), at: 0 };
-    let node = reader.node(0)?;
+    let node = reader.node(0).map_err(|problem| problem.with_invisible_cause(source))?;
     reader.blank();
     if reader.at < source.len() {
-        return Err(reader.wrong("Only white space may follow the JSON value."));
+        return Err(reader.wrong("Only white space may follow the JSON value.").with_invisible_cause(source));
     }
     Ok(node)
 }

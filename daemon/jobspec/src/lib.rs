@@ -13,6 +13,7 @@ pub mod expression;
 mod functions;
 mod json;
 mod json_body;
+mod line_ends;
 mod locate;
 mod node;
 mod rules;
@@ -42,6 +43,9 @@ use tree::{Body, Item};
 
 /// The largest job file that is read, in bytes.
 pub const SIZE_LIMIT: usize = 8 << 20;
+
+/// The number of user-defined names that are compared with a misspelt one. It bounds the cost of an error in a loop.
+const MAX_CANDIDATES: usize = 200;
 
 /// The largest value, and so the largest file that a job file reads, in bytes.
 pub use value::SIZE_LIMIT as VALUE_LIMIT;
@@ -136,22 +140,25 @@ pub fn parse(source: Source<'_>, options: &Options<'_>) -> Result<Parsed, Errors
         let detail = format!("The file has {} bytes; at most {SIZE_LIMIT} are read.", source.text.len());
         return Err(Diagnostic::without_place(source.name, "File too large", detail).into());
     }
-    let text = source.text.strip_prefix('\u{feff}').unwrap_or(source.text);
-    // With CR alone as the line end, the first comment would swallow the rest of the file.
-    let with_newlines = (!text.contains('\n')).then(|| text.replace('\r', "\n"));
-    let text = with_newlines.as_deref().unwrap_or(text);
+    let text = &*nomadd_text::normalize(source.text);
     let file = File::new(source.name, text);
     let fail = |problem| Errors::from(Diagnostic::at(&file, problem));
     if options.dialect == Dialect::Hcl1 {
         return evaluate(&hcl1::parse_body(text).map_err(fail)?, &file, decode::Dialect::Hcl1, options);
     }
     if json_body::is_json(text) {
+        if is_api_json(text) {
+            let detail =
+                "This is a job in the JSON format of the API, not a job file; use -json, or send it to /v1/jobs.";
+            return Err(Diagnostic::without_place(source.name, "Missing job block", detail.to_owned()).into());
+        }
         return evaluate(&json_body::parse_body(text).map_err(fail)?, &file, decode::Dialect::Json, options);
     }
     let problem = match native::parse_body(text) {
         Ok(body) => {
             let mut parsed = evaluate(&body, &file, decode::Dialect::Hcl2, options)?;
-            parsed.warnings.extend(crlf_heredoc(&file));
+            let warning = line_ends::check_file(&file).or_else(|| line_ends::check_scripts(&parsed.job, &file));
+            parsed.warnings.extend(warning);
             return Ok(parsed);
         }
         Err(problem) => problem,
@@ -165,8 +172,8 @@ pub fn parse(source: Source<'_>, options: &Options<'_>) -> Result<Parsed, Errors
         Some(Err(of_hcl1)) => {
             if let (Some(error), Some(other)) = (errors.0.first_mut(), of_hcl1.0.first().filter(|other| other.line > 0))
             {
-                let hint = || format!("if this file is HCL1, its error is: {}", other.headline());
-                error.suggestion.get_or_insert_with(hint);
+                let earlier = error.suggestion.take().map(|hint| format!("{hint}\n  ")).unwrap_or_default();
+                error.suggestion = Some(format!("{earlier}if this file is HCL1, its error is: {}", other.headline()));
             }
             return Err(errors);
         }
@@ -174,25 +181,16 @@ pub fn parse(source: Source<'_>, options: &Options<'_>) -> Result<Parsed, Errors
     };
     if let Some(error) = errors.0.first() {
         let place = format!("{}:{},{}", error.file, error.line, error.column);
+        let hint = error.suggestion.as_ref().map(|hint| format!(" ({hint})")).unwrap_or_default();
         parsed.warnings.insert(
             0,
-            format!("{place}: this file was read as HCL1, because as HCL2 it has an error here: {}", error.summary),
+            format!(
+                "{place}: this file was read as HCL1, because as HCL2 it has an error here: {}{hint}",
+                error.summary
+            ),
         );
     }
     Ok(parsed)
-}
-
-/// Warns of the first heredoc with CRLF line ends. As in Nomad the carriage returns reach the task, where they break scripts.
-fn crlf_heredoc(file: &File<'_>) -> Option<String> {
-    let opens = |line: &str| {
-        let tag = line.strip_suffix('\r').and_then(|line| line.rsplit_once("<<")).map_or("", |(_, tag)| tag);
-        !tag.is_empty() && tag.chars().all(|c| c.is_alphanumeric() || matches!(c, '_' | '-'))
-    };
-    let line = file.text.split('\n').position(opens)? + 1;
-    Some(format!(
-        "{}:{line}: this heredoc has CRLF line ends, and the task gets the carriage returns; unless it needs them, save the file with LF",
-        file.name
-    ))
 }
 
 fn evaluate(body: &Body, file: &File<'_>, dialect: decode::Dialect, options: &Options<'_>) -> Result<Parsed, Errors> {
@@ -282,6 +280,14 @@ pub enum JsonJobError {
     /// No JSON, or a value of the wrong type; the place is in the message.
     #[error("{0}")]
     Json(#[from] serde_json::Error),
+    /// A syntax error that an invisible or typographic character probably causes.
+    #[error("{error}; {hint}")]
+    Lookalike {
+        /// The parser's error.
+        error: serde_json::Error,
+        /// The character and its replacement.
+        hint: String,
+    },
     /// More than `SIZE_LIMIT` bytes.
     #[error("the JSON has {0} bytes, more than {SIZE_LIMIT}")]
     TooLarge(usize),
@@ -290,13 +296,24 @@ pub enum JsonJobError {
     NotAnObject,
 }
 
+/// Returns whether `text` is a job in the API's JSON, as `job inspect` writes it. A job file in JSON has `job` instead.
+pub fn is_api_json(text: &str) -> bool {
+    let Ok(Json::Object(object)) = serde_json::from_str(text) else { return false };
+    ["Job", "ID", "TaskGroups"].iter().any(|key| object.contains_key(*key))
+}
+
 /// Reads a job in the API's JSON, bare or as `{"Job": …}`.
 pub fn parse_json_job(text: &str) -> Result<Job, JsonJobError> {
     if text.len() > SIZE_LIMIT {
         return Err(JsonJobError::TooLarge(text.len()));
     }
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    let Json::Object(mut object) = serde_json::from_str(text)? else { return Err(JsonJobError::NotAnObject) };
+    let text = &*nomadd_text::normalize(text);
+    let json =
+        serde_json::from_str(text).map_err(|error| match json::read(text).map_err(|e| e.suggestion.clone()) {
+            Err(Some(hint)) => JsonJobError::Lookalike { error, hint },
+            _ => JsonJobError::Json(error),
+        })?;
+    let Json::Object(mut object) = json else { return Err(JsonJobError::NotAnObject) };
     let wrapped = object.keys().find(|key| key.eq_ignore_ascii_case("Job")).cloned();
     match wrapped.and_then(|key| object.remove(&key)) {
         Some(job @ Json::Object(_)) => Ok(serde_json::from_value(job)?),

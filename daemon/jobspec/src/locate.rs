@@ -22,7 +22,7 @@ pub struct Fault<'a> {
 /// Tells faults at their places in a file that `parse` has read. What is missing, or is there more than once, has the place
 /// of the block around it; a task that cannot be told from others has none and is left out.
 pub fn locate(source: Source<'_>, faults: &[Fault<'_>]) -> Errors {
-    let text = source.text.strip_prefix('\u{feff}').unwrap_or(source.text);
+    let text = &*nomadd_text::normalize(source.text);
     let body = match json_body::is_json(text) {
         true => json_body::parse_body(text),
         // Names are at the same places in both languages.

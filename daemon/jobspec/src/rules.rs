@@ -25,6 +25,12 @@ pub(crate) fn after_block(inner: &Inner, block: &Instance<'_>, node: &mut Node) 
             node.fill("Splay", Json::from(5_000_000_000_i64));
             node.fill("ErrMissingKey", Json::Bool(false));
         }
+        "ChangeScript" => {
+            node.fill("Args", json!([]));
+            node.fill("Timeout", Json::from(5_000_000_000_i64));
+            node.fill("FailOnError", Json::Bool(false));
+            node.fill("RunOnFirstRender", Json::Bool(false));
+        }
         "Periodic" if node.has("Spec") || node.has("Specs") => node.set("SpecType", Json::from("cron")),
         "Scaling" => return group_scaling(block, node),
         "ScalingPolicies" => return task_scaling(block, node),

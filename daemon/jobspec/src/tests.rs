@@ -4,6 +4,7 @@ mod errors;
 mod functions;
 mod language;
 mod robust;
+mod saved_files;
 
 use nomadd_model::value::Time;
 

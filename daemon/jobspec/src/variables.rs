@@ -5,7 +5,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::diagnostic::{Diagnostic, Problem, nearest};
+use nomadd_text::nearest;
+
+use crate::diagnostic::{Diagnostic, Problem};
 use crate::evaluate::{Evaluator, Local, LocalState, Scope, Unknown};
 use crate::source::{File, Span};
 use crate::tree::{Attribute, Block, Body, Expression, Item, Kind};
@@ -209,7 +211,7 @@ impl<'a> Variables<'_, 'a> {
             self.variable_file(name, text, options.strict);
         }
         if !given.inline.trim().is_empty() {
-            self.variable_file("input.hcl", &given.inline, options.strict);
+            self.variable_file("input.vars.hcl", &given.inline, options.strict);
         }
         for (name, text) in &given.flags {
             if self.declared.contains_key(name) {
@@ -228,8 +230,8 @@ impl<'a> Variables<'_, 'a> {
             return self.warnings.push(format!("{summary}: {detail}"));
         }
         let mut diagnostic = Diagnostic::without_place(self.file.name, summary, detail);
-        diagnostic.suggestion =
-            nearest(name, self.declared.keys().map(String::as_str)).map(|near| format!("did you mean {near:?}?"));
+        diagnostic.suggestion = nearest(name, self.declared.keys().map(String::as_str).take(crate::MAX_CANDIDATES))
+            .map(|near| format!("did you mean {near:?}?"));
         self.problems.push(diagnostic);
     }
 
@@ -278,8 +280,9 @@ impl<'a> Variables<'_, 'a> {
     }
 
     fn variable_file(&mut self, name: &str, text: &str, strict: bool) {
-        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+        let text = &*nomadd_text::normalize(text);
         let file = File::new(name, text);
+        self.warnings.extend(crate::line_ends::check_file(&file));
         match read_variable_file(text, self.evaluator) {
             Err(problems) => self.problems.extend(problems.into_iter().map(|problem| Diagnostic::at(&file, problem))),
             Ok(values) => {

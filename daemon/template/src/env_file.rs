@@ -42,7 +42,10 @@ pub enum EnvProblem {
 
 /// The variables of an environment file, in the order of its lines.
 pub fn parse_env_file(content: &[u8]) -> Result<Vec<(String, String)>, EnvFileError> {
-    let content = content.strip_prefix("\u{feff}".as_bytes()).unwrap_or(content);
+    // Content that cannot be decoded is parsed as it is, so that the error names the line.
+    let decoded = nomadd_text::decode(content);
+    let undecoded = content.strip_prefix("\u{feff}".as_bytes()).unwrap_or(content);
+    let content = decoded.as_ref().map_or(undecoded, String::as_bytes);
     let lines = content.split(|byte| *byte == b'\n').zip(1..);
     lines
         .filter_map(|(text, line)| parse_line(text).map_err(|problem| EnvFileError { line, problem }).transpose())
@@ -113,6 +116,15 @@ mod tests {
         let text = "\u{feff}# note\r\n\r\nexport A = b c # note\r\nB=x'#\\'\"\\n\\u00e4\"\\y\nc.d/e=\nD=a#b";
         let expected = [("A", "b c"), ("B", "x#\\\nä\\y"), ("c.d/e", ""), ("D", "a")];
         assert_eq!(parse_env_file(text.as_bytes()).unwrap(), expected.map(|(k, v)| (k.to_owned(), v.to_owned())));
+    }
+
+    #[test]
+    fn cr_line_ends_and_utf16_are_read() {
+        let text = "\u{feff}# note\rA=1\r";
+        let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for content in [text.as_bytes(), &utf16] {
+            assert_eq!(parse_env_file(content).unwrap(), [("A".to_owned(), "1".to_owned())]);
+        }
     }
 
     #[test]

@@ -59,6 +59,17 @@ impl TemplateError {
         Self { kind, position: Some(Position::at(text, offset)), message: message.into() }
     }
 
+    /// Names an invisible or typographic character in an action on the line of a syntax error.
+    pub(crate) fn with_invisible_cause(mut self, text: &str, left: &str, right: &str) -> Self {
+        let position = self.position.filter(|_| self.kind == ErrorKind::Syntax);
+        let line = position.and_then(|position| text.lines().nth(position.line.saturating_sub(1))).unwrap_or_default();
+        let mut actions = line.split(left).skip(1).map(|rest| rest.split(right).next().unwrap_or(rest));
+        if let Some(hint) = actions.find_map(|action| nomadd_text::lookalike_hint(action, 0)) {
+            self.message = format!("{}; {hint}", self.message);
+        }
+        self
+    }
+
     /// Cuts a long message. Secrets must be redacted first, because a part of one would no longer be recognised.
     pub(crate) fn truncated(mut self) -> Self {
         if let Some((end, _)) = self.message.char_indices().nth(MAX_MESSAGE_CHARS) {

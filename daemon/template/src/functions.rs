@@ -87,8 +87,7 @@ pub(crate) fn similar(name: &str) -> Option<&'static str> {
         return None;
     }
     let prefixed = find(&format!("sprig_{name}")).map(|function| function.name);
-    let distances = ALL.keys().map(|known| (strsim::levenshtein(&known.to_lowercase(), &name.to_lowercase()), *known));
-    prefixed.or(distances.min().filter(|(distance, _)| *distance <= 2.min(name.len() / 3)).map(|(_, known)| known))
+    prefixed.or_else(|| nomadd_text::nearest(name, ALL.keys().copied()))
 }
 
 /// Calls a method of a record, if it has one of that name.

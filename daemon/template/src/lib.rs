@@ -39,7 +39,7 @@ pub fn check(text: &str, engine: Engine, left_delim: &str, right_delim: &str) ->
         Engine::Go => go::parse(text, left, right).map(drop),
         Engine::Tera => tera::check(text, left, right),
     });
-    checked.and_then(|result| result).map_err(TemplateError::truncated)
+    checked.and_then(|result| result).map_err(|error| error.truncated().with_invisible_cause(text, left, right))
 }
 
 /// Runs one pass of a template. Without `sockaddr`, the function of that name fails.
@@ -50,9 +50,12 @@ pub fn render(request: Request, inputs: Inputs, sockaddr: Option<Sockaddr>) -> R
 fn render_here(request: Request, inputs: Inputs, sockaddr: Option<Sockaddr>) -> Rendered {
     let pass = Arc::new(Pass::new(request, inputs, sockaddr));
     let Request { text, engine, left_delim, right_delim, .. } = &pass.request;
-    let output = check_size(text, left_delim, right_delim).and_then(|(left, right)| match engine {
-        Engine::Go => go::render(&go::parse(text, left, right)?, &pass),
-        Engine::Tera => tera::render(&pass, left, right),
+    let output = check_size(text, left_delim, right_delim).and_then(|(left, right)| {
+        let output = match engine {
+            Engine::Go => go::parse(text, left, right).and_then(|parsed| go::render(&parsed, &pass)),
+            Engine::Tera => tera::render(&pass, left, right),
+        };
+        output.map_err(|error| error.with_invisible_cause(text, left, right))
     });
     pass.finish(output)
 }

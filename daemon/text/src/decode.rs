@@ -1,5 +1,7 @@
 //! Decodes text files as editors and shells save them.
 
+use std::borrow::Cow;
+
 /// The reason why bytes cannot be decoded. Lines and columns start at 1.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
@@ -46,7 +48,17 @@ pub fn decode(bytes: &[u8]) -> Result<String, DecodeError> {
         let (line, column) = position_after(&content[..offset]);
         return Err(DecodeError::Binary { line, column });
     }
-    decoded.map(|text| if has_cr_line_ends(&text) { text.replace("\r\n", "\n").replace('\r', "\n") } else { text })
+    decoded.map(|text| if has_cr_line_ends(&text) { normalize(&text).into_owned() } else { text })
+}
+
+/// Applies the byte order mark and line end rules of [`decode`] to text that did not come through it.
+pub fn normalize(text: &str) -> Cow<'_, str> {
+    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    if has_cr_line_ends(text) {
+        Cow::Owned(text.replace("\r\n", "\n").replace('\r', "\n"))
+    } else {
+        Cow::Borrowed(text)
+    }
 }
 
 /// Like [`decode`], but keeps every character, including CR and NUL. Use it for content that is passed on unparsed.
@@ -72,7 +84,7 @@ pub fn decode_verbatim(bytes: &[u8]) -> Result<String, DecodeError> {
 /// Ignores trailing line ends, because tools append an LF to a file that lacks one.
 fn has_cr_line_ends(text: &str) -> bool {
     let body = text.trim_end_matches(['\r', '\n']);
-    body.contains('\r') && !body.contains('\n')
+    !body.contains('\n') && (body.contains('\r') || text.ends_with('\r'))
 }
 
 /// Returns the line and column of the byte that follows `prefix`.

@@ -3,9 +3,11 @@
 mod decode;
 mod errors;
 mod escape;
+mod lookalike;
 mod suggest;
 
-pub use decode::{DecodeError, decode, decode_verbatim};
+pub use decode::{DecodeError, decode, decode_verbatim, normalize};
 pub use errors::{error_chain, without_errno};
 pub use escape::{escape_control, is_terminal_control};
+pub use lookalike::lookalike_hint;
 pub use suggest::nearest;

@@ -1,10 +1,13 @@
-//! Data files in JSON. Values have no line or column, only syntax errors do.
+//! Parses data files in JSON.
+//!
+//! `serde_json` validates the text. It does not report the positions of values, so a second pass builds the tree.
 
 use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::{Entry, MAX_DEPTH, Node, Numbers, Place, Problem};
+use super::{Entry, MAX_DEPTH, Node, Numbers, Place, Problem, with_hint};
+use crate::source::File;
 
 pub(super) fn parse(file: &str, text: &str, numbers: Numbers) -> Result<BTreeMap<String, Entry>, Problem> {
     let problem =
@@ -12,10 +15,14 @@ pub(super) fn parse(file: &str, text: &str, numbers: Numbers) -> Result<BTreeMap
     if let Some((line, column)) = too_deep(text) {
         return Err(problem(line, column, format!("blocks are nested more than {MAX_DEPTH} deep")));
     }
-    let value: Value = serde_json::from_str(text)
-        .map_err(|error| problem(error.line(), error.column(), format!("this is not JSON: {error}")))?;
-    let place = Place { file: file.to_owned(), line: 0, column: 0 };
-    match from_json(&value, &place, numbers).node {
+    serde_json::from_str::<Value>(text).map_err(|error| {
+        let line_start = text.split_inclusive('\n').take(error.line().saturating_sub(1)).map(str::len).sum();
+        // An unclosed string is reported at column 0 of the next line.
+        let offset = if error.column() == 0 { usize::saturating_sub(line_start, 1) } else { line_start };
+        let message = with_hint(format!("this is not JSON: {error}"), nomadd_text::lookalike_hint(text, offset));
+        problem(error.line(), error.column(), message)
+    })?;
+    match (Reader { file: File::new(file, text), rest: text, numbers }).entry().node {
         Node::Block(block) => Ok(block),
         other => Err(problem(1, 1, format!("the file must hold an object, not {}", other.word()))),
     }
@@ -44,17 +51,71 @@ fn too_deep(text: &str) -> Option<(usize, usize)> {
     None
 }
 
-fn from_json(value: &Value, place: &Place, numbers: Numbers) -> Entry {
-    let node = match value {
-        Value::Null => Node::Null,
-        Value::Bool(flag) => Node::Bool(*flag),
-        Value::Number(number) if numbers == Numbers::AsWritten && !number.is_f64() => Node::Text(number.to_string()),
-        Value::Number(number) => Node::Number(number.as_f64().unwrap_or_default()),
-        Value::String(text) => Node::Text(text.clone()),
-        Value::Array(items) => Node::List(items.iter().map(|item| from_json(item, place, numbers)).collect()),
-        Value::Object(fields) => {
-            Node::Block(fields.iter().map(|(key, field)| (key.clone(), from_json(field, place, numbers))).collect())
+/// Builds the tree from text that is known to be valid JSON.
+struct Reader<'a> {
+    file: File<'a>,
+    rest: &'a str,
+    numbers: Numbers,
+}
+
+impl Reader<'_> {
+    fn entry(&mut self) -> Entry {
+        self.skip_separators();
+        let (line, column) = self.file.place((self.file.text.len() - self.rest.len()) as u32);
+        let node = if self.consume('{') {
+            let mut block = BTreeMap::new();
+            while !self.consume('}') {
+                let Entry { place, node: Node::Text(key) } = self.entry() else { break };
+                insert(&mut block, key, Entry { place, node: self.entry().node });
+            }
+            Node::Block(block)
+        } else if self.consume('[') {
+            let mut items = Vec::new();
+            while !self.consume(']') && !self.rest.is_empty() {
+                items.push(self.entry());
+            }
+            Node::List(items)
+        } else {
+            self.scalar()
+        };
+        Entry { place: Place { file: self.file.name.to_owned(), line, column }, node }
+    }
+
+    fn scalar(&mut self) -> Node {
+        let mut values = serde_json::Deserializer::from_str(self.rest).into_iter::<Value>();
+        let value = values.next().and_then(Result::ok);
+        self.rest = value.as_ref().and_then(|_| self.rest.get(values.byte_offset()..)).unwrap_or_default();
+        match value {
+            Some(Value::Bool(flag)) => Node::Bool(flag),
+            Some(Value::Number(number)) if self.numbers == Numbers::AsWritten && !number.is_f64() => {
+                Node::Text(number.to_string())
+            }
+            Some(Value::Number(number)) => Node::Number(number.as_f64().unwrap_or_default()),
+            Some(Value::String(text)) => Node::Text(text),
+            _ => Node::Null,
         }
-    };
-    Entry { place: place.clone(), node }
+    }
+
+    fn skip_separators(&mut self) {
+        self.rest = self.rest.trim_start_matches([' ', '\t', '\r', '\n', ',', ':']);
+    }
+
+    fn consume(&mut self, bracket: char) -> bool {
+        self.skip_separators();
+        self.rest.strip_prefix(bracket).map(|rest| self.rest = rest).is_some()
+    }
+}
+
+/// Merges objects that repeat a key, as repeated blocks are merged. For other values the later one wins.
+fn insert(block: &mut BTreeMap<String, Entry>, key: String, entry: Entry) {
+    match (block.get_mut(&key).map(|existing| &mut existing.node), entry.node) {
+        (Some(Node::Block(old)), Node::Block(new)) => {
+            for (key, entry) in new {
+                insert(old, key, entry);
+            }
+        }
+        (_, node) => {
+            block.insert(key, Entry { place: entry.place, node });
+        }
+    }
 }

@@ -108,3 +108,28 @@ fn numbers_can_be_kept_as_they_are_written() {
     let block = parse_with("a.hcl", "a = 1.10\nb = 0123\nc = 12345678901234567891", Numbers::AsWritten).unwrap();
     assert_eq!(shown(&Node::Block(block)), r#"{a="1.10" b="0123" c="12345678901234567891"}"#);
 }
+
+#[test]
+fn json_values_have_positions_and_repeated_objects_merge() {
+    let text = "{\"a\": {\"b\": [1, \"]\", null]},\n  \"c\": true, \"a\": {\"d\": -2.5}}";
+    assert_eq!(read(text), r#"{a={b=[1 "]" null] d=-2.5} c=true}"#);
+    assert_eq!(parse("a.json", text).unwrap()["c"].place.to_string(), "a.json:2:3");
+}
+
+#[test]
+fn a_lone_cr_ends_a_comment_in_a_file_with_mixed_line_ends() {
+    assert_eq!(read("a = 1\n# comment\rb = 2\nc = 3\n"), "{a=1 b=2 c=3}");
+}
+
+#[test]
+fn invisible_and_typographic_characters_are_named() {
+    for (text, expected) in [
+        ("a = \"x\u{201d}\n", "curly quote"),
+        ("a = 1\n\u{feff}b = 2\n", "byte order mark"),
+        ("{\n\u{a0}\"a\": 1}", "no-break space"),
+        ("{\"a\": \u{201c}x\u{201d}}", "curly quote"),
+        ("{\"a\": \"x\u{201d}\n}", "curly quote"),
+    ] {
+        assert!(read(text).contains(expected), "{}", read(text));
+    }
+}

@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
+use nomadd_text::nearest;
+
 use super::Instance;
-use crate::diagnostic::{Outcome, Problem, nearest};
+use crate::diagnostic::{Outcome, Problem};
 use crate::evaluate::{Evaluator, Scope};
 use crate::source::Span;
 use crate::tree::{self, Block, Body, Expression, Item, Label};

@@ -2,8 +2,11 @@
 
 use std::sync::Arc;
 
+use nomadd_text::nearest;
+
 use super::{Evaluator, LocalState, RECURSION_LIMIT, REPORTED, Scope, Unknown};
-use crate::diagnostic::{Outcome, Problem, nearest};
+use crate::MAX_CANDIDATES;
+use crate::diagnostic::{Outcome, Problem};
 use crate::source::Span;
 use crate::tree::{Kind, Reference, Step, StepKind};
 use crate::value::{ListKind, Value};
@@ -168,7 +171,7 @@ impl Evaluator<'_> {
 fn missing_attribute<'n>(name: &str, span: Span, known: impl IntoIterator<Item = &'n str>) -> Problem {
     let problem =
         Problem::new(span, "Unsupported attribute", format!("This object does not have an attribute named {name:?}."));
-    match nearest(name, known) {
+    match nearest(name, known.into_iter().take(MAX_CANDIDATES)) {
         Some(near) => problem.hint(format!("did you mean {near:?}?")),
         None => problem,
     }
@@ -233,7 +236,7 @@ pub(crate) fn element(value: &Value, key: &Value, span: Span) -> Outcome<Value> 
                 Some(item) => Ok(item.clone()),
                 None => {
                     let problem = invalid(format!("There is no element named {key:?}."));
-                    Err(match nearest(&key, map.items.keys().map(|key| &**key)) {
+                    Err(match nearest(&key, map.items.keys().map(|key| &**key).take(MAX_CANDIDATES)) {
                         Some(near) => problem.hint(format!("did you mean {near:?}?")),
                         None => problem,
                     })

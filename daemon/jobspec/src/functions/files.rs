@@ -60,9 +60,9 @@ fn read(a: &Arguments<'_>) -> Result<Vec<u8>, Failure> {
 
 fn file(a: &Arguments<'_>) -> Answer {
     let bytes = read(a)?;
-    String::from_utf8(bytes)
+    nomadd_text::decode_verbatim(&bytes)
         .map(Value::text)
-        .map_err(|_| format!("{} is not valid UTF-8; filebase64 reads any file", a.text(0).unwrap_or_default()).into())
+        .map_err(|error| format!("{}: {error}, or use filebase64", a.text(0).unwrap_or_default()).into())
 }
 
 fn fileexists(a: &Arguments<'_>) -> Answer {
@@ -132,7 +132,10 @@ fn fileset(a: &Arguments<'_>) -> Answer {
     let files = files(a)?;
     let all = files.list(&folder).map_err(|error| failed(files, &folder, error))?;
     a.spend(64 * all.len() as u64)?;
-    let found = all.into_iter().filter(|path| regex.is_match(path)).map(Value::text);
+    // macOS adds a binary `._NAME` file for every file in an archive. Only a pattern that asks for them matches them.
+    let is_metadata =
+        |path: &str| !pattern.contains("._") && path.rsplit('/').next().is_some_and(|name| name.starts_with("._"));
+    let found = all.into_iter().filter(|path| regex.is_match(path) && !is_metadata(path)).map(Value::text);
     Ok(Value::list(ListKind::Set, found.collect()))
 }
 

@@ -320,7 +320,9 @@ impl Files for OneFile {
     fn read(&self, path: &str) -> Result<Vec<u8>, FileError> {
         match path {
             "a/b.txt" | "/home/me/b.txt" => Ok(b"content".to_vec()),
-            "binary" => Ok(vec![0xff, 0xfe]),
+            "binary" => Ok(vec![0xff, 0xff]),
+            "bom.json" => Ok(b"\xef\xbb\xbf[1]".to_vec()),
+            "utf16" => Ok(b"\xff\xfeh\0i\0".to_vec()),
             "locked" => Err(FileError::Failed("permission denied".to_owned())),
             _ => Err(FileError::NotFound),
         }
@@ -329,7 +331,7 @@ impl Files for OneFile {
         self.read(path).map(|_| true)
     }
     fn list(&self, folder: &str) -> Result<Vec<String>, FileError> {
-        let all = ["b.txt", "c.md", "sub/d.txt", "sub/deep/e.txt"];
+        let all = ["._b.txt", "b.txt", "c.md", "sub/d.txt", "sub/deep/e.txt"];
         if folder == "a" { Ok(all.map(str::to_owned).to_vec()) } else { Err(FileError::NotFound) }
     }
     fn home(&self) -> Option<String> {
@@ -345,7 +347,9 @@ fn functions_on_files_use_what_the_caller_lends() {
     for (expression, expected) in [
         ("file(\"a/b.txt\")", "\"content\""),
         ("file(\"~/b.txt\")", "\"content\""),
-        ("filebase64(\"binary\")", "\"//4=\""),
+        ("filebase64(\"binary\")", "\"//8=\""),
+        ("jsondecode(file(\"bom.json\"))", "[1]"),
+        ("file(\"utf16\")", "\"hi\""),
         ("fileexists(\"a/b.txt\")", "true"),
         ("fileexists(\"a/c.txt\")", "false"),
         ("fileset(\"a\", \"*.txt\")", "[\"b.txt\"]"),

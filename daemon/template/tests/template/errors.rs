@@ -86,3 +86,11 @@ fn an_error_at_run_time_has_a_position() {
     assert!(error(r#"{{ sprig_toDate "" "" }}"#).contains("function is disabled"));
     assert!(error(r#"{{ $d := sprig_dict }}{{ sprig_set $d "a" $d }}"#).contains("cannot contain itself"));
 }
+
+#[test]
+fn a_curly_quote_in_an_action_is_named() {
+    for (engine, text) in [(Go, "{{ env \u{201c}A\u{201d} }}"), (Tera, "{{ env(name=\u{201c}A\u{201d}) }}")] {
+        let message = check(text, engine, "", "").unwrap_err().to_string();
+        assert!(message.contains("curly quote"), "{text}: {message}");
+    }
+}
