@@ -202,12 +202,31 @@ pub struct Server {
     pub job_default_priority: i64,
     /// The highest priority.
     pub job_max_priority: i64,
+    /// The maximum sum of a job's group counts; 0 is no limit.
+    pub job_max_count: i64,
+    /// The scheduler types that this server's workers run; empty means all.
+    pub enabled_schedulers: Vec<String>,
+    /// The limits of fuzzy search.
+    pub search: Search,
     /// The largest job file that is kept, in bytes.
     pub job_max_source_size: usize,
     /// How many versions of a job are kept.
     pub job_tracked_versions: u64,
     /// The scheduler configuration of a new cluster.
     pub scheduler: Scheduler,
+}
+
+/// The `server.search` block.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Search {
+    /// Whether fuzzy search is served.
+    pub fuzzy_enabled: bool,
+    /// The maximum number of objects of each type that one search examines.
+    pub limit_query: usize,
+    /// The maximum number of matches returned for each type.
+    pub limit_results: usize,
+    /// The minimum length of a search term.
+    pub min_term_length: usize,
 }
 
 /// Whom to join, and how persistently.
@@ -425,10 +444,6 @@ pub struct Client {
     pub journal: bool,
     /// How many allocations may live here; 0 is no limit.
     pub node_max_allocs: i64,
-    /// Whether `alloc exec` is refused.
-    pub disable_remote_exec: bool,
-    /// Whether a new node waits for an operator before it takes allocations.
-    pub default_ineligible: bool,
 }
 
 /// How networks of allocations are made.

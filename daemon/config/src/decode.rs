@@ -2,8 +2,11 @@
 
 mod client;
 mod discovery;
+mod ineffective;
 mod integrations;
+mod server;
 mod tls;
+mod values;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -48,20 +51,15 @@ pub fn load(mode: Mode, sources: &[Source], flags: &[String], interfaces: &Inter
             Err(problem) => findings.problems.push(problem),
         }
     }
-    for (name, entry) in Block(Some(&merged)).block("consul").0.into_iter().flatten() {
-        if name != "default" {
-            let sentence =
-                format!("the consul block named {name:?} has no effect: only the cluster \"default\" is used.");
-            findings.warnings.push(Warning { place: entry.place.clone(), sentence });
-        }
-    }
-    let mut decoder = Decoder { problems: findings.problems };
+    let mut decoder = Decoder { problems: findings.problems, warnings: findings.warnings };
     let config = decoder.config(mode, &merged, sources, interfaces);
+    decoder.check_values(Block(Some(&merged)), &config);
+    decoder.warn_of_ineffective_keys(Block(Some(&merged)), &config);
     if decoder.problems.is_empty() {
-        return Ok(Loaded { config, warnings: findings.warnings, written: Written(merged) });
+        return Ok(Loaded { config, warnings: decoder.warnings, written: Written(merged) });
     }
     // A misspelt key may be the reason of the others, and is to be mended in the same go.
-    let warnings = findings.warnings.into_iter();
+    let warnings = decoder.warnings.into_iter();
     let warnings =
         warnings.map(|Warning { place, sentence }| Problem { place, sentence: format!("warning: {sentence}") });
     Err(Problems(decoder.problems.into_iter().chain(warnings).collect()))
@@ -69,6 +67,7 @@ pub fn load(mode: Mode, sources: &[Source], flags: &[String], interfaces: &Inter
 
 struct Decoder {
     problems: Vec<Problem>,
+    warnings: Vec<Warning>,
 }
 
 /// A block that may be absent.
@@ -81,6 +80,13 @@ impl<'a> Block<'a> {
     }
     fn block(self, key: &str) -> Self {
         Self(self.entry(key).and_then(|entry| if let Node::Block(block) = &entry.node { Some(block) } else { None }))
+    }
+    /// Splits a dotted path into the block that contains its last key, and that key.
+    fn parent_of(self, path: &str) -> (Self, &str) {
+        path.rsplit_once('.').map_or((self, path), |(blocks, key)| (blocks.split('.').fold(self, Self::block), key))
+    }
+    fn keys(self) -> impl Iterator<Item = &'a str> {
+        self.0.into_iter().flat_map(BTreeMap::keys).map(String::as_str)
     }
     fn text(self, key: &str) -> Option<&'a str> {
         self.entry(key).and_then(|entry| if let Node::Text(text) = &entry.node { Some(text.as_str()) } else { None })
@@ -138,6 +144,10 @@ const fn seconds(count: i64) -> Duration {
 impl Decoder {
     fn wrong(&mut self, place: Place, sentence: String) {
         self.problems.push(Problem { place, sentence });
+    }
+
+    fn warn(&mut self, place: Place, sentence: String) {
+        self.warnings.push(Warning { place, sentence });
     }
 
     /// A whole number within bounds.
@@ -288,119 +298,6 @@ impl Decoder {
         }
     }
 
-    fn server(&mut self, block: Block<'_>, development: bool) -> Server {
-        const HOUR: i64 = 3600;
-        let scheduler = block.block("default_scheduler_config");
-        let preemption = scheduler.block("preemption_config");
-        self.one_of(scheduler, "scheduler_algorithm", &["binpack", "spread"]);
-        let enabled = block.flag("enabled", false) || development;
-        let join = self.join(block);
-        // A server that is told whom to join, and not how many form a new cluster, waits to be taken in.
-        let alone = i64::from(join.start.is_empty() && join.retry.is_empty());
-        let bootstrap_expect = self.whole(block, "bootstrap_expect", alone, 0..=15).unsigned_abs();
-        let max_priority = self.whole(block, "job_max_priority", 100, 100..=32_766);
-        let source_size = block.text("job_max_source_size").unwrap_or("1M");
-        let job_max_source_size = bytes(source_size).unwrap_or_else(|| {
-            self.wrong(
-                block.place("job_max_source_size"),
-                format!("\"job_max_source_size\" must be a size such as \"1M\" or \"512K\", not {source_size:?}"),
-            );
-            1_000_000
-        });
-        // Nomad's bound. With none a core would do nothing but look.
-        let snapshot_interval = block.span("raft_snapshot_interval", seconds(120));
-        if snapshot_interval < Duration(5_000_000) {
-            let sentence = format!("\"raft_snapshot_interval\" must be at least 5ms, not {snapshot_interval}");
-            self.wrong(block.place("raft_snapshot_interval"), sentence);
-        }
-        Server {
-            enabled,
-            bootstrap_expect,
-            encrypt: Secret(block.text_or("encrypt", "")),
-            authoritative_region: block.text_or("authoritative_region", ""),
-            oidc_issuer: self.url(block, "oidc_issuer", ""),
-            join,
-            data_dir: block.path("data_dir"),
-            num_schedulers: block
-                .number("num_schedulers")
-                .map(|_| self.whole(block, "num_schedulers", 1, 0..=1024) as usize),
-            gc: ServerGc {
-                node: block.span("node_gc_threshold", seconds(24 * HOUR)),
-                job_interval: block.span("job_gc_interval", seconds(300)),
-                job: block.span("job_gc_threshold", seconds(4 * HOUR)),
-                evaluation: block.span("eval_gc_threshold", seconds(HOUR)),
-                batch_evaluation: block.span("batch_eval_gc_threshold", seconds(24 * HOUR)),
-                deployment: block.span("deployment_gc_threshold", seconds(HOUR)),
-                acl_token: self.duration(block, "acl_token_gc_threshold", seconds(HOUR)),
-            },
-            heartbeat_grace: block.span("heartbeat_grace", seconds(10)),
-            min_heartbeat_ttl: block.span("min_heartbeat_ttl", seconds(10)),
-            max_heartbeats_per_second: block
-                .number("max_heartbeats_per_second")
-                .filter(|rate| *rate > 0.0)
-                .unwrap_or(50.0),
-            failover_heartbeat_ttl: block.span("failover_heartbeat_ttl", seconds(300)),
-            raft_snapshot_threshold: self.whole(block, "raft_snapshot_threshold", 8192, 1..=i64::MAX).unsigned_abs(),
-            raft_snapshot_interval: snapshot_interval,
-            raft_trailing_logs: self.whole(block, "raft_trailing_logs", 10_240, 0..=i64::MAX).unsigned_abs(),
-            job_default_priority: self.whole(block, "job_default_priority", 50, 1..=max_priority),
-            job_max_priority: max_priority,
-            job_max_source_size,
-            job_tracked_versions: self.whole(block, "job_tracked_versions", 6, 1..=1000).unsigned_abs(),
-            scheduler: Scheduler {
-                algorithm: scheduler.text_or("scheduler_algorithm", "binpack"),
-                memory_oversubscription: scheduler.flag("memory_oversubscription_enabled", false),
-                reject_job_registration: scheduler.flag("reject_job_registration", false),
-                pause_eval_broker: scheduler.flag("pause_eval_broker", false),
-                node_limit: self.whole(scheduler, "node_limit_for_feasibility_checks", 0, 0..=1_000_000).unsigned_abs(),
-                preempt_batch: preemption.flag("batch_scheduler_enabled", false),
-                preempt_system: preemption.flag("system_scheduler_enabled", true),
-                preempt_service: preemption.flag("service_scheduler_enabled", false),
-                preempt_system_batch: preemption.flag("sysbatch_scheduler_enabled", false),
-            },
-        }
-    }
-
-    /// `server_join`, and its keys as older files write them in the block around it.
-    fn join(&mut self, block: Block<'_>) -> Join {
-        let inner = block.block("server_join");
-        let mut join = Join {
-            start: block.texts("start_join"),
-            retry: block.texts("retry_join"),
-            retry_max: self.whole(block, "retry_max", 0, 0..=1_000_000).unsigned_abs(),
-            retry_interval: block.span("retry_interval", seconds(30)),
-        };
-        join.start.extend(inner.texts("start_join"));
-        join.retry.extend(inner.texts("retry_join"));
-        join.retry_max = self.whole(inner, "retry_max", join.retry_max as i64, 0..=1_000_000).unsigned_abs();
-        join.retry_interval = inner.span("retry_interval", join.retry_interval);
-        if !join.start.is_empty() && !join.retry.is_empty() {
-            self.wrong(
-                inner.place("start_join"),
-                "\"start_join\" and \"retry_join\" exclude each other: write all addresses in \"retry_join\"".into(),
-            );
-        }
-        for text in join.start.iter().chain(&join.retry).filter(|text| text.contains("provider=")) {
-            // What else is there may be the keys of an account.
-            let provider = text.split_whitespace().find(|word| word.starts_with("provider=")).unwrap_or("provider=");
-            self.wrong(
-                inner.place("retry_join"),
-                format!("{provider:?}: this build does not ask clouds for addresses; write addresses, or a command that prints them: \"exec:COMMAND\""),
-            );
-        }
-        join
-    }
-
-    fn autopilot(&mut self, block: Block<'_>) -> Autopilot {
-        Autopilot {
-            cleanup_dead_servers: block.flag("cleanup_dead_servers", true),
-            last_contact_threshold: block.span("last_contact_threshold", Duration(200_000_000)),
-            max_trailing_logs: self.whole(block, "max_trailing_logs", 250, 0..=i64::MAX).unsigned_abs(),
-            min_quorum: self.whole(block, "min_quorum", 0, 0..=15).unsigned_abs(),
-            server_stabilization_time: block.span("server_stabilization_time", seconds(10)),
-        }
-    }
-
     fn addresses(&mut self, block: Block<'_>, key: &str, text: &str, interfaces: &Interfaces) -> Vec<IpAddr> {
         match address::resolve(text, interfaces) {
             Ok(addresses) => addresses,
@@ -450,19 +347,6 @@ impl Decoder {
             }
         }
     }
-}
-
-/// A size such as `1M`, in bytes.
-fn bytes(text: &str) -> Option<usize> {
-    let upper = text.trim().to_ascii_uppercase();
-    let number = upper.trim_end_matches("IB").trim_end_matches('B');
-    let (digits, scale) = match number.chars().last()? {
-        'K' => (&number[..number.len() - 1], 1_000),
-        'M' => (&number[..number.len() - 1], 1_000_000),
-        'G' => (&number[..number.len() - 1], 1_000_000_000),
-        _ => (number, 1),
-    };
-    digits.trim().parse::<usize>().ok()?.checked_mul(scale)
 }
 
 /// A free value as JSON, for whoever checks it.

@@ -1,7 +1,7 @@
 //! Reads the files that the command line names; a folder gives its `*.hcl` and `*.json`, by name, not deeper.
 
 use std::fs;
-use std::io::{self, Read as _};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::problem::{Place, Problem};
@@ -20,7 +20,7 @@ pub struct Source {
 pub fn read(paths: &[PathBuf]) -> Result<Vec<Source>, Problem> {
     let mut sources = Vec::new();
     for path in paths {
-        let wrong = |error: io::Error| problem(path, format!("cannot be read: {error}"));
+        let wrong = |error: io::Error| problem(path, format!("cannot be read: {}", nomadd_text::error_chain(&error)));
         if fs::metadata(path).map_err(wrong)?.is_dir() {
             let mut inside: Vec<PathBuf> = fs::read_dir(path)
                 .map_err(wrong)?
@@ -39,30 +39,50 @@ pub fn read(paths: &[PathBuf]) -> Result<Vec<Source>, Problem> {
     Ok(sources)
 }
 
-/// Editors' leftovers (`.#x`, `x~`, `#x#`) are no configuration.
+/// Resolves a path against the current directory, or returns it unchanged if that is unknown.
+pub(crate) fn absolute(path: &Path) -> PathBuf {
+    std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
+}
+
 fn is_configuration(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let leftover = name.starts_with(".#") || name.ends_with('~') || (name.starts_with('#') && name.ends_with('#'));
-    !leftover && (name.ends_with(".hcl") || name.ends_with(".json"))
+    !nomadd_fs::is_editor_or_os_file(path) && (name.ends_with(".hcl") || name.ends_with(".json"))
 }
 
 fn read_one(path: &Path) -> Result<Source, Problem> {
-    let unreadable = |error: io::Error| problem(path, format!("cannot be read: {error}"));
-    let file = fs::File::open(path).map_err(unreadable)?;
-    let size = file.metadata().map_err(unreadable)?.len();
-    if size > MAX_FILE as u64 {
-        return Err(problem(path, format!("the file has {size} bytes; at most {MAX_FILE} are read")));
-    }
-    // Pipes and devices have no size.
-    let mut bytes = Vec::new();
-    file.take(MAX_FILE as u64 + 1).read_to_end(&mut bytes).map_err(unreadable)?;
-    if bytes.len() > MAX_FILE {
-        return Err(problem(path, format!("the file has more than {MAX_FILE} bytes, and no more are read")));
-    }
-    let text = nomadd_hcl::decode(&bytes).map_err(|error| problem(path, format!("cannot be read: {error}")))?;
+    let text = nomadd_fs::read_text(path, MAX_FILE as u64)
+        .map_err(|error| problem(path, format!("cannot be read: {}", error.kind)))?;
     Ok(Source { name: path.display().to_string(), text })
 }
 
 fn problem(path: &Path, sentence: String) -> Problem {
     Problem { place: Place { file: path.display().to_string(), line: 0, column: 0 }, sentence }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_is_read_without_metadata_files_and_in_any_unicode_encoding() {
+        let dir = tempfile::tempdir().unwrap();
+        let utf16: Vec<u8> = "\u{feff}# site\rname = \"é\"\r".encode_utf16().flat_map(u16::to_le_bytes).collect();
+        fs::write(dir.path().join("site.hcl"), utf16).unwrap();
+        for name in ["._site.hcl", ".#site.hcl", "site.hcl~"] {
+            fs::write(dir.path().join(name), b"\0\x05\x16\x07\xff").unwrap();
+        }
+        let sources = read(&[dir.path().to_owned()]).unwrap();
+        assert_eq!(sources.iter().map(|source| source.text.as_str()).collect::<Vec<_>>(), ["# site\nname = \"é\"\n"]);
+    }
+
+    #[test]
+    fn an_unreadable_file_is_reported_with_its_cause() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("latin1.hcl"), b"a = 1\nname = \"\xe9\"\n").unwrap();
+        fs::write(dir.path().join("large.hcl"), vec![b'#'; MAX_FILE + 1]).unwrap();
+        for (name, cause) in [("latin1.hcl", "line 2"), ("large.hcl", "1 MiB"), ("missing.hcl", "No such file")] {
+            let error = read(&[dir.path().join(name)]).unwrap_err().to_string();
+            assert!(error.contains(name) && error.contains(cause) && !error.contains("os error"), "{error}");
+        }
+    }
 }

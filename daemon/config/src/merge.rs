@@ -6,6 +6,7 @@ use crate::problem::{Problem, Warning};
 use crate::schema::{APPENDED, Effect, Key, Kind, REPLACED, SWITCHABLE_BLOCKS, SWITCHES};
 use crate::tree::{Entry, Node};
 use nomadd_model::Duration;
+use nomadd_text::nearest;
 
 /// What a check finds.
 #[derive(Debug, Default)]
@@ -19,7 +20,9 @@ pub fn check(path: &str, entries: &mut BTreeMap<String, Entry>, table: &'static 
     entries.retain(|name, entry| {
         let full = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
         let Some(key) = table.iter().find(|key| key.0 == name) else {
-            let near = closest(name, table).map(|near| format!(" Did you mean {near:?}?")).unwrap_or_default();
+            let near = nearest(name, table.iter().map(|key| key.0))
+                .map(|near| format!(" Did you mean {near:?}?"))
+                .unwrap_or_default();
             findings.warnings.push(Warning {
                 place: entry.place.clone(),
                 sentence: format!("unknown key {full:?}: it is ignored.{near}"),
@@ -75,7 +78,7 @@ fn convert(full: &str, entry: &mut Entry, kind: Kind, findings: &mut Findings) {
     match (kind, &mut entry.node) {
         // A block that stands several times beside itself, or in a list of JSON: each adds its keys, as in Nomad.
         (Kind::Free, Node::List(list)) if list.iter().all(|item| matches!(item.node, Node::Block(_))) => {
-            entry.node = Node::Block(flatten(list));
+            entry.node = Node::Block(flatten(full, list, findings));
         }
         (Kind::Free, _)
         | (Kind::Text, Node::Text(_))
@@ -112,7 +115,7 @@ fn convert(full: &str, entry: &mut Entry, kind: Kind, findings: &mut Findings) {
             }
         }
         (Kind::Map, Node::List(list)) => {
-            entry.node = Node::Block(flatten(list));
+            entry.node = Node::Block(flatten(full, list, findings));
             convert(full, entry, kind, findings);
         }
         (Kind::Block(table), Node::Block(block)) => check(full, block, table, findings),
@@ -133,7 +136,7 @@ fn convert(full: &str, entry: &mut Entry, kind: Kind, findings: &mut Findings) {
             }
         }
         (Kind::Named(_), Node::List(list)) => {
-            entry.node = Node::Block(flatten(list));
+            entry.node = Node::Block(flatten(full, list, findings));
             convert(full, entry, kind, findings);
         }
         (Kind::Clusters(table), Node::Block(_) | Node::List(_)) => {
@@ -157,11 +160,15 @@ fn convert(full: &str, entry: &mut Entry, kind: Kind, findings: &mut Findings) {
     }
 }
 
-fn flatten(list: &mut Vec<Entry>) -> BTreeMap<String, Entry> {
+fn flatten(full: &str, list: &mut Vec<Entry>, findings: &mut Findings) -> BTreeMap<String, Entry> {
     let mut merged = BTreeMap::new();
     for item in list.drain(..) {
-        if let Node::Block(block) = item.node {
-            merged.extend(block);
+        match item.node {
+            Node::Block(block) => merged.extend(block),
+            other => {
+                let sentence = format!("{full:?} must be a block; {} in a list is ignored", other.word());
+                findings.warnings.push(Warning { place: item.place, sentence });
+            }
         }
     }
     merged
@@ -201,6 +208,16 @@ fn overlay_block(
             (Node::Block(old), Node::Block(new)) if new.is_empty() || !REPLACED.contains(&name.as_str()) => {
                 overlay_block(old, new, switchable || SWITCHABLE_BLOCKS.contains(&name.as_str()), warnings);
             }
+            (Node::Block(old), Node::Block(new)) => {
+                for (key, lost) in old.iter().filter(|(key, _)| !new.contains_key(*key)) {
+                    let sentence = format!(
+                        "{key:?} has no effect: the {name:?} block at {} replaces this one; repeat the key there",
+                        entry.place
+                    );
+                    warnings.push(Warning { place: lost.place.clone(), sentence });
+                }
+                *existing = Entry { place: entry.place, node: Node::Block(new) };
+            }
             (Node::List(old), Node::List(new)) if APPENDED.contains(&name.as_str()) => old.extend(new),
             (Node::Bool(true), Node::Bool(false)) if !switchable && !SWITCHES.contains(&name.as_str()) => {
                 let first = &existing.place;
@@ -210,24 +227,4 @@ fn overlay_block(
             (_, node) => *existing = Entry { place: entry.place, node },
         }
     }
-}
-
-/// The known key that differs least, when it differs little.
-fn closest(name: &str, table: &[Key]) -> Option<&'static str> {
-    table.iter().map(|key| (distance(name, key.0), key.0)).filter(|(far, _)| *far <= 2).min().map(|(_, near)| near)
-}
-
-fn distance(left: &str, right: &str) -> usize {
-    let right: Vec<char> = right.chars().collect();
-    let mut row: Vec<usize> = (0..=right.len()).collect();
-    for (i, a) in left.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, b) in right.iter().enumerate() {
-            let cost = usize::from(a != *b) + diagonal;
-            diagonal = row[j + 1];
-            row[j + 1] = cost.min(row[j] + 1).min(row[j + 1] + 1);
-        }
-    }
-    row[right.len()]
 }

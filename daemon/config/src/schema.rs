@@ -76,7 +76,7 @@ pub const AGENT: &[Key] = &[
     Key("plugin", Named(PLUGIN), In),
     Key("limits", Block(LIMITS), In),
     Key("audit", Block(AUDIT), In),
-    Key("reporting", Free, In),
+    Key("reporting", Free, Later),
     Key("keyring", Free, Guard),
     Key("eventlog", Free, Later),
     Key("consul", Clusters(CONSUL), In),
@@ -380,10 +380,10 @@ const SCHEDULER: &[Key] = &[
     Key("preemption_config", Block(PREEMPTION), In),
 ];
 const SEARCH: &[Key] = &[
-    Key("fuzzy_enabled", Bool, Later),
-    Key("limit_query", Number, Later),
-    Key("limit_results", Number, Later),
-    Key("min_term_length", Number, Later),
+    Key("fuzzy_enabled", Bool, In),
+    Key("limit_query", Number, In),
+    Key("limit_results", Number, In),
+    Key("min_term_length", Number, In),
 ];
 const REJECTION: &[Key] =
     &[Key("enabled", Bool, Later), Key("node_threshold", Number, Later), Key("node_window", Span, Later)];
@@ -400,7 +400,7 @@ const SERVER: &[Key] = &[
     Key("raft_protocol", Number, Later),
     Key("raft_multiplier", Number, Later),
     Key("num_schedulers", Number, In),
-    Key("enabled_schedulers", Texts, Later),
+    Key("enabled_schedulers", Texts, In),
     Key("node_gc_threshold", Span, In),
     Key("job_gc_interval", Span, In),
     Key("job_gc_threshold", Span, In),
@@ -434,7 +434,7 @@ const SERVER: &[Key] = &[
     Key("enable_event_broker", Bool, Later),
     Key("event_buffer_size", Number, Later),
     Key("license_path", Text, Later),
-    Key("search", Block(SEARCH), Later),
+    Key("search", Block(SEARCH), In),
     Key("deploy_query_rate_limit", Number, Later),
     Key("raft_logstore", Free, Later),
     Key("raft_boltdb", Free, Later),
@@ -443,7 +443,7 @@ const SERVER: &[Key] = &[
     Key("raft_trailing_logs", Number, In),
     Key("job_default_priority", Number, In),
     Key("job_max_priority", Number, In),
-    Key("job_max_count", Number, Later),
+    Key("job_max_count", Number, In),
     Key("job_max_source_size", Text, In),
     Key("job_tracked_versions", Number, In),
     Key("oidc_issuer", Text, In),
@@ -475,6 +475,7 @@ pub const SWITCHES: &[&str] = &[
     "bind_wildcard_default_host_network",
     "disable_file_sandbox",
     "consul_kv_writes",
+    "fuzzy_enabled",
     "task_dns",
     "systemd_resolved",
 ];

@@ -1,5 +1,7 @@
 //! The configuration's stories: order, kinds, protections, addresses.
 
+mod checks;
+
 use std::net::IpAddr;
 
 use super::*;
@@ -103,7 +105,7 @@ fn a_file_without_an_extension_is_known_by_its_content() {
 
 #[test]
 fn unknown_keys_and_keys_without_effect_are_named() {
-    let text = format!("{SERVER}\nclient {{\n  node_clas = \"x\"\n  log_file = \"/x\"\n}}\n");
+    let text = format!("{SERVER}\nclient {{\n  node_clas = \"x\"\n  log_file = \"/x\"\n  enabled = true\n}}\n");
     let warnings = loaded(&[("a.hcl", &text)], "").unwrap().warnings;
     let texts: Vec<String> = warnings.iter().map(ToString::to_string).collect();
     assert_eq!(
@@ -347,20 +349,20 @@ fn the_users_page_lists_every_key_as_it_is() {
     fn walk(prefix: &str, keys: &[Key], rows: &mut Vec<String>) {
         for Key(name, kind, effect) in keys {
             let takes = match kind {
-                Kind::Text => "text",
+                Kind::Text => "string",
                 Kind::Number => "number",
-                Kind::Bool => "true or false",
+                Kind::Bool => "bool",
                 Kind::Span => "duration",
-                Kind::Texts => "list of texts",
-                Kind::Map => "texts by name",
-                Kind::Free => "anything",
+                Kind::Texts => "list of strings",
+                Kind::Map => "map of strings",
+                Kind::Free => "any",
                 Kind::Block(_) | Kind::Clusters(_) => "block",
                 Kind::Named(_) => "named blocks",
             };
             let here = match effect {
-                Effect::In => "in force",
-                Effect::Later => "not yet",
-                Effect::Guard => "refused",
+                Effect::In => "supported",
+                Effect::Later => "ignored",
+                Effect::Guard => "rejected",
             };
             rows.push(format!("| `{prefix}{name}` | {takes} | {here} |"));
             if let Kind::Block(inner) | Kind::Named(inner) | Kind::Clusters(inner) = kind {

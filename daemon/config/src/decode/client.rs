@@ -26,7 +26,7 @@ impl Decoder {
                     host_volumes.insert(name.clone(), HostVolume { path, read_only: volume.flag("read_only", false) });
                 }
                 None => self.wrong(
-                    block.place("host_volume"),
+                    block.block("host_volume").place(name),
                     format!("host_volume {name:?} needs an absolute path, such as path = \"/srv/{name}\""),
                 ),
             }
@@ -67,7 +67,7 @@ impl Decoder {
                 Some(text) if enabled => self.device(block, text, interfaces),
                 text => text.unwrap_or(if development { "lo" } else { "" }).to_owned(),
             },
-            preferred_address_family: block.text_or("preferred_address_family", ""),
+            preferred_address_family: block.text_or("preferred_address_family", "").to_ascii_lowercase(),
             network_speed: amount(self, block, "network_speed"),
             cpu_total_compute: amount(self, block, "cpu_total_compute"),
             memory_total_mb: amount(self, block, "memory_total_mb"),
@@ -107,8 +107,6 @@ impl Decoder {
             supervisor: block.text_or("supervisor", "auto"),
             journal: block.flag("journal", true),
             node_max_allocs: amount(self, block, "node_max_allocs"),
-            disable_remote_exec: block.flag("disable_remote_exec", false),
-            default_ineligible: block.flag("default_ineligible", false),
         }
     }
 

@@ -195,7 +195,7 @@ fn is_path_rule(rule: &str) -> bool {
 }
 
 /// A size in bytes: `500MB`, `1.5 GiB`, `0`.
-fn parse_size(text: &str) -> Option<u64> {
+pub(super) fn parse_size(text: &str) -> Option<u64> {
     let text = text.trim().to_ascii_lowercase();
     let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len()));
     let unit = unit.trim_start();
