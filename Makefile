@@ -7,8 +7,8 @@
 #   make simulate SEEDS=N [SEED=k] [MUTANT=name]   the cluster in virtual time, everything failing; SEED alone replays.
 #               With MUTANT a defect is planted: exits 0 when it is found, non-zero when it is not. Names: make simulate-mutants
 #   make power-cut [CUTS=20] [SEED=k]  a server in a virtual machine loses its power while it is written to; nothing acknowledged is lost
-#   make kept   keep the bytes that this release writes for the tests of later ones; after a new command, message or field, and before
-#               each release: adds to tests/kept of the rooms, never replaces
+#   make kept   store format fixtures of this release for the tests of later ones; after a new command, message or field, and before
+#               each release: appends to each crate's tests/kept, never replaces
 #   make hostile [SECONDS=600]   a hostile peer at the ports of RPC and gossip for so long; memory may grow by 5 MB
 #   make bench  measure, print the table and write target/bench.json
 #   make bench-c1m  place 1,000 jobs of 1,000 tasks on 5,000 simulated nodes (NODES=, JOBS=, COUNT=, LIMIT= seconds)

@@ -1,10 +1,10 @@
-# Built by `make rpm`, which hands in: nomadd_version, nomadd_binaries (a folder with nomadd and its helpers; without it cargo
+# Built by `make rpm`, which defines nomadd_version, nomadd_binaries (a directory with nomadd and its helpers; without it cargo
 # builds them) and nomadd_changelog (made from CHANGELOG.md). Paths are written out, for distributions define their macros
 # differently or not at all.
 %{!?nomadd_version:%global nomadd_version 0.2.0}
 %global debug_package %{nil}
 %global _build_id_links none
-# Nothing of a build host's habits: install-tree compresses the pages, and this file strips.
+# Disable the build host's post-processing: install-tree compresses the man pages, and this file strips.
 %global __os_install_post %{nil}
 
 Name:           nomadd
@@ -84,7 +84,7 @@ if [ -d /run/systemd/system ]; then systemctl daemon-reload || :; fi
 # At the end of the whole transaction, when the files of all packages are new and those of the old ones gone.
 %posttrans
 if [ -d /run/systemd/system ] && systemctl --quiet is-active nomadd.service; then
-    # KillMode=process: only the agent ends, and the new one takes its tasks up.
+    # KillMode=process: only the agent exits, and the new one adopts its tasks.
     echo "nomadd: restarting the agent; its tasks go on"
     systemctl try-restart nomadd.service || :
 fi

@@ -1,17 +1,17 @@
-# The configuration of this host's agent. It is Nomad's language; every key and what it does here:
+# The configuration of this host's agent. It uses Nomad's syntax and keys; the reference is
 # /usr/share/doc/nomadd/configuration.md.
 #
 # Check a change with `nomadd config validate /etc/nomad.d`, then `systemctl reload nomadd` (log level,
-# certificates, host volumes) or `systemctl restart nomadd` (all else). Tasks go on in either case.
-# Every *.hcl and *.json of this folder is read, by name; later files win. So your own settings may stand
-# in a file of their own whose name comes after this one, such as site.hcl, and this one stays as the package
-# brings it. Switches are the exception: what is `enabled = true` here can only be switched off here.
+# certificates, host volumes) or `systemctl restart nomadd` (everything else). Tasks keep running.
+# Every *.hcl and *.json in this directory is read in name order, and later files win. Put your own settings
+# in a file that sorts after this one, such as site.hcl, to leave this one as packaged. The exception:
+# what is `enabled = true` here can only be disabled here.
 
-# Where everything is kept: the cluster's state, the allocations and their logs.
+# Holds the cluster's state, the allocations and their logs.
 data_dir = "/var/lib/nomadd"
 
-# Only this host reaches the API (4646), other agents' calls (4647) and gossip (4648). There is no access
-# control yet: whoever reaches the API may run jobs. Do not open it to a network that you do not trust.
+# Only this host reaches the API (4646), other agents' calls (4647) and gossip (4648). Without ACLs,
+# anyone who reaches the API can run jobs. Read /usr/share/doc/nomadd/security.md before you open it.
 bind_addr = "127.0.0.1"
 
 # log_level = "INFO"
@@ -33,7 +33,7 @@ client {
   # The interface whose address the ports of tasks are on; without it, that of the default route.
   # network_interface = "lo"
 
-  # What the host keeps for itself.
+  # Resources reserved for the host itself.
   # reserved {
   #   cpu            = 500 # MHz
   #   memory         = 512 # MB
@@ -41,8 +41,8 @@ client {
   # }
 }
 
-# raw_exec runs commands as they are, as root unless the job names a user. It is off until you switch it on,
-# because with it whoever reaches the API owns the host.
+# raw_exec runs commands without isolation, as root unless the job names a user. It is disabled by default,
+# because anyone who can submit a job then controls the host.
 # plugin "raw_exec" {
 #   config {
 #     enabled = true

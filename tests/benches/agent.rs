@@ -1,7 +1,7 @@
-//! Measures a whole agent of the real binary, from outside: start, memory, latency, throughput. `cargo bench -p nomadd-tests`.
+//! Black-box benchmarks of the real agent binary: start-up, memory, latency, throughput. `cargo bench -p nomadd-tests`.
 //!
-//! Prints one JSON object per line: {name, unit, better, samples, value, goal, command, load}. Each measurement has its own agent;
-//! `cargo bench -p nomadd-tests -- WORD` runs those whose function has WORD in its name.
+//! Prints one JSON object per line: {name, unit, better, samples, value, goal, command, load}. Each measurement has its
+//! own agent; `cargo bench -p nomadd-tests -- WORD` runs those with WORD in their name.
 
 #![expect(clippy::expect_used, reason = "a measurement that cannot go on ends")]
 
@@ -27,7 +27,7 @@ mod agent {
 use std::pin::Pin;
 
 type Measured = Pin<Box<dyn Future<Output = ()>>>;
-/// A measurement's name, and what starts it.
+/// A measurement's name and entry point.
 type Measurement = (&'static str, fn() -> Measured);
 
 fn main() {

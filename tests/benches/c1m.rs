@@ -1,5 +1,5 @@
-//! `make bench-c1m`: a million allocations on three servers of this machine, with simulated nodes. NODES, JOBS, COUNT and
-//! LIMIT (seconds of each part) in the environment change its size. The last line is made for programs.
+//! `make bench-c1m`: a million allocations on three local servers, with simulated nodes. NODES, JOBS, COUNT and LIMIT
+//! (seconds per phase) in the environment change its size. The last line of output is machine-readable.
 
 #![expect(clippy::expect_used, reason = "a measurement that cannot go on ends")]
 
@@ -20,7 +20,7 @@ fn main() {
     let outcome = reactor.block_on(run(scale, |line| println!("{line}")));
     println!("{outcome}");
     let complete = outcome.allocations == scale.allocations();
-    // Load must not cost the cluster its leader.
+    // The load must not cause an election.
     if !complete || outcome.recounted.iter().any(|count| *count != outcome.allocations) || outcome.elections > 0 {
         std::process::exit(1);
     }

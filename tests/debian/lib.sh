@@ -1,7 +1,7 @@
 # What the steps have in common.
 # shellcheck shell=bash
 
-# Waits until a command succeeds; the step's own time ends it otherwise. What it said last is shown then.
+# Waits until a command succeeds, or until the step's timeout, which prints the command's last output.
 wait_for() {
   until "$@" >/tmp/last 2>&1; do sleep 0.3; done
 }
@@ -24,20 +24,20 @@ id_of() {
   allocations "$1" | cut -d' ' -f1
 }
 
-# Registers a job of the folder and waits for the status of its allocation.
+# Registers a job of the jobs directory and waits for the status of its allocation.
 run_until() {
   nomadctl job run -detach "/steps/jobs/$1.nomad.hcl"
   wait_for is "$1" "$2"
 }
 
-# The cgroup of the only unit whose name begins so.
+# The cgroup of the only unit with this name prefix.
 cgroup_of() {
   local unit
   unit=$(systemctl list-units --plain --no-legend "$1.*.service" | cut -d' ' -f1)
   [[ -n $unit ]] && echo "/sys/fs/cgroup$(systemctl show --value -p ControlGroup "$unit")"
 }
 
-# Whether the only unit whose name begins so has its task's process.
+# Whether the only unit with this name prefix has its task's process.
 has_process() {
   [[ -n $(cat "$(cgroup_of "$1")/task/cgroup.procs") ]]
 }

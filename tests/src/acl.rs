@@ -1,4 +1,4 @@
-//! Callers of an agent that has ACLs on.
+//! HTTP requests with tokens, for agents that have ACLs enabled.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ pub struct Token {
     pub accessor: String,
 }
 
-/// An answer whose body has not been read.
+/// A response whose body has not been read.
 pub struct Stream {
     /// Its status.
     pub status: u16,
@@ -84,7 +84,7 @@ impl Token {
         connection.send(&request_as(&self.secret, method, path, body.as_bytes())).await.expect("an answer")
     }
 
-    /// Sends one request and reads only the head of its answer, which may be a stream.
+    /// Sends one request and reads only the response head, since the body may be a stream.
     pub async fn open(&self, agent: &Agent, method: &str, path: &str, body: &str) -> std::io::Result<Stream> {
         let mut socket = BufReader::new(TcpStream::connect((agent.host.as_str(), agent.port)).await?);
         let request = String::from_utf8_lossy(&request_as(&self.secret, method, path, body.as_bytes())).into_owned();

@@ -1,4 +1,4 @@
-//! An agent of the real binary, on free ports of loopback, in folders of its own.
+//! Runs the real agent binary on free loopback ports, in a temporary directory.
 
 use std::fs::File;
 use std::net::TcpListener;
@@ -16,30 +16,30 @@ use crate::wait::until;
 /// The configuration of an agent with its state on disk.
 pub const DURABLE: &str = "server {\n  enabled = true\n}\nclient {\n  enabled = true\n  network_interface = \"lo\"\n}\nplugin \"raw_exec\" {\n  config {\n    enabled = true\n  }\n}\nbind_addr = \"127.0.0.1\"\n";
 
-/// Agents share this machine's network, so they serve DNS and the Consul API only where a test says on which ports.
+/// Agents share this machine's network, so they serve DNS and the Consul API only if a test assigns ports.
 const NO_DISCOVERY: &str = "discovery {\n  dns_address = \"off\"\n  consul_api_address = \"off\"\n}\n";
 
-/// A running agent; it is killed, and its tasks with it, when this is dropped.
+/// A running agent. Dropping it kills the agent and its tasks.
 pub struct Agent {
     child: Option<Child>,
     /// The address that it is bound to.
     pub host: String,
-    /// Where its API is.
+    /// The HTTP port.
     pub port: u16,
-    /// Where it takes RPC.
+    /// The RPC port.
     pub rpc: u16,
-    /// Where it gossips.
+    /// The gossip port.
     pub serf: u16,
-    /// Its folder: configuration, data, log.
+    /// The directory with its configuration, data and log.
     pub folder: TempDir,
-    /// The network namespace that it runs in; none: this machine's.
+    /// The network namespace that it runs in, or `None` for this machine's.
     pub namespace: Option<String>,
     /// The binary that it is started from.
     pub program: PathBuf,
     arguments: Vec<String>,
 }
 
-/// Where the binaries of this build are.
+/// The path of a binary of this build.
 pub fn binary(name: &str) -> PathBuf {
     let mut folder = std::env::current_exe().expect("the test has a path");
     // target/release/deps/test-123 → target/release
@@ -52,18 +52,18 @@ pub fn binary(name: &str) -> PathBuf {
     panic!("{name} is not built; run: cargo build --release --workspace --bins");
 }
 
-/// Ports of tests: below those that the kernel gives to connections and those that jobs get, so that nobody takes one
-/// between the look and the use.
+/// Ports for tests. They are below the kernel's ephemeral range and the jobs' dynamic range, so that nothing takes one
+/// between the check and the bind.
 const PORTS: std::ops::Range<u16> = 10_000..19_000;
 
-/// A free port of loopback. It stays this process's until its end, through restarts of the agent too: a locked file tells
-/// the other test processes.
+/// Reserves a free loopback port until this process exits, so it survives agent restarts. A locked file tells other
+/// test processes.
 pub fn free_port() -> u16 {
     static HELD: Mutex<Vec<File>> = Mutex::new(Vec::new());
     let folder = std::env::temp_dir().join("nomadd-test-ports");
     std::fs::create_dir_all(&folder).expect("a folder for the locks of ports");
     let mut held = HELD.lock().unwrap_or_else(PoisonError::into_inner);
-    // Test processes begin at different places, so that they seldom try the same ports.
+    // Test processes start at different offsets, so that they seldom try the same ports.
     let begin = (std::process::id() as usize * 37 + held.len()) % PORTS.len();
     for port in PORTS.skip(begin).chain(PORTS) {
         let lock = File::options().create(true).truncate(false).write(true).open(folder.join(port.to_string()));
@@ -77,7 +77,7 @@ pub fn free_port() -> u16 {
 }
 
 impl Agent {
-    /// `agent -dev`, ready: its node takes allocations.
+    /// Starts `agent -dev` and waits until its node is ready.
     pub async fn dev() -> Self {
         let agent = Self::start(&["-dev"], "").await;
         agent.node_ready().await;
@@ -91,14 +91,14 @@ impl Agent {
         agent
     }
 
-    /// Starts an agent with flags and configuration; returns when its API answers.
+    /// Starts an agent with flags and configuration, and waits until its API responds.
     pub async fn start(flags: &[&str], configuration: &str) -> Self {
         let mut agent = Self::prepare(flags, configuration);
         agent.restart().await;
         agent
     }
 
-    /// Folder, ports and configuration of an agent that does not run yet.
+    /// Prepares an agent's directory, ports and configuration without starting it.
     pub fn prepare(flags: &[&str], configuration: &str) -> Self {
         Self::prepare_at("127.0.0.1", flags, configuration)
     }
@@ -117,7 +117,7 @@ impl Agent {
         std::fs::write(&file, text).expect("the configuration is written");
         let mut arguments = vec!["agent".to_owned(), format!("-config={}", file.display())];
         if !configuration.contains("discovery {") {
-            // In a file of its own, because tests edit the end of the other and name its lines.
+            // A separate file, because tests append to the main one and assert its line numbers.
             let file = folder.path().join("no-discovery.hcl");
             std::fs::write(&file, NO_DISCOVERY).expect("the configuration is written");
             arguments.push(format!("-config={}", file.display()));
@@ -145,13 +145,13 @@ impl Agent {
         format!("{}:{}", self.host, self.serf)
     }
 
-    /// Starts the process (again), and waits for nothing.
+    /// Starts or restarts the process without waiting for it.
     pub fn spawn(&mut self) {
         let log = File::options().create(true).append(true).open(self.log_path()).expect("the log opens");
         let mut command = Command::new(&self.program);
         if let Some(namespace) = &self.namespace {
             command = Command::new("nsenter");
-            // Only the network: cgroups and files are this machine's.
+            // Only the network namespace is entered; cgroups and files are this machine's.
             command.arg(format!("--net=/run/netns/{namespace}")).arg(&self.program);
         }
         let child = command
@@ -172,7 +172,7 @@ impl Agent {
             assert!(crate::process::runs(pid), "the agent ended; log: {}", self.log());
             let asked = self.api().call::<Value>(Request::get("/v1/agent/self")).await;
             match asked {
-                // With ACLs on, a refusal is an answer too.
+                // With ACLs enabled, a 403 also shows that the API is up.
                 Err(error) if !error.to_string().contains("Permission denied") => {
                     Err(format!("{error}; log: {}", self.log()))
                 }
@@ -182,7 +182,7 @@ impl Agent {
         .await;
     }
 
-    /// Kills the process with SIGKILL; its tasks go on.
+    /// Kills the process with SIGKILL; its tasks keep running.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             child.kill().expect("it is ours to kill");
@@ -190,7 +190,7 @@ impl Agent {
         }
     }
 
-    /// Ends the process with SIGINT and returns its exit code.
+    /// Stops the process with SIGINT and returns its exit code.
     pub fn interrupt(&mut self) -> Option<i32> {
         let mut child = self.child.take()?;
         let sent = Command::new("kill").args(["-INT", &child.id().to_string()]).status();
@@ -198,22 +198,22 @@ impl Agent {
         child.wait().expect("it is reaped").code()
     }
 
-    /// Has the process read its configuration again.
+    /// Makes the process reload its configuration.
     pub fn reload(&self) {
         let id = self.child.as_ref().expect("it runs").id().to_string();
         assert!(Command::new("kill").args(["-HUP", &id]).status().expect("kill runs").success());
     }
 
-    /// Starts nomadctl against it and lets it run; its output goes to files of this name (`.out`, `.err`) in the agent's folder.
+    /// Starts nomadctl in the background. Its output goes to `NAME.out` and `NAME.err` in the agent's directory.
     pub fn follow(&self, name: &str, arguments: &[&str]) -> Following {
         Following::start(&self.address(), arguments, self.path(), name)
     }
-    /// The value that the API answers to a GET.
+    /// The JSON response to a GET.
     pub async fn get(&self, path: &str) -> Value {
         let asked = self.api().call::<Value>(Request::get(path)).await;
         asked.unwrap_or_else(|error| panic!("GET {path}: {error}; log: {}", self.log())).value
     }
-    /// The allocations of a job with all that the API tells about each.
+    /// The full allocations of a job.
     pub async fn allocations(&self, job: &str) -> Vec<Value> {
         let listed = self.get(&format!("/v1/job/{job}/allocations")).await;
         let ids = listed.as_array().into_iter().flatten().filter_map(|stub| stub["ID"].as_str());
@@ -223,11 +223,11 @@ impl Agent {
         }
         all
     }
-    /// Waits until `look` accepts the job's allocations, and returns them.
-    pub async fn allocations_until(&self, job: &str, what: &str, look: impl Fn(&[Value]) -> bool) -> Vec<Value> {
+    /// Waits until the job's allocations satisfy a predicate, and returns them.
+    pub async fn allocations_until(&self, job: &str, what: &str, condition: impl Fn(&[Value]) -> bool) -> Vec<Value> {
         until(what, || async {
             let all = self.allocations(job).await;
-            if look(&all) { Ok(all) } else { Err(serde_json::to_string(&all).unwrap_or_default()) }
+            if condition(&all) { Ok(all) } else { Err(serde_json::to_string(&all).unwrap_or_default()) }
         })
         .await
     }
@@ -252,7 +252,7 @@ impl Agent {
     pub async fn ctl(&self, arguments: &[&str]) -> Finished {
         ctl(&self.address(), arguments, self.folder.path()).await
     }
-    /// The same until it is done: while the leader changes, whoever asks is told to ask again.
+    /// Runs nomadctl until it succeeds, since requests fail during a leader change. Returns its output.
     pub async fn order(&self, arguments: &[&str]) -> String {
         until("the order is taken", || async {
             let said = self.ctl(arguments).await;
@@ -260,25 +260,25 @@ impl Agent {
         })
         .await
     }
-    /// What it has logged.
+    /// The agent's log so far.
     pub fn log(&self) -> String {
         std::fs::read_to_string(self.log_path()).unwrap_or_default()
     }
     fn log_path(&self) -> PathBuf {
         self.folder.path().join("agent.log")
     }
-    /// Writes a file into its folder.
+    /// Writes a file into the agent's directory.
     pub fn file(&self, name: &str, text: &str) -> PathBuf {
         let path = self.folder.path().join(name);
         std::fs::write(&path, text).expect("the file is written");
         path
     }
-    /// Its folder.
+    /// The agent's directory.
     pub fn path(&self) -> &Path {
         self.folder.path()
     }
 
-    /// Waits until the node takes allocations.
+    /// Waits until the node is ready for allocations.
     pub async fn node_ready(&self) {
         until("the node is ready", || async {
             let nodes =
@@ -291,16 +291,16 @@ impl Agent {
 
 impl Drop for Agent {
     fn drop(&mut self) {
-        // An ordered stop first: it takes the tasks of a development agent along.
+        // A graceful stop comes first, because it also stops a development agent's tasks.
         if let Some(child) = &mut self.child {
             let _gone = Command::new("kill").args(["-TERM", &child.id().to_string()]).status();
             let _ended = child.wait();
         }
-        // Tasks of a durable agent go on by themselves: end those whose allocation is in this folder.
+        // A durable agent's tasks outlive it, so kill those whose allocation is in this directory.
         for pid in crate::process::with_environment(&self.folder.path().display().to_string()) {
             let _gone = Command::new("kill").args(["-KILL", &pid.to_string()]).status();
         }
-        // What is mounted there for allocations that were not removed would keep the folder.
+        // Mounts of remaining allocations would prevent the removal of the directory.
         let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap_or_default();
         let below = mounts
             .lines()

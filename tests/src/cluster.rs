@@ -1,4 +1,4 @@
-//! Several agents of the real binary that form a cluster, each on an address of its own of this host.
+//! A cluster of real agents, each on its own loopback address.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -25,18 +25,18 @@ pub struct Cluster {
     pub clients: Vec<Agent>,
 }
 
-/// What is added to configurations.
+/// Additions to the agents' configurations.
 #[derive(Clone, Debug, Default)]
 pub struct More {
-    /// Into the `server` block.
+    /// Inserted into the `server` block.
     pub server: String,
-    /// In front of the file of each server.
+    /// Prepended to each server's file.
     pub of_servers: String,
-    /// In front of the file of each client.
+    /// Prepended to each client's file.
     pub of_clients: String,
 }
 
-/// A server named `name` that expects so many; `more` goes into its `server` block.
+/// A server with `bootstrap_expect = expect`; `more` goes into its `server` block.
 pub fn server(name: &str, expect: usize, more: &str) -> Agent {
     let host = address();
     let text = format!(
@@ -56,7 +56,7 @@ pub fn client(name: &str, servers: &[Agent]) -> Agent {
     Agent::prepare_at(&host, &[], &text)
 }
 
-/// The `tls` block of an agent with the certificates that `nomadctl tls` made in a folder for its role, `server` or `client`.
+/// The `tls` block for a role, `server` or `client`, with the certificates that `nomadctl tls` created in a directory.
 pub fn tls(folder: &Path, role: &str) -> String {
     let path = |name: &str| folder.join(name).display().to_string();
     format!(
@@ -68,7 +68,7 @@ pub fn tls(folder: &Path, role: &str) -> String {
 }
 
 impl Cluster {
-    /// Servers that find each other by `retry_join`, and clients; running, with a leader, all nodes ready.
+    /// Starts servers, joined by `retry_join`, and clients. Waits for a leader and for all nodes to be ready.
     pub async fn form(servers: usize, clients: usize) -> Self {
         Self::form_with(servers, clients, &More::default()).await
     }
@@ -105,7 +105,7 @@ impl Cluster {
         cluster
     }
 
-    /// Waits until an agent knows so many nodes that take allocations.
+    /// Waits until an agent reports `count` ready nodes.
     pub async fn ready(&self, agent: &Agent, count: usize) {
         until("all nodes are ready", || async {
             let nodes = asked(agent, "/v1/nodes").await?;
@@ -115,7 +115,7 @@ impl Cluster {
         .await;
     }
 
-    /// Waits until all running servers know the same leader; its place among them.
+    /// Waits until all running servers agree on a leader, and returns its index.
     pub async fn leader(&self) -> usize {
         until("the servers agree on a leader", || async {
             let mut found = Vec::new();
@@ -134,7 +134,7 @@ impl Cluster {
     }
 }
 
-/// What an agent answers, or why not.
+/// The JSON response to a GET, or the error.
 pub async fn asked(agent: &Agent, path: &str) -> Result<Value, String> {
     let answer = agent.api().call::<Value>(nomadd_api::Request::get(path)).await;
     answer.map(|answer| answer.value).map_err(|error| format!("{error:?} at {}", agent.address()))

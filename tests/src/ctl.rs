@@ -1,4 +1,4 @@
-//! Runs nomadctl as people do.
+//! Runs the nomadctl binary and parses its output.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, ExitStatus, Stdio};
@@ -30,17 +30,17 @@ impl From<std::process::Output> for Finished {
 }
 
 impl Finished {
-    /// Panics with everything it said unless it succeeded.
+    /// Returns standard output; panics with all output if the command failed.
     #[track_caller]
     pub fn ok(self) -> String {
         assert!(self.code == 0, "exit code {}\n--- stdout\n{}\n--- stderr\n{}", self.code, self.out, self.err);
         self.out
     }
-    /// The rows of the table that it printed; none when it printed none.
+    /// The rows of the printed table, or none if there is no table.
     pub fn rows(&self, head: &str) -> Vec<std::collections::BTreeMap<String, String>> {
         if self.out.lines().any(|line| line.starts_with(head)) { table(&self.out, head) } else { Vec::new() }
     }
-    /// Panics unless it ended with this code.
+    /// Panics unless the command exited with this code.
     #[track_caller]
     pub fn code(self, code: i32) -> Self {
         assert!(
@@ -82,7 +82,7 @@ pub async fn with_input(address: &str, arguments: &[&str], folder: &Path, input:
     output.into()
 }
 
-/// A command that runs on while the test does other things; killed when dropped.
+/// A command in the background; killed when dropped.
 pub struct Following {
     child: Child,
     out: PathBuf,
@@ -103,7 +103,7 @@ impl Following {
             .expect("nomadctl starts");
         Self { child, out }
     }
-    /// What it printed so far.
+    /// The output so far.
     pub fn printed(&self) -> String {
         std::fs::read_to_string(&self.out).unwrap_or_default()
     }
@@ -115,12 +115,12 @@ impl Following {
         })
         .await;
     }
-    /// Ctrl-C.
+    /// Sends SIGINT.
     pub fn interrupt(&self) {
         let sent = std::process::Command::new("kill").args(["-INT", &self.child.id().to_string()]).status();
         assert!(sent.expect("kill runs").success());
     }
-    /// Waits for its end.
+    /// Waits for the command to exit.
     pub async fn ends(&mut self) -> ExitStatus {
         loop {
             if let Some(status) = self.child.try_wait().expect("it is our child") {
@@ -153,7 +153,7 @@ pub fn table(text: &str, head: &str) -> Vec<std::collections::BTreeMap<String, S
     lines.take_while(|line| !line.trim().is_empty()).map(row).collect()
 }
 
-/// The value behind `key = `, or `key: `, in a text.
+/// The value after `key = ` or `key: ` in a text.
 #[track_caller]
 pub fn value(text: &str, key: &str) -> String {
     let found = text.lines().find_map(|line| {

@@ -1,6 +1,6 @@
-//! Hosts of a test on this machine: network namespaces that are joined by a bridge, and whose cable can be pulled.
+//! Lightweight test hosts: network namespaces on a bridge, which can be disconnected.
 //!
-//! Needs root. Only the network is the host's own; files and processes are this machine's.
+//! Needs root. Only the network is isolated; files and processes are this machine's.
 
 use std::process::Command;
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 /// Networks are not used twice by the tests of one process.
 static LAST: AtomicU16 = AtomicU16::new(0);
 
-/// A network of hosts; it goes with this.
+/// A network of hosts, removed when dropped.
 pub struct Network {
     bridge: String,
     subnet: String,
@@ -20,7 +20,7 @@ pub struct Network {
 pub struct Host {
     /// The namespace, below `/run/netns`.
     pub namespace: String,
-    /// Its address, which this machine reaches, too.
+    /// Its address, which this machine can reach too.
     pub address: String,
     cable: String,
 }
@@ -47,7 +47,7 @@ impl Network {
         Self { bridge, subnet, hosts: Vec::new() }
     }
 
-    /// One more host.
+    /// Adds a host.
     pub fn host(&mut self) -> Host {
         let number = self.hosts.len() + 1;
         let namespace = format!("{}-{number}", self.bridge);
@@ -66,12 +66,12 @@ impl Network {
         host
     }
 
-    /// Nothing comes from the host or reaches it any more.
+    /// Disconnects a host from the bridge.
     pub fn pull(&self, host: &Host) {
         must(&format!("link set {} down", host.cable));
     }
 
-    /// It is back.
+    /// Reconnects a host.
     pub fn plug(&self, host: &Host) {
         must(&format!("link set {} up", host.cable));
     }

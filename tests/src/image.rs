@@ -1,4 +1,4 @@
-//! Images made by the test: an OCI layout with Debian's static busybox in it, pushed into Debian's registry on this host.
+//! Test images: OCI layouts with Debian's static busybox, pushed to a local registry.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -14,17 +14,17 @@ pub struct Registry {
     /// `HOST:PORT`.
     pub address: String,
     folder: tempfile::TempDir,
-    /// Whose loopback device it is, if not this machine's.
+    /// The network namespace that it runs in, if not this machine's.
     network: Option<PathBuf>,
 }
 
 impl Registry {
-    /// Starts a registry; returns when it answers.
+    /// Starts a registry and waits until it responds.
     pub async fn start() -> Self {
         Self::start_at(format!("127.0.0.1:{}", free_port()), None).await
     }
 
-    /// Starts one in the network of a host of a lab, for the agents there.
+    /// Starts a registry in a lab host's network namespace, for the agents there.
     pub async fn start_in(network: PathBuf) -> Self {
         Self::start_at("127.0.0.1:5000".to_owned(), Some(network)).await
     }
@@ -47,18 +47,18 @@ impl Registry {
         registry
     }
 
-    /// Runs a program where the registry is.
+    /// Runs a program in the registry's network namespace.
     fn run(&self, program: &str, arguments: &[&str]) -> Result<(), String> {
         finish(command(program, self.network.as_deref()).args(arguments))
     }
 
-    /// Makes an image with busybox and what a script puts into its root, sets its configuration with arguments of
-    /// `umoci config`, pushes it as `NAME:TAG`, and answers what jobs call it.
+    /// Builds an image from busybox and what a script adds to its root, configures it with arguments of `umoci config`,
+    /// pushes it as `NAME:TAG`, and returns its reference.
     pub fn push(&self, name: &str, script: &str, config: &[&str]) -> String {
         self.push_as_docker(name, script, config, &Value::Null)
     }
 
-    /// The same with more in its configuration than OCI's images have: `{"Healthcheck": …}`.
+    /// The same with Docker's extensions to the OCI configuration, such as `{"Healthcheck": …}`.
     pub fn push_as_docker(&self, name: &str, script: &str, config: &[&str], more: &Value) -> String {
         let layout = self.layout(name, script, config);
         if let Value::Object(more) = more {
@@ -72,11 +72,11 @@ impl Registry {
         full
     }
 
-    /// Changes the layer that only the image of this name has, behind the registry's back.
+    /// Corrupts the layer that is unique to this image, directly in the registry's storage.
     pub fn damage(&self, name: &str, change: impl FnOnce(&mut Vec<u8>)) {
         let storage = self.folder.path().join("registry/docker/registry/v2");
         let layers = std::fs::read_dir(storage.join("repositories").join(name).join("_layers/sha256"));
-        // The configuration is one of them.
+        // The blobs include the image configuration.
         let blobs = layers.expect("it was pushed").flatten().map(|entry| {
             let digest = entry.file_name().to_string_lossy().into_owned();
             storage.join("blobs/sha256").join(&digest[..2]).join(digest).join("data")
@@ -88,7 +88,7 @@ impl Registry {
         std::fs::write(path, layer).expect("it is ours");
     }
 
-    /// The same as an archive that `load` takes.
+    /// Builds an image as an archive for the `load` key.
     pub fn archive(&self, name: &str, script: &str, to: &Path) {
         let layout = self.layout(name, script, &[]);
         let (from, to) = (format!("oci:{}:1", layout.display()), format!("docker-archive:{}:{name}", to.display()));
@@ -99,7 +99,7 @@ impl Registry {
         let plain = name.replace(['/', ':'], "-");
         let (layout, bundle) = (self.folder.path().join(format!("{plain}.layout")), self.folder.path().join(&plain));
         let (image, at) = (format!("{}:1", layout.display()), bundle.display().to_string());
-        // The name may have been another image's before.
+        // An earlier image may have had the same name.
         [&layout, &bundle].into_iter().for_each(|old| drop(std::fs::remove_dir_all(old)));
         run("umoci", &["init", "--layout", &layout.display().to_string()]);
         run("umoci", &["new", "--image", &image]);
@@ -124,13 +124,13 @@ impl Registry {
 
 impl Drop for Registry {
     fn drop(&mut self) {
-        // It has nothing to lose.
+        // The registry has no state worth a graceful stop.
         drop(self.child.kill());
         drop(self.child.wait());
     }
 }
 
-/// Adds to what containers of the only image of a layout do.
+/// Adds keys to the container configuration of a layout's only image.
 fn extend(layout: &Path, more: &serde_json::Map<String, Value>) {
     let read = |path: &Path| -> Value {
         let text = std::fs::read(path).expect("the layout has it");
@@ -159,7 +159,7 @@ fn extend(layout: &Path, more: &serde_json::Map<String, Value>) {
     std::fs::write(path, index.to_string()).expect("the layout is writable");
 }
 
-/// A program in the network of a host of a lab, or in this machine's.
+/// A command in a lab host's network namespace, or in this machine's.
 fn command(program: &str, network: Option<&Path>) -> Command {
     let Some(network) = network else { return Command::new(program) };
     let mut command = Command::new("nsenter");

@@ -1,11 +1,10 @@
-//! Hosts of their own on this machine: network, process, mount and name spaces with a folder each, on a switch that only the
-//! test sees. Agents run on them with the ports and paths of real hosts; links are cut, packets dropped, power is lost.
+//! Isolated test hosts: network, PID, mount and UTS namespaces with a directory each, on a bridge that only the test
+//! sees. Agents run on them with the ports and paths of real hosts; tests cut links, drop packets and power hosts off.
 //!
-//! The test's own thread lives in the network namespace of the switch, so nothing is added to the machine's network. A host
-//! is a shell that is process 1 of its namespace and reads its commands from a pipe of the test: when the test ends, however
-//! it ends, the pipe closes, the shell ends, and the kernel takes every process, mount and link of the host along.
-//! Folders and cgroups that a killed test could not remove are removed by the next one.
-//! Needs root, iproute2, util-linux and nftables (`make deps`).
+//! The test's thread runs in the bridge's network namespace, so nothing is added to the machine's network. A host is a
+//! shell that is PID 1 of its namespace and reads commands from a pipe. However the test ends, the pipe closes, the
+//! shell exits, and the kernel removes the host's processes, mounts and links. The next test removes directories and
+//! cgroups that a killed test left behind. Needs root, iproute2, util-linux and nftables (`make deps`).
 
 mod booted;
 mod checks;
@@ -23,25 +22,25 @@ use tempfile::TempDir;
 
 pub use booted::Booted;
 pub use checks::{Starts, running};
-pub use fleet::{CLIENT, Fleet, server_text};
+pub use fleet::{CLIENT, LabCluster, server_text};
 pub use host::Host;
 pub use writer::Writer;
 
-/// What the folders of all tests on hosts begin with; the id of the test process follows.
+/// The prefix of all lab directories; the PID of the test process follows it.
 const PREFIX: &str = "nomadd-hosts-";
 
-/// The switch, and what all hosts share.
+/// The bridge and the state that all hosts share.
 pub struct Lab {
     folder: TempDir,
     hosts: Mutex<u8>,
-    /// Names of hosts that were plugged out at some time.
+    /// Names of hosts that were ever disconnected.
     cut: Mutex<BTreeSet<String>>,
 }
 
-/// Runs a test in a network namespace of its own, with a switch that its hosts are plugged into.
+/// Runs a test in its own network namespace, with a bridge for its hosts.
 ///
 /// # Panics
-/// When the test does, and when the machine does not allow namespaces.
+/// If the test panics, or the machine does not allow namespaces.
 pub fn on_hosts<F: Future<Output = ()>>(test: impl FnOnce(Lab) -> F + Send + 'static) {
     let outcome = std::thread::spawn(move || {
         // The namespace is the thread's; all threads and processes that it starts inherit it.
@@ -85,22 +84,22 @@ impl Lab {
         self.folder.path()
     }
 
-    /// A folder that every host sees as `/tmp/shared`.
+    /// A directory that every host sees as `/tmp/shared`.
     pub fn shared(&self) -> PathBuf {
         self.folder.path().join("shared")
     }
-    /// Names this lab in the environment of tasks.
+    /// Identifies this lab in the environment of tasks.
     pub fn token(&self) -> String {
         self.folder.path().file_name().expect("it has a name").to_string_lossy().into_owned()
     }
-    /// Plugs the host out of the switch, or in again; its own interface keeps its address.
+    /// Disconnects or reconnects a host at the bridge; its own interface keeps its address.
     pub fn link(&self, host: &Host, up: bool) {
         if !up {
             self.cut.lock().expect("no test panicked in here").insert(host.name().to_owned());
         }
         ip(&format!("link set v{} {}", host.number(), if up { "up" } else { "down" }));
     }
-    /// Whether the host was ever plugged out: what it had done by then, nobody may have heard of.
+    /// Whether the host was ever disconnected, in which case the servers may have missed its reports.
     fn was_cut(&self, host: &str) -> bool {
         self.cut.lock().expect("no test panicked in here").contains(host)
     }
@@ -112,13 +111,13 @@ impl Drop for Lab {
     }
 }
 
-/// Runs `ip` in the namespace of the switch.
+/// Runs `ip` in the bridge's namespace.
 fn ip(arguments: &str) {
     let output = Command::new("ip").args(arguments.split(' ')).output().expect("ip runs: install iproute2");
     assert!(output.status.success(), "ip {arguments}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// Removes the folders and cgroups of tests that were killed; their processes and links went with them.
+/// Removes the directories and cgroups of killed tests. Their processes and links are already gone.
 fn remove_leftovers() {
     let entries = std::fs::read_dir(std::env::temp_dir()).expect("a temporary folder").flatten();
     for path in entries.map(|entry| entry.path()) {
@@ -133,7 +132,7 @@ fn remove_leftovers() {
     }
 }
 
-/// Removes the cgroups of the allocations that were started: hosts that lose their power leave them empty.
+/// Removes the cgroups of started allocations, which powered-off hosts leave behind empty.
 fn remove_cgroups(shared: &Path) {
     let started = Starts::read(shared);
     let Ok(hierarchies) = std::fs::read_dir("/sys/fs/cgroup") else { return };
@@ -147,8 +146,8 @@ fn remove_cgroups(shared: &Path) {
     }
 }
 
-/// Removes the cgroups that belong to a booted host, or to all of a lab: those whose names begin so. Its processes are gone or
-/// going.
+/// Removes the cgroups with this prefix: those of a booted host or a whole lab. Their processes have exited or are
+/// exiting.
 fn remove_own_cgroups(prefix: &str) {
     let Ok(entries) = std::fs::read_dir("/sys/fs/cgroup") else { return };
     let roots = entries.flatten().map(|entry| entry.path()).chain([PathBuf::from("/sys/fs/cgroup")]);
@@ -161,7 +160,7 @@ fn remove_own_cgroups(prefix: &str) {
     }
 }
 
-/// Removes a cgroup and those below it, as soon as the kernel has taken their last processes away.
+/// Removes a cgroup and its descendants once their last processes have exited.
 fn remove_tree(cgroup: &Path) {
     let below = std::fs::read_dir(cgroup).into_iter().flatten().flatten().map(|entry| entry.path());
     below.filter(|path| path.is_dir() && !path.is_symlink()).for_each(|path| remove_tree(&path));

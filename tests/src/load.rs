@@ -1,5 +1,4 @@
-//! Load tests of whole clusters: real servers, simulated nodes, and what it costs. Used by the benches, and by a test at a
-//! small scale.
+//! Cluster load tests with real servers and simulated nodes. Used by the benchmarks, and at a small scale by a test.
 
 pub mod c1m;
 pub mod cost;

@@ -1,7 +1,8 @@
-//! Virtual machines: qemu with Debian's kernel for clouds, emulated (no KVM is needed, nor root), with disks whose power can
-//! be cut (`machine/disk.rs`) and an own first process (`machine/initrd.rs`), or whatever a root file system brings along.
+//! Virtual machines: QEMU with Debian's cloud kernel, in software emulation, so neither KVM nor root is needed. Disks
+//! can lose power (`machine/disk.rs`). The init process comes from an initramfs (`machine/initrd.rs`) or a root file
+//! system.
 //!
-//! A machine ends with the thread that booted it, however that ends. Only for x86-64; what it needs is installed by `make deps`.
+//! A machine is killed when the thread that booted it exits. x86-64 only; `make deps` installs what it needs.
 
 mod debian;
 mod disk;
@@ -22,13 +23,13 @@ pub use initrd::Initrd;
 /// The emulator.
 const QEMU: &str = "qemu-system-x86_64";
 
-/// How many lines of the console a test prints that fails.
+/// How many lines of the console a failing test prints.
 const LINES: usize = 60;
 
-/// Whether machines can be emulated here; what needs them is skipped with a line where not, and required in CI.
+/// Whether machines can be emulated here. If not, the calling test is reported as skipped.
 ///
 /// # Panics
-/// In CI, when they cannot.
+/// In CI, if they cannot.
 pub fn available() -> bool {
     let found = std::env::var_os("PATH")
         .is_some_and(|path| std::env::split_paths(&path).any(|folder| folder.join(QEMU).is_file()));
@@ -39,7 +40,7 @@ pub fn available() -> bool {
     found
 }
 
-/// Debian's kernel and its modules, in a folder beside the binaries of this build.
+/// Debian's kernel and its modules, in a directory next to this build's binaries.
 #[derive(Clone, Debug)]
 pub struct Kernel(PathBuf);
 
@@ -83,36 +84,36 @@ impl Kernel {
     }
 }
 
-/// What a machine is made of.
+/// The configuration of a virtual machine.
 #[derive(Clone, Debug)]
 pub struct Hardware {
-    /// What it boots.
+    /// The kernel image.
     pub kernel: PathBuf,
-    /// The file system that the kernel begins with.
+    /// The initramfs.
     pub initrd: PathBuf,
-    /// What the kernel is told, besides its console; its first process sees it in /proc/cmdline.
+    /// Additional kernel parameters, which init can read in /proc/cmdline.
     pub append: String,
     /// Memory, in MiB.
     pub memory: u32,
     /// Sockets of disks ([`Disk::plug`]): /dev/vda and so on.
     pub disks: Vec<PathBuf>,
-    /// Files of further disks, which stay as they are: what the machine writes to them it has until it goes off.
+    /// Further disk images. Writes go to a temporary overlay that is discarded at power-off.
     pub images: Vec<PathBuf>,
     /// How many processors it has.
     pub processors: u32,
-    /// What a reboot is to it.
+    /// The effect of a reboot.
     pub reboot: Reboot,
-    /// Ports of loopback here, and the ports of the machine that they lead to. The machine is 10.0.2.15, this host is
-    /// 10.0.2.2 to it.
+    /// Forwarded ports, as pairs of a local loopback port and a guest port. The guest is 10.0.2.15 and sees this host
+    /// as 10.0.2.2.
     pub forwards: Vec<(u16, u16)>,
 }
 
-/// What a machine does that is told to boot again.
+/// The effect of a reboot on a machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reboot {
-    /// It goes off.
+    /// It powers off.
     Ends,
-    /// It boots, with its disks as they are.
+    /// It boots again with the same disks.
     Boots,
 }
 
@@ -123,7 +124,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Switches the machine on. What it says on its serial console is appended to a file.
+    /// Powers the machine on. Its serial console is appended to a file.
     pub fn boot(hardware: &Hardware, console: &Path) -> Self {
         let Hardware { kernel, initrd, append, memory, disks, images, processors, reboot, forwards } = hardware;
         let threads = if *processors > 1 { "multi" } else { "single" };
@@ -156,7 +157,7 @@ impl Machine {
         }
         let leads = |(here, there): &(u16, u16)| format!(",hostfwd=tcp:127.0.0.1:{here}-:{there}");
         let net: String = forwards.iter().map(leads).collect();
-        // It reaches nobody by itself.
+        // The guest cannot open outgoing connections.
         qemu.args([
             "-netdev",
             &format!("user,id=net,restrict=on{net}"),
@@ -186,12 +187,12 @@ impl Machine {
     pub fn pid(&self) -> u32 {
         self.qemu.id()
     }
-    /// What was said on the console, in all boots that had the same file.
+    /// The console output of all boots that used the same file.
     pub fn console(&self) -> String {
         String::from_utf8_lossy(&std::fs::read(&self.console).unwrap_or_default()).into_owned()
     }
     /// The last lines of the console.
-    pub fn last_words(&self) -> String {
+    pub fn console_tail(&self) -> String {
         let text = self.console();
         let lines: Vec<&str> = text.lines().collect();
         lines[lines.len().saturating_sub(LINES)..].join("\n")
@@ -206,7 +207,7 @@ pub fn api(port: u16) -> Client {
 impl Drop for Machine {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            println!("--- the end of the console of a machine:\n{}", self.last_words());
+            println!("--- the end of the console of a machine:\n{}", self.console_tail());
         }
         let _gone = self.qemu.kill();
         let _ended = self.qemu.wait();

@@ -1,8 +1,8 @@
-//! Simulated nodes: one process that is many nodes. Each registers, sends heartbeats, holds its two streams and tells what
-//! became of its allocations with the client's own rules for servers; its tasks are mock ones that run at once.
+//! Many simulated nodes in one process. Each registers, sends heartbeats, holds its two streams and reports allocation
+//! status, with the client's real server selection. Its tasks are mocks that run at once.
 //!
-//! What is not simulated: gossip (the nodes take no part in it), processes, and that every node has a connection of its own:
-//! here some connections are shared by all. Used by the load tests through `nomadd-simulated-nodes`.
+//! Not simulated: gossip, processes, and one connection per node (the nodes share a few). The load tests use this
+//! through `nomadd-simulated-nodes`.
 
 mod node;
 mod pushed;
@@ -14,7 +14,7 @@ use nomadd_client::servers::Servers;
 use nomadd_rpc::{Class, Connection, Dial, Network, NetworkConfig, TlsFiles};
 use nomadd_runtime::{Runtime, TaskKind};
 
-/// What is simulated.
+/// The settings of a simulation.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// `HOST:PORT` of the RPC of servers that the nodes know.
@@ -29,7 +29,7 @@ pub struct Settings {
     pub tls: Option<TlsFiles>,
 }
 
-/// What happened so far, in all nodes together.
+/// Counters, summed over all nodes.
 #[derive(Debug, Default)]
 pub struct Counts {
     /// Nodes that are registered.
@@ -48,7 +48,7 @@ pub struct Counts {
     pub messages: AtomicU64,
     /// Bytes of those.
     pub bytes: AtomicU64,
-    /// Calls and streams that failed and were tried again.
+    /// Calls and streams that failed and were retried.
     pub failures: AtomicU64,
 }
 
@@ -95,8 +95,8 @@ pub fn start(settings: &Settings, runtime: &Runtime) -> anyhow::Result<Arc<Count
         let node = node::Node::new(settings.first + number, Arc::new(servers), Arc::clone(&counts), runtime.clone());
         runtime.tasks.spawn(TaskKind::ClientLoop, Arc::clone(&node).keep_registered());
         runtime.tasks.spawn(TaskKind::ClientStream, Arc::clone(&node).keep_subscribed());
-        runtime.tasks.spawn(TaskKind::ClientStream, Arc::clone(&node).keep_offering());
-        runtime.tasks.spawn(TaskKind::ClientStream, node.keep_telling());
+        runtime.tasks.spawn(TaskKind::ClientStream, Arc::clone(&node).hold_control_stream());
+        runtime.tasks.spawn(TaskKind::ClientStream, node.send_updates());
     }
     Ok(counts)
 }

@@ -1,4 +1,4 @@
-//! Processes of this host, looked up in /proc: who runs, and whose environment names a folder.
+//! Looks up this host's processes in /proc: liveness, environment, parents and children.
 
 use std::path::Path;
 
@@ -27,7 +27,7 @@ pub fn contains(path: &Path, needle: &[u8]) -> bool {
     !needle.is_empty() && bytes.windows(needle.len()).any(|window| window == needle)
 }
 
-/// The processes that a process has started and not yet outlived.
+/// The live children of a process.
 pub fn children(parent: u32) -> Vec<u32> {
     all().into_iter().filter(|pid| self::parent(*pid) == Some(parent)).collect()
 }
@@ -39,7 +39,7 @@ pub fn variable(pid: u32, name: &str) -> Option<String> {
     entries.into_iter().find_map(|entry| entry.strip_prefix(name)?.strip_prefix('=').map(str::to_owned))
 }
 
-/// The process that a process is a child of.
+/// The parent of a process.
 pub fn parent(pid: u32) -> Option<u32> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     stat.rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()

@@ -1,12 +1,11 @@
-//! Files that people wrote, read in place: the flows of `../shared/scenarios` beside this repository.
+//! Reads third-party scenario files in place, from `../shared/scenarios` next to this repository.
 
 use std::path::Path;
 
-/// The text of a file below `scenarios`. Where that folder is absent the test is skipped, which is said; with `CI=true` it
-/// is required.
+/// The text of a file below `scenarios`. If that directory is absent, the test is reported as skipped.
 ///
 /// # Panics
-/// When it is required and absent.
+/// If it is absent under `CI=true`.
 pub fn scenario(path: &str) -> Option<String> {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/scenarios").join(path);
     let text = std::fs::read_to_string(&file).ok();

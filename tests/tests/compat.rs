@@ -20,7 +20,7 @@ fn go_version() -> Option<(u32, u32)> {
     Some((parts.next()?.parse().ok()?, parts.next()?.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()?))
 }
 
-/// Runs the package's tests that `which` selects; without a Go that can, it says so. `log` is told when they fail.
+/// Runs the Go tests that `which` selects, or reports a skip without a suitable Go. `log` is printed when they fail.
 async fn drive(which: [&str; 2], variables: &[(&str, String)], log: impl Fn() -> String) {
     match go_version() {
         Some(found) if found >= GO => {}
@@ -65,9 +65,9 @@ async fn nomads_go_client_drives_a_cluster() {
         of_servers: "enable_debug = true\n".to_owned(),
         of_clients: "enable_debug = true\n".to_owned(),
     };
-    // Each endpoint is asked once: with one server the leader does not change meanwhile.
+    // Each endpoint is called once; with one server the leader cannot change meanwhile.
     let alone = Cluster::form_with(1, 1, &more).await;
-    // An agent that is only a client answers like any other; left out is what looks for a single server.
+    // A client-only agent responds like any other. Tests that expect a single server are left out.
     let client = &alone.clients[0];
     let single = "^(TestCluster.*|TestACL.*|TestTheAgent|TestTheOperator|TestStatusAndRegions)$";
     drive(["-skip", single], &[("NOMAD_ADDR", client.address())], || client.log()).await;

@@ -1,6 +1,6 @@
-//! The packages of both formats: their scripts and unit are sound, and they install into a fresh root, upgrade and go, with
-//! configuration and data treated as docs/install.md says. Built from the binaries of this build, without compression. The Debian
-//! one also lives through a life on a machine of its own.
+//! Tests of the .deb and .rpm packages: scripts and unit are valid, and install, upgrade and removal treat
+//! configuration and data as docs/install.md says. The packages contain this build's binaries, uncompressed. The Debian
+//! package also goes through its whole life cycle in a virtual machine.
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests fail their test")]
 
@@ -8,8 +8,8 @@ mod packages {
     pub mod deb;
     #[cfg(target_arch = "x86_64")]
     pub mod machine;
-    pub mod pieces;
     pub mod rpm;
+    pub mod static_checks;
 }
 
 use std::path::{Path, PathBuf};
@@ -17,23 +17,23 @@ use std::process::Command;
 
 use nomadd_tests::agent::binary;
 
-/// The tree.
+/// The root of the repository.
 fn tree() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize().unwrap()
 }
 
-/// What a command said; it must succeed.
-fn said(command: &mut Command) -> String {
+/// Runs a command that must succeed, and returns its output.
+fn output_of(command: &mut Command) -> String {
     let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
     let text = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{command:?}: {}\n{text}", output.status);
     text
 }
 
-/// Whether a program is at hand; what needs it is skipped with a line where it is not, and required in CI.
+/// Whether a program is installed. If not, the test is reported as skipped, or fails in CI.
 fn has(program: &str) -> bool {
     let found = std::env::var_os("PATH")
-        .is_some_and(|path| std::env::split_paths(&path).any(|folder| folder.join(program).is_file()));
+        .is_some_and(|path| std::env::split_paths(&path).any(|directory| directory.join(program).is_file()));
     assert!(found || std::env::var("CI").is_err(), "{program} is missing; run packaging/install-deps");
     if !found {
         eprintln!("skipped: {program} is not installed");
@@ -41,21 +41,21 @@ fn has(program: &str) -> bool {
     found
 }
 
-/// Whether this runs as root, without whom no package can be installed.
+/// Whether this runs as root, which installing packages requires.
 fn is_root() -> bool {
-    let root = said(Command::new("id").arg("-u")).trim() == "0";
+    let root = output_of(Command::new("id").arg("-u")).trim() == "0";
     if !root {
         eprintln!("skipped: only root installs packages");
     }
     root
 }
 
-/// Builds a package of this build's binaries in a folder.
-fn build(kind: &str, version: &str, folder: &Path) -> PathBuf {
+/// Builds a package of this build's binaries in a directory.
+fn build(kind: &str, version: &str, directory: &Path) -> PathBuf {
     let binaries = binary("nomadd-executor");
-    let text = said(
+    let text = output_of(
         Command::new(tree().join("packaging/make-packages"))
-            .args([kind.as_ref(), binaries.parent().unwrap().as_os_str(), folder.as_os_str()])
+            .args([kind.as_ref(), binaries.parent().unwrap().as_os_str(), directory.as_os_str()])
             .envs([("NOMADD_COMPRESSION", "none"), ("NOMADD_PAYLOAD", "w0.gzdio"), ("NOMADD_VERSION", version)]),
     );
     PathBuf::from(text.lines().last().unwrap())

@@ -1,11 +1,11 @@
-//! The power is cut: a server in a virtual machine is killed with its kernel while it is written to, again and again, and
-//! everything that was acknowledged is there. Without fdatasync it is not, which shows that this test would notice.
+//! Power cuts: a server in a virtual machine is killed repeatedly with its kernel during writes, and every acknowledged
+//! write must survive. A negative control without fdatasync shows that the test detects losses.
 //!
-//! What makes this more than `kill -9` of the agent: the machine's page cache goes, and so does the cache of its disk, which is
-//! a part of this test (`nomadd_tests::machine::Disk`). The kernel in the machine is told to write nothing back by itself, so
-//! whatever is on the disk was synced by the server or its file system.
+//! Unlike `kill -9` of the agent, this loses the guest's page cache and the disk's cache
+//! (`nomadd_tests::machine::Disk`). Background writeback is off in the guest, so only what the server or its file
+//! system synced is on the disk.
 //!
-//! `make power-cut` cuts 20 times; `POWER_CUTS` and `SEED` in the environment say how often and when.
+//! `make power-cut` cuts 20 times; `POWER_CUTS` and `SEED` in the environment set the number and the timing.
 
 #![cfg(target_arch = "x86_64")]
 #![expect(clippy::unwrap_used, reason = "helpers of tests fail their test")]
@@ -20,11 +20,11 @@ use power::server::{Durability, Moment, Server};
 
 use nomadd_tests::machine::{self, chance};
 
-/// How often the power is cut when nobody says it; 20 take too long for `make test`.
+/// The default number of power cuts.
 const CUTS: u64 = 4;
-/// How many writes are acknowledged before a cut: at least and at most.
+/// The range of the number of acknowledged writes before a cut.
 const WRITES: std::ops::Range<u64> = 10..200;
-/// How often the power may be cut before a server without fdatasync has lost something; one is enough so far.
+/// The maximum number of cuts before a server without fdatasync must have lost a write; usually one is enough.
 const CUTS_WITHOUT: u64 = 3;
 
 /// A number from the environment.
@@ -40,7 +40,7 @@ async fn write_and_cut(server: &mut Server, ledger: &Ledger, seed: u64, cut: u64
     let seed = chance(seed ^ chance(cut));
     let writes = WRITES.start + seed % (WRITES.end - WRITES.start);
     let lanes = ledger.write(&server.api());
-    ledger.acknowledged_more(writes, || server.last_words()).await;
+    ledger.acknowledged_more(writes, || server.console_tail()).await;
     ledger.expect_failures();
     let begun = server.opened();
     let took = server.cut(moment, seed).await;
@@ -50,7 +50,7 @@ async fn write_and_cut(server: &mut Server, ledger: &Ledger, seed: u64, cut: u64
     println!(
         "cut {cut}: {} acknowledged in all, {} under way, {} flushes; not flushed: {} sectors kept, {} lost; it had begun with {}",
         ledger.acknowledged(),
-        ledger.under_way(),
+        ledger.in_flight(),
         server.flushes(),
         took.kept,
         took.lost,
@@ -73,7 +73,7 @@ async fn what_was_acknowledged_survives_power_cuts() {
         let booted = server.boot().await;
         booted.unwrap_or_else(|console| panic!("the server did not start after cut {cut} (seed {seed}): {console}"));
         let lost = ledger.compare(&server.content().await);
-        assert!(lost.is_empty(), "after cut {cut} (seed {seed}): {lost:#?}\n{}", server.last_words());
+        assert!(lost.is_empty(), "after cut {cut} (seed {seed}): {lost:#?}\n{}", server.console_tail());
     }
     println!("{cuts} power cuts: all of {} acknowledged writes are there", ledger.acknowledged());
 }
@@ -90,7 +90,7 @@ async fn without_fdatasync_power_cuts_take_what_was_acknowledged() {
     for cut in 1..=CUTS_WITHOUT {
         // Not at a flush, which may never come.
         write_and_cut(&mut server, &ledger, seed, cut, Moment::Any).await;
-        // A server that finds its files damaged and does not start has lost them, too.
+        // A server that does not start because its files are corrupt has also lost them.
         let lost = match server.boot().await {
             Ok(()) => ledger.compare(&server.content().await),
             Err(console) => vec![console],

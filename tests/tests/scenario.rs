@@ -1,4 +1,4 @@
-//! Flows of real people on the real binaries: agents on free ports, programs from Debian packages, conditions instead of pauses.
+//! End-to-end user flows with the real binaries: agents on free ports, and programs from Debian packages as tasks.
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests fail their test")]
 
@@ -24,6 +24,13 @@ mod scenario {
     pub mod elasticsearch;
     pub mod events;
     pub mod failing;
+    pub mod faults_api;
+    pub mod faults_cli;
+    pub mod faults_drivers;
+    pub mod faults_files;
+    pub mod faults_jobs;
+    pub mod faults_server;
+    pub mod faults_tasks;
     pub mod first_session;
     pub mod gossip;
     pub mod host_volumes;

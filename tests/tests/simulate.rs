@@ -1,31 +1,32 @@
-//! The simulation of a cluster: real raft rooms, servers and schedulers over a simulated disk and network, nodes and people that
-//! are played, and everything that can fail. One seed is one history; a seed that fails is replayed with `SEED=n`.
+//! Deterministic cluster simulation: real Raft nodes, servers and schedulers on a simulated disk and network, with
+//! simulated nodes, users and faults. One seed is one history; replay a failing seed with `SEED=n`.
 //!
-//! Time is tokio's paused clock on one thread with a seeded scheduler, not turmoil: the seams of the code are `Disk`, `Connection` and
-//! `Dial`, so no socket is needed, messages can be bent by mutants where they have a meaning, and a seed takes a fraction of a second.
-//! What is below those seams (HTTP/2, TLS, sockets) has its own tests and takes no part here.
+//! Time is tokio's paused clock on one thread with a seeded scheduler, not turmoil. The code's seams are `Disk`,
+//! `Connection` and `Dial`, so no socket is needed, mutants can alter decoded messages, and seeds run fast. The layers
+//! below those seams (HTTP/2, TLS, sockets) have their own tests.
 //!
-//! `make simulate SEEDS=N [SEED=k] [MUTANT=name]`; without arguments (`make test-all`): 100 seeds, two of them twice, every mutant.
+//! `make simulate SEEDS=N [SEED=k] [MUTANT=name]`; without arguments (`make test-all`): 100 seeds, two of them twice,
+//! every mutant.
 
 #![expect(clippy::unwrap_used, reason = "a simulation that cannot go on has failed")]
 
 mod simulate {
-    pub mod care;
+    pub mod autopilot;
     pub mod children;
-    pub mod dice;
     pub mod disk;
     pub mod exclusion;
     pub mod history;
     pub mod host;
+    pub mod invariants;
     pub mod mutant;
     pub mod nemesis;
     pub mod net;
     pub mod node;
+    pub mod random;
     pub mod rollout;
     pub mod run;
     pub mod tamper;
-    pub mod watch;
-    pub mod work;
+    pub mod workload;
 }
 
 use std::collections::BTreeMap;
@@ -53,7 +54,7 @@ fn threads() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// Runs seeds on all cores until one is wrong; gives that one, the lowest of those that were wrong.
+/// Runs seeds on all cores until one fails, and returns the lowest failing seed.
 fn many(first: u64, count: u64, mutant: Option<Mutant>) -> (Option<(u64, Outcome)>, BTreeMap<&'static str, u64>) {
     let next = Arc::new(AtomicU64::new(first));
     let found: Arc<Mutex<Option<(u64, Outcome)>>> = Arc::default();
@@ -70,7 +71,7 @@ fn many(first: u64, count: u64, mutant: Option<Mutant>) -> (Option<(u64, Outcome
                     for (what, of) in &outcome.counts {
                         *totals.lock().unwrap().entry(what).or_default() += of;
                     }
-                    if !outcome.wrong.is_empty() {
+                    if !outcome.violations.is_empty() {
                         let mut found = found.lock().unwrap();
                         if found.as_ref().is_none_or(|(before, _)| seed < *before) {
                             *found = Some((seed, outcome));
@@ -86,7 +87,7 @@ fn many(first: u64, count: u64, mutant: Option<Mutant>) -> (Option<(u64, Outcome
     (found, totals)
 }
 
-fn tell(seed: u64, outcome: &Outcome, mutant: Option<Mutant>, lines: usize) {
+fn report_outcome(seed: u64, outcome: &Outcome, mutant: Option<Mutant>, lines: usize) {
     let skipped = outcome.lines.len().saturating_sub(lines);
     if skipped > 0 {
         println!("… {skipped} lines before; replay the seed for all of them");
@@ -100,7 +101,7 @@ fn seeds(first: u64, count: u64) -> bool {
     let begun = Instant::now();
     let (found, totals) = many(first, count, None);
     if let Some((seed, outcome)) = found {
-        tell(seed, &outcome, None, 60);
+        report_outcome(seed, &outcome, None, 60);
         return false;
     }
     let took = begun.elapsed().as_secs_f64();
@@ -113,9 +114,9 @@ fn finds(mutant: Mutant, first: u64, count: u64) -> bool {
     let (found, _) = many(first, count, Some(mutant));
     match found {
         Some((seed, outcome)) => {
-            let first = outcome.wrong.first().cloned().unwrap_or_default();
+            let first = outcome.violations.first().cloned().unwrap_or_default();
             println!("{:<26} found by seed {seed} ({:.1} s): {first}", mutant.name(), begun.elapsed().as_secs_f64());
-            // Where the simulation itself breaks nothing was found.
+            // A panic in the simulation itself does not count as a finding.
             !first.starts_with("a panic: panicked at tests/")
         }
         None => {
@@ -162,7 +163,7 @@ fn main() -> ExitCode {
                 println!("{HELP}");
                 return ExitCode::SUCCESS;
             }
-            // What the test runner says to every test.
+            // Flags that the test runner passes to every test.
             _ => quiet |= argument == "--quiet" || argument == "-q",
         }
     }
@@ -175,17 +176,17 @@ fn main() -> ExitCode {
             let outcome = run(seed, None);
             let lines = if quiet { 60 } else { usize::MAX };
             outcome.lines.iter().for_each(|line| println!("{line}"));
-            if outcome.wrong.is_empty() {
+            if outcome.violations.is_empty() {
                 println!("seed {seed} is well (trace {:016x}); {:?}", outcome.hash, outcome.counts);
             } else {
-                tell(seed, &outcome, None, lines.min(1));
+                report_outcome(seed, &outcome, None, lines.min(1));
             }
-            outcome.wrong.is_empty()
+            outcome.violations.is_empty()
         }
         (None, Some(seed), Some(mutant)) => {
             let outcome = run(seed, Some(mutant));
-            tell(seed, &outcome, Some(mutant), usize::MAX);
-            !outcome.wrong.is_empty()
+            report_outcome(seed, &outcome, Some(mutant), usize::MAX);
+            !outcome.violations.is_empty()
         }
         (count, first, Some(mutant)) => finds(mutant, first.unwrap_or(1), count.unwrap_or(MUTANT_SEEDS)),
         (count, first, None) => seeds(first.unwrap_or(1), count.unwrap_or(100)),

@@ -1,8 +1,8 @@
-//! The tree keeps its promises: the arrows between rooms, a header on every file, files of a readable size.
+//! Source tree conventions: the allowed dependencies between crates, a header on every file, and a limit on file size.
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests fail their test")]
 
 mod tidy {
-    pub mod arrows;
+    pub mod dependencies;
     pub mod files;
 }

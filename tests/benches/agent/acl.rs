@@ -1,4 +1,4 @@
-//! What ACLs cost, and how soon a deleted token is refused.
+//! ACL overhead and token revocation latency.
 
 use std::time::Instant;
 

@@ -15,7 +15,7 @@ use super::size::resident;
 const CONNECTIONS: usize = 16;
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// Dispatches that are durable when they are answered, while the scheduler places the children.
+/// Throughput of durable dispatches while the scheduler places the children.
 pub async fn dispatches() {
     const COUNT: usize = 10_000;
     let (cluster, _nodes) = start().await;
@@ -129,7 +129,7 @@ fn dispatch() -> Vec<u8> {
     request("POST", "/v1/job/work/dispatch", br#"{"Payload": "aGVsbG8="}"#)
 }
 
-/// Sends each request once, over all connections, and returns the bodies of the answers.
+/// Sends each request once, spread over all connections, and returns the response bodies.
 async fn send(server: &Agent, requests: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
     let (next, requests) = (Arc::new(AtomicUsize::new(0)), Arc::new(requests));
     let mut senders = tokio::task::JoinSet::new();

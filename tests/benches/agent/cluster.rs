@@ -1,5 +1,5 @@
-//! Three servers: how long a cluster takes no writes when its leader dies or is stopped, how many it takes through a follower,
-//! and what one client costs among 5,000 simulated ones.
+//! Benchmarks of three servers: write downtime after the leader is killed or stopped, write throughput through a
+//! follower, and the cost of one client among 5,000 simulated ones.
 
 use std::process::Command;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use super::rows::{Better, percentile, row};
 use super::size::{cpu_nanoseconds, resident};
 
 const ROUNDS: usize = 20;
-/// How long anything may take before the measurement is given up.
+/// Timeout of each step of a measurement.
 const LIMIT: Duration = Duration::from_secs(60);
 const NODES: usize = 5000;
 
@@ -55,7 +55,7 @@ async fn written(server: &Agent, number: usize) {
     panic!("no write through a follower within {LIMIT:?}");
 }
 
-/// The leader is killed, or stopped in order → a write through a follower succeeds.
+/// Time from killing or gracefully stopping the leader to the next successful write through a follower.
 pub async fn failover() {
     let mut cluster = Cluster::form(3, 0).await;
     let mut number = 0;
@@ -72,7 +72,7 @@ pub async fn failover() {
             let pid = cluster.servers[leader].pid().to_string();
             let begun = Instant::now();
             assert!(Command::new("kill").args([signal, &pid]).status().is_ok_and(|ended| ended.success()));
-            // A write that the old leader still takes is none that the cluster took without it.
+            // A write that the old leader still accepts does not show that failover is complete.
             let gone = begun.elapsed();
             let mut last = gone;
             let mut longest = Duration::ZERO;
@@ -96,7 +96,7 @@ const IN_FLIGHT: usize = 1024;
 /// How long writes are counted.
 const COUNTED: Duration = Duration::from_secs(15);
 
-/// Writes of 1 KiB through a follower, 1,024 in flight: what nodes tell over RPC, and jobs over HTTP.
+/// Writes of 1 KiB through a follower, 1,024 in flight: node events over RPC, and jobs over HTTP.
 pub async fn followed() {
     let folder = tempfile::tempdir().expect("a folder");
     for command in [
@@ -129,7 +129,7 @@ pub async fn followed() {
     jobs(follower).await;
 }
 
-/// Each of 1,024 nodes tells one event of 1 KiB after the other.
+/// Each of 1,024 nodes sends events of 1 KiB, one at a time.
 async fn events(follower: &str, files: TlsFiles) {
     let network = Network::new(NetworkConfig::with_tls("global", files), Runtime::real(2)).expect("certificates");
     let connection = network.to(follower, Class::Calls);
@@ -166,7 +166,7 @@ async fn events(follower: &str, files: TlsFiles) {
     row("1 KiB durable writes through a follower", "writes/s", Better::Higher, &[rate], 40_000.0, load);
 }
 
-/// Calls until it is taken: on a busy host the leadership may move.
+/// Retries a call until it is accepted, since leadership may move on a busy host.
 async fn taken<Q: Serialize + Sync, A: DeserializeOwned>(to: &dyn Connection, method: Method, request: &Q) -> A {
     loop {
         match call(to, method, request).await {
@@ -206,7 +206,7 @@ async fn jobs(follower: &Agent) {
     row("jobs of 1 KiB through a follower", "jobs/s", Better::Higher, &[rate], 5_000.0, load);
 }
 
-/// A client joins a cluster of 5,000 nodes; what it costs there.
+/// Join time and idle cost of a client in a cluster of 5,000 nodes.
 pub async fn client() {
     let mut cluster = Cluster::form(3, 0).await;
     let rpc: Vec<String> = cluster.servers.iter().map(Agent::rpc_address).collect();

@@ -1,4 +1,4 @@
-//! How long from a job to its running container, and the memory that stays beside a container.
+//! Container start latency, and the memory overhead of a running container.
 
 use std::time::Instant;
 

@@ -1,4 +1,4 @@
-//! Services, templates and DNS: how fast a change reaches its readers, and what idle checks cost.
+//! Services, templates and DNS: propagation latency of changes, and the cost of idle checks.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};

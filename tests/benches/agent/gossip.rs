@@ -1,4 +1,5 @@
-//! The host pool: how soon a vanished host is down when its HTTP port is closed to the servers, and what idle gossip costs.
+//! The host pool: time until a vanished host is down when its HTTP port is closed to the servers, and idle gossip
+//! traffic.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +10,7 @@ use nomadd_tests::until;
 use super::rows::{Better, percentile, row};
 
 const HOSTS: usize = 50;
-/// How long the pool's announcements take to end, and how long its traffic is counted.
+/// Time for join broadcasts to die down; the next constant is the window in which traffic is counted.
 const SETTLE: Duration = Duration::from_secs(10);
 const COUNTED: Duration = Duration::from_secs(9);
 /// How long each kind of bad network lasts.

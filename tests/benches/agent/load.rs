@@ -19,7 +19,7 @@ const ROUND: Duration = Duration::from_secs(3);
 pub async fn reads() {
     let agent = Agent::dev().await;
     register(agent.port, 8, 100, "read").await;
-    // Kept from one round to the next: an agent lets one address have a hundred at a time.
+    // Reused between rounds, because an agent allows one address only 100 connections.
     let mut connections = Vec::new();
     for _ in 0..CONNECTIONS {
         connections.push(Connection::open(agent.port).await.expect("a connection"));
@@ -70,7 +70,7 @@ pub async fn registrations() {
     agent.node_ready().await;
     let mut samples = Vec::new();
     for round in 0..ROUNDS {
-        // Made before the clock runs: the generator has the same cores as the agent.
+        // Built before timing starts, because the generator shares its cores with the agent.
         let requests = registrations_of(10_000, &format!("durable{round}"), "");
         let started = Instant::now();
         send(agent.port, 16, requests).await;

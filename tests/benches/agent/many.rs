@@ -1,4 +1,4 @@
-//! 200 tasks on one host: how many start in a second, and how soon a restarted agent has all of them again, undisturbed.
+//! 200 tasks on one host: the start rate, and the time that a restarted agent needs to adopt them all.
 
 use std::time::Instant;
 
@@ -14,7 +14,8 @@ use super::tasks::job;
 const TASKS: usize = 200;
 const ROUNDS: usize = 5;
 
-/// From PUT to the last process running; then kill -9 of the agent, and a start until each task answers again.
+/// Measures from PUT to the last running process, then from a restart after kill -9 until every task reports
+/// statistics.
 pub async fn started_and_adopted() {
     let mut agent = Agent::start(&[], DURABLE).await;
     agent.node_ready().await;
@@ -52,7 +53,7 @@ pub async fn started_and_adopted() {
             tokio::time::sleep(std::time::Duration::from_millis(1)).await;
         };
         for id in &ids {
-            // Only a task that was taken back has figures.
+            // Only an adopted task has statistics.
             let ask = request("GET", &format!("/v1/client/allocation/{id}/stats"), b"");
             while !connection.send(&ask).await.is_ok_and(|reply| {
                 reply.status == 200 && reply.json()["Tasks"].as_object().is_some_and(|tasks| tasks.len() == 1)

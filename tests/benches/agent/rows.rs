@@ -1,8 +1,8 @@
-//! The lines of the table: what was measured, how often, and what is to be reached.
+//! Rows of the benchmark report: name, samples and goal.
 
 use serde_json::json;
 
-/// Which way is better.
+/// Whether a lower or a higher value is better.
 #[derive(Clone, Copy)]
 pub enum Better {
     Lower,
@@ -36,7 +36,7 @@ fn print(name: &str, unit: &str, better: Better, samples: &[f64], value: f64, go
     println!("{line}");
 }
 
-/// The sample below which this part of all samples is.
+/// The sample at the given quantile.
 pub fn percentile(samples: &[f64], part: f64) -> f64 {
     let mut sorted = samples.to_vec();
     sorted.sort_by(f64::total_cmp);

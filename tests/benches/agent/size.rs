@@ -1,4 +1,4 @@
-//! Memory and idle CPU of the agent, and the memory of the processes that stand beside each task.
+//! Memory and idle CPU of the agent, and the memory of each task's helper processes.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -49,7 +49,7 @@ pub async fn idle() {
         }
     })
     .await;
-    // The agent looks every five seconds whether it keeps much more than it uses.
+    // The agent checks every five seconds whether the allocator retains much more than is in use.
     tokio::time::sleep(Duration::from_secs(12)).await;
     let load = "count 0 each, then PUT /v1/system/gc; 12 s later";
     row(
@@ -77,7 +77,8 @@ async fn of_driver(driver: &str, goal: f64) {
     let mut connection = Connection::open(agent.port).await.expect("a connection");
     let reply = connection.send(&request("PUT", "/v1/jobs", job.to_string().as_bytes())).await.expect("an answer");
     assert_eq!(reply.status, 200, "{}", String::from_utf8_lossy(&reply.body));
-    // A development agent's folder is temporary: tasks are known by the job in their environment, and by their parents.
+    // A development agent's data directory is temporary, so tasks are identified by the job in their environment and by
+    // their parents.
     let helpers = until("all tasks run", || async {
         let tasks: Vec<u32> =
             process::with_environment("NOMAD_JOB_ID=many\0").into_iter().filter(|pid| name(*pid) == "sleep").collect();
@@ -111,7 +112,7 @@ fn parent(pid: u32) -> Option<u32> {
 fn name(pid: u32) -> String {
     std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default().trim().to_owned()
 }
-/// CPU time of all threads that live, in nanoseconds.
+/// CPU time of all live threads, in nanoseconds.
 pub fn cpu_nanoseconds(pid: u32) -> u64 {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("the agent runs").flatten();
     let of = |path: std::path::PathBuf| {

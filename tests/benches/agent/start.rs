@@ -1,4 +1,4 @@
-//! From exec to a ready node, from kill -9 to serving, and a command as a process.
+//! Start-up times: from exec to a ready node, from kill -9 to serving, and of one CLI command.
 
 use std::time::{Duration, Instant};
 
@@ -9,9 +9,9 @@ use super::load::register;
 use super::rows::{Better, row};
 use nomadd_tests::load::http::Connection;
 
-/// How long anything may take before the measurement is given up.
+/// Timeout of each step of a measurement.
 const LIMIT: Duration = Duration::from_secs(60);
-/// How often a start is looked at.
+/// The polling interval during a start.
 const STEP: Duration = Duration::from_millis(1);
 
 /// `agent -dev` from exec to a ready node.
@@ -67,7 +67,7 @@ pub async fn command() {
     row("nomadctl job status as a process", "ms", Better::Lower, &samples, 8.0, "10 jobs, median of 40");
 }
 
-/// Asks until the answer is accepted.
+/// Polls until `accepts` is satisfied with the response.
 async fn serving(port: u16, path: &str, accepts: impl Fn(&serde_json::Value) -> bool) {
     let started = Instant::now();
     while started.elapsed() < LIMIT {

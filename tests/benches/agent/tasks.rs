@@ -1,4 +1,4 @@
-//! How long from a job to its process, and how long many short tasks take.
+//! Latency from job submission to a running process, and the duration of a batch of short tasks.
 
 use std::time::Instant;
 
@@ -14,7 +14,7 @@ const JOBS: usize = 120;
 /// The first jobs warm caches up and are not counted.
 const WARM: usize = 20;
 
-/// PUT /v1/jobs → the task's process runs → the API says so.
+/// Latency from PUT /v1/jobs to the running process, and to `running` in the API.
 pub async fn latency() {
     let load = format!("{} jobs one after the other, each a shell in raw_exec; blocking query", JOBS - WARM);
     let (process, api) = of_driver("raw_exec").await;
@@ -22,14 +22,14 @@ pub async fn latency() {
     print_latency("PUT /v1/jobs to the API saying running", &api, 40.0, &load);
 }
 
-/// The same with a root of its own.
+/// The same for the exec driver.
 pub async fn isolated() {
     let load = format!("{} jobs one after the other, each a shell in exec with a volume of the host", JOBS - WARM);
     let (process, _) = of_driver("exec").await;
     print_latency("PUT /v1/jobs to the process of an exec task running", &process, 60.0, &load);
 }
 
-/// How long each job took until its process ran, and until the API said so, in milliseconds.
+/// Each job's milliseconds until its process ran, and until the API reported it.
 async fn of_driver(driver: &str) -> (Vec<f64>, Vec<f64>) {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let volume =
@@ -96,7 +96,7 @@ pub async fn batch() {
     row("one batch job, count 200, /bin/true: all complete", "s", Better::Lower, &samples, 1.0, "median of 5 jobs");
 }
 
-/// Blocking queries until the answer is accepted.
+/// Repeats a blocking query until `accepts` is satisfied with the response.
 async fn wait(connection: &mut Connection, path: &str, accepts: impl Fn(&Value) -> bool) {
     let mut index = 0;
     for _ in 0..10_000 {

@@ -1,4 +1,4 @@
-//! Ten thousand who wait: on distinct jobs (what they cost, and what writes lose by them), and on one list (what one change costs).
+//! 10,000 blocking queries: on distinct jobs (memory, effect on writes), and on one list (cost of one change).
 
 use std::time::{Duration, Instant};
 
@@ -15,18 +15,18 @@ use nomadd_tests::load::http::Connection;
 const WATCHERS: usize = 10_000;
 const WRITES: usize = 20_000;
 const ROUNDS: usize = 5;
-/// By then an agent has written its snapshot and given back what it needed for that.
+/// By then an agent has written its snapshot and released the memory that it used for it.
 const AT_REST: Duration = Duration::from_secs(25);
 const LIMITS: &str = "limits {\n  http_max_conns_per_client = 0\n}\n";
 
-/// Blocking queries on 10,000 distinct jobs: memory of each, and the rate of writes beside them.
+/// Blocking queries on 10,000 distinct jobs: memory of each, and the concurrent write rate.
 pub async fn distinct() {
     let agent = Agent::start(&[], &format!("{DURABLE}{LIMITS}")).await;
     agent.node_ready().await;
     register(agent.port, 16, WATCHERS, "watched").await;
-    // Once before, so that neither round is the first of its kind.
+    // A warm-up round, so that the measured rounds are comparable.
     register(agent.port, 16, WRITES, "warm").await;
-    // Memory is taken once, of an agent at rest: between rounds of writes it swings by more than all who wait need.
+    // Memory is sampled once, on an idle agent: between write rounds it varies by more than all queries use.
     tokio::time::sleep(AT_REST).await;
     let watched = |number| format!("/v1/job/watched-{number}");
     let before = resident(agent.pid());
@@ -35,7 +35,7 @@ pub async fn distinct() {
     let cost = (resident(agent.pid()) - before).max(0.0) * 1e6 / WATCHERS as f64 / 1024.0;
     drop(waiting);
     tokio::time::sleep(Duration::from_secs(3)).await;
-    // Each round stands between two without watchers: more jobs make every write dearer.
+    // Each round is compared with a round without watchers before and after it, because more jobs make writes slower.
     let mut alone = rate(agent.port, "alone").await;
     let mut ratios = Vec::new();
     for round in 0..ROUNDS {
@@ -53,7 +53,7 @@ pub async fn distinct() {
     row("a blocking query: resident memory of the agent", "KiB", Better::Lower, &[cost], 8.0, load);
 }
 
-/// 10,000 on one list of 100 jobs: from one write to the last answer, and the agent's CPU for it.
+/// 10,000 queries on one list of 100 jobs: time and agent CPU from one write to the last response.
 pub async fn one_list() {
     let agent = Agent::start(&[], &format!("{DURABLE}{LIMITS}")).await;
     agent.node_ready().await;
@@ -82,7 +82,7 @@ async fn rate(port: u16, prefix: &str) -> f64 {
     WRITES as f64 / started.elapsed().as_secs_f64()
 }
 
-/// Opens a connection for each and asks for what comes after now; returns when all are likely to wait.
+/// Opens one connection per blocking query at the current index; returns when all are likely to be blocked.
 async fn wait_for_all(port: u16, path: impl Fn(usize) -> String) -> Vec<TcpStream> {
     let index = Connection::open(port).await.expect("a connection").get("/v1/jobs").await.index;
     let mut sockets = Vec::with_capacity(WATCHERS);

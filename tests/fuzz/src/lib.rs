@@ -1,7 +1,7 @@
-//! What the fuzz targets call: one function per parser of bytes from outside. Each returns, whatever the bytes are: whether
-//! they were understood. What it asserts is what holds for every input beyond not panicking.
+//! The bodies of the fuzz targets: one function per parser of untrusted bytes. Each returns whether the input parsed,
+//! and asserts the properties that hold for every input beyond not panicking.
 //!
-//! `fuzz/fuzz_targets` gives them to libFuzzer; `tests/corpus.rs` runs them over `fuzz/corpus` and mutations of it.
+//! `fuzz/fuzz_targets` passes them to libFuzzer; `tests/corpus.rs` runs them over `fuzz/corpus` and mutations of it.
 
 pub mod reseal;
 mod stored;
@@ -12,10 +12,10 @@ pub use stored::{archive, command, executor_record, log_segment, snapshot};
 pub use text::{address, agent_config, filter, job_file, job_hcl1, job_json};
 pub use wire::{gossip_message, gossip_packet, raft_message, rpc_frame};
 
-/// A target: its name (of its corpus folder, too) and its function.
+/// A target's name, which is also its corpus directory, and its function.
 pub type Target = (&'static str, fn(&[u8]) -> bool);
 
-/// All of them.
+/// All targets.
 pub const TARGETS: &[Target] = &[
     ("address", address),
     ("agent_config", agent_config),

@@ -1,4 +1,4 @@
-//! Makes the checksums of mutated files right again, as far as their lengths make sense. Layouts: `raft/src/frame.rs`,
+//! Repairs the checksums of mutated files, as far as their length fields are valid. Layouts: `raft/src/frame.rs`,
 //! `raft/src/archive.rs`, `state/src/snapshot/frame.rs`.
 
 use crc32c::{crc32c, crc32c_append};

@@ -1,6 +1,6 @@
-//! Bytes that this program wrote once: the log, its commands, snapshots, the executor's records.
+//! Targets for stored data: the Raft log, its commands, snapshots and executor records.
 //!
-//! Everything is tried as it is and once more with its checksums made right (`reseal`), or no change would get past them.
+//! Each input is tried as it is and again with repaired checksums (`reseal`), since few mutations would get past them.
 
 use nomadd_executor::record::Record;
 use nomadd_model::Time;
@@ -16,12 +16,12 @@ pub fn log_segment(data: &[u8]) -> bool {
     nomadd_raft::check_segment(&sealed).is_ok()
 }
 
-/// A stored command: what is read is what is written again, and any state takes it.
+/// A stored command must survive a round trip and apply to any state.
 pub fn command(data: &[u8]) -> bool {
     let Ok(command) = Command::decode(data) else { return false };
     let again = command.encode().unwrap_or_else(|error| panic!("a command that was read cannot be written: {error}"));
     let again = Command::decode(&again).unwrap_or_else(|error| panic!("what was written cannot be read: {error}"));
-    // By what they print: a number that is none is not equal to itself.
+    // Compared by their debug output, because NaN is not equal to itself.
     assert_eq!(format!("{again:?}"), format!("{command:?}"), "a command is the same after a round");
     let mut state = State::new();
     let _refused = state.apply(1, Time(1), command.clone());
@@ -29,7 +29,7 @@ pub fn command(data: &[u8]) -> bool {
     true
 }
 
-/// The state's own stream in a snapshot: what is read is what is written again.
+/// The state stream of a snapshot must survive a round trip.
 pub fn snapshot(data: &[u8]) -> bool {
     let _damaged = stored::read(data);
     let mut sealed = data.to_vec();
@@ -48,7 +48,7 @@ fn written(state: &State) -> Vec<u8> {
     bytes
 }
 
-/// A snapshot's file, as `operator snapshot inspect` and a restore take it.
+/// A snapshot file, as `operator snapshot inspect` and a restore read it.
 pub fn archive(data: &[u8]) -> bool {
     let _damaged = nomadd_raft::archive::inspect(data);
     let mut sealed = data.to_vec();
@@ -58,7 +58,7 @@ pub fn archive(data: &[u8]) -> bool {
     true
 }
 
-/// What passes between daemon and executor: in a file, and as a frame on a socket.
+/// A record between agent and executor, as a file and as a frame on a socket.
 pub fn executor_record(data: &[u8]) -> bool {
     let decoded = Record::decode(data);
     if let Ok(record) = &decoded {

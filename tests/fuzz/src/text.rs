@@ -1,4 +1,4 @@
-//! Texts that people write: job files, agent configuration, addresses, filters.
+//! Targets for text that users write: job files, agent configuration, addresses, filters.
 
 use nomadd_config::{Interface, Interfaces, Mode};
 use nomadd_http::filter::Filter;
@@ -100,7 +100,7 @@ pub fn address(data: &[u8]) -> bool {
     resolved.is_ok()
 }
 
-/// A filter expression, and its answer about an object.
+/// A filter expression, parsed and evaluated against an object.
 pub fn filter(data: &[u8]) -> bool {
     let Ok(text) = std::str::from_utf8(data) else { return false };
     let object = json!({

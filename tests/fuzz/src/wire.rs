@@ -1,4 +1,4 @@
-//! What other agents send: datagrams and messages of gossip, calls between nodes and servers, messages of raft.
+//! Targets for what peers send: gossip datagrams and messages, RPC frames, Raft messages.
 
 use nomadd_rpc::{
     EvaluationDequeueResponse, KeyringWrapRequest, NodeAllocationUpdateRequest, NodeAllocations, NodeHereRequest,
@@ -6,12 +6,12 @@ use nomadd_rpc::{
     TunnelHello, decode, encode,
 };
 
-/// A datagram of gossip, at a member of a pool.
+/// A gossip datagram, delivered to a member of a pool.
 pub fn gossip_packet(data: &[u8]) -> bool {
     nomadd_gossip::check_packet(data)
 }
 
-/// A message of gossip's connections, at a member of a pool.
+/// A message of a gossip connection, delivered to a member of a pool.
 pub fn gossip_message(data: &[u8]) -> bool {
     nomadd_gossip::check_message(data)
 }
@@ -21,7 +21,7 @@ pub fn raft_message(data: &[u8]) -> bool {
     nomadd_raft::check_message(data)
 }
 
-/// What is read is what is written again.
+/// Asserts that a decoded value survives a round trip.
 fn same<T: serde::Serialize + serde::de::DeserializeOwned + std::fmt::Debug>(data: &[u8]) -> bool {
     let Ok(message) = decode::<T>(data) else { return false };
     let again = encode(&message).unwrap_or_else(|error| panic!("a message that was read cannot be written: {error}"));
@@ -30,7 +30,7 @@ fn same<T: serde::Serialize + serde::de::DeserializeOwned + std::fmt::Debug>(dat
     true
 }
 
-/// The frame of a call or of a subscription; the first byte says of which.
+/// The frame of a call or a subscription; the first byte selects the method.
 pub fn rpc_frame(data: &[u8]) -> bool {
     let Some((kind, data)) = data.split_first() else { return false };
     let kinds: [fn(&[u8]) -> bool; 12] = [

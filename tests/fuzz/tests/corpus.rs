@@ -1,5 +1,5 @@
-//! Every target over its committed inputs and over thousands of changes to them, the same in every run
-//! (unless FUZZ_SEED and FUZZ_ROUNDS, two numbers, ask for others and for more).
+//! Runs every target over its committed inputs and thousands of deterministic mutations. FUZZ_SEED and FUZZ_ROUNDS
+//! select other or more mutations.
 
 #![expect(clippy::expect_used, reason = "a test that cannot read its input has failed")]
 
@@ -12,9 +12,9 @@ use std::path::Path;
 
 use nomadd_fuzz::TARGETS;
 
-/// Changed inputs per target, unless FUZZ_ROUNDS says how many.
+/// Mutations per target, unless FUZZ_ROUNDS is set.
 const ROUNDS: u64 = 6000;
-/// Words that make texts interesting.
+/// The dictionary for mutations of text.
 const WORDS: &[&str] = &[
     "{",
     "}",
@@ -65,7 +65,7 @@ const WORDS: &[&str] = &[
     "matches \"(a*)*\"",
 ];
 
-/// A small generator: what is tried depends on nothing else.
+/// A small deterministic random number generator.
 struct Random(u64);
 
 impl Random {
@@ -136,7 +136,7 @@ fn check(name: &str) {
         let input = changed(&inputs, &mut random);
         understood += u64::from(run(name, *target, &input));
     }
-    // Changes that never get past the first check, or that never hurt, would try nothing.
+    // Mutations that always fail the first check, or never break the input, would test nothing.
     assert!((rounds / 1000..rounds).contains(&understood), "{understood} of {rounds} changed inputs were understood");
 }
 

@@ -1,9 +1,8 @@
-//! The bytes that each release wrote, kept in the room that reads them: `tests/kept/RELEASE/NAME`, of which each is a list of
-//! samples with their length before them.
+//! Format fixtures for tests. The bytes that each release wrote are stored in the crate that reads them, as
+//! `tests/kept/RELEASE/NAME`: a list of length-prefixed samples.
 //!
-//! A room's test says what the samples of a name are; this checks that today's code reads exactly them from the bytes of
-//! every release. `make kept` adds the samples that the present release does not hold yet; nothing that is kept is ever
-//! written over. Used by tests only.
+//! A crate's test supplies the expected values; this crate checks that today's code decodes exactly those from every
+//! release's bytes. `make kept` appends the samples that the current release lacks, and never overwrites one.
 
 #![expect(clippy::expect_used, clippy::unwrap_used, reason = "a test that cannot read what is kept has failed")]
 
@@ -15,17 +14,17 @@ use std::path::{Path, PathBuf};
 /// Set by `make kept`.
 const KEEP: &str = "NOMADD_KEEP";
 
-/// What a room keeps.
+/// The fixtures of one crate.
 #[derive(Debug)]
 pub struct Kept {
     folder: PathBuf,
-    /// The release that is being made: MAJOR.MINOR.
+    /// The release in development: MAJOR.MINOR.
     release: String,
     checked: BTreeSet<String>,
 }
 
 impl Kept {
-    /// What is kept below a crate's `tests/kept`; both are of the caller: `env!("CARGO_MANIFEST_DIR")`, `env!("CARGO_PKG_VERSION")`.
+    /// Opens a crate's `tests/kept`. Pass the caller's `env!("CARGO_MANIFEST_DIR")` and `env!("CARGO_PKG_VERSION")`.
     pub fn of(manifest: &str, version: &str) -> Self {
         let release = version.split('.').take(2).collect::<Vec<_>>().join(".");
         Self { folder: Path::new(manifest).join("tests/kept"), release, checked: BTreeSet::new() }
@@ -59,7 +58,7 @@ impl Kept {
         self.checked.insert(name.to_owned());
     }
 
-    /// Everything that is kept was read by somebody.
+    /// Asserts that every fixture file was checked.
     pub fn finish(self) {
         for (release, names) in self.releases() {
             for name in names.keys() {

@@ -8,7 +8,7 @@ use nomadd_runtime::Runtime;
 use nomadd_tests::nodes::{Settings, start};
 use tikv_jemallocator::Jemalloc;
 
-/// The agents' own: what the nodes cost is taken from the servers that are measured.
+/// The same allocator as the agent's, since CPU that the nodes use is taken from the servers under measurement.
 #[global_allocator]
 static ALLOCATOR: Jemalloc = Jemalloc;
 

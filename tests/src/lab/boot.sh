@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Process 1 of a booted host until systemd is: the machine's own root as it is, what is written to it in memory, and
-# file systems of the host's own. Arguments: the host's folder, its name, the folder of binaries.
+# PID 1 of a booted host until it executes systemd. Sets up this machine's root with a tmpfs overlay, and the host's
+# own file systems. Arguments: the host's directory, its name, the directory of binaries.
 set -e
 folder=$1 name=$2 binaries=$3
 root=$folder/root
@@ -14,10 +14,10 @@ ip link set lo up
 echo 512 >/proc/sys/net/unix/max_dgram_qlen
 
 mount -t proc proc "$root/proc"
-# What it would set in the kernel is the machine's.
+# Kernel settings are shared with this machine, so the host must not change them.
 mount --bind "$root/proc/sys" "$root/proc/sys"
 mount -o remount,bind,ro "$root/proc/sys"
-# What is about networks is about its own.
+# Network settings belong to the host's own namespace.
 mount --bind "$root/proc/sys/net" "$root/proc/sys/net"
 mount -o remount,bind,rw "$root/proc/sys/net"
 mount -t sysfs sysfs "$root/sys"
@@ -50,7 +50,7 @@ mkdir -p "$root/lab/bin" "$root/lab/own"
 mount --bind "$binaries" "$root/lab/bin"
 mount --bind "$folder/own" "$root/lab/own"
 tr -d - </proc/sys/kernel/random/uuid >"$root/etc/machine-id"
-# Nothing of the machine's own begins here.
+# None of this machine's own services may start here.
 ln -sfn /dev/null "$root/etc/systemd/system/timers.target"
 for unit in sysctl modules-load udevd udev-trigger random-seed remount-fs; do
   ln -sfn /dev/null "$root/etc/systemd/system/systemd-$unit.service"

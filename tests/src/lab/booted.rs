@@ -1,7 +1,7 @@
-//! A host that systemd has booted: this machine's root with a memory file system on top, namespaces and cgroups of its own.
-//! The agent on it is `nomadd.service` with the unit file of the packages.
+//! A host booted by systemd: this machine's root under a tmpfs overlay, with its own namespaces and cgroups. Its agent
+//! is `nomadd.service`, with the packaged unit file.
 //!
-//! Its process 1 dies with the pipe of a shell outside, as the other hosts do. Needs the packages systemd and dbus.
+//! Its PID 1 is killed when the pipe to an outer shell closes, as with other lab hosts. Needs systemd and dbus.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -16,7 +16,7 @@ use crate::ctl::Finished;
 use crate::process;
 use crate::wait::until;
 
-/// Outside of the host: puts itself into cgroups of the host's own, boots it, and kills it when the pipe closes.
+/// Runs outside the host: enters the host's cgroups, boots it, and kills it when the pipe closes.
 const OUTSIDE: &str = r#"set -e
 name=$1; shift
 hierarchies=$(awk -F: '$2 != "" { sub(/^name=/, "", $2); print $2 }' /proc/self/cgroup)
@@ -47,12 +47,12 @@ pub struct Booted {
     folder: PathBuf,
     cgroup: String,
     outside: Child,
-    /// The id of process 1 as the machine counts.
+    /// The PID of the host's init in this machine's PID namespace.
     inside: u32,
 }
 
 impl Booted {
-    /// Boots a host with the next address and waits until systemd says that it runs.
+    /// Boots a host with the next address and waits until systemd reports that it is running.
     pub async fn boot(lab: &Lab, name: &str) -> Self {
         let (number, folder) = (lab.next_number(), lab.folder().join(name));
         for part in ["", "disk", "root", "own"] {
@@ -61,11 +61,12 @@ impl Booted {
         Self::switch_on(number, folder, format!("{}-{number}", lab.token())).await
     }
 
-    /// Waits until the host has gone off by itself, and boots it again: with its address and its `/lab/own`.
+    /// Waits until the host has powered off, and boots it again with the same address and `/lab/own`.
     pub async fn boot_again(self) -> Self {
         let inside = self.inside;
         until("the host goes off", || async {
-            // A process that exits has no command line any more. Nothing may enter the host now: it would wait for that.
+            // An exiting process has no command line. Nothing may enter the host now, or its exit would wait for that
+            // process.
             let command = std::fs::read(format!("/proc/{inside}/cmdline")).unwrap_or_default();
             let log = || std::fs::read_to_string(self.path("agent.log"));
             if command.is_empty() { Ok(()) } else { Err((String::from_utf8_lossy(&command).into_owned(), log())) }
@@ -105,14 +106,14 @@ impl Booted {
         let said = folder.join("own/boot.log");
         let said = || std::fs::read_to_string(&said).unwrap_or_default();
         let inside = until("unshare has forked", || async {
-            // Before it is unshare it is a shell with children of its own.
+            // Until it executes unshare, it is a shell with children of its own.
             let program = std::fs::read_to_string(format!("/proc/{unshare}/comm")).unwrap_or_default();
             let forked = process::children(unshare).first().copied().filter(|_| program == "unshare\n");
             forked.ok_or_else(said)
         });
         let host = Self { number, folder: folder.clone(), cgroup, outside, inside: inside.await };
         until("systemd runs", || async {
-            // Before that the host shows the machine, which may have a systemd of its own.
+            // Until then the host shows this machine's root, which may have its own systemd.
             let program = std::fs::read_to_string(format!("/proc/{}/comm", host.inside)).unwrap_or_default();
             let state = host.run(&["systemctl", "is-system-running"]).await;
             let runs = program == "systemd\n" && matches!(state.out.trim(), "running" | "degraded");
@@ -136,12 +137,12 @@ impl Booted {
         self.folder.join("own").join(name)
     }
 
-    /// The file of its network namespace: what is started in there has the test's files and the host's addresses.
+    /// Its network namespace file. A process started in it has the test's files and the host's addresses.
     pub fn network(&self) -> PathBuf {
         format!("/proc/{}/ns/net", self.inside).into()
     }
 
-    /// Runs a program on the host, as somebody who is logged in there.
+    /// Runs a program on the host, as a logged-in user would.
     pub async fn run(&self, arguments: &[&str]) -> Finished {
         let target = format!("-t{}", self.inside);
         let output = tokio::process::Command::new("nsenter")
@@ -171,7 +172,7 @@ impl Booted {
         units
     }
 
-    /// Installs the agent as the packages do, with this configuration beside its data directory, and starts it.
+    /// Installs the agent as the packages do, with this configuration in addition to `data_dir`, and starts it.
     pub async fn start_agent(&self, configuration: &str) {
         let unit = include_str!("../../../systemd/nomadd.service");
         let unit = unit
@@ -182,7 +183,7 @@ impl Booted {
         self.sh("cp /lab/own/nomadd.service /run/systemd/system/ && systemctl daemon-reload && systemctl start nomadd")
             .await;
     }
-    /// Kills the agent with SIGKILL; systemd starts it again, and this waits until it serves.
+    /// Kills the agent with SIGKILL and waits until systemd has restarted it and it serves.
     pub async fn kill_agent(&self) {
         let before = self.property("nomadd", "MainPID").await;
         self.sh("systemctl kill -s KILL --kill-whom=main nomadd").await;
@@ -192,18 +193,18 @@ impl Booted {
         })
         .await;
     }
-    /// What the agent has logged.
+    /// The agent's log so far.
     pub async fn agent_log(&self) -> String {
         self.run(&["journalctl", "--no-pager", "-o", "cat", "-u", "nomadd"]).await.out
     }
 
-    /// What the API on port 4646 answers, or why not.
+    /// The response of the API on port 4646, or the error.
     pub async fn ask<T: DeserializeOwned>(&self, request: Request) -> Result<T, String> {
         let client = Client::new(format!("http://{}:4646", self.address()).parse().expect("a sound address"));
-        let answer = tokio::time::timeout(super::host::PATIENCE, client.call::<T>(request)).await;
+        let answer = tokio::time::timeout(super::host::REQUEST_TIMEOUT, client.call::<T>(request)).await;
         answer.map_err(|_| "no answer".to_owned())?.map(|answer| answer.value).map_err(|error| format!("{error:?}"))
     }
-    /// What the API answers to a GET, or why not.
+    /// The JSON response to a GET, or the error.
     pub async fn get(&self, path: &str) -> Result<Value, String> {
         self.ask(Request::get(path)).await
     }
@@ -219,7 +220,7 @@ impl Drop for Booted {
                 println!("--- the end of the journal:\n{}", String::from_utf8_lossy(&journal.stdout));
             }
         }
-        // `unshare --kill-child` takes process 1 along, and that the whole host.
+        // `unshare --kill-child` kills PID 1, which ends the whole host.
         drop(self.outside.stdin.take());
         let _gone = Command::new("kill").args(["-KILL", &self.inside.to_string()]).stderr(Stdio::null()).status();
         let _ended = self.outside.wait();

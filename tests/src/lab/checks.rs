@@ -1,11 +1,12 @@
-//! What really happened, as the processes of the machine and the tasks' own notes show it.
+//! Ground truth for assertions: the machine's processes, and the start records that tasks write.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
 use crate::process;
 
-/// The allocations of a job whose task runs, in any lab host: id and name, sorted. One that runs twice is there twice.
+/// The sorted IDs and names of a job's allocations whose task runs on any lab host. One that runs twice is listed
+/// twice.
 pub fn running(token: &str, job: &str) -> Vec<(String, String)> {
     let mut found = Vec::new();
     for pid in process::with_environment(token) {
@@ -13,7 +14,7 @@ pub fn running(token: &str, job: &str) -> Vec<(String, String)> {
         if of("LAB").as_deref() != Some(token) || of("NOMAD_JOB_ID").as_deref() != Some(job) {
             continue;
         }
-        // What a task has started itself is not the task; a zombie is neither.
+        // Skip the task's own children, and zombies.
         let parent =
             process::parent(pid).is_some_and(|parent| process::variable(parent, "LAB").as_deref() == Some(token));
         if !parent && process::runs(pid) {
@@ -24,12 +25,12 @@ pub fn running(token: &str, job: &str) -> Vec<(String, String)> {
     found
 }
 
-/// The starts that tasks noted: allocation id, its name, host.
+/// The starts that tasks recorded: allocation ID, allocation name, host.
 #[derive(Clone, Debug, Default)]
 pub struct Starts(Vec<(String, String, String)>);
 
 impl Starts {
-    /// Reads the notes.
+    /// Reads the records.
     pub fn read(shared: &Path) -> Self {
         let text = std::fs::read_to_string(shared.join("starts")).unwrap_or_default();
         let line = |line: &str| {

@@ -1,4 +1,4 @@
-//! Servers and clients, each on a host of its own, with jobs that run all the while.
+//! A cluster with each server and client on its own lab host, and long-running jobs.
 
 use nomadd_api::Request;
 use serde_json::{Value, json};
@@ -11,10 +11,11 @@ use crate::wait::until;
 const AGENT: &str = "agent";
 const ARGUMENTS: &str = "-config=/tmp/agent.hcl";
 
-/// What makes a host a client, besides its name and its servers.
+/// A client's configuration, except for its name and its servers.
 pub const CLIENT: &str = "data_dir = \"/tmp/data\"\nplugin \"raw_exec\" {\n  config {\n    enabled = true\n  }\n}\n";
 
-/// The configuration of a server that waits for so many; `more` goes into its `server` block, `top` beside it.
+/// The configuration of a server with `bootstrap_expect = expect`. `more` goes into its `server` block, `top` at the
+/// top level.
 pub fn server_text(name: &str, expect: usize, more: &str, top: &str) -> String {
     format!(
         "name = \"{name}\"\ndata_dir = \"/tmp/data\"\n{top}server {{\n  enabled = true\n  num_schedulers = 1\n  bootstrap_expect = {expect}\n{more}}}\n"
@@ -22,17 +23,18 @@ pub fn server_text(name: &str, expect: usize, more: &str, top: &str) -> String {
 }
 
 /// Servers and clients on hosts of their own.
-pub struct Fleet {
+pub struct LabCluster {
     /// The servers.
     pub servers: Vec<Host>,
     /// The agents that are only clients.
     pub clients: Vec<Host>,
-    /// What they are plugged into; outlives them.
+    /// The lab, which outlives the hosts.
     pub lab: Lab,
 }
 
-impl Fleet {
-    /// Boots hosts, starts agents, and waits for a leader and all nodes. `prepare` sees each host of a server before its agent.
+impl LabCluster {
+    /// Boots hosts, starts agents, and waits for a leader and all nodes. `prepare` runs on each server's host before
+    /// its agent starts.
     pub async fn form(lab: Lab, servers: usize, clients: usize, prepare: impl Fn(&Host)) -> Self {
         let servers: Vec<Host> = (1..=servers).map(|number| lab.host(&format!("s{number}"))).collect();
         let clients: Vec<Host> = (1..=clients).map(|number| lab.host(&format!("c{number}"))).collect();
@@ -69,7 +71,7 @@ impl Fleet {
     pub fn start(host: &Host) {
         host.start(AGENT, ARGUMENTS);
     }
-    /// The same with more in the agent's environment.
+    /// The same with additional environment variables.
     pub fn start_with(host: &Host, environment: &str) {
         host.start_with(environment, AGENT, ARGUMENTS);
     }
@@ -81,12 +83,12 @@ impl Fleet {
     pub fn signal(host: &Host, signal: &str) {
         host.signal(AGENT, signal);
     }
-    /// Stops the agent of a host in order.
+    /// Stops the agent of a host gracefully.
     pub async fn stop(host: &Host) -> i32 {
         host.stop(AGENT, "TERM").await
     }
 
-    /// Waits until these servers know the same leader, which is one of them; its place among all.
+    /// Waits until these servers agree on one of them as leader, and returns its index among all servers.
     pub async fn leader_of(&self, servers: &[&Host]) -> usize {
         until("the servers agree on a leader", || async {
             let mut found = Vec::new();
@@ -102,12 +104,12 @@ impl Fleet {
         })
         .await
     }
-    /// Waits until all servers that run know the same leader; its place.
+    /// Waits until all running servers agree on a leader, and returns its index.
     pub async fn leader(&self) -> usize {
         let up: Vec<&Host> = self.up().collect();
         self.leader_of(&up).await
     }
-    /// Waits until every server says that all nodes are ready.
+    /// Waits until every server reports all nodes as ready.
     pub async fn ready(&self) {
         for server in self.up() {
             until("all nodes are ready", || async {
@@ -118,7 +120,7 @@ impl Fleet {
             .await;
         }
     }
-    /// Waits until so many servers vote, all alive.
+    /// Waits until there are `count` voters, all alive.
     pub async fn voters(&self, count: usize) {
         for server in self.up() {
             until("the servers vote", || async {
@@ -143,13 +145,13 @@ impl Fleet {
         }
     }
 
-    /// Registers a service of so many tasks, spread over the nodes, and waits until they run.
+    /// Registers a service of `count` tasks, spread over the nodes, and waits until they run.
     pub async fn service(&self, name: &str, count: usize) {
         let job = self.job(name, "service", count, "exec sleep 100000");
         self.register(&job).await;
         self.runs(name, count).await;
     }
-    /// Registers a job; once more when the leader changed meanwhile, which changes nothing.
+    /// Registers a job, retrying after a leader change; registration is idempotent.
     pub async fn register(&self, job: &Value) {
         until("the job is taken", || async {
             let taken: Value = self.servers[0].ask(put("/v1/jobs", job)).await?;
@@ -157,11 +159,11 @@ impl Fleet {
         })
         .await;
     }
-    /// A job whose tasks note their start, and then do `script`.
+    /// A job whose tasks record their start and then run `script`.
     pub fn job(&self, name: &str, kind: &str, count: usize, script: &str) -> Value {
         job(&self.lab.token(), name, kind, count, script)
     }
-    /// Waits until exactly these many allocations of a service run, as every server says and as the processes show.
+    /// Waits until exactly `count` allocations of a service run, according to every server and to the process table.
     pub async fn runs(&self, name: &str, count: usize) {
         let token = self.lab.token();
         for server in self.up() {
@@ -185,7 +187,7 @@ impl Fleet {
             .await;
         }
     }
-    /// What was started so far.
+    /// The starts recorded so far.
     pub fn starts(&self) -> Starts {
         Starts::read(&self.lab.shared())
     }
@@ -200,7 +202,7 @@ pub(super) fn text(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_owned()
 }
 
-/// A job of raw processes; every start leaves a line in the shared folder.
+/// A raw_exec job; every start appends a line in the shared directory.
 pub(super) fn job(token: &str, name: &str, kind: &str, count: usize, script: &str) -> Value {
     let line = format!("echo \"$NOMAD_ALLOC_ID $NOMAD_ALLOC_NAME $(hostname)\" >>/tmp/shared/starts; {script}");
     json!({ "Job": {

@@ -17,7 +17,7 @@ use crate::ctl::Finished;
 use crate::process;
 use crate::wait::until;
 
-/// Process 1: makes the host's file systems and then does what it is told; ends with the pipe.
+/// PID 1: mounts the host's file systems, then runs commands from the pipe until it closes.
 const INIT: &str = r#"set -e
 mkdir -p "$1/tmp/bin" "$1/tmp/shared"
 mount --bind "$2" "$1/tmp/bin"
@@ -37,10 +37,10 @@ set +e
 echo "@end 0"
 while IFS= read -r line; do eval "$line"; echo "@end $?"; done"#;
 
-/// How long an answer may take; longer than a server itself waits for a leader.
-pub(super) const PATIENCE: Duration = Duration::from_secs(30);
+/// The request timeout; longer than a server itself waits for a leader.
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How many lines of each log a test prints that fails.
+/// How many lines of each log a failing test prints.
 const LINES: usize = 60;
 
 /// A host; its power is cut when this is dropped.
@@ -49,10 +49,10 @@ pub struct Host {
     number: u8,
     folder: PathBuf,
     init: Child,
-    /// The id of process 1 as the machine counts.
+    /// The PID of the host's init in this machine's PID namespace.
     inside: u32,
     shell: Mutex<(ChildStdin, BufReader<ChildStdout>)>,
-    /// The agents that run, by name: their ids as the host counts.
+    /// The PIDs of the running agents in the host's namespace, by name.
     agents: Mutex<BTreeMap<String, u32>>,
 }
 
@@ -72,7 +72,7 @@ impl Host {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(std::fs::File::create(folder.join("init.log")).expect("a log"))
-            // Ctrl-C at the terminal ends the test, and that its hosts by their pipes.
+            // Ctrl-C stops only the test; its hosts then exit because their pipes close.
             .process_group(0)
             .spawn()
             .expect("unshare starts: install util-linux");
@@ -145,17 +145,17 @@ impl Host {
     pub fn path(&self, name: &str) -> PathBuf {
         self.folder.join("tmp").join(name)
     }
-    /// What an agent has logged.
+    /// An agent's log so far.
     pub fn log(&self, agent: &str) -> String {
         std::fs::read_to_string(self.path(&format!("{agent}.log"))).unwrap_or_default()
     }
 
-    /// The file of its network namespace: what is started in there has the test's files and the host's addresses.
+    /// Its network namespace file. A process started in it has the test's files and the host's addresses.
     pub fn network(&self) -> PathBuf {
         format!("/proc/{}/ns/net", self.inside).into()
     }
 
-    /// Runs a program on the host, as somebody who is logged in there.
+    /// Runs a program on the host, as a logged-in user would.
     pub async fn run(&self, arguments: &[&str]) -> Finished {
         let target = format!("-t{}", self.inside);
         let output = tokio::process::Command::new("nsenter")
@@ -178,7 +178,7 @@ impl Host {
     pub fn start(&self, agent: &str, arguments: &str) {
         self.start_with("", agent, arguments);
     }
-    /// The same with more in its environment, `NAME=value` each.
+    /// The same with additional environment variables, each `NAME=value`.
     pub fn start_with(&self, environment: &str, agent: &str, arguments: &str) {
         let line =
             format!("setsid env {environment} nomadd agent {arguments} </dev/null >>/tmp/{agent}.log 2>&1 & echo $!");
@@ -191,13 +191,13 @@ impl Host {
         let pid = self.agents.lock().expect("agents").get(agent).copied().expect("the agent runs");
         self.sh(&format!("kill -{signal} {pid}"));
     }
-    /// Kills an agent with SIGKILL; its tasks go on.
+    /// Kills an agent with SIGKILL; its tasks keep running.
     pub fn kill(&self, agent: &str) {
         self.signal(agent, "KILL");
         let pid = self.agents.lock().expect("agents").remove(agent).expect("the agent ran");
         self.sh(&format!("wait {pid}; true"));
     }
-    /// Ends an agent with a signal and waits for it; its exit code.
+    /// Stops an agent with a signal and returns its exit code.
     pub async fn stop(&self, agent: &str, signal: &str) -> i32 {
         self.signal(agent, signal);
         let pid = self.agents.lock().expect("agents").remove(agent).expect("the agent ran");
@@ -208,7 +208,7 @@ impl Host {
         .await;
         self.sh(&format!("wait {pid}; echo $?")).trim().parse().expect("a code")
     }
-    /// Has a server join the one at an address, once that answers in time; what is said then.
+    /// Runs `server join`, retrying on timeouts, and returns its output.
     pub async fn joins(&self, address: &str) -> String {
         until("it joins", || async {
             let said = self.ctl(&["server", "join", address]).await;
@@ -216,7 +216,7 @@ impl Host {
         })
         .await
     }
-    /// Waits until the server at an address refuses to be joined with this sentence.
+    /// Waits until joining the server at an address fails with this message.
     pub async fn cannot_join(&self, address: &str, sentence: &str) {
         until("it is refused", || async {
             let said = self.ctl(&["server", "join", address]).await;
@@ -233,24 +233,24 @@ impl Host {
     pub fn api_at(&self, port: u16) -> Client {
         Client::new(format!("http://{}:{port}", self.address()).parse().expect("a sound address"))
     }
-    /// What the API on port 4646 answers within a few seconds, or why not.
+    /// The response of the API on port 4646, or the error or timeout.
     pub async fn ask<T: DeserializeOwned>(&self, request: Request) -> Result<T, String> {
-        match tokio::time::timeout(PATIENCE, self.api_at(4646).call::<T>(request)).await {
+        match tokio::time::timeout(REQUEST_TIMEOUT, self.api_at(4646).call::<T>(request)).await {
             Ok(Ok(answer)) => Ok(answer.value),
             Ok(Err(error)) => Err(format!("{}: {error:?}", self.name)),
-            Err(_) => Err(format!("{}: no answer within {PATIENCE:?}", self.name)),
+            Err(_) => Err(format!("{}: no answer within {REQUEST_TIMEOUT:?}", self.name)),
         }
     }
-    /// What the API answers to a GET, or why not.
+    /// The JSON response to a GET, or the error.
     pub async fn get(&self, path: &str) -> Result<Value, String> {
         self.ask(Request::get(path)).await
     }
 
-    /// Drops packets that come in and match, as nft says: `ip saddr 10.77.0.2`, `meta l4proto udp`.
+    /// Drops incoming packets that match an nft expression: `ip saddr 10.77.0.2`, `meta l4proto udp`.
     pub fn drop_in(&self, packets: &str) {
         self.filter("in", packets);
     }
-    /// Drops packets that go out and match.
+    /// Drops outgoing packets that match.
     pub fn drop_out(&self, packets: &str) {
         self.filter("out", packets);
     }
@@ -265,7 +265,7 @@ impl Host {
         self.sh("nft flush ruleset");
     }
 
-    /// Puts a small disk at a folder of the host; agents that use it must be started after.
+    /// Mounts a small disk at a directory of the host. Start agents that use it afterwards.
     pub fn disk(&self, folder: &str, megabytes: u32) {
         self.sh(&format!("mkdir -p {folder} && mount -t tmpfs -o size={megabytes}m tmpfs {folder}"));
     }
@@ -275,15 +275,15 @@ impl Host {
             "cat /dev/zero >{folder}/filler 2>/dev/null; cat /dev/zero >{folder}/filler2 2>/dev/null; true"
         ));
     }
-    /// Gives the space back that `fill` took.
+    /// Frees the space that `fill` took.
     pub fn unfill(&self, folder: &str) {
         self.sh(&format!("rm -f {folder}/filler {folder}/filler2"));
     }
 }
 
 impl Host {
-    /// The ends of the logs, for whoever looks for the cause.
-    fn tell(&self) {
+    /// Prints the tail of each log, for diagnosing a failure.
+    fn print_logs(&self) {
         for entry in std::fs::read_dir(self.path("")).into_iter().flatten().flatten() {
             let path = entry.path();
             if path.extension().is_some_and(|extension| extension == "log") {
@@ -299,9 +299,9 @@ impl Host {
 impl Drop for Host {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.tell();
+            self.print_logs();
         }
-        // `unshare --kill-child` takes process 1 along, and that the whole host.
+        // `unshare --kill-child` kills PID 1, which ends the whole host.
         let _gone = Command::new("kill").args(["-KILL", &self.inside.to_string()]).status();
         let _gone = self.init.kill();
         let _ended = self.init.wait();

@@ -1,4 +1,4 @@
-//! Somebody who writes through any server all the while and remembers what was acknowledged.
+//! A background workload that writes through all servers and records which writes were acknowledged.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,26 +10,26 @@ use nomadd_api::{Client, Request};
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
-use super::Fleet;
+use super::LabCluster;
 use super::checks::Starts;
 use super::fleet::{job, put, text};
 use crate::wait::until;
 
-/// How long the writer waits for one answer; longer than an election.
-const PATIENCE: Duration = Duration::from_secs(4);
-/// Writes under way at once.
+/// The timeout of one write; longer than an election.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
+/// Concurrent writes.
 const LANES: usize = 3;
-/// Every so many writes one is a batch job, that must run exactly once.
+/// One in this many writes is a batch job, which must run exactly once.
 const JOBS: u64 = 20;
 
 #[derive(Default)]
 struct Acknowledged {
     spaces: BTreeSet<String>,
     jobs: BTreeSet<String>,
-    /// The newest value of the one namespace that is written again and again.
+    /// The newest value of the namespace that is overwritten repeatedly.
     newest: u64,
-    /// Writes without an acknowledgement; they may happen, even later than others.
-    unsure: BTreeSet<u64>,
+    /// Unacknowledged writes. They may still be applied, even after later ones.
+    unacknowledged: BTreeSet<u64>,
     failures: Vec<String>,
 }
 
@@ -41,8 +41,8 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Begins to write.
-    pub fn start(fleet: &Fleet) -> Self {
+    /// Starts writing.
+    pub fn start(fleet: &LabCluster) -> Self {
         let (known, ended) = (Arc::<Mutex<Acknowledged>>::default(), Arc::<AtomicBool>::default());
         let numbers = Arc::<AtomicU64>::default();
         let tasks = (0..LANES).map(|lane| {
@@ -66,11 +66,12 @@ impl Writer {
             let number = numbers.fetch_add(1, Ordering::Relaxed) + 1;
             let (kind, request) = write(&token, number, lane);
             let asked =
-                tokio::time::timeout(PATIENCE, servers[place % servers.len()].call::<Option<Value>>(request)).await;
+                tokio::time::timeout(REQUEST_TIMEOUT, servers[place % servers.len()].call::<Option<Value>>(request))
+                    .await;
             {
                 let mut notes = notes.lock().expect("notes");
                 if !matches!(asked, Ok(Ok(_))) {
-                    notes.unsure.insert(number);
+                    notes.unacknowledged.insert(number);
                 }
                 match asked {
                     Ok(Ok(_)) => match kind {
@@ -92,16 +93,16 @@ impl Writer {
     fn read<T>(&self, look: impl FnOnce(&Acknowledged) -> T) -> T {
         look(&self.known.lock().expect("notes"))
     }
-    /// How much was acknowledged.
+    /// The number of acknowledged writes.
     pub fn count(&self) -> usize {
         self.read(|known| known.spaces.len() + known.jobs.len())
     }
-    /// What failed, and why.
+    /// The failed writes, with their errors.
     pub fn failures(&self) -> Vec<String> {
         self.read(|known| known.failures.clone())
     }
-    /// Waits until more is acknowledged than now: the cluster takes writes.
-    pub async fn goes_on(&self) {
+    /// Waits for another acknowledgement, which shows that the cluster accepts writes.
+    pub async fn until_acknowledged(&self) {
         let (before, failed) = (self.count(), self.failures().len());
         until("a write is acknowledged", || async {
             if self.count() > before + 3 { Ok(()) } else { Err(self.failures().split_off(failed)) }
@@ -109,11 +110,11 @@ impl Writer {
         .await;
     }
 
-    /// Checks at every server that runs that all is there that was acknowledged until now, and that each batch job ran once,
-    /// or again after its host was cut off.
-    pub async fn verify(&self, fleet: &Fleet) {
-        let (spaces, jobs, newest, unsure) =
-            self.read(|known| (known.spaces.clone(), known.jobs.clone(), known.newest, known.unsure.clone()));
+    /// Checks that every running server has all acknowledged writes, and that each batch job ran once, or again only
+    /// after its host was disconnected.
+    pub async fn verify(&self, fleet: &LabCluster) {
+        let (spaces, jobs, newest, unacknowledged) =
+            self.read(|known| (known.spaces.clone(), known.jobs.clone(), known.newest, known.unacknowledged.clone()));
         for server in fleet.up() {
             let listed = until("the namespaces are listed", || server.get("/v1/namespaces")).await;
             let there: BTreeSet<String> =
@@ -122,7 +123,7 @@ impl Writer {
             assert!(lost.is_empty(), "{} has lost {} of {}: {lost:?}", server.name(), lost.len(), spaces.len());
             let value = listed.as_array().into_iter().flatten().find(|one| one["Name"] == "newest");
             let value = value.and_then(|one| one["Description"].as_str()?.parse::<u64>().ok()).unwrap_or_default();
-            let late = unsure.contains(&value);
+            let late = unacknowledged.contains(&value);
             assert!(value >= newest || late, "{} shows {value}, and {newest} was acknowledged", server.name());
             until("all batch jobs are done", || async {
                 let listed = server.get("/v1/jobs?prefix=once-").await?;
@@ -137,14 +138,14 @@ impl Writer {
         for job in &jobs {
             let hosts = starts.hosts(job);
             assert!(!hosts.is_empty(), "{job} never ran");
-            // Work is done again when nobody could hear that it was done.
+            // A job runs again if its completion could not be reported.
             let heard = hosts.iter().filter(|host| !fleet.lab.was_cut(host)).count();
             assert!(heard <= 1, "{job} ran more than once: on {hosts:?}");
         }
     }
 
-    /// Ends writing; verifies, and returns how much was acknowledged and what failed.
-    pub async fn finish(mut self, fleet: &Fleet) -> (usize, Vec<String>) {
+    /// Stops writing, verifies, and returns the number of acknowledged writes and the failures.
+    pub async fn finish(mut self, fleet: &LabCluster) -> (usize, Vec<String>) {
         self.ended.store(true, Ordering::Relaxed);
         for task in std::mem::take(&mut self.tasks) {
             task.await.expect("the writer ends in order");
@@ -168,7 +169,7 @@ fn write(token: &str, number: u64, lane: usize) -> (Kind, Request) {
         let request = put("/v1/jobs", &job(token, &name, "batch", 1, "exit 0"));
         return (Kind::Job(name), request);
     }
-    // One after the other, so that the newest is known.
+    // Only one lane overwrites, so that the newest value is known.
     if lane == 0 && number.is_multiple_of(2) {
         return (Kind::Newest, space("newest"));
     }

@@ -1,5 +1,5 @@
-//! A million allocations, or fewer: three durable servers, simulated nodes, jobs; how fast they are placed and run, what
-//! that costs, and whether every server still has all of them after SIGKILL.
+//! Places up to a million allocations with three durable servers and simulated nodes. Measures speed and cost, and
+//! checks that every server still has all allocations after SIGKILL.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -22,7 +22,7 @@ pub struct Scale {
     pub jobs: usize,
     /// Allocations of each job.
     pub count: usize,
-    /// How long each part may take.
+    /// The timeout of each phase.
     pub limit: Duration,
 }
 
@@ -30,7 +30,7 @@ pub struct Scale {
 const PER_NODE: usize = 250;
 
 impl Scale {
-    /// The scale that the environment asks for (`NODES`, `JOBS`, `COUNT`, `LIMIT` in seconds), or this one.
+    /// Overrides this scale from the environment: `NODES`, `JOBS`, `COUNT`, and `LIMIT` in seconds.
     pub fn from_environment(self) -> Self {
         let number = |name: &str, or: usize| match std::env::var(name) {
             Ok(text) if !text.is_empty() => text.parse().expect("NODES, JOBS, COUNT and LIMIT are numbers"),
@@ -49,16 +49,16 @@ impl Scale {
     }
 }
 
-/// What came out.
+/// The results of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Outcome {
-    /// Running allocations when the run was over.
+    /// Running allocations at the end of the run.
     pub allocations: usize,
     /// From the first registration to the last running allocation that every server knows of.
     pub seconds: f64,
     /// From the first registration to the last placement.
     pub placed_seconds: f64,
-    /// What a server's memory grew by, the largest of the three.
+    /// Memory growth per allocation, of the server that grew most.
     pub rss_bytes_per_allocation: f64,
     /// Running allocations as each server counts them, before SIGKILL.
     pub counted: Vec<usize>,
@@ -66,14 +66,14 @@ pub struct Outcome {
     pub recounted: Vec<usize>,
     /// The same after a snapshot was saved and restored.
     pub restored: Vec<usize>,
-    /// How often the leadership changed hands under load.
+    /// The number of leader changes under load.
     pub elections: u64,
 }
 
 impl std::fmt::Display for Outcome {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { allocations, seconds, placed_seconds, rss_bytes_per_allocation, recounted, .. } = self;
-        // The least that a server has: nothing may be missing anywhere.
+        // Report the minimum, since no server may lack an allocation.
         let recounted = recounted.iter().min().copied().unwrap_or(0);
         write!(
             f,
@@ -83,7 +83,7 @@ impl std::fmt::Display for Outcome {
     }
 }
 
-/// Runs it, and says on the way how it goes.
+/// Runs the load test and reports its progress through the callback.
 pub async fn run(scale: Scale, say: impl Fn(&str)) -> Outcome {
     let wanted = scale.allocations();
     assert!(scale.nodes * PER_NODE >= wanted, "{} nodes have no room for {wanted} allocations", scale.nodes);
@@ -182,11 +182,11 @@ pub async fn run(scale: Scale, say: impl Fn(&str)) -> Outcome {
         outcome.recounted
     ));
     let waited = Instant::now();
-    calm(&nodes, &pids_of(&cluster), scale.limit).await;
+    until_idle(&nodes, &pids_of(&cluster), scale.limit).await;
     say(&format!("the nodes have all they shall run again {:.1} s after that", waited.elapsed().as_secs_f64()));
     let leader = cluster.leader().await;
     restart_one(&mut cluster.servers[(leader + 1) % 3], &say).await;
-    calm(&nodes, &pids_of(&cluster), scale.limit).await;
+    until_idle(&nodes, &pids_of(&cluster), scale.limit).await;
     snapshot(&cluster.servers[leader], &say).await;
     outcome.restored = count_all(&cluster, outcome.allocations, scale.limit).await;
     say(&format!("running, after the snapshot was restored: {:?}", outcome.restored));
@@ -197,23 +197,23 @@ fn pids_of(cluster: &Cluster) -> Vec<u32> {
     cluster.servers.iter().map(Agent::pid).collect()
 }
 
-/// Waits until nothing is sent to the nodes any more and the servers have next to nothing to do.
-async fn calm(nodes: &Simulated, pids: &[u32], limit: Duration) {
-    const LOOK: Duration = Duration::from_secs(2);
+/// Waits until nothing is sent to the nodes and the servers are nearly idle.
+async fn until_idle(nodes: &Simulated, pids: &[u32], limit: Duration) {
+    const POLL_INTERVAL: Duration = Duration::from_secs(2);
     let begun = Instant::now();
     let now = || (nodes.count("bytes"), pids.iter().map(|pid| Cost::of(*pid).cpu()).sum::<u64>());
     let mut before = now();
     while begun.elapsed() < limit {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let after = now();
-        if after.0 == before.0 && Duration::from_nanos(after.1 - before.1) < LOOK / 5 {
+        if after.0 == before.0 && Duration::from_nanos(after.1 - before.1) < POLL_INTERVAL / 5 {
             return;
         }
         before = after;
     }
 }
 
-/// Kills one server, which does not lead, and looks how long it takes to have all again.
+/// Kills a follower and measures how long it takes to recover all allocations.
 async fn restart_one(server: &mut Agent, say: impl Fn(&str)) {
     let had = counts(server).await.map_or(0, |(_, running)| running);
     server.kill();
@@ -227,12 +227,12 @@ async fn restart_one(server: &mut Agent, say: impl Fn(&str)) {
     say(&format!("one server, killed and started again, has all {had} after {:.1} s", begun.elapsed().as_secs_f64()));
 }
 
-/// Saves a snapshot and restores it, and looks how long a reader waits meanwhile.
+/// Saves and restores a snapshot, and measures the longest read in the meantime.
 async fn snapshot(server: &Agent, say: impl Fn(&str)) {
     let file = server.path().join("c1m.snap").display().to_string();
     for what in ["save", "restore"] {
         let reading = tokio::spawn(keep_reading(server.host.clone(), server.port));
-        LONGEST.store(0, Ordering::Relaxed);
+        LONGEST_READ.store(0, Ordering::Relaxed);
         let begun = Instant::now();
         let done = server.ctl(&["operator", "snapshot", what, &file]).await;
         let took = begun.elapsed().as_secs_f64();
@@ -242,7 +242,7 @@ async fn snapshot(server: &Agent, say: impl Fn(&str)) {
             "snapshot {what}: {took:.1} s, {:.0} MB, {}; the longest read meanwhile {:.0} ms",
             size as f64 / 1e6,
             if done.code == 0 { "succeeded" } else { &done.err },
-            LONGEST.load(Ordering::Relaxed) as f64 / 1e3,
+            LONGEST_READ.load(Ordering::Relaxed) as f64 / 1e3,
         ));
     }
 }
@@ -254,15 +254,15 @@ async fn keep_reading(host: String, port: u16) -> Option<()> {
     loop {
         let asked = Instant::now();
         connection.send(&bytes).await.ok()?;
-        LONGEST.fetch_max(asked.elapsed().as_micros() as usize, Ordering::Relaxed);
+        LONGEST_READ.fetch_max(asked.elapsed().as_micros() as usize, Ordering::Relaxed);
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
 /// The longest read of `keep_reading`, in microseconds.
-static LONGEST: AtomicUsize = AtomicUsize::new(0);
+static LONGEST_READ: AtomicUsize = AtomicUsize::new(0);
 
-/// Registers the jobs over some kept connections.
+/// Registers the jobs over a few persistent connections.
 async fn register(host: String, port: u16, scale: Scale) -> Result<(), String> {
     let next = Arc::new(AtomicUsize::new(0));
     let mut all = tokio::task::JoinSet::new();
@@ -281,7 +281,7 @@ async fn register(host: String, port: u16, scale: Scale) -> Result<(), String> {
                     if reply.status == 200 {
                         break;
                     }
-                    // Between two leaders, or more than it takes at a time: registering once more changes nothing.
+                    // Retry during an election or when rate-limited; registration is idempotent.
                     if !matches!(reply.status, 429 | 500 | 503) {
                         return Err(String::from_utf8_lossy(&reply.body).into_owned());
                     }
@@ -319,7 +319,7 @@ async fn counts(server: &Agent) -> Result<(usize, usize), String> {
     Ok((placed, running))
 }
 
-/// The running allocations of each server, asked until all have as many as wanted or the time is over.
+/// Polls each server's running allocations until all have the wanted number or the timeout expires.
 async fn count_all(cluster: &Cluster, wanted: usize, limit: Duration) -> Vec<usize> {
     let begun = Instant::now();
     let mut found = vec![0; cluster.servers.len()];
@@ -339,7 +339,7 @@ async fn count_all(cluster: &Cluster, wanted: usize, limit: Duration) -> Vec<usi
     found
 }
 
-/// The term of the consensus.
+/// The Raft term.
 pub async fn term(server: &Agent) -> u64 {
     let health = asked(server, "/v1/operator/autopilot/health?stale=true").await.unwrap_or_default();
     health["Servers"].as_array().into_iter().flatten().filter_map(|one| one["LastTerm"].as_u64()).max().unwrap_or(0)

@@ -1,15 +1,15 @@
-//! What a process costs, from /proc: memory, processor time by the names of its threads, bytes written.
+//! A process's resource usage from /proc: memory, CPU time by thread name, bytes written.
 
 use std::collections::BTreeMap;
 
-/// What a process has used so far.
+/// The resources that a process has used so far.
 #[derive(Clone, Debug, Default)]
 pub struct Cost {
-    /// Processor time in nanoseconds by the stage that a thread's name tells.
+    /// CPU time in nanoseconds by stage, which is derived from the thread name.
     pub stages: BTreeMap<String, u64>,
     /// Resident memory in bytes.
     pub resident: u64,
-    /// Bytes that it had written to disks.
+    /// Bytes written to disk.
     pub written: u64,
 }
 
@@ -20,7 +20,7 @@ fn field(pid: u32, file: &str, key: &str) -> u64 {
 }
 
 impl Cost {
-    /// Of a process as it is now. Threads that have ended are not in it.
+    /// Samples a process. Threads that have exited are not counted.
     pub fn of(pid: u32) -> Self {
         let mut stages = BTreeMap::new();
         for thread in std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten() {
@@ -39,7 +39,7 @@ impl Cost {
         self.stages.values().sum()
     }
 
-    /// What was used since an earlier look; memory is what grew.
+    /// The difference to an earlier sample.
     #[must_use]
     pub fn since(&self, earlier: &Self) -> Self {
         let stages = self

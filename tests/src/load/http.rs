@@ -1,16 +1,16 @@
-//! A connection that is kept: one request after the other, as little work as possible around it.
+//! A minimal HTTP/1.1 client for load generation: sequential requests on one persistent connection.
 
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-/// A kept connection.
+/// A persistent connection.
 pub struct Connection {
     socket: TcpStream,
     bytes: Vec<u8>,
 }
 
-/// An answer.
+/// A response.
 pub struct Reply {
     /// The status.
     pub status: u16,
@@ -57,7 +57,7 @@ impl Connection {
         Ok(Self { socket, bytes: Vec::with_capacity(64 << 10) })
     }
 
-    /// Sends a request and reads its answer.
+    /// Sends a request and reads its response.
     pub async fn send(&mut self, request: &[u8]) -> std::io::Result<Reply> {
         self.socket.write_all(request).await?;
         self.bytes.clear();
@@ -90,7 +90,7 @@ impl Connection {
         Ok(Reply { status, index, body })
     }
 
-    /// GET and its answer; the program ends when that fails.
+    /// Sends a GET; panics if that fails.
     pub async fn get(&mut self, path: &str) -> Reply {
         self.send(&request("GET", path, b"")).await.expect("an answer")
     }

@@ -1,4 +1,4 @@
-//! The process of simulated nodes, seen from the test that started it.
+//! A handle to the process that runs simulated nodes.
 
 use std::process::Stdio;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -17,7 +17,7 @@ pub struct Simulated {
 }
 
 impl Simulated {
-    /// Starts so many nodes that know these servers (`HOST:PORT` of their RPC).
+    /// Starts `nodes` nodes that use these servers (`HOST:PORT` of their RPC).
     pub fn start(nodes: usize, servers: &[String]) -> Self {
         let mut child = Command::new(binary("nomadd-simulated-nodes"))
             .arg(nodes.to_string())
@@ -41,12 +41,12 @@ impl Simulated {
         Self { child, last }
     }
 
-    /// A count that it printed last, such as `assigned`.
+    /// The latest value of a counter, such as `assigned`.
     pub fn count(&self, name: &str) -> u64 {
         self.last.lock().unwrap_or_else(PoisonError::into_inner)[name].as_u64().unwrap_or(0)
     }
 
-    /// All that it printed last.
+    /// The latest values of all counters.
     pub fn counts(&self) -> Value {
         self.last.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -56,7 +56,7 @@ impl Simulated {
         self.child.id().expect("it runs")
     }
 
-    /// Waits until a count is reached; `false` when that takes too long.
+    /// Waits until a counter reaches a value; returns `false` on timeout.
     pub async fn reaches(&self, name: &str, wanted: u64, limit: Duration) -> bool {
         let begun = std::time::Instant::now();
         while self.count(name) < wanted {

@@ -1,5 +1,5 @@
-//! A machine with Debian on it, that systemd boots and that has cgroups of version 2. A second disk brings what it is to do: a
-//! script `run` in it, which is a service of the machine from its first boot on and speaks on the console.
+//! A Debian virtual machine with systemd and cgroup v2. A second disk has the script `run`, which is started as a
+//! service at each boot and writes to the console.
 
 use std::path::Path;
 use std::process::Command;
@@ -7,7 +7,7 @@ use std::process::Command;
 use super::{Hardware, Initrd, Kernel, Reboot};
 use crate::agent::binary;
 
-/// Modules that nothing in the machine could load by itself: containers and systemd want them.
+/// Modules that containers and systemd need, and that the guest cannot load on demand.
 const MODULES: &[&str] = &["overlay", "autofs4"];
 
 /// Mounts the disk, makes the service, and hands over to systemd.
@@ -35,7 +35,7 @@ exec switch_root /new /sbin/init"#;
 /// The memory, in MiB.
 const MEMORY: u32 = 1536;
 
-/// A machine whose second disk has the files of a folder; `work` is for what it is made of.
+/// A machine whose second disk has the files of a directory. `work` receives the generated images.
 pub fn debian(files: &Path, work: &Path) -> Hardware {
     let kernel = Kernel::find();
     let root = binary("nomadd").ancestors().nth(2).expect("a folder of binaries").join("debian.img");

@@ -1,10 +1,8 @@
-//! A disk for machines that loses its power: what was written sits in the disk's own volatile cache until the machine flushes
-//! it, as in a real drive. When the power is cut, of what was not flushed some sectors are there and others are not, as chance
-//! wants.
+//! A virtual disk that can lose power. As in a real drive, writes stay in a volatile cache until the guest flushes it,
+//! and a power cut loses a random subset of the unflushed sectors.
 //!
-//! It lives in the memory of the test, which serves it to the emulator (`machine/nbd.rs`). A file of the host would be too
-//! good: killing the emulator takes the machine's page cache, but what the machine wrote without flushing it would stay, as the
-//! host's own page cache survives.
+//! The disk is in the test's memory and served to the emulator (`machine/nbd.rs`). A host file would hide a missing
+//! flush: killing the emulator drops the guest's page cache, but unflushed writes would survive in the host's.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -17,40 +15,40 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::nbd;
 
-/// What a disk writes whole or not at all, in bytes.
+/// The unit of atomic writes, in bytes.
 pub const SECTOR: usize = 4096;
 
 type Sector = Box<[u8; SECTOR]>;
 
-/// What is on the disk; sectors that nobody wrote are zeros.
+/// The disk's content. Unwritten sectors are zero.
 #[derive(Default)]
-pub(super) struct Platter {
+pub(super) struct Storage {
     durable: BTreeMap<u64, Sector>,
     cached: BTreeMap<u64, Sector>,
     sectors: u64,
     flushes: u64,
-    /// How often it was plugged in and its power cut; who serves a machine of an earlier life has nothing more to say.
-    pub(super) life: u64,
-    /// The seed of the cut that the next flush is to bring.
+    /// Incremented at each attach and power cut. A connection of an earlier generation is no longer served.
+    pub(super) generation: u64,
+    /// The seed of a power cut that is scheduled for the next flush.
     armed: Option<u64>,
-    /// What the last cut did, until the disk is plugged in again.
+    /// The result of the last cut, until the disk is attached again.
     done: Option<Cut>,
 }
 
-/// What a cut did to the writes that were not flushed, in sectors.
+/// The effect of a power cut on unflushed writes, in sectors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cut {
-    /// These are on the disk all the same.
+    /// Sectors that reached the disk.
     pub kept: usize,
-    /// These are lost.
+    /// Sectors that were lost.
     pub lost: usize,
 }
 
 /// A disk.
-pub struct Disk(Arc<Mutex<Platter>>);
+pub struct Disk(Arc<Mutex<Storage>>);
 
 impl Disk {
-    /// A disk of so many MiB with an empty ext4, made by `mkfs.ext4` in a folder.
+    /// A disk of this size in MiB with an empty ext4, which `mkfs.ext4` creates in a directory.
     pub fn ext4(megabytes: u64, folder: &Path) -> Self {
         let image = folder.join("image");
         File::create(&image).and_then(|file| file.set_len(megabytes << 20)).expect("an image is made");
@@ -68,49 +66,49 @@ impl Disk {
     /// A disk with the content of an image, in whole sectors.
     pub fn read(image: impl Read) -> Self {
         let mut image = BufReader::with_capacity(1 << 20, image);
-        let mut platter = Platter::default();
+        let mut storage = Storage::default();
         while !image.fill_buf().expect("the image is read").is_empty() {
             let mut sector = Box::new([0; SECTOR]);
             image.read_exact(&mut sector[..]).expect("a disk has whole sectors");
             if *sector != [0; SECTOR] {
-                platter.durable.insert(platter.sectors, sector);
+                storage.durable.insert(storage.sectors, sector);
             }
-            platter.sectors += 1;
+            storage.sectors += 1;
         }
-        Self(Arc::new(Mutex::new(platter)))
+        Self(Arc::new(Mutex::new(storage)))
     }
 
-    /// Serves the disk to one machine at a socket in a folder; until the machine ends, the power is cut, or it is plugged
-    /// into another.
+    /// Serves the disk to one machine on a socket in a directory, until the machine exits, the power is cut, or the
+    /// disk is attached elsewhere.
     pub fn plug(&self, folder: &Path) -> PathBuf {
         static LAST: AtomicU64 = AtomicU64::new(0);
-        let platter = Arc::clone(&self.0);
-        let life = {
-            let mut platter = locked(&platter);
-            platter.life += 1;
-            (platter.armed, platter.done) = (None, None);
-            platter.life
+        let storage = Arc::clone(&self.0);
+        let generation = {
+            let mut storage = locked(&storage);
+            storage.generation += 1;
+            (storage.armed, storage.done) = (None, None);
+            storage.generation
         };
         let socket = folder.join(format!("disk-{}", LAST.fetch_add(1, Ordering::Relaxed)));
         let listener = UnixListener::bind(&socket).expect("a socket for the disk");
         std::thread::spawn(move || {
             let (stream, _) = listener.accept().expect("the machine opens its disk");
             // It ends when the machine does.
-            let _ended = nbd::serve(stream, &platter, life);
+            let _ended = nbd::serve(stream, &storage, generation);
         });
         socket
     }
 
-    /// Cuts the power: nothing is answered any more, and chance decides whether of what was not flushed nothing, about one half
-    /// or nearly all is on the disk, and which sectors.
+    /// Cuts the power. Requests are no longer answered, and the seed decides whether none, about half or nearly all of
+    /// the unflushed sectors survive, and which.
     pub fn cut(&self, seed: u64) {
         locked(&self.0).cut(seed);
     }
-    /// Cuts the power when the machine asks for the next flush, before that is done: the worst moment.
+    /// Cuts the power at the next flush request, before it completes, which is the worst moment.
     pub fn cut_at_flush(&self, seed: u64) {
         locked(&self.0).armed = Some(seed);
     }
-    /// What the cut did; none before it.
+    /// The result of the cut, or `None` before it.
     pub fn was_cut(&self) -> Option<Cut> {
         locked(&self.0).done
     }
@@ -121,12 +119,12 @@ impl Disk {
     }
 }
 
-impl Platter {
+impl Storage {
     /// Its size, in bytes.
     pub(super) fn size(&self) -> u64 {
         self.sectors * SECTOR as u64
     }
-    /// The numbers of the sectors of a range in bytes; none when it is not of whole sectors of this disk.
+    /// The sector numbers of a byte range, or `None` if it is unaligned or out of bounds.
     pub(super) fn range(&self, offset: u64, length: u32) -> Option<std::ops::Range<u64>> {
         let sector = SECTOR as u64;
         let end = offset.checked_add(length.into())?;
@@ -148,7 +146,7 @@ impl Platter {
             self.cached.insert(number, Box::new(*sector));
         }
     }
-    /// Flushes the cache, unless the power goes now.
+    /// Flushes the cache, unless a power cut is scheduled.
     pub(super) fn flush(&mut self) {
         if let Some(seed) = self.armed.take() {
             return self.cut(seed);
@@ -158,7 +156,7 @@ impl Platter {
         self.durable.append(&mut cached);
     }
     fn cut(&mut self, seed: u64) {
-        self.life += 1;
+        self.generation += 1;
         let mut cut = Cut { kept: 0, lost: 0 };
         let eighths = match chance(seed) % 3 {
             0 => 0,
@@ -177,11 +175,11 @@ impl Platter {
     }
 }
 
-pub(super) fn locked(platter: &Mutex<Platter>) -> MutexGuard<'_, Platter> {
-    platter.lock().unwrap_or_else(PoisonError::into_inner)
+pub(super) fn locked(storage: &Mutex<Storage>) -> MutexGuard<'_, Storage> {
+    storage.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A number that looks like chance: splitmix64's finaliser.
+/// A pseudo-random number: the finaliser of splitmix64.
 pub fn chance(seed: u64) -> u64 {
     let mut mixed = seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -208,8 +206,8 @@ mod tests {
             let cut = disk.was_cut().unwrap();
             assert_eq!(cut.kept + cut.lost, 200);
             seen.insert(cut.kept.div_ceil(50));
-            let platter = locked(&disk.0);
-            let found: Vec<u8> = (0..300).map(|number| platter.read(number..number + 1)[0]).collect();
+            let storage = locked(&disk.0);
+            let found: Vec<u8> = (0..300).map(|number| storage.read(number..number + 1)[0]).collect();
             assert!(found[..100].iter().all(|byte| *byte == 1), "what was flushed is there: {found:?}");
             assert!(found[100..200].iter().all(|byte| [1, 2].contains(byte)), "the old or the new is there: {found:?}");
             assert_eq!(found.iter().filter(|byte| **byte == 2).count(), cut.kept);

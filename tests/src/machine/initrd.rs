@@ -1,5 +1,5 @@
-//! The file system that a kernel begins with: an archive in the format "newc" of cpio, with BusyBox for the commands of its
-//! first process. Programs are put in with the libraries that they are linked to.
+//! Builds an initramfs: a cpio archive in "newc" format, with BusyBox for the init script. Programs are added with
+//! their shared libraries.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -8,10 +8,10 @@ use std::process::Command;
 
 use super::Kernel;
 
-/// The commands; linked statically.
+/// The statically linked BusyBox.
 const BUSYBOX: &str = "/bin/busybox";
 
-/// What a disk and a network need, each after what it needs itself.
+/// The modules for disks and network, in dependency order.
 const MODULES: &[&str] = &[
     "virtio_ring",
     "virtio",
@@ -24,8 +24,8 @@ const MODULES: &[&str] = &[
     "virtio_net",
 ];
 
-/// The begin of the first process: kernel file systems, modules, the network.
-const BEGIN: &str = "#!/bin/busybox sh
+/// The start of the init script: kernel file systems, modules, network.
+const PRELUDE: &str = "#!/bin/busybox sh
 busybox=/bin/busybox
 $busybox mount -t devtmpfs dev /dev
 $busybox mount -t proc proc /proc
@@ -38,21 +38,20 @@ ip link set eth0 up
 ip route add default via 10.0.2.2
 ";
 
-const FOLDER: u32 = 0o040_755;
+const DIRECTORY: u32 = 0o040_755;
 const PROGRAM: u32 = 0o100_755;
 
-/// An archive in the making.
+/// An initramfs under construction.
 pub struct Initrd {
     archive: Vec<u8>,
-    folders: BTreeSet<PathBuf>,
+    directories: BTreeSet<PathBuf>,
     files: BTreeSet<PathBuf>,
 }
 
 impl Initrd {
-    /// One whose first process makes the machine's disks and network usable, and then does `script`, a script for BusyBox's
-    /// shell.
+    /// An initramfs whose init sets up disks and network, and then runs `script` in BusyBox's shell.
     pub fn new(kernel: &Kernel, script: &str) -> Self {
-        let mut made = Self { archive: Vec::new(), folders: BTreeSet::new(), files: BTreeSet::new() };
+        let mut made = Self { archive: Vec::new(), directories: BTreeSet::new(), files: BTreeSet::new() };
         for folder in ["dev", "proc", "sys", "tmp"] {
             made.folder(Path::new(folder));
         }
@@ -61,17 +60,17 @@ impl Initrd {
             made.module(kernel, name);
         }
         made.file("modules/order", MODULES.join(" ").as_bytes());
-        // When process 1 ends, the kernel panics, and the machine goes off.
-        made.file("init", format!("{BEGIN}{script}\n").as_bytes());
+        // When PID 1 exits, the kernel panics and the machine powers off.
+        made.file("init", format!("{PRELUDE}{script}\n").as_bytes());
         made
     }
 
-    /// Puts a module of the kernel in, as `/modules/NAME.ko`; the script loads it.
+    /// Adds a kernel module as `/modules/NAME.ko`, for the script to load.
     pub fn module(&mut self, kernel: &Kernel, name: &str) {
         self.file(&format!("modules/{name}.ko"), &std::fs::read(kernel.module(name)).expect("a module is read"));
     }
 
-    /// Puts a file in, which may be executed.
+    /// Adds an executable file.
     pub fn file(&mut self, path: &str, content: &[u8]) {
         let path = Path::new(path);
         if self.files.insert(path.to_owned()) {
@@ -80,7 +79,7 @@ impl Initrd {
         }
     }
 
-    /// Puts a program or a library in, without its symbols, and the libraries that it is linked to.
+    /// Adds a stripped program or library, and the libraries that it links to.
     pub fn program(&mut self, path: &str, from: &Path) {
         let stripped = tempfile::NamedTempFile::new().expect("a temporary file");
         let ran = Command::new("strip").arg("-o").arg(stripped.path()).arg(from).status();
@@ -103,10 +102,10 @@ impl Initrd {
 
     fn folder(&mut self, path: &Path) {
         let mut missing: Vec<PathBuf> = path.ancestors().map(Path::to_owned).collect();
-        missing.retain(|folder| !folder.as_os_str().is_empty() && !self.folders.contains(folder));
+        missing.retain(|folder| !folder.as_os_str().is_empty() && !self.directories.contains(folder));
         for folder in missing.into_iter().rev() {
-            self.entry(&folder, FOLDER, &[]);
-            self.folders.insert(folder);
+            self.entry(&folder, DIRECTORY, &[]);
+            self.directories.insert(folder);
         }
     }
 
@@ -137,8 +136,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_archive_has_each_folder_and_file_once() {
-        let mut made = Initrd { archive: Vec::new(), folders: BTreeSet::new(), files: BTreeSet::new() };
+    fn an_archive_has_each_directory_and_file_once() {
+        let mut made = Initrd { archive: Vec::new(), directories: BTreeSet::new(), files: BTreeSet::new() };
         made.file("lib/a/one", b"1");
         made.file("lib/a/one", b"1");
         made.file("lib/two", b"22");

@@ -1,11 +1,11 @@
-//! The network block device protocol, as much of it as one emulator on the same host needs to use a disk of the test's
-//! (<https://github.com/NetworkBlockDevice/nbd/blob/master/doc/proto.md>): the newer handshake, then reads, writes, flushes.
+//! A minimal network block device server for one local emulator: the newstyle handshake, reads, writes and flushes. See
+//! <https://github.com/NetworkBlockDevice/nbd/blob/master/doc/proto.md>.
 
 use std::io::{self, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::sync::Mutex;
 
-use super::disk::{Platter, SECTOR, locked};
+use super::disk::{SECTOR, Storage, locked};
 
 const OPTION_MAGIC: &[u8; 8] = b"IHAVEOPT";
 const OPTION_REPLY_MAGIC: u64 = 0x0003_e889_0455_65a9;
@@ -31,8 +31,8 @@ const FLUSH: u16 = 3;
 /// Errors, as the protocol numbers them.
 const INVALID: u32 = 22;
 
-/// The most that one request reads or writes, in bytes; the protocol's customary limit.
-const MOST: u32 = 32 << 20;
+/// The maximum size of one request in bytes; the protocol's customary limit.
+const MAX_REQUEST: u32 = 32 << 20;
 
 fn bytes<const N: usize>(stream: &mut impl Read) -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
@@ -45,7 +45,7 @@ fn number(stream: &mut impl Read) -> io::Result<u32> {
 }
 
 fn many(stream: &mut impl Read, length: u32) -> io::Result<Vec<u8>> {
-    if length > MOST {
+    if length > MAX_REQUEST {
         return Err(io::Error::other("a message that is too large"));
     }
     let mut bytes = vec![0; length as usize];
@@ -53,11 +53,11 @@ fn many(stream: &mut impl Read, length: u32) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Serves a disk until the emulator goes; from the disk's next life on nothing is done and nothing answered.
-pub fn serve(stream: UnixStream, platter: &Mutex<Platter>, life: u64) -> io::Result<()> {
+/// Serves a disk until the emulator disconnects. After a power cut, requests are neither executed nor answered.
+pub fn serve(stream: UnixStream, storage: &Mutex<Storage>, generation: u64) -> io::Result<()> {
     let mut output = stream.try_clone()?;
     let mut input = BufReader::new(stream);
-    if !greet(&mut input, &mut output, locked(platter).size())? {
+    if !greet(&mut input, &mut output, locked(storage).size())? {
         return Ok(());
     }
     loop {
@@ -72,19 +72,19 @@ pub fn serve(stream: UnixStream, platter: &Mutex<Platter>, life: u64) -> io::Res
         let written = if kind == WRITE { many(&mut input, length)? } else { Vec::new() };
         let mut reply = [&REPLY_MAGIC.to_be_bytes()[..], &0_u32.to_be_bytes(), &cookie].concat();
         {
-            let mut platter = locked(platter);
-            if platter.life != life {
+            let mut storage = locked(storage);
+            if storage.generation != generation {
                 continue;
             }
-            match (kind, platter.range(offset, length)) {
-                (READ, Some(sectors)) => reply.extend(platter.read(sectors)),
-                (WRITE, Some(sectors)) => platter.write(sectors, &written),
-                (FLUSH, _) => platter.flush(),
+            match (kind, storage.range(offset, length)) {
+                (READ, Some(sectors)) => reply.extend(storage.read(sectors)),
+                (WRITE, Some(sectors)) => storage.write(sectors, &written),
+                (FLUSH, _) => storage.flush(),
                 (DISCONNECT, _) => return Ok(()),
                 _ => reply[4..8].copy_from_slice(&INVALID.to_be_bytes()),
             }
-            // The flush may have been the end.
-            if platter.life != life {
+            // The flush may have triggered the power cut.
+            if storage.generation != generation {
                 continue;
             }
         }
@@ -92,9 +92,9 @@ pub fn serve(stream: UnixStream, platter: &Mutex<Platter>, life: u64) -> io::Res
     }
 }
 
-/// The handshake; whether requests follow.
+/// Performs the handshake, and returns whether requests follow.
 fn greet(input: &mut impl Read, output: &mut impl Write, size: u64) -> io::Result<bool> {
-    // The newer handshake, without a gap of zeros.
+    // The fixed newstyle handshake, without zero padding.
     output.write_all(&[b"NBDMAGIC", &OPTION_MAGIC[..], &3_u16.to_be_bytes()].concat())?;
     let _flags = number(input)?;
     loop {
@@ -112,9 +112,9 @@ fn greet(input: &mut impl Read, output: &mut impl Write, size: u64) -> io::Resul
         match option {
             GO => {
                 reply(INFORMATION, &[&0_u16.to_be_bytes()[..], &size.to_be_bytes(), &FLAGS.to_be_bytes()].concat())?;
-                // The smallest, the best and the largest request.
+                // The minimum, preferred and maximum request size.
                 let sector = (SECTOR as u32).to_be_bytes();
-                reply(INFORMATION, &[&3_u16.to_be_bytes()[..], &sector, &sector, &MOST.to_be_bytes()].concat())?;
+                reply(INFORMATION, &[&3_u16.to_be_bytes()[..], &sector, &sector, &MAX_REQUEST.to_be_bytes()].concat())?;
                 reply(ACKNOWLEDGED, &[])?;
                 return Ok(true);
             }

@@ -21,9 +21,9 @@ use tokio::sync::{Notify, watch};
 use super::Counts;
 use super::pushed::{Assignment, Pushed};
 
-/// The pause before anything is tried again, with as much jitter.
-const PAUSE: Duration = Duration::from_millis(200);
-/// The most updates in one batch, as the client's.
+/// The delay before a retry, and the maximum jitter that is added to it.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// The maximum number of updates in a batch, as in the client.
 const BATCH: usize = 1024;
 
 /// A node.
@@ -43,7 +43,7 @@ pub struct Node {
 struct Held {
     /// Every allocation here, with the status that its task has.
     allocations: HashMap<AllocationId, KnownAllocation>,
-    /// What has to be told.
+    /// Updates that have yet to be sent.
     waiting: Vec<AllocationUpdate>,
     seen: bool,
 }
@@ -52,7 +52,7 @@ impl Node {
     /// The node of a number.
     pub fn new(number: usize, servers: Arc<dyn Connection>, counts: Arc<Counts>, runtime: Runtime) -> Arc<Self> {
         let mut id = [0; 16];
-        // Spread, as random ids are.
+        // Spread evenly, as random IDs are.
         id[..8].copy_from_slice(&(number as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes());
         id[8..].copy_from_slice(&(number as u64).to_be_bytes());
         Arc::new(Self {
@@ -74,10 +74,10 @@ impl Node {
 
     async fn failed(&self) {
         Counts::add(&self.counts.failures, 1);
-        tokio::time::sleep(PAUSE + self.runtime.seeds.jitter(PAUSE)).await;
+        tokio::time::sleep(RETRY_DELAY + self.runtime.seeds.jitter(RETRY_DELAY)).await;
     }
 
-    /// What the node tells of itself: room for some hundred small allocations.
+    /// The node's registration, with capacity for a few hundred small allocations.
     fn describe(&self) -> nomadd_model::Node {
         let mut node = nomadd_model::Node {
             id: self.id,
@@ -124,7 +124,7 @@ impl Node {
         node
     }
 
-    /// Registers, then sends heartbeats; registers anew when a server does not know the node.
+    /// Registers, then sends heartbeats. Registers again if a server does not know the node.
     pub async fn keep_registered(self: Arc<Self>) {
         let request = NodeRegisterRequest { node: self.describe(), secret: self.secret };
         loop {
@@ -146,7 +146,7 @@ impl Node {
                 *count += 1;
             });
             loop {
-                let rest = (ttl / 2).max(PAUSE);
+                let rest = (ttl / 2).max(RETRY_DELAY);
                 tokio::time::sleep(rest + self.runtime.seeds.jitter(rest / 8)).await;
                 let request = NodeHeartbeatRequest { node_id: self.id, secret: self.secret, status: NodeStatus::Ready };
                 match call::<_, NodeHeartbeatResponse>(&*self.servers, Method::NodeHeartbeat, &request).await {
@@ -154,7 +154,7 @@ impl Node {
                     Ok(answer) => ttl = answer.heartbeat_ttl.to_std(),
                     Err(_) => {
                         self.failed().await;
-                        ttl = PAUSE;
+                        ttl = RETRY_DELAY;
                     }
                 }
             }
@@ -167,7 +167,7 @@ impl Node {
         let _known = registered.wait_for(|count| *count > 0).await;
     }
 
-    /// Takes what servers push.
+    /// Receives the allocations that servers push.
     pub async fn keep_subscribed(self: Arc<Self>) {
         self.is_registered().await;
         loop {
@@ -211,13 +211,13 @@ impl Node {
             let wanted = assignment.desired_status == DesiredStatus::Run;
             let client_status = match held.allocations.get(&assignment.id).map(|known| known.client_status) {
                 Some(ClientStatus::Running) if !wanted => {
-                    held.waiting.push(told(&assignment, ClientStatus::Complete, now));
+                    held.waiting.push(allocation_update(&assignment, ClientStatus::Complete, now));
                     Counts::add(&self.counts.stopped, 1);
                     ClientStatus::Complete
                 }
                 Some(status) => status,
                 None if wanted && !assignment.client_status.is_terminal() => {
-                    held.waiting.push(told(&assignment, ClientStatus::Running, now));
+                    held.waiting.push(allocation_update(&assignment, ClientStatus::Running, now));
                     ClientStatus::Running
                 }
                 None => assignment.client_status,
@@ -231,8 +231,8 @@ impl Node {
         self.changed.notify_one();
     }
 
-    /// Tells servers what became of allocations, one batch at a time.
-    pub async fn keep_telling(self: Arc<Self>) {
+    /// Sends allocation updates to the servers, one batch at a time.
+    pub async fn send_updates(self: Arc<Self>) {
         self.is_registered().await;
         loop {
             let changed = self.changed.notified();
@@ -246,7 +246,7 @@ impl Node {
                 continue;
             }
             let running = updates.iter().filter(|update| update.client_status == ClientStatus::Running).count();
-            // Until this batch is acknowledged no other goes: nothing is lost, and the order is kept.
+            // Only one batch is in flight, so updates are neither lost nor reordered.
             let request = NodeAllocationUpdateRequest { node_id: self.id, secret: self.secret, updates, number: 0 };
             let method = Method::NodeUpdateAllocations;
             while call::<_, NodeAllocationUpdateResponse>(&*self.servers, method, &request).await.is_err() {
@@ -257,8 +257,8 @@ impl Node {
         }
     }
 
-    /// Holds the control stream; opens no tunnels, as there is nothing behind them.
-    pub async fn keep_offering(self: Arc<Self>) {
+    /// Holds the control stream. It opens no tunnels, since the node has no API.
+    pub async fn hold_control_stream(self: Arc<Self>) {
         self.is_registered().await;
         let Ok(request) = encode(&NodeControlRequest { node_id: self.id, secret: self.secret }) else { return };
         loop {
@@ -270,8 +270,8 @@ impl Node {
     }
 }
 
-/// What the client tells of an allocation whose tasks run, or were stopped: the events are those of a real task.
-fn told(assignment: &Assignment, status: ClientStatus, now: Time) -> AllocationUpdate {
+/// The update for an allocation whose tasks run or were stopped, with the events of a real task.
+fn allocation_update(assignment: &Assignment, status: ClientStatus, now: Time) -> AllocationUpdate {
     let runs = status == ClientStatus::Running;
     let mut kinds = vec![TaskEventKind::Received, TaskEventKind::Setup, TaskEventKind::Started];
     if !runs {

@@ -1,5 +1,5 @@
-//! What a simulated node reads of the messages that servers push: the few fields that it acts on; the rest is skipped, so
-//! that the simulation takes little of the processors that it shares with what is measured.
+//! The few fields of pushed messages that a simulated node needs. Skipping the rest saves CPU, which the simulation
+//! shares with the servers under measurement.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ pub struct Assigned {
     pub allocation: Assignment,
 }
 
-/// What counts of an allocation.
+/// The fields of an allocation that the simulation uses.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct Assignment {

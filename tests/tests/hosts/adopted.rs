@@ -1,5 +1,4 @@
-//! Tasks of every driver after another agent has taken them back: commands run in them at a terminal, signals reach them, they
-//! have figures, start again when they are asked to, and run out of memory as before.
+//! Adopted tasks of every driver: exec with a terminal, signals, statistics, restarts and OOM kills work as before.
 
 use nomadd_tests::image::Registry;
 use nomadd_tests::lab::{Lab, on_hosts};
@@ -30,15 +29,15 @@ plugin "qemu" {
 }
 "#;
 
-/// Takes memory without end as soon as it is told to.
-const EATS: &str = "trap 'echo signalled' USR1\nuntil [ -e $NOMAD_TASK_DIR/eat ]; do sleep 0.1; done\n\
+/// Allocates memory without bound once a trigger file appears.
+const MEMORY_HOG: &str = "trap 'echo signalled' USR1\nuntil [ -e $NOMAD_TASK_DIR/eat ]; do sleep 0.1; done\n\
     x=0123456789abcdef; while :; do x=$x$x; done";
 
-/// Makes an archive whose program every Java has.
+/// Creates a JAR whose main class is part of every JRE.
 const ARCHIVE: &str = "import zipfile\nwith zipfile.ZipFile('/srv/waits.jar', 'w') as archive:\n    \
     archive.writestr('META-INF/MANIFEST.MF', 'Manifest-Version: 1.0\\nMain-Class: sun.security.tools.keytool.Main\\n')";
 
-/// Runs a command in a task as somebody at a terminal does, makes the window smaller, and ends the command with Ctrl-C.
+/// Runs a command in a task on a pseudo-terminal, shrinks the window, and stops the command with Ctrl-C.
 const TERMINAL: &str = r#"import fcntl, os, pty, struct, sys, termios
 def resize(of, rows, columns):
     fcntl.ioctl(of, termios.TIOCSWINSZ, struct.pack("HHHH", rows, columns, 0, 0))
@@ -62,7 +61,7 @@ except OSError:
 sys.exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
 "#;
 
-/// A job of this driver by its name.
+/// A job for this driver, named after it.
 fn of(driver: &str, config: &Value, memory: u32) -> Value {
     let mut body = job(driver, "service", &[("t", "")]);
     let group = &mut body["Job"]["TaskGroups"][0];
@@ -82,7 +81,7 @@ fn of(driver: &str, config: &Value, memory: u32) -> Value {
 }
 
 #[test]
-fn tasks_of_every_driver_are_all_that_they_were_to_the_next_agent() {
+fn adopted_tasks_of_every_driver_keep_all_operations() {
     on_hosts(adopted);
 }
 
@@ -92,11 +91,11 @@ async fn adopted(lab: Lab) {
     let image = registry.push("eats:1", "", &[]);
     host.run(&["python3", "-c", ARCHIVE]).await.ok();
     host.sh("mkfifo -m 666 /srv/never && truncate -s 1M /srv/disk.img").await;
-    let shell = json!({ "command": "/bin/sh", "args": ["-c", EATS] });
-    let contained = json!({ "image": image, "command": "/bin/sh", "args": ["-c", EATS] });
+    let shell = json!({ "command": "/bin/sh", "args": ["-c", MEMORY_HOG] });
+    let contained = json!({ "image": image, "command": "/bin/sh", "args": ["-c", MEMORY_HOG] });
     // It waits for a certificate that never comes.
     let java = json!({ "jar_path": "/files/waits.jar", "args": ["-printcert", "-file", "/files/never"] });
-    // What it is sent, and what it then says.
+    // The signal that each task is sent, and what it then prints.
     let mut tasks = vec![
         ("raw_exec", shell.clone(), 32, "SIGUSR1", "signalled"),
         ("exec", shell, 32, "SIGUSR1", "signalled"),
@@ -127,7 +126,7 @@ async fn adopted(lab: Lab) {
             if used.is_some_and(|bytes| bytes > 0) { Ok(()) } else { Err(stats.to_string()) }
         })
         .await;
-        // A machine has no place for commands of the host.
+        // A virtual machine does not support exec.
         if *driver != "qemu" {
             host.run(&["timeout", "300", "python3", "-c", TERMINAL, id]).await.code(8);
         }
@@ -155,7 +154,7 @@ async fn adopted(lab: Lab) {
             ["nomadctl", "alloc", "exec", "-i=false", "-t=false", id, "/bin/sh", "-c", "touch $NOMAD_TASK_DIR/eat"];
         until(&format!("{driver} is told"), || async {
             let told = host.run(&eat).await;
-            // It may be killed with the task that it has told.
+            // The command may be killed along with the task that it triggered.
             if matches!(told.code, 0 | 137) { Ok(()) } else { Err(told) }
         })
         .await;

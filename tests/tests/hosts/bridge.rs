@@ -1,5 +1,5 @@
-//! Groups with a network of their own on a host of its own: ports lead in, loopbacks are apart, the agent dies and comes again,
-//! ports are taken, plugins fail; in the end nothing is left.
+//! Bridge networking on a lab host: port mapping, separate loopbacks, agent restarts, port conflicts, failing plugins,
+//! and complete clean-up.
 
 use nomadd_api::Request;
 use nomadd_tests::lab::{Booted, Host, Lab, on_hosts, running};
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 const AGENT: &str = "data_dir = \"/tmp/data\"\nserver {\n  enabled = true\n}\nplugin \"raw_exec\" {\n  config {\n    enabled = true\n  }\n}\n";
 
-/// Says a word to whoever connects to an address and port, which are texts that the client interpolates.
+/// A task that sends a word to each connection. The client interpolates the address and port.
 fn greeter(address: &str, port: &str, word: &str) -> Value {
     let script = "import socket as s, sys\nl=s.socket(); l.setsockopt(s.SOL_SOCKET,s.SO_REUSEADDR,1)\n\
         l.bind((sys.argv[1], int(sys.argv[2]))); l.listen()\nwhile True:\n  c,_=l.accept(); c.recv(9999); c.sendall(sys.argv[3].encode()); c.close()";
@@ -55,7 +55,7 @@ async fn register(host: &Host, job: &Value) {
     let _answer: Value = host.ask(Request::put("/v1/jobs").json(job).unwrap()).await.unwrap();
 }
 
-/// The newest allocation of a group of a job, whole, once it is so.
+/// Waits until the newest allocation of a group satisfies a predicate, and returns it.
 async fn becomes(host: &Host, job: &str, group: &str, what: &str, is_so: impl Fn(&Value) -> bool) -> Value {
     until(&format!("{job}.{group} {what}"), || async {
         let stubs = host.get(&format!("/v1/job/{job}/allocations")).await?;
@@ -73,8 +73,8 @@ fn runs(allocation: &Value) -> bool {
     allocation["ClientStatus"] == "running"
 }
 
-/// What somebody outside of the host hears at its port.
-async fn hears(host: &Host, port: u16, word: &str) {
+/// Waits until a connection from outside the host to its port receives the word.
+async fn receives(host: &Host, port: u16, word: &str) {
     let url = format!("http://{}:{port}/", host.address());
     until(&format!("{url} says {word}"), || async {
         let asked =
@@ -85,8 +85,8 @@ async fn hears(host: &Host, port: u16, word: &str) {
     .await;
 }
 
-/// What networks of allocations leave on a host; "" when it is clean.
-fn left(host: &Host) -> String {
+/// Leftovers of allocation networks on a host; "" when it is clean.
+fn leftovers(host: &Host) -> String {
     let lines = [
         "ip -o link show type veth | grep -v ' eth0'",
         "iptables -t nat -S | grep -- --to-destination",
@@ -100,7 +100,7 @@ fn left(host: &Host) -> String {
 
 async fn clean(host: &Host) {
     until("nothing is left", || async {
-        let left = left(host);
+        let left = leftovers(host);
         if left.is_empty() { Ok(()) } else { Err(format!("{left}\n{}", host.log("agent"))) }
     })
     .await;
@@ -129,9 +129,9 @@ async fn apart(lab: Lab) {
     let first = becomes(&host, "web", "fixed", "runs", runs).await;
     let second = becomes(&host, "web", "drawn", "runs", runs).await;
     let third = becomes(&host, "web", "inner", "runs", runs).await;
-    hears(&host, 8080, "first").await;
+    receives(&host, 8080, "first").await;
     let drawn = second["AllocatedResources"]["Shared"]["Ports"][0]["Value"].as_u64().unwrap();
-    hears(&host, u16::try_from(drawn).unwrap(), "second").await;
+    receives(&host, u16::try_from(drawn).unwrap(), "second").await;
 
     let address = first["NetworkStatus"]["Address"].as_str().unwrap().to_owned();
     assert!(address.starts_with("172.26.") && first["NetworkStatus"]["InterfaceName"] == "eth0", "{first}");
@@ -163,16 +163,16 @@ async fn apart(lab: Lab) {
     let outside = host.run(&["curl", "-sS", "--max-time", "5", "http://127.0.0.1:80/"]).await;
     assert_ne!(outside.code, 0, "{outside:?}");
 
-    // The agent dies; what it set up goes on, and the next one knows it.
+    // The agent is killed; its networks keep working, and the next agent adopts them.
     host.kill("agent");
-    hears(&host, 8080, "first").await;
+    receives(&host, 8080, "first").await;
     host.start("agent", "-config=/tmp/agent.hcl");
     let again = becomes(&host, "web", "fixed", "runs", runs).await;
     assert_eq!((id(&again), &again["NetworkStatus"]), (id(&first), &first["NetworkStatus"]));
-    hears(&host, 8080, "first").await;
+    receives(&host, 8080, "first").await;
     let node = host.get("/v1/nodes").await.unwrap()[0]["ID"].as_str().unwrap().to_owned();
     host.ctl(&["alloc", "restart", &id(&first)]).await.ok();
-    hears(&host, 8080, "first").await;
+    receives(&host, 8080, "first").await;
     let node = host.get(&format!("/v1/node/{node}")).await.unwrap();
     let modes: Vec<_> =
         node["NodeResources"]["Networks"].as_array().unwrap().iter().map(|n| n["Mode"].clone()).collect();
@@ -240,7 +240,7 @@ async fn named(lab: Lab) {
     group["Tasks"][0]["Driver"] = json!("exec");
     register(&host, &job("web", &[group])).await;
     let allocation = becomes(&host, "web", "g", "runs", runs).await;
-    hears(&host, 8081, "isolated").await;
+    receives(&host, 8081, "isolated").await;
     let id = allocation["ID"].as_str().unwrap();
     let address = allocation["NetworkStatus"]["Address"].as_str().unwrap();
     let asked = ["/etc/hosts", "/etc/resolv.conf", "/etc/hostname", "/proc/sys/kernel/hostname"];
@@ -260,8 +260,8 @@ async fn named(lab: Lab) {
     clean(&host).await;
 }
 
-/// What a host hears at one of its own addresses.
-async fn hears_itself(host: &Host, address: &str, word: &str) {
+/// Waits until a connection from the host to one of its own addresses receives the word.
+async fn receives_locally(host: &Host, address: &str, word: &str) {
     until(&format!("{address} says {word}"), || async {
         let asked = host.run(&["curl", "-sS", "--http0.9", "--max-time", "5", &format!("http://{address}/")]).await;
         if asked.out == word { Ok(()) } else { Err(asked) }
@@ -306,8 +306,8 @@ async fn chosen(lab: Lab) {
     }
     let [alias, _, six, mine, alone] = &found[..] else { panic!("{found:?}") };
 
-    hears_itself(&host, "10.88.0.1:8082", "alias").await;
-    hears_itself(&host, "10.88.0.1:8083", "led").await;
+    receives_locally(&host, "10.88.0.1:8082", "alias").await;
+    receives_locally(&host, "10.88.0.1:8083", "led").await;
     for port in [8082, 8083] {
         let elsewhere = host.run(&["curl", "-sS", "--max-time", "5", &format!("http://10.77.0.1:{port}/")]).await;
         assert_ne!(elsewhere.code, 0, "{elsewhere:?}");
@@ -321,7 +321,7 @@ async fn chosen(lab: Lab) {
     }
     let inside = mine["NetworkStatus"]["Address"].as_str().unwrap();
     assert!(inside.starts_with("172.26.200."), "{inside}");
-    hears_itself(&host, &format!("{inside}:80"), "mine").await;
+    receives_locally(&host, &format!("{inside}:80"), "mine").await;
     let devices = host.ctl(&["alloc", "exec", alone["ID"].as_str().unwrap(), "/bin/cat", "/proc/net/dev"]).await.ok();
     assert!(devices.lines().count() == 3 && devices.contains("lo:"), "only a loopback device: {devices}");
     stop(&host, "web").await;
@@ -329,7 +329,7 @@ async fn chosen(lab: Lab) {
 }
 
 #[test]
-fn a_port_that_another_program_holds_is_told_before_the_task_starts() {
+fn a_port_in_use_is_reported_before_the_task_starts() {
     on_hosts(taken);
 }
 
@@ -368,17 +368,17 @@ async fn taken(lab: Lab) {
         };
         becomes(&host, "web", group, "tells who has its port", is_told).await;
     }
-    // The program ends, and the next try has the port.
+    // After the program exits, the next attempt gets the port.
     host.sh(&format!("kill {}", pid.trim()));
     for (group, port) in [("tcp", 9090), ("udp", 9091)] {
         becomes(&host, "web", group, "runs", runs).await;
-        hears(&host, port, group).await;
+        receives(&host, port, group).await;
     }
     stop(&host, "web").await;
 }
 
 #[test]
-fn a_plugin_that_fails_fails_the_allocation_with_its_words() {
+fn a_failing_plugin_fails_the_allocation_with_its_message() {
     on_hosts(failing);
 }
 
@@ -398,7 +398,7 @@ async fn failing(lab: Lab) {
     let text = event["DisplayMessage"].as_str().unwrap();
     assert!(text.contains("\"portmap\" failed: the firewall is closed"), "{text}");
     clean(&host).await;
-    // A group without a network is none the worse.
+    // A group without a network is unaffected.
     register(
         &host,
         &job("plain", &[group(&lab, "g", &json!({}), &json!({ "command": "/bin/sleep", "args": ["1000"] }))]),

@@ -1,15 +1,15 @@
-//! The clocks of hosts jump, forward and back by an hour, while jobs run and somebody writes. Agents see a clock of their own by
-//! libfaketime, as all hosts of a machine share the kernel's; monotonic time goes on as it does when a real clock is set.
+//! Host clocks jump forward and back by an hour under a write workload. All lab hosts share the kernel's clock, so
+//! agents get their own through libfaketime. Monotonic time is unaffected, as when a real clock is set.
 
-use nomadd_tests::lab::{Fleet, Host, Lab, Writer, on_hosts};
+use nomadd_tests::lab::{Host, Lab, LabCluster, Writer, on_hosts};
 
 use super::deaths::undisturbed;
 
-/// Where a host's agent finds how far its clock is off, in seconds.
+/// The file with a host's clock offset, in seconds.
 const CLOCK: &str = "clock";
 
 fn set(host: &Host, seconds: i64) {
-    // In one step: half a file would be another time.
+    // Replaced atomically, since a partial file would be a different offset.
     host.file("clock.new", &format!("{seconds:+}\n"));
     std::fs::rename(host.path("clock.new"), host.path(CLOCK)).unwrap();
 }
@@ -20,14 +20,14 @@ fn nothing_is_lost_and_no_task_is_touched_while_clocks_jump() {
 }
 
 async fn jumps(lab: Lab) {
-    let fleet = Fleet::form(lab, 3, 5, |_| ()).await;
+    let fleet = LabCluster::form(lab, 3, 5, |_| ()).await;
     fleet.service("web", 10).await;
     for host in fleet.all() {
         set(host, 0);
-        Fleet::kill(host);
+        LabCluster::kill(host);
         let library = "LD_PRELOAD=/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
         let options = "FAKETIME_DONT_FAKE_MONOTONIC=1 FAKETIME_CACHE_DURATION=1";
-        Fleet::start_with(host, &format!("{library} FAKETIME_TIMESTAMP_FILE=/tmp/{CLOCK} {options}"));
+        LabCluster::start_with(host, &format!("{library} FAKETIME_TIMESTAMP_FILE=/tmp/{CLOCK} {options}"));
     }
     let writer = Writer::start(&fleet);
     undisturbed(&fleet, &writer, "the beginning").await;
@@ -44,14 +44,14 @@ async fn jumps(lab: Lab) {
         }
         seen(&fleet.clients[0], seconds).await;
         undisturbed(&fleet, &writer, &format!("the clocks of others {what}")).await;
-        // Whoever leads then has another clock than those who vote.
+        // Any leader then has a different clock than its followers.
         fleet.all().for_each(|host| set(host, 0));
     }
     let (count, failures) = writer.finish(&fleet).await;
     println!("{count} writes were acknowledged; these were not: {failures:#?}");
 }
 
-/// Waits until the agent of a host has seen its clock: its metrics say another time.
+/// Waits until the timestamp in an agent's metrics shows the offset.
 async fn seen(host: &Host, seconds: i64) {
     nomadd_tests::until("the agent has seen its clock", || async {
         let metrics = host.get("/v1/metrics").await?;

@@ -1,5 +1,5 @@
-//! Containers on a host with systemd: each is a unit with its limits, has what its config and its image ask for, outlives the
-//! agent, and is ended in order also by systemd itself.
+//! Containers on a systemd host: each is a unit with its limits, follows its config and image, outlives the agent, and
+//! stops gracefully when systemd stops it.
 
 use nomadd_api::Request;
 use nomadd_tests::image::Registry;
@@ -31,7 +31,7 @@ async fn register(host: &Booted, job: &Value) {
 }
 
 #[test]
-fn a_container_is_a_unit_with_its_limits_and_its_images_wishes() {
+fn a_container_is_a_unit_with_its_limits_and_image_settings() {
     on_hosts(contained);
 }
 

@@ -1,28 +1,28 @@
-//! Agents are killed, one, some and all, and restarted one after the other, while jobs run and somebody writes.
+//! Kills one, several and all agents, and restarts them in turn, while jobs run under a write workload.
 
 use std::time::Duration;
 
-use nomadd_tests::lab::{Fleet, Lab, Writer, on_hosts};
+use nomadd_tests::lab::{Lab, LabCluster, Writer, on_hosts};
 use nomadd_tests::until;
 
-use super::network::calm_for;
+use super::network::assert_stable_for;
 
 /// How many tasks of the service there are.
 const TASKS: usize = 10;
-/// Longer than a node that is missed has to come back.
+/// Longer than the grace period of a missing node.
 const LATE: Duration = Duration::from_secs(25);
 
-/// All is as it was: desired runs, in the processes that ran before, and nothing acknowledged is lost.
-pub async fn undisturbed(fleet: &Fleet, writer: &Writer, what: &str) {
+/// Asserts that the desired tasks still run in the same processes, and that no acknowledged write is lost.
+pub async fn undisturbed(fleet: &LabCluster, writer: &Writer, what: &str) {
     settled(fleet, writer, what, TASKS).await;
 }
 
-/// The same after so many starts of the service's tasks since the beginning.
-pub async fn settled(fleet: &Fleet, writer: &Writer, what: &str, starts: usize) {
+/// The same, given the total number of starts of the service's tasks.
+pub async fn settled(fleet: &LabCluster, writer: &Writer, what: &str, starts: usize) {
     println!("== {what}: checking");
     fleet.leader().await;
     fleet.ready().await;
-    writer.goes_on().await;
+    writer.until_acknowledged().await;
     fleet.voters(3).await;
     fleet.members().await;
     fleet.runs("web", TASKS).await;
@@ -43,42 +43,42 @@ fn nothing_is_lost_and_no_task_is_touched_while_agents_die() {
 }
 
 async fn deaths(lab: Lab) {
-    let fleet = Fleet::form(lab, 3, 5, |_| ()).await;
+    let fleet = LabCluster::form(lab, 3, 5, |_| ()).await;
     fleet.service("web", TASKS).await;
     let writer = Writer::start(&fleet);
     undisturbed(&fleet, &writer, "the beginning").await;
 
     let leader = fleet.leader().await;
-    Fleet::kill(&fleet.servers[leader]);
-    writer.goes_on().await;
-    Fleet::start(&fleet.servers[leader]);
+    LabCluster::kill(&fleet.servers[leader]);
+    writer.until_acknowledged().await;
+    LabCluster::start(&fleet.servers[leader]);
     undisturbed(&fleet, &writer, "the death of the leader").await;
 
     let follower = (fleet.leader().await + 1) % 3;
-    Fleet::kill(&fleet.servers[follower]);
-    writer.goes_on().await;
-    Fleet::start(&fleet.servers[follower]);
+    LabCluster::kill(&fleet.servers[follower]);
+    writer.until_acknowledged().await;
+    LabCluster::start(&fleet.servers[follower]);
     undisturbed(&fleet, &writer, "the death of a follower").await;
 
     for host in fleet.all() {
-        Fleet::kill(host);
+        LabCluster::kill(host);
     }
     for host in fleet.all() {
-        Fleet::start(host);
+        LabCluster::start(host);
     }
     undisturbed(&fleet, &writer, "the death of all").await;
     fleet.voters(3).await;
 
-    fleet.all().for_each(Fleet::kill);
-    fleet.servers.iter().for_each(Fleet::start);
+    fleet.all().for_each(LabCluster::kill);
+    fleet.servers.iter().for_each(LabCluster::start);
     fleet.leader().await;
-    calm_for(&fleet, LATE).await;
-    fleet.clients.iter().for_each(Fleet::start);
+    assert_stable_for(&fleet, LATE).await;
+    fleet.clients.iter().for_each(LabCluster::start);
     undisturbed(&fleet, &writer, "a start of the servers long before the clients").await;
 
     for host in fleet.all() {
-        Fleet::stop(host).await;
-        Fleet::start(host);
+        LabCluster::stop(host).await;
+        LabCluster::start(host);
         until("it is back", || host.get("/v1/agent/self")).await;
         fleet.leader().await;
         fleet.ready().await;
@@ -90,14 +90,14 @@ async fn deaths(lab: Lab) {
     println!("{count} writes were acknowledged; these were not: {failures:#?}");
 }
 
-/// The disk of a server that is full: of a follower nobody notices, of the leader writes are refused or go to another.
+/// A full disk on a follower has no effect; on the leader, writes are rejected or go to a new leader.
 #[test]
 fn a_full_disk_refuses_writes_and_loses_nothing() {
     on_hosts(full_disk);
 }
 
 async fn full_disk(lab: Lab) {
-    let fleet = Fleet::form(lab, 3, 1, |server| server.disk("/tmp/data", 300)).await;
+    let fleet = LabCluster::form(lab, 3, 1, |server| server.disk("/tmp/data", 300)).await;
     fleet.service("web", 2).await;
     let writer = Writer::start(&fleet);
     for which in ["follower", "leader"] {
@@ -105,10 +105,10 @@ async fn full_disk(lab: Lab) {
         let leader = fleet.leader().await;
         let full = &fleet.servers[if which == "leader" { leader } else { (leader + 1) % 3 }];
         full.fill("/tmp/data");
-        // Its reads go on.
+        // It still serves reads.
         until("the full server answers a read", || full.get("/v1/namespaces?stale")).await;
         if which == "follower" {
-            writer.goes_on().await;
+            writer.until_acknowledged().await;
         } else {
             let failed = writer.failures().len();
             let acknowledged = writer.count();
@@ -126,22 +126,22 @@ async fn full_disk(lab: Lab) {
         }
         assert_eq!(full.sh("pgrep -c -x nomadd").trim(), "1", "it has ended: {}", full.log("agent"));
         full.unfill("/tmp/data");
-        writer.goes_on().await;
+        writer.until_acknowledged().await;
         fleet.leader().await;
         fleet.ready().await;
         fleet.runs("web", 2).await;
         fleet.starts().none_twice();
         writer.verify(&fleet).await;
     }
-    // Nothing of the lack is on disk: all start again.
+    // The full disk left no damage: all servers restart.
     for server in &fleet.servers {
-        Fleet::kill(server);
+        LabCluster::kill(server);
     }
     for server in &fleet.servers {
-        Fleet::start(server);
+        LabCluster::start(server);
     }
     fleet.leader().await;
-    writer.goes_on().await;
+    writer.until_acknowledged().await;
     let (count, failures) = writer.finish(&fleet).await;
     println!("{count} writes were acknowledged; these were not: {failures:#?}");
 }

@@ -1,4 +1,4 @@
-//! `nomadctl doctor` on a host of its own: without an agent, with one, with a program on its port, with a secret that is open.
+//! `nomadctl doctor` on a lab host: without an agent, with one, with its port in use, with a world-readable secret.
 
 use nomadd_tests::lab::{Lab, on_hosts};
 use nomadd_tests::until;
@@ -8,7 +8,7 @@ const AGENT: &str = "data_dir = \"/tmp/data\"\nserver {\n  enabled = true\n}\ncl
 const DOCTOR: [&str; 2] = ["doctor", "-config=/tmp/agent.hcl"];
 
 #[test]
-fn the_doctor_tells_what_is_well_what_is_not_and_how_to_repair_it() {
+fn doctor_reports_problems_and_their_remedies() {
     on_hosts(doctor);
 }
 

@@ -1,5 +1,5 @@
-//! The flow first-cluster as people wrote it down: three servers by hand, `server join`, two clients, a job of three; then
-//! a client dies, one is drained, the leader dies, one leaves and comes again. The user interface is left out.
+//! The first-cluster scenario without its UI steps: three servers, `server join`, two clients, a job of three. Then a
+//! client dies, one is drained, the leader dies, and a server leaves and rejoins.
 
 use nomadd_tests::ctl::{table, value};
 use nomadd_tests::lab::{Host, Lab, on_hosts, running};
@@ -81,7 +81,7 @@ async fn first_cluster(lab: Lab) {
     for server in &servers {
         answers(server, &[]).await;
     }
-    // Nobody leads before they know each other, and that is said.
+    // There is no leader before the servers have joined, and the error says so.
     let alone = servers[0].ctl(&["job", "status"]).await.code(1);
     assert!(alone.err.contains("No cluster leader"), "{}", alone.err);
     for server in &servers[1..] {
@@ -98,7 +98,7 @@ async fn first_cluster(lab: Lab) {
         .await;
     }
 
-    // A name that stands already.
+    // A duplicate name.
     let twin = lab.host("twin");
     twin.file("server.hcl", SERVER);
     twin.start("agent", "-config=server.hcl");
@@ -184,7 +184,7 @@ async fn first_cluster(lab: Lab) {
     let status = third.ctl(&["alloc", "status", on_client[0], id]).await.ok();
     assert_eq!(value(&status, "Client Status"), "running");
 
-    // The leader is killed: nothing that runs is touched.
+    // The leader is killed; running tasks are unaffected.
     let leader = until("somebody leads", || async {
         let shown = servers[0].ctl(&["server", "members"]).await;
         let members = shown.rows("Name");
@@ -213,13 +213,13 @@ async fn first_cluster(lab: Lab) {
     };
     assert_eq!(ids(&placed(3, 1).await), ids(&before));
 
-    // A server leaves in order and comes again.
+    // A server leaves gracefully and rejoins.
     let leaves = servers.iter().find(|server| server.name() != leader.name()).unwrap();
     leaves.file("server.hcl", &format!("leave_on_interrupt = true\n{}", SERVER.replace("server1", leaves.name())));
     leaves.stop("agent", "INT").await;
     leaves.start("agent", "-config=server.hcl");
     answers(leaves, &[]).await;
-    // Who has not met the others yet cannot tell them that it goes.
+    // A server can announce its leave only after it has rejoined the others.
     until("it has met the others again", || async {
         let rows = leaves.ctl(&["server", "members"]).await;
         if rows.out.matches(" alive ").count() == 3 { Ok(()) } else { Err(rows) }
@@ -251,7 +251,7 @@ async fn first_cluster(lab: Lab) {
     .await;
 }
 
-/// Waits until an agent's API answers on its host.
+/// Waits until an agent's API responds on its host.
 async fn answers(host: &Host, flags: &[&str]) {
     until("the API answers", || async {
         let mut command = vec!["agent-info"];

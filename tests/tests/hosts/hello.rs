@@ -1,12 +1,12 @@
-//! The flow hello as people wrote it down (`../shared/scenarios/hello`): one server and two clients on one host with ports
-//! of their own, a docker job with the old `network` block of the task. Only the registry of its image is another one.
+//! The scenario `../shared/scenarios/hello`: one server and two clients on one host with separate ports, and a docker
+//! job with the legacy task-level `network` block. Only the image's registry is replaced.
 
 use nomadd_tests::ctl::table;
 use nomadd_tests::image::Registry;
 use nomadd_tests::lab::{Lab, on_hosts};
 use nomadd_tests::{shared, until};
 
-/// Understands what http-echo does of its arguments.
+/// A stand-in that accepts the arguments of http-echo.
 const ECHO: &str = r#"mkdir www; cat > http-echo <<'END'
 #!/bin/sh
 while [ $# -gt 1 ]; do

@@ -1,6 +1,6 @@
 //! A cluster whose hosts reach each other by IPv6 alone: gossip, consensus, nodes, their logs and the ports of jobs.
 
-use nomadd_tests::lab::{CLIENT, Fleet, Host, Lab, on_hosts, server_text};
+use nomadd_tests::lab::{CLIENT, Host, Lab, LabCluster, on_hosts, server_text};
 use nomadd_tests::until;
 use serde_json::{Value, json};
 
@@ -9,7 +9,7 @@ fn address(host: &Host) -> String {
     host.address().replace("10.77.0.", "fd77::")
 }
 
-/// A host that takes IPv4 only from the test, and what its agent's configuration begins with.
+/// A host that accepts IPv4 only from the test, and the start of its agent's configuration.
 fn host(lab: &Lab, name: &str) -> (Host, String) {
     let host = lab.host(name);
     let own = address(&host);
@@ -19,8 +19,8 @@ fn host(lab: &Lab, name: &str) -> (Host, String) {
     (host, text)
 }
 
-/// Waits until all servers that run name the same one of them as their leader; its place.
-async fn leader(fleet: &Fleet) -> usize {
+/// Waits until all running servers agree on a leader, and returns its index.
+async fn leader(fleet: &LabCluster) -> usize {
     until("the servers agree on a leader", || async {
         let mut named = Vec::new();
         for server in fleet.up() {
@@ -56,9 +56,12 @@ async fn cluster(lab: Lab) {
             &format!("name = \"{}\"\n{top}{CLIENT}client {{\n  enabled = true\n{block}}}\n", client.name()),
         );
     }
-    let fleet =
-        Fleet { servers: servers.map(|(host, _)| host).into(), clients: clients.map(|(host, _)| host).into(), lab };
-    fleet.all().for_each(Fleet::start);
+    let fleet = LabCluster {
+        servers: servers.map(|(host, _)| host).into(),
+        clients: clients.map(|(host, _)| host).into(),
+        lab,
+    };
+    fleet.all().for_each(LabCluster::start);
     leader(&fleet).await;
     fleet.voters(3).await;
     fleet.members().await;
@@ -69,7 +72,7 @@ async fn cluster(lab: Lab) {
     fleet.register(&job).await;
     fleet.runs("web", 2).await;
 
-    Fleet::kill(&fleet.servers[leader(&fleet).await]);
+    LabCluster::kill(&fleet.servers[leader(&fleet).await]);
     let server = &fleet.servers[leader(&fleet).await];
     let stubs = until("the new leader answers", || server.get("/v1/job/web/allocations")).await;
     for (client, other) in [(0, 1), (1, 0)].map(|(one, other)| (&fleet.clients[one], &fleet.clients[other])) {

@@ -1,4 +1,4 @@
-//! What a job says of its tasks' use of processors, memory, disks and processes, as the kernel of a host with systemd has it.
+//! CPU, memory, I/O and process limits of tasks, as the kernel of a systemd host reports them.
 
 use nomadd_api::Request;
 use nomadd_tests::lab::{Booted, Lab, on_hosts};
@@ -52,7 +52,7 @@ async fn limits(lab: Lab) {
         if said.trim() == "7 100 200" { Ok(()) } else { Err(said) }
     })
     .await;
-    // Hosts with a scheduler that knows weights are rare; the others say what they do not keep.
+    // Few hosts have an I/O scheduler with weights; the others report that the limit is not enforced.
     let schedulers = host.sh("cat /sys/block/*/queue/scheduler /dev/null").await;
     if !schedulers.contains("[bfq]")
         && !host.sh("cat /sys/fs/cgroup/io.cost.qos 2>/dev/null; true").await.contains("enable=1")
@@ -94,7 +94,7 @@ async fn shares(lab: Lab) {
     let host = boot(&lab, AGENT).await;
     let (allocation, slice) = pair(&host).await;
     let id = allocation["ID"].as_str().unwrap();
-    // What a slice has that systemd made by itself, as releases before 252 do.
+    // Simulate a slice that systemd created implicitly, as releases before 252 do.
     host.sh(&format!("systemctl set-property --runtime {slice} CPUWeight=100")).await;
     let restart = Request::put(format!("/v1/client/allocation/{id}/restart")).json(&json!({ "TaskName": "one" }));
     let _: Value = host.ask(restart.unwrap()).await.unwrap();
@@ -140,7 +140,7 @@ async fn kept_share(lab: Lab) {
     })
     .await;
     host.sh("systemctl start nomadd").await;
-    // What was left of it was removed before.
+    // Its leftovers were removed first.
     unit_of(&host, &allocation, "one").await;
     host.run(&["ls", &kept]).await.ok();
 

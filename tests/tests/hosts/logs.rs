@@ -39,7 +39,7 @@ async fn by_time(lab: Lab) {
         first.run(&all).await
     };
 
-    // Another job of the same name, whose lines are nobody's business here.
+    // A job of the same name in another namespace, whose lines must not appear.
     first.run(&["nomadctl", "namespace", "apply", "other"]).await.ok();
     let mut foreign = there(job("web", "batch", &[("t", "echo of another namespace")]));
     foreign["Job"]["Namespace"] = json!("other");
@@ -51,7 +51,7 @@ async fn by_time(lab: Lab) {
         })
         .await
     };
-    // Writes a line whenever the one before has arrived: its time is another one then.
+    // Writes each line after the previous one has arrived, so that their timestamps differ.
     let script = format!("{AWAIT}; echo early; await bad; echo bad >&2; await late; echo late");
     register(&first, &there(job("web", "batch", &[("t", &*script)]))).await;
     for (count, next) in [(1, "bad"), (2, "late")] {
@@ -100,7 +100,7 @@ async fn by_time(lab: Lab) {
     tokio::join!(first.sh("nomadctl job logs -f -since=1h goes-on >/lab/own/followed.out"), goes_on);
     assert!(followed().lines().map(|line| line.rsplit(' ').next().unwrap()).eq(["one", "two"]), "{}", followed());
 
-    // Without its journal the other host says so, and where the lines are.
+    // Without its journal, the other host reports that, and where the lines can be found.
     second.sh("systemctl stop systemd-journald.socket systemd-journald-dev-log.socket systemd-journald").await;
     second.sh("rm -f /run/systemd/journal/socket").await;
     let refused = ctl(&["-since=1h", "web"]).await.code(1).err;
@@ -109,7 +109,7 @@ async fn by_time(lab: Lab) {
 }
 
 #[test]
-fn on_a_full_disk_old_log_files_go_then_lines_are_dropped_and_the_task_is_told() {
+fn a_full_disk_removes_old_logs_then_drops_lines_and_emits_an_event() {
     on_hosts(full);
 }
 
@@ -122,7 +122,7 @@ async fn full(lab: Lab) {
         if nodes[0]["Status"] == "ready" { Ok(()) } else { Err(host.agent_log().await) }
     })
     .await;
-    // Some files of a megabyte; then somebody takes all room, and what old files leave.
+    // A few files of a megabyte; then the task fills the disk, including the space that rotation frees.
     let script = "seq 1000000 1500000; cd $NOMAD_ALLOC_DIR/data\n\
         (until [ -e enough ]; do cat /dev/zero >>filler; done) 2>/dev/null &\n\
         until [ -e enough ]; do seq 1000000 1010000; done; wait\n\
@@ -130,7 +130,7 @@ async fn full(lab: Lab) {
     let mut body = job("floods", "service", &[("t", script)]);
     let task = &mut body["Job"]["TaskGroups"][0]["Tasks"][0];
     task["LogConfig"] = json!({ "MaxFiles": 9, "MaxFileSizeMB": 1 });
-    // What it writes to that disk is its memory.
+    // The disk is a tmpfs, so writes count as the task's memory.
     task["Resources"] = json!({ "CPU": 50, "MemoryMB": 200 });
     register(&host, &body).await;
     let allocation = becomes(&host, "floods", "running").await;

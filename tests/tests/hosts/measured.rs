@@ -1,16 +1,16 @@
-//! How soon a host that vanished is `down` and its task replaced, and whether any is that did not; how soon writes go on without a leader that
-//! vanished; what an idle client sends and receives. Prints lines for `make bench`. Minutes each, so only when asked for:
-//! `cargo test --release -p nomadd-tests --test hosts -- --ignored --nocapture measured`.
+//! Cluster benchmarks for `make bench`: time until a vanished host is `down` and its task replaced, false positives,
+//! write downtime after the leader vanishes, and an idle client's traffic. Each takes minutes, so they are ignored by
+//! default: `cargo test --release -p nomadd-tests --test hosts -- --ignored --nocapture measured`.
 
 use std::time::{Duration, Instant};
 
 use nomadd_api::Request;
-use nomadd_tests::lab::{Fleet, Host, Lab, on_hosts};
+use nomadd_tests::lab::{Host, Lab, LabCluster, on_hosts};
 use nomadd_tests::load::simulated::Simulated;
 use nomadd_tests::wait::until_within;
 use serde_json::{Value, json};
 
-use super::network::calm_for;
+use super::network::assert_stable_for;
 use super::speed::row;
 
 const ROUNDS: usize = 20;
@@ -29,8 +29,8 @@ fn measured_a_vanished_host_of_5000() {
 }
 
 async fn vanished(lab: Lab, simulated: usize) {
-    // Each vanishes once: a node that does so again and again is held back.
-    let fleet = Fleet::form(lab, 3, ROUNDS, |_| ()).await;
+    // Each node vanishes only once, since a flapping node is damped.
+    let fleet = LabCluster::form(lab, 3, ROUNDS, |_| ()).await;
     let _nodes = match simulated {
         0 => None,
         count => Some(simulate(&fleet, count).await),
@@ -63,8 +63,9 @@ async fn vanished(lab: Lab, simulated: usize) {
     rows(&format!("{what} → its task's replacement runs"), replaced, [1.0, 1.0]);
 }
 
-/// Runs a service of one task on a host; another one may take it, too. Every node's name is looked at for that.
-async fn prefers(fleet: &Fleet, name: &str, first: &Host, second: &Host) {
+/// Runs a service of one task that prefers one host and may also run on another. The constraint checks every node's
+/// name.
+async fn prefers(fleet: &LabCluster, name: &str, first: &Host, second: &Host) {
     let named = |operand, text: &str| json!({ "LTarget": "${node.unique.name}", "Operand": operand, "RTarget": text });
     let mut job = fleet.job(name, "service", 1, "exec sleep 100000");
     let group = &mut job["Job"]["TaskGroups"][0];
@@ -76,15 +77,15 @@ async fn prefers(fleet: &Fleet, name: &str, first: &Host, second: &Host) {
     fleet.runs(name, 1).await;
 }
 
-/// Two lines of the table: the median and the longest of spans in seconds.
+/// Prints two rows: the median and the maximum of durations in seconds.
 fn rows(name: &str, took: Vec<f64>, [median, most]: [f64; 2]) {
     let longest = took.iter().copied().fold(0.0, f64::max);
     row(&format!("{name}, p50"), "s", "lower", took, median);
     row(&format!("{name}, max"), "s", "lower", vec![longest], most);
 }
 
-/// So many more nodes, all in one process.
-async fn simulate(fleet: &Fleet, count: usize) -> Simulated {
+/// Adds `count` simulated nodes.
+async fn simulate(fleet: &LabCluster, count: usize) -> Simulated {
     let rpc: Vec<String> = fleet.servers.iter().map(|server| format!("{}:4647", server.address())).collect();
     let nodes = Simulated::start(count, &rpc);
     assert!(nodes.reaches("subscribed", count as u64, LIMIT).await, "{}", nodes.counts());
@@ -103,11 +104,11 @@ async fn is(server: &Host, path: &str, wanted: &str) {
 #[ignore = "a measurement of ten minutes"]
 fn measured_no_node_of_50_is_lost_at_ten_percent_loss() {
     on_hosts(|lab| async {
-        let fleet = Fleet::form(lab, 3, 50, |_| ()).await;
+        let fleet = LabCluster::form(lab, 3, 50, |_| ()).await;
         for host in fleet.all() {
             host.drop_in("numgen random mod 10 0");
         }
-        calm_for(&fleet, Duration::from_secs(600)).await;
+        assert_stable_for(&fleet, Duration::from_secs(600)).await;
         row("50 nodes, 10 % loss, 10 minutes: false `down`", "nodes", "lower", vec![0.0], 0.0);
     });
 }
@@ -119,7 +120,7 @@ fn measured_a_leader_whose_packets_are_dropped() {
 }
 
 async fn dropped(lab: Lab) {
-    let fleet = Fleet::form(lab, 3, 0, |_| ()).await;
+    let fleet = LabCluster::form(lab, 3, 0, |_| ()).await;
     let mut took = Vec::new();
     for round in 0..ROUNDS {
         fleet.voters(3).await;
@@ -147,13 +148,13 @@ fn measured_the_traffic_of_an_idle_client_of_5000() {
 
 async fn traffic(lab: Lab) {
     const WATCHED: Duration = Duration::from_secs(60);
-    let fleet = Fleet::form(lab, 3, 1, |_| ()).await;
+    let fleet = LabCluster::form(lab, 3, 1, |_| ()).await;
     let _nodes = simulate(&fleet, 5000).await;
     let bytes = || -> u64 {
         let told = fleet.clients[0].sh("cat /sys/class/net/eth0/statistics/?x_bytes");
         told.lines().map(|line| line.parse::<u64>().unwrap()).sum()
     };
-    // What 5000 registrations cause is over by then.
+    // The load of 5,000 registrations has passed by then.
     tokio::time::sleep(Duration::from_secs(10)).await;
     let before = bytes();
     tokio::time::sleep(WATCHED).await;

@@ -1,23 +1,23 @@
-//! Files that move with an allocation: from node to node through a server when a node is drained, within a node when the
-//! allocation is replaced there; and what happens when they cannot.
+//! Ephemeral disk migration: between nodes through a server on a drain, within a node on a replacement, and its
+//! failures.
 
 use nomadd_api::Request;
-use nomadd_tests::lab::{Fleet, Host, Lab, on_hosts};
+use nomadd_tests::lab::{Host, Lab, LabCluster, on_hosts};
 use nomadd_tests::until;
 use serde_json::{Value, json};
 
-/// Looks what the task finds, leaves something for the next one, and then notes it: by that time all is there.
+/// Reads what the previous task left, leaves something for the next, and only then records its findings.
 const SCRIPT: &str = "kept=$NOMAD_ALLOC_DIR/data/kept; found=$(cat $kept local/mine 2>/dev/null | tr '\\n' ' '); \
     hostname >>$kept; echo mine-$(hostname) >>local/mine; echo \"$(hostname) finds $found\" >>/tmp/shared/found; \
     exec sleep 100000";
 
 #[test]
-fn files_move_with_their_allocation_or_it_is_said_why_not() {
+fn the_ephemeral_disk_migrates_or_an_event_gives_the_reason() {
     on_hosts(migrate);
 }
 
 async fn migrate(lab: Lab) {
-    let fleet = Fleet::form(lab, 3, 2, |_| ()).await;
+    let fleet = LabCluster::form(lab, 3, 2, |_| ()).await;
     let server = &fleet.servers[0];
     let mut job = fleet.job("keeps", "service", 1, SCRIPT);
     job["Job"]["TaskGroups"][0]["EphemeralDisk"] = json!({ "SizeMB": 20, "Migrate": true, "Sticky": true });
@@ -27,7 +27,7 @@ async fn migrate(lab: Lab) {
     let (first_id, first) = runs_on(&fleet).await;
     finds(&fleet, &format!("{first} finds")).await;
 
-    // More than one piece of the stream, and a link of its own.
+    // More than one chunk of the stream, and a symbolic link.
     let data = host(&fleet, &first).sh(&format!("find /tmp/data -path '*{first_id}/alloc/data'"));
     let data = data.trim();
     host(&fleet, &first).sh(&format!("head -c 3000000 /dev/urandom >{data}/large && ln -s kept {data}/link"));
@@ -52,7 +52,7 @@ async fn migrate(lab: Lab) {
     let data = data.trim();
     assert_eq!(host(&fleet, &third).sh(&format!("stat -c %i {data}/large")), inode);
 
-    // Of more than the job asked for nothing comes along, and that is said.
+    // Nothing is migrated if the data exceeds the job's disk size, and an event says so.
     host(&fleet, &third).sh(&format!("head -c 60000000 /dev/zero >{data}/too-much"));
     let node = node(&fleet, &first).await;
     until("the first node is eligible again", || {
@@ -73,7 +73,7 @@ async fn migrate(lab: Lab) {
     assert!(!host(&fleet, &fourth).sh(&format!("ls -a /tmp/data/alloc/{fourth_id}")).contains(".previous"));
 }
 
-fn host<'a>(fleet: &'a Fleet, name: &str) -> &'a Host {
+fn host<'a>(fleet: &'a LabCluster, name: &str) -> &'a Host {
     fleet.clients.iter().find(|client| client.name() == name).unwrap()
 }
 
@@ -82,12 +82,12 @@ async fn put(server: &Host, path: String, body: Value) -> Result<Value, String> 
 }
 
 /// The id of the running allocation and the name of its node.
-async fn runs_on(fleet: &Fleet) -> (String, String) {
+async fn runs_on(fleet: &LabCluster) -> (String, String) {
     moved(fleet, "").await
 }
 
 /// Waits until another allocation than `old` runs, and `old` does not.
-async fn moved(fleet: &Fleet, old: &str) -> (String, String) {
+async fn moved(fleet: &LabCluster, old: &str) -> (String, String) {
     until("the replacement runs", || async {
         let stubs = fleet.servers[0].get("/v1/job/keeps/allocations").await?;
         let running: Vec<&Value> =
@@ -100,8 +100,8 @@ async fn moved(fleet: &Fleet, old: &str) -> (String, String) {
     .await
 }
 
-/// Waits until a task has noted this.
-async fn finds(fleet: &Fleet, what: &str) {
+/// Waits until a task has recorded this.
+async fn finds(fleet: &LabCluster, what: &str) {
     until("the task has noted what it found", || async {
         let found = std::fs::read_to_string(fleet.lab.shared().join("found")).unwrap_or_default();
         if found.contains(what) { Ok(()) } else { Err(format!("{found}; wanted {what:?}")) }
@@ -109,7 +109,7 @@ async fn finds(fleet: &Fleet, what: &str) {
     .await;
 }
 
-async fn node(fleet: &Fleet, name: &str) -> String {
+async fn node(fleet: &LabCluster, name: &str) -> String {
     until("the node is listed", || async {
         let nodes = fleet.servers[0].get("/v1/nodes").await?;
         let found = nodes.as_array().into_iter().flatten().find(|node| node["Name"] == *name);
@@ -118,7 +118,7 @@ async fn node(fleet: &Fleet, name: &str) -> String {
     .await
 }
 
-async fn drain(fleet: &Fleet, name: &str) {
+async fn drain(fleet: &LabCluster, name: &str) {
     let node = node(fleet, name).await;
     let spec = json!({ "DrainSpec": { "Deadline": 60_000_000_000_u64 } });
     until("the node is drained", || put(&fleet.servers[0], format!("/v1/node/{node}/drain"), spec.clone())).await;

@@ -1,6 +1,5 @@
-//! The flow mysql-hcl1 as people wrote it down (`../shared/scenarios/mysql-hcl1`): a job file of the old language, run with
-//! `-hcl1`, keeps a database in a volume of the host. Only the registry of its image is another one, and behind the name
-//! `mysql` is Debian's MariaDB.
+//! The scenario `../shared/scenarios/mysql-hcl1`: an HCL1 job file, run with `-hcl1`, keeps a database in a host
+//! volume. Only the image's registry is replaced, and the image `mysql` contains Debian's MariaDB.
 
 use nomadd_tests::image::Registry;
 use nomadd_tests::lab::{Host, Lab, on_hosts};
@@ -83,18 +82,18 @@ async fn mysql(lab: Lab) {
     }
 }
 
-/// Takes the block that begins so out of a job file.
+/// Removes the block with this header from a job file.
 fn without(job: &str, block: &str) -> String {
     let (before, rest) = job.split_once(block).unwrap();
     format!("{before}{}", rest.split_once('}').unwrap().1)
 }
 
-/// What the server answers to somebody in the network, once it does.
+/// Runs a statement over the network once the server is up, and returns the result.
 async fn ask(host: &Host, statement: &str) -> String {
     until("the server answers", || async {
         let client = ["mariadb", "--no-defaults", "-h10.77.0.1", "-uroot", "-prooooot", "-N", "-e", statement];
         let asked = host.run(&client).await;
-        // Only what never came to the server is asked again.
+        // Retry only connection failures.
         let silent = asked.err.contains("Can't connect") || asked.err.contains("Lost connection");
         if silent { Err((asked, host.log("agent"))) } else { Ok(asked.ok().trim().to_owned()) }
     })

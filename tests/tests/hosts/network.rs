@@ -1,41 +1,41 @@
-//! Links are cut, packets are dropped, one way or both, processes are paused, while jobs run and somebody writes.
+//! Cut links, one-way and two-way packet loss and paused processes, while jobs run under a write workload.
 
 use std::time::{Duration, Instant};
 
-use nomadd_tests::lab::{Fleet, Host, Lab, Writer, on_hosts, running};
+use nomadd_tests::lab::{Host, Lab, LabCluster, Writer, on_hosts, running};
 use nomadd_tests::until;
 use serde_json::{Value, json};
 
 use super::deaths::{settled, undisturbed};
 
-/// How long nothing may happen while the network is bad: longer than a node may be silent.
+/// How long the cluster must stay stable on a bad network; longer than a node may be silent.
 const WATCHED: Duration = Duration::from_secs(15);
 
-fn others(fleet: &Fleet, place: usize) -> Vec<&Host> {
+fn others(fleet: &LabCluster, place: usize) -> Vec<&Host> {
     (0..fleet.servers.len()).filter(|other| *other != place).map(|other| &fleet.servers[other]).collect()
 }
 
-/// The rest elects another leader and takes writes.
-async fn another_leads(fleet: &Fleet, writer: &Writer, leader: usize) {
+/// Asserts that the remaining servers elect a new leader and accept writes.
+async fn another_leads(fleet: &LabCluster, writer: &Writer, leader: usize) {
     let rest = others(fleet, leader);
     until("another leads", || async {
         let new = fleet.leader_of(&rest).await;
         if new == leader { Err(new) } else { Ok(()) }
     })
     .await;
-    writer.goes_on().await;
+    writer.until_acknowledged().await;
 }
 
-/// All servers see all nodes as ready, and lead, all the while.
-async fn calm(fleet: &Fleet) {
-    calm_for(fleet, WATCHED).await;
+/// Asserts that all servers keep reporting a leader and all nodes as ready.
+async fn assert_stable(fleet: &LabCluster) {
+    assert_stable_for(fleet, WATCHED).await;
 }
 
-/// The same for so long.
-pub async fn calm_for(fleet: &Fleet, watched: Duration) {
+/// The same for a given duration.
+pub async fn assert_stable_for(fleet: &LabCluster, watched: Duration) {
     let begin = Instant::now();
     let mut looks = 0;
-    // A busy machine needs longer for enough looks.
+    // A busy machine needs longer to take enough samples.
     while begin.elapsed() < watched || looks <= 10 {
         assert!(begin.elapsed() < 4 * watched, "the servers hardly answer");
         for server in &fleet.servers {
@@ -48,8 +48,8 @@ pub async fn calm_for(fleet: &Fleet, watched: Duration) {
     }
 }
 
-/// How many tasks of each server are duties of a leader, the fewest first; a few wait on every one.
-async fn duties(fleet: &Fleet) -> Result<Vec<u64>, String> {
+/// The number of leader loops on each server, in ascending order. A few are idle on every server.
+async fn leader_loops(fleet: &LabCluster) -> Result<Vec<u64>, String> {
     let mut counts = Vec::new();
     for server in &fleet.servers {
         let told = server.get("/v1/agent/tasks").await?;
@@ -66,13 +66,13 @@ fn nothing_is_lost_while_the_network_between_servers_breaks() {
 }
 
 async fn partitions(lab: Lab) {
-    let fleet = Fleet::form(lab, 3, 5, |_| ()).await;
+    let fleet = LabCluster::form(lab, 3, 5, |_| ()).await;
     fleet.service("web", 10).await;
     let writer = Writer::start(&fleet);
     undisturbed(&fleet, &writer, "the beginning").await;
 
     println!("== the leader is cut off");
-    let waiting = duties(&fleet).await.unwrap()[0];
+    let waiting = leader_loops(&fleet).await.unwrap()[0];
     let leader = fleet.leader().await;
     fleet.lab.link(&fleet.servers[leader], false);
     another_leads(&fleet, &writer, leader).await;
@@ -99,20 +99,20 @@ async fn partitions(lab: Lab) {
 
     println!("== the leader is paused");
     let leader = fleet.leader().await;
-    Fleet::signal(&fleet.servers[leader], "STOP");
+    LabCluster::signal(&fleet.servers[leader], "STOP");
     another_leads(&fleet, &writer, leader).await;
-    Fleet::signal(&fleet.servers[leader], "CONT");
+    LabCluster::signal(&fleet.servers[leader], "CONT");
     undisturbed(&fleet, &writer, "a paused leader").await;
 
     println!("== two servers do not hear each other, the third hears both");
-    // Once more when the leader had no time for half a second: then another one leads, rightly.
+    // Retry if the leader was starved for half a second, since an election is then correct.
     until("the leader stays, as all hear it", || async {
         let place = fleet.leader().await;
         let leader = &fleet.servers[place];
         let [first, second] = others(&fleet, place).try_into().ok().unwrap();
         first.drop_in(&format!("ip saddr {}", second.address()));
         first.drop_out(&format!("ip daddr {}", second.address()));
-        calm(&fleet).await;
+        assert_stable(&fleet).await;
         let leads = leader.get("/v1/status/leader").await;
         first.heal();
         if leads == Ok(format!("{}:4647", leader.address()).into()) { Ok(()) } else { Err(leads) }
@@ -121,7 +121,7 @@ async fn partitions(lab: Lab) {
     undisturbed(&fleet, &writer, "a broken link between followers").await;
     fleet.voters(3).await;
     until("whoever led before has no duties left", || async {
-        let found = duties(&fleet).await?;
+        let found = leader_loops(&fleet).await?;
         if found[..2] == [waiting; 2] { Ok(()) } else { Err(format!("{found:?}, not {waiting} on two of them")) }
     })
     .await;
@@ -135,7 +135,7 @@ fn no_node_is_lost_without_udp_or_with_lost_packets_and_a_cut_one_is_replaced_on
 }
 
 /// A service of one task on this client.
-async fn pinned(fleet: &Fleet, name: &str, client: &str, disconnect: &Value) {
+async fn pinned(fleet: &LabCluster, name: &str, client: &str, disconnect: &Value) {
     let mut job = fleet.job(name, "service", 1, "exec sleep 100000");
     let group = &mut job["Job"]["TaskGroups"][0];
     group["Disconnect"] = disconnect.clone();
@@ -145,7 +145,7 @@ async fn pinned(fleet: &Fleet, name: &str, client: &str, disconnect: &Value) {
 }
 
 async fn lossy(lab: Lab) {
-    let fleet = Fleet::form(lab, 3, 5, |_| ()).await;
+    let fleet = LabCluster::form(lab, 3, 5, |_| ()).await;
     fleet.service("web", 10).await;
     let writer = Writer::start(&fleet);
 
@@ -192,7 +192,7 @@ async fn lossy(lab: Lab) {
         if found { Ok(()) } else { Err(format!("{nodes} {all}")) }
     })
     .await;
-    // Were the node back before its job is looked at, they would stay.
+    // If the node reconnected before its job was evaluated, the tasks would stay.
     until("the tasks of the other job are replaced", || async {
         let real = running(&token, "web");
         if real.len() == 10 + replaced { Ok(()) } else { Err(real) }
@@ -207,7 +207,7 @@ async fn lossy(lab: Lab) {
     for host in fleet.all() {
         host.drop_in("meta l4proto udp");
     }
-    calm(&fleet).await;
+    assert_stable(&fleet).await;
     fleet.members().await;
     fleet.voters(3).await;
     settled(&fleet, &writer, "UDP dropped altogether", starts).await;
@@ -217,7 +217,7 @@ async fn lossy(lab: Lab) {
     for host in fleet.all() {
         host.drop_in("numgen random mod 10 0");
     }
-    calm(&fleet).await;
+    assert_stable(&fleet).await;
     fleet.all().for_each(Host::heal);
     settled(&fleet, &writer, "10 % loss", starts).await;
     let (count, failures) = writer.finish(&fleet).await;
@@ -230,17 +230,17 @@ fn the_tasks_of_a_paused_client_are_replaced_once_and_end_when_it_goes_on() {
 }
 
 async fn paused(lab: Lab) {
-    let fleet = Fleet::form(lab, 1, 2, |_| ()).await;
+    let fleet = LabCluster::form(lab, 1, 2, |_| ()).await;
     fleet.service("web", 2).await;
     let token = fleet.lab.token();
     let before = running(&token, "web");
-    Fleet::signal(&fleet.clients[0], "STOP");
+    LabCluster::signal(&fleet.clients[0], "STOP");
     until("its task, which goes on, has a replacement", || async {
         let real = running(&token, "web");
         if real.len() == 3 { Ok(()) } else { Err(real) }
     })
     .await;
-    Fleet::signal(&fleet.clients[0], "CONT");
+    LabCluster::signal(&fleet.clients[0], "CONT");
     fleet.ready().await;
     fleet.runs("web", 2).await;
     let stayed = running(&token, "web").into_iter().filter(|one| before.contains(one)).count();
@@ -254,11 +254,11 @@ fn a_client_that_takes_no_connection_is_as_good_as_any() {
 }
 
 async fn closed(lab: Lab) {
-    let fleet = Fleet::form(lab, 1, 1, |_| ()).await;
+    let fleet = LabCluster::form(lab, 1, 1, |_| ()).await;
     let (server, client) = (&fleet.servers[0], &fleet.clients[0]);
     client.drop_in("tcp flags & (syn | ack) == syn");
-    Fleet::stop(client).await;
-    Fleet::start(client);
+    LabCluster::stop(client).await;
+    LabCluster::start(client);
     let job = fleet.job("told", "service", 1, "echo hello; exec sleep 100000");
     fleet.register(&job).await;
     fleet.runs("told", 1).await;

@@ -1,4 +1,4 @@
-//! What is mounted in a volume while its task runs: `propagation_mode` says who else sees it.
+//! Mounts made inside a volume while its task runs, and their visibility under each `propagation_mode`.
 
 use nomadd_tests::image::Registry;
 use nomadd_tests::lab::{Booted, Lab, on_hosts};
@@ -29,7 +29,7 @@ plugin "docker" {
 "#;
 
 #[test]
-fn mounts_in_a_volume_go_the_ways_that_its_propagation_mode_names() {
+fn mounts_in_a_volume_follow_its_propagation_mode() {
     on_hosts(propagation);
 }
 
@@ -37,7 +37,7 @@ async fn propagation(lab: Lab) {
     let host = Booted::boot(&lab, "host").await;
     let registry = Registry::start_in(host.network()).await;
     let image = registry.push("mounts:1", "", &[]);
-    // As on every host that is no container.
+    // The default on hosts that are not containers.
     host.sh("mount --make-rshared / && mkdir -p /srv/data && mount -t tmpfs data /srv/data").await;
     host.start_agent(AGENT).await;
     for driver in ["docker", "exec", "raw_exec"] {

@@ -1,5 +1,5 @@
-//! An agent of an ordinary user: as a service of that user's systemd, whose units its tasks are, and without one, in the
-//! cgroup that was left to it.
+//! An unprivileged agent: as a systemd user service with its tasks as user units, and without systemd in a delegated
+//! cgroup.
 
 use nomadd_api::Request;
 use nomadd_tests::lab::{Booted, Lab, on_hosts};
@@ -29,7 +29,7 @@ async fn ready(host: &Booted) -> Value {
     .await
 }
 
-/// A job for drivers and users that this agent does not have is not run, and its author learns why.
+/// Asserts that a job which needs root's drivers or another user does not run, and that the reason is reported.
 async fn refuses_what_needs_root(host: &Booted) {
     let mut isolated = job("isolated", "batch", &[("t", "true")]);
     isolated["Job"]["TaskGroups"][0]["Tasks"][0]["Driver"] = json!("exec");
@@ -88,7 +88,7 @@ async fn user_service(lab: Lab) {
     })
     .await;
 
-    // Its own restart and crash it survives with its tasks.
+    // Its tasks survive a restart and a crash of the agent.
     as_user(&host, "systemctl --user restart nomadd").await;
     ready(&host).await;
     as_user(&host, "systemctl --user kill -s KILL --kill-whom=main nomadd").await;
@@ -110,7 +110,7 @@ async fn user_service(lab: Lab) {
 }
 
 #[test]
-fn without_a_service_manager_it_uses_the_cgroup_that_it_was_left() {
+fn without_a_service_manager_the_delegated_cgroup_is_used() {
     on_hosts(left_alone);
 }
 
@@ -138,14 +138,15 @@ async fn left_alone(lab: Lab) {
     })
     .await;
 
-    // What has become root's, as by sudo, goes with the cgroup; without one that is left to it the agent may not end it.
+    // A process that became root, as through sudo, is killed with the cgroup. Without a delegated cgroup the agent
+    // cannot kill it.
     leave_a_process_of_root(&host).await;
     let left = host.sh("pgrep -u root -x sleep; true").await;
     assert!(left.is_empty(), "{left}");
     refuses_what_needs_root(&host).await;
 }
 
-/// Runs a task that ends while a process of it, which has become root's, goes on; the event of its end.
+/// Runs a task that exits while one of its processes, now root, keeps running. Returns the task's final event.
 async fn leave_a_process_of_root(host: &Booted) -> Value {
     host.sh("cp /usr/bin/setpriv /usr/bin/become && chmod 4755 /usr/bin/become").await;
     let script =
@@ -157,7 +158,7 @@ async fn leave_a_process_of_root(host: &Booted) -> Value {
 }
 
 #[test]
-fn without_a_cgroup_it_says_what_it_may_not_end() {
+fn without_a_cgroup_unkillable_processes_are_reported() {
     on_hosts(|lab| async move {
         let host = Booted::boot(&lab, "host").await;
         host.sh("useradd -m alice").await;

@@ -1,5 +1,5 @@
-//! A machine that shuts down while tasks run: systemd stops the agent, and the agent its tasks, in order and in their own time.
-//! A restart of the agent alone touches none, and a stop only those of a node that is to be drained then.
+//! Host shutdown with running tasks: systemd stops the agent, which stops its tasks in lifecycle order with their own
+//! timeouts. An agent restart affects no task, and an agent stop only those of a node that drains on shutdown.
 
 use nomadd_api::Request;
 use nomadd_tests::lab::{Booted, Lab, on_hosts};
@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 
 use super::units;
 
-/// Each task notes in one file when it begins and ends. The leader needs longer to end than the agent's unit allows, and waits
-/// until somebody has looked at the node meanwhile.
+/// Each task records its start and exit in one file. The leader task takes longer to stop than the agent's unit allows,
+/// and waits until the test has inspected the node.
 const GROUP: &[(&str, &str, &str)] = &[
     (
         "server",
@@ -47,8 +47,8 @@ fn said(host: &Booted) -> Vec<String> {
     text.lines().map(str::to_owned).collect()
 }
 
-/// Waits until tasks have noted so many lines, and returns all that there are.
-async fn notes(host: &Booted, count: usize) -> Vec<String> {
+/// Waits until tasks have recorded `count` lines, and returns all lines.
+async fn records(host: &Booted, count: usize) -> Vec<String> {
     until("the tasks have noted it", || async {
         let said = said(host);
         if said.len() >= count { Ok(said) } else { Err(said) }
@@ -91,7 +91,7 @@ async fn shuts_down(lab: Lab, supervisor: &str, order: &str) {
     })
     .await;
     let id = runs(&host).await;
-    notes(&host, 2).await;
+    records(&host, 2).await;
     host.sh(&format!("touch /lab/own/data/alloc/{id}/alloc/data/kept || find /lab/own/data >&2")).await;
 
     host.sh("systemctl restart nomadd").await;
@@ -114,17 +114,17 @@ async fn shuts_down(lab: Lab, supervisor: &str, order: &str) {
     host.start_agent(&agent).await;
     assert_eq!(runs(&host).await, id, "the same allocation runs again");
     host.sh(&format!("test -e /lab/own/data/alloc/{id}/alloc/data/kept")).await;
-    let said = notes(&host, 8).await;
+    let said = records(&host, 8).await;
     assert!(said.len() == 8 && said[6..].iter().all(|line| line.ends_with(" up")), "both have begun again: {said:?}");
 }
 
 #[test]
-fn a_host_that_powers_off_ends_its_units_in_order_and_takes_them_up_when_it_is_back() {
+fn a_power_off_stops_units_in_order_and_the_next_boot_resumes_them() {
     on_hosts(|lab| shuts_down(lab, "systemd", "poweroff"));
 }
 
 #[test]
-fn a_host_that_reboots_ends_its_own_processes_in_order_and_takes_them_up_when_it_is_back() {
+fn a_reboot_stops_direct_tasks_in_order_and_resumes_them() {
     on_hosts(|lab| shuts_down(lab, "direct", "reboot"));
 }
 
@@ -155,7 +155,7 @@ async fn drains(lab: Lab) {
     let script = "trap 'echo ended >>/lab/own/said; exit 0' INT; echo up >>/lab/own/said; while :; do sleep 0.1; done";
     let mut body = units::job("web", "service", &[("t", script)]);
     body["Job"]["TaskGroups"][0]["Tasks"][0]["KillTimeout"] = json!(30_000_000_000_u64);
-    // There, as long as it can.
+    // Prefer that node while it is available.
     body["Job"]["Affinities"] =
         json!([{ "LTarget": "${node.unique.id}", "RTarget": node, "Operand": "=", "Weight": 100 }]);
     let at_once = json!({ "HealthCheck": "task_states", "MinHealthyTime": 0, "HealthyDeadline": 60_000_000_000_u64 });
@@ -174,7 +174,7 @@ async fn drains(lab: Lab) {
         })
     };
     runs(true).await;
-    notes(&second, 1).await;
+    records(&second, 1).await;
     second.sh("systemctl restart nomadd").await;
     runs(true).await;
     assert_eq!(said(&second), ["up"], "{}", second.agent_log().await);

@@ -1,5 +1,5 @@
-//! A node whose disk for images and allocations fills up, by a pull and by a task: both are told in the task's events, and when
-//! there is room again all goes on.
+//! A node whose disk fills up, through a pull and through a task. Task events report both, and work resumes when space
+//! is freed.
 
 use nomadd_tests::image::Registry;
 use nomadd_tests::lab::{Host, Lab, on_hosts};
@@ -17,7 +17,7 @@ client {
 "#;
 
 #[test]
-fn a_full_disk_ends_pulls_and_tasks_with_a_sentence_and_nothing_else() {
+fn a_full_disk_fails_only_the_affected_pulls_and_tasks() {
     on_hosts(full);
 }
 
@@ -30,7 +30,7 @@ fn job(name: &str, image: &str, script: &str) -> String {
     )
 }
 
-/// Runs a job to its end; what `alloc status` shows of it.
+/// Runs a job to completion and returns its `alloc status`.
 async fn ends(host: &Host, name: &str, text: &str) -> String {
     let file = format!("{name}.nomad.hcl");
     host.file(&file, text);
@@ -70,7 +70,7 @@ async fn full(lab: Lab) {
     let errors = host.ctl(&["alloc", "logs", "-stderr", &id]).await;
     let logs = host.ctl(&["alloc", "logs", &id]).await.ok();
     assert!(logs.contains("there is room"), "{logs} {errors:?}");
-    // A task that leaves the disk full is in the way of others only until it is gone.
+    // A task that leaves the disk full blocks others only until it is collected.
     let told = ends(&host, "leaves", &job("leaves", &small, "cat /dev/zero > /alloc/filler; exit 3")).await;
     assert!(told.contains("Exit Code: 3") && told.contains("the disk of the allocations is full"), "{told}");
     host.ctl(&["job", "stop", "-purge", "leaves"]).await.ok();

@@ -1,6 +1,6 @@
-//! How fast tasks start on a host, as units of systemd and as containers; how soon another agent has them back; what they cost,
-//! and how fast they write their logs. Prints lines for `make bench`, and is for an idle machine, so only when it is asked for:
-//! `cargo test --release --workspace --test hosts -- --ignored --nocapture --test-threads=1 measured_`.
+//! Task benchmarks for `make bench`: start latency of systemd units and containers, adoption time, memory and log
+//! throughput. They need an idle machine, so they are ignored by default: `cargo test --release --workspace --test
+//! hosts -- --ignored --nocapture --test-threads=1 measured_`.
 
 use std::time::{Duration, Instant};
 
@@ -16,10 +16,10 @@ use super::units::{becomes, boot, job, register};
 
 const LIMIT: Duration = Duration::from_secs(120);
 const TASKS: usize = 200;
-/// What tasks write a byte into when they run.
+/// The pipe that each task writes a byte to when it runs.
 const STARTED: &str = "/lab/own/pipe/started";
 
-/// Room for many tasks, whatever the machine has; `/lab/own/cni` comes before the folders where CNI's plugins are.
+/// Capacity for many tasks on any machine. `/lab/own/cni` precedes the real directories of CNI plugins.
 const AGENT: &str = r#"server {
   enabled = true
 }
@@ -44,7 +44,7 @@ plugin "docker" {
 }
 "#;
 
-/// Stands in for the plugin of its name, and notes how many nanoseconds that took.
+/// Wraps the plugin of the same name, and records its run time in nanoseconds.
 const TIMED: &str = r#"#!/bin/sh
 export PATH=/opt/cni/bin:/usr/libexec/cni:/usr/lib/cni:$PATH
 begun=$(date +%s%N)
@@ -81,7 +81,7 @@ fn measured_logs() {
     on_hosts(logs);
 }
 
-/// One line of the table: the median of the samples, and what is to be reached (NaN: nothing).
+/// Prints one row: the median of the samples, and the goal (NaN for none).
 pub fn row(name: &str, unit: &str, better: &str, mut samples: Vec<f64>, goal: f64) {
     samples.sort_by(f64::total_cmp);
     let value = samples[samples.len() / 2];
@@ -89,7 +89,7 @@ pub fn row(name: &str, unit: &str, better: &str, mut samples: Vec<f64>, goal: f6
     println!("\n{row}");
 }
 
-/// A job of shells that say when they run, and stay: units, or containers of an image.
+/// A job of shells that report their start and keep running, as units or as containers of an image.
 fn shells(id: &str, count: usize, image: Option<&str>, network: &str) -> Value {
     let mut body = job(id, "service", &[("t", &*format!("echo >{STARTED}; exec sleep 100000"))]);
     let group = &mut body["Job"]["TaskGroups"][0];
@@ -103,7 +103,7 @@ fn shells(id: &str, count: usize, image: Option<&str>, network: &str) -> Value {
     body
 }
 
-/// Seconds from PUT until so many tasks have said that they run.
+/// Seconds from PUT until `count` tasks have reported their start.
 async fn started(host: &Booted, body: &Value, count: usize) -> f64 {
     let path = host.path("pipe/started");
     let mut pipe = pipe::OpenOptions::new().read_write(true).open_receiver(path).unwrap();
@@ -146,10 +146,10 @@ async fn one_by_one(host: &Booted, what: &str, image: Option<&str>, network: &st
     row(&name, "ms", "lower", took.split_off(WARM), goal);
 }
 
-/// How long the agent has nothing to do before its memory is taken.
+/// How long the agent idles before its memory is sampled.
 const QUIET: Duration = Duration::from_secs(15);
 
-/// Memory of processes in MB, with shared pages counted by their share: all (`Pss`), or what no file has (`Pss_Anon`).
+/// Proportional memory of processes in MB: total (`Pss`) or anonymous (`Pss_Anon`).
 async fn memory(host: &Booted, pids: &str, kind: &str) -> f64 {
     let files: Vec<String> = pids.split_whitespace().map(|pid| format!("/proc/{pid}/smaps_rollup")).collect();
     let sum = format!("awk '/^{kind}:/ {{ all += $2 }} END {{ print all * 1024 / 1e6 }}' {}", files.join(" "));
@@ -168,7 +168,7 @@ async fn at_once(host: &Booted, what: &str, image: Option<&str>) {
             if ids.len() == TASKS { Ok(ids) } else { Err(format!("{} run", ids.len())) }
         })
         .await;
-        // What the starts alone needed is given back by then.
+        // Memory that only the starts needed is released by then.
         tokio::time::sleep(QUIET).await;
         let agent = host.property("nomadd", "MainPID").await;
         agents.push(memory(host, &agent, "Pss").await);
@@ -181,7 +181,7 @@ async fn at_once(host: &Booted, what: &str, image: Option<&str>) {
         host.sh("systemctl restart nomadd").await;
         for id in &ids {
             until_within(LIMIT, "the task is taken back", || async {
-                // Only a task that was taken back has figures.
+                // Only an adopted task has statistics.
                 let stats = host.get(&format!("/v1/client/allocation/{id}/stats")).await?;
                 let adopted = stats["Tasks"].as_object().is_some_and(|tasks| tasks.len() == 1);
                 if adopted { Ok(()) } else { Err(stats.to_string()) }
@@ -212,14 +212,14 @@ async fn logs(lab: Lab) {
         group["EphemeralDisk"]["SizeMB"] = json!(200);
         let task = &mut group["Tasks"][0];
         task["LogConfig"] = json!({ "MaxFiles": 10, "MaxFileSizeMB": 10 });
-        // Where log files are in memory they count.
+        // Log files on a tmpfs count as the task's memory.
         task["Resources"]["MemoryMB"] = json!(1000);
         let speed = amount / started(&host, &body, 1).await;
         let events = becomes(&host, id, "complete").await["TaskStates"]["t"]["Events"].to_string();
         assert!(!events.contains("could not be written"), "{events}");
         row(&format!("log of a task to its files, the journal along: {id}"), unit, "higher", vec![speed], goal);
     }
-    // The journal's own pace with what systemd hands it, for comparison: with as many fields as a task has, and with none.
+    // For comparison, journald's own rate on a unit's output, with a task's number of fields and with none.
     let fields = ["NAMESPACE", "JOB_ID", "GROUP", "TASK", "ALLOC_ID", "NODE_ID"];
     let fields = fields.map(|field| format!("-p LogExtraFields=NOMAD_{field}=x")).join(" ");
     for (name, fields) in [("named", &*fields), ("plain", "")] {

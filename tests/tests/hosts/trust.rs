@@ -1,15 +1,14 @@
-//! A cluster with mutual TLS and encrypted gossip, and strangers at its door: each is refused, and told which setting to change.
+//! A cluster with mutual TLS and encrypted gossip rejects untrusted peers, and tells each which setting to change.
 
 use nomadd_tests::lab::{CLIENT, Host, Lab, on_hosts, server_text};
 use nomadd_tests::until;
 
 #[test]
-fn strangers_are_refused_with_the_setting_that_they_have_wrong() {
+fn untrusted_peers_are_rejected_with_the_setting_to_fix() {
     on_hosts(strangers);
 }
 
-/// A certificate of the cluster's CA that ends in the second in which it begins, and that second is over: nomadctl makes no
-/// such thing.
+/// Creates an expired certificate of the cluster's CA, which nomadctl cannot do.
 const EXPIRED: &str = "mkdir -p /tmp/shared/expired && (cd /tmp/shared/expired && \
     printf 'subjectAltName=DNS:client.global.nomad\\nextendedKeyUsage=clientAuth,serverAuth\\n' >names && \
     openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=client.global.nomad \
@@ -18,7 +17,7 @@ const EXPIRED: &str = "mkdir -p /tmp/shared/expired && (cd /tmp/shared/expired &
       -extfile names -out global-client-nomad.pem && \
     while openssl x509 -checkend -1 -noout -in global-client-nomad.pem; do sleep 0.1; done) >/dev/null 2>&1";
 
-/// The `tls` block with files of a folder that all hosts see.
+/// The `tls` block with files from a directory that all hosts share.
 fn tls(ca: &str, folder: &str, role: &str) -> String {
     format!(
         "tls {{\n  rpc = true\n  verify_server_hostname = true\n  ca_file = \"/tmp/shared/{ca}/nomad-agent-ca.pem\"\n  cert_file = \"/tmp/shared/{folder}/global-{role}-nomad.pem\"\n  key_file = \"/tmp/shared/{folder}/global-{role}-nomad-key.pem\"\n}}\n"
@@ -36,8 +35,8 @@ fn start(lab: &Lab, name: &str, configuration: &str) -> Host {
     host
 }
 
-/// Waits until somebody has logged all these words in one line.
-async fn says(host: &Host, words: &[&str]) {
+/// Waits until an agent on the host has logged all these words in one line.
+async fn until_logged(host: &Host, words: &[&str]) {
     until(&format!("{} says {words:?}", host.name()), || async {
         let log = host.log("agent");
         let said = log.lines().any(|line| words.iter().all(|word| line.contains(word)));
@@ -46,7 +45,7 @@ async fn says(host: &Host, words: &[&str]) {
     .await;
 }
 
-async fn strangers(lab: Lab) {
+async fn untrusted_peers(lab: Lab) {
     // The first host gets 10.77.0.1, and makes the certificates before its server starts.
     let first = lab.host("s1");
     let make = |folder: &str, command: &str| {
@@ -79,16 +78,16 @@ async fn strangers(lab: Lab) {
     let expired = start(&lab, "c2", &client("c2", &tls("ca", "expired", "client")));
     let foreign = start(&lab, "c3", &client("c3", &tls("ca", "foreign", "client")));
     let bare = start(&lab, "c4", &client("c4", ""));
-    says(&expired, &["expired", "tls.cert_file"]).await;
-    says(&foreign, &["another CA", "tls.ca_file"]).await;
-    says(&bare, &["tls { rpc = true }"]).await;
+    until_logged(&expired, &["expired", "tls.cert_file"]).await;
+    until_logged(&foreign, &["another CA", "tls.ca_file"]).await;
+    until_logged(&bare, &["tls { rpc = true }"]).await;
     assert_eq!(nodes().await, Ok(1), "a stranger became a node");
 
-    // A server with the key of gossip and the certificate of a client: gossip sees it, and it is not taken in.
+    // A server with the gossip key and a client certificate joins gossip but not Raft.
     let climber = start(&lab, "s7", &server_text("s7", 0, &encrypt(&key), &tls("ca", "ca", "client")));
     until("it answers", || climber.get("/v1/agent/self")).await;
     climber.joins("10.77.0.1").await;
-    says(&first, &["client.global.nomad", "tls.cert_file"]).await;
+    until_logged(&first, &["client.global.nomad", "tls.cert_file"]).await;
     let peers = first.get("/v1/operator/raft/configuration").await.unwrap();
     assert_eq!(peers["Servers"].as_array().unwrap().len(), 1, "{peers}");
 
@@ -111,7 +110,7 @@ async fn strangers(lab: Lab) {
     })
     .await;
 
-    // One with the right key and certificate is taken in, and the key is changed while both run.
+    // A server with the right key and certificate is admitted, and the key is rotated while both run.
     let second = start(&lab, "s2", &server_text("s2", 0, &encrypt(&key), &secure));
     until("it answers", || second.get("/v1/agent/self")).await;
     second.joins("10.77.0.1").await;
@@ -130,7 +129,7 @@ async fn strangers(lab: Lab) {
     })
     .await;
     for (operation, key) in [("install", &other), ("use", &other), ("remove", &key)] {
-        // Once more when a member was slow to answer.
+        // Retry if a member was slow to respond.
         until("the keyring is changed", || async {
             let done = first.ctl(&["operator", "gossip", "keyring", operation, key.trim()]).await;
             if done.code == 0 { Ok(()) } else { Err(done) }
@@ -139,6 +138,6 @@ async fn strangers(lab: Lab) {
     }
     let keys = second.ctl(&["operator", "gossip", "keyring", "list"]).await.ok();
     assert!(keys.contains(other.trim()) && !keys.contains(key.trim()), "{keys}");
-    // Who was a stranger has the key now.
+    // The previously rejected server now has the key.
     deaf.joins("10.77.0.1").await;
 }

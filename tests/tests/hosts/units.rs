@@ -32,7 +32,7 @@ pub fn job(id: &str, kind: &str, tasks: &[(&str, &str)]) -> Value {
     } })
 }
 
-/// What must be escaped in a path is.
+/// Escapes a text for use in a path.
 fn escaped(text: &str) -> String {
     let plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_.".contains(byte);
     text.bytes().map(|byte| if plain(&byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }).collect()
@@ -54,7 +54,7 @@ pub async fn register(host: &Booted, job: &Value) {
     assert!(answer["EvalID"].as_str().is_some_and(|id| !id.is_empty()), "{answer}");
 }
 
-/// Waits until the only allocation of a job has this status; the allocation.
+/// Waits until the only allocation of a job has this status, and returns it.
 pub async fn becomes(host: &Booted, id: &str, status: &str) -> Value {
     until(&format!("{id} is {status}"), || async {
         let stubs = host.get(&format!("/v1/job/{}/allocations", escaped(id))).await?;
@@ -97,7 +97,7 @@ pub async fn unit_of(host: &Booted, allocation: &Value, task: &str) -> String {
 }
 
 #[test]
-fn a_task_is_a_unit_with_its_limits_and_its_end_is_told_as_it_was() {
+fn a_task_is_a_unit_with_its_limits_and_its_exit_is_reported() {
     on_hosts(limits_and_ends);
 }
 
@@ -109,12 +109,12 @@ async fn limits_and_ends(lab: Lab) {
     assert_eq!(unit, format!("web.g.server.{}.0.service", short(&allocation)));
     let slice = format!("nomad-{}.slice", short(&allocation));
     assert_eq!(host.property(&unit, "Slice").await, slice);
-    // Among allocations it weighs as much as its tasks ask for: 1024 MHz are 100.
+    // The slice's weight follows its tasks' CPU: 1024 MHz is a weight of 100.
     assert_eq!(host.property(&slice, "CPUWeight").await, "4");
     assert_eq!(host.property(&unit, "MemoryMax").await, (32 << 20).to_string());
     let description = host.property(&unit, "Description").await;
     assert!(description.contains("task server of web.g") && description.contains(allocation["ID"].as_str().unwrap()));
-    // As the kernel knows it, of the process itself.
+    // The limits as the kernel reports them for the process.
     let path = host.property(&unit, "ControlGroup").await;
     let limit = format!(
         "cat /sys/fs/cgroup/memory{path}/memory.limit_in_bytes 2>/dev/null || cat /sys/fs/cgroup{path}/memory.max"
@@ -146,14 +146,14 @@ async fn limits_and_ends(lab: Lab) {
         let details = &event(&allocation, "t", "Terminated")["Details"];
         let told = (details["exit_code"].as_str(), details["oom_killed"].as_str());
         let oom = out_of_memory.to_string();
-        // A shell whose child the kernel killed tells that as 137 itself.
+        // A shell exits with 137 when the kernel kills its child.
         assert_eq!(told, (Some(&*code.to_string()), Some(&*oom)), "{id}: {details}");
         if id == "killed" {
             assert_eq!(details["signal"], signal.to_string(), "{details}");
         }
     }
 
-    // Far more starts at once than calls of the bus may be under way.
+    // Far more concurrent starts than D-Bus calls may be in flight.
     let mut many = job("many", "batch", &[("t", "true")]);
     many["Job"]["TaskGroups"][0]["Count"] = json!(150);
     many["Job"]["TaskGroups"][0]["Tasks"][0]["Resources"] = json!({ "CPU": 1, "MemoryMB": 10 });
@@ -167,7 +167,7 @@ async fn limits_and_ends(lab: Lab) {
     })
     .await;
 
-    // It ignores its signal: killed when its time is over, and the unit goes with its slice.
+    // The task ignores its signal, so it is killed after its timeout, and its unit and slice are removed.
     let script = "trap '' INT TERM; touch /lab/own/ignores; while :; do sleep 1; done";
     register(&host, &job("stubborn", "service", &[("t", script)])).await;
     let stubborn = becomes(&host, "stubborn", "running").await;
@@ -286,7 +286,7 @@ async fn restarts(lab: Lab) {
         let fields = [format!("NODE_ID={node}"), format!("ALLOC_ID={allocation}"), "TASK=t".to_owned()];
         fields.map(|field| format!("-p LogExtraFields=NOMAD_{field}")).join(" ")
     };
-    // One that this node has forgotten, and two that are others'.
+    // One orphan of this node, and two units that belong to others.
     let gone = fields(node, "00000000-1111-2222-3333-444444444444");
     let others = fields("11111111-1111-2222-3333-444444444444", "00000000-1111-2222-3333-444444444444");
     let (mine, foreign, strange) = ("j.g.t.aaaaaaaaaaaa.0", "j.g.t.bbbbbbbbbbbb.0", "j.g.t.cccccccccccc.0");
@@ -303,7 +303,7 @@ async fn restarts(lab: Lab) {
     })
     .await;
 
-    // A host that goes over to another target stops whatever that does not want, the agent too.
+    // Isolating another target stops every unit that it does not want, including the agent.
     let target = "printf '[Unit]\\nRequires=basic.target\\nAllowIsolate=yes\\n' >/run/systemd/system/quiet.target";
     host.sh(&format!("{target} && systemctl daemon-reload && systemctl isolate quiet.target")).await;
     assert!(host.units().await.contains(&unit), "it was stopped");
@@ -318,7 +318,7 @@ async fn restarts(lab: Lab) {
     register(&host, &job("again", "batch", &[("t", "true")])).await;
     becomes(&host, "again", "complete").await;
 
-    // The same process all the while, and it is still ours.
+    // The process never changed, and the agent still supervises it.
     let pids = std::fs::read_to_string(host.path("pids")).unwrap();
     assert_eq!(pids.lines().count(), 1, "the task was started once: {pids}");
     let id = allocation["ID"].as_str().unwrap();
@@ -415,7 +415,7 @@ async fn reloads(lab: Lab) {
 }
 
 #[test]
-fn a_bus_that_is_gone_is_told_in_a_sentence_and_tasks_go_on() {
+fn a_lost_bus_is_reported_and_tasks_keep_running() {
     on_hosts(no_bus);
 }
 
@@ -448,7 +448,7 @@ async fn no_sockets(lab: Lab) {
     let before = becomes(&host, "before", "running").await;
     let unit = unit_of(&host, &before, "t").await;
     host.sh("systemctl stop nomadd").await;
-    // What a message brings along is lost then, as where SELinux forbids it.
+    // This blocks passing file descriptors over the bus, as SELinux may.
     let limit = "<busconfig><limit name=\"max_message_unix_fds\">0</limit></busconfig>";
     host.sh(&format!("echo '{limit}' >/etc/dbus-1/system-local.conf && systemctl reload dbus.service")).await;
     host.start_agent(&AGENT.replace("  supervisor = \"systemd\"\n", "")).await;
@@ -472,7 +472,7 @@ async fn apart(lab: Lab) {
     let host = boot(&lab, AGENT).await;
     let folder = "/run/systemd/system/nomadd.service.d";
     let harden = format!("mkdir {folder} && printf '[Service]\\nProtectSystem=yes\\n' >{folder}/harden.conf");
-    // It is tried again and again.
+    // systemd keeps retrying the start.
     host.sh(&format!("{harden} && systemctl daemon-reload && systemctl restart --no-block nomadd")).await;
     until("the log says what is in the way", || async {
         let log = host.agent_log().await;
@@ -516,7 +516,8 @@ async fn journal(lab: Lab) {
         }
     }
 
-    // What the job does not want in its log files is in no journal either, and many lines at once come to one of the two.
+    // Output that the job excludes from log files is not in the journal either, and a burst of lines reaches one of the
+    // two.
     let mut silent = job("silent", "batch", &[("t", "echo secret")]);
     silent["Job"]["TaskGroups"][0]["Tasks"][0]["LogConfig"]["Disabled"] = json!(true);
     register(&host, &silent).await;
@@ -538,7 +539,7 @@ async fn journal(lab: Lab) {
 }
 
 #[test]
-fn a_name_that_somebody_else_has_taken_is_left_to_them_and_told() {
+fn a_foreign_unit_with_the_same_name_is_left_alone_and_reported() {
     on_hosts(taken);
 }
 
@@ -553,7 +554,7 @@ async fn taken(lab: Lab) {
     let restart = format!("/v1/client/allocation/{id}/restart");
     let restart = || Request::put(restart.clone()).json(&json!({})).unwrap();
 
-    // Another unit has the next name: the task takes its second one.
+    // Another unit has the next name, so the task uses its fallback name.
     let usual = |restart: u32| format!("web.g.t.{short}.{restart}.service");
     host.sh(&format!("systemd-run --unit {} sleep 10000", usual(1))).await;
     let _: Value = host.ask(restart()).await.unwrap();
@@ -570,7 +571,7 @@ async fn taken(lab: Lab) {
     })
     .await;
 
-    // And both of them: the event says which, and the next try has a name of its own.
+    // With both names taken the event names the conflict, and the next attempt has a new name.
     let both = [usual(2), second.replace(".1.service", ".2.service")];
     for unit in &both {
         host.sh(&format!("systemd-run --unit {unit} sleep 10000")).await;

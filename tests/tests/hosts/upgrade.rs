@@ -1,8 +1,8 @@
-//! A rolling upgrade, with jobs that run and somebody who writes: agents become the next release one after the other. The next
-//! release is played by the same program, told by its environment to know one more set of commands.
+//! A rolling upgrade while jobs run under a write workload. The same binary simulates the next release: an environment
+//! variable gives it one more command set.
 
 use nomadd_api::Request;
-use nomadd_tests::lab::{Fleet, Host, Lab, Writer, on_hosts, server_text};
+use nomadd_tests::lab::{Host, Lab, LabCluster, Writer, on_hosts, server_text};
 use nomadd_tests::until;
 use serde_json::{Value, json};
 
@@ -18,7 +18,7 @@ fn a_cluster_is_upgraded_one_by_one_and_uses_what_is_new_once_all_can() {
 }
 
 async fn upgrade(lab: Lab) {
-    let fleet = Fleet::form(lab, 3, 3, |_| ()).await;
+    let fleet = LabCluster::form(lab, 3, 3, |_| ()).await;
     fleet.service("web", 10).await;
     let writer = Writer::start(&fleet);
     undisturbed(&fleet, &writer, "the beginning").await;
@@ -36,7 +36,7 @@ async fn upgrade(lab: Lab) {
         let old: Vec<String> = fleet.servers[done + 1..].iter().map(|old| format!("{}.global", old.name())).collect();
         if !old.is_empty() {
             let refused = until("the new command is refused, and it is said whom to upgrade", || async {
-                // Whenever another one leads, which may be of the old release.
+                // This must hold after each leader change, also to a server of the old release.
                 lead(&fleet, &fleet.servers[0]).await;
                 match note(&fleet.servers[0], "too early").await {
                     Err(refused) if old.iter().all(|old| refused.contains(&format!("{old} knows sets up to 2"))) => {
@@ -64,20 +64,20 @@ async fn upgrade(lab: Lab) {
         undisturbed(&fleet, &writer, &format!("the upgrade of {}", client.name())).await;
     }
 
-    // There is no way back: a server of the release before stops with the reason, and what it has stays as it is.
+    // Downgrades are refused: a server of the previous release exits with the reason and leaves its data unchanged.
     let down = &fleet.servers[2];
-    Fleet::stop(down).await;
+    LabCluster::stop(down).await;
     let refused = down.run(&["env", "-C", "/tmp", "nomadd", "agent", "-config=/tmp/agent.hcl"]).await;
     assert_eq!(refused.code, 1, "{refused:?}");
     assert!(refused.err.contains("needs command set 3 of a newer release"), "{refused:?}");
-    Fleet::start(down);
+    LabCluster::start(down);
     undisturbed(&fleet, &writer, "an attempt to go back").await;
 
-    // Nor is a newcomer of the release before taken in.
+    // A new server of the previous release is not admitted either.
     let late = fleet.lab.host("late");
     let join = format!("  server_join {{\n    retry_join = [\"{}\"]\n  }}\n", fleet.servers[0].address());
     late.file("agent.hcl", &server_text("late", 3, &join, ""));
-    Fleet::start(&late);
+    LabCluster::start(&late);
     until("the leader says why a newcomer is not taken in", || async {
         let logs: Vec<String> = fleet.servers.iter().map(|server| server.log("agent")).collect();
         let told = logs.iter().any(|log| log.contains("late.global runs an older release"));
@@ -92,28 +92,28 @@ async fn upgrade(lab: Lab) {
 
 /// Stops an agent, and starts it as the next release.
 async fn to_next(host: &Host) {
-    Fleet::stop(host).await;
+    LabCluster::stop(host).await;
     host.sh(&format!("export {NEXT}=1"));
-    Fleet::start(host);
+    LabCluster::start(host);
     until("it is back", || host.get("/v1/agent/self")).await;
 }
 
 /// Makes a server the leader.
-async fn lead(fleet: &Fleet, server: &Host) {
+async fn lead(fleet: &LabCluster, server: &Host) {
     let place = fleet.servers.iter().position(|other| other.name() == server.name());
     until("the upgraded server leads", || async {
         if Some(fleet.leader().await) == place {
             return Ok(());
         }
         let path = format!("/v1/operator/raft/transfer-leadership?address={}:4647", server.address());
-        // An empty answer is no JSON: what counts is who leads then.
+        // The response is empty, not JSON, so check the resulting leader instead.
         let asked = server.ask::<Value>(Request::put(&path)).await;
         Err(format!("{asked:?}"))
     })
     .await;
 }
 
-/// Asks for the command that only the next release knows.
+/// Submits the command that only the next release knows.
 async fn note(server: &Host, text: &str) -> Result<Value, String> {
     server.ask(Request::put(REHEARSAL).json(&text).unwrap()).await
 }

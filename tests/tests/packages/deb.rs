@@ -7,11 +7,11 @@ use std::process::Command;
 
 use nomadd_tests::agent::free_port;
 
-use crate::{build, has, is_root, said};
+use crate::{build, has, is_root, output_of};
 
-/// dpkg on a root of its own, as if all that a package depends on were there.
+/// Runs dpkg on a separate root, ignoring dependencies.
 fn dpkg(root: &Path, arguments: &[&str]) -> String {
-    said(&mut dpkg_command(root, arguments))
+    output_of(&mut dpkg_command(root, arguments))
 }
 
 fn dpkg_command(root: &Path, arguments: &[&str]) -> Command {
@@ -24,27 +24,27 @@ fn dpkg_command(root: &Path, arguments: &[&str]) -> Command {
     command
 }
 
-/// What Debian's own checker of packages has against it. That nothing is compressed is so in tests only.
+/// Runs lintian. Its complaint about compression applies only to test packages.
 fn check(package: &Path) {
     if has("lintian") {
         let compression = ["control", "data"].map(|part| format!("uses-no-compression-for-{part}-tarball")).join(",");
         let mut lintian = Command::new("lintian");
         lintian.args(["--no-cfg", "--allow-root", "--fail-on", "error,warning", "--suppress-tags", &compression]);
-        said(lintian.arg(package));
+        output_of(lintian.arg(package));
     }
 }
 
 /// The same package under the next version.
-pub fn next_version(package: &Path, folder: &Path) -> String {
-    let (opened, next) = (folder.join("opened"), folder.join("next.deb"));
-    said(Command::new("dpkg-deb").arg("-R").args([package, &opened]));
+pub fn next_version(package: &Path, directory: &Path) -> String {
+    let (opened, next) = (directory.join("opened"), directory.join("next.deb"));
+    output_of(Command::new("dpkg-deb").arg("-R").args([package, &opened]));
     let control = fs::read_to_string(opened.join("DEBIAN/control")).unwrap();
     fs::write(opened.join("DEBIAN/control"), control.replace("\nVersion: 0.9.0\n", "\nVersion: 0.9.1\n")).unwrap();
-    said(Command::new("dpkg-deb").args(["-Znone", "-b"]).args([&opened, &next]));
+    output_of(Command::new("dpkg-deb").args(["-Znone", "-b"]).args([&opened, &next]));
     next.display().to_string()
 }
 
-/// Starts the installed agent with its configuration, asks the installed nomadctl for the agent, and ends it.
+/// Starts the installed agent with its configuration, queries it with the installed nomadctl, and stops it.
 fn agent_serves(root: &Path) {
     let port = free_port();
     let more = root.join("etc/nomad.d/test.hcl");
@@ -84,14 +84,14 @@ fn agent_serves(root: &Path) {
 }
 
 #[test]
-fn the_debian_package_installs_upgrades_and_goes_without_the_users_data() {
+fn the_debian_package_installs_upgrades_and_uninstalls_keeping_user_data() {
     if !(is_root() && has("dpkg-buildpackage") && has("dh") && has("systemd-sysusers")) {
         return;
     }
-    let folder = tempfile::Builder::new().prefix("nomadd-deb-").tempdir().unwrap();
-    let package = build("deb", "0.9.0", folder.path());
+    let directory = tempfile::Builder::new().prefix("nomadd-deb-").tempdir().unwrap();
+    let package = build("deb", "0.9.0", directory.path());
     check(&package);
-    let root = folder.path().join("root");
+    let root = directory.path().join("root");
     for needed in ["var/lib/dpkg/info", "var/lib/dpkg/updates", "var/lib/dpkg/alternatives", "etc/alternatives"] {
         fs::create_dir_all(root.join(needed)).unwrap();
     }
@@ -142,16 +142,16 @@ fn the_debian_package_installs_upgrades_and_goes_without_the_users_data() {
     }
     agent_serves(&root);
 
-    // An upgrade keeps what was changed, and what is kept.
+    // An upgrade preserves edited configuration and data.
     let configuration = root.join("etc/nomad.d/nomad.hcl");
     let changed = fs::read_to_string(&configuration).unwrap() + "# changed here\n";
     fs::write(&configuration, &changed).unwrap();
-    dpkg(&root, &["-i", &next_version(&package, folder.path())]);
+    dpkg(&root, &["-i", &next_version(&package, directory.path())]);
     assert_eq!(fs::read_to_string(&configuration).unwrap(), changed);
     assert!(dpkg(&root, &["-s", "nomadd"]).contains("\nVersion: 0.9.1\n"));
     agent_serves(&root);
 
-    // A removal that is broken off gives back what it has taken.
+    // An aborted removal restores what it removed.
     let before_removal = root.join("var/lib/dpkg/info/nomadd.prerm");
     let sound = fs::read_to_string(&before_removal).unwrap();
     fs::write(&before_removal, format!("{sound}\nexit 1\n")).unwrap();
@@ -168,7 +168,7 @@ fn the_debian_package_installs_upgrades_and_goes_without_the_users_data() {
 
     dpkg(&root, &["-i", &package.display().to_string()]);
     fs::write(root.join("var/lib/nomadd/PURGE"), "").unwrap();
-    let (share, place) = (folder.path().join("share"), root.join("var/lib/nomadd/alloc/the share"));
+    let (share, place) = (directory.path().join("share"), root.join("var/lib/nomadd/alloc/the share"));
     fs::create_dir(&share).unwrap();
     fs::create_dir_all(&place).unwrap();
     fs::write(share.join("kept"), "").unwrap();

@@ -1,5 +1,5 @@
-//! The Debian package on a machine of its own with systemd and cgroups of version 2: installed, at work, upgraded, through a
-//! reboot, removed. What is to hold is in `tests/debian`, a step to a file; here the machine is made, and heard.
+//! The Debian package in a virtual machine with systemd and cgroup v2: install, run, upgrade, reboot, removal. The
+//! assertions are in `tests/debian`, one step per file; this module builds the machine and reads its console.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,27 +11,27 @@ use nomadd_tests::image::Registry;
 use nomadd_tests::machine::{self, Machine};
 
 use super::deb::next_version;
-use crate::{build, has, is_root, said, tree};
+use crate::{build, has, is_root, output_of, tree};
 
 /// Two boots and all steps take ten minutes on two cores that four others share. Each step has its own limit; this is more than
 /// all of them together.
-const PATIENCE: Duration = Duration::from_secs(5400);
+const TIMEOUT: Duration = Duration::from_secs(5400);
 
-/// Puts what the machine needs into a folder.
-async fn fill(folder: &Path, work: &Path) {
-    said(Command::new("cp").arg("-rT").arg(tree().join("tests/debian")).arg(folder));
+/// Copies what the machine needs into a directory.
+async fn fill(directory: &Path, work: &Path) {
+    output_of(Command::new("cp").arg("-rT").arg(tree().join("tests/debian")).arg(directory));
     let old = build("deb", "0.9.0", work);
     let new = next_version(&old, work);
     for (name, package) in [("old", &*old), ("new", Path::new(&new))] {
-        let folder = folder.join("packages").join(name);
-        fs::create_dir_all(&folder).unwrap();
-        fs::rename(package, folder.join("nomadd_0_amd64.deb")).unwrap();
+        let directory = directory.join("packages").join(name);
+        fs::create_dir_all(&directory).unwrap();
+        fs::rename(package, directory.join("nomadd_0_amd64.deb")).unwrap();
     }
-    Registry::start().await.archive("vm/box:1", "echo from the image > etc/motd", &folder.join("image.tar"));
+    Registry::start().await.archive("vm/box:1", "echo from the image > etc/motd", &directory.join("image.tar"));
 }
 
 #[tokio::test]
-async fn the_debian_package_lives_a_life_on_a_machine_with_cgroups_2() {
+async fn the_debian_package_passes_its_life_cycle_on_cgroup_v2() {
     if !(machine::available() && is_root() && has("mmdebstrap") && has("dpkg-buildpackage") && has("umoci")) {
         return;
     }
@@ -57,8 +57,8 @@ async fn the_debian_package_lives_a_life_on_a_machine_with_cgroups_2() {
         if text.contains("STEPS done") {
             break;
         }
-        assert!(machine.runs(), "the machine went off before it had done all: {}", machine.last_words());
-        assert!(begun.elapsed() < PATIENCE, "the machine does not come to an end: {}", machine.last_words());
+        assert!(machine.runs(), "the machine went off before it had done all: {}", machine.console_tail());
+        assert!(begun.elapsed() < TIMEOUT, "the machine does not come to an end: {}", machine.console_tail());
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     let well = told.iter().filter(|line| line.starts_with("STEP ok")).count();

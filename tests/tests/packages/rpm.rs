@@ -7,16 +7,16 @@ use std::process::Command;
 use nomadd_tests::lab::{Booted, Lab, on_hosts};
 use nomadd_tests::until;
 
-use crate::{build, has, is_root, said, tree};
+use crate::{build, has, is_root, output_of, tree};
 
 fn rpm(root: &Path, arguments: &[&str]) -> String {
-    said(Command::new("rpm").arg("--root").arg(root).args(arguments))
+    output_of(Command::new("rpm").arg("--root").arg(root).args(arguments))
 }
 
-/// A shell and what it is linked to: the package's scripts run in the root.
+/// Adds a shell and its libraries, because the package's scripts run in the root.
 fn give_shell(root: &Path) {
     let mut files = vec!["/bin/sh".to_owned()];
-    let linked = said(Command::new("ldd").arg("/bin/sh"));
+    let linked = output_of(Command::new("ldd").arg("/bin/sh"));
     files.extend(linked.split_whitespace().filter(|word| word.starts_with('/')).map(str::to_owned));
     fs::create_dir_all(root.join("dev")).unwrap();
     fs::write(root.join("dev/null"), "").unwrap();
@@ -28,18 +28,18 @@ fn give_shell(root: &Path) {
 }
 
 #[test]
-fn the_rpm_package_installs_upgrades_and_goes_without_the_users_data() {
+fn the_rpm_package_installs_upgrades_and_uninstalls_keeping_user_data() {
     if !(is_root() && has("rpmbuild") && has("rpm")) {
         return;
     }
-    let folder = tempfile::Builder::new().prefix("nomadd-rpm-").tempdir().unwrap();
-    let first = build("rpm", "0.9.0", folder.path()).display().to_string();
-    let second = build("rpm", "0.9.1", folder.path()).display().to_string();
+    let directory = tempfile::Builder::new().prefix("nomadd-rpm-").tempdir().unwrap();
+    let first = build("rpm", "0.9.0", directory.path()).display().to_string();
+    let second = build("rpm", "0.9.1", directory.path()).display().to_string();
     if has("rpmlint") {
-        let text = said(Command::new("rpmlint").arg("-r").arg(tree().join("rpm/nomadd.rpmlintrc")).arg(&first));
+        let text = output_of(Command::new("rpmlint").arg("-r").arg(tree().join("rpm/nomadd.rpmlintrc")).arg(&first));
         assert!(text.contains(" 0 errors, 0 warnings"), "{text}");
     }
-    let root = folder.path().join("root");
+    let root = directory.path().join("root");
     give_shell(&root);
 
     rpm(&root, &["-i", "--nodeps", &first]);
@@ -52,7 +52,7 @@ fn the_rpm_package_installs_upgrades_and_goes_without_the_users_data() {
     ] {
         assert!(root.join(file).is_file(), "{file} is missing");
     }
-    said(Command::new(root.join("usr/bin/nomadd")).args(["config", "validate"]).arg(&configuration));
+    output_of(Command::new(root.join("usr/bin/nomadd")).args(["config", "validate"]).arg(&configuration));
     let changed = fs::read_to_string(&configuration).unwrap() + "# changed here\n";
     fs::write(&configuration, &changed).unwrap();
     fs::write(root.join("var/lib/nomadd/kept"), "").unwrap();
@@ -70,7 +70,7 @@ fn the_rpm_package_installs_upgrades_and_goes_without_the_users_data() {
     on_hosts(move |lab| upgrade_at_work(lab, first, second));
 }
 
-/// An upgrade restarts the agent, at its end, and touches no task; a removal stops the agent.
+/// An upgrade restarts the agent last and affects no task; a removal stops the agent.
 async fn upgrade_at_work(lab: Lab, first: String, second: String) {
     let host = Booted::boot(&lab, "host").await;
     fs::copy(first, host.path("first.rpm")).unwrap();
@@ -88,7 +88,7 @@ async fn upgrade_at_work(lab: Lab, first: String, second: String) {
         .await
     };
     works("/usr/bin/nomadctl job run -detach /lab/own/web.nomad.hcl").await;
-    // Only a task that its agent holds takes a signal.
+    // Only a task that the agent supervises can be signalled.
     let held = "/usr/bin/nomadctl alloc signal -s SIGCONT $(/usr/bin/nomadctl job allocs -t '{{range .}}{{.ID}}{{end}}' web) t";
     works(held).await;
     let (agent, task) = (host.property("nomadd", "MainPID").await, works("pgrep -x sleep").await);

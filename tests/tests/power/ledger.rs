@@ -1,4 +1,4 @@
-//! What was written and what of it was acknowledged, and whether a server still has it.
+//! Records writes and acknowledgements, and compares them with a server's content.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -10,27 +10,27 @@ use nomadd_tests::wait::until_within;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
-/// Writes under way at once.
+/// Concurrent writes.
 const LANES: u64 = 4;
-/// How long one write, or all that are wanted before a cut, may take on a starved machine.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// The timeout for one write, or for all writes before a cut, on a starved machine.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// What a server has: the description of each namespace, the name of each job.
-pub type Content = BTreeMap<Thing, String>;
+/// A server's content: the description of each namespace, the name of each job.
+pub type Content = BTreeMap<Key, String>;
 
-/// Something that is written.
+/// The key of a written object.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Thing {
+pub enum Key {
     Namespace(String),
     Job(String),
 }
 
 #[derive(Default)]
-struct Notes {
-    /// What was acknowledged last; none: that it was deleted.
-    known: BTreeMap<Thing, Option<String>>,
-    /// What was not: either this is there or what is known.
-    open: BTreeMap<Thing, Option<String>>,
+struct Records {
+    /// The last acknowledged value; `None` for a deletion.
+    known: BTreeMap<Key, Option<String>>,
+    /// Unacknowledged values. The server may have either this or the acknowledged value.
+    open: BTreeMap<Key, Option<String>>,
     acknowledged: u64,
     number: u64,
     failure: Option<String>,
@@ -39,16 +39,16 @@ struct Notes {
 
 /// All that was written to one server over its boots.
 #[derive(Clone, Default)]
-pub struct Ledger(Arc<Mutex<Notes>>);
+pub struct Ledger(Arc<Mutex<Records>>);
 
 impl Ledger {
-    fn notes(&self) -> MutexGuard<'_, Notes> {
+    fn records(&self) -> MutexGuard<'_, Records> {
         self.0.lock().unwrap()
     }
 
-    /// Begins to write, on several connections, until a write fails.
+    /// Starts writing on several connections, until a write fails.
     pub fn write(&self, api: &Client) -> Vec<JoinHandle<()>> {
-        self.notes().failures_expected = false;
+        self.records().failures_expected = false;
         (0..LANES).map(|lane| tokio::spawn(self.clone().lane(api.clone(), lane))).collect()
     }
 
@@ -56,14 +56,14 @@ impl Ledger {
         let mut job = None;
         loop {
             let (thing, value, request) = {
-                let mut notes = self.notes();
+                let mut notes = self.records();
                 notes.number += 1;
                 let (thing, value, request) = write(lane, notes.number, &mut job);
                 notes.open.insert(thing.clone(), value.clone());
                 (thing, value, request)
             };
-            let answered = tokio::time::timeout(PATIENCE, api.call::<Value>(request)).await;
-            let mut notes = self.notes();
+            let answered = tokio::time::timeout(TIMEOUT, api.call::<Value>(request)).await;
+            let mut notes = self.records();
             match answered {
                 Ok(Ok(_)) => {
                     notes.open.remove(&thing);
@@ -72,16 +72,16 @@ impl Ledger {
                 }
                 Ok(Err(_)) if notes.failures_expected => return,
                 Ok(Err(error)) => return notes.failure = Some(format!("{thing:?}: {error:?}")),
-                Err(_) => return notes.failure = Some(format!("{thing:?}: no answer within {PATIENCE:?}")),
+                Err(_) => return notes.failure = Some(format!("{thing:?}: no answer within {TIMEOUT:?}")),
             }
         }
     }
 
-    /// Waits for so many more acknowledgements.
+    /// Waits for `count` more acknowledgements.
     pub async fn acknowledged_more(&self, count: u64, console: impl Fn() -> String) {
         let wanted = self.acknowledged() + count;
-        until_within(PATIENCE, "the writes are acknowledged", || async {
-            let notes = self.notes();
+        until_within(TIMEOUT, "the writes are acknowledged", || async {
+            let notes = self.records();
             if let Some(failure) = &notes.failure {
                 panic!("a write failed: {failure}\n{}", console());
             }
@@ -96,23 +96,23 @@ impl Ledger {
 
     /// From now on writes may fail: the power is about to be cut.
     pub fn expect_failures(&self) {
-        self.notes().failures_expected = true;
+        self.records().failures_expected = true;
     }
     /// How many writes were acknowledged.
     pub fn acknowledged(&self) -> u64 {
-        self.notes().acknowledged
+        self.records().acknowledged
     }
-    /// How many writes were begun and have no answer.
-    pub fn under_way(&self) -> usize {
-        self.notes().open.len()
+    /// The number of writes in flight.
+    pub fn in_flight(&self) -> usize {
+        self.records().open.len()
     }
 
-    /// What is wrong about what a server has. Of the writes without an answer, those that it has are acknowledged by that.
+    /// Lists the violations in a server's content. Unacknowledged writes that it has count as acknowledged from now on.
     pub fn compare(&self, content: &Content) -> Vec<String> {
-        let mut notes = self.notes();
+        let mut notes = self.records();
         let mut wrong = Vec::new();
         let open = std::mem::take(&mut notes.open);
-        let mut things: Vec<Thing> = notes.known.keys().chain(open.keys()).chain(content.keys()).cloned().collect();
+        let mut things: Vec<Key> = notes.known.keys().chain(open.keys()).chain(content.keys()).cloned().collect();
         things.sort();
         things.dedup();
         for thing in things {
@@ -129,13 +129,13 @@ impl Ledger {
     }
 }
 
-/// The next write of a lane: mostly new namespaces, then the lane's own one written again, then jobs
-/// that fill several sectors of the disk, every other one purged.
-fn write(lane: u64, number: u64, job: &mut Option<String>) -> (Thing, Option<String>, Request) {
+/// The next write of a lane: mostly new namespaces, also overwrites of the lane's namespace, and multi-sector jobs of
+/// which every other one is purged.
+fn write(lane: u64, number: u64, job: &mut Option<String>) -> (Key, Option<String>, Request) {
     let put = |path: &str, body: &Value| Request::put(path).json(body).unwrap();
     if let Some(id) = job.take_if(|_| number % 8 > 3) {
         let request = Request::delete(format!("/v1/job/{id}")).query("purge", true);
-        return (Thing::Job(id), None, request);
+        return (Key::Job(id), None, request);
     }
     let value = number.to_string();
     if number % 8 < 2 {
@@ -149,24 +149,24 @@ fn write(lane: u64, number: u64, job: &mut Option<String>) -> (Thing, Option<Str
             }],
         } });
         *job = Some(id.clone()).filter(|_| number.is_multiple_of(8));
-        return (Thing::Job(id), Some(value), put("/v1/jobs", &body));
+        return (Key::Job(id), Some(value), put("/v1/jobs", &body));
     }
     let name = if number % 8 == 2 { format!("again-{lane}") } else { format!("once-{number}") };
     let request = put("/v1/namespace", &json!({ "Name": name, "Description": value }));
-    (Thing::Namespace(name), Some(value), request)
+    (Key::Namespace(name), Some(value), request)
 }
 
 #[test]
 fn a_lost_and_a_stale_value_are_wrong_and_an_unanswered_one_is_not() {
     let ledger = Ledger::default();
-    let thing = |name: &str| Thing::Namespace(name.to_owned());
+    let thing = |name: &str| Key::Namespace(name.to_owned());
     let some = |value: &str| Some(value.to_owned());
-    let fill = |notes: &mut Notes| {
+    let fill = |notes: &mut Records| {
         notes.known = BTreeMap::from([(thing("a"), some("1")), (thing("b"), some("2")), (thing("gone"), None)]);
         notes.open = BTreeMap::from([(thing("b"), some("3")), (thing("c"), some("4"))]);
     };
     let compare = |content: &[(&str, &str)]| {
-        fill(&mut ledger.notes());
+        fill(&mut ledger.records());
         let content = content.iter().map(|(name, value)| (thing(name), (*value).to_owned())).collect();
         ledger.compare(&content).len()
     };
@@ -175,7 +175,7 @@ fn a_lost_and_a_stale_value_are_wrong_and_an_unanswered_one_is_not() {
     assert_eq!(compare(&[("b", "2")]), 1, "a is lost");
     assert_eq!(compare(&[("a", "1"), ("b", "1")]), 1, "b is older than what was acknowledged");
     assert_eq!(compare(&[("a", "1"), ("b", "2"), ("gone", "5")]), 1, "gone is back");
-    // What was seen once must stay.
+    // A value that was observed once must persist.
     assert_eq!(compare(&[("a", "1"), ("b", "3"), ("c", "4")]), 0);
     let content = Content::from([(thing("a"), "1".to_owned()), (thing("b"), "2".to_owned())]);
     assert_eq!(ledger.compare(&content).len(), 2, "b went back and c went");

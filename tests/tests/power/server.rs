@@ -1,4 +1,4 @@
-//! A server in a machine: its kernel, its disk, and a first process that does nothing but start the agent.
+//! A server in a virtual machine whose init only starts the agent.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -11,12 +11,12 @@ use nomadd_tests::wait::{until, until_within};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::ledger::{Content, Thing};
+use super::ledger::{Content, Key};
 
 /// How long a machine may take to boot and its server to serve; an idle core does it in 5 s.
-const PATIENCE: Duration = Duration::from_secs(240);
-/// How long one answer may take while it boots.
-const ANSWER: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(240);
+/// The request timeout during boot.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The disk, in MiB: a server wants 256 MiB free.
 const DISK: u64 = 640;
 /// The memory, in MiB.
@@ -37,11 +37,11 @@ server {
 }
 "#;
 
-/// What the machine says when its agent has ended.
-const ENDED: &str = "the agent ended with";
+/// The console message when the agent has exited.
+const EXITED: &str = "the agent ended with";
 
-/// The machine's first process. Its kernel keeps what is not synced as long as it can: a dirty page lives until there is no
-/// room for it, so that without fdatasync all is lost, not only the last 30 s.
+/// The init script. The kernel keeps dirty pages until memory runs out, so that without fdatasync everything is lost,
+/// not only the last 30 s.
 const SCRIPT: &str = r#"mkdir /data
 mount -t ext4 /dev/vda /data || exit 1
 cd /proc/sys/vm
@@ -54,7 +54,7 @@ nomadd agent -config=/etc/agent.hcl
 echo "the agent ended with $?"
 sleep 1000000"#;
 
-/// fdatasync and its sisters removed.
+/// A preload library that disables fdatasync and related calls.
 const NO_SYNC: &str = "
 int fdatasync(int file) { (void)file; return 0; }
 int fsync(int file) { (void)file; return 0; }
@@ -62,11 +62,11 @@ int syncfs(int file) { (void)file; return 0; }
 void sync(void) {}
 ";
 
-/// Whether the server's syncing does anything.
+/// Whether the server's sync calls have an effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
     Sync,
-    /// The functions that sync are replaced in the machine; the agent is the same.
+    /// The sync functions are replaced in the guest; the agent is unchanged.
     NoSync,
 }
 
@@ -81,7 +81,7 @@ pub enum Moment {
 
 /// The machine with its disk.
 pub struct Server {
-    folder: TempDir,
+    directory: TempDir,
     initrd: PathBuf,
     kernel: Kernel,
     disk: Disk,
@@ -93,25 +93,25 @@ pub struct Server {
 impl Server {
     /// A machine that is off, with an empty disk.
     pub fn new(durability: Durability) -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let kernel = Kernel::find();
         let mut initrd = Initrd::new(&kernel, SCRIPT);
         initrd.program("bin/nomadd", &binary("nomadd"));
         initrd.file("etc/agent.hcl", CONFIGURATION.as_bytes());
         if durability == Durability::NoSync {
-            let (source, library) = (folder.path().join("no-sync.c"), folder.path().join("no-sync.so"));
+            let (source, library) = (directory.path().join("no-sync.c"), directory.path().join("no-sync.so"));
             std::fs::write(&source, NO_SYNC).unwrap();
             let compiled = Command::new("gcc").args(["-shared", "-fPIC", "-o"]).arg(&library).arg(&source).status();
             assert!(compiled.unwrap().success(), "gcc makes a library");
             initrd.program("lib/no-sync.so", &library);
         }
-        let archive = folder.path().join("initrd");
+        let archive = directory.path().join("initrd");
         initrd.write(&archive);
-        let disk = Disk::ext4(DISK, folder.path());
-        Self { initrd: archive, kernel, disk, machine: None, port: free_port(), boots: 0, folder }
+        let disk = Disk::ext4(DISK, directory.path());
+        Self { initrd: archive, kernel, disk, machine: None, port: free_port(), boots: 0, directory }
     }
 
-    /// Switches it on and waits until the server serves; an error is the end of the console of a machine whose agent ended.
+    /// Powers on and waits until the server serves. If the agent exits, the error is the tail of the console.
     pub async fn boot(&mut self) -> Result<(), String> {
         self.boots += 1;
         let hardware = Hardware {
@@ -119,26 +119,26 @@ impl Server {
             initrd: self.initrd.clone(),
             append: String::new(),
             memory: MEMORY,
-            disks: vec![self.disk.plug(self.folder.path())],
+            disks: vec![self.disk.plug(self.directory.path())],
             images: Vec::new(),
             processors: 1,
             reboot: Reboot::Ends,
             forwards: vec![(self.port, 4646)],
         };
-        let console = self.folder.path().join(format!("console-{}", self.boots));
+        let console = self.directory.path().join(format!("console-{}", self.boots));
         let mut machine = Machine::boot(&hardware, &console);
         let api = api(self.port);
-        let served = until_within(PATIENCE, "the server serves", || {
-            assert!(machine.runs(), "the machine went off: {}", machine.last_words());
-            let ended = machine.console().contains(ENDED).then(|| machine.last_words());
-            let words = machine.last_words();
+        let served = until_within(TIMEOUT, "the server serves", || {
+            assert!(machine.runs(), "the machine went off: {}", machine.console_tail());
+            let ended = machine.console().contains(EXITED).then(|| machine.console_tail());
+            let words = machine.console_tail();
             let api = &api;
             async move {
                 if let Some(words) = ended {
                     return Ok(Err(words));
                 }
                 let asked = api.call::<Value>(Request::get("/v1/status/leader"));
-                match tokio::time::timeout(ANSWER, asked).await {
+                match tokio::time::timeout(REQUEST_TIMEOUT, asked).await {
                     Ok(Ok(answer)) if answer.value.as_str().is_some_and(|leader| !leader.is_empty()) => Ok(Ok(())),
                     answer => Err(format!("{answer:?}\n{words}")),
                 }
@@ -149,7 +149,7 @@ impl Server {
         served
     }
 
-    /// Cuts the power at a moment: of the disk first, so that nothing becomes durable any more, then of the machine.
+    /// Cuts the power of the disk first, so that nothing more becomes durable, and then of the machine.
     pub async fn cut(&mut self, moment: Moment, seed: u64) -> Cut {
         match moment {
             Moment::Any => self.disk.cut(seed),
@@ -164,7 +164,7 @@ impl Server {
     pub fn api(&self) -> Client {
         api(self.port)
     }
-    /// What its server said when it had read its log.
+    /// The line that the server logged after reading its Raft log.
     pub fn opened(&self) -> String {
         let console = self.machine.as_ref().map(Machine::console).unwrap_or_default();
         console
@@ -177,24 +177,24 @@ impl Server {
         self.disk.flushes()
     }
     /// The end of its console.
-    pub fn last_words(&self) -> String {
-        self.machine.as_ref().map(Machine::last_words).unwrap_or_default()
+    pub fn console_tail(&self) -> String {
+        self.machine.as_ref().map(Machine::console_tail).unwrap_or_default()
     }
 
-    /// What it has, but for what it has from the beginning.
+    /// The server's content, without the built-in objects.
     pub async fn content(&self) -> Content {
         let mut content = Content::new();
         let api = self.api();
         let list =
-            async |path: &str| until_within(PATIENCE, path, || api.call::<Vec<Value>>(Request::get(path))).await.value;
+            async |path: &str| until_within(TIMEOUT, path, || api.call::<Vec<Value>>(Request::get(path))).await.value;
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         for space in list("/v1/namespaces").await {
             if space["Name"] != "default" {
-                content.insert(Thing::Namespace(text(&space["Name"])), text(&space["Description"]));
+                content.insert(Key::Namespace(text(&space["Name"])), text(&space["Description"]));
             }
         }
         for job in list("/v1/jobs").await {
-            content.insert(Thing::Job(text(&job["ID"])), text(&job["Name"]));
+            content.insert(Key::Job(text(&job["ID"])), text(&job["Name"]));
         }
         content
     }

@@ -1,4 +1,4 @@
-//! ACLs on the HTTP API: what lists, bodies and streams give away, and to whom.
+//! ACLs on the HTTP API: what lists, bodies and streams disclose to each token.
 
 mod routes;
 

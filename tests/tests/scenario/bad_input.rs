@@ -1,4 +1,4 @@
-//! What people and programs send that is wrong or rude: each gets an answer of its own, and changes nothing.
+//! Invalid and abusive requests: each gets a specific error and changes nothing.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -7,7 +7,7 @@ use nomadd_tests::Agent;
 
 use super::jobs;
 
-/// Sends a request on a connection and returns the answer's head and the beginning of its body.
+/// Sends a request on a connection and returns the response head and the start of its body.
 fn exchange(stream: &mut TcpStream, request: &[u8]) -> String {
     stream.write_all(request).unwrap();
     let mut answer = [0; 4096];
@@ -16,10 +16,10 @@ fn exchange(stream: &mut TcpStream, request: &[u8]) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn more_connections_than_the_limit_are_told_so() {
+async fn connections_over_the_limit_are_rejected_with_a_message() {
     let agent = Agent::start(&["-dev"], "limits {\n  http_max_conns_per_client = 3\n}\n").await;
     let held: Vec<TcpStream> = (0..30).map(|_| TcpStream::connect(("127.0.0.1", agent.port)).unwrap()).collect();
-    // Which three are served is not said: connections that come at once are looked at side by side.
+    // Which three are served is unspecified, since simultaneous connections are handled concurrently.
     let told = |stream: &&TcpStream| {
         let mut head = [0; 512];
         stream.set_nonblocking(true).unwrap();

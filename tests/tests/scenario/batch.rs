@@ -1,4 +1,4 @@
-//! Batch jobs, and the exit codes of those who wait for a job's fate.
+//! Batch jobs, and the exit codes of commands that wait for a job's outcome.
 
 use nomadd_tests::Agent;
 
@@ -17,7 +17,7 @@ async fn two_hundred_short_tasks_all_complete() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_exit_code_of_wait_is_the_fate_of_the_job() {
+async fn the_exit_code_of_wait_is_the_outcome_of_the_job() {
     let agent = Agent::dev().await;
     let fates = [
         ("good", jobs::batch("good", 2, "exit 0"), 0),
@@ -37,7 +37,7 @@ async fn the_exit_code_of_wait_is_the_fate_of_the_job() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_batch_job_that_is_over_runs_again_only_in_the_ways_that_are_told() {
+async fn a_finished_batch_job_reruns_only_in_the_documented_ways() {
     let agent = Agent::dev().await;
     let run = async |name: &str| agent.ctl(&["job", "run", "--wait", &format!("{name}.nomad.hcl")]).await;
     for (name, script, code, fate) in [("good", "exit 0", 0, "had succeeded"), ("bad", "exit 3", 3, "had failed")] {
@@ -58,10 +58,10 @@ async fn a_batch_job_that_is_over_runs_again_only_in_the_ways_that_are_told() {
     assert_eq!(agent.allocations("good").await.len(), 4);
 }
 
-/// Less time than a task takes that waits.
+/// Shorter than the run time of a waiting task.
 const BRIEF: &str = "max_run_duration = \"1s\"\n";
 /// A constraint that no node meets.
 pub const NOWHERE: &str = "constraint {\n  attribute = \"${attr.kernel.name}\"\n  value = \"windows\"\n}\n";
-/// A deployment that does not wait long for a group that cannot come up. Even what fails at once runs for a while on a slow machine,
-/// and must not pass for healthy.
+/// A deployment that fails quickly for a broken group. On a slow machine even a task that fails at once runs for a
+/// while, and must not count as healthy.
 const FAILS_AT_ONCE: &str = "update {\n  min_healthy_time = \"30s\"\n  healthy_deadline = \"31s\"\n  progress_deadline = \"32s\"\n}\nrestart {\n  attempts = 0\n  mode = \"fail\"\n}\nreschedule {\n  attempts = 0\n  unlimited = false\n}\n";

@@ -1,4 +1,4 @@
-//! Several servers and agents that are only clients: they form, place on all clients, answer everywhere, and survive.
+//! Clusters of several servers and client-only agents: formation, placement, forwarding and failures.
 
 use nomadd_api::Request;
 use nomadd_tests::agent::free_port;
@@ -38,7 +38,7 @@ async fn running(agent: &Agent, job: &str) -> Result<Vec<(String, String)>, Stri
     Ok(found)
 }
 
-/// Waits until so many allocations of a job run; their ids and nodes, sorted.
+/// Waits until `count` allocations of a job run, and returns their IDs and nodes, sorted.
 pub async fn until_running(agent: &Agent, job: &str, count: usize) -> Vec<(String, String)> {
     until("the allocations run", || async {
         let found = running(agent, job).await?;
@@ -47,7 +47,7 @@ pub async fn until_running(agent: &Agent, job: &str, count: usize) -> Vec<(Strin
     .await
 }
 
-/// Waits until an agent knows so many servers that vote.
+/// Waits until an agent reports this many voters.
 pub async fn until_peers(agent: &Agent, voters: usize) {
     until("the servers vote", || async {
         let found = asked(agent, "/v1/operator/raft/configuration").await?;
@@ -57,7 +57,7 @@ pub async fn until_peers(agent: &Agent, voters: usize) {
     .await;
 }
 
-/// Waits until an agent shows so many servers, all alive and one of them leading: each server hears of the others by itself.
+/// Waits until an agent shows `count` live servers with one leader. Each server learns of the others independently.
 pub async fn until_members(agent: &Agent, count: usize) {
     until("all servers are shown", || async {
         let said = agent.ctl(&["server", "members"]).await;
@@ -69,7 +69,7 @@ pub async fn until_members(agent: &Agent, count: usize) {
     .await;
 }
 
-/// Has a server join another one, once that answers in time; what is said then.
+/// Runs `server join`, retrying on timeouts, and returns its output.
 pub async fn joined(server: &Agent, to: &Agent) -> String {
     until("it joins", || async {
         let said = server.ctl(&["server", "join", &to.serf_address()]).await;
@@ -78,7 +78,7 @@ pub async fn joined(server: &Agent, to: &Agent) -> String {
     .await
 }
 
-/// Waits until a server that wants to join another one is refused with this sentence.
+/// Waits until a join between two servers fails with this message.
 async fn until_refused(server: &Agent, by: &Agent, sentence: &str) {
     until("it is refused", || async {
         let said = server.ctl(&["server", "join", &by.serf_address()]).await;
@@ -109,7 +109,7 @@ async fn a_cluster_forms_places_on_all_clients_and_outlives_its_leader() {
     // Logs, files and commands of an allocation on the first client, through every agent.
     let (id, _) = before.iter().find(|(_, node)| node == "c1").unwrap();
     for agent in cluster.servers.iter().chain(&cluster.clients) {
-        // A client reports that a task runs a moment before it has opened its own way for servers.
+        // A client reports a running task shortly before its tunnel to the servers is open.
         until("the log is read", || async {
             let logs = agent.ctl(&["alloc", "logs", id, "t"]).await;
             if logs.out.contains("hello from spread.g[") { Ok(()) } else { Err(logs) }
@@ -133,7 +133,7 @@ async fn a_cluster_forms_places_on_all_clients_and_outlives_its_leader() {
     })
     .await;
 
-    // The leader dies; a write through a follower succeeds, and nothing that runs is touched.
+    // The leader dies; a write through a follower succeeds, and running tasks are unaffected.
     cluster.servers[leader].kill();
     let follower = &cluster.servers[(leader + 1) % 3];
     let other = SPREAD.replace("\"spread\"", "\"after\"").replace("count = 4", "count = 2");
@@ -157,7 +157,7 @@ async fn a_cluster_forms_places_on_all_clients_and_outlives_its_leader() {
     })
     .await;
 
-    // An operator need not wait until it counts as gone for good.
+    // An operator can remove it before it is reaped.
     let dead = format!("s{}.global", leader + 1);
     let unknown = cluster.servers[follower].ctl(&["server", "force-leave", "s9"]).await.code(0);
     assert!(unknown.err.contains("No server is called \"s9\""), "{unknown:?}");
@@ -212,7 +212,7 @@ async fn servers_that_all_come_back_at_other_addresses_are_a_cluster_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_node_of_a_server_that_has_lost_its_log_does_what_the_others_say() {
+async fn the_client_of_a_server_without_its_log_follows_the_other_servers() {
     let client = "client {\n  enabled = true\n  network_interface = \"lo\"\n}\n\
         plugin \"raw_exec\" {\n  config {\n    enabled = true\n  }\n}\n";
     let mut cluster = Cluster::form_with(3, 0, &More { of_servers: client.to_owned(), ..More::default() }).await;
@@ -267,12 +267,12 @@ async fn servers_join_by_command_and_one_that_leaves_is_removed() {
     })
     .await;
 
-    // A server with a name that stands already is refused, with a sentence.
+    // A server with a duplicate name is rejected with a message.
     let mut twin = server("s1", 3, "");
     twin.restart().await;
     until_refused(&twin, &cluster.servers[1], "the name s1.global is taken").await;
 
-    // One that leaves in order is gone from the voters, and shows as left.
+    // A server that leaves gracefully is removed from the voters, and shows as left.
     let code = cluster.servers[next].interrupt();
     assert_eq!(code, Some(0));
     let there = (0..3).find(|place| *place != next).unwrap();
@@ -288,8 +288,8 @@ async fn servers_join_by_command_and_one_that_leaves_is_removed() {
     cluster.servers[there].ctl(&["server", "force-leave", "-prune", &left]).await.ok();
     let members = table(&cluster.servers[there].ctl(&["server", "members"]).await.ok(), "Name");
     assert_eq!(members.len(), 2, "{members:?}");
-    // It is told to leave raft only: as it lives, autopilot takes it in again.
-    // An election may come between, and nobody removes a leader.
+    // It is removed from Raft only, so autopilot adds it again. Retry, since an election may make it the leader, which
+    // cannot be removed.
     let (leader, other) = until("a peer is removed", || async {
         let leader = cluster.leader().await;
         let other = (0..3).find(|place| *place != next && *place != leader).unwrap();
@@ -308,13 +308,13 @@ async fn servers_join_by_command_and_one_that_leaves_is_removed() {
         Request::put("/v1/operator/autopilot/configuration").json(&serde_json::json!({ "MinQuorum": 0 })).unwrap();
     let api = cluster.servers[there].api();
     assert!(until("the quorum is set", || api.call::<bool>(put.clone())).await.value);
-    // Of two voters both are needed to make one: who leaves goes after that.
+    // Shrinking from two voters to one needs both, so the server exits only after that change.
     assert_eq!(cluster.servers[other].interrupt(), Some(0));
     until_peers(&cluster.servers[leader], 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_is_stopped_in_order_moves_its_work_away_first() {
+async fn a_client_drains_before_a_graceful_stop() {
     let mut cluster = Cluster::form(1, 2).await;
     let server = cluster.servers[0].address();
     for client in &mut cluster.clients {
@@ -344,7 +344,7 @@ async fn a_client_that_is_stopped_in_order_moves_its_work_away_first() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn certificates_and_a_gossip_key_keep_strangers_out() {
+async fn certificates_and_a_gossip_key_keep_untrusted_peers_out() {
     let folder = tempfile::tempdir().unwrap();
     let made = |arguments: &'static [&'static str]| ctl("http://127.0.0.1:1", arguments, folder.path());
     made(&["tls", "ca", "create"]).await.ok();
@@ -381,7 +381,7 @@ async fn certificates_and_a_gossip_key_keep_strangers_out() {
     }
     let next = made(&["operator", "gossip", "keyring", "generate"]).await.ok();
     for (operation, key) in [("install", &next), ("use", &next), ("remove", &key)] {
-        // A server that is slow to answer fails it, and it can be done again.
+        // A slow server fails the operation, which can be retried.
         until(operation, || async {
             let said = first.ctl(&["operator", "gossip", "keyring", operation, key.trim()]).await;
             if said.code == 0 { Ok(()) } else { Err(said) }
@@ -413,7 +413,7 @@ async fn a_stale_answer_says_how_old_it_may_be() {
         })
         .await;
     }
-    // Two of three are gone: the last one has no leader, says for how long, and so does a client that asks it.
+    // With two of three gone, the last server and a client that asks it report how long there has been no leader.
     let last = (leader + 1) % 3;
     for number in [leader, (leader + 2) % 3] {
         cluster.servers[number].kill();
@@ -429,7 +429,7 @@ async fn a_stale_answer_says_how_old_it_may_be() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_that_could_begin_a_cluster_joins_the_one_that_it_is_told_of() {
+async fn a_server_that_could_bootstrap_joins_the_configured_cluster() {
     let mut first = server("first", 1, "");
     first.restart().await;
     until_peers(&first, 1).await;
@@ -467,7 +467,7 @@ async fn servers_that_do_not_belong_together_say_so() {
         until_peers(agent, 1).await;
     }
 
-    // As with machines that are made of one on which an agent has run.
+    // As with machines cloned from one on which an agent has run.
     let (mut first, mut copy) = (start("first", 1).await, server("copy", 1, ""));
     until_peers(&first, 1).await;
     first.kill();

@@ -1,4 +1,4 @@
-//! What web consoles ask of the API: they show lists, and wait for news of them.
+//! The API as third-party web consoles use it: lists and blocking queries on them.
 
 use nomadd_api::Request;
 use nomadd_tests::Agent;

@@ -1,5 +1,5 @@
-//! What jobs of Docker's users say of their containers beyond the usual: terminals, hard limits, filters of their own; and
-//! what their images say: the signal that ends them, the command that asks whether they are well.
+//! Less common docker keys (terminals, hard limits, custom seccomp profiles) and image settings (stop signal, health
+//! check).
 
 use nomadd_tests::image::Registry;
 use nomadd_tests::{Agent, until};
@@ -78,7 +78,7 @@ async fn a_filter_of_system_calls_comes_with_the_job_or_from_the_host() {
     for line in ["No space left on device", "Operation not permitted", "asked", "Seccomp:\t2"] {
         assert!(out.contains(line), "no {line:?} in {out}");
     }
-    // The rules hold for commands beside the task, too.
+    // The profile also applies to `alloc exec`.
     let text = docker(
         &jobs::service("beside", 1, "", "while :; do sleep 1; done"),
         &image,
@@ -130,7 +130,7 @@ async fn an_image_says_which_signal_ends_it_and_how_it_is_asked_for_its_health()
         })
     };
     told("Container is unhealthy: its image's HEALTHCHECK failed 2 times in a row: exit code 1: looked as image").await;
-    // Signal and health are known to the next agent.
+    // The stop signal and health check survive an agent restart.
     agent.kill();
     agent.restart().await;
     agent.node_ready().await;

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::jobs;
 
-/// Whether containers cannot be run here, which is said.
+/// Reports a skip and returns true if containers cannot run here.
 pub async fn skip(agent: &Agent) -> bool {
     let nodes = agent.get("/v1/nodes").await;
     let driver = &nodes[0]["Drivers"]["docker"];
@@ -34,7 +34,7 @@ pub async fn until_status(agent: &Agent, name: &str, status: &str) -> Value {
     agent.allocations_until(name, status, is).await.remove(0)
 }
 
-/// What a job's only allocation wrote, once it has ended well.
+/// The output of a job's only allocation, once it has completed.
 pub async fn output(agent: &Agent, name: &str, text: &str) -> String {
     run(agent, name, text).await;
     let ended =
@@ -53,7 +53,7 @@ pub fn events(allocation: &Value) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_container_is_pulled_runs_and_is_all_that_tasks_are() {
+async fn a_container_is_pulled_runs_and_supports_all_task_operations() {
     let agent = Agent::dev().await;
     if skip(&agent).await {
         return;
@@ -99,7 +99,7 @@ async fn a_container_is_pulled_runs_and_is_all_that_tasks_are() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_config_says_of_a_container_is_so_inside() {
+async fn the_task_config_takes_effect_inside_the_container() {
     let agent = Agent::start(&["-dev"], "plugin \"docker\" {\n config {\n volumes {\n enabled = true\n }\n allow_caps = [\"kill\", \"chown\", \"net_raw\"]\n }\n}\n").await;
     agent.node_ready().await;
     if skip(&agent).await {
@@ -145,7 +145,7 @@ async fn what_a_config_says_of_a_container_is_so_inside() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_keeps_a_container_from_starting_is_told() {
+async fn container_start_failures_are_reported() {
     let agent = Agent::dev().await;
     if skip(&agent).await {
         return;
@@ -171,7 +171,7 @@ async fn what_keeps_a_container_from_starting_is_told() {
         let failed = until_status(&agent, name, "failed").await;
         assert!(events(&failed).contains(expected), "{name}: {}", events(&failed));
     }
-    // What can be known before is told at registration.
+    // Errors that can be detected statically are reported at registration.
     for (more, expected) in [
         ("mac_address = \"02:00:00:00:00:01\"", "leave it out, the network gives one"),
         ("sysctl = {\n \"vm.swappiness\" = \"1\"\n}", "which is the whole host's"),
@@ -209,7 +209,8 @@ async fn a_container_outlives_the_agent_and_goes_without_a_trace() {
     .await;
     let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap();
     assert!(!mounts.contains(roots.to_str().unwrap()), "{mounts}");
-    // Without an image in use a collection takes all of it; the allocation counts until the servers know that it has ended.
+    // Garbage collection removes all unused images. An allocation uses its image until the servers know that it is
+    // terminal.
     let layers = agent.path().join("data/images/layers");
     until("the image is gone", || async {
         agent.api().bytes(nomadd_api::Request::put("/v1/client/gc")).await.unwrap();
@@ -221,12 +222,12 @@ async fn a_container_outlives_the_agent_and_goes_without_a_trace() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_job_that_is_stopped_while_its_image_comes_ends_at_once() {
+async fn stopping_a_job_cancels_its_image_pull() {
     let agent = Agent::dev().await;
     if skip(&agent).await {
         return;
     }
-    // Something that takes connections and says nothing.
+    // A listener that accepts connections and never responds.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let image = format!("{}/x:1", silent.local_addr().unwrap());
     run(&agent, "waits", &docker(&jobs::service("waits", 1, "", "true"), &image, "")).await;

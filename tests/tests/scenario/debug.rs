@@ -31,7 +31,7 @@ const JOB: &str = r#"job "web" {
 }
 "#;
 
-/// Unpacks the archive that a run named; the folder in it, and the archive.
+/// Unpacks the archive that a run printed, and returns its directory and the archive's path.
 fn unpacked(agent: &Agent, printed: &str) -> (PathBuf, PathBuf) {
     let name = printed.lines().find_map(|line| line.strip_prefix("Created debug archive: "));
     let archive = agent.path().join(name.unwrap_or_else(|| panic!("no archive: {printed}")));
@@ -45,7 +45,7 @@ fn json(folder: &Path, name: &str) -> Value {
     serde_json::from_str(&text).unwrap()
 }
 
-/// Every file below a folder.
+/// Every file below a directory.
 fn files(folder: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(folder).unwrap().flatten() {
@@ -55,14 +55,14 @@ fn files(folder: &Path) -> Vec<PathBuf> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_archive_answers_the_question_of_the_night_and_holds_no_secret() {
+async fn a_debug_archive_has_the_diagnostics_and_no_secret() {
     let agent = Agent::start(&["-dev"], "enable_debug = true\n").await;
     agent.node_ready().await;
     agent.file("web.nomad.hcl", JOB);
     agent.ctl(&["job", "run", "web.nomad.hcl"]).await.ok();
     let words = ["operator", "debug", "-duration=2s", "-interval=1s", "-log-level=TRACE", "-token=hunter-token"];
     let words = [&words[..], &["-event-topic=all", "-event-index=1"]].concat();
-    // On a slow machine two seconds may be over before the first events have come.
+    // On a slow machine two seconds may pass before the first events arrive.
     let (printed, folder, archive) = until("the events are captured", || async {
         let printed = agent.ctl(&words).await.ok();
         let (folder, archive) = unpacked(&agent, &printed);
@@ -119,12 +119,12 @@ async fn an_archive_answers_the_question_of_the_night_and_holds_no_secret() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_cannot_be_had_is_named_and_an_interrupted_capture_is_kept() {
+async fn missing_data_is_named_and_an_interrupted_capture_is_kept() {
     // In development enable_debug is on.
     let agent = Agent::durable().await;
     // The client learns a moment later than the servers that its node is registered.
     until("the agent is well", || nomadd_tests::cluster::asked(&agent, "/v1/agent/health")).await;
-    // No archive but a folder; the host's data are not told without enable_debug.
+    // A directory instead of an archive; host data is omitted without enable_debug.
     let words = ["operator", "debug", "-duration=1s", "-interval=1s", "-output=out", "-node-id=none"];
     let printed = agent.ctl(&words).await.ok();
     let made = printed.lines().find_map(|line| line.strip_prefix("Created debug directory: ")).unwrap().to_owned();
@@ -140,7 +140,7 @@ async fn what_cannot_be_had_is_named_and_an_interrupted_capture_is_kept() {
     let mut long = agent.follow("long", &["operator", "debug", "-duration=10m", "-interval=5m"]);
     long.prints("Capture interval 0000").await;
     until("the first lists are asked for", || async {
-        // A request later the capture has begun to write.
+        // After one more request the capture has started to write.
         agent.api().call::<Value>(nomadd_api::Request::get("/v1/agent/self")).await.map(drop)
     })
     .await;
@@ -193,7 +193,7 @@ async fn every_agent_of_a_cluster_is_asked_from_any_of_them() {
     let tasks = json(&folder, &format!("interval/0000/client/{node}/tasks.json"));
     assert!(tasks["Tasks"].as_array().unwrap().iter().any(|task| task["Kind"] == "ClientLoop"), "{tasks}");
 
-    // With a server gone, and nobody told yet, the rest is captured all the same.
+    // The rest is captured even if a server is dead and not yet detected.
     cluster.servers[2].kill();
     let printed = cluster.servers[0].ctl(&words).await.ok();
     let (folder, _) = unpacked(&cluster.servers[0], &printed);
@@ -204,7 +204,7 @@ async fn every_agent_of_a_cluster_is_asked_from_any_of_them() {
     let health = json(&folder, "interval/0000/autopilot-health.json");
     assert!(health["Servers"].is_array(), "{health}");
 
-    // Without a leader the last server says what it has.
+    // Without a leader the last server returns its stale state.
     cluster.servers[1].kill();
     let last = &cluster.servers[0];
     until("there is no leader", || async {

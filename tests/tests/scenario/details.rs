@@ -1,4 +1,4 @@
-//! Details that Nomad's users and programs know and look for.
+//! Small behaviours that Nomad's users and tools rely on.
 
 use std::fs::File;
 use std::process::Stdio;
@@ -9,7 +9,7 @@ use nomadd_tests::{Agent, process, until};
 use super::jobs;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_allocations_facts_stand_under_nomads_names() {
+async fn allocation_fields_have_nomads_names() {
     let agent = Agent::dev().await;
     agent.file(
         "web.nomad.hcl",
@@ -25,14 +25,14 @@ async fn an_allocations_facts_stand_under_nomads_names() {
     let node = &agent.get("/v1/nodes").await[0];
     assert!(node.as_object().unwrap().contains_key("HostVolumes"), "{node}");
 
-    // The beginning of an id is enough, whatever it is the id of.
+    // An ID prefix is enough for any kind of object.
     let id = one["ID"].as_str().unwrap();
     let status = agent.ctl(&["status", &id[..8]]).await.ok();
     assert!(status.contains(id) && status.contains("Task \"t\" is \"running\""), "{status}");
     let unknown = agent.ctl(&["status", "zzzz"]).await.code(1);
     assert!(unknown.err.contains("Unable to resolve ID: \"zzzz\""), "{unknown:?}");
 
-    // Every answer can be had as it is.
+    // Every response is available as raw JSON.
     for arguments in [&["alloc", "fs", id][..], &["version"], &["job", "plan", "web.nomad.hcl"]] {
         let shown = agent.ctl(&[arguments, &["-o", "json"]].concat()).await.ok();
         assert!(serde_json::from_str::<serde_json::Value>(&shown).is_ok(), "{arguments:?}: {shown}");
@@ -59,7 +59,7 @@ async fn restarts_in_quick_succession_are_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn metrics_tell_of_the_node_of_jobs_and_of_their_tasks() {
+async fn metrics_cover_the_node_jobs_and_tasks() {
     let agent = Agent::dev().await;
     agent.file("web.nomad.hcl", &jobs::job("web", "service", 1, "", "exec sleep 600"));
     agent.ctl(&["job", "run", "-detach", "web.nomad.hcl"]).await.ok();
@@ -73,7 +73,7 @@ async fn metrics_tell_of_the_node_of_jobs_and_of_their_tasks() {
         ("nomad.client.host.memory.total", "node_pool"),
         ("nomad.client.uptime", "host"),
     ];
-    // What a task uses is left out when its figures are not there soon enough.
+    // A task's usage is omitted if its statistics are late.
     until("all gauges are there", || async {
         let metrics = agent.get("/v1/metrics").await;
         let is_there = |(name, label): &(&str, &str)| {
@@ -115,7 +115,7 @@ async fn foreign_plugins_are_named_and_left_alone() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_agent_whose_output_cannot_be_written_serves_and_leaves_no_task_behind() {
-    // Its folder and ports; the process is started here.
+    // Only its directory and ports are used; the process is started here.
     let agent = Agent::prepare(&["-dev"], "");
     let mut started = tokio::process::Command::new(binary("nomadd"))
         .args(["agent", "-dev", "-config"])

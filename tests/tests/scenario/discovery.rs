@@ -61,7 +61,7 @@ fn on_own_host_with<F: Future<Output = ()>>(settings: &'static str, test: impl F
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("resolv.conf");
         std::fs::write(&file, format!("nameserver {UPSTREAM}\n")).unwrap();
-        // The file may be a link into /run, whose target is then made anew.
+        // The file may be a link into /run, whose target must then be recreated.
         sh(&format!(
             "real=$(readlink -m /etc/resolv.conf) && mount --make-rprivate / && mount -t tmpfs run /run && \
              {{ test -e $real || install -D /dev/null $real; }} && mount --bind {} $real && \

@@ -1,4 +1,4 @@
-//! The event stream: what a follower sees of a job's life, where it goes on, and how one that does not read is dropped.
+//! The event stream: the events of a job's life, resuming at an index, and dropping a subscriber that does not read.
 
 use nomadd_api::Request;
 use nomadd_tests::Agent;
@@ -80,14 +80,14 @@ async fn a_follower_sees_its_namespace_and_one_of_all_sees_all() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_who_does_not_read_is_dropped_and_told_why() {
+async fn a_slow_subscriber_is_dropped_with_the_reason() {
     let agent = Agent::dev().await;
     let mut socket = tokio::net::TcpStream::connect(("127.0.0.1", agent.port)).await.unwrap();
     socket
         .write_all(b"GET /v1/event/stream?topic=NodePool HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
         .await
         .unwrap();
-    // Each event is large, so that the sockets are soon full; there are more of them than are kept.
+    // Large events fill the socket buffers quickly, and there are more of them than the server retains.
     let writers: Vec<_> = (0..16).map(|writer| tokio::spawn(write_pools(agent.port, writer, 1100))).collect();
     for writer in writers {
         writer.await.unwrap();

@@ -1,4 +1,4 @@
-//! Tasks that fail: restarts by the policy, and what is said when a task cannot start.
+//! Failing tasks: the restart policy, and the messages when a task cannot start.
 
 use nomadd_tests::{Agent, until};
 use serde_json::Value;
@@ -50,7 +50,7 @@ async fn failed(agent: &Agent, job: &str) -> Vec<Value> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stop_waits_for_a_task_that_ends_in_order_and_kills_one_that_does_not() {
+async fn a_stop_waits_for_a_graceful_exit_and_kills_after_the_timeout() {
     let agent = Agent::dev().await;
     let orderly = "trap 'echo in order; exit 0' INT\necho up\nwhile :; do sleep 0.02; done";
     let stubborn = "trap '' INT\necho up\nwhile :; do sleep 0.02; done";

@@ -1,4 +1,4 @@
-//! The first session of somebody who knows Nomad: every command in its order, with redis-server of Debian.
+//! A Nomad user's first session, command by command, with Debian's redis-server.
 
 use nomadd_tests::ctl::{table, value};
 use nomadd_tests::{Agent, until};
@@ -56,7 +56,7 @@ async fn the_flow_of_a_first_session_works() {
     let allocations = table(&status, "ID        Node ID");
     assert_eq!(allocations.iter().filter(|row| row["Status"] == "running").count(), 3, "{status}");
     let id = allocations[0]["ID"].clone();
-    look_inside(&agent, &id).await;
+    inspect(&agent, &id).await;
 
     let ports: Vec<u16> = agent.allocations("example").await.iter().map(port).collect();
     // They count as healthy as soon as they run, which is before they listen.
@@ -80,8 +80,8 @@ async fn the_flow_of_a_first_session_works() {
     assert!(gone.err.contains("No job(s) with prefix or ID \"example\" found"), "{}", gone.err);
 }
 
-/// What one allocation shows: status, logs that follow, and a command beside the task.
-async fn look_inside(agent: &Agent, id: &str) {
+/// Inspects one allocation: status, followed logs, and exec.
+async fn inspect(agent: &Agent, id: &str) {
     let status = agent.ctl(&["alloc", "status", id]).await.ok();
     assert_eq!(value(&status, "Client Status"), "running");
     assert_eq!(value(&status, "Deployment Health"), "healthy");
@@ -96,12 +96,12 @@ async fn look_inside(agent: &Agent, id: &str) {
     assert_eq!(pong.trim(), "PONG");
     let in_shell = ["alloc", "exec", "-i=false", "-t=false", id, "/bin/sh", "-c", "echo $NOMAD_TASK_NAME; exit 3"];
     assert_eq!(agent.ctl(&in_shell).await.code(3).out.trim(), "redis");
-    // What a shell leaves running holds its terminal, and not who used it.
+    // A process that a shell leaves behind keeps the terminal open, but must not block the CLI.
     let leaves = "trap '' HUP; sleep 1000 & echo left; exit 4";
     let at_terminal = ["alloc", "exec", "-i=false", "-t=true", id, "/bin/sh", "-c", leaves];
     assert_eq!(agent.ctl(&at_terminal).await.code(4).out.trim(), "left");
 
-    // What is written later is shown; Ctrl-C ends it well.
+    // Later output is shown, and Ctrl-C exits with success.
     agent
         .ctl(&[
             "alloc",

@@ -169,7 +169,7 @@ async fn witnesses(lab: Lab) {
     is_observed(&server, "walled", "Nodes").await;
     hosts_are(&witness, &["nat client alive", "no-http client alive", "walled client alive"]).await;
 
-    // A stopped agent's host still answers its witnesses, and nobody can testify about the host behind NAT.
+    // A paused agent's host still responds to its witnesses, and no witness can reach the host behind NAT.
     walled.signal("agent", "STOP");
     lab.link(&behind_nat, false);
     tokio::time::sleep(Duration::from_secs(1)).await;

@@ -1,4 +1,4 @@
-//! An agent that speaks HTTPS only, with certificates of `nomadctl tls`: who asks it rightly, and what the others are told.
+//! An HTTPS-only agent with certificates from `nomadctl tls`: valid clients, and the errors that others get.
 
 use nomadd_tests::ctl::{Finished, ctl};
 use nomadd_tests::{Agent, until};
@@ -72,7 +72,7 @@ async fn an_agent_with_https_is_asked_with_certificates() {
         asked.err
     );
 
-    // Streams and web sockets take the same way.
+    // Streams and WebSockets use TLS too.
     agent.file(
         "hello.nomad.hcl",
         "job \"hello\" {\n  group \"g\" {\n    task \"t\" {\n      driver = \"raw_exec\"\n      config {\n        command = \"/bin/sleep\"\n        args = [\"1000\"]\n      }\n    }\n  }\n}\n",
@@ -91,7 +91,7 @@ async fn an_agent_with_https_is_asked_with_certificates() {
     let mut events = agent.follow("events", &words);
     events.prints("hello").await;
 
-    // Certificates of another CA take the place of the first ones while it runs; without any the old ones stay.
+    // A reload switches to certificates of another CA; if the files are missing, the old ones stay in use.
     for file in
         ["nomad-agent-ca.pem", "nomad-agent-ca-key.pem", "global-server-nomad.pem", "global-server-nomad-key.pem"]
     {
@@ -113,6 +113,6 @@ async fn an_agent_with_https_is_asked_with_certificates() {
         if asked.err.contains("certificate required") { Ok(()) } else { Err(asked) }
     })
     .await;
-    // Who has come in with a certificate of the first one hears nothing more.
+    // Connections with a certificate of the first CA are closed.
     assert_eq!(events.ends().await.code(), Some(1));
 }

@@ -1,11 +1,11 @@
-//! Tasks of the exec driver: a root of their own, what they may and may not do there, and all that people do with tasks.
+//! The exec driver: its private root, what tasks may do there, and the allocation commands.
 
 use nomadd_tests::{Agent, process, until};
 use serde_json::Value;
 
 use super::jobs;
 
-/// Whether tasks cannot be isolated here, which is said.
+/// Reports a skip and returns true if tasks cannot be isolated here.
 pub async fn skip(agent: &Agent) -> bool {
     let nodes = agent.get("/v1/nodes").await;
     let driver = &nodes[0]["Drivers"]["exec"];
@@ -21,7 +21,7 @@ pub fn exec(job: &str, more: &str) -> String {
     job.replace("driver = \"raw_exec\"", "driver = \"exec\"").replace("config {\n", &format!("config {{\n{more}\n"))
 }
 
-/// The output of a job's only allocation, once it has ended well.
+/// The output of a job's only allocation, once it has completed.
 async fn output(agent: &Agent, name: &str, text: &str) -> String {
     let file = format!("{name}.nomad.hcl");
     agent.file(&file, text);
@@ -61,7 +61,7 @@ async fn a_task_sees_only_its_root_and_cannot_write_the_host() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_task_may_have_a_user_of_its_own_and_no_way_to_more_rights() {
+async fn each_task_may_have_its_own_user_and_cannot_gain_privileges() {
     let agent = Agent::dev().await;
     if skip(&agent).await {
         return;
@@ -82,7 +82,7 @@ async fn each_task_may_have_a_user_of_its_own_and_no_way_to_more_rights() {
     let held = |user: &u32| std::path::Path::new(&format!("/run/systemd/dynamic-uid/{user}")).exists();
     until("the ids are free again", || async { if users.iter().any(held) { Err(&users) } else { Ok(()) } }).await;
 
-    // What cannot be is told at the registration.
+    // Invalid settings are reported at registration.
     for (more, expected) in [
         ("nice = 30", "\"nice\" of driver \"exec\" must be in -20 … 19, not 30"),
         ("ulimit = { files = 5 }", "there is no such limit"),
@@ -96,7 +96,7 @@ async fn each_task_may_have_a_user_of_its_own_and_no_way_to_more_rights() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_keeps_a_task_from_starting_is_told() {
+async fn exec_start_failures_are_reported() {
     let agent = Agent::dev().await;
     if skip(&agent).await {
         return;
@@ -128,7 +128,7 @@ async fn what_keeps_a_task_from_starting_is_told() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn memory_that_runs_out_is_told() {
+async fn an_oom_kill_is_reported() {
     let agent = Agent::dev().await;
     if skip(&agent).await {
         return;
@@ -223,7 +223,7 @@ async fn a_class_runs_by_the_hosts_java_in_a_root_of_its_own() {
     let out = agent.ctl(&["alloc", "logs", id]).await.ok();
     assert!(said.contains("user.dir = /\n") && said.contains("user.name = nobody"), "{said}");
     assert!(all[0]["ClientStatus"] == "complete" || out.contains("eystore"), "{out}\n{said}");
-    // Neither class nor archive: told at the start, because either may be written later.
+    // A missing class or JAR is reported at the start, because either may be created later.
     agent.file(
         "none.nomad.hcl",
         &format!("{}config {{\n  args = [\"x\"]\n}}\n{rest}", head.replace("\"runs\"", "\"none\"")),
@@ -263,7 +263,7 @@ async fn nginx_serves_from_a_root_of_its_own() {
         }
     })
     .await;
-    // It is noted after the answer.
+    // The request is logged after the response.
     until("the request is logged", || async {
         let logs = agent.ctl(&["alloc", "logs", "-job", "web"]).await;
         if logs.out.contains("\"GET / HTTP/1.1\" 200") { Ok(()) } else { Err(logs) }

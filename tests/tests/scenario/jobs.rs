@@ -1,4 +1,4 @@
-//! The jobs that scenarios run: small, with little asked of the node, so that many fit.
+//! Job files for scenarios. They need few resources, so that many fit on a node.
 
 /// A service of one shell command in raw_exec, healthy at once. `inner` goes into the group.
 pub fn service(name: &str, count: usize, inner: &str, script: &str) -> String {
@@ -10,12 +10,12 @@ pub fn batch(name: &str, count: usize, script: &str) -> String {
     job(name, "batch", count, ONCE, script)
 }
 
-/// The same job, whose tasks are killed only when they take very long to end by themselves.
+/// The same job with a very long `kill_timeout`.
 pub fn patient(job: &str) -> String {
     job.replace("kill_timeout = \"2s\"", "kill_timeout = \"30s\"")
 }
 
-/// No second try.
+/// Disables restarts and rescheduling.
 pub const ONCE: &str =
     "restart {\n  attempts = 0\n  mode = \"fail\"\n}\nreschedule {\n  attempts = 0\n  unlimited = false\n}\n";
 

@@ -1,4 +1,4 @@
-//! The load test of a whole cluster at a small scale: what it counts, never how long it takes.
+//! The cluster load test at a small scale. It asserts counts, never durations.
 
 use std::time::Duration;
 

@@ -1,11 +1,11 @@
-//! `job logs` where lines have no times: what is searched, and what is refused.
+//! `job logs` on logs without timestamps: searching, and the flags that are rejected.
 
 use nomadd_tests::Agent;
 
 use super::jobs;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn job_logs_are_searched_and_without_a_journal_times_are_refused_with_a_sentence() {
+async fn job_logs_are_searched_and_time_filters_need_a_journal() {
     let agent = Agent::start(&["-dev"], "client {\n  journal = false\n}\n").await;
     agent.node_ready().await;
     let script = "for i in 1 2 3; do echo line $i; done; echo trouble >&2";
@@ -32,7 +32,7 @@ async fn job_logs_are_searched_and_without_a_journal_times_are_refused_with_a_se
     let wrong = logs(&["-f", "-until=now"]).await.code(1).err;
     assert!(wrong.contains("cannot be used with"), "{wrong}");
 
-    // Whoever asks the API itself is held to the same.
+    // The API enforces the same rules.
     let api = agent.api();
     let long = format!("job=web&grep={}", "x".repeat(1001));
     for (query, expected) in [

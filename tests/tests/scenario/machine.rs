@@ -1,4 +1,4 @@
-//! Virtual machines as tasks: a guest of one sector, which greets on its serial line and sleeps, and one with a kernel.
+//! The qemu driver, with a one-sector guest that prints a greeting on its serial port, and with a Linux guest.
 
 use nomadd_tests::machine::{Initrd, Kernel};
 use nomadd_tests::{Agent, until};
@@ -41,20 +41,20 @@ async fn a_machine_runs_its_image_answers_on_its_ports_and_is_asked_to_power_dow
     if skip(&agent).await {
         return;
     }
-    let job = |name: &str, config: Value, patience: u64| {
+    let job = |name: &str, config: Value, timeout: u64| {
         json!({"Job": {"ID": name, "Name": name, "Type": "service", "Datacenters": ["*"], "TaskGroups": [{
             "Name": "g", "Count": 1, "EphemeralDisk": {"SizeMB": 10}, "Update": {"MinHealthyTime": 1},
             "RestartPolicy": {"Attempts": 0, "Mode": "fail"}, "ReschedulePolicy": {"Attempts": 0, "Unlimited": false},
             "Networks": [{"DynamicPorts": [{"Label": "in"}]}],
-            "Tasks": [{"Name": "t", "Driver": "qemu", "Config": config, "KillTimeout": patience,
+            "Tasks": [{"Name": "t", "Driver": "qemu", "Config": config, "KillTimeout": timeout,
                 "LogConfig": {"MaxFiles": 1, "MaxFileSizeMB": 2}, "Resources": {"CPU": 10, "MemoryMB": 32}}]}]}})
     };
     let image = folder.path().join("guest.img").display().to_string();
-    // This guest does not listen to its power button: only who is asked waits for it.
-    let runs = |name: &'static str, graceful: bool, patience: u64| {
+    // This guest ignores its power button, so only a graceful shutdown waits for it.
+    let runs = |name: &'static str, graceful: bool, timeout: u64| {
         let config = json!({"image_path": image, "accelerator": "tcg", "graceful_shutdown": graceful,
             "args": ["-display", "none"], "port_map": {"in": 22}});
-        (graceful, name, job(name, config, patience).to_string())
+        (graceful, name, job(name, config, timeout).to_string())
     };
     for (graceful, name, text) in [runs("orderly", true, 1_500_000_000), runs("abrupt", false, 25_000_000_000)] {
         let file = format!("{name}.json");
@@ -92,8 +92,8 @@ async fn a_machine_runs_its_image_answers_on_its_ports_and_is_asked_to_power_dow
     );
 }
 
-/// What a guest does that has an agent: it says what it finds, and powers off when its agent is told to. The kernel for clouds
-/// has no driver for shared folders, so that their hardware is all that can be seen.
+/// A guest with a guest agent: it prints the devices that it finds, and powers off on request. The cloud kernel has no
+/// driver for shared directories, so only their devices are visible.
 const GUEST: &str = r#"
 insmod /modules/virtio_console.ko
 grep -q 0x0009 /sys/bus/virtio/devices/*/device && echo "there is a shared folder"

@@ -1,4 +1,4 @@
-//! Nodes as operators handle them: emptied before an upgrade, cancelled, described by metadata that constraints see.
+//! Node operations: draining, cancelling a drain, and metadata that constraints see.
 
 use nomadd_tests::agent::DURABLE;
 use nomadd_tests::ctl::value;
@@ -33,7 +33,7 @@ async fn a_drain_moves_what_may_move_and_takes_the_rest_at_its_deadline() {
     let status = agent.ctl(&["node", "status", &node]).await.ok();
     assert!(value(&status, "Drain").starts_with("true; "), "{status}");
     assert_eq!(value(&status, "Eligibility"), "ineligible");
-    // One may be away at a time, and its replacement has no node.
+    // One allocation may migrate at a time, and no node is available for its replacement.
     let all = agent.allocations_until("web", "one has left", |all| running(all) == 1).await;
     assert_eq!(all.len(), 2, "{all:?}");
     nomadd_tests::until("the replacement finds no node", || async {
@@ -41,7 +41,7 @@ async fn a_drain_moves_what_may_move_and_takes_the_rest_at_its_deadline() {
         if why.contains("Placement Failure") { Ok(()) } else { Err(why) }
     })
     .await;
-    // All that was to be seen before the deadline is seen: it may come.
+    // The state before the deadline has been checked, so bring the deadline forward.
     let sooner = ["node", "drain", "-enable", "-deadline=1ms", "-m", "new kernel", "-self", "-yes", "-detach"];
     agent.ctl(&sooner).await.ok();
     assert!(monitor.ends().await.success());

@@ -1,4 +1,4 @@
-//! Job files of the old language, HCL1, which people still have.
+//! Job files in HCL1.
 
 use nomadd_tests::{Agent, until};
 

@@ -1,4 +1,4 @@
-//! What people are told when something cannot be placed, and who places.
+//! The messages when a job cannot be placed, and which server schedules.
 
 use nomadd_tests::{Agent, Cluster, until};
 
@@ -34,7 +34,7 @@ async fn a_placement_that_fails_is_explained() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_had_no_place_is_placed_when_there_is_room() {
+async fn a_blocked_job_is_placed_when_capacity_is_freed() {
     let agent = Agent::dev().await;
     let node = agent.get("/v1/nodes").await[0]["ID"].as_str().unwrap().to_owned();
     agent.ctl(&["node", "eligibility", "-disable", &node]).await.ok();

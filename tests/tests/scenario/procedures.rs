@@ -1,5 +1,5 @@
-//! What `docs/operations.md and docs/security.md` tells operators to do with a cluster that runs, done as it says there: recovery from a lost majority,
-//! the move to TLS, a new CA.
+//! Follows the procedures of docs/operations.md and docs/security.md on a running cluster: recovery from lost quorum,
+//! enabling TLS, and rotating the CA.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -12,7 +12,7 @@ use nomadd_tests::{Agent, Cluster, until};
 use super::cluster::{joined, until_peers, until_running};
 use super::jobs;
 
-/// Where the certificate of the CA is in a folder of certificates.
+/// The name of the CA certificate in a certificate directory.
 const CA: &str = "nomad-agent-ca.pem";
 
 /// Writes a namespace through an agent.
@@ -24,7 +24,7 @@ async fn write(agent: &Agent, name: &str) {
     .await;
 }
 
-/// Waits until an agent shows so many namespaces beside the default one.
+/// Waits until an agent shows `count` namespaces in addition to the default one.
 async fn until_written(agent: &Agent, count: usize) {
     until("all that was acknowledged is there", || async {
         let listed = asked(agent, "/v1/namespaces").await?;
@@ -41,7 +41,7 @@ async fn until_healthy(agent: &Agent) {
     .await;
 }
 
-/// Makes a CA in a folder, and certificates for servers and clients.
+/// Creates a CA and server and client certificates in a directory.
 async fn certificates(folder: &Path) {
     let nobody = "http://127.0.0.1:1";
     ctl(nobody, &["tls", "ca", "create"], folder).await.ok();
@@ -50,14 +50,14 @@ async fn certificates(folder: &Path) {
     }
 }
 
-/// Copies the files of a folder over those of another.
+/// Copies the files of one directory over those of another.
 fn copy(from: &Path, to: &Path) {
     for file in std::fs::read_dir(from).unwrap().flatten() {
         std::fs::copy(file.path(), to.join(file.file_name())).unwrap();
     }
 }
 
-/// A client with the certificates of a folder.
+/// A client with the certificates of a directory.
 fn client_with(name: &str, servers: &[Agent], folder: &Path) -> Agent {
     let agent = client(name, servers);
     let text = std::fs::read_to_string(agent.path().join("agent.hcl")).unwrap();
@@ -65,7 +65,7 @@ fn client_with(name: &str, servers: &[Agent], folder: &Path) -> Agent {
     agent
 }
 
-/// Has one agent after the other read its certificates again, for the `time`th time.
+/// Reloads each agent's certificates in turn; `time` is the number of this reload.
 async fn reload(cluster: &Cluster, time: usize) {
     for agent in cluster.servers.iter().chain(&cluster.clients) {
         agent.reload();
@@ -85,7 +85,7 @@ async fn the_last_of_three_servers_leads_again_and_takes_a_new_one_in() {
     for number in 0..5 {
         write(&cluster.servers[number % 3], &format!("n{number}")).await;
     }
-    // What an agent shows without `stale` it has itself.
+    // A read without `stale` shows that the agent has the data locally.
     let mut left = cluster.servers.swap_remove(follower);
     until_written(&left, 5).await;
     for lost in &mut cluster.servers {
@@ -117,7 +117,7 @@ async fn the_last_of_three_servers_leads_again_and_takes_a_new_one_in() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_running_cluster_is_moved_to_tls_one_agent_after_the_other() {
-    // However long the client is away, its tasks stay its own.
+    // The client keeps its tasks however long it is away.
     let more = More { server: "  heartbeat_grace = \"10m\"\n".to_owned(), ..More::default() };
     let Cluster { servers, clients } = Cluster::form_with(3, 1, &more).await;
     let mut agents: Vec<Agent> = servers.into_iter().chain(clients).collect();
@@ -135,7 +135,7 @@ async fn a_running_cluster_is_moved_to_tls_one_agent_after_the_other() {
             let block = tls(folder.path(), if at < 3 { "server" } else { "client" });
             agents[at].file("agent.hcl", &(block.replace("tls {\n", begin) + text));
             agents[at].interrupt();
-            // Whoever has TLS already and whoever has not reach the leader, also when it was the leader that went.
+            // Agents with and without TLS reach the leader, also when the leader was the one restarted.
             for other in (0..agents.len()).filter(|other| *other != at) {
                 write(&agents[other], &format!("n{written}")).await;
                 written += 1;
@@ -176,7 +176,7 @@ async fn a_new_ca_takes_the_place_of_the_old_one_while_connections_go_on() {
     let running = until_running(first, "held", 1).await;
     let id = running[0].0.as_str();
     let in_task = |script: &'static str| ["alloc", "exec", "-i=false", "-t=false", id, "/bin/sh", "-c", script];
-    // A client reports that a task runs a moment before it has opened its own way for servers.
+    // A client reports a running task shortly before its tunnel to the servers is open.
     until("commands reach the task", || async {
         let ran = first.ctl(&in_task("exit 0")).await;
         if ran.code == 0 { Ok(()) } else { Err(ran) }
@@ -195,7 +195,7 @@ async fn a_new_ca_takes_the_place_of_the_old_one_while_connections_go_on() {
     reload(&cluster, 2).await;
     cluster.servers[1].ctl(&in_task("touch \"$NOMAD_TASK_DIR/end\"")).await.ok();
     session.prints("over").await;
-    // With the old CA go the connections that were made under it.
+    // Removing the old CA closes the connections that were made under it.
     copy(new.path(), used.path());
     reload(&cluster, 3).await;
 
@@ -210,7 +210,7 @@ async fn a_new_ca_takes_the_place_of_the_old_one_while_connections_go_on() {
     })
     .await;
 
-    // Servers know each other by the new ones, too.
+    // Servers also authenticate each other with the new certificates.
     let leader = cluster.leader().await;
     cluster.servers[leader].interrupt();
     cluster.servers[leader].restart().await;

@@ -1,11 +1,11 @@
-//! nomadd is killed; its tasks go on, and a new nomadd takes them back.
+//! Tasks keep running when the agent is killed, and the next agent adopts them.
 
 use nomadd_tests::{Agent, process, until};
 use serde_json::Value;
 
 use super::jobs;
 
-/// Counts without a pause longer than the others, says that it was signalled, and leaves its process id in a file.
+/// Counts at a steady rate, prints when it is signalled, and writes its PID to a file.
 const COUNTS: &str = r#"echo $$ > "$NOMAD_TASK_DIR/pid"
 trap 'echo signalled' USR1
 n=0
@@ -17,7 +17,7 @@ echo last words
 exit 7"#;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tasks_outlive_a_killed_agent_and_are_taken_back() {
+async fn tasks_outlive_a_killed_agent_and_are_adopted() {
     let mut agent = Agent::durable().await;
     agent.file("counts.nomad.hcl", &jobs::service("counts", 1, "", COUNTS));
     agent.file("ends.nomad.hcl", &jobs::batch("ends", 1, ENDS));
@@ -78,7 +78,7 @@ fn id(all: &[Value]) -> String {
     all[0]["ID"].as_str().unwrap().to_owned()
 }
 
-/// The process id that a task has left in its folder.
+/// The PID that a task has written into its directory.
 async fn pid(folder: &std::path::Path) -> u32 {
     let file = folder.join("pid");
     until("the task has told its process id", || async {

@@ -1,4 +1,4 @@
-//! Starts that are refused, each with a sentence that names the thing and the next step.
+//! Agent starts that fail, each with a message that names the cause and the next step.
 
 use std::process::{Command, Output};
 
@@ -32,7 +32,7 @@ fn a_port_in_use_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_data_folder_in_use_is_refused() {
+async fn a_data_directory_in_use_is_refused() {
     let agent = Agent::durable().await;
     let text = std::fs::read_to_string(agent.path().join("agent.hcl")).unwrap();
     let text = text.replace(&format!("http = {}", agent.port), &format!("http = {}", free_port()));
@@ -40,7 +40,7 @@ async fn a_data_folder_in_use_is_refused() {
     let output = start(&[&format!("-config={}", second.display())]);
     let data = agent.path().join("data");
     refused(&output, &[&data.display().to_string(), "in use"]);
-    // The first one has not noticed.
+    // The first agent is unaffected.
     assert_eq!(agent.get("/v1/nodes").await[0]["Status"], "ready");
 }
 
@@ -62,7 +62,7 @@ fn a_wrong_configuration_is_refused_with_its_place() {
 }
 
 #[test]
-fn an_unwritable_data_folder_is_refused() {
+fn an_unwritable_data_directory_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     let blocker = folder.path().join("file");
     std::fs::write(&blocker, "").unwrap();

@@ -1,5 +1,4 @@
-//! Two regions that know each other: a request to an agent of one is answered by the other, and neither takes the other's
-//! servers for its own.
+//! Two federated regions: requests are forwarded between them, and their servers stay in separate Raft clusters.
 
 use nomadd_api::Request;
 use nomadd_tests::cluster::{asked, client, server};
@@ -58,7 +57,7 @@ async fn a_request_for_another_region_is_answered_there() {
     })
     .await;
 
-    // A region that nobody knows is a sentence.
+    // An unknown region is an error.
     let lost = east.api().call::<Value>(Request::get("/v1/jobs?region=west")).await.unwrap_err().to_string();
     assert!(lost.contains("No path to region"), "{lost}");
 
@@ -74,7 +73,7 @@ async fn a_request_for_another_region_is_answered_there() {
     })
     .await;
 
-    // The job's own region decides where it goes, whichever agent takes it.
+    // The job's region decides where it goes, whichever agent receives it.
     let file = east.file("there.nomad.hcl", JOB);
     east.ctl(&["job", "run", "-detach", file.to_str().unwrap()]).await.ok();
     let stubs = until("it runs in the west", || async {

@@ -1,5 +1,5 @@
-//! Containers and images that mean no good, or are broken: the task's events say what happened, the host is clean afterwards,
-//! and the agent goes on. What registries and layers can do beyond this is in the tests of the helper that pulls.
+//! Hostile and broken containers and images: task events report what happened, the host is left clean, and the agent
+//! keeps running. The image helper's tests cover hostile registries and layers in more depth.
 
 use nomadd_tests::image::Registry;
 use nomadd_tests::{Agent, process, until};
@@ -8,8 +8,8 @@ use serde_json::Value;
 use super::containers::{docker, events, run, skip, until_status};
 use super::jobs;
 
-/// What an agent's containers leave on the host; "" when it is clean.
-fn left(agent: &Agent, allocation: &str) -> String {
+/// Leftovers of an agent's containers on the host; "" when it is clean.
+fn leftovers(agent: &Agent, allocation: &str) -> String {
     let processes = process::with_environment(allocation);
     let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap();
     let mounts =
@@ -27,7 +27,7 @@ fn left(agent: &Agent, allocation: &str) -> String {
 async fn clean(agent: &Agent, allocation: &Value) {
     let id = allocation["ID"].as_str().unwrap();
     until("nothing of it is left on the host", || async {
-        let left = left(agent, id);
+        let left = leftovers(agent, id);
         if left.is_empty() { Ok(()) } else { Err(left) }
     })
     .await;
@@ -60,11 +60,11 @@ async fn tasks_that_fork_without_end_take_too_much_memory_or_do_not_obey_end_wit
         ("deaf-init", deaf, "init = true"),
     ] {
         run(&agent, name, &text(name, script, more)).await;
-        // A bomb may leave its own shell no process either, which ends it at any time.
+        // A fork bomb may starve its own shell of processes, which can end it at any time.
         let started =
             |all: &[Value]| all.iter().any(|one| one["TaskStates"]["t"].is_object() && events(one).contains("Started"));
         agent.allocations_until(name, "it has started", started).await;
-        // One without a limit of its own is out of memory before.
+        // Without a PID limit it runs out of memory first.
         if more.starts_with("pids_limit") {
             let is_told = |all: &[Value]| all.iter().any(|one| events(one).contains("cannot start more"));
             agent.allocations_until(name, "its events tell of too many processes", is_told).await;
@@ -82,7 +82,7 @@ async fn tasks_that_fork_without_end_take_too_much_memory_or_do_not_obey_end_wit
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_image_that_is_not_what_its_digests_say_is_told_and_leaves_nothing() {
+async fn a_digest_mismatch_is_reported_and_leaves_nothing() {
     let agent = Agent::dev().await;
     if skip(&agent).await {
         return;
@@ -110,13 +110,13 @@ async fn an_image_that_is_not_what_its_digests_say_is_told_and_leaves_nothing() 
         assert!(told.contains(expected), "{name}: {told}");
         clean(&agent, &failed).await;
     }
-    // What others need of the same store is there.
+    // The image store still works for other jobs.
     run(&agent, "good", &docker(&jobs::batch("good", 1, "true"), &good, "")).await;
     until_status(&agent, "good", "complete").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_two_jobs_with_the_same_port_one_waits_and_is_told_for_what() {
+async fn of_two_jobs_with_the_same_port_one_is_blocked_with_the_reason() {
     let agent = Agent::dev().await;
     if skip(&agent).await {
         return;

@@ -1,4 +1,4 @@
-//! Private keys: in no file of the log, in no snapshot, in no log line; only the keystore holds what opens them.
+//! Private keys appear in no Raft log, snapshot or log line; only the keystore can decrypt them.
 
 use std::path::{Path, PathBuf};
 
@@ -8,9 +8,9 @@ use nomadd_tests::{Agent, process};
 
 use super::jobs;
 
-/// What stands before the private part in every unencrypted Ed25519 key (PKCS #8: the algorithm, then two octet strings).
+/// The prefix of the private part of every unencrypted Ed25519 key (PKCS #8: the algorithm, then two octet strings).
 const CLEAR_KEY: [u8; 9] = [0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20];
-/// What stands before the key in the keystore file.
+/// The length of the keystore file's header.
 const KEYSTORE_HEAD: usize = 8;
 
 fn files(folder: &Path) -> Vec<PathBuf> {

@@ -35,7 +35,7 @@ async fn a_restored_snapshot_brings_back_what_was_there() {
         if listed.contains("kept") && !listed.contains("new") { Ok(()) } else { Err(listed) }
     })
     .await;
-    // It is the state that is worked on, and the node keeps its place in it.
+    // The restored state is live, and the node is still part of it.
     agent.node_ready().await;
     until("what has ended since the snapshot goes on", || async {
         let all = agent.allocations("kept").await;

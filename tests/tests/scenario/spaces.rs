@@ -1,4 +1,4 @@
-//! Namespaces and node pools as people use them: files, flags, what is refused, what is seen of other namespaces.
+//! Namespaces and node pools through the CLI: files, flags, errors, and visibility across namespaces.
 
 use nomadd_api::Request;
 use nomadd_tests::{Agent, ctl};

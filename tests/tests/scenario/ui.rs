@@ -6,7 +6,7 @@ use nomadd_tests::Agent;
 use nomadd_tests::agent::binary;
 use tokio::process::Command;
 
-/// Enough room for the scripts' jobs on any machine.
+/// Enough capacity for the scripts' jobs on any machine.
 const CLIENT: &str = "client {\n  cpu_total_compute = 4000\n  memory_total_mb = 16384\n}\n";
 
 async fn dev_agent() -> Agent {

@@ -8,8 +8,8 @@ use nomadd_tests::machine::{Disk, Hardware, Initrd, Kernel, Machine, Reboot, api
 use nomadd_tests::wait::until_within;
 use serde_json::{Value, json};
 
-/// How long an emulated machine on a busy host may take for anything.
-const PATIENCE: Duration = Duration::from_secs(240);
+/// The timeout of each step on an emulated machine on a busy host.
+const TIMEOUT: Duration = Duration::from_secs(240);
 
 const AGENT: &str = "data_dir = \"/data/nomadd\"\nbind_addr = \"10.0.2.15\"\nserver {\n  enabled = true\n}\n\
     client {\n  enabled = true\n}\nplugin \"raw_exec\" {\n  config {\n    enabled = true\n  }\n}\n\
@@ -22,7 +22,7 @@ nomadd agent -config=/etc/agent.hcl
 echo \"the agent ended with $?\"
 sleep 1000000";
 
-/// What the kernel says of the cgroup that a task is in, and of the task.
+/// Prints the kernel's view of the task and its cgroup.
 const TASK: &str = "of=/sys/fs/cgroup$(cut -d: -f3 /proc/self/cgroup)
 for file in cpu.max io.max pids.max memory.max memory.swap.max; do echo $file $(cat $of/$file); done
 echo nice $(cut -d' ' -f19 /proc/self/stat), files $(ulimit -Sn) $(ulimit -Hn)";
@@ -59,16 +59,16 @@ async fn every_limit_of_a_task_is_the_kernels_on_cgroups_2() {
         let asked = tokio::time::timeout(Duration::from_secs(20), api(port).call::<Value>(request)).await;
         asked.map_err(|_| "no answer".to_owned())?.map(|answer| answer.value).map_err(|error| error.to_string())
     };
-    let node = until_within(PATIENCE, "the node is ready", || async {
-        let nodes = ask(Request::get("/v1/nodes")).await.map_err(|error| (error, machine.last_words()))?;
+    let node = until_within(TIMEOUT, "the node is ready", || async {
+        let nodes = ask(Request::get("/v1/nodes")).await.map_err(|error| (error, machine.console_tail()))?;
         if nodes[0]["Status"] == "ready" {
             Ok(nodes[0]["ID"].clone())
         } else {
-            Err((nodes.to_string(), machine.last_words()))
+            Err((nodes.to_string(), machine.console_tail()))
         }
     })
     .await;
-    let node = until_within(PATIENCE, "the node is shown", || async {
+    let node = until_within(TIMEOUT, "the node is shown", || async {
         let shown = ask(Request::get(format!("/v1/node/{}", node.as_str().unwrap()))).await?;
         if shown["ID"] == node { Ok(shown) } else { Err(shown.to_string()) }
     })
@@ -92,12 +92,12 @@ async fn every_limit_of_a_task_is_the_kernels_on_cgroups_2() {
                     "LogConfig": { "MaxFiles": 1, "MaxFileSizeMB": 1 } }],
             }],
         } });
-        until_within(PATIENCE, "the job is taken", || async {
+        until_within(TIMEOUT, "the job is taken", || async {
             let taken = ask(Request::put("/v1/jobs").json(&job).unwrap()).await?;
             if taken["EvalID"].is_string() { Ok(()) } else { Err(taken.to_string()) }
         })
         .await;
-        let id = until_within(PATIENCE, "the task has ended well", || async {
+        let id = until_within(TIMEOUT, "the task has ended well", || async {
             let stubs = ask(Request::get(format!("/v1/job/{driver}/allocations"))).await?;
             assert_ne!(stubs[0]["ClientStatus"], "failed", "{}", stubs[0]["TaskStates"]);
             if stubs[0]["ClientStatus"] == "complete" { Ok(stubs[0]["ID"].clone()) } else { Err(stubs.to_string()) }

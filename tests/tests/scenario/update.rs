@@ -25,7 +25,7 @@ async fn a_destructive_update_replaces_no_more_at_once_than_max_parallel() {
                 && all.iter().filter(|one| one["JobVersion"] == 0).all(|one| one["ClientStatus"] == "complete")
         })
         .await;
-    // Each new one was made after the one before it was seen healthy: never more than one of the four is missing.
+    // Each replacement was created after the previous one became healthy, so at most one of the four was unavailable.
     let mut newest: Vec<&Value> = all.iter().filter(|allocation| allocation["JobVersion"] == 1).collect();
     newest.sort_by_key(|allocation| allocation["CreateIndex"].as_u64());
     for pair in newest.windows(2) {
@@ -67,7 +67,7 @@ async fn a_new_version_begins_on_a_node_when_the_one_before_has_ended() {
     let agent = Agent::dev().await;
     let folder = tempfile::tempdir().unwrap();
     let place = folder.path().display();
-    // Both have the same port and the same folder, as databases do, and each takes its time to end.
+    // Both use the same port and directory, as databases do, and each is slow to stop.
     let network =
         format!("network {{\n  port \"db\" {{\n    static = {}\n  }}\n}}\n", nomadd_tests::agent::free_port());
     let text = |word: &str| {
@@ -91,7 +91,7 @@ async fn a_new_version_begins_on_a_node_when_the_one_before_has_ended() {
         assert!(run.contains("Deployment completed successfully"), "{run}");
         written(log).await;
     }
-    // A job that is stopped and run again is no exception.
+    // The same holds for a job that is stopped and run again.
     agent.ctl(&["job", "stop", "-detach", "db"]).await.ok();
     agent.ctl(&["job", "run", "db.nomad.hcl"]).await.ok();
     written("one\ntwo\nthree\nthree\n").await;

@@ -1,4 +1,4 @@
-//! Hosts that vanish, agents that restart: only silence counts as gone, and it counts soon.
+//! Vanished hosts are marked down quickly; restarting agents are not.
 
 use std::time::{Duration, Instant};
 
@@ -90,7 +90,7 @@ async fn runs_on(server: &Agent) -> Result<String, String> {
 async fn a_host_that_vanishes_is_down_within_seconds_and_its_allocations_run_elsewhere() {
     // More hosts measure more: `VANISHING=20 cargo test …`.
     let vanishing: usize = std::env::var("VANISHING").ok().and_then(|text| text.parse().ok()).unwrap_or(2);
-    // Heartbeats alone would take longer than anybody waits here.
+    // Heartbeats alone would take longer than the test's timeout.
     let hosts = hosts(vanishing + 1, "min_heartbeat_ttl = \"10m\"").await;
     let server = &hosts.server;
     server.file("one.nomad.hcl", ONE);
@@ -118,7 +118,7 @@ async fn a_host_that_vanishes_is_down_within_seconds_and_its_allocations_run_els
     println!("down: p50 {:?}, max {:?}; replacement after that: {took:?}", downs[downs.len() / 2], downs.last());
 }
 
-/// The place of the client of that name.
+/// The index of the client with this name.
 fn place(name: &str) -> usize {
     name[1..].parse::<usize>().unwrap() - 1
 }
@@ -141,7 +141,7 @@ async fn an_agent_that_restarts_is_waited_for_and_nothing_is_replaced() {
     })
     .await;
     hosts.clients[place].1.restart().await;
-    // The same in order. An agent does not wait long for a busy server to hear that it stops, so it may have to do so again.
+    // The same with a graceful stop. The agent waits only briefly to announce it to a busy server, so retry.
     let id = node(&hosts.server, &name).await.unwrap()["ID"].as_str().unwrap().to_owned();
     let mut events = String::new();
     while !events.contains("Agent stops") {

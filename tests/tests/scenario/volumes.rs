@@ -1,11 +1,11 @@
-//! Folders of the host in tasks: what is written stays after stop and run, and what may not be written is not.
+//! Host volumes: data persists across stop and run, and read-only volumes reject writes.
 
 use nomadd_tests::{Agent, until};
 use serde_json::Value;
 
 use super::{isolated, jobs};
 
-/// An agent with two volumes below its own folder, one of them only to be read.
+/// An agent with two volumes below its directory, one of them read-only.
 async fn agent() -> (Agent, tempfile::TempDir) {
     let folder = tempfile::Builder::new().prefix("nomadd-test-volumes-").tempdir().unwrap();
     let (data, fixed) = (folder.path().join("data"), folder.path().join("fixed"));
@@ -87,7 +87,7 @@ async fn raw_exec_tasks_have_their_volumes_too_and_only_they_see_the_mounts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn volumes_that_cannot_be_had_are_named() {
+async fn unavailable_volumes_are_named() {
     let (agent, _folder) = agent().await;
     let without = VOLUMES.replace("source = \"data\"", "source = \"elsewhere\"");
     agent.file("none.nomad.hcl", &mounted(&jobs::service("none", 1, &without, "exit 0"), "/d", "/f"));

@@ -14,9 +14,9 @@ use nomadd_state::{Command, PeriodicLaunch, State};
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
-use super::dice::Dice;
 use super::mutant::Mutant;
-use super::work::{Desk, PATIENCE};
+use super::random::Random;
+use super::workload::{REQUEST_TIMEOUT, Workload};
 
 const PERIODIC: &str = "tick";
 const PIPELINE: &str = "pipeline";
@@ -30,19 +30,22 @@ fn step(name: &str, depends_on: &Value) -> Value {
 }
 
 /// Starts the workload.
-pub fn start(desk: &Arc<Desk>, dice: Dice) -> [JoinHandle<()>; 2] {
-    [tokio::spawn(launch_again(Arc::clone(desk), dice.clone())), tokio::spawn(dispatch(Arc::clone(desk), dice))]
+pub fn start(workload: &Arc<Workload>, random: Random) -> [JoinHandle<()>; 2] {
+    [
+        tokio::spawn(launch_again(Arc::clone(workload), random.clone())),
+        tokio::spawn(dispatch(Arc::clone(workload), random)),
+    ]
 }
 
 /// Purges a finished launch and proposes its time once more, as a deposed leader may.
-async fn launch_again(desk: Arc<Desk>, dice: Dice) {
-    let periodic = json!({ "Enabled": true, "Specs": ["* * * * * * *"], "ProhibitOverlap": dice.chance(500) });
+async fn launch_again(workload: Arc<Workload>, random: Random) {
+    let periodic = json!({ "Enabled": true, "Specs": ["* * * * * * *"], "ProhibitOverlap": random.chance(500) });
     let job = json!({ "ID": PERIODIC, "Type": "batch", "Periodic": periodic, "TaskGroups": [step("g", &Value::Null)] });
-    while !desk.stopped() {
-        tokio::time::sleep(dice.millis(100, 700)).await;
-        let Some(state) = desk.state() else { continue };
+    while !workload.stopped() {
+        tokio::time::sleep(random.millis(100, 700)).await;
+        let Some(state) = workload.state() else { continue };
         if state.job("default", PERIODIC).is_none() {
-            desk.register(job.clone()).await;
+            workload.register(job.clone()).await;
             continue;
         }
         let Some(child) = state.children("default", PERIODIC).find(|child| child.status == JobStatus::Dead).cloned()
@@ -50,57 +53,59 @@ async fn launch_again(desk: Arc<Desk>, dice: Dice) {
             continue;
         };
         let seconds: i64 = child.id.rsplit('-').next().unwrap().parse().unwrap();
-        stop(&desk, &child.id, StopOptions { purge: true, ..StopOptions::default() }).await;
+        stop(&workload, &child.id, StopOptions { purge: true, ..StopOptions::default() }).await;
         let mut id = [0xcc; 16];
-        id[8..].copy_from_slice(&dice.seed().to_be_bytes());
+        id[8..].copy_from_slice(&random.seed().to_be_bytes());
         let launch = Command::PeriodicLaunch(PeriodicLaunch {
             namespace: "default".into(),
             parent: PERIODIC.into(),
             time: Time(seconds * 1_000_000_000),
-            forced: desk.mutant == Some(Mutant::NoLaunchCheck),
+            forced: workload.mutant == Some(Mutant::NoLaunchCheck),
             evaluation_id: EvaluationId::from_random(id),
         });
-        let Some((_, leader)) = desk.leader() else { continue };
-        if let Ok(Ok(_)) = tokio::time::timeout(PATIENCE, async move { leader.raft.propose(launch).await }).await {
-            desk.count("repeated launches");
+        let Some((_, leader)) = workload.leader() else { continue };
+        if let Ok(Ok(_)) = tokio::time::timeout(REQUEST_TIMEOUT, async move { leader.raft.propose(launch).await }).await
+        {
+            workload.count("repeated launches");
         }
     }
 }
 
-async fn dispatch(desk: Arc<Desk>, dice: Dice) {
+async fn dispatch(workload: Arc<Workload>, random: Random) {
     let steps = [step("first", &Value::Null), step("second", &json!([{ "Name": "first", "Condition": "complete" }]))];
     let job = json!({ "ID": PIPELINE, "Type": "batch", "ParameterizedJob": {}, "TaskGroups": steps });
-    while !desk.stopped() {
-        tokio::time::sleep(dice.millis(100, 700)).await;
-        if desk.state().is_none_or(|state| state.job("default", PIPELINE).is_none()) {
-            desk.register(job.clone()).await;
+    while !workload.stopped() {
+        tokio::time::sleep(random.millis(100, 700)).await;
+        if workload.state().is_none_or(|state| state.job("default", PIPELINE).is_none()) {
+            workload.register(job.clone()).await;
             continue;
         }
-        let token = format!("token-{}", dice.below(TOKENS));
-        let sent = if desk.mutant == Some(Mutant::NoTokenCheck) { "" } else { &token };
+        let token = format!("token-{}", random.below(TOKENS));
+        let sent = if workload.mutant == Some(Mutant::NoTokenCheck) { "" } else { &token };
         let request = JobDispatchRequest { job_id: PIPELINE.to_owned(), ..JobDispatchRequest::default() };
         let call = async |server| jobs::dispatch(&server, &Caller::anonymous(), "default", request, sent).await;
-        let Some((_, answer)) = desk.call(call).await else { continue };
+        let Some((_, answer)) = workload.call(call).await else { continue };
         let child = answer.dispatched_job_id;
-        desk.count("dispatches");
-        desk.trace.say(format!("{token} was dispatched as {child}"));
-        let before = desk.dispatched.lock().unwrap().insert(token.clone(), child.clone());
+        workload.count("dispatches");
+        workload.trace.say(format!("{token} was dispatched as {child}"));
+        let before = workload.dispatched.lock().unwrap().insert(token.clone(), child.clone());
         if let Some(before) = before.filter(|before| *before != child) {
-            desk.wrong.lock().unwrap().push(format!("{token} was dispatched as {before} and as {child}"));
+            workload.violations.lock().unwrap().push(format!("{token} was dispatched as {before} and as {child}"));
         }
     }
 }
 
-async fn stop(desk: &Desk, id: &str, options: StopOptions) -> bool {
-    desk.call(async |server| jobs::deregister(&server, &Caller::anonymous(), "default", id, options).await)
+async fn stop(workload: &Workload, id: &str, options: StopOptions) -> bool {
+    workload
+        .call(async |server| jobs::deregister(&server, &Caller::anonymous(), "default", id, options).await)
         .await
         .is_some()
 }
 
-/// Stops the periodic job, so that the cluster can come to rest.
-pub async fn finish(desk: &Desk) -> Result<(), Vec<String>> {
+/// Stops the periodic job, so that the cluster can converge.
+pub async fn finish(workload: &Workload) -> Result<(), Vec<String>> {
     for _ in 0..100 {
-        if stop(desk, PERIODIC, StopOptions::default()).await {
+        if stop(workload, PERIODIC, StopOptions::default()).await {
             return Ok(());
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
@@ -127,30 +132,30 @@ impl Launches {
     }
 }
 
-/// What must hold of the dispatched children in every state.
+/// The violations of the dispatch invariants in a state.
 pub fn check(state: &State) -> Vec<String> {
-    let (mut wrong, mut tokens) = (Vec::new(), BTreeSet::new());
+    let (mut violations, mut tokens) = (Vec::new(), BTreeSet::new());
     for child in state.children("default", PIPELINE) {
         let token = &child.dispatch_idempotency_token;
         if !token.is_empty() && !tokens.insert(token) {
-            wrong.push(format!("{token} has two children"));
+            violations.push(format!("{token} has two children"));
         }
         let of = |group: &'static str| {
             state.allocations_by_job("default", &child.id).filter(move |one| one.task_group == group)
         };
         if of("second").next().is_some() && !of("first").any(|one| one.client_status == ClientStatus::Complete) {
-            wrong.push(format!("the second step of {} was placed before the first was complete", child.id));
+            violations.push(format!("the second step of {} was placed before the first was complete", child.id));
         }
     }
-    wrong
+    violations
 }
 
-/// What has yet to happen after healing: every child ends, and every pipeline has completed or failed.
-pub fn missing(state: &State, desk: &Desk) -> Vec<String> {
+/// The conditions not yet met after healing: every child is terminal, and every pipeline has completed or failed.
+pub fn missing(state: &State, workload: &Workload) -> Vec<String> {
     let children = state.children("default", PERIODIC).chain(state.children("default", PIPELINE));
     let unfinished = children.filter(|child| child.status != JobStatus::Dead);
     let mut missing: Vec<String> = unfinished.map(|child| format!("{} is {}", child.id, child.status)).collect();
-    for id in desk.dispatched.lock().unwrap().values() {
+    for id in workload.dispatched.lock().unwrap().values() {
         let last = state.job_summary("default", id).and_then(|summary| summary.summary.get("second"));
         if last.is_none_or(|last| last.complete + last.failed == 0) {
             missing.push(format!("the last step of {id} has neither completed nor failed: {last:?}"));

@@ -1,7 +1,7 @@
-//! A disk in memory that keeps after a crash what was synced, and of the rest what chance says: writes are lost or torn, names
-//! that were not synced with their folder are as they were before. It can be full, and its syncs can fail.
+//! An in-memory disk. A crash preserves synced data and a random part of the rest: writes are lost or torn, and
+//! directory entries that were not synced revert. The disk can be full, and its syncs can fail.
 //!
-//! A server gets a view of it for one life; after the crash that view fails, whatever still holds it.
+//! Each incarnation of a server gets its own view, which fails after the crash.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -11,8 +11,8 @@ use std::sync::{Arc, Mutex};
 
 use nomadd_raft::disk::{Disk, DiskFile, Open};
 
-use super::dice::Dice;
 use super::mutant::Mutant;
+use super::random::Random;
 use super::tamper;
 
 /// The content of a file.
@@ -23,9 +23,9 @@ struct Content {
     unsynced: Vec<(usize, Vec<u8>)>,
 }
 
-/// A change of names.
+/// A change to directory entries.
 #[derive(Clone, Debug)]
-enum Naming {
+enum DirectoryChange {
     Put(PathBuf, u64),
     Rename(PathBuf, PathBuf),
     Remove(PathBuf),
@@ -36,14 +36,14 @@ struct Inner {
     contents: BTreeMap<u64, Content>,
     names: BTreeMap<PathBuf, u64>,
     durable: BTreeMap<PathBuf, u64>,
-    pending: Vec<Naming>,
-    folders: BTreeSet<PathBuf>,
+    pending: Vec<DirectoryChange>,
+    directories: BTreeSet<PathBuf>,
     next: u64,
     /// The last vote that the mutant let through.
     vote: Option<Vec<u8>>,
 }
 
-impl Naming {
+impl DirectoryChange {
     fn apply(self, names: &mut BTreeMap<PathBuf, u64>) {
         match self {
             Self::Put(path, file) => drop(names.insert(path, file)),
@@ -59,37 +59,37 @@ impl Naming {
 
 /// The disk of a host.
 #[derive(Debug)]
-pub struct Platter {
+pub struct Storage {
     inner: Mutex<Inner>,
     pub full: AtomicBool,
     pub failing: AtomicBool,
-    lives: AtomicU64,
+    incarnations: AtomicU64,
     mutant: Option<Mutant>,
-    dice: Dice,
+    random: Random,
 }
 
-impl Platter {
-    pub fn new(dice: Dice, mutant: Option<Mutant>) -> Arc<Self> {
+impl Storage {
+    pub fn new(random: Random, mutant: Option<Mutant>) -> Arc<Self> {
         Arc::new(Self {
             inner: Mutex::default(),
             full: AtomicBool::new(false),
             failing: AtomicBool::new(false),
-            lives: AtomicU64::new(0),
+            incarnations: AtomicU64::new(0),
             mutant,
-            dice,
+            random,
         })
     }
 
-    /// A view for one life; those before fail from now on.
+    /// A view for a new incarnation; earlier views fail from now on.
     pub fn view(self: &Arc<Self>) -> Arc<View> {
-        Arc::new(View { platter: Arc::clone(self), life: self.lives.fetch_add(1, Ordering::SeqCst) + 1 })
+        Arc::new(View { storage: Arc::clone(self), incarnation: self.incarnations.fetch_add(1, Ordering::SeqCst) + 1 })
     }
 
-    /// Power is gone: what was not synced is as chance says.
+    /// Simulates a power loss, which keeps a random part of the unsynced data.
     pub fn crash(&self) {
-        self.lives.fetch_add(1, Ordering::SeqCst);
+        self.incarnations.fetch_add(1, Ordering::SeqCst);
         let mut inner = self.inner.lock().unwrap();
-        let keep = self.dice.below(inner.pending.len() as u64 + 1) as usize;
+        let keep = self.random.below(inner.pending.len() as u64 + 1) as usize;
         let mut names = std::mem::take(&mut inner.durable);
         for naming in std::mem::take(&mut inner.pending).into_iter().take(keep) {
             naming.apply(&mut names);
@@ -99,10 +99,10 @@ impl Platter {
         for content in inner.contents.values_mut() {
             let mut kept = std::mem::take(&mut content.durable);
             for (at, data) in std::mem::take(&mut content.unsynced) {
-                let length = match self.dice.below(3) {
+                let length = match self.random.below(3) {
                     0 => 0,
                     1 => data.len(),
-                    _ => self.dice.below(data.len() as u64 + 1) as usize,
+                    _ => self.random.below(data.len() as u64 + 1) as usize,
                 };
                 put(&mut kept, at, &data[..length]);
             }
@@ -114,7 +114,7 @@ impl Platter {
         contents.retain(|file, _| used.contains(file));
     }
 
-    /// A copy of what would be there after a crash now, were all of it synced.
+    /// A copy of the current content, as if all of it were synced.
     pub fn copy(&self) -> Copy {
         Copy(self.inner.lock().unwrap().clone())
     }
@@ -122,7 +122,7 @@ impl Platter {
     pub fn restore(&self, copy: &Copy) {
         *self.inner.lock().unwrap() = copy.0.clone();
     }
-    /// Empties the disk but for files of these names.
+    /// Deletes all files except those with these names.
     pub fn wipe(&self, but: &[&str]) {
         let mut inner = self.inner.lock().unwrap();
         let stays = |path: &PathBuf| but.iter().any(|name| path.ends_with(name));
@@ -146,11 +146,11 @@ fn put(into: &mut Vec<u8>, at: usize, data: &[u8]) {
     into[at..at + data.len()].copy_from_slice(data);
 }
 
-/// The disk as one life of a server sees it.
+/// The disk as one incarnation of a server sees it.
 #[derive(Debug)]
 pub struct View {
-    platter: Arc<Platter>,
-    life: u64,
+    storage: Arc<Storage>,
+    incarnation: u64,
 }
 
 fn error(errno: i32) -> io::Error {
@@ -161,18 +161,18 @@ const ENOSPC: i32 = 28;
 
 impl View {
     fn alive(&self) -> io::Result<()> {
-        if self.platter.lives.load(Ordering::SeqCst) == self.life { Ok(()) } else { Err(error(EIO)) }
+        if self.storage.incarnations.load(Ordering::SeqCst) == self.incarnation { Ok(()) } else { Err(error(EIO)) }
     }
     fn writable(&self) -> io::Result<()> {
         self.alive()?;
-        if self.platter.full.load(Ordering::SeqCst) { Err(error(ENOSPC)) } else { Ok(()) }
+        if self.storage.full.load(Ordering::SeqCst) { Err(error(ENOSPC)) } else { Ok(()) }
     }
     fn syncable(&self) -> io::Result<()> {
         self.alive()?;
-        if self.platter.failing.load(Ordering::SeqCst) { Err(error(EIO)) } else { Ok(()) }
+        if self.storage.failing.load(Ordering::SeqCst) { Err(error(EIO)) } else { Ok(()) }
     }
-    fn rename_names(&self, naming: Naming) {
-        let mut inner = self.platter.inner.lock().unwrap();
+    fn rename_names(&self, naming: DirectoryChange) {
+        let mut inner = self.storage.inner.lock().unwrap();
         naming.clone().apply(&mut inner.names);
         inner.pending.push(naming);
     }
@@ -185,33 +185,34 @@ pub struct SimDisk(pub Arc<View>);
 impl Disk for SimDisk {
     fn create_folder(&self, path: &Path) -> io::Result<()> {
         self.0.alive()?;
-        self.0.platter.inner.lock().unwrap().folders.insert(path.to_owned());
+        self.0.storage.inner.lock().unwrap().directories.insert(path.to_owned());
         Ok(())
     }
-    fn list(&self, folder: &Path) -> io::Result<Vec<String>> {
+    fn list(&self, directory: &Path) -> io::Result<Vec<String>> {
         self.0.alive()?;
-        let inner = self.0.platter.inner.lock().unwrap();
-        let files = inner.names.keys().filter(|path| path.parent() == Some(folder));
-        // Folders are there as long as something is in them.
-        let folders = inner.names.keys().filter_map(|path| path.parent()).filter(|path| path.parent() == Some(folder));
+        let inner = self.0.storage.inner.lock().unwrap();
+        let files = inner.names.keys().filter(|path| path.parent() == Some(directory));
+        // A directory exists as long as it has entries.
+        let directories =
+            inner.names.keys().filter_map(|path| path.parent()).filter(|path| path.parent() == Some(directory));
         let name = |path: &Path| Some(path.file_name()?.to_str()?.to_owned());
-        let names: BTreeSet<String> = files.map(PathBuf::as_path).chain(folders).filter_map(name).collect();
+        let names: BTreeSet<String> = files.map(PathBuf::as_path).chain(directories).filter_map(name).collect();
         Ok(names.into_iter().collect())
     }
     fn open(&self, path: &Path, how: Open) -> io::Result<Arc<dyn DiskFile>> {
         self.0.alive()?;
         let file = match how {
             Open::Read | Open::Write => {
-                let inner = self.0.platter.inner.lock().unwrap();
+                let inner = self.0.storage.inner.lock().unwrap();
                 *inner.names.get(path).ok_or(io::ErrorKind::NotFound)?
             }
             Open::Create => {
                 self.0.writable()?;
-                let mut inner = self.0.platter.inner.lock().unwrap();
+                let mut inner = self.0.storage.inner.lock().unwrap();
                 inner.next += 1;
                 let file = inner.next;
                 inner.contents.insert(file, Content::default());
-                let naming = Naming::Put(path.to_owned(), file);
+                let naming = DirectoryChange::Put(path.to_owned(), file);
                 naming.clone().apply(&mut inner.names);
                 inner.pending.push(naming);
                 file
@@ -221,10 +222,10 @@ impl Disk for SimDisk {
     }
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.0.alive()?;
-        if self.0.platter.mutant == Some(Mutant::MissingTable)
+        if self.0.storage.mutant == Some(Mutant::MissingTable)
             && to.extension().is_some_and(|extension| extension == "snapshot")
         {
-            let mut inner = self.0.platter.inner.lock().unwrap();
+            let mut inner = self.0.storage.inner.lock().unwrap();
             let file = inner.names.get(from).copied();
             if let Some(content) = file.and_then(|file| inner.contents.get_mut(&file)) {
                 let less = tamper::without_namespaces(&content.now);
@@ -232,26 +233,26 @@ impl Disk for SimDisk {
                 content.durable = less;
             }
         }
-        self.0.rename_names(Naming::Rename(from.to_owned(), to.to_owned()));
+        self.0.rename_names(DirectoryChange::Rename(from.to_owned(), to.to_owned()));
         Ok(())
     }
     fn remove(&self, path: &Path) -> io::Result<()> {
         self.0.alive()?;
-        self.0.rename_names(Naming::Remove(path.to_owned()));
+        self.0.rename_names(DirectoryChange::Remove(path.to_owned()));
         Ok(())
     }
     fn sync_folder(&self, _: &Path) -> io::Result<()> {
         self.0.syncable()?;
-        if self.0.platter.mutant == Some(Mutant::NoFsync) {
+        if self.0.storage.mutant == Some(Mutant::NoFsync) {
             return Ok(());
         }
-        let mut inner = self.0.platter.inner.lock().unwrap();
+        let mut inner = self.0.storage.inner.lock().unwrap();
         inner.pending.clear();
         inner.durable = inner.names.clone();
         Ok(())
     }
     fn free(&self, _: &Path) -> io::Result<u64> {
-        Ok(if self.0.platter.full.load(Ordering::SeqCst) { 0 } else { 1 << 40 })
+        Ok(if self.0.storage.full.load(Ordering::SeqCst) { 0 } else { 1 << 40 })
     }
 }
 
@@ -263,7 +264,7 @@ struct SimFile {
 
 impl SimFile {
     fn with<T>(&self, work: impl FnOnce(&mut Content) -> T) -> io::Result<T> {
-        let mut inner = self.view.platter.inner.lock().unwrap();
+        let mut inner = self.view.storage.inner.lock().unwrap();
         inner.contents.get_mut(&self.file).map(work).ok_or_else(|| error(EIO))
     }
 }
@@ -285,9 +286,9 @@ impl DiskFile for SimFile {
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
         self.view.writable()?;
         let mut data = data.to_vec();
-        let mutant = self.view.platter.mutant;
+        let mutant = self.view.storage.mutant;
         if matches!(mutant, Some(Mutant::VoteNotPersisted | Mutant::LostTruncation)) {
-            let mut inner = self.view.platter.inner.lock().unwrap();
+            let mut inner = self.view.storage.inner.lock().unwrap();
             let Inner { contents, vote, .. } = &mut *inner;
             let start = contents.get(&self.file).map(|content| content.now.clone()).unwrap_or_default();
             tamper::records(&start, &mut data, mutant, vote);
@@ -298,12 +299,12 @@ impl DiskFile for SimFile {
         })
     }
     fn reserve(&self, _: u64) -> io::Result<()> {
-        // A file system that cannot reserve: allowed, and the files stay small.
+        // Behaves like a file system without preallocation, which is allowed and keeps the files small.
         self.view.writable()
     }
     fn sync(&self) -> io::Result<()> {
         self.view.syncable()?;
-        if self.view.platter.mutant == Some(Mutant::NoFsync) {
+        if self.view.storage.mutant == Some(Mutant::NoFsync) {
             return Ok(());
         }
         self.with(|content| {

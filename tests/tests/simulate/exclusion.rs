@@ -13,9 +13,9 @@ use nomadd_state::{
     VariableLockRelease,
 };
 
-use super::dice::Dice;
 use super::mutant::Mutant;
-use super::work::Desk;
+use super::random::Random;
+use super::workload::Workload;
 
 /// The CSI plugin that every node advertises.
 pub const PLUGIN: &str = "plugin";
@@ -42,16 +42,20 @@ struct Tickets {
 
 struct Contest {
     resource: Resource,
-    desk: Arc<Desk>,
-    dice: Dice,
+    workload: Arc<Workload>,
+    random: Random,
     tickets: Mutex<Tickets>,
 }
 
 /// Starts the contenders of both resources.
-pub fn start(desk: &Arc<Desk>, dice: &Dice) {
+pub fn start(workload: &Arc<Workload>, random: &Random) {
     for resource in [Resource::Lock, Resource::Volume] {
-        let contest =
-            Arc::new(Contest { resource, desk: Arc::clone(desk), dice: dice.clone(), tickets: Mutex::default() });
+        let contest = Arc::new(Contest {
+            resource,
+            workload: Arc::clone(workload),
+            random: random.clone(),
+            tickets: Mutex::default(),
+        });
         for _ in 0..CONTENDERS {
             tokio::spawn(Arc::clone(&contest).contend());
         }
@@ -61,9 +65,9 @@ pub fn start(desk: &Arc<Desk>, dice: &Dice) {
 
 impl Contest {
     async fn contend(self: Arc<Self>) {
-        while !self.desk.stopped() {
-            tokio::time::sleep(self.dice.millis(50, 400)).await;
-            let Some(state) = self.desk.leader().map(|(_, leader)| leader.server.state()) else { continue };
+        while !self.workload.stopped() {
+            tokio::time::sleep(self.random.millis(50, 400)).await;
+            let Some(state) = self.workload.leader().map(|(_, leader)| leader.server.state()) else { continue };
             if self.resource == Resource::Volume && state.csi_volume(NAMESPACE, NAME).is_none() {
                 self.propose(register_volume()).await;
                 continue;
@@ -73,22 +77,22 @@ impl Contest {
                 Resource::Lock => (Mutant::NoLockCheck, "locks granted"),
                 Resource::Volume => (Mutant::NoClaimCheck, "claims granted"),
             };
-            if self.desk.mutant == Some(mutant) {
+            if self.workload.mutant == Some(mutant) {
                 let releases = self.grants(&state).into_iter().map(|(_, release)| release);
                 request = Command::Batch(releases.chain([request]).collect());
             }
             drop(state);
             if self.propose(request).await {
-                self.desk.count(count);
-                self.desk.trace.say(format!("{ticket} holds the {:?}", self.resource));
+                self.workload.count(count);
+                self.workload.trace.say(format!("{ticket} holds the {:?}", self.resource));
                 if let Some(other) = self.tickets.lock().unwrap().holder.replace(ticket.clone()) {
-                    self.desk
-                        .wrong
+                    self.workload
+                        .violations
                         .lock()
                         .unwrap()
                         .push(format!("{other} and {ticket} both hold the {:?}", self.resource));
                 }
-                tokio::time::sleep(self.dice.millis(50, 600)).await;
+                tokio::time::sleep(self.random.millis(50, 600)).await;
                 self.tickets.lock().unwrap().holder = None;
             }
             self.tickets.lock().unwrap().active.remove(&ticket);
@@ -98,8 +102,8 @@ impl Contest {
     /// Releases what its holder has let go, and what was granted after its contender had stopped waiting.
     async fn release_abandoned(self: Arc<Self>) {
         loop {
-            tokio::time::sleep(self.dice.millis(50, 150)).await;
-            let grants = self.desk.leader().map(|(_, leader)| self.grants(&leader.server.state()));
+            tokio::time::sleep(self.random.millis(50, 150)).await;
+            let grants = self.workload.leader().map(|(_, leader)| self.grants(&leader.server.state()));
             for (ticket, release) in grants.unwrap_or_default() {
                 if !self.tickets.lock().unwrap().active.contains(&ticket) {
                     self.propose(release).await;
@@ -155,13 +159,13 @@ impl Contest {
 
     /// Whether a leader acknowledged the command as done.
     async fn propose(&self, command: Command) -> bool {
-        let Some((_, leader)) = self.desk.leader() else { return false };
+        let Some((_, leader)) = self.workload.leader() else { return false };
         let Ok(Ok(committed)) = tokio::time::timeout(TIMEOUT, leader.raft.propose(command)).await else { return false };
         let response = match &committed.response {
             nomadd_state::Response::Batch(responses) => responses.last(),
             response => Some(response),
         };
-        leader.life.goes_on() && response.is_some_and(|response| response.refused().is_none())
+        leader.incarnation.is_alive() && response.is_some_and(|response| response.refused().is_none())
     }
 }
 

@@ -1,31 +1,31 @@
-//! Whether what clients saw of one key can be explained by one order in which each operation happens at once, between its call
-//! and its return (Wing and Gong's search, with Lowe's memory of what was tried). The model: a register with check-and-set.
+//! A linearizability checker for a register with check-and-set: Wing and Gong's search with Lowe's memoisation.
 //!
-//! A value is the index of the write that made it; a write whose fate is not known may happen at any time after its call, or never.
+//! A value is the index of the write that made it. A write with an unknown outcome may take effect at any time after
+//! its call, or never.
 
 use std::collections::{BTreeMap, HashSet};
 
-/// What an operation did.
+/// The kind and result of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum What {
-    /// Saw what this write left; 0: nothing yet.
+pub enum Effect {
+    /// Read the value of this write; 0 if there was none yet.
     Read { saw: u64 },
-    /// Wrote over `over`.
+    /// Replaced the value `over`.
     Wrote { over: u64, mark: u64 },
-    /// Was told that `over` is not there any more.
+    /// Was rejected because `over` is no longer current.
     Refused { over: u64 },
-    /// Perhaps wrote over `over`.
-    Perhaps { over: u64, mark: u64 },
+    /// Tried to replace `over`, with an unknown outcome.
+    Indeterminate { over: u64, mark: u64 },
 }
 
-/// An operation; `returned` is `u64::MAX` where its fate is not known.
+/// An operation; `returned` is `u64::MAX` if its outcome is unknown.
 #[derive(Clone, Debug)]
 #[expect(dead_code, reason = "the client is only printed")]
 pub struct Operation {
     pub client: String,
     pub called: u64,
     pub returned: u64,
-    pub what: What,
+    pub what: Effect,
 }
 
 /// The operations of every key.
@@ -36,19 +36,19 @@ pub struct History {
 }
 
 impl History {
-    /// The next moment.
+    /// The next logical timestamp.
     pub fn moment(&mut self) -> u64 {
         self.clock += 1;
         self.clock
     }
-    pub fn note(&mut self, key: &str, client: &str, called: u64, what: What) {
-        let returned = if matches!(what, What::Perhaps { .. }) { u64::MAX } else { self.moment() };
+    pub fn note(&mut self, key: &str, client: &str, called: u64, what: Effect) {
+        let returned = if matches!(what, Effect::Indeterminate { .. }) { u64::MAX } else { self.moment() };
         let operation = Operation { client: client.to_owned(), called, returned, what };
         self.keys.entry(key.to_owned()).or_default().push(operation);
     }
-    /// What cannot be explained, in sentences.
-    pub fn wrong(&self) -> Vec<String> {
-        let wrong = self.keys.iter().filter_map(|(key, operations)| match linearizable(operations) {
+    /// Describes each history that is not linearizable.
+    pub fn violations(&self) -> Vec<String> {
+        let violations = self.keys.iter().filter_map(|(key, operations)| match linearizable(operations) {
             Verdict::Yes => None,
             Verdict::No(stuck) => Some(format!(
                 "the history of {key} is not linearizable: at the latest {stuck:?} fits nowhere ({} operations)",
@@ -56,7 +56,7 @@ impl History {
             )),
             Verdict::Unknown => Some(format!("the history of {key} is too entangled to be checked")),
         });
-        wrong.collect()
+        violations.collect()
     }
 }
 
@@ -70,15 +70,15 @@ pub enum Verdict {
 /// How many steps are taken before giving up.
 const STEPS: usize = 3_000_000;
 
-fn apply(what: &What, now: u64) -> Option<u64> {
+fn apply(what: &Effect, now: u64) -> Option<u64> {
     match *what {
-        What::Read { saw } => (saw == now).then_some(now),
-        What::Wrote { over, mark } | What::Perhaps { over, mark } => (over == now).then_some(mark),
-        What::Refused { over } => (over != now).then_some(now),
+        Effect::Read { saw } => (saw == now).then_some(now),
+        Effect::Wrote { over, mark } | Effect::Indeterminate { over, mark } => (over == now).then_some(mark),
+        Effect::Refused { over } => (over != now).then_some(now),
     }
 }
 
-/// Looks for an order.
+/// Searches for a linearization.
 pub fn linearizable(operations: &[Operation]) -> Verdict {
     let mut operations: Vec<&Operation> = operations.iter().collect();
     operations.sort_by_key(|operation| operation.called);
@@ -118,11 +118,11 @@ pub fn linearizable(operations: &[Operation]) -> Verdict {
     Verdict::No(stuck)
 }
 
-/// The checker itself is right about what is known; called by the test.
+/// Verifies the checker on histories with known verdicts.
 pub fn check_the_checker() {
     let operation = |called, returned, what| Operation { client: "c".into(), called, returned, what };
-    let wrote = |called, returned, over, mark| operation(called, returned, What::Wrote { over, mark });
-    let read = |called, returned, saw| operation(called, returned, What::Read { saw });
+    let wrote = |called, returned, over, mark| operation(called, returned, Effect::Wrote { over, mark });
+    let read = |called, returned, saw| operation(called, returned, Effect::Read { saw });
     let yes = |operations: &[Operation]| assert_eq!(linearizable(operations), Verdict::Yes);
     let no = |operations: &[Operation]| assert!(matches!(linearizable(operations), Verdict::No(_)));
     yes(&[wrote(1, 2, 0, 5), read(3, 4, 5)]);
@@ -130,9 +130,9 @@ pub fn check_the_checker() {
     yes(&[wrote(1, 4, 0, 5), read(2, 3, 0), read(5, 6, 5)]);
     no(&[wrote(1, 6, 0, 5), read(2, 3, 5), read(4, 5, 0)]);
     no(&[wrote(1, 2, 0, 5), wrote(3, 4, 0, 6)]);
-    let perhaps = || operation(1, u64::MAX, What::Perhaps { over: 0, mark: 9 });
+    let perhaps = || operation(1, u64::MAX, Effect::Indeterminate { over: 0, mark: 9 });
     yes(&[perhaps(), read(2, 3, 0), read(4, 5, 9)]);
     no(&[perhaps(), read(2, 3, 9), read(4, 5, 0)]);
     yes(&[perhaps(), read(2, 3, 0)]);
-    no(&[operation(1, 2, What::Refused { over: 0 })]);
+    no(&[operation(1, 2, Effect::Refused { over: 0 })]);
 }

@@ -1,4 +1,4 @@
-//! A host with a server: the real raft room and the real server over a simulated disk and network; it crashes and comes back.
+//! A simulated host: the real Raft node and server on a simulated disk and network, which can crash and restart.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -9,63 +9,63 @@ use nomadd_raft::{Bootstrap, Config, Durability, Raft, ServerId};
 use nomadd_runtime::{Clock, Runtime, TaskKind};
 use nomadd_server::{Server, Surface};
 
-use super::care;
-use super::dice::Dice;
-use super::disk::{Copy, Platter, SimDisk};
+use super::autopilot;
+use super::disk::{Copy, SimDisk, Storage};
 use super::mutant::Mutant;
-use super::net::{From, Life, Net};
+use super::net::{From, Incarnation, Net};
+use super::random::Random;
 
-/// When the simulations take place.
-pub const BEGIN: i64 = 1_800_000_000_000_000_000;
+/// The wall-clock time at which simulations start.
+pub const START_TIME: i64 = 1_800_000_000_000_000_000;
 
 /// A server that runs.
 #[derive(Clone)]
 pub struct Running {
-    pub life: Life,
+    pub incarnation: Incarnation,
     pub raft: Raft,
     pub server: Server,
-    duties: nomadd_runtime::Tasks,
+    leader_loops: nomadd_runtime::Tasks,
 }
 
 /// A host.
 pub struct Host {
     pub number: usize,
     pub address: String,
-    pub platter: Arc<Platter>,
+    pub storage: Arc<Storage>,
     pub running: Option<Running>,
-    pub lives: u64,
+    pub incarnations: u64,
     /// How far its clock is off, in ms.
     pub skew: Arc<AtomicI64>,
-    /// Its disk has lost the log and still says whose it is.
+    /// Its disk has lost the log but still has the server's ID.
     pub lost: bool,
     copies: Vec<(tokio::time::Instant, Copy)>,
     keys: tempfile::TempDir,
     net: Arc<Net>,
-    dice: Dice,
+    random: Random,
 }
 
 impl Host {
-    pub fn new(number: usize, net: &Arc<Net>, dice: Dice) -> Self {
-        let platter = Platter::new(dice.clone(), net.mutant);
-        let skew = Arc::new(AtomicI64::new(dice.below(1000) as i64 - 500));
+    pub fn new(number: usize, net: &Arc<Net>, random: Random) -> Self {
+        let storage = Storage::new(random.clone(), net.mutant);
+        let skew = Arc::new(AtomicI64::new(random.below(1000) as i64 - 500));
         let keys = tempfile::tempdir().unwrap();
         let (address, net) = (format!("s{number}:4647"), Arc::clone(net));
-        let (running, lives, lost, copies) = (None, 0, false, Vec::new());
-        Self { number, address, platter, running, lives, skew, lost, copies, keys, net, dice }
+        let (running, incarnations, lost, copies) = (None, 0, false, Vec::new());
+        Self { number, address, storage, running, incarnations, skew, lost, copies, keys, net, random }
     }
 
     fn server(&self) -> nomadd_raft::Server {
         nomadd_raft::Server { name: format!("s{}.global", self.number), address: self.address.clone() }
     }
 
-    /// Its clock, for one life: the time of day is off by `skew`, the steady one goes on.
-    fn tick(&self, clock: Clock, life: Life) {
+    /// Drives the clock of one incarnation: wall-clock time is offset by `skew`, monotonic time is not.
+    fn tick(&self, clock: Clock, incarnation: Incarnation) {
         let (skew, begun) = (Arc::clone(&self.skew), self.net.trace.begun());
         let one = self.net.mutant == Some(Mutant::OneClock);
         let mut before = begun.elapsed();
         let mut set = move || {
             let now = begun.elapsed();
-            let of_day = Time(BEGIN + now.as_nanos() as i64 + skew.load(Ordering::SeqCst) * 1_000_000);
+            let of_day = Time(START_TIME + now.as_nanos() as i64 + skew.load(Ordering::SeqCst) * 1_000_000);
             if one {
                 clock.advance(of_day.since(clock.now()));
             } else {
@@ -76,23 +76,29 @@ impl Host {
         };
         set();
         tokio::spawn(async move {
-            while life.goes_on() {
+            while incarnation.is_alive() {
                 tokio::time::sleep(Duration::from_millis(10)).await;
                 set();
             }
         });
     }
 
-    /// Opens the disk and serves; why not, in words.
+    /// Opens the disk and starts serving.
     pub async fn start(&mut self) -> Result<(), String> {
-        self.lives += 1;
-        let life = Life::begin();
-        let runtime = Runtime::simulated(self.dice.seed());
-        self.tick(runtime.clock.clone(), life.clone());
-        let from = || Arc::new(From { net: Arc::clone(&self.net), address: self.address.clone(), life: life.clone() });
+        self.incarnations += 1;
+        let incarnation = Incarnation::begin();
+        let runtime = Runtime::simulated(self.random.seed());
+        self.tick(runtime.clock.clone(), incarnation.clone());
+        let from = || {
+            Arc::new(From {
+                net: Arc::clone(&self.net),
+                address: self.address.clone(),
+                incarnation: incarnation.clone(),
+            })
+        };
         let mut config = Config::new("/sim/raft".into(), self.server(), Durability::Sync, runtime.clone());
         config.bootstrap = Bootstrap::Wait;
-        config.disk = Arc::new(SimDisk(self.platter.view()));
+        config.disk = Arc::new(SimDisk(self.storage.view()));
         config.peers = Some(from());
         config.limits.free = 0;
         config.limits.segment = 64 << 10;
@@ -103,7 +109,7 @@ impl Host {
         let (raft, _) = match opened {
             Ok(Ok(opened)) => opened,
             Ok(Err(error)) => {
-                life.end();
+                incarnation.end();
                 let source = std::error::Error::source(&error).map(|source| format!(": {source}"));
                 return Err(format!("{error}{}", source.unwrap_or_default()));
             }
@@ -123,13 +129,13 @@ impl Host {
         config.broker.first_delay = Span::from_millis(200);
         config.broker.later_delay = Span::from_secs(1);
         config.broker.delivery_limit = 20;
-        // The first leader's counts for all: after 1 s most who are away for a while are removed, after 5 s few.
-        config.autopilot.server_stabilization_time = Span::from_secs(*self.dice.pick(&[1, 5]));
-        let duties = runtime.tasks.child();
-        let runtime = Runtime { tasks: duties.clone(), ..runtime };
+        // The first leader's setting applies to all: with 1 s most absent servers are removed, with 5 s few are.
+        config.autopilot.server_stabilization_time = Span::from_secs(*self.random.pick(&[1, 5]));
+        let leader_loops = runtime.tasks.child();
+        let runtime = Runtime { tasks: leader_loops.clone(), ..runtime };
         let server = Server::start(config, raft.clone(), runtime).map_err(|error| error.to_string())?;
-        if self.net.mischief.servers {
-            duties.spawn(TaskKind::LeaderDuty, care::autopilot(server.clone(), Arc::clone(&self.net)));
+        if self.net.extra_faults.servers {
+            leader_loops.spawn(TaskKind::LeaderDuty, autopilot::autopilot(server.clone(), Arc::clone(&self.net)));
         }
         let (net, mut leadership) = (Arc::clone(&self.net), raft.leadership());
         tokio::spawn(async move {
@@ -138,57 +144,57 @@ impl Host {
                 net.leadership_changed(term);
             }
         });
-        self.net.listen(&self.address, Arc::new(Surface::new(server.clone())), &life);
+        self.net.listen(&self.address, Arc::new(Surface::new(server.clone())), &incarnation);
         self.net.pool.lock().unwrap().insert(self.server().name, (raft.id(), self.server()));
-        self.running = Some(Running { life, raft, server, duties });
+        self.running = Some(Running { incarnation, raft, server, leader_loops });
         Ok(())
     }
 
-    /// The power goes.
+    /// Simulates a power loss.
     pub fn crash(&mut self) {
         let Some(running) = self.running.take() else { return };
-        running.life.end();
+        running.incarnation.end();
         self.net.close(&self.address);
-        self.platter.crash();
-        running.duties.cancel();
+        self.storage.crash();
+        running.leader_loops.cancel();
         let armed = self.net.armed.load(Ordering::SeqCst);
         match self.net.mutant.filter(|_| armed) {
-            Some(Mutant::ReusedId) => self.platter.wipe(&["version.json"]),
+            Some(Mutant::ReusedId) => self.storage.wipe(&["version.json"]),
             Some(Mutant::OldCopy) => {
                 let long_ago = |at: &tokio::time::Instant| at.elapsed() > Duration::from_secs(2);
                 if let Some((_, copy)) = self.copies.iter().rev().find(|(at, _)| long_ago(at)) {
-                    self.platter.restore(copy);
-                    self.platter.crash();
+                    self.storage.restore(copy);
+                    self.storage.crash();
                 }
             }
             _ => {}
         }
     }
 
-    /// Its log is gone, and the folder still says that there was one. It must not take part.
+    /// Deletes the log but not the marker that there was one. The server must then refuse to take part.
     pub fn lose_log(&mut self) {
-        self.platter.wipe(&["version.json", "member"]);
+        self.storage.wipe(&["version.json", "member"]);
         self.copies.clear();
         self.lost = true;
     }
 
-    /// Its disk is a new one: it will be another server of the same name.
+    /// Replaces the disk, so that the server restarts with a new ID and the same name.
     pub fn replace_disk(&mut self) {
-        self.platter.wipe(&[]);
+        self.storage.wipe(&[]);
         self.copies.clear();
         self.keys = tempfile::tempdir().unwrap();
         self.lost = false;
     }
 
-    /// It will be found at another address.
+    /// Gives the host a new address.
     pub fn move_away(&mut self) {
-        self.address = format!("s{}:{}", self.number, 5000 + self.lives);
+        self.address = format!("s{}:{}", self.number, 5000 + self.incarnations);
     }
 
     /// Keeps a copy of the disk, for the mutant that puts it back.
     pub fn copy(&mut self) {
         if self.net.mutant == Some(Mutant::OldCopy) && self.net.armed.load(Ordering::SeqCst) {
-            self.copies.push((tokio::time::Instant::now(), self.platter.copy()));
+            self.copies.push((tokio::time::Instant::now(), self.storage.copy()));
         }
     }
 
@@ -198,7 +204,7 @@ impl Host {
     pub fn listed(&self) -> Option<(ServerId, nomadd_raft::Server)> {
         self.id().map(|id| (id, self.server()))
     }
-    /// Whether it runs as this server, and is found where that one is.
+    /// Whether it runs with this server's ID and address.
     pub fn is(&self, id: ServerId, server: &nomadd_raft::Server) -> bool {
         self.id() == Some(id) && self.server() == *server
     }

@@ -1,5 +1,5 @@
-//! Deliberate defects, one at a time: each stands at a border of the simulation (disk, network, command), so that the code under
-//! test has no switches. A simulation that does not find one of them within its seeds proves nothing.
+//! Deliberate defects, planted one at a time. Each acts at a boundary of the simulation (disk, network, command), so
+//! the code under test has no switches. The simulation must find each of them within its seeds.
 
 macro_rules! mutants {
     ($( $name:ident = $text:literal, $says:literal; )*) => {

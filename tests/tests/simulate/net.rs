@@ -1,7 +1,8 @@
-//! The network: calls and streams between hosts that are late, lost, done twice, or cut off, in one or both directions.
+//! The simulated network: calls and streams between hosts are delayed, lost, duplicated or cut off, in one or both
+//! directions.
 //!
-//! Stands where sockets would (`nomadd_rpc::Connection`): what is above is the real code of both sides, what is below (HTTP/2,
-//! TLS) has its own tests. Watches what passes for the invariants that only messages show.
+//! It replaces sockets at `nomadd_rpc::Connection`. The code above that seam is real on both sides; the layers below it
+//! (HTTP/2, TLS) have their own tests. It also checks the invariants that only messages show.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -18,29 +19,29 @@ use nomadd_rpc::{
 use serde::Serialize;
 use tokio::sync::mpsc;
 
-use super::dice::{Dice, Trace};
 use super::mutant::Mutant;
-use super::nemesis::Mischief;
+use super::nemesis::ExtraFaults;
+use super::random::{Random, Trace};
 use super::tamper;
 
-/// How long a caller waits for a host that says nothing.
-const SILENCE: Duration = Duration::from_secs(2);
+/// The timeout of a call to a silent host.
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Of a thousand batches of what nodes say so many stray also when the network is well.
+/// Per thousand node update batches, how many are delivered again late, even on a healthy network.
 const STRAY: u64 = 50;
 
-/// One life of a host: over when it crashes.
+/// One incarnation of a host, which ends when it crashes.
 #[derive(Clone, Debug)]
-pub struct Life(Arc<AtomicBool>);
+pub struct Incarnation(Arc<AtomicBool>);
 
-impl Life {
+impl Incarnation {
     pub fn begin() -> Self {
         Self(Arc::new(AtomicBool::new(true)))
     }
     pub fn end(&self) {
         self.0.store(false, Ordering::SeqCst);
     }
-    pub fn goes_on(&self) -> bool {
+    pub fn is_alive(&self) -> bool {
         self.0.load(Ordering::SeqCst)
     }
 }
@@ -48,7 +49,7 @@ impl Life {
 #[derive(Clone)]
 struct Listening {
     service: Arc<dyn Service>,
-    life: Life,
+    incarnation: Incarnation,
 }
 
 /// A delivered evaluation, as the messages show it.
@@ -69,21 +70,21 @@ pub struct Net {
     /// The newest token of each term.
     tokens: Mutex<BTreeMap<u64, u64>>,
     again: Mutex<BTreeMap<String, Vec<u8>>>,
-    /// Who each server is, by its name, as it last said.
+    /// The ID and address that each server last announced, by name.
     pub pool: Mutex<BTreeMap<String, (ServerId, Server)>>,
-    pub wrong: Mutex<Vec<String>>,
-    /// Of a thousand messages so many are lost, or done twice.
+    pub violations: Mutex<Vec<String>>,
+    /// Per thousand messages, how many are lost or duplicated.
     pub lossy: AtomicU64,
     pub doubling: AtomicU64,
     /// The longest delay, in ms.
     pub late: AtomicU64,
     /// The host that is to crash once it has granted a vote, and whom it voted for.
     pub voted: Mutex<Option<(String, String)>>,
-    pub dice: Dice,
+    pub random: Random,
     pub trace: Trace,
-    pub mischief: Mischief,
+    pub extra_faults: ExtraFaults,
     pub mutant: Option<Mutant>,
-    /// Mutants strike only after the cluster is made.
+    /// Mutants act only after the cluster has formed.
     pub armed: AtomicBool,
 }
 
@@ -94,7 +95,7 @@ impl std::fmt::Debug for Net {
 }
 
 impl Net {
-    pub fn new(dice: Dice, trace: Trace, mischief: Mischief, mutant: Option<Mutant>) -> Arc<Self> {
+    pub fn new(random: Random, trace: Trace, extra_faults: ExtraFaults, mutant: Option<Mutant>) -> Arc<Self> {
         Arc::new(Self {
             listening: Mutex::default(),
             cut: Mutex::default(),
@@ -103,20 +104,23 @@ impl Net {
             tokens: Mutex::default(),
             again: Mutex::default(),
             pool: Mutex::default(),
-            wrong: Mutex::default(),
+            violations: Mutex::default(),
             lossy: AtomicU64::new(0),
             doubling: AtomicU64::new(0),
             late: AtomicU64::new(3),
             voted: Mutex::default(),
-            dice,
+            random,
             trace,
-            mischief,
+            extra_faults,
             mutant,
             armed: AtomicBool::new(false),
         })
     }
-    pub fn listen(&self, address: &str, service: Arc<dyn Service>, life: &Life) {
-        self.listening.lock().unwrap().insert(address.to_owned(), Listening { service, life: life.clone() });
+    pub fn listen(&self, address: &str, service: Arc<dyn Service>, incarnation: &Incarnation) {
+        self.listening
+            .lock()
+            .unwrap()
+            .insert(address.to_owned(), Listening { service, incarnation: incarnation.clone() });
     }
     pub fn close(&self, address: &str) {
         self.listening.lock().unwrap().remove(address);
@@ -124,7 +128,7 @@ impl Net {
     pub fn cut(&self, from: &str, to: &str) {
         self.cut.lock().unwrap().insert((from.to_owned(), to.to_owned()));
     }
-    pub fn mend(&self) {
+    pub fn reconnect(&self) {
         self.cut.lock().unwrap().clear();
         self.slow.lock().unwrap().clear();
         self.lossy.store(0, Ordering::SeqCst);
@@ -137,24 +141,30 @@ impl Net {
     fn is_cut(&self, from: &str, to: &str) -> bool {
         self.cut.lock().unwrap().contains(&(from.to_owned(), to.to_owned()))
     }
-    /// Whether somebody listens at an address and both can hear each other.
-    pub fn hears(&self, from: &str, to: &str) -> bool {
+    /// Whether a server listens at an address and is reachable in both directions.
+    pub fn is_reachable(&self, from: &str, to: &str) -> bool {
         self.listening.lock().unwrap().contains_key(to) && !self.is_cut(from, to) && !self.is_cut(to, from)
     }
     fn is(&self, mutant: Mutant) -> bool {
         self.mutant == Some(mutant) && self.armed.load(Ordering::SeqCst)
     }
-    /// A way from one host to another, for one life of the first.
-    pub fn link(self: &Arc<Self>, from: &str, life: &Life, to: &str) -> Arc<Link> {
-        Arc::new(Link { net: Arc::clone(self), from: from.to_owned(), to: to.to_owned(), life: life.clone() })
+    /// A link from one host to another, for one incarnation of the first.
+    pub fn link(self: &Arc<Self>, from: &str, incarnation: &Incarnation, to: &str) -> Arc<Link> {
+        Arc::new(Link {
+            net: Arc::clone(self),
+            from: from.to_owned(),
+            to: to.to_owned(),
+            incarnation: incarnation.clone(),
+        })
     }
 
-    /// Whoever leads a term no longer does, or does again: it has forgotten who works on what, and refuses them by their tokens.
+    /// Called when the leader of a term steps down or resumes. It then forgets outstanding evaluations and rejects
+    /// their tokens.
     pub fn leadership_changed(&self, term: u64) {
         self.delivered.lock().unwrap().retain(|_, held| held.token >> 40 != term);
     }
 
-    /// A worker that asks for its next evaluation has none in hand, whatever was given to it: that may be given to another.
+    /// A worker that dequeues holds no evaluation, so the one that it had may be delivered to another.
     fn asked(&self, method: Method, request: &[u8]) {
         if method == Method::EvaluationDequeue
             && let Ok(EvaluationDequeueRequest { worker, .. }) = decode(request)
@@ -164,8 +174,8 @@ impl Net {
         }
     }
 
-    /// Notes who works on which evaluation. Of a job at most one is with a worker as long as a server leads without a break; and
-    /// tokens rise for a whole term, so that one of before a break is never that of another worker.
+    /// Tracks which worker holds which evaluation. Under uninterrupted leadership a job has at most one evaluation in
+    /// flight. Tokens increase throughout a term, so a token from before an interruption is never reissued.
     fn watch(&self, method: Method, request: &[u8], answer: &[u8]) {
         let mut delivered = self.delivered.lock().unwrap();
         match method {
@@ -178,14 +188,14 @@ impl Net {
                 let newest = self.tokens.lock().unwrap().insert(term, token).unwrap_or(0);
                 if token <= newest {
                     let text = format!("token {token} was given after token {newest} of the same term");
-                    self.wrong.lock().unwrap().push(text);
+                    self.violations.lock().unwrap().push(text);
                 }
                 let other = delivered
                     .iter()
                     .find(|(_, held)| held.job == job && held.token >> 40 == term && held.until > now)
                     .map(|(id, held)| (*id, held.token));
                 if let Some((other, held)) = other {
-                    self.wrong.lock().unwrap().push(format!(
+                    self.violations.lock().unwrap().push(format!(
                         "two evaluations of job {} are in flight: {} with token {held} and {} with token {token}",
                         job.1,
                         other.short(),
@@ -209,21 +219,21 @@ impl Net {
     }
 }
 
-/// The way of one host.
+/// The dialer of one host.
 #[derive(Debug)]
 pub struct From {
     pub net: Arc<Net>,
     pub address: String,
-    pub life: Life,
+    pub incarnation: Incarnation,
 }
 impl Peers for From {
     fn to(&self, server: &Server, _: bool) -> Arc<dyn Connection> {
-        self.net.link(&self.address, &self.life, &server.address)
+        self.net.link(&self.address, &self.incarnation, &server.address)
     }
 }
 impl Dial for From {
     fn dial(&self, address: &str) -> Arc<dyn Connection> {
-        self.net.link(&self.address, &self.life, address)
+        self.net.link(&self.address, &self.incarnation, address)
     }
 }
 
@@ -233,17 +243,17 @@ pub struct Link {
     net: Arc<Net>,
     from: String,
     to: String,
-    life: Life,
+    incarnation: Incarnation,
 }
 
 impl Link {
-    /// A subscription, for who holds the link itself.
+    /// Subscribes directly on this link.
     pub async fn subscribe_to(&self, method: Method, request: Vec<u8>) -> Result<Updates, RpcError> {
         Connection::subscribe(self, method, request).await
     }
 }
 
-/// The answer of a follower that has written an append, as it is on the wire.
+/// The wire form of a follower's response to an append.
 #[derive(Serialize)]
 enum Reply {
     Yes(&'static str),
@@ -251,20 +261,20 @@ enum Reply {
 
 impl Link {
     async fn silence(&self) -> RpcError {
-        tokio::time::sleep(SILENCE).await;
+        tokio::time::sleep(CALL_TIMEOUT).await;
         RpcError::Silent { address: self.to.clone() }
     }
-    /// On its way; whether it arrives.
-    async fn way(&self, from: &str, to: &str) -> bool {
+    /// Delays a message, and returns whether it arrives.
+    async fn deliver(&self, from: &str, to: &str) -> bool {
         let (net, late) = (&self.net, self.net.late.load(Ordering::SeqCst));
-        let mut delay = 100 + net.dice.below(900);
-        if net.dice.chance(100) {
-            delay += net.dice.below(late * 1000);
+        let mut delay = 100 + net.random.below(900);
+        if net.random.chance(100) {
+            delay += net.random.below(late * 1000);
         }
         if net.slow.lock().unwrap().contains(from) {
-            delay += 20_000 + net.dice.below(180_000);
+            delay += 20_000 + net.random.below(180_000);
         }
-        let lost = net.dice.chance(net.lossy.load(Ordering::SeqCst));
+        let lost = net.random.chance(net.lossy.load(Ordering::SeqCst));
         tokio::time::sleep(Duration::from_micros(delay)).await;
         !lost && !net.is_cut(from, to)
     }
@@ -273,10 +283,10 @@ impl Link {
         found.ok_or_else(|| RpcError::ConnectionRefused { address: self.to.clone() })
     }
 
-    /// What a mutant makes of a request on its way: another request, or an answer at once.
-    fn bend(&self, method: Method, request: Vec<u8>) -> Result<Vec<u8>, Vec<u8>> {
+    /// Applies the mutant to a request in transit, which yields a changed request or an immediate response.
+    fn mutate(&self, method: Method, request: Vec<u8>) -> Result<Vec<u8>, Vec<u8>> {
         let net = &self.net;
-        let hit = || net.dice.chance(200);
+        let hit = || net.random.chance(200);
         match (net.mutant.filter(|mutant| net.is(*mutant)), method) {
             (Some(Mutant::AppendUnwritten), Method::RaftAppend) if tamper::has_entries(&request) && hit() => {
                 Err(encode(&Reply::Yes("Done")).unwrap())
@@ -285,7 +295,7 @@ impl Link {
                 Some(mutant @ (Mutant::ClockInApply | Mutant::SkippedEntry | Mutant::AppliedTwice)),
                 Method::RaftAppend,
             ) => {
-                let clock = 1_900_000_000_000_000_000 + net.dice.below(1 << 40) as i64;
+                let clock = 1_900_000_000_000_000_000 + net.random.below(1 << 40) as i64;
                 Ok(tamper::append(&request, mutant, clock, hit))
             }
             (Some(Mutant::DroppedStatus), Method::NodeUpdateAllocations) if hit() => {
@@ -295,14 +305,14 @@ impl Link {
         }
     }
 
-    /// What a node says arrives once more over another server, when newer words of the node may have come already.
+    /// Delivers a node's update again through another server, possibly after newer updates.
     fn stray(&self, request: Vec<u8>) {
-        let (net, from, late) = (Arc::clone(&self.net), self.from.clone(), self.net.dice.millis(0, 3000));
+        let (net, from, late) = (Arc::clone(&self.net), self.from.clone(), self.net.random.millis(0, 3000));
         tokio::spawn(async move {
             tokio::time::sleep(late).await;
             let all: Vec<Listening> = net.listening.lock().unwrap().values().cloned().collect();
             if !all.is_empty() {
-                let there = net.dice.pick(&all).clone();
+                let there = net.random.pick(&all).clone();
                 let _answer = there.service.call(&Peer::in_process(), Method::NodeUpdateAllocations, &request).await;
                 net.trace.note(format!("{from} again").as_bytes());
             }
@@ -317,7 +327,7 @@ impl Link {
             net.watch(method, &request, answer);
             if method == Method::NodeUpdateAllocations && net.is(Mutant::ReorderedStatus) {
                 let before = net.again.lock().unwrap().insert(from.clone(), request.clone());
-                if let Some(before) = before.filter(|before| older(before, &request) && net.dice.chance(300)) {
+                if let Some(before) = before.filter(|before| older(before, &request) && net.random.chance(300)) {
                     let unnumbered = NodeAllocationUpdateRequest { number: 0, ..decode(&before).unwrap() };
                     let _answer = there.service.call(&peer, method, &encode(&unnumbered).unwrap()).await;
                 }
@@ -329,7 +339,7 @@ impl Link {
 
 type Answered = Result<Vec<u8>, RpcError>;
 
-/// Whether both speak of one allocation.
+/// Whether both updates concern the same allocation.
 fn older(before: &[u8], after: &[u8]) -> bool {
     let ids = |bytes: &[u8]| {
         let request = decode::<NodeAllocationUpdateRequest>(bytes).unwrap_or_default();
@@ -338,7 +348,7 @@ fn older(before: &[u8], after: &[u8]) -> bool {
     !ids(before).is_disjoint(&ids(after))
 }
 
-/// What may be done twice by a network that loses answers.
+/// Whether a method may be delivered twice, as after a lost response.
 const fn may_repeat(method: Method) -> bool {
     matches!(
         method,
@@ -356,17 +366,17 @@ const fn may_repeat(method: Method) -> bool {
 impl Connection for Link {
     async fn call(&self, method: Method, request: Vec<u8>) -> Answered {
         let net = &self.net;
-        // Snapshots hold keys, which the system draws, and how small they can be packed is a matter of these.
+        // Snapshots contain randomly generated keys, so their compressed size differs between runs.
         let size = |bytes: &[u8]| if method == Method::RaftSnapshot { 0 } else { bytes.len() };
-        if !self.life.goes_on() {
+        if !self.incarnation.is_alive() {
             return Err(self.silence().await);
         }
-        if !self.way(&self.from, &self.to).await {
+        if !self.deliver(&self.from, &self.to).await {
             return Err(self.silence().await);
         }
         let there = self.reached()?;
         net.trace.note(format!("{}>{} {method:?} {}", self.from, self.to, size(&request)).as_bytes());
-        let request = match self.bend(method, request) {
+        let request = match self.mutate(method, request) {
             Ok(request) => request,
             Err(answer) => return Ok(answer),
         };
@@ -377,9 +387,9 @@ impl Connection for Link {
                 return Ok(before);
             }
         }
-        let life = there.life.clone();
-        let mut twice = may_repeat(method) && net.dice.chance(net.doubling.load(Ordering::SeqCst));
-        if method == Method::NodeUpdateAllocations && (twice || net.dice.chance(STRAY)) {
+        let incarnation = there.incarnation.clone();
+        let mut twice = may_repeat(method) && net.random.chance(net.doubling.load(Ordering::SeqCst));
+        if method == Method::NodeUpdateAllocations && (twice || net.random.chance(STRAY)) {
             twice = false;
             self.stray(request.clone());
         }
@@ -391,7 +401,7 @@ impl Connection for Link {
             drop(serve(there));
         }
         let answered = answered.await;
-        if !life.goes_on() || !self.way(&self.to, &self.from).await || !self.life.goes_on() {
+        if !incarnation.is_alive() || !self.deliver(&self.to, &self.from).await || !self.incarnation.is_alive() {
             return Err(self.silence().await);
         }
         let answer = answered.map_err(|_| RpcError::Lost { address: self.to.clone(), reason: "it ended".into() })??;
@@ -409,26 +419,29 @@ impl Connection for Link {
     }
 
     async fn subscribe(&self, method: Method, request: Vec<u8>) -> Result<Updates, RpcError> {
-        if !self.life.goes_on() || !self.way(&self.from, &self.to).await {
+        if !self.incarnation.is_alive() || !self.deliver(&self.from, &self.to).await {
             return Err(self.silence().await);
         }
         let there = self.reached()?;
         let (sender, mut pushed) = mpsc::channel(16);
         there.service.subscribe(&Peer::in_process(), method, &request, sender).await?;
         let (relay, receiver) = mpsc::channel(16);
-        let (net, from, to, life) = (Arc::clone(&self.net), self.from.clone(), self.to.clone(), self.life.clone());
-        let link = net.link(&from, &life, &to);
+        let (net, from, to, incarnation) =
+            (Arc::clone(&self.net), self.from.clone(), self.to.clone(), self.incarnation.clone());
+        let link = net.link(&from, &incarnation, &to);
         tokio::spawn(async move {
             loop {
                 let message = tokio::time::timeout(Duration::from_millis(500), pushed.recv()).await;
-                if !life.goes_on() || !there.life.goes_on() {
+                if !incarnation.is_alive() || !there.incarnation.is_alive() {
                     return;
                 }
                 match message {
                     Ok(None) => return,
-                    // A stream is TCP: what is late comes, what is cut off ends it.
+                    // A stream behaves like TCP: delayed messages arrive, and a cut ends it.
                     Ok(Some(message)) => {
-                        if !link.way(&to, &from).await && net.is_cut(&to, &from) || relay.send(message).await.is_err() {
+                        if !link.deliver(&to, &from).await && net.is_cut(&to, &from)
+                            || relay.send(message).await.is_err()
+                        {
                             return;
                         }
                     }

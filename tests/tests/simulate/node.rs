@@ -1,5 +1,5 @@
-//! A node that runs nothing but behaves as a client: registers, sends heartbeats, takes its allocations from a stream, and reports
-//! every status once, in order, for as long as it takes.
+//! A fake client that runs no tasks: it registers, sends heartbeats, receives allocations from a stream, and reports
+//! each status once and in order, retrying as long as needed.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -18,15 +18,16 @@ use nomadd_rpc::{
 };
 
 use super::exclusion;
-use super::net::{Life, Link, Net};
+use super::net::{Incarnation, Link, Net};
 use super::rollout;
 
-/// What every node has. The jobs that compete for memory ask for multiples of 100, so the small ones never displace them.
+/// The memory of every node. The jobs that compete for it ask for multiples of 100, so the small ones never displace
+/// them.
 pub const MEMORY: i64 = 1090;
 const TURN: Duration = Duration::from_secs(3);
 
-/// What a node says of an allocation: the number of its newest word, and the status in it.
-pub type Said = BTreeMap<AllocationId, (u64, ClientStatus)>;
+/// The sequence number and status of a node's latest report on each allocation.
+pub type Reports = BTreeMap<AllocationId, (u64, ClientStatus)>;
 
 /// A node.
 #[derive(Clone)]
@@ -44,8 +45,8 @@ struct Inner {
     /// Every allocation as servers sent it last.
     known: BTreeMap<AllocationId, KnownAllocation>,
     deployments: BTreeMap<AllocationId, DeploymentId>,
-    said: Said,
-    words: u64,
+    reported: Reports,
+    reports: u64,
     queue: VecDeque<AllocationUpdate>,
     /// Allocations fail now and then.
     failing: bool,
@@ -97,7 +98,7 @@ impl FakeNode {
             inner: Arc::default(),
             wake: Arc::default(),
         };
-        tokio::spawn(node.clone().beat(number));
+        tokio::spawn(node.clone().send_heartbeats(number));
         tokio::spawn(node.clone().follow());
         tokio::spawn(node.clone().report());
         node
@@ -106,15 +107,15 @@ impl FakeNode {
     pub fn fail(&self, failing: bool) {
         self.inner.lock().unwrap().failing = failing;
     }
-    /// What it last said of each allocation, and how many words are not acknowledged yet.
-    pub fn said(&self) -> (Said, usize) {
+    /// The latest report on each allocation, and the number of unacknowledged reports.
+    pub fn reported(&self) -> (Reports, usize) {
         let inner = self.inner.lock().unwrap();
-        (inner.said.clone(), inner.queue.len())
+        (inner.reported.clone(), inner.queue.len())
     }
 
     fn server(&self) -> Arc<Link> {
         let all: Vec<Server> = self.net.pool.lock().unwrap().values().map(|(_, server)| server.clone()).collect();
-        self.net.link(&self.address, &Life::begin(), &self.net.dice.pick(&all).address)
+        self.net.link(&self.address, &Incarnation::begin(), &self.net.random.pick(&all).address)
     }
     async fn ask<Q: serde::Serialize + Sync, A: serde::de::DeserializeOwned>(
         &self,
@@ -125,7 +126,7 @@ impl FakeNode {
         tokio::time::timeout(TURN, call(server, method, request)).await.unwrap_or(Err(RpcError::Unreachable))
     }
 
-    async fn beat(self, number: u8) {
+    async fn send_heartbeats(self, number: u8) {
         let mut registered = false;
         let mut server = self.server();
         loop {
@@ -151,12 +152,12 @@ impl FakeNode {
         }
     }
 
-    /// What servers need not send again that have it alike.
+    /// The allocation versions that this node has, which servers need not send again.
     fn known(&self) -> Vec<KnownAllocation> {
         let inner = self.inner.lock().unwrap();
         let mut known: Vec<_> = inner.known.values().cloned().collect();
         for one in &mut known {
-            one.client_status = inner.said.get(&one.id).map_or(one.client_status, |(_, status)| *status);
+            one.client_status = inner.reported.get(&one.id).map_or(one.client_status, |(_, status)| *status);
         }
         known
     }
@@ -186,7 +187,7 @@ impl FakeNode {
                 let before = inner.deployments.insert(found.id, found.deployment_id);
                 let joined = found.job_id == rollout::JOB && before.is_some_and(|before| before != found.deployment_id);
                 inner.known.insert(found.id, KnownAllocation::of(&found, found.client_status));
-                (inner.said.get(&found.id).map(|(_, status)| *status), joined)
+                (inner.reported.get(&found.id).map(|(_, status)| *status), joined)
             };
             let wanted = found.desired_status == DesiredStatus::Run;
             match known {
@@ -195,20 +196,20 @@ impl FakeNode {
                     self.say(found.id, ClientStatus::Pending);
                     let node = self.clone();
                     tokio::spawn(async move {
-                        tokio::time::sleep(node.net.dice.millis(5, 60)).await;
+                        tokio::time::sleep(node.net.random.millis(5, 60)).await;
                         node.go_on(found.id, ClientStatus::Running);
                         let failing = node.inner.lock().unwrap().failing;
-                        if failing && node.net.dice.chance(100) {
-                            tokio::time::sleep(node.net.dice.millis(5, 2000)).await;
+                        if failing && node.net.random.chance(100) {
+                            tokio::time::sleep(node.net.random.millis(5, 2000)).await;
                             node.go_on(found.id, ClientStatus::Failed);
                         } else if found.job_id.contains('/') {
                             // Only the children of other jobs are batch work.
-                            tokio::time::sleep(node.net.dice.millis(5, 300)).await;
+                            tokio::time::sleep(node.net.random.millis(5, 300)).await;
                             node.go_on(found.id, ClientStatus::Complete);
                         }
                     });
                 }
-                // An update in place asks for a new verdict.
+                // An in-place update needs a new health report.
                 Some(ClientStatus::Running) if wanted && joined => self.say(found.id, ClientStatus::Running),
                 Some(status) if wanted || status.is_terminal() => {}
                 _ => self.say(found.id, ClientStatus::Complete),
@@ -217,7 +218,7 @@ impl FakeNode {
     }
 
     fn go_on(&self, id: AllocationId, status: ClientStatus) {
-        let over = self.inner.lock().unwrap().said.get(&id).is_some_and(|(_, status)| status.is_terminal());
+        let over = self.inner.lock().unwrap().reported.get(&id).is_some_and(|(_, status)| status.is_terminal());
         if !over {
             self.say(id, status);
         }
@@ -225,9 +226,9 @@ impl FakeNode {
 
     fn say(&self, id: AllocationId, status: ClientStatus) {
         let mut inner = self.inner.lock().unwrap();
-        inner.words += 1;
-        let number = inner.words;
-        inner.said.insert(id, (number, status));
+        inner.reports += 1;
+        let number = inner.reports;
+        inner.reported.insert(id, (number, status));
         let dead = status.is_terminal();
         let state = if dead { TaskStatus::Dead } else { TaskStatus::Running };
         let failed = status == ClientStatus::Failed;

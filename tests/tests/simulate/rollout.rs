@@ -16,8 +16,8 @@ use nomadd_server::{Caller, jobs};
 use nomadd_state::State;
 use serde_json::{Value, json};
 
-use super::dice::Dice;
-use super::work::Desk;
+use super::random::Random;
+use super::workload::Workload;
 
 pub const JOB: &str = "roll";
 const COUNT: usize = 3;
@@ -35,54 +35,55 @@ fn job(mark: u64, auto_promote: bool) -> Value {
     })
 }
 
-/// Changes the job and its deployments until the trouble is over.
-pub async fn operate(desk: Arc<Desk>, dice: Dice) {
+/// Changes the job and its deployments until the faults end.
+pub async fn operate(workload: Arc<Workload>, random: Random) {
     let (caller, mut mark) = (&Caller::anonymous(), 0);
-    while !desk.stopped() {
-        tokio::time::sleep(dice.millis(100, 500)).await;
-        let Some(state) = desk.state() else { continue };
+    while !workload.stopped() {
+        tokio::time::sleep(random.millis(100, 500)).await;
+        let Some(state) = workload.state() else { continue };
         let active = state.latest_deployment("default", JOB).filter(|found| found.status.is_active());
         let version = state.job("default", JOB).map_or(0, |job| job.version);
-        let (what, done) = match (active.map(|found| (found.id, found.status)), dice.below(10)) {
+        let (what, done) = match (active.map(|found| (found.id, found.status)), random.below(10)) {
             (Some((id, DeploymentStatus::Paused)), 0..=6) => {
-                ("resumptions", set_progress(&desk, id, Progress::Resume).await)
+                ("resumptions", set_progress(&workload, id, Progress::Resume).await)
             }
             (Some((id, _)), 0..=5) => (
                 "promotions",
-                desk.call(async |server| deployments::promote(&server, caller, id, None).await).await.is_some(),
+                workload.call(async |server| deployments::promote(&server, caller, id, None).await).await.is_some(),
             ),
-            (Some((id, _)), 6) => ("pauses", set_progress(&desk, id, Progress::Pause).await),
+            (Some((id, _)), 6) => ("pauses", set_progress(&workload, id, Progress::Pause).await),
             (Some((id, _)), 7) => (
                 "failed deployments",
-                desk.call(async |server| deployments::fail(&server, caller, id).await).await.is_some(),
+                workload.call(async |server| deployments::fail(&server, caller, id).await).await.is_some(),
             ),
             (_, 8) if version > 0 => {
                 let request =
                     JobRevertRequest { job_id: JOB.into(), job_version: version - 1, ..JobRevertRequest::default() };
-                ("reverts", desk.call(async |server| jobs::revert(&server, caller, request).await).await.is_some())
+                ("reverts", workload.call(async |server| jobs::revert(&server, caller, request).await).await.is_some())
             }
             _ => {
                 mark += 1;
-                ("versions", desk.register(job(mark, dice.chance(300))).await)
+                ("versions", workload.register(job(mark, random.chance(300))).await)
             }
         };
         if done {
-            desk.count(what);
-            desk.trace.say(format!("the operator of {JOB} adds to its {what}, at version {version}"));
+            workload.count(what);
+            workload.trace.say(format!("the operator of {JOB} adds to its {what}, at version {version}"));
         }
     }
 }
 
-async fn set_progress(desk: &Desk, id: DeploymentId, progress: Progress) -> bool {
-    desk.call(async |server| deployments::set_progress(&server, &Caller::anonymous(), id, progress).await)
+async fn set_progress(workload: &Workload, id: DeploymentId, progress: Progress) -> bool {
+    workload
+        .call(async |server| deployments::set_progress(&server, &Caller::anonymous(), id, progress).await)
         .await
         .is_some()
 }
 
 /// Registers a last version, which must roll out by itself.
-pub async fn finish(desk: &Desk) -> Result<(), Vec<String>> {
+pub async fn finish(workload: &Workload) -> Result<(), Vec<String>> {
     for _ in 0..100 {
-        if desk.mutant.is_some() || desk.register(job(u64::MAX, true)).await {
+        if workload.mutant.is_some() || workload.register(job(u64::MAX, true)).await {
             return Ok(());
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
@@ -90,20 +91,20 @@ pub async fn finish(desk: &Desk) -> Result<(), Vec<String>> {
     Err(vec![format!("{JOB} cannot be registered after healing")])
 }
 
-/// What must hold in every state.
+/// The violations of the rollout invariants in a state.
 pub fn check(state: &State) -> Vec<String> {
     let updated = |one: &&Allocation| {
         let previous = state.allocation(one.previous_allocation).map(AsRef::as_ref);
         previous.filter(|previous| previous.desired_description == reason::UPDATING)
     };
-    let (mut wrong, mut taken_away) = (Vec::new(), Vec::new());
+    let (mut violations, mut taken_away) = (Vec::new(), Vec::new());
     for one in state.allocations_by_job("default", JOB).map(AsRef::as_ref).filter(|one| !is_terminal(one)) {
         let part = state.deployment(one.deployment_id).and_then(|found| found.task_groups.get("g"));
         if updated(&one).is_some()
             && part.is_some_and(|part| part.desired_canaries > 0 && !part.promoted)
             && one.create_index == one.alloc_modify_index
         {
-            wrong.push(format!("{} was updated before its deployment was promoted", one.name));
+            violations.push(format!("{} was updated before its deployment was promoted", one.name));
         }
         let mut replaced = std::iter::successors(updated(&one), updated);
         let served = |previous: &Allocation| is_healthy(previous) && previous.client_status != ClientStatus::Failed;
@@ -114,12 +115,12 @@ pub fn check(state: &State) -> Vec<String> {
         }
     }
     if taken_away.len() > MAX_PARALLEL {
-        wrong.push(format!("updates have taken {taken_away:?} away at once"));
+        violations.push(format!("updates have taken {taken_away:?} away at once"));
     }
-    wrong
+    violations
 }
 
-/// What has yet to happen after healing: the last version is rolled out, and no canary or old allocation is left.
+/// The conditions not yet met after healing: the last version is rolled out, and no canary or old allocation is left.
 pub fn missing(state: &State) -> Vec<String> {
     let Some(job) = state.job("default", JOB) else { return Vec::new() };
     let deployment = state.latest_deployment("default", JOB);

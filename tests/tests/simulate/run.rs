@@ -1,4 +1,5 @@
-//! One simulation: a cluster is made, worked on while things fail, healed, and looked at. Everything is a function of the seed.
+//! One simulation run: a cluster forms, serves a workload under faults, heals, and is checked. The seed determines
+//! everything.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -8,39 +9,39 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::care;
+use super::autopilot;
 use super::children;
-use super::dice::{Dice, Trace};
 use super::exclusion;
 use super::host::Host;
+use super::invariants::Invariants;
 use super::mutant::Mutant;
-use super::nemesis::{Mischief, Nemesis};
+use super::nemesis::{ExtraFaults, Nemesis};
 use super::net::Net;
 use super::node::FakeNode;
+use super::random::{Random, Trace};
 use super::rollout;
-use super::watch::Watch;
-use super::work::{self, Desk};
+use super::workload::{self, Workload};
 
-/// What came of a simulation.
+/// The result of a run.
 pub struct Outcome {
     pub hash: u64,
     pub lines: Vec<String>,
-    /// What must not be; empty when all is well.
-    pub wrong: Vec<String>,
+    /// The violated invariants; empty on success.
+    pub violations: Vec<String>,
     pub counts: BTreeMap<&'static str, u64>,
 }
 
-/// How long things fail, in virtual time.
-const TROUBLE: Duration = Duration::from_secs(10);
-/// How long the cluster may take to come right after that.
-const HEALING: Duration = Duration::from_secs(90);
+/// How long faults are injected, in virtual time.
+const FAULT_DURATION: Duration = Duration::from_secs(10);
+/// How long the cluster may take to converge afterwards.
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(90);
 const STEP: Duration = Duration::from_millis(5);
 
 thread_local! {
     static PANICS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Panics of tasks are findings, not output.
+/// Records panics of tasks as findings instead of printing them.
 pub fn catch_panics() {
     std::panic::set_hook(Box::new(|info| PANICS.with_borrow_mut(|panics| panics.push(info.to_string()))));
 }
@@ -58,132 +59,137 @@ pub fn simulate(seed: u64, mutant: Option<Mutant>) -> Outcome {
     PANICS.with_borrow_mut(Vec::clear);
     let mut outcome = runtime.block_on(live(seed, mutant));
     drop(runtime);
-    outcome.wrong.extend(PANICS.with_borrow_mut(std::mem::take).into_iter().map(|panic| format!("a panic: {panic}")));
+    outcome
+        .violations
+        .extend(PANICS.with_borrow_mut(std::mem::take).into_iter().map(|panic| format!("a panic: {panic}")));
     outcome
 }
 
 async fn live(seed: u64, mutant: Option<Mutant>) -> Outcome {
     let trace = Trace::begin();
-    let dice = Dice::new(seed, 1);
-    let count = [3, 3, 4, 5][dice.below(4) as usize];
-    let (servers, clocks) = (dice.chance(400), dice.chance(400));
-    // A mutant is found sooner where nothing happens that it does not need.
-    let mischief = Mischief {
+    let random = Random::new(seed, 1);
+    let count = [3, 3, 4, 5][random.below(4) as usize];
+    let (servers, clocks) = (random.chance(400), random.chance(400));
+    // A mutant is found sooner without the faults that it does not need.
+    let extra_faults = ExtraFaults {
         servers: servers && mutant.is_none(),
         clocks: mutant.map_or(clocks, |mutant| mutant == Mutant::OneClock),
     };
-    let net = Net::new(Dice::new(seed, 2), trace.clone(), mischief, mutant);
-    // One of them comes later.
-    let all = count + usize::from(mischief.servers);
+    let net = Net::new(Random::new(seed, 2), trace.clone(), extra_faults, mutant);
+    // One server joins later.
+    let all = count + usize::from(extra_faults.servers);
     let mut hosts: Vec<Host> =
-        (0..all).map(|number| Host::new(number, &net, Dice::new(seed, 10 + number as u64))).collect();
-    let mut watch = Watch::new(mischief);
-    let desk = Arc::new(Desk {
+        (0..all).map(|number| Host::new(number, &net, Random::new(seed, 10 + number as u64))).collect();
+    let mut watch = Invariants::new(extra_faults);
+    let workload = Arc::new(Workload {
         running: Mutex::default(),
         history: Mutex::default(),
         acknowledged: Mutex::default(),
         marks: Mutex::default(),
         dispatched: Mutex::default(),
-        wrong: Mutex::default(),
+        violations: Mutex::default(),
         stop: false.into(),
         nodes: 4,
         mutant,
-        dice: Dice::new(seed, 3),
+        random: Random::new(seed, 3),
         trace: trace.clone(),
         counts: Mutex::default(),
     });
     let mut nodes = Vec::new();
-    let wrong = async {
+    let violations = async {
         begin(&mut hosts[..count], &trace).await?;
-        publish(&hosts, &desk);
-        nodes.extend((0..desk.nodes as u8).map(|number| FakeNode::start(number, &net)));
+        publish(&hosts, &workload);
+        nodes.extend((0..workload.nodes as u8).map(|number| FakeNode::start(number, &net)));
         ready(&hosts).await?;
         net.armed.store(true, Ordering::SeqCst);
         nodes.iter().for_each(|node| node.fail(true));
-        let clients: Vec<_> =
-            (0..3 + dice.below(3)).map(|number| tokio::spawn(work::client(Arc::clone(&desk), number))).collect();
+        let clients: Vec<_> = (0..3 + random.below(3))
+            .map(|number| tokio::spawn(workload::client(Arc::clone(&workload), number)))
+            .collect();
         for _ in 0..2 {
-            tokio::spawn(work::rival(Arc::clone(&desk)));
+            tokio::spawn(workload::rival(Arc::clone(&workload)));
         }
-        tokio::spawn(work::squatter(Arc::clone(&desk)));
-        exclusion::start(&desk, &Dice::new(seed, 4));
-        let children = mutant.is_none_or(Mutant::needs_children).then(|| children::start(&desk, Dice::new(seed, 5)));
-        let operator = mutant.is_none().then(|| tokio::spawn(rollout::operate(Arc::clone(&desk), Dice::new(seed, 6))));
+        tokio::spawn(workload::squatter(Arc::clone(&workload)));
+        exclusion::start(&workload, &Random::new(seed, 4));
+        let children =
+            mutant.is_none_or(Mutant::needs_children).then(|| children::start(&workload, Random::new(seed, 5)));
+        let operator =
+            mutant.is_none().then(|| tokio::spawn(rollout::operate(Arc::clone(&workload), Random::new(seed, 6))));
         if matches!(mutant, None | Some(Mutant::AppliedTwice)) {
-            tokio::spawn(work::scaler(Arc::clone(&desk), Dice::new(seed, 7)));
+            tokio::spawn(workload::scaler(Arc::clone(&workload), Random::new(seed, 7)));
         }
-        if mischief.servers {
-            tokio::spawn(care::bury(Arc::clone(&desk), Arc::clone(&net)));
+        if extra_faults.servers {
+            tokio::spawn(autopilot::remove_replaced(Arc::clone(&workload), Arc::clone(&net)));
         }
-        let mut nemesis = Nemesis::new(dice.clone(), &net, &desk, &nodes);
-        let end = Instant::now() + TROUBLE;
+        let mut nemesis = Nemesis::new(random.clone(), &net, &workload, &nodes);
+        let end = Instant::now() + FAULT_DURATION;
         while Instant::now() < end {
             nemesis.step(&mut hosts).await?;
-            publish(&hosts, &desk);
-            look(&mut watch, &hosts, &desk, &net)?;
+            publish(&hosts, &workload);
+            check_step(&mut watch, &hosts, &workload, &net)?;
             sleep(STEP).await;
         }
         trace.say("everything is healed".to_owned());
-        desk.stop.store(true, Ordering::SeqCst);
+        workload.stop.store(true, Ordering::SeqCst);
         nodes.iter().for_each(|node| node.fail(false));
         nemesis.heal(&mut hosts).await?;
-        publish(&hosts, &desk);
+        publish(&hosts, &workload);
         for client in clients.into_iter().chain(children.into_iter().flatten()).chain(operator) {
-            // What it waits for may still happen, so it has to be in the history. A panic is told by itself.
+            // A pending operation may still take effect, so it must enter the history. Panics are reported separately.
             let _ended = client.await;
         }
-        if !work::evict(&desk).await {
+        if !workload::evict(&workload).await {
             return Err(vec!["nobody stops a job after healing".to_owned()]);
         }
-        children::finish(&desk).await?;
-        rollout::finish(&desk).await?;
-        if mischief.clocks {
-            work::renew(&desk).await;
+        children::finish(&workload).await?;
+        rollout::finish(&workload).await?;
+        if extra_faults.clocks {
+            workload::renew(&workload).await;
         }
-        publish(&hosts, &desk);
-        settle(&mut watch, &hosts, &nodes, &desk, &net).await?;
+        publish(&hosts, &workload);
+        settle(&mut watch, &hosts, &nodes, &workload, &net).await?;
         for host in &hosts {
             let Some(running) = &host.running else { continue };
-            for job in work::JOBS {
-                if desk.read("the end", host.number, running, job).await.is_none() {
+            for job in workload::JOBS {
+                if workload.read("the end", host.number, running, job).await.is_none() {
                     return Err(vec![format!("s{} answers no reads after healing", host.number)]);
                 }
             }
         }
-        look(&mut watch, &hosts, &desk, &net)?;
-        let wrong = desk.history.lock().unwrap().wrong();
-        if wrong.is_empty() { Ok(()) } else { Err(wrong) }
+        check_step(&mut watch, &hosts, &workload, &net)?;
+        let violations = workload.history.lock().unwrap().violations();
+        if violations.is_empty() { Ok(()) } else { Err(violations) }
     };
-    let wrong = wrong.await.err().unwrap_or_default();
-    for line in &wrong {
+    let violations = violations.await.err().unwrap_or_default();
+    for line in &violations {
         trace.say(format!("WRONG: {line}"));
     }
-    let mut counts = desk.counts.lock().unwrap().clone();
+    let mut counts = workload.counts.lock().unwrap().clone();
     counts.insert("states compared", watch.compared);
     counts.insert("launches", watch.launches.count());
     counts.insert(
         "entries",
         hosts.iter().filter_map(|host| Some(host.running.as_ref()?.raft.applied_index())).max().unwrap_or(0),
     );
-    counts.insert("lives", hosts.iter().map(|host| host.lives).sum());
+    counts.insert("lives", hosts.iter().map(|host| host.incarnations).sum());
     counts.insert("virtual ms", trace.begun().elapsed().as_millis() as u64);
-    Outcome { hash: trace.hash(), lines: trace.lines(), wrong, counts }
+    Outcome { hash: trace.hash(), lines: trace.lines(), violations, counts }
 }
 
-/// The servers that clients find.
-fn publish(hosts: &[Host], desk: &Desk) {
-    let mut running = desk.running.lock().unwrap();
+/// Publishes the running servers to the workload.
+fn publish(hosts: &[Host], workload: &Workload) {
+    let mut running = workload.running.lock().unwrap();
     running.clear();
     running.extend(hosts.iter().filter_map(|host| Some((host.number, host.running.clone()?))));
 }
 
-fn look(watch: &mut Watch, hosts: &[Host], desk: &Desk, net: &Net) -> Result<(), Vec<String>> {
-    watch.look(hosts);
-    let mut wrong = std::mem::take(&mut watch.wrong);
-    wrong.append(&mut desk.wrong.lock().unwrap());
-    wrong.append(&mut net.wrong.lock().unwrap());
-    PANICS.with_borrow_mut(|panics| wrong.extend(panics.drain(..).map(|panic| format!("a panic: {panic}"))));
-    if wrong.is_empty() { Ok(()) } else { Err(wrong) }
+fn check_step(watch: &mut Invariants, hosts: &[Host], workload: &Workload, net: &Net) -> Result<(), Vec<String>> {
+    watch.check_step(hosts);
+    let mut violations = std::mem::take(&mut watch.violations);
+    violations.append(&mut workload.violations.lock().unwrap());
+    violations.append(&mut net.violations.lock().unwrap());
+    PANICS.with_borrow_mut(|panics| violations.extend(panics.drain(..).map(|panic| format!("a panic: {panic}"))));
+    if violations.is_empty() { Ok(()) } else { Err(violations) }
 }
 
 async fn begin(hosts: &mut [Host], trace: &Trace) -> Result<(), Vec<String>> {
@@ -208,26 +214,26 @@ async fn ready(hosts: &[Host]) -> Result<(), Vec<String>> {
     Err(vec!["the nodes do not register".to_owned()])
 }
 
-/// Waits until all is as it should be.
+/// Waits until the cluster has converged.
 async fn settle(
-    watch: &mut Watch,
+    watch: &mut Invariants,
     hosts: &[Host],
     nodes: &[FakeNode],
-    desk: &Desk,
+    workload: &Workload,
     net: &Net,
 ) -> Result<(), Vec<String>> {
-    let end = Instant::now() + HEALING;
+    let end = Instant::now() + CONVERGENCE_TIMEOUT;
     let mut calm = 0;
     loop {
-        look(watch, hosts, desk, net)?;
-        let missing = watch.missing(hosts, nodes, desk);
+        check_step(watch, hosts, workload, net)?;
+        let missing = watch.missing(hosts, nodes, workload);
         calm = if missing.is_empty() { calm + 1 } else { 0 };
         if calm == 10 {
             return Ok(());
         }
         if Instant::now() > end {
             let mut missing = missing;
-            missing.insert(0, format!("not as it should be {} s after healing:", HEALING.as_secs()));
+            missing.insert(0, format!("not as it should be {} s after healing:", CONVERGENCE_TIMEOUT.as_secs()));
             for host in hosts {
                 let Some(running) = &host.running else { continue };
                 if let Err(error) = running.raft.read_barrier().await {

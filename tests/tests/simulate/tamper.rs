@@ -1,7 +1,8 @@
-//! Changes bytes of log, snapshots and appends the way a defect would: sums are made anew, so that only the meaning is wrong.
+//! Alters the bytes of logs, snapshots and appends as a defect would. Checksums are recomputed, so only the meaning is
+//! wrong.
 //!
-//! Knows the formats of daemon/raft (`frame.rs`, `wire.rs`, `archive.rs`) and daemon/state (`snapshot/frame.rs`) from outside;
-//! when one of them changes, the mutants that stand here are no longer found, and the test of the mutants says so.
+//! This duplicates the formats of daemon/raft (`frame.rs`, `wire.rs`, `archive.rs`) and daemon/state
+//! (`snapshot/frame.rs`). If one changes, these mutants are no longer found, and the mutant test fails.
 
 use nomadd_state::Command;
 
@@ -27,7 +28,7 @@ pub fn records(file: &[u8], batch: &mut [u8], mutant: Option<Mutant>, vote: &mut
         }
         match (mutant, kind) {
             (Some(Mutant::VoteNotPersisted), 2) => match vote {
-                // A vote for itself that won is kept: only what was granted is forgotten.
+                // A server's winning vote for itself is kept; only votes granted to others are forgotten.
                 Some(before) if batch[body.end - 1] == 0 => batch[body.clone()].copy_from_slice(before),
                 _ => *vote = Some(batch[body.clone()].to_vec()),
             },

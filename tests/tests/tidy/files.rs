@@ -1,9 +1,9 @@
-//! Every source file begins with what it is for and stays small; nothing unfinished or foreign is in it.
+//! Every source file has a header, stays within the size limit, and has no unfinished code.
 
 use std::path::{Path, PathBuf};
 
-/// The wall; generated tables aside.
-const MOST_LINES: usize = 1000;
+/// The maximum number of lines in a source file.
+const MAX_LINES: usize = 1000;
 
 pub fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
@@ -12,7 +12,7 @@ pub fn root() -> PathBuf {
 /// Every `.rs` file of the tree.
 fn sources() -> Vec<PathBuf> {
     let mut found = Vec::new();
-    let mut open = ["daemon", "ctl", "tests"].map(|room| root().join(room)).to_vec();
+    let mut open = ["daemon", "ctl", "tests"].map(|top| root().join(top)).to_vec();
     while let Some(folder) = open.pop() {
         let Ok(entries) = std::fs::read_dir(&folder) else { continue };
         for path in entries.flatten().map(|entry| entry.path()) {
@@ -36,17 +36,17 @@ fn every_file_says_what_it_is_for() {
 }
 
 #[test]
-fn no_file_is_longer_than_the_wall() {
+fn no_file_exceeds_the_line_limit() {
     let long: Vec<_> = sources()
         .into_iter()
         .map(|path| (std::fs::read_to_string(&path).unwrap().lines().count(), path))
-        .filter(|(lines, _)| *lines > MOST_LINES)
+        .filter(|(lines, _)| *lines > MAX_LINES)
         .collect();
-    assert!(long.is_empty(), "these files have more than {MOST_LINES} lines: {long:#?}");
+    assert!(long.is_empty(), "these files have more than {MAX_LINES} lines: {long:#?}");
 }
 
 #[test]
-fn modules_stand_beside_their_folders() {
+fn no_module_is_named_mod_rs() {
     let old: Vec<_> = sources().into_iter().filter(|path| path.ends_with("mod.rs")).collect();
     assert!(old.is_empty(), "foo.rs beside foo/, not foo/mod.rs: {old:#?}");
 }

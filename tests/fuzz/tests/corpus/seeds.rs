@@ -1,5 +1,5 @@
-//! Makes the inputs that no editor can write: commands, a segment of the log, snapshots. Run by hand when a format changes:
-//! `cargo test -p nomadd-fuzz -- --ignored`; what is committed stays readable for ever, so add files rather than replace them.
+//! Generates the binary corpus inputs: commands, a log segment, snapshots. Run it when a format changes: `cargo test -p
+//! nomadd-fuzz -- --ignored`. Committed inputs must stay readable, so add files rather than replace them.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use nomadd_fuzz::reseal;
 use nomadd_model::{Evaluation, Job, Node, NodeStatus, SecretId, Task, TaskGroup, Time};
 use nomadd_state::{Command, JobDeregister, JobRegister, NodeRegister, NodeStatusSet, State, snapshot};
 
-/// The commands of a small history: a node comes, a job is registered, the node goes, the job is stopped.
+/// A short history: a node registers, a job is registered, the node goes down, the job is stopped.
 fn commands() -> Vec<(&'static str, Command)> {
     let mut node =
         Node { id: nomadd_model::NodeId([1; 16]), name: "one".into(), status: NodeStatus::Ready, ..Node::default() };
@@ -109,10 +109,10 @@ fn write_the_stored_inputs() {
     keep("log_segment", "torn", &whole[..whole.len() - 40]);
 }
 
-/// What agents say to each other: the samples that the rooms keep, and what two members of gossip say.
+/// Wire inputs: the crates' format fixtures, and the traffic between two gossip members.
 #[test]
 #[ignore = "writes files of the corpus anew"]
-fn write_the_spoken_inputs() {
+fn write_the_wire_inputs() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let keep = |target: &str, name: &str, bytes: &[u8]| {
         let folder = root.join("fuzz/corpus").join(target);

@@ -82,7 +82,7 @@ impl Walk {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_route_refuses_strangers_and_admits_the_right_capability() {
+async fn every_route_rejects_unauthorized_callers_and_admits_the_right_capability() {
     let agent = Agent::start(&["-dev"], ENABLED).await;
     let root = Token::bootstrap(&agent).await;
     let listed = run_in(&agent, &root, "hidden").await;

@@ -1,25 +1,25 @@
-//! Chance, drawn from the seed; and the trace, whose hash tells whether two runs were the same.
+//! Seeded randomness, and the trace whose hash shows whether two runs were identical.
 
 use std::sync::{Arc, Mutex};
 
 use nomadd_runtime::Seeds;
 
-/// A sequence of choices; a clone draws from the same.
+/// A sequence of random choices, shared between clones.
 #[derive(Clone, Debug)]
-pub struct Dice(Seeds);
+pub struct Random(Seeds);
 
-impl Dice {
+impl Random {
     pub fn new(seed: u64, purpose: u64) -> Self {
         Self(Seeds::from_seed(seed.wrapping_mul(0x2545_f491_4f6c_dd1d) ^ purpose.wrapping_mul(0x9e37_79b9_7f4a_7c15)))
     }
     pub fn seed(&self) -> u64 {
         self.0.seed()
     }
-    /// Less than `most`.
+    /// A random number below the given bound.
     pub fn below(&self, most: u64) -> u64 {
         self.seed() % most.max(1)
     }
-    /// So many times of a thousand.
+    /// True with the given probability per thousand.
     pub fn chance(&self, of_thousand: u64) -> bool {
         self.below(1000) < of_thousand
     }
@@ -31,7 +31,7 @@ impl Dice {
     }
 }
 
-/// What happened, in order: the lines are for people, the hash is over them and over every message.
+/// The ordered record of a run: readable lines, and a hash over them and every message.
 #[derive(Clone, Debug)]
 pub struct Trace(Arc<Mutex<(Vec<String>, u64)>>, tokio::time::Instant, bool);
 
@@ -46,7 +46,7 @@ impl Trace {
     pub fn begun(&self) -> tokio::time::Instant {
         self.1
     }
-    /// Only into the hash.
+    /// Adds bytes to the hash only.
     pub fn note(&self, what: &[u8]) {
         let micros = self.1.elapsed().as_micros() as u64;
         let at = micros.to_le_bytes();

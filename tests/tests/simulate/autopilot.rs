@@ -1,5 +1,5 @@
-//! How the servers take care of each other. What gossip tells them is played; what the leader makes of it is autopilot's own decision,
-//! and it is asked of raft as the agent does it (`nomadd_server::cluster`). And the operator, who removes who lost its disk.
+//! Autopilot in the simulation. Gossip is simulated; the decisions are the real autopilot's, applied to Raft as the
+//! agent does (`nomadd_server::cluster`). Also the operator who removes servers that lost their disk.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,27 +11,27 @@ use nomadd_server::operator::{self, Named};
 use nomadd_server::{Caller, Server};
 
 use super::net::Net;
-use super::work::Desk;
+use super::workload::Workload;
 
-/// How long a change of the servers may take.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// The timeout of a membership change.
+const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What one server hears of the others.
+/// One server's gossip view of the others.
 #[derive(Default)]
 struct Gossip(BTreeMap<ServerId, (nomadd_raft::Server, Presence)>);
 
 impl Gossip {
-    /// News take a while, and now and then somebody counts as dead who is not.
+    /// Updates the view with a delay, and occasionally marks a live server as dead.
     fn listen(&mut self, net: &Net, own: &Server) {
         let (id, address) = (own.raft().id(), &own.config().rpc_address);
         let pool: BTreeMap<_, _> = net.pool.lock().unwrap().values().cloned().collect();
-        // Who came back as another has taken its own name.
+        // A server that came back with a new ID replaces its old entry.
         self.0.retain(|id, _| pool.contains_key(id));
         for (other, server) in pool {
-            let heard = other == id || net.hears(address, &server.address) && !net.dice.chance(5);
+            let heard = other == id || net.is_reachable(address, &server.address) && !net.random.chance(5);
             let before = self.0.get(&other).map(|(_, presence)| *presence);
             let presence = match before {
-                Some(before) if other != id && net.dice.chance(500) => before,
+                Some(before) if other != id && net.random.chance(500) => before,
                 _ if heard => Presence::Alive,
                 _ => Presence::Failed,
             };
@@ -39,7 +39,7 @@ impl Gossip {
         }
     }
 
-    /// All that the leader knows of each server.
+    /// The leader's knowledge of each server.
     fn known(&self, raft: &Raft) -> BTreeMap<ServerId, Known> {
         let seated = |peer: PeerHealth| {
             let PeerHealth { id, server, voter, leader, last_contact, matched: _, lag } = peer;
@@ -55,11 +55,11 @@ impl Gossip {
     }
 }
 
-/// Autopilot of one server, as long as that lives.
+/// Runs autopilot on one server until that stops.
 pub async fn autopilot(server: Server, net: Arc<Net>) {
     let (mut gossip, mut memory) = (Gossip::default(), Memory::default());
     loop {
-        tokio::time::sleep(net.dice.millis(100, 500)).await;
+        tokio::time::sleep(net.random.millis(100, 500)).await;
         gossip.listen(&net, &server);
         if !server.leads() {
             memory = Memory::default();
@@ -69,7 +69,7 @@ pub async fn autopilot(server: Server, net: Arc<Net>) {
         let actions = decide(&known, &server.autopilot(), &mut memory, now);
         for action in actions {
             let what = format!("{action:?}");
-            let how = tokio::time::timeout(PATIENCE, perform(server.raft(), action)).await;
+            let how = tokio::time::timeout(TIMEOUT, perform(server.raft(), action)).await;
             let how = how.map(|done| done.map_err(|error| error.to_string()));
             net.trace.say(format!("autopilot of {}: {what}: {how:?}", server.config().name));
         }
@@ -85,9 +85,9 @@ async fn perform(raft: &Raft, action: Action) -> Result<(), MembershipError> {
     }
 }
 
-/// The operator removes a server, or gives up after a while; the leader gives the leadership away instead.
-pub async fn remove(desk: &Desk, id: ServerId, patience: Duration) {
-    let Some((at, leader)) = desk.leader() else { return };
+/// Removes a server as an operator would, until a timeout. If it is the leader, leadership is transferred instead.
+pub async fn remove(workload: &Workload, id: ServerId, timeout: Duration) {
+    let Some((at, leader)) = workload.leader() else { return };
     let removed = async move {
         if leader.raft.id() == id {
             return leader.raft.transfer(None).await.map_err(|error| error.to_string());
@@ -96,20 +96,20 @@ pub async fn remove(desk: &Desk, id: ServerId, patience: Duration) {
         let removed = operator::remove_peer(&leader.server, &Caller::anonymous(), Named::Id(&id)).await;
         removed.map_err(|error| error.to_string())
     };
-    let how = tokio::time::timeout(patience, removed).await;
-    desk.trace.say(format!("the operator asked s{at} to remove {id}: {how:?}"));
+    let how = tokio::time::timeout(timeout, removed).await;
+    workload.trace.say(format!("the operator asked s{at} to remove {id}: {how:?}"));
 }
 
-/// Removes whoever has come back as another, for ever: the newcomer is taken in only then.
-pub async fn bury(desk: Arc<Desk>, net: Arc<Net>) {
+/// Keeps removing the old identities of servers that came back with a new ID; only then is the new one admitted.
+pub async fn remove_replaced(workload: Arc<Workload>, net: Arc<Net>) {
     loop {
-        tokio::time::sleep(net.dice.millis(300, 2000)).await;
-        let members = desk.leader().map(|(_, leader)| leader.raft.configuration().members).unwrap_or_default();
+        tokio::time::sleep(net.random.millis(300, 2000)).await;
+        let members = workload.leader().map(|(_, leader)| leader.raft.configuration().members).unwrap_or_default();
         let pool = net.pool.lock().unwrap().clone();
         let is_lost =
             |member: &nomadd_raft::Member| pool.get(&member.server.name).is_some_and(|(id, _)| *id != member.id);
         if let Some(lost) = members.into_iter().find(is_lost) {
-            remove(&desk, lost.id, PATIENCE).await;
+            remove(&workload, lost.id, TIMEOUT).await;
         }
     }
 }

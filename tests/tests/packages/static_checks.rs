@@ -1,16 +1,16 @@
-//! What can be checked without building a package: scripts, unit, default configuration, symbols of libc.
+//! Checks that need no package build: scripts, unit, default configuration, libc symbols.
 
 use std::process::Command;
 
 use nomadd_tests::agent::binary;
 
-use crate::{has, said, tree};
+use crate::{has, output_of, tree};
 
 #[test]
 fn the_scripts_of_the_packages_are_sound() {
     let scripts = ["debian/postinst", "debian/prerm", "debian/postrm"].map(|name| tree().join(name));
     for script in &scripts {
-        said(Command::new("sh").arg("-n").arg(script));
+        output_of(Command::new("sh").arg("-n").arg(script));
     }
     let helpers = [
         "make-packages",
@@ -24,13 +24,13 @@ fn the_scripts_of_the_packages_are_sound() {
     ]
     .map(|name| tree().join("packaging").join(name));
     for helper in &helpers {
-        said(Command::new("bash").arg("-n").arg(helper));
+        output_of(Command::new("bash").arg("-n").arg(helper));
     }
     if has("shellcheck") {
-        said(Command::new("shellcheck").args(scripts.iter().chain(&helpers)));
-        // What a machine does with the package (`machine.rs`).
+        output_of(Command::new("shellcheck").args(scripts.iter().chain(&helpers)));
+        // The steps that the virtual machine runs (`machine.rs`).
         let steps = tree().join("tests/debian");
-        said(Command::new("sh").current_dir(steps).args(["-c", "shellcheck -s bash run lib.sh [1-9]/*.sh"]));
+        output_of(Command::new("sh").current_dir(steps).args(["-c", "shellcheck -s bash run lib.sh [1-9]/*.sh"]));
     }
 }
 
@@ -67,19 +67,19 @@ fn needrestart_restarts_the_agent_after_an_upgrade_and_no_task() {
     if !has("perl") {
         return;
     }
-    // As needrestart reads what packages add to its configuration, and goes by it.
+    // Evaluates the package's override as needrestart does.
     let look = r"%nrconf = (override_rc => {}); do shift; die $@ if $@;
         for my $unit (@ARGV) { print qq($unit\n) unless grep { $unit =~ /$_/ } keys %{$nrconf{override_rc}} }";
     let mut perl = Command::new("perl");
     perl.args(["-e", look]).arg(tree().join("debian/needrestart.conf"));
     let tasks = ["web.g.server.0a1b2c3d1111.3.service", "web_api.g.a_b.0a1b2c3d1111.0.service"];
-    assert_eq!(said(perl.args(tasks).args(["nomadd.service", "ssh.service"])), "nomadd.service\nssh.service\n");
+    assert_eq!(output_of(perl.args(tasks).args(["nomadd.service", "ssh.service"])), "nomadd.service\nssh.service\n");
 }
 
 #[test]
 fn the_default_configuration_is_valid_and_serves_only_this_host() {
     let file = tree().join("packaging/default/nomad.hcl");
-    let text = said(Command::new(binary("nomadd")).args(["config", "validate"]).arg(&file));
+    let text = output_of(Command::new(binary("nomadd")).args(["config", "validate"]).arg(&file));
     assert_eq!(text, "Configuration is valid!\n");
     assert!(std::fs::read_to_string(file).unwrap().contains("\nbind_addr = \"127.0.0.1\"\n"));
 }
@@ -96,7 +96,7 @@ fn no_binary_needs_a_libc_newer_than_2_34() {
         return;
     }
     for name in ["nomadd", "nomadctl", "nomadd-executor", "nomadd-launcher", "nomadd-image"] {
-        let symbols = said(Command::new("objdump").arg("-T").arg(binary(name)));
+        let symbols = output_of(Command::new("objdump").arg("-T").arg(binary(name)));
         let minor =
             |word: &str| word.trim_matches(['(', ')']).strip_prefix("GLIBC_2.")?.split('.').next()?.parse().ok();
         let newest: u32 = symbols.split_whitespace().filter_map(minor).max().unwrap();

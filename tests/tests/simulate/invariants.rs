@@ -1,5 +1,5 @@
-//! What must hold at every step and what must hold in the end. Counts by itself what nodes hold: the state's own sums are under
-//! test, too.
+//! The invariants of every step and of the final state. Node usage is recomputed here, because the state's own sums are
+//! under test too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,66 +10,66 @@ use nomadd_state::State;
 
 use super::children::{self, Launches};
 use super::host::Host;
-use super::nemesis::Mischief;
+use super::nemesis::ExtraFaults;
 use super::node::{FakeNode, MEMORY};
 use super::rollout;
-use super::work::{self, Desk};
+use super::workload::{self, Workload};
 
-/// What a server is told that was removed, or that came back as another while it still was a member.
+/// The errors of a server that was removed, or that came back with a new ID while its old one was still a member.
 const REMOVED: [&str; 2] = ["was removed from the cluster", "remove the old one first"];
 
-/// What was seen so far.
+/// The observations so far.
 #[derive(Default)]
-pub struct Watch {
-    mischief: Mischief,
+pub struct Invariants {
+    extra_faults: ExtraFaults,
     /// The state at an index, as the first server showed it.
     states: BTreeMap<u64, (usize, Arc<State>)>,
-    /// The last index of each server's life.
+    /// The last index of each server's incarnation.
     last: BTreeMap<usize, (u64, u64)>,
     leaders: BTreeMap<u64, ServerId>,
-    /// The newest word of the client on each allocation.
-    words: BTreeMap<AllocationId, u64>,
-    words_index: u64,
+    /// The sequence number of the client's latest report on each allocation.
+    reports: BTreeMap<AllocationId, u64>,
+    reports_index: u64,
     pub launches: Launches,
-    looked: u64,
+    checked_steps: u64,
     pub compared: u64,
-    pub wrong: Vec<String>,
+    pub violations: Vec<String>,
 }
 
-impl Watch {
-    pub fn new(mischief: Mischief) -> Self {
-        Self { mischief, ..Self::default() }
+impl Invariants {
+    pub fn new(extra_faults: ExtraFaults) -> Self {
+        Self { extra_faults, ..Self::default() }
     }
-    /// After every step.
-    pub fn look(&mut self, hosts: &[Host]) {
+    /// Checks the invariants; called after every step.
+    pub fn check_step(&mut self, hosts: &[Host]) {
         for host in hosts {
             let Some(running) = &host.running else { continue };
             let leadership = running.raft.leadership().borrow().clone();
             if leadership.leading {
                 let leader = *self.leaders.entry(leadership.term).or_insert(running.raft.id());
                 if leader != running.raft.id() {
-                    self.wrong.push(format!("term {} has two leaders", leadership.term));
+                    self.violations.push(format!("term {} has two leaders", leadership.term));
                 }
             }
             let may_be =
-                |text: &str| host.lost || self.mischief.servers && REMOVED.iter().any(|what| text.contains(what));
+                |text: &str| host.lost || self.extra_faults.servers && REMOVED.iter().any(|what| text.contains(what));
             if let Some(text) = running.raft.refused().filter(|text| !may_be(text)) {
-                self.wrong.push(format!("s{} must not take part: {text}", host.number));
+                self.violations.push(format!("s{} must not take part: {text}", host.number));
             }
             let index = running.raft.applied_index();
-            let (life, before) = self.last.insert(host.number, (host.lives, index)).unwrap_or_default();
-            if life == host.lives && index == before {
+            let (incarnation, before) = self.last.insert(host.number, (host.incarnations, index)).unwrap_or_default();
+            if incarnation == host.incarnations && index == before {
                 continue;
             }
-            if life == host.lives && index < before {
-                self.wrong.push(format!("s{} went back from index {before} to {index}", host.number));
+            if incarnation == host.incarnations && index < before {
+                self.violations.push(format!("s{} went back from index {before} to {index}", host.number));
             }
             let state = running.raft.state();
             match self.states.get(&index) {
                 Some((other, known)) => {
                     self.compared += 1;
                     if **known != *state {
-                        self.wrong.push(format!(
+                        self.violations.push(format!(
                             "s{} and s{other} differ at index {index}: {}",
                             host.number,
                             difference(known, &state)
@@ -87,11 +87,12 @@ impl Watch {
         }
     }
 
-    /// A state that was not seen before.
+    /// Checks a state that was not seen before.
     fn one(&mut self, server: usize, index: u64, state: &State) {
-        self.looked += 1;
-        if self.looked.is_multiple_of(8) {
-            self.wrong.extend(state.verify().into_iter().map(|what| format!("at index {index} on s{server} {what}")));
+        self.checked_steps += 1;
+        if self.checked_steps.is_multiple_of(8) {
+            self.violations
+                .extend(state.verify().into_iter().map(|what| format!("at index {index} on s{server} {what}")));
         }
         let mut memory: BTreeMap<_, i64> = BTreeMap::new();
         let mut ports = BTreeSet::new();
@@ -105,41 +106,43 @@ impl Watch {
                 resources.tasks.values().map(|task| task.memory.memory_mb).sum::<i64>();
             for port in &resources.shared.ports {
                 if !ports.insert((found.node_id, port.value)) {
-                    self.wrong.push(format!("at index {index} port {} of a node is given twice", port.value));
+                    self.violations.push(format!("at index {index} port {} of a node is given twice", port.value));
                 }
             }
             let lost = found.client_status == ClientStatus::Unknown || found.desired_transition.migrate == Some(true);
             // A canary shares its name with an allocation of another version.
             let version = (found.job_id == rollout::JOB).then_some(found.job_version);
             if !lost && !names.insert((found.name.clone(), version)) {
-                self.wrong.push(format!("at index {index} {} is to run twice", found.name));
+                self.violations.push(format!("at index {index} {} is to run twice", found.name));
             }
         }
         for (node, memory) in memory {
             if memory > MEMORY {
-                self.wrong.push(format!("at index {index} node {} has promised {memory} MB of {MEMORY}", node.short()));
+                self.violations
+                    .push(format!("at index {index} node {} has promised {memory} MB of {MEMORY}", node.short()));
             }
         }
-        let wrong = self.launches.check(state).into_iter().chain(children::check(state)).chain(rollout::check(state));
-        self.wrong.extend(wrong.map(|what| format!("at index {index} {what}")));
-        if index < self.words_index {
+        let violations =
+            self.launches.check(state).into_iter().chain(children::check(state)).chain(rollout::check(state));
+        self.violations.extend(violations.map(|what| format!("at index {index} {what}")));
+        if index < self.reports_index {
             return;
         }
-        self.words_index = index;
+        self.reports_index = index;
         for found in state.allocations() {
-            let Ok(word) = found.client_description.parse::<u64>() else { continue };
-            let before = self.words.insert(found.id, word).unwrap_or(0);
-            if word < before {
-                self.wrong.push(format!(
-                    "at index {index} allocation {} went back from its node's word {before} to {word}",
+            let Ok(report_number) = found.client_description.parse::<u64>() else { continue };
+            let before = self.reports.insert(found.id, report_number).unwrap_or(0);
+            if report_number < before {
+                self.violations.push(format!(
+                    "at index {index} allocation {} went back from its node's word {before} to {report_number}",
                     found.id.short()
                 ));
             }
         }
     }
 
-    /// Whether all is as it should be in the end; what is still missing.
-    pub fn missing(&self, hosts: &[Host], nodes: &[FakeNode], desk: &Desk) -> Vec<String> {
+    /// The conditions of the final state that are not yet met.
+    pub fn missing(&self, hosts: &[Host], nodes: &[FakeNode], workload: &Workload) -> Vec<String> {
         let mut missing = Vec::new();
         let running: Vec<_> = hosts.iter().filter_map(|host| host.running.as_ref()).collect();
         if running.len() < hosts.len() {
@@ -161,7 +164,7 @@ impl Watch {
             missing.push(format!("not all servers and nobody else vote: {members:?}"));
         }
         let state = running[0].raft.state();
-        for id in work::JOBS {
+        for id in workload::JOBS {
             let Some(job) = state.job("default", id) else { continue };
             let wanted: i64 = job.task_groups.iter().map(|group| group.count).sum();
             let of_job: Vec<_> = state.allocations_by_job("default", id).collect();
@@ -188,20 +191,20 @@ impl Watch {
                 missing.push(format!("{id} has {open} open evaluations"));
             }
         }
-        missing.extend(children::missing(&state, desk));
+        missing.extend(children::missing(&state, workload));
         missing.extend(rollout::missing(&state));
         for node in nodes {
-            let (said, waiting) = node.said();
+            let (reported, waiting) = node.reported();
             if waiting > 0 {
                 missing.push(format!("{} has {waiting} words to say", node.address));
             }
-            for (id, (word, status)) in said {
-                // What was collected meanwhile is gone.
+            for (id, (report_number, status)) in reported {
+                // It may have been garbage collected.
                 let Some(found) = state.allocation(id) else { continue };
-                // The servers say themselves that what was on a node that was down is lost.
-                if found.client_status != status || found.client_description.as_ref() != word.to_string() {
+                // The servers mark allocations on a down node as lost.
+                if found.client_status != status || found.client_description.as_ref() != report_number.to_string() {
                     missing.push(format!(
-                        "allocation {} is {} ({:?}) and its node last said {status} ({word})",
+                        "allocation {} is {} ({:?}) and its node last said {status} ({report_number})",
                         id.short(),
                         found.client_status,
                         found.client_description
@@ -209,8 +212,14 @@ impl Watch {
                 }
             }
         }
-        let gone: Vec<_> =
-            desk.acknowledged.lock().unwrap().iter().filter(|name| state.namespace(name).is_none()).cloned().collect();
+        let gone: Vec<_> = workload
+            .acknowledged
+            .lock()
+            .unwrap()
+            .iter()
+            .filter(|name| state.namespace(name).is_none())
+            .cloned()
+            .collect();
         if !gone.is_empty() {
             missing.push(format!("acknowledged namespaces are gone: {}", gone.join(" ")));
         }

@@ -1,11 +1,14 @@
-//! Which room may use which: the arrows of docs/architecture.md, checked against every Cargo.toml.
+//! The crate dependency rules of docs/architecture.md, checked against every Cargo.toml.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::files::root;
 
-/// A room and the rooms it may use. All may use `model`; impure ones `runtime`, too. Nothing points back.
-const ARROWS: &[(&str, &[&str])] = &[
+/// Each crate and the workspace crates that it may depend on, apart from the shared helpers. The graph has no cycles.
+const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
+    ("text", &[]),
+    ("fs", &[]),
+    ("http1", &[]),
     ("model", &[]),
     ("hcl", &[]),
     ("filter", &[]),
@@ -72,11 +75,37 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("api", &["model"]),
 ];
 
-/// Rooms without tokio, clock, randomness, files or sockets: what may not stand among their dependencies.
-const PURE: &[&str] =
-    &["model", "hcl", "config", "jobspec", "admission", "state", "scheduler", "acl", "cron", "filter", "taskconfig"];
-const IMPURE: &[&str] =
-    &["tokio", "getrandom", "rand", "socket2", "rustix", "nix", "libc", "hyper", "tracing-subscriber"];
+/// Shared helpers that any crate may use, as far as it need not be pure.
+const HELPERS: &[&str] = &["text", "fs", "http1"];
+
+/// Crates without tokio, clock, randomness, files or sockets. They may not depend on the crates of the next list.
+const PURE: &[&str] = &[
+    "text",
+    "model",
+    "hcl",
+    "config",
+    "jobspec",
+    "admission",
+    "state",
+    "scheduler",
+    "acl",
+    "cron",
+    "filter",
+    "taskconfig",
+];
+const IMPURE: &[&str] = &[
+    "tokio",
+    "getrandom",
+    "rand",
+    "socket2",
+    "rustix",
+    "nix",
+    "libc",
+    "hyper",
+    "tracing-subscriber",
+    "nomadd-fs",
+    "nomadd-http1",
+];
 
 /// The dependencies (not those of tests) of every crate of the workspace.
 fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
@@ -97,16 +126,16 @@ fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
 }
 
 #[test]
-fn rooms_use_only_the_rooms_they_may() {
+fn crates_use_only_their_allowed_dependencies() {
     let crates = dependencies();
-    for (room, allowed) in ARROWS {
-        let of = crates.get(&format!("nomadd-{room}")).unwrap_or_else(|| panic!("there is no room {room}"));
+    for (member, allowed) in ALLOWED_DEPENDENCIES {
+        let of = crates.get(&format!("nomadd-{member}")).unwrap_or_else(|| panic!("there is no crate {member}"));
         for used in of.iter().filter_map(|name| name.strip_prefix("nomadd-")) {
-            assert!(allowed.contains(&used), "{room} must not use {used}");
+            assert!(allowed.contains(&used) || HELPERS.contains(&used), "{member} must not use {used}");
         }
     }
-    let known: BTreeSet<String> = ARROWS.iter().map(|(room, _)| format!("nomadd-{room}")).collect();
-    let strangers: Vec<_> = crates
+    let known: BTreeSet<String> = ALLOWED_DEPENDENCIES.iter().map(|(member, _)| format!("nomadd-{member}")).collect();
+    let unlisted: Vec<_> = crates
         .keys()
         .filter(|name| {
             name.starts_with("nomadd-")
@@ -114,15 +143,15 @@ fn rooms_use_only_the_rooms_they_may() {
                 && !known.contains(*name)
         })
         .collect();
-    assert!(strangers.is_empty(), "rooms without an arrow: {strangers:?}");
+    assert!(unlisted.is_empty(), "crates without a rule: {unlisted:?}");
 }
 
 #[test]
-fn pure_rooms_touch_nothing_outside() {
+fn pure_crates_have_no_io_dependencies() {
     let crates = dependencies();
-    for room in PURE {
-        for used in &crates[&format!("nomadd-{room}")] {
-            assert!(!IMPURE.contains(&used.as_str()), "{room} is pure and must not use {used}");
+    for member in PURE {
+        for used in &crates[&format!("nomadd-{member}")] {
+            assert!(!IMPURE.contains(&used.as_str()), "{member} is pure and must not use {used}");
         }
     }
 }
@@ -135,6 +164,9 @@ fn the_command_line_does_not_reach_into_the_daemon() {
         "nomadd-jobspec",
         "nomadd-config",
         "nomadd-cron",
+        "nomadd-fs",
+        "nomadd-http1",
+        "nomadd-text",
         "nomadd-state",
         "nomadd-model",
         "nomadd-hcl",
