@@ -44,7 +44,7 @@ pub fn check_packet(datagram: &[u8]) -> bool {
         member.tick(at(seconds));
         drop(member.actions());
     }
-    assert!(member.table().len() <= 100, "a packet makes no more members than there may be");
+    assert!(member.table().len() <= 100, "a packet must not raise the member count above the limit");
     before == after
 }
 
@@ -61,7 +61,7 @@ pub fn check_message(message: &[u8]) -> bool {
         drop(member.answered(at(1), Why::Sync, response));
     }
     member.tick(at(2));
-    assert!(member.table().len() <= 100, "a list makes no more members than there may be");
+    assert!(member.table().len() <= 100, "a member list must not raise the member count above the limit");
     understood
 }
 

@@ -16,10 +16,10 @@ use crate::identity::{Identity, NAME_MOST};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
     /// Less or other than a header or member.
-    #[error("the packet is not one of this protocol")]
+    #[error("the packet is malformed")]
     Malformed,
     /// The packet is full.
-    #[error("no room is left in the packet")]
+    #[error("the packet is full")]
     Full,
 }
 

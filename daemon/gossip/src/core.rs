@@ -400,7 +400,8 @@ impl Core {
 
     fn note_conflict(&mut self, name: &str, holder: SocketAddr, newcomer: SocketAddr) {
         let sentence = format!(
-            "two agents have the name {name}: {holder}, which keeps it, and {newcomer}, which is not taken as a member; change `name` of one of the two"
+            "two agents have the name {name}: {holder}, which keeps it, and {newcomer}, which is rejected as a \
+             member; change `name` of one of the two"
         );
         if self.conflict.as_ref() != Some(&sentence) {
             // A list made of conflicts does not fill the operator's log.

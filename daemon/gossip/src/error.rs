@@ -16,10 +16,10 @@ pub enum KeyError {
     #[error("the gossip key (`encrypt`) has {0} bytes: it must have 16, 24 or 32")]
     Length(usize),
     /// The system gave no random bytes.
-    #[error("the system has no random bytes to give")]
+    #[error("the system's random number generator failed")]
     Randomness,
     /// The cipher refused it.
-    #[error("the cipher does not take this gossip key")]
+    #[error("the cipher rejected this gossip key")]
     Cipher,
 }
 
@@ -70,7 +70,7 @@ pub enum KeyringError {
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The name does not do.
-    #[error("the gossip name {0:?} does not do: it must have 1 to 128 bytes and no control characters")]
+    #[error("the gossip name {0:?} is invalid: it must have 1 to 128 bytes and no control characters")]
     Name(Text),
     /// The port was not had.
     #[error("gossip cannot listen on {address} ({protocol}): see `ports.serf` and `addresses.serf`")]
@@ -90,7 +90,7 @@ pub enum StartError {
     #[error(transparent)]
     Tags(#[from] TagsError),
     /// The generation could not be kept.
-    #[error("the gossip folder {} cannot be used", .folder.display())]
+    #[error("the gossip directory {} cannot be used", .folder.display())]
     Folder {
         /// Which.
         folder: PathBuf,
@@ -120,7 +120,7 @@ pub enum TagsError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JoinError {
     /// It is no address and no name of one.
-    #[error("{text:?} is not found: {reason}")]
+    #[error("cannot resolve {text:?}: {reason}")]
     Resolve {
         /// As given.
         text: String,
@@ -128,7 +128,7 @@ pub enum JoinError {
         reason: String,
     },
     /// Nobody answers there.
-    #[error("{address} is not reached: {reason}")]
+    #[error("cannot reach {address}: {reason}")]
     Unreachable {
         /// Where.
         address: SocketAddr,
@@ -149,15 +149,16 @@ pub enum JoinError {
     },
     /// The keys differ.
     #[error(
-        "{address} does not know this agent's gossip key, which may have been changed while it was away: stop this agent, put \
-         the key that the others use into `encrypt`, remove `server/serf.keyring` from its data_dir, and start it again"
+        "{address} does not know this agent's gossip key; the key may have been rotated while this agent was down: \
+         stop this agent, set `encrypt` to the key that the others use, remove `server/serf.keyring` from its \
+         data_dir, and start it again"
     )]
     OtherKey {
         /// Where.
         address: SocketAddr,
     },
     /// It is encrypted there and not here.
-    #[error("{address} wants encrypted gossip and this agent has no key: set `encrypt`")]
+    #[error("{address} requires encrypted gossip and this agent has no key: set `encrypt`")]
     KeyWanted {
         /// Where.
         address: SocketAddr,
@@ -169,7 +170,7 @@ pub enum JoinError {
         address: SocketAddr,
     },
     /// It is something else.
-    #[error("{address} does not speak this gossip protocol: is it the port of `ports.serf`?")]
+    #[error("{address} does not use this gossip protocol: is it the port of `ports.serf`?")]
     Foreign {
         /// Where.
         address: SocketAddr,

@@ -52,7 +52,8 @@ impl Keyring {
                 {
                     tracing::warn!(
                         file = %file.display(),
-                        "the keyring file does not hold the key of `encrypt`, and the file is used; without it `encrypt` counts again"
+                        "the keyring file does not contain the `encrypt` key and takes precedence; delete the file \
+                         to use `encrypt`"
                     );
                 }
                 Ok(Some(ring))

@@ -279,7 +279,7 @@ impl Gossip {
             let _last = room.keeping.lock().await;
             let forgotten = room.runtime.pool.run(move || folder::keep_peers(&folder, &[])).await;
             if !matches!(forgotten, Ok(Ok(()))) {
-                tracing::warn!("the known gossip members were not forgotten");
+                tracing::warn!("cannot clear the stored list of gossip peers");
             }
         }
     }

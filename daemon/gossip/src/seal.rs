@@ -27,16 +27,16 @@ pub const DATAGRAM: &[u8] = b"datagram";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Shut {
     /// Another protocol or version.
-    #[error("it is not of this protocol")]
+    #[error("it uses an unknown protocol")]
     Foreign,
     /// No key fits, or it was changed on the way.
-    #[error("no key of the ring opens it")]
+    #[error("no key in the keyring decrypts it")]
     WrongKey,
     /// In clear although there is a keyring.
     #[error("it is not encrypted")]
     Unencrypted,
     /// Sealed although there is no keyring.
-    #[error("it is encrypted")]
+    #[error("it is encrypted and this agent has no key")]
     Encrypted,
 }
 

@@ -53,10 +53,10 @@ pub enum StreamError {
     #[error("the connection broke")]
     Io(#[from] std::io::Error),
     /// The bytes do not open.
-    #[error("a frame does not open")]
+    #[error("cannot decrypt a frame")]
     Shut(Shut),
     /// The other side says so.
-    #[error("the other side refused the connection")]
+    #[error("the peer rejected the connection")]
     Told(Told),
     /// A frame or message is larger than allowed.
     #[error("a message is too large")]
@@ -179,7 +179,7 @@ async fn write_frame<S: AsyncWrite + Unpin>(
     associated: &[u8],
     bytes: &[u8],
 ) -> Result<(), StreamError> {
-    let packet = seal(keyring, associated, bytes).ok_or_else(|| std::io::Error::other("a frame was not sealed"))?;
+    let packet = seal(keyring, associated, bytes).ok_or_else(|| std::io::Error::other("cannot encrypt a frame"))?;
     write_bytes(stream, &packet).await
 }
 

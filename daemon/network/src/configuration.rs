@@ -89,7 +89,7 @@ pub enum ConfigurationError {
         source: io::Error,
     },
     /// It is not what CNI calls a configuration.
-    #[error("{} is no CNI configuration: {reason}", path.display())]
+    #[error("{} is not a valid CNI configuration: {reason}", path.display())]
     Malformed {
         /// The file.
         path: PathBuf,
@@ -190,7 +190,7 @@ impl Configuration {
             match type_of(plugin) {
                 "" => return Err("a plugin has no \"type\"".to_owned()),
                 kind if kind.contains('/') || kind.starts_with('.') => {
-                    return Err(format!("the plugin's type {kind:?} is not the name of a program"));
+                    return Err(format!("the plugin type {kind:?} is not a plain file name"));
                 }
                 _ => {}
             }
@@ -330,7 +330,7 @@ mod tests {
             (br#"{"cniVersion":"0.2.0","name":"x","type":"y"}"#, "too old"),
             (br#"{"cniVersion":"1.0.0","name":"x","plugins":[]}"#, "0 plugins"),
             (br#"{"cniVersion":"1.0.0","name":"x","plugins":[{"mtu":1}]}"#, "no \"type\""),
-            (br#"{"cniVersion":"1.0.0","name":"x","type":"../sh"}"#, "not the name of a program"),
+            (br#"{"cniVersion":"1.0.0","name":"x","type":"../sh"}"#, "not a plain file name"),
         ] {
             let error = Configuration::parse(text).unwrap_err();
             assert!(error.contains(expected), "{error}");

@@ -22,10 +22,10 @@ const LIMIT: Duration = Duration::from_secs(20);
 #[derive(Debug, thiserror::Error)]
 pub enum NamespaceError {
     /// The helper did not run.
-    #[error("cannot run the helper that makes network namespaces")]
+    #[error("cannot run the helper that creates network namespaces")]
     Helper(#[from] PluginError),
     /// The helper ran and says why.
-    #[error("cannot make the network namespace {}: {reason}", path.display())]
+    #[error("cannot create the network namespace {}: {reason}", path.display())]
     Refused {
         /// Its file.
         path: PathBuf,

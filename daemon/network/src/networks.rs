@@ -153,7 +153,7 @@ pub enum AttachError {
     #[error(transparent)]
     Configuration(#[from] ConfigurationError),
     /// A plugin.
-    #[error("failed to configure network{}", left.as_ref().map(|left| format!(" (something of it is left and is taken down later: {left})")).unwrap_or_default())]
+    #[error("failed to configure network{}", left.as_ref().map(|left| format!(" (cleanup is incomplete and will be retried: {left})")).unwrap_or_default())]
     Plugin {
         /// What failed.
         #[source]
@@ -162,7 +162,7 @@ pub enum AttachError {
         left: Option<String>,
     },
     /// The wish itself.
-    #[error("{0:?} cannot stand in a resolv.conf")]
+    #[error("{0:?} is not a valid resolv.conf value")]
     Unfit(String),
     /// The hostname would break its line in `hosts`.
     #[error("hostname {0:?} is not a valid DNS name")]
@@ -353,7 +353,7 @@ impl Networks {
             if hopeless || attempt >= TRIES {
                 return Err(AttachError::Plugin { source: error, left: None });
             }
-            tracing::warn!(id = request.id, %error, attempt, "a network is not set up yet; trying again");
+            tracing::warn!(id = request.id, %error, attempt, "network setup failed; retrying");
             // A plugin that does not find what it has not made says so: the next try tells.
             drop(self.plugins.del(&configuration, &record.wish, &record.result).await);
             record.result = serde_json::Value::Null;
@@ -401,10 +401,10 @@ impl Networks {
         let _alone = self.admitting.lock().await;
         // The plugins tell what is missing; on hosts that forward by themselves it works without.
         if let Err(error) = rules::admit(&self.config.bridge).await {
-            tracing::warn!(%error, "traffic to the bridge is not explicitly let through");
+            tracing::warn!(%error, "cannot add the firewall rule that accepts traffic to the bridge");
         }
         if let Err(error) = rules::guard(&self.config.bridge).await {
-            tracing::warn!(%error, "allocations on the bridge may reach what listens on this host's 127.0.0.1");
+            tracing::warn!(%error, "cannot add the firewall rule that keeps bridge allocations from reaching this host's 127.0.0.1");
         }
     }
 
@@ -528,9 +528,9 @@ impl Networks {
                     continue;
                 }
                 match self.detach(id).await {
-                    Ok(()) => tracing::info!(id, "a network that nobody uses was taken down"),
+                    Ok(()) => tracing::info!(id, "removed an unused network"),
                     Err(reason) => {
-                        tracing::error!(id, reason, "a network that nobody uses is not taken down; trying again");
+                        tracing::error!(id, reason, "cannot remove an unused network; retrying");
                         is_clean = false;
                     }
                 }

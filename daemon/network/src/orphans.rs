@@ -39,7 +39,7 @@ impl Orphans {
                 }
             };
             if tokio::time::timeout(limit, ended).await.is_err() {
-                tracing::warn!(id, pid = pid.as_raw_pid(), "a CNI plugin of an earlier agent hangs, and is killed");
+                tracing::warn!(id, pid = pid.as_raw_pid(), "killing a hung CNI plugin left by a previous agent");
                 let _gone = rustix::process::kill_process_group(pid, Signal::KILL);
             }
         }

@@ -26,7 +26,7 @@ pub fn read(result: &Value) -> Result<Outcome, String> {
     let list = |key: &str| result[key].as_array().map(Vec::as_slice).unwrap_or_default();
     let (interfaces, addresses) = (list("interfaces"), list("ips"));
     if interfaces.len() > MOST || addresses.len() > MOST {
-        return Err(format!("it has more than {MOST} devices or addresses"));
+        return Err(format!("it lists more than {MOST} interfaces or addresses"));
     }
     // A device with a sandbox is in the namespace; the others are the host's.
     let inside = |interface: &Value| interface["sandbox"].as_str().is_some_and(|sandbox| !sandbox.is_empty());
@@ -39,7 +39,7 @@ pub fn read(result: &Value) -> Result<Outcome, String> {
     for address in addresses.iter().filter(|address| own(address)) {
         let text = address["address"].as_str().unwrap_or_default();
         let plain = text.split('/').next().unwrap_or_default();
-        let family = plain.parse::<IpAddr>().map_err(|_| format!("{text:?} is no address"))?;
+        let family = plain.parse::<IpAddr>().map_err(|_| format!("{text:?} is not an IP address"))?;
         let place = if family.is_ipv4() { &mut outcome.address } else { &mut outcome.address6 };
         if place.is_empty() {
             *place = family.to_string();
@@ -52,7 +52,7 @@ pub fn read(result: &Value) -> Result<Outcome, String> {
         }
     }
     if outcome.address.is_empty() && outcome.address6.is_empty() {
-        return Err("it gives the allocation no address".to_owned());
+        return Err("it assigns the allocation no address".to_owned());
     }
     outcome.dns = dns(&result["dns"]);
     Ok(outcome)

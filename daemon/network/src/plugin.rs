@@ -85,7 +85,7 @@ pub enum PluginError {
         limit: Duration,
     },
     /// It answers without end.
-    #[error("the CNI plugin {} was killed: its answer is longer than {LONGEST_ANSWER} bytes", program.display())]
+    #[error("the CNI plugin {} was killed: its output is longer than {LONGEST_ANSWER} bytes", program.display())]
     Endless {
         /// The program.
         program: PathBuf,
@@ -99,7 +99,7 @@ pub enum PluginError {
         message: String,
     },
     /// Its answer is none.
-    #[error("the CNI plugin {name:?} answered what is no result: {reason}")]
+    #[error("the CNI plugin {name:?} returned an invalid result: {reason}")]
     Nonsense {
         /// The plugin.
         name: String,

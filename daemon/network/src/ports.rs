@@ -33,7 +33,7 @@ impl std::fmt::Display for Holder {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match &self.process {
             Some((pid, name)) => write!(f, "process {pid} ({name}) listens on {}", self.address)?,
-            None => write!(f, "another program listens on {}", self.address)?,
+            None => write!(f, "another process listens on {}", self.address)?,
         }
         if self.protocol == Protocol::Udp {
             write!(f, " for UDP")?;

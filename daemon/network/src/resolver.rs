@@ -79,13 +79,13 @@ struct Table {
 
 #[derive(Debug, thiserror::Error)]
 enum InstallError {
-    #[error("the program nft was not found; install the package nftables")]
+    #[error("nft was not found; install the package nftables")]
     Missing(#[from] PluginError),
     #[error("cannot run nft: {0}")]
     Io(#[from] io::Error),
     #[error("nft rejected the rules (they need nftables 1.0 and Linux 5.12): {0}")]
     Rejected(String),
-    #[error("nft did not answer within {} s", INSTALL_TIMEOUT.as_secs())]
+    #[error("nft did not respond within {} s", INSTALL_TIMEOUT.as_secs())]
     Timeout,
 }
 
@@ -172,7 +172,8 @@ impl TaskResolver {
             Err(error) => {
                 if state.failed_at.replace(Instant::now()).is_none() {
                     tracing::warn!(
-                        "isolated tasks cannot resolve .consul and .nomad names: {error}. Set discovery.task_dns = false to do without"
+                        "isolated tasks cannot resolve .consul and .nomad names: {error}. Set discovery.task_dns = \
+                         false to disable this feature"
                     );
                 }
                 false

@@ -59,7 +59,7 @@ async fn main() -> anyhow::Result<()> {
         let _old = std::fs::remove_dir_all(&folder);
         let start = Instant::now();
         let (raft, _) = Raft::open(config(&folder, durability)).await?;
-        println!("{durability:?}: new folder opened in {:.1?}", start.elapsed());
+        println!("{durability:?}: new directory opened in {:.1?}", start.elapsed());
         for chunk in 0..1000 {
             raft.propose(upsert(chunk, 1024)).await?;
         }

@@ -32,7 +32,9 @@ use crate::wire::{self, AppendAnswer, Head, Refusal, Reply, SnapshotAsk, VoteAns
 /// A server that was heard so lately is alive.
 const ALIVE: Duration = Duration::from_secs(3);
 /// What a server is told that was alone when its folder was copied, and was not afterwards.
-const OLD_COPY: &str = "the data folder of this server is an old copy, of before it took in other servers, which go on without it: stop its agent, move DATA_DIR/server away, and start it with the configuration of the others; it joins them as a new server";
+const OLD_COPY: &str = "this server's data directory is an old copy from before other servers joined it, and they have continued \
+     without it: stop its agent, move DATA_DIR/server away, and start it with the configuration of the others; it \
+     then joins as a new server";
 
 /// Who was heard under which id.
 #[derive(Debug, Default)]
@@ -58,7 +60,7 @@ fn no<T>(why: Why, text: impl Into<String>) -> Reply<T> {
     Reply::No(Refusal { why, text: text.into() })
 }
 fn ended<T>(error: impl std::fmt::Display) -> Reply<T> {
-    no(Why::Away, format!("its consensus has ended: {error}"))
+    no(Why::Away, format!("Raft has stopped there: {error}"))
 }
 fn packed<T: Serialize>(reply: &Reply<T>) -> Result<Vec<u8>, RpcError> {
     Ok(encode(reply)?)
@@ -75,7 +77,8 @@ impl Raft {
         match method {
             Method::RaftAppend => {
                 let read = wire::read_append(request);
-                let (head, entries) = read.map_err(|reason| RpcError::Refused(format!("not an append: {reason}")))?;
+                let (head, entries) =
+                    read.map_err(|reason| RpcError::Refused(format!("invalid append request: {reason}")))?;
                 let core = match admit::<AppendAnswer>(shared, &head.head, Taking::Append) {
                     Ok(core) => core,
                     Err(refusal) => return packed(&refusal),
@@ -132,7 +135,7 @@ impl Raft {
                 packed(&incoming::piece(shared, &core, ask).await)
             }
             Method::RaftTransfer => packed(&word(shared, wire::read(request)?).await),
-            other => Err(RpcError::Refused(format!("{other} is no method of the raft room"))),
+            other => Err(RpcError::Refused(format!("{other} is not a Raft method"))),
         }
     }
 }
@@ -156,10 +159,10 @@ fn admit<T>(shared: &Shared, head: &Head, taking: Taking) -> Result<Arc<Core>, R
     match shared.refusal() {
         // A leader that appends to it has it among its members again.
         Some((Why::Removed, _)) if taking == Taking::Append => shared.wanted_again(),
-        Some((_, text)) => return Err(no(Why::Away, format!("it takes no part: {text}"))),
+        Some((_, text)) => return Err(no(Why::Away, format!("it is excluded from Raft: {text}"))),
         None if taking == Taking::Append && is_outlived(shared, &core, head) => {
             shared.refuse(Why::Lost, OLD_COPY);
-            return Err(no(Why::Away, format!("it takes no part: {OLD_COPY}")));
+            return Err(no(Why::Away, format!("it is excluded from Raft: {OLD_COPY}")));
         }
         None => {}
     }
@@ -224,11 +227,17 @@ fn contested(shared: &Shared, core: &Core, head: &Head) -> Option<Refusal> {
     let (id, here, there) = (head.from, &head.address, &known.address);
     let (why, text) = if silent < first.elapsed() {
         let text = format!(
-            "the id {id} of this server at {here} is also answered by a server at {there}: its data folder was copied; stop one of the two, clear the raft folder of the copy, and let it join as a server of its own"
+            "this server at {here} has the same id {id} as a server at {there}: its data directory was copied; stop \
+             one of the two, clear the raft directory of the copy, and let it join as a new server"
         );
         (Why::Cloned, text)
     } else {
-        (Why::Away, format!("server {id} was at {there} a moment ago: it counts at {here} once it is silent there"))
+        (
+            Why::Away,
+            format!(
+                "server {id} was at {there} a moment ago: it is accepted at {here} once the old address stops responding"
+            ),
+        )
     };
     Some(Refusal { why, text })
 }
@@ -246,7 +255,7 @@ fn removed(shared: &Shared, core: &Core, head: &Head) -> Option<String> {
         return None;
     }
     Some(format!(
-        "this server ({}, {}) was removed from the cluster with log entry {at}: it is taken in again, with what it has, when it joins",
+        "this server ({}, {}) was removed from the cluster at log entry {at}: it can join again with its current data",
         head.name, head.from
     ))
 }
@@ -263,7 +272,7 @@ async fn vote(shared: &Shared, method: Method, ask: VoteAsk) -> Reply<VoteAnswer
     // At the first election of a cluster every log but the candidate's is empty. Later an empty log is one that was lost, or
     // that of a newcomer: neither may decide what was committed.
     if core.log.is_empty() && last.is_some_and(|last| last.index > 1) {
-        return no(Why::Away, "its log is empty, so it votes for nobody: the leader fills it first");
+        return no(Why::Away, "its log is empty, so it does not vote until the leader has replicated to it");
     }
     let request = VoteRequest { vote: ask.vote.into(), last_log_id: last, leadership_transfer: ask.transfer };
     let answer =
@@ -292,7 +301,8 @@ async fn word(shared: &Shared, word: Word) -> Reply<WordAnswer> {
     match word {
         Word::Who { head } => {
             if core.is_some_and(|core| has_old_copy(&core, &head)) {
-                let old = || format!("{} has an old copy of its data folder, of before it took in others", head.name);
+                let old =
+                    || format!("{} has an old copy of its data directory, from before other servers joined", head.name);
                 answer.refused.get_or_insert_with(old);
             }
         }

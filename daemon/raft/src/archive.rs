@@ -158,7 +158,9 @@ impl<'a> Source<'a> {
             return Err(SnapshotError::TooLarge(Size(self.most)));
         }
         self.inner.read_exact(into).map_err(|error| match error.kind() {
-            io::ErrorKind::UnexpectedEof => SnapshotError::Damaged(format!("it is cut after byte {}", self.length)),
+            io::ErrorKind::UnexpectedEof => {
+                SnapshotError::Damaged(format!("it is truncated after byte {}", self.length))
+            }
             _ => SnapshotError::Io { what: "read the snapshot", source: error },
         })?;
         self.length += into.len() as u64;
@@ -190,7 +192,7 @@ impl<'a> Source<'a> {
         let mut head = vec![0; length];
         self.fill(&mut head)?;
         if crc32c::crc32c(&head) != crc {
-            return Err(SnapshotError::Damaged("its header does not have its checksum".to_owned()));
+            return Err(SnapshotError::Damaged("checksum mismatch in its header".to_owned()));
         }
         rmp_serde::from_slice(&head).map_err(|error| SnapshotError::Damaged(format!("its header: {error}")))
     }
@@ -208,10 +210,7 @@ impl<'a> Source<'a> {
         into.resize(length, 0);
         self.fill(into)?;
         if crc32c::crc32c(into) != crc {
-            return Err(SnapshotError::Damaged(format!(
-                "the chunk before byte {} does not have its checksum",
-                self.length
-            )));
+            return Err(SnapshotError::Damaged(format!("checksum mismatch in the chunk before byte {}", self.length)));
         }
         Ok(true)
     }
@@ -241,7 +240,7 @@ impl<'a> Source<'a> {
         self.fill(&mut bytes)?;
         let checksum = self.checksum;
         if u64::from_le_bytes(bytes) != length || self.number()? != checksum {
-            return Err(SnapshotError::Damaged("its checksum is not that of its content".to_owned()));
+            return Err(SnapshotError::Damaged("its checksum does not match its content".to_owned()));
         }
         Ok((self.length, checksum))
     }

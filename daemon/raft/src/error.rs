@@ -25,7 +25,7 @@ pub enum OpenError {
         source: io::Error,
     },
     /// Another process has it.
-    #[error("data folder {path} is in use by pid {pid}: stop that process, or give this agent another data_dir")]
+    #[error("data directory {path} is in use by pid {pid}: stop that process, or give this agent another data_dir")]
     InUse {
         /// The folder.
         path: PathBuf,
@@ -34,7 +34,8 @@ pub enum OpenError {
     },
     /// Another release made it.
     #[error(
-        "data folder {path} has format {found}, this release reads format {known}: run the release that wrote it, or give this agent another data_dir"
+        "data directory {path} has format {found}, this release reads format {known}: run the release that wrote \
+         it, or give this agent another data_dir"
     )]
     Version {
         /// The folder.
@@ -45,7 +46,7 @@ pub enum OpenError {
         known: u64,
     },
     /// The version file is not one.
-    #[error("{path} is damaged: {reason}; restore it from a backup of this server's data folder")]
+    #[error("{path} is damaged: {reason}; restore it from a backup of this server's data directory")]
     Folder {
         /// The file.
         path: PathBuf,
@@ -93,7 +94,8 @@ pub enum OpenError {
     },
     /// The log of a server that was a member is empty.
     #[error(
-        "the log in {path} is empty, but this server had entries: the disk was lost; restore the folder from a backup of this server, or remove all of {path} to begin anew"
+        "the log in {path} is empty, but this server had entries: the disk was lost; restore the directory from a \
+         backup of this server, or remove all of {path} to start with empty state"
     )]
     Emptied {
         /// The folder.
@@ -111,7 +113,7 @@ pub enum OpenError {
     #[error("{0}")]
     Halted(Arc<str>),
     /// openraft did not start.
-    #[error("the consensus does not start: {}", nomadd_text::without_errno(.0))]
+    #[error("cannot start Raft: {}", nomadd_text::without_errno(.0))]
     Start(String),
 }
 
@@ -125,18 +127,19 @@ pub enum MembershipError {
         leader: Option<Leader>,
     },
     /// A change is under way.
-    #[error("another change of the servers is under way: try again in a moment")]
+    #[error("another membership change is in progress: try again in a moment")]
     Busy,
     /// A cluster exists already, with other servers.
     #[error(
-        "this server is in a cluster already, with {servers}: it cannot begin another one; does bootstrap_expect differ between servers?"
+        "this server is already in a cluster with {servers} and cannot bootstrap another; does bootstrap_expect \
+         differ between servers?"
     )]
     Bootstrapped {
         /// Its servers.
         servers: String,
     },
     /// The list does not name this server, or names one twice.
-    #[error("a cluster cannot begin with these servers: {reason}")]
+    #[error("cannot bootstrap a cluster with these servers: {reason}")]
     List {
         /// What is wrong with it.
         reason: String,
@@ -163,7 +166,8 @@ pub enum MembershipError {
     },
     /// The same id is alive at two addresses.
     #[error(
-        "the id {id} is answered at {first} and at {second}: a data folder was copied; stop one of the two, clear the raft folder of the copy, and let it join as a server of its own"
+        "the servers at {first} and {second} both have the id {id}: a data directory was copied; stop one of the \
+         two, clear the raft directory of the copy, and let it join as a new server"
     )]
     Cloned {
         /// The id.
@@ -184,7 +188,7 @@ pub enum MembershipError {
         id: ServerId,
     },
     /// The server takes no part.
-    #[error("server {name} takes no part: {reason}")]
+    #[error("server {name} is excluded from Raft: {reason}")]
     Refused {
         /// Its name.
         name: String,
@@ -202,14 +206,15 @@ pub enum MembershipError {
         reason: String,
     },
     /// The cluster would be without a voter.
-    #[error("{id} is the only voter: the cluster would be without one")]
+    #[error("{id} is the only voter: a cluster needs at least one")]
     LastVoter {
         /// The id.
         id: ServerId,
     },
     /// Those that are left would have no majority.
     #[error(
-        "{name} is needed for the majority while the leader does not hear {silent}: remove first whoever will not come back (operator raft remove-peer), or wait until the others are back"
+        "{name} is needed for quorum while the leader cannot reach {silent}: first remove the servers that will not \
+         return (operator raft remove-peer), or wait until they are back"
     )]
     Needed {
         /// The name of the one that was to go.
@@ -218,7 +223,7 @@ pub enum MembershipError {
         silent: String,
     },
     /// Leadership did not move.
-    #[error("leadership did not move to {to} in time: {reason}")]
+    #[error("the leadership transfer to {to} timed out: {reason}")]
     NotMoved {
         /// To whom, by name.
         to: String,
@@ -226,9 +231,7 @@ pub enum MembershipError {
         reason: &'static str,
     },
     /// It may or may not have happened.
-    #[error(
-        "the leader changed meanwhile: whether the change of servers was kept is not known; look before repeating it"
-    )]
+    #[error("leadership was lost; the membership change may have been committed, so check before retrying")]
     Uncertain,
     /// It cannot be written.
     #[error(transparent)]
@@ -254,11 +257,12 @@ pub enum ProposeError {
         leader: Option<Leader>,
     },
     /// This server leads, but no majority has answered it for a moment.
-    #[error("a majority of the servers has not answered the leader for a moment, and nothing was written: try again")]
+    #[error("the leader briefly lost contact with a quorum of servers, and nothing was written: try again")]
     NoMajority,
     /// Too little room.
     #[error(
-        "no space to write to {path}: {free} free, {needed} needed; free some space on that file system, then it goes on by itself"
+        "no space to write to {path}: {free} free, {needed} needed; free some space on that file system, and writes \
+         resume automatically"
     )]
     DiskFull {
         /// The data folder.
@@ -270,7 +274,7 @@ pub enum ProposeError {
     },
     /// The log cannot be written; the room is being opened again.
     #[error(
-        "the log cannot be written ({}): whether this write was kept is not known; reads go on, and writes do once the disk answers",
+        "the log cannot be written ({}): this write may or may not have been committed; reads continue, and writes resume when the disk recovers",
         nomadd_text::without_errno(reason)
     )]
     Storage {
@@ -278,10 +282,10 @@ pub enum ProposeError {
         reason: Arc<str>,
     },
     /// Leadership changed under way.
-    #[error("the leader changed while this was written: it may or may not have been kept; look before repeating it")]
+    #[error("leadership was lost; the write may have been committed, so check before retrying")]
     Uncertain,
     /// The command is too large for one entry.
-    #[error("the command has {size}, an entry of the log at most {most}: split it")]
+    #[error("the command is {size}, but a log entry can hold at most {most}: split it")]
     TooLarge {
         /// Its size.
         size: Size,
@@ -308,7 +312,7 @@ pub enum ProposeError {
         reason: Arc<str>,
     },
     /// The room was shut down.
-    #[error("this server is shutting down: ask another one, or try again when it is back")]
+    #[error("this server is shutting down: use another server, or try again when it is back")]
     Stopped,
 }
 
@@ -324,7 +328,7 @@ pub enum SnapshotError {
         source: io::Error,
     },
     /// It is not a snapshot.
-    #[error("this is not a snapshot of nomadd: it does not begin as one")]
+    #[error("this is not a snapshot of nomadd: its header is not recognized")]
     Foreign,
     /// Another release made it.
     #[error("the snapshot has format {found}, this release reads {known}: use the release that wrote it")]
@@ -336,7 +340,8 @@ pub enum SnapshotError {
     },
     /// A newer release made it.
     #[error(
-        "the snapshot is of a cluster that uses command set {found}, and only sets up to {known} can be used here: run the release that wrote it on every server"
+        "the snapshot comes from a cluster that uses command set {found}, and only sets up to {known} can be used \
+         here: run the release that wrote it on every server"
     )]
     Newer {
         /// The set that the cluster of the snapshot uses.
@@ -357,7 +362,7 @@ pub enum SnapshotError {
     #[error("{0}")]
     Rejected(String),
     /// Another one is being restored.
-    #[error("a snapshot is being restored, and half of it is not worth keeping: try again when that has ended")]
+    #[error("a snapshot is being restored: try again when the restore has finished")]
     Restoring,
     /// This server cannot take it now.
     #[error(transparent)]

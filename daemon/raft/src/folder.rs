@@ -62,10 +62,10 @@ fn failed(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> OpenErro
 impl Folder {
     /// Opens a folder, or makes one for the server `fresh`.
     pub(crate) fn open(disk: &dyn Disk, path: &Path, fresh: ServerId, alone: Alone) -> Result<Self, OpenError> {
-        disk.create_folder(path).map_err(failed("create data folder", path))?;
+        disk.create_folder(path).map_err(failed("create data directory", path))?;
         let lock = (alone == Alone::Lock).then(|| lock(path)).transpose()?;
         let version = path.join("version.json");
-        let names = disk.list(path).map_err(failed("read data folder", path))?;
+        let names = disk.list(path).map_err(failed("read data directory", path))?;
         let server = if names.iter().any(|name| name == "version.json") {
             let file = disk.open(&version, Open::Read).map_err(failed("open", &version))?;
             let bytes = read_all(&*file).map_err(failed("read", &version))?;
@@ -74,7 +74,7 @@ impl Folder {
                 serde_json::from_slice(&bytes).map_err(|error| damaged(error.to_string()))?;
             let format = content.get("format").and_then(serde_json::Value::as_u64);
             match format {
-                None => return Err(damaged("it names no format".to_owned())),
+                None => return Err(damaged("it has no format field".to_owned())),
                 Some(FORMAT) => {}
                 Some(found) => return Err(OpenError::Version { path: path.to_owned(), found, known: FORMAT }),
             }
@@ -82,7 +82,7 @@ impl Folder {
             content.server
         } else {
             if names.iter().any(|name| name == "log" || name == "snapshots") {
-                let reason = "it is missing, but log or snapshots are there".to_owned();
+                let reason = "it is missing, but the log or snapshots exist".to_owned();
                 return Err(OpenError::Folder { path: version, reason });
             }
             let content = VersionFile { format: FORMAT, server: fresh };
@@ -120,7 +120,9 @@ pub(crate) fn begin_anew(inside: &Path) -> String {
     let is_part = |folder: &&Path| folder.ends_with("log") || folder.ends_with("snapshots");
     let raft = inside.ancestors().find(is_part).and_then(Path::parent).unwrap_or(inside);
     format!(
-        "if the other servers have a leader, stop this agent, move {} away and start it again with the address of one of them in server_join: it joins them as a new server and gets everything from them; restore a snapshot only if this was the only server, as that replaces the state of all",
+        "if the other servers have a leader, stop this agent, move {} away and start it again with the address of \
+         one of them in server_join: it joins as a new server and replicates their state; restore a snapshot only if \
+         this was the only server, because a restore replaces the state of all servers",
         raft.display()
     )
 }

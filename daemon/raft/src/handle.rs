@@ -145,7 +145,7 @@ impl Raft {
                 };
                 let room = prompt::seeded(runtime.seeds.clone(), room.run(ready));
                 runtime.tasks.spawn(TaskKind::Background, room);
-                let ended = |_| OpenError::Start("the room was cancelled".to_owned());
+                let ended = |_| OpenError::Start("the Raft task was cancelled".to_owned());
                 let recovered = started.await.map_err(ended)??;
                 let inner = Inner { shared, space, under_way, limits, commands, runtime, orders, restoring };
                 return Ok((Self(Arc::new(inner)), recovered));
@@ -157,7 +157,7 @@ impl Raft {
             });
             let failed = |what: &'static str, source| OpenError::Io { what, path: folder.clone(), source };
             drop(thread.map_err(|source| failed("start the raft thread for", source))?);
-            let gone = || failed("open", std::io::Error::other("the raft thread ended in an unforeseen way"));
+            let gone = || failed("open", std::io::Error::other("the raft thread exited unexpectedly"));
             let shared = opened.await.map_err(|_| gone())??;
             let recovered = started.await.map_err(|_| gone())??;
             // The thread's end is the room's; only one that nobody ordered is a failure of the agent.
@@ -417,7 +417,7 @@ impl Raft {
 fn ended(shared: &Shared) -> ProposeError {
     let Some(core) = shared.core.load_full() else { return ProposeError::clone(&shared.trouble.load()) };
     let reason = core.log.failed().borrow().clone();
-    ProposeError::Storage { reason: reason.unwrap_or_else(|| "the consensus has ended".into()) }
+    ProposeError::Storage { reason: reason.unwrap_or_else(|| "Raft has stopped".into()) }
 }
 
 fn not_leader(forward: ForwardToLeader<Types>) -> ProposeError {
@@ -441,7 +441,7 @@ fn run(
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(source) => {
-            let (what, path) = ("start the raft room for", config.folder);
+            let (what, path) = ("start the Raft runtime for", config.folder);
             return drop(made.send(Err(OpenError::Io { what, path, source })));
         }
     };

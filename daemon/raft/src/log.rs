@@ -262,7 +262,7 @@ impl Log {
     async fn ask_and_wait(&self, request: impl FnOnce(oneshot::Sender<io::Result<()>>) -> Request) -> io::Result<()> {
         let (done, told) = oneshot::channel();
         self.ask(request(done));
-        told.await.unwrap_or_else(|_| Err(io::Error::other("the log's writer has ended")))
+        told.await.unwrap_or_else(|_| Err(io::Error::other("the log writer has exited")))
     }
 
     /// The entries of a range, as far as they are there.
@@ -275,9 +275,10 @@ impl Log {
             let start = range.start.max(view.first);
             for index in start..end.min(view.held_from) {
                 let place = usize::try_from(index - view.first).unwrap_or(usize::MAX);
-                let position = view.positions.get(place).ok_or_else(|| {
-                    io::Error::new(io::ErrorKind::NotFound, format!("log entry {index} is not there"))
-                })?;
+                let position = view
+                    .positions
+                    .get(place)
+                    .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, format!("log entry {index} is missing")))?;
                 wanted.push((index, *position));
             }
             for index in start.max(view.held_from)..end {
@@ -322,10 +323,10 @@ fn read_one(file: &Readable, index: u64, position: Position, bytes: &[u8]) -> io
     };
     let record = frame::record(bytes, file.salt)
         .filter(|record| record.kind == record::ENTRY)
-        .ok_or_else(|| damaged(format!("entry {index} does not have its checksum")))?;
+        .ok_or_else(|| damaged(format!("checksum mismatch in entry {index}")))?;
     let entry = record::read_entry(record.body(bytes)).map_err(damaged)?;
     if entry.log_id.index != index {
-        return Err(damaged(format!("entry {} stands where entry {index} belongs", entry.log_id.index)));
+        return Err(damaged(format!("found entry {} instead of entry {index}", entry.log_id.index)));
     }
     Ok(entry)
 }

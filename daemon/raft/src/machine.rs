@@ -187,13 +187,17 @@ impl Machine {
 
     async fn ask(&self, work: impl FnOnce(oneshot::Sender<io::Result<()>>) -> Work) -> io::Result<()> {
         let (done, told) = oneshot::channel();
-        let gone = || io::Error::other("the apply thread has ended");
+        let gone = || io::Error::other("the apply thread has exited");
         match &self.work {
             Worker::Queue(queue) => queue.send(work(done)).map_err(|_| gone())?,
             Worker::Here(thread) => thread.lock().unwrap_or_else(PoisonError::into_inner).one(work(done)),
         }
         told.await.map_err(|_| {
-            let _first = self.published.halted.set("applying a log entry failed in an unforeseen way: this is a bug of nomadd; keep the data folder and report it".into());
+            let _first = self.published.halted.set(
+                "applying a log entry failed unexpectedly: this is a bug in nomadd; keep the data directory and \
+                 report it"
+                    .into(),
+            );
             gone()
         })?
     }

@@ -134,7 +134,7 @@ impl Raft {
                 return Err(MembershipError::Unreachable {
                     name: peer.server.name.clone(),
                     address: peer.server.address.clone(),
-                    reason: "it was not heard lately, and a voter that is away endangers the majority".to_owned(),
+                    reason: "it has not responded recently, and an unreachable voter puts quorum at risk".to_owned(),
                 });
             }
         }
@@ -165,7 +165,7 @@ impl Raft {
         }
         if id != self.id() {
             let text = format!(
-                "this server ({}, {id}) was removed from the cluster: it is taken in again, with what it has, when it joins",
+                "this server ({}, {id}) was removed from the cluster: it can join again with its current data",
                 member.server.name
             );
             self.peer(id, &member.server).tell(Refusal { why: Why::Removed, text }).await;
@@ -232,7 +232,7 @@ impl Raft {
                 Some(to) => to,
                 None => successor(&metrics, self.id()).ok_or(MembershipError::NotMoved {
                     to: "another server".to_owned(),
-                    reason: "no other voter was heard lately",
+                    reason: "no other voter has responded recently",
                 })?,
             };
             if !metrics.membership_config.voter_ids().any(|id| id == to) {
@@ -369,7 +369,7 @@ impl Raft {
                         return Err(MembershipError::Busy);
                     }
                     other => {
-                        tracing::warn!(error = %other, "the servers of the cluster were not changed");
+                        tracing::warn!(error = %other, "the Raft membership change failed");
                         return Err(MembershipError::Uncertain);
                     }
                 }
@@ -416,7 +416,7 @@ impl Raft {
         }
     }
     fn gone(&self) -> MembershipError {
-        let reason: Arc<str> = "the consensus has ended".into();
+        let reason: Arc<str> = "Raft has stopped".into();
         MembershipError::Refuse(self.core().err().unwrap_or(ProposeError::Storage { reason }))
     }
 }

@@ -62,7 +62,7 @@ pub(crate) enum NoAnswer {
         address: String,
     },
     /// The call failed.
-    #[error("server {name} ({id}) was not reached")]
+    #[error("cannot reach server {name} ({id})")]
     Rpc {
         /// Whom.
         id: ServerId,
@@ -72,7 +72,7 @@ pub(crate) enum NoAnswer {
         source: RpcError,
     },
     /// No answer in time.
-    #[error("server {name} ({id}) did not answer in time")]
+    #[error("server {name} ({id}) did not respond in time")]
     Late {
         /// Whom.
         id: ServerId,
@@ -91,7 +91,9 @@ pub(crate) enum NoAnswer {
     },
     /// Its log lost what it had acknowledged.
     #[error(
-        "server {name} ({id}) has lost log entries that it had acknowledged: its disk was lost or an old copy was put in its place; remove it from the cluster (operator raft remove-peer), stop its agent, move DATA_DIR/server/raft away there, and start it with the address of another server in server_join: it joins as a new server"
+        "server {name} ({id}) has lost log entries that it had acknowledged: its disk was lost or replaced by an \
+         old copy; remove it from the cluster (operator raft remove-peer), stop its agent, move DATA_DIR/server/raft \
+         away there, and start it with the address of another server in server_join: it joins as a new server"
     )]
     Reverted {
         /// Whom.
@@ -185,12 +187,15 @@ impl Peer {
             AppendAnswer::Conflict => {
                 let Some(previous) = prev_log_id else {
                     // Nothing comes before the first entry, so nothing can conflict with it.
-                    return Err(failed(RpcError::Refused("it answered a conflict before the first entry".into())));
+                    return Err(failed(RpcError::Refused("it reported a conflict before the first entry".into())));
                 };
                 if Some(previous) <= had {
                     let error = NoAnswer::Reverted { id: self.id, name: self.server().name };
-                    tracing::error!(%error, "a server must not take part");
-                    let text = "this server's log has lost entries that it had acknowledged: its disk was lost, or an old copy of its data folder was put in place; remove it from the cluster (operator raft remove-peer), stop its agent, move DATA_DIR/server/raft away, and start it with the address of another server in server_join: it joins as a new server";
+                    tracing::error!(%error, "excluding a server from Raft");
+                    let text = "this server's log has lost entries that it had acknowledged: its disk was lost, or its \
+                         data directory was replaced by an old copy; remove it from the cluster (operator raft \
+                         remove-peer), stop its agent, move DATA_DIR/server/raft away, and start it with the address \
+                         of another server in server_join: it joins as a new server";
                     self.tell(Refusal { why: Why::Lost, text: text.to_owned() }).await;
                     return Err(error.rpc());
                 }
@@ -236,7 +241,7 @@ impl Peer {
     pub(crate) async fn tell(&self, refusal: Refusal) {
         let word = Word::Out { head: self.shared.head(self.id), refusal };
         if let Err(error) = self.say(&word, Duration::from_secs(2)).await {
-            tracing::debug!(error = &error as &dyn std::error::Error, "it did not hear why it must not take part");
+            tracing::debug!(error = &error as &dyn std::error::Error, "cannot notify a server that it is excluded");
         }
     }
 }
@@ -320,7 +325,7 @@ impl RaftNetworkV2<Types> for Peer {
         Ok(match answer.reason {
             None => Ok(()),
             Some(reason) => {
-                tracing::warn!(%reason, server = %answer.name, "the leader could not hand over");
+                tracing::warn!(%reason, server = %answer.name, "the leadership transfer failed");
                 let actual: Option<LogId> = wire::plain_id(answer.last);
                 Err(TransferLeaderError::LogNotFlushed { expected: request.last_log_id().copied(), actual })
             }

@@ -39,12 +39,13 @@ fn read(bytes: &[u8], me: ServerId) -> Result<BTreeMap<ServerId, (String, bool)>
     let text = nomadd_text::decode(bytes).map_err(|error| error.to_string())?;
     let listed: Vec<Listed> = serde_json::from_str(&text).map_err(|error| {
         format!(
-            "{error}; it is a list like [{{\"id\": \"SERVER-ID\", \"address\": \"HOST:PORT\", \"non_voter\": false}}]"
+            "{error}; expected a list like [{{\"id\": \"SERVER-ID\", \"address\": \"HOST:PORT\", \"non_voter\": \
+             false}}]"
         )
     })?;
     let mut servers = BTreeMap::new();
     for Listed { id, address, non_voter } in listed {
-        let parsed = id.parse().map_err(|_| format!("{id:?} is no server id"))?;
+        let parsed = id.parse().map_err(|_| format!("{id:?} is not a server id"))?;
         if !address.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok()) {
             return Err(format!("{address:?} is not HOST:PORT"));
         }
@@ -117,7 +118,7 @@ pub(crate) fn recover(
     last: Option<LogId>,
     known: &Membership,
 ) -> Result<Option<(Override, News)>, OpenError> {
-    let names = disk.list(folder.path()).map_err(failed("read data folder", folder.path()))?;
+    let names = disk.list(folder.path()).map_err(failed("read data directory", folder.path()))?;
     let is_there = |name: &str| names.iter().any(|found| found == name);
     let kept = folder.path().join(KEPT);
     if !is_there(FILE) {
@@ -175,8 +176,8 @@ mod tests {
             let error = read(text.as_bytes(), id).unwrap_err();
             assert!(error.contains(expected), "{text}: {error}");
         };
-        check("{}", "it is a list like");
-        check(r#"[{"id":"x","address":"h:1"}]"#, "is no server id");
+        check("{}", "expected a list like");
+        check(r#"[{"id":"x","address":"h:1"}]"#, "is not a server id");
         check(&format!(r#"[{{"id":"{id}","address":"host"}}]"#), "is not HOST:PORT");
         check(&format!(r#"[{{"id":"{id}","address":"h:1","non_voter":true}}]"#), "names no voter");
         check(&format!(r#"[{{"id":"{id}","address":"h:1"}},{{"id":"{id}","address":"h:2"}}]"#), "twice");

@@ -96,7 +96,7 @@ impl Spool {
         if self.under_way.take().is_some()
             && let Err(error) = self.disk.remove(&self.path)
         {
-            tracing::warn!(%error, path = %self.path.display(), "cannot remove what a restore left");
+            tracing::warn!(%error, path = %self.path.display(), "cannot remove the temporary file of a restore");
         }
     }
 
@@ -118,7 +118,9 @@ impl Spool {
     fn add(&mut self, piece: Piece, prepared: impl FnOnce(u64) -> Option<State>) -> Result<Taken, Fault> {
         let failed = |error: io::Error| {
             let path = self.path.display();
-            Fault::Disk(format!("a restore cannot be gathered in {path}: {error}; free some space on that file system"))
+            Fault::Disk(format!(
+                "cannot write the snapshot being restored to {path}: {error}; free some space on that file system"
+            ))
         };
         if piece.offset == 0 && !piece.data.0.is_empty() {
             let file = self.disk.open(&self.path, Open::Create).map_err(failed)?;

@@ -171,7 +171,7 @@ impl Room {
                     };
                 }
                 Event::Failed(reason) => {
-                    tracing::error!(%reason, "the log cannot be written: starting again from the disk");
+                    tracing::error!(%reason, "the log cannot be written: reopening it");
                     if let Some(up) = running.take() {
                         self.fail(reason);
                         self.stop(up).await;
@@ -190,10 +190,7 @@ impl Room {
                             backoff.reset();
                         }
                         Err(error) => {
-                            tracing::error!(
-                                error = &error as &dyn std::error::Error,
-                                "cannot start again from the disk"
-                            );
+                            tracing::error!(error = &error as &dyn std::error::Error, "cannot reopen the log");
                             self.fail(error_chain(&error).into());
                         }
                     }
@@ -225,7 +222,7 @@ impl Room {
                 changed = metrics.changed() => if changed.is_err() {
                     let reason = match self.shared.published.halted.get() {
                         Some(reason) => Arc::clone(reason),
-                        None => "the consensus has ended".into(),
+                        None => "Raft has stopped".into(),
                     };
                     return Event::Failed(reason);
                 },
@@ -278,7 +275,7 @@ impl Room {
 /// Resolves with the reason once the log is broken, also when it was before.
 async fn broken(failed: &mut watch::Receiver<Option<Arc<str>>>) -> Arc<str> {
     let reason = failed.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone());
-    reason.unwrap_or_else(|| "the writer has ended".into())
+    reason.unwrap_or_else(|| "the log writer has exited".into())
 }
 
 enum Event {

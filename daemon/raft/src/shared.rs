@@ -155,9 +155,9 @@ impl Shared {
         });
         if news && why == Why::Removed {
             // Whoever leaves in order is removed, too.
-            tracing::info!(reason = text, "this server takes no part in the consensus");
+            tracing::info!(reason = text, "this server is excluded from Raft");
         } else if news {
-            tracing::error!(reason = text, "this server takes no part in the consensus");
+            tracing::error!(reason = text, "this server is excluded from Raft");
         }
         self.elect_only_if_wanted();
     }
@@ -171,7 +171,7 @@ impl Shared {
             removed
         });
         if news {
-            tracing::info!("this server is a member of the cluster now and takes part in the consensus");
+            tracing::info!("this server is now a member of the Raft cluster");
             self.elect_only_if_wanted();
         }
     }

@@ -94,7 +94,7 @@ impl Snapshots {
             let unusable = |source| {
                 let next = match sound {
                     Some(before) => format!("remove it, and the server starts from {before}"),
-                    None => format!("put a sound copy in its place; or, {}", begin_anew(folder)),
+                    None => format!("replace it with an intact copy; or, {}", begin_anew(folder)),
                 };
                 OpenError::Snapshot { path: path.clone(), next, source }
             };
@@ -121,7 +121,7 @@ impl Snapshots {
                         tracing::warn!(
                             error = &error as &dyn std::error::Error,
                             path = %path.display(),
-                            "an older snapshot is damaged: the next one takes its place"
+                            "an older snapshot is damaged: the next snapshot will replace it"
                         );
                         // Until then it counts as the oldest, and the log is kept.
                         SnapshotMeta { last_log_id: None, last_membership: StoredMembership::default() }

@@ -107,7 +107,7 @@ impl Space {
                 Ok(found) => free = found,
                 Err(error) => {
                     // A file system that cannot answer is found out by the write itself.
-                    tracing::warn!(%error, path = %self.path.display(), "cannot tell the free space");
+                    tracing::warn!(%error, path = %self.path.display(), "cannot determine the free disk space");
                     free = u64::MAX;
                 }
             }

@@ -232,7 +232,7 @@ pub(crate) fn write_append(head: &AppendHead, entries: &[Entry]) -> Result<Vec<u
 
 /// Reads an append; the reason when it is none.
 pub(crate) fn read_append(request: &[u8]) -> Result<(AppendHead, Vec<Entry>), String> {
-    let cut = || "the append is cut".to_owned();
+    let cut = || "the append request is truncated".to_owned();
     let (length, rest) = request.split_first_chunk::<4>().ok_or_else(cut)?;
     let (head, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize).ok_or_else(cut)?;
     let head: AppendHead = decode(head).map_err(|error| error.to_string())?;

@@ -17,13 +17,13 @@ pub enum CodecError {
         size: usize,
     },
     /// Another format, or nothing at all.
-    #[error("the message has {}; this agent speaks format 1: is the other side of another version?", .found.map_or_else(|| "no format".to_owned(), |byte| format!("format {byte}")))]
+    #[error("the message has {}, but this agent supports format 1: does the peer run another version?", .found.map_or_else(|| "no format".to_owned(), |byte| format!("format {byte}")))]
     Format {
         /// The first byte.
         found: Option<u8>,
     },
     /// It claims to hold more than it can.
-    #[error("the message has {size} bytes and holds too many empty objects: nobody sends such a one")]
+    #[error("the message of {size} bytes was rejected: it contains too many empty objects")]
     Hollow {
         /// Its size in bytes.
         size: usize,
@@ -173,7 +173,7 @@ mod tests {
     #[test]
     fn another_format_is_told() {
         let error = decode::<NodeOrder>(&[2, 0xc0]).unwrap_err();
-        assert!(error.to_string().contains("has format 2; this agent speaks format 1"), "{error}");
+        assert!(error.to_string().contains("has format 2, but this agent supports format 1"), "{error}");
     }
 
     #[test]

@@ -15,7 +15,7 @@ pub enum RpcError {
         address: String,
     },
     /// The host does not answer at all.
-    #[error("{address} does not answer")]
+    #[error("{address} does not respond")]
     Silent {
         /// `HOST:PORT`.
         address: String,
@@ -29,7 +29,7 @@ pub enum RpcError {
         reason: String,
     },
     /// No answer in time over a living connection; whether the call had an effect is not known.
-    #[error("{address} did not answer in time")]
+    #[error("{address} did not respond in time")]
     Deadline {
         /// `HOST:PORT`.
         address: String,

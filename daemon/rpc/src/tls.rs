@@ -62,7 +62,7 @@ impl Tls {
         let is_good = checked.is_ok();
         match checked {
             Err(error) if self.is_good.load(Ordering::Acquire) => return Err(error),
-            Err(error) => tracing::warn!("other agents will refuse this one: {error}"),
+            Err(error) => tracing::warn!("other agents will reject this agent's certificate: {error}"),
             Ok(()) => {}
         }
         let (loaded, roots) = load(files, material, self.own.check_name)?;

@@ -10,8 +10,8 @@ pub fn missing(folder: &Path) -> Option<String> {
     let place = first_missing(folder, &read("/etc/fstab")?, &read("/proc/self/mountinfo")?)?;
     let place = place.display();
     Some(format!(
-        "nothing is mounted at {place}, for which /etc/fstab has a file system: mount it, or add noauto to its options \
-         there to do without it"
+        "nothing is mounted at {place}, although /etc/fstab lists a file system there: mount it, or add noauto to \
+         its options to run without it"
     ))
 }
 

@@ -10,7 +10,7 @@ pub struct Pool(Option<Arc<Semaphore>>);
 
 /// The computation panicked or the process is going down.
 #[derive(Debug, thiserror::Error)]
-#[error("the computation did not finish: it panicked, or the agent is shutting down")]
+#[error("the blocking operation did not finish: it panicked, or the agent is shutting down")]
 pub struct Unfinished;
 
 impl Pool {

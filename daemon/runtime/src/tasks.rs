@@ -129,7 +129,7 @@ impl Tasks {
             let output = token.run_until_cancelled(future).await;
             std::mem::forget(guard);
             if output.is_some() && kind.end() == End::Fatal {
-                tracing::error!(?kind, "a task that the agent needs has ended");
+                tracing::error!(?kind, "a critical task exited");
                 fatal.cancel();
             }
             output
@@ -146,7 +146,7 @@ impl Tasks {
         let (fatal, future) = (self.fatal.clone(), Box::pin(future));
         self.spawn(kind, async move {
             let exit = run_to_exit(future).await;
-            tracing::error!(name, ?exit, "a loop that the agent needs has ended");
+            tracing::error!(name, ?exit, "a critical loop exited");
             fatal.cancel();
         });
     }
@@ -163,7 +163,7 @@ impl Tasks {
                 let exit = run_to_exit(future).await;
                 // A loop whose input closes during shutdown is cancelled within this pause, and logs nothing.
                 backoff.sleep().await;
-                tracing::error!(name, ?exit, "a background loop has ended unexpectedly and is restarted");
+                tracing::error!(name, ?exit, "a background loop exited unexpectedly; restarting it");
             }
         });
     }

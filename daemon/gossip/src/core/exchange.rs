@@ -57,7 +57,7 @@ impl Core {
         }
         if !from.is_sound() {
             self.dropped.malformed += 1;
-            return Response::Refused { reason: "name, address or generation do not do".into() };
+            return Response::Refused { reason: "invalid name, address or generation".into() };
         }
         if from == self.identity {
             return Response::Entries { entries: vec![self.own_entry()] };
@@ -142,7 +142,7 @@ impl Core {
                 Answered::Conflict { holder }
             }
             Response::Conflict { .. } | Response::Keyring { .. } => {
-                Answered::Refused("it answered something else than was asked".into())
+                Answered::Refused("it sent an unexpected response".into())
             }
             Response::Refused { reason } => {
                 tracing::debug!(?why, reason, "a member refused an exchange");

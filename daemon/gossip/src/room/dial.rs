@@ -53,7 +53,7 @@ async fn bounded<T>(
     match timeout(bound, work).await {
         Ok(done) => done,
         Err(_) => {
-            Err(JoinError::Unreachable { address, reason: format!("no answer within {} s", bound.as_secs_f64()) })
+            Err(JoinError::Unreachable { address, reason: format!("no response within {} s", bound.as_secs_f64()) })
         }
     }
 }

@@ -76,13 +76,15 @@ pub async fn rejoin(room: Arc<Room>, peers: Vec<SocketAddr>) {
         for peer in &peers {
             match one(&room, *peer).await {
                 Ok(count) if count > 0 => {
-                    tracing::info!(%peer, "joined the gossip pool of the last run again");
+                    tracing::info!(%peer, "rejoined the previous gossip pool");
                     return;
                 }
                 Err(JoinError::Stopped) => return,
-                Err(error @ JoinError::Conflict { .. }) => tracing::warn!(%error, "not joined again"),
+                Err(error @ JoinError::Conflict { .. }) => {
+                    tracing::warn!(%error, "cannot rejoin the previous gossip pool")
+                }
                 Ok(_) => {}
-                Err(error) => tracing::debug!(%peer, %error, "a member of the last run is not reached"),
+                Err(error) => tracing::debug!(%peer, %error, "cannot reach a previous gossip peer"),
             }
         }
         backoff.sleep().await;
@@ -96,7 +98,7 @@ pub async fn rejoin(room: Arc<Room>, peers: Vec<SocketAddr>) {
 async fn resolve(text: &str, port: u16) -> Result<Vec<SocketAddr>, JoinError> {
     // What else is there may be the keys of an account: it goes neither to a name server nor into an error.
     if let Some(provider) = text.split_whitespace().find(|word| word.starts_with("provider=")) {
-        let reason = "this build does not ask clouds for addresses; name the servers".to_owned();
+        let reason = "cloud auto-join is not supported; list the servers' addresses".to_owned();
         return Err(JoinError::Resolve { text: provider.to_owned(), reason });
     }
     let failed = |reason: &str| JoinError::Resolve { text: text.to_owned(), reason: reason.to_owned() };
@@ -104,8 +106,7 @@ async fn resolve(text: &str, port: u16) -> Result<Vec<SocketAddr>, JoinError> {
     if let Ok(ip) = host.parse::<IpAddr>() {
         return Ok(vec![SocketAddr::new(ip, port)]);
     }
-    let found =
-        timeout(RESOLVE, lookup_host((host, port))).await.map_err(|_| failed("the resolver does not answer"))?;
+    let found = timeout(RESOLVE, lookup_host((host, port))).await.map_err(|_| failed("the DNS lookup timed out"))?;
     let mut addresses: Vec<_> =
         found.map_err(|error| failed(&nomadd_text::error_chain(&error)))?.take(ADDRESSES_MOST).collect();
     addresses.sort_unstable();
@@ -161,6 +162,6 @@ mod tests {
         let error = resolve("no such host", 4648).await.unwrap_err();
         assert!(error.to_string().contains("no such host"), "{error}");
         let error = resolve("provider=aws secret_access_key=hidden", 4648).await.unwrap_err().to_string();
-        assert!(error.contains("does not ask clouds") && !error.contains("hidden"), "{error}");
+        assert!(error.contains("cloud auto-join is not supported") && !error.contains("hidden"), "{error}");
     }
 }

@@ -80,7 +80,7 @@ fn hindrance(key: &GossipKey, answer: Result<Response, JoinError>) -> Option<Str
             (!is_there).then(|| "it does not have the key: install it first".to_owned())
         }
         Ok(Response::Keyring { error: Some(reason), .. } | Response::Refused { reason }) => Some(reason),
-        Ok(_) => Some("it answered something else than was asked".to_owned()),
+        Ok(_) => Some("it sent an unexpected response".to_owned()),
         Err(error) => Some(error.to_string()),
     }
 }
@@ -101,7 +101,7 @@ pub async fn asked(room: &Arc<Room>, from: &Identity, operation: KeyOperation) -
             KeyOperation::Use { .. } => "use",
             KeyOperation::Remove { .. } => "remove",
         };
-        tracing::info!(from = %from.name, what, "the gossip keyring changes");
+        tracing::info!(from = %from.name, what, "changing the gossip keyring");
     }
     apply(room, keyring, operation).await
 }
@@ -167,7 +167,7 @@ fn count(report: &mut KeyringReport, of: &Identity, response: Response) {
             report.errors.insert(of.name.clone(), reason);
         }
         _ => {
-            report.errors.insert(of.name.clone(), "it answered something else than was asked".into());
+            report.errors.insert(of.name.clone(), "it sent an unexpected response".into());
         }
     }
 }

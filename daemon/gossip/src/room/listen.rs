@@ -24,7 +24,7 @@ pub async fn serve(room: Arc<Room>, listener: TcpListener) {
             Ok(accepted) => accepted,
             Err(error) => {
                 // Out of file descriptors, mostly: it passes.
-                tracing::debug!(%error, "a gossip connection was not accepted");
+                tracing::debug!(%error, "cannot accept a gossip connection");
                 sleep(std::time::Duration::from_millis(100)).await;
                 continue;
             }
@@ -84,9 +84,7 @@ async fn connection(room: &Arc<Room>, stream: TcpStream) -> Result<(), StreamErr
             },
             None => {
                 room.counters.malformed();
-                Response::Refused {
-                    reason: "the request is not known here: is one of the agents of another release?".into(),
-                }
+                Response::Refused { reason: "unknown request: do the two agents run different releases?".into() }
             }
         };
         drop(turn);

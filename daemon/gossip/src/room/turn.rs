@@ -92,7 +92,7 @@ impl Turn {
                 self.datagram(buffer.get(..length).unwrap_or_default());
                 self.drain(buffer);
             }
-            Err(error) => tracing::debug!(%error, "a datagram was not received"),
+            Err(error) => tracing::debug!(%error, "cannot receive a gossip packet"),
         }
     }
 
@@ -126,8 +126,10 @@ impl Turn {
                         Some(Ok(_)) => self.room.counters.sent(),
                         // A full socket loses packets as the network does.
                         Some(Err(error)) if error.kind() == io::ErrorKind::WouldBlock => self.room.counters.overload(),
-                        Some(Err(error)) => tracing::debug!(%to, %error, "a datagram was not sent"),
-                        None => tracing::warn!("a datagram was not sealed: the system has no randomness"),
+                        Some(Err(error)) => tracing::debug!(%to, %error, "cannot send a gossip packet"),
+                        None => tracing::warn!(
+                            "cannot encrypt a gossip packet: the system's random number generator failed"
+                        ),
                     }
                 }
                 Action::Exchange { to, why, request } => {
@@ -140,8 +142,10 @@ impl Turn {
                         let _permit = permit;
                         match dial::exchange(&room, to, why, request).await {
                             Ok(Answered::Done) => {}
-                            Ok(answer) => tracing::debug!(%to, ?why, ?answer, "an exchange came to nothing"),
-                            Err(error) => tracing::debug!(%to, ?why, %error, "a member was not reached"),
+                            Ok(answer) => {
+                                tracing::debug!(%to, ?why, ?answer, "a member list exchange was not completed")
+                            }
+                            Err(error) => tracing::debug!(%to, ?why, %error, "cannot reach a member"),
                         }
                     });
                 }
@@ -151,7 +155,7 @@ impl Turn {
                         self.room.spawn(async move {
                             let kept = pool.run(move || folder::keep_generation(&folder, generation)).await;
                             if !matches!(kept, Ok(Ok(()))) {
-                                tracing::warn!("the gossip generation was not kept");
+                                tracing::warn!("cannot persist the gossip generation");
                             }
                         });
                     }
@@ -206,7 +210,7 @@ impl Kept {
                     return;
                 }
                 if !matches!(room.runtime.pool.run(move || folder::keep_peers(&folder, &peers)).await, Ok(Ok(()))) {
-                    tracing::warn!("the known gossip members were not kept");
+                    tracing::warn!("cannot persist the list of gossip peers");
                 }
             });
         }

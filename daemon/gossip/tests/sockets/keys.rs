@@ -100,7 +100,7 @@ async fn no_key_is_used_that_a_member_may_lack() {
     refused("install it first").await;
     assert_eq!(pool.members[0].keyring_install(&new).await.unwrap().responses, 3);
     pool.members[2].stop().await;
-    refused("is not reached").await;
+    refused("cannot reach").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -49,7 +49,7 @@ fn a_plugin_that_hangs_or_talks_nonsense_or_without_end_is_said() {
         let on_add = |script: &str| format!("cat >/dev/null; [ \"$CNI_COMMAND\" = DEL ] && exit 0; {script}");
         for (script, limit, expected) in [
             (on_add("sleep 1000"), Duration::from_secs(10), "took more than 10 s"),
-            (on_add("echo yes"), LONG, "answered what is no result"),
+            (on_add("echo yes"), LONG, "returned an invalid result"),
             (on_add("echo '{}'"), LONG, "no address"),
             (on_add("exec cat /dev/zero"), LONG, "longer than"),
         ] {

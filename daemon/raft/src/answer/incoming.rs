@@ -51,11 +51,11 @@ pub(super) async fn piece(shared: &Arc<Shared>, core: &Arc<Core>, ask: SnapshotA
     shared.note_contact(tokio::time::Instant::now());
     let answer = |want| SnapshotAnswer { vote: (&theirs).into(), want, ..SnapshotAnswer::default() };
     if crc32c::crc32c(&ask.data.0) != ask.crc {
-        return failed("a piece of the snapshot does not have its checksum: is the network damaged?".to_owned());
+        return failed("checksum mismatch in a snapshot chunk: is the network corrupting data?".to_owned());
     }
     if ask.size > shared.limits.restore {
         let (size, most) = (Size(ask.size), Size(shared.limits.restore));
-        return failed(format!("the snapshot has {size}, this server takes at most {most}"));
+        return failed(format!("the snapshot is {size}, but this server accepts at most {most}"));
     }
     let mut incoming = shared.incoming.0.lock().await;
     let key = (ask.last, ask.size, ask.checksum);
@@ -69,7 +69,7 @@ pub(super) async fn piece(shared: &Arc<Shared>, core: &Arc<Core>, ask: SnapshotA
         if let Some(part) = incoming.as_ref()
             && matches!(*part.end.lock().await, End::Installing)
         {
-            return failed("another snapshot is being installed there: this one is sent again".to_owned());
+            return failed("another snapshot is being installed there; this one will be sent again".to_owned());
         }
         *incoming = None;
         let free = shared.disk.free(shared.snapshots.folder()).unwrap_or(u64::MAX);
@@ -109,7 +109,7 @@ pub(super) async fn piece(shared: &Arc<Shared>, core: &Arc<Core>, ask: SnapshotA
         let installing = async move {
             let result = install(&shared, &core, theirs, file, path, size).await;
             if let Err(reason) = &result {
-                tracing::error!(%reason, "a snapshot of the leader was not installed");
+                tracing::error!(%reason, "cannot install the leader's snapshot");
             }
             *told.lock().await = result.map_or_else(End::Failed, |()| End::Installed);
         };
@@ -133,7 +133,7 @@ async fn install(
     size: u64,
 ) -> Result<(), String> {
     let checked = shared.blocking(move || -> Result<_, String> {
-        file.sync().map_err(|error: io::Error| format!("it cannot be made durable: {error}"))?;
+        file.sync().map_err(|error: io::Error| format!("cannot sync it to disk: {error}"))?;
         snapshots::check(file).map_err(|error| nomadd_text::error_chain(&error))
     });
     let meta = checked.await.map_err(|error| error.to_string())??;

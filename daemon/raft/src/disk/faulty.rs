@@ -89,7 +89,7 @@ impl Disk for FaultyDisk {
     }
     fn sync_folder(&self, folder: &Path) -> io::Result<()> {
         if self.faults.fail_folders.load(Ordering::SeqCst) {
-            return Err(io::Error::other("the folder cannot be synced"));
+            return Err(io::Error::other("the directory cannot be synced"));
         }
         self.faults.sync()?;
         self.inside.sync_folder(folder)

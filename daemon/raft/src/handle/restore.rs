@@ -58,7 +58,7 @@ impl Raft {
             let (_, state) = archive::read(&mut from, most, known)?;
             match from.read(&mut [0]) {
                 Ok(0) => Ok((from.kept, state)),
-                Ok(_) => Err(SnapshotError::Damaged("something follows after its end".to_owned())),
+                Ok(_) => Err(SnapshotError::Damaged("it has trailing data".to_owned())),
                 Err(source) => Err(SnapshotError::Io { what: "read the snapshot", source }),
             }
         });

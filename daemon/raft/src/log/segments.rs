@@ -211,7 +211,7 @@ impl Segments {
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => self.rewrite(&segment.path, &bytes, at),
                 renewed => renewed,
             };
-            segment.file = renewed.map_err(failed("write a sound copy of", &segment.path))?;
+            segment.file = renewed.map_err(failed("write a fresh copy of", &segment.path))?;
         }
         self.segments.push_back(segment);
         Ok(())
@@ -442,7 +442,7 @@ pub(crate) fn take(bytes: &[u8], place: &Place, found: &mut Found) -> Result<Tak
         next_batch = header.first_batch;
         found.previous = previous;
     } else if header.first_batch != next_batch {
-        return damaged(0, "the segment before it lacks its end");
+        return damaged(0, "the previous segment is truncated");
     } else if previous != found.last() {
         if previous <= found.last() {
             return damaged(0, "it does not follow the segment before it");
@@ -471,10 +471,10 @@ pub(crate) fn take(bytes: &[u8], place: &Place, found: &mut Found) -> Result<Tak
     let torn = rest.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
     if torn > 0 {
         if !place.newest {
-            return damaged(at, "a write in the middle of the log is not whole");
+            return damaged(at, "a write in the middle of the log is incomplete");
         }
         if let Some(later) = frame::batch_after(&bytes[..at + torn], at + 1, header.salt) {
-            return damaged(at, &format!("a write is not whole, and a later one at byte {later} is"));
+            return damaged(at, &format!("a write is incomplete, but a later one at byte {later} is complete"));
         }
         found.torn = torn as u64;
     }
@@ -487,7 +487,7 @@ fn replay(kind: u8, body: &[u8], at: (u64, usize), length: usize, found: &mut Fo
         record::ENTRY => {
             let (index, term, payload) = record::entry_head(body).ok_or("an entry is too short")?;
             if index != found.next_index() {
-                return Err(format!("entry {index} stands where entry {} belongs", found.next_index()));
+                return Err(format!("found entry {index} instead of entry {}", found.next_index()));
             }
             if payload == record::MEMBERSHIP {
                 let entry = record::read_entry(body)?;
@@ -511,7 +511,7 @@ fn replay(kind: u8, body: &[u8], at: (u64, usize), length: usize, found: &mut Fo
                     found.previous = last;
                     found.positions.clear();
                 }
-                None => return Err(format!("it cuts off what follows entry {stay}, which is not there")),
+                None => return Err(format!("it truncates the log at entry {stay}, which is missing")),
             }
             found.memberships.retain(|stored| stored.log_id().is_some_and(|id| id.index < stay));
         }

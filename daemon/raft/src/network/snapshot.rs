@@ -69,7 +69,7 @@ pub(super) async fn send(peer: &Peer, vote: Vote, snapshot: SnapshotFile) -> Res
         }
         if let Some(reason) = answer.failed {
             let error = NoAnswer::Refused { id: peer.id, name: name.clone(), text: reason };
-            tracing::error!(%error, "a server did not take a snapshot");
+            tracing::error!(%error, "a server rejected a snapshot");
             // Not at once again: the reason is a full disk or damage.
             tokio::time::sleep(Duration::from_secs(1)).await;
             return Err(to_streaming(&error));
@@ -108,7 +108,7 @@ fn read(file: &dyn DiskFile, offset: u64, length: usize) -> io::Result<Vec<u8>> 
     let mut data = vec![0; length];
     let there = file.read_at(&mut data, offset)?;
     if there < length {
-        return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the snapshot became shorter"));
+        return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the snapshot file is truncated"));
     }
     Ok(data)
 }

@@ -27,7 +27,7 @@ impl Room {
         // A snapshot that fills the disk would stop the log, too: better a longer log.
         let needed = self.shared.snapshots.newest().map_or(0, |file| file.size).saturating_mul(2) + (16 << 20);
         if self.config.disk.free(&self.folder.snapshots).is_ok_and(|free| free < needed) {
-            tracing::warn!(needed, "too little free space for a snapshot: the log is kept instead");
+            tracing::warn!(needed, "skipping a snapshot for lack of disk space; the log is not compacted");
             self.compacting.store(false, Ordering::SeqCst);
             return;
         }
@@ -110,6 +110,6 @@ impl Room {
 async fn covered(core: &Core, snapshots: &Snapshots) {
     core.log.keep_after(snapshots.oldest_index());
     if core.raft.trigger().snapshot().await.is_err() {
-        tracing::debug!("the consensus ended before it heard of a snapshot");
+        tracing::debug!("Raft stopped before it was notified of a snapshot");
     }
 }

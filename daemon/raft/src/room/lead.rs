@@ -45,7 +45,7 @@ impl Room {
             let all = openraft::ChangeMembers::SetNodes(all.collect());
             self.config.runtime.tasks.spawn(TaskKind::Background, async move {
                 if let Err(error) = raft.change_membership(all, true).await {
-                    tracing::warn!(%error, "the recovered servers were not written to the log once more");
+                    tracing::warn!(%error, "cannot write the recovered membership to the log");
                 }
             });
         }
@@ -107,8 +107,8 @@ impl Room {
             self.config.runtime.tasks.spawn(TaskKind::Background, async move {
                 let nothing = openraft::ChangeMembers::AddVoterIds(std::collections::BTreeSet::new());
                 match raft.change_membership(nothing, true).await {
-                    Ok(_) => tracing::info!("a change of the voting servers that was left half-way is finished"),
-                    Err(error) => tracing::warn!(%error, "a change of the voting servers is still half-way"),
+                    Ok(_) => tracing::info!("completed an interrupted membership change"),
+                    Err(error) => tracing::warn!(%error, "cannot complete an interrupted membership change"),
                 }
             });
         }
@@ -126,7 +126,7 @@ impl Room {
             && core.log.last().is_some()
             && let Err(error) = self.folder.mark_member(&*self.config.disk)
         {
-            tracing::warn!(%error, "cannot note that this server is a member");
+            tracing::warn!(%error, "cannot write the file that marks this server as a member");
         }
         let id = self.shared.id;
         if servers.contains_key(&id) {
@@ -134,7 +134,8 @@ impl Room {
         } else if self.member && !servers.is_empty() && metrics.committed_membership_config.log_id() == newest.log_id()
         {
             let text = format!(
-                "this server ({}, {id}) was removed from the cluster with log entry {at}: it is taken in again, with what it has, when it joins",
+                "this server ({}, {id}) was removed from the cluster at log entry {at}: it can join again with its \
+                 current data",
                 self.shared.me.name
             );
             self.member = false;
@@ -161,7 +162,7 @@ impl Room {
         self.made_way = Some((before.map_or(now, |(made, _)| made), now));
         if before.is_none() {
             let path = self.config.folder.display();
-            tracing::warn!(%path, "too little room to write here: another server is asked to lead");
+            tracing::warn!(%path, "the disk is nearly full: transferring leadership to another server");
             self.hand_over(core).await;
         }
     }
@@ -182,7 +183,7 @@ impl Room {
             "another server leads",
         );
         if moved.await.is_err() {
-            tracing::warn!("no other server took over the leadership in time: one will when it misses this one");
+            tracing::warn!("the leadership transfer timed out: the other servers will elect a new leader");
         }
     }
 }

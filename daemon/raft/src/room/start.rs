@@ -44,7 +44,7 @@ impl Room {
     pub(super) async fn end(&self, mut running: Running) {
         self.shared.core.store(None);
         if running.core.raft.shutdown().await.is_err() {
-            tracing::error!("the consensus ended with a panic");
+            tracing::error!("Raft panicked");
         }
         // It still has what was handed to it applied: over that, the next one may not begin.
         while running.applying.recv().await.is_some() {}
@@ -91,7 +91,9 @@ impl Room {
                 return Err(OpenError::Emptied { path: self.folder.path().to_owned() });
             }
             let text = format!(
-                "the log in {} is empty, but this server ({}) was a member of a cluster: its disk was lost; remove it from the cluster (operator raft remove-peer -peer-id {}), clear the folder, and let it join as a new server",
+                "the log in {} is empty, but this server ({}) was a member of a cluster: its disk was lost; remove \
+                 it from the cluster (operator raft remove-peer -peer-id {}), clear the directory, and let it join \
+                 as a new server",
                 self.folder.path().display(),
                 self.shared.me.name,
                 self.shared.id
@@ -114,7 +116,7 @@ impl Room {
             let start = published.count();
             let entries = log.entries(start..end.min(start + REPLAY)).map_err(|error| halted(error.to_string()))?;
             if entries.is_empty() {
-                return Err(OpenError::Start(format!("log entry {start} is not there")));
+                return Err(OpenError::Start(format!("log entry {start} is missing")));
             }
             self.machine.replay(entries, audience).await.map_err(|error| halted(error.to_string()))?;
         }
@@ -173,12 +175,12 @@ impl Room {
             let (snapshots, written, now) =
                 (Arc::clone(&self.shared.snapshots), applied.clone(), self.config.runtime.clock.now());
             let written = self.shared.blocking(move || snapshots.rewrite(&written, now)).await;
-            let failed = |error: String| OpenError::Start(format!("the snapshot cannot be written anew: {error}"));
+            let failed = |error: String| OpenError::Start(format!("cannot rewrite the snapshot: {error}"));
             written.map_err(|error| failed(error.to_string()))?.map_err(|error| failed(error_chain(&error)))?;
             self.machine.install(applied).await.map_err(|error| failed(error.to_string()))?;
         }
         recovery::done(&*self.config.disk, &self.folder)?;
-        tracing::warn!("the servers of the cluster are from now on those of peers.json");
+        tracing::warn!("replaced the Raft membership with the servers in peers.json");
         self.recovered = true;
         Ok(())
     }
@@ -226,17 +228,18 @@ impl Room {
         }
         if applied.restoring {
             // The pieces that are missing in the log cannot be asked for again without going back to the state before them.
-            let reason = "the disk failed while a snapshot was restored: restart this agent, then it gets all of it from the leader";
+            let reason = "the disk failed while a snapshot was restored: restart this agent, and it fetches the state from \
+                 the leader";
             return Err(OpenError::Start(reason.to_owned()));
         }
         let index = applied.last.map_or(0, |id| id.index);
         let (snapshots, now) = (Arc::clone(&self.shared.snapshots), self.config.runtime.clock.now());
         let written = self.shared.blocking(move || snapshots.write(&applied, now)).await;
         let failed = |error: String| {
-            OpenError::Start(format!("what is applied and not in the log cannot be written as a snapshot: {error}"))
+            OpenError::Start(format!("cannot write a snapshot of the applied entries that the log lacks: {error}"))
         };
         written.map_err(|error| failed(error.to_string()))?.map_err(|error| failed(error_chain(&error)))?;
-        tracing::info!(index, "entries that the failed disk had not taken are kept in a snapshot");
+        tracing::info!(index, "wrote a snapshot of the entries that the failed disk had not stored");
         Ok(())
     }
 
@@ -270,7 +273,7 @@ pub(super) async fn patiently<T>(written: impl Future<Output = T>) -> T {
     loop {
         match tokio::time::timeout(PATIENCE, written.as_mut()).await {
             Ok(done) => return done,
-            Err(_) => tracing::warn!("the disk takes long to write what this server begins with: waiting for it"),
+            Err(_) => tracing::warn!("the disk is slow: still waiting for this server's first log writes"),
         }
     }
 }

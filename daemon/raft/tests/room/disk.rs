@@ -37,8 +37,8 @@ async fn after_a_failed_sync_the_file_is_not_trusted_and_nothing_acknowledged_is
         let error = raft.propose(upsert(&format!("during-{round}"))).await.unwrap_err();
         assert!(matches!(error, ProposeError::Storage { .. }), "{error}");
         let again = raft.propose(upsert("refused")).await.unwrap_err();
-        assert!(again.to_string().contains("reads go on"), "{again}");
-        assert!(has(&raft, &format!("before-{round}")), "reads go on");
+        assert!(again.to_string().contains("reads continue"), "{again}");
+        assert!(has(&raft, &format!("before-{round}")), "reads continue");
         let says_why = || raft.out().is_some_and(|reason| reason.starts_with("its log cannot be used: "));
         wait_until("it says why it is out", says_why).await;
         faults.fail_sync.store(false, Ordering::SeqCst);
@@ -189,7 +189,7 @@ async fn a_disk_that_is_really_full_loses_nothing_and_writes_again_when_it_is_no
             assert!(number < 10_000, "it never became full");
         };
         assert!(matches!(error, ProposeError::Storage { .. }), "{error}");
-        assert!(kept.iter().all(|name| has(&raft, name)), "reads go on");
+        assert!(kept.iter().all(|name| has(&raft, name)), "reads continue");
         raft.shutdown().await;
         (raft, _) = open(config_at(&data)).await.unwrap();
         assert!(kept.iter().all(|name| has(&raft, name)), "also after a restart");

@@ -94,7 +94,7 @@ async fn a_server_that_was_removed_while_it_was_away_learns_of_it_and_stops_voti
     cluster.revive(away).await;
     wait_until("it is told", || cluster.nodes[away].raft().refused().is_some()).await;
     let told = cluster.nodes[away].raft().refused().unwrap();
-    assert!(told.contains("was removed from the cluster") && told.contains("taken in again"), "{told}");
+    assert!(told.contains("was removed from the cluster") && told.contains("can join again"), "{told}");
     assert!(!has(cluster.nodes[away].raft(), "without it"));
     // It is taken in again with the log that it has, and then takes part.
     let leader = cluster.leader().await;
@@ -122,7 +122,7 @@ async fn a_server_that_the_majority_needs_goes_only_after_a_dead_one() {
     wait_until("the dead one is missed", || raft.health().iter().any(is_missed)).await;
     let removed = tokio::time::timeout(crate::support::DEADLINE, raft.remove(needed)).await;
     let refused = removed.expect("without an answer the majority is lost").unwrap_err().to_string();
-    assert!(refused.contains(&cluster.nodes[dead].server.name) && refused.contains("remove first"), "{refused}");
+    assert!(refused.contains(&cluster.nodes[dead].server.name) && refused.contains("first remove"), "{refused}");
     cluster.write("with the majority").await;
     raft.remove(dead_id).await.unwrap();
     raft.remove(needed).await.unwrap();
@@ -237,7 +237,7 @@ async fn a_server_that_is_back_from_when_it_was_alone_leads_nobody() {
     let old = cluster.nodes[0].raft().clone();
     let (id, server) = list[1].clone();
     let error = old.add_learner(id, server).await.unwrap_err().to_string();
-    assert!(error.contains("old copy of its data folder"), "{error}");
+    assert!(error.contains("old copy of its data directory"), "{error}");
     // And once they have one it learns what it is.
     cluster.start(2).await;
     wait_until("it is found out", || old.refused().is_some() && !old.leads()).await;

@@ -167,7 +167,7 @@ async fn five_servers_live_with_two_dead_and_wait_with_three() {
     .await;
     for at in &left {
         assert!(cluster.nodes[*at].raft().propose(upsert("refused")).await.is_err());
-        assert!(has(cluster.nodes[*at].raft(), "three"), "reads go on");
+        assert!(has(cluster.nodes[*at].raft(), "three"), "reads continue");
     }
     for at in 0..5 {
         if cluster.nodes[at].raft.is_none() {

@@ -191,7 +191,7 @@ fn a_follower_that_applied_more_than_its_failed_disk_took_goes_on_in_the_running
             tokio::time::sleep(Duration::from_secs(10)).await;
             assert_eq!(cluster.nodes[away].raft().stats().restarts, 0);
             let error = cluster.nodes[away].raft().propose(upsert("refused")).await.unwrap_err().to_string();
-            assert!(error.contains("cannot be written as a snapshot"), "{error}");
+            assert!(error.contains("cannot write a snapshot of the applied entries"), "{error}");
             std::fs::rename(&aside, &snapshots).unwrap();
             cluster.write("after").await;
             cluster.everywhere("after").await;
@@ -251,7 +251,7 @@ fn a_follower_whose_disk_lost_what_it_had_synced_stays_out_with_a_sentence() {
         let raft = cluster.nodes[follower].raft();
         let error = raft.propose(upsert("refused")).await.unwrap_err().to_string();
         assert!(error.contains("was acknowledged") && error.contains("lost synced data"), "{error}");
-        assert!(raft.stats().restarts == 0 && has(raft, "n19"), "reads go on");
+        assert!(raft.stats().restarts == 0 && has(raft, "n19"), "reads continue");
         cluster.write("without it").await;
     });
 }

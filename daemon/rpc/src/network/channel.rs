@@ -106,7 +106,7 @@ impl Route {
         match status.code() {
             Code::OutOfRange => RpcError::Refused(format!("a message is too large: {}", status.message())),
             Code::Unimplemented => RpcError::Refused(format!(
-                "it does not know this kind of call ({}): is it an agent of another release?",
+                "the peer does not support this kind of call ({}): does it run another release?",
                 status.message()
             )),
             _ => self.failure(status.message()).await.at(&self.slot.address),
@@ -151,7 +151,8 @@ impl Dialed {
         for (name, value) in
             [(wire::METHOD, method), (wire::REGION, &self.slot.region), (wire::FORMAT, wire::FORMAT_VERSION)]
         {
-            let value = value.parse().map_err(|_| RpcError::Refused(format!("{value:?} cannot stand in a header")))?;
+            let value =
+                value.parse().map_err(|_| RpcError::Refused(format!("{value:?} is not a valid header value")))?;
             request.metadata_mut().insert(name, value);
         }
         Ok(request)
@@ -169,7 +170,7 @@ impl Dialed {
             let this = Self::new(Arc::clone(&self.shared), Arc::clone(&self.slot));
             drop(self.shared.runtime.tasks.spawn(TaskKind::RpcStream, async move {
                 if let Err(error) = this.share().await {
-                    tracing::debug!(%error, "no stream to share with another agent");
+                    tracing::debug!(%error, "cannot open a multiplexed call stream to another agent");
                     tokio::time::sleep(OPEN_AGAIN).await;
                 }
                 this.slot.opening.store(false, Ordering::Release);
@@ -195,7 +196,7 @@ impl Dialed {
         let end = loop {
             match incoming.message().await {
                 Ok(Some(message)) => calls::parts(message).flatten().for_each(|answer| sharing.answered(answer)),
-                Ok(None) => break "the other side ended the stream".to_owned(),
+                Ok(None) => break "the peer closed the stream".to_owned(),
                 Err(status) => break status.message().to_owned(),
             }
         };

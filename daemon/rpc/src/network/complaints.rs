@@ -23,14 +23,14 @@ impl Complaints {
     /// Warns, unless the same was said a short while ago.
     pub(crate) fn warn(&self, from: IpAddr, reason: &'static str, sentence: &str) {
         if let Some(unsaid) = self.due(from, reason, Instant::now()) {
-            tracing::warn!(peer = %from, unsaid, "refused a connection or call from another agent: {sentence}");
+            tracing::warn!(peer = %from, unsaid, "rejected a connection or call from another agent: {sentence}");
         }
     }
 
     /// The same for what was taken all the same.
     pub(crate) fn warn_taken(&self, from: IpAddr, reason: &'static str, sentence: &str) {
         if let Some(unsaid) = self.due(from, reason, Instant::now()) {
-            tracing::warn!(peer = %from, unsaid, "a connection of another agent: {sentence}");
+            tracing::warn!(peer = %from, unsaid, "accepted a connection from another agent: {sentence}");
         }
     }
 

@@ -104,14 +104,14 @@ impl Live {
             (Some((Refusal::Busy, _)), _) => Failure::Busy,
             // A TLS record where HTTP/2 should begin.
             (None, _) if matches!(first.first(), Some(0x15 | 0x16)) => Failure::Security(
-                "it speaks TLS on this port: set tls { rpc = true } and certificates here, too".to_owned(),
+                "it uses TLS on this port: set tls { rpc = true } and certificates here, too".to_owned(),
             ),
-            (None, _) if first.starts_with(b"HTTP/1") => Failure::Security(
-                "an HTTP server answers there: use the RPC port (ports.rpc), not that of HTTP".to_owned(),
-            ),
+            (None, _) if first.starts_with(b"HTTP/1") => {
+                Failure::Security("this is an HTTP server: use the RPC port (ports.rpc), not the HTTP port".to_owned())
+            }
             (None, Some(Seen::Failed { tls: Some(error), .. })) => Failure::Security(refused_by_dialer(&error)),
             (None, Some(Seen::Failed { text, .. })) => Failure::Lost(text),
-            (None, Some(Seen::Closed)) => Failure::Lost("the other side closed it".to_owned()),
+            (None, Some(Seen::Closed)) => Failure::Lost("the peer closed it".to_owned()),
             (None, Some(Seen::Silent)) => Failure::Silent,
             (None, None) => otherwise(),
         }
@@ -211,7 +211,7 @@ async fn resolve(shared: &Shared, address: &str, under_way: &UnderWay) -> Result
     };
     let lookup = under_way().get_or_insert_with(begin).clone();
     let Ok(found) = timeout(shared.config.limits.connect, lookup).await else {
-        return Err(Failure::Address("the name server does not answer".to_owned()));
+        return Err(Failure::Address("the DNS lookup timed out".to_owned()));
     };
     *under_way() = None;
     found.map_err(Failure::Address)
@@ -273,7 +273,7 @@ async fn dial(shared: &Arc<Shared>, slot: &Slot) -> Result<Live, Failure> {
     let (end, ended) = watch::channel(false);
     drop(shared.runtime.tasks.spawn(TaskKind::RpcConnection, async move {
         if let Err(error) = connection.await {
-            tracing::debug!(%error, "a connection to another agent ended");
+            tracing::debug!(%error, "a connection to another agent closed");
         }
         end.send_replace(true);
     }));

@@ -27,7 +27,8 @@ use crate::tunnel::Tunnel;
 /// Why nothing can be served.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "cannot listen for RPC at {address}: is the port taken, and is the address of this host (bind_addr, ports.rpc)?"
+    "cannot listen for RPC at {address}: check that the port is free and that the address belongs to this host \
+     (bind_addr, ports.rpc)"
 )]
 pub struct ListenError {
     /// Where.
@@ -86,7 +87,7 @@ impl RpcListener {
                         drop(tasks.spawn(TaskKind::RpcConnection, connection));
                     }
                     Err(error) => {
-                        tracing::debug!(%error, "a connection of another agent was not accepted");
+                        tracing::debug!(%error, "cannot accept an RPC connection");
                         tokio::time::sleep(ACCEPT_PAUSE).await;
                     }
                 }
@@ -181,14 +182,14 @@ impl Listening {
         match (first, tls) {
             (TLS, Some(tls)) => self.handshake(stream, from, Arc::clone(&tls.server)).await,
             (TLS, None) => {
-                let sentence = "the caller speaks TLS and this agent does not: set tls { rpc = true } here, too";
+                let sentence = "the caller uses TLS and this agent does not: set tls { rpc = true } here, too";
                 self.complain(from, "TLS", sentence);
                 refuse(stream, Refusal::Security, sentence).await;
                 None
             }
             (HTTP2, Some(_)) if mixed => {
-                let sentence = "the caller speaks without TLS; taken because tls.rpc_upgrade_mode is on: \
-                                set tls { rpc = true } there, and turn the mode off when all agents have it";
+                let sentence = "the caller does not use TLS, which tls.rpc_upgrade_mode allows: set tls { rpc = true } there, \
+                     and turn the mode off when all agents use TLS";
                 self.shared.complaints.warn_taken(from.ip(), "plain, taken", sentence);
                 Some((stream, None))
             }
@@ -196,10 +197,10 @@ impl Listening {
                 self.complain(
                     from,
                     "plain",
-                    "the caller speaks without TLS: set tls { rpc = true } and certificates there \
-                     (tls.rpc_upgrade_mode here while a cluster is moved to TLS)",
+                    "the caller does not use TLS: set tls { rpc = true } and certificates there (or \
+                     tls.rpc_upgrade_mode here while the cluster migrates to TLS)",
                 );
-                let sentence = "it takes only TLS connections: set tls { rpc = true } and certificates here";
+                let sentence = "it accepts only TLS connections: set tls { rpc = true } and certificates here";
                 refuse(stream, Refusal::Security, sentence).await;
                 None
             }
@@ -208,7 +209,7 @@ impl Listening {
                 self.complain(
                     from,
                     "garbage",
-                    "what came is no agent's: does something else use the address of this RPC port?",
+                    "the caller does not use nomadd's RPC protocol: is another program configured with this address?",
                 );
                 None
             }
@@ -241,23 +242,24 @@ impl Listening {
             Named::Agent(identity) if identity.role == Role::Client && identity.region != *region => Some((
                 "region",
                 format!(
-                    "the caller's certificate is for client.{}.nomad, this server is of region {region}: \
-                     check region, tls.cert_file and server addresses of the caller",
+                    "the caller's certificate is for client.{}.nomad, but this server is in region {region}: check \
+                     the caller's region, tls.cert_file and server addresses",
                     identity.region
                 ),
             )),
             Named::Agent(identity) => return Some((Box::new(stream), Some(identity))),
             Named::CommandLine => Some((
                 "command line",
-                "the caller's certificate is one for the command line: set tls.cert_file to one that \
-                 nomadctl tls cert create -server or -client made"
+                "the caller's certificate is for the command line: set tls.cert_file to one from nomadctl tls cert \
+                 create -server or -client"
                     .to_owned(),
             )),
             Named::Nobody if self.shared.config.verify_server_hostname => Some((
                 "name",
                 format!(
-                    "the caller's certificate is for {}, which is neither server.{region}.nomad nor client.{region}.nomad: \
-                     create one by nomadctl tls cert create -region {region} (tls.verify_server_hostname is on)",
+                    "the caller's certificate is for {}, which is neither server.{region}.nomad nor \
+                     client.{region}.nomad: create one with nomadctl tls cert create -region {region} \
+                     (tls.verify_server_hostname is on)",
                     if names.is_empty() { "no name".to_owned() } else { names.join(", ") }
                 ),
             )),
@@ -295,7 +297,7 @@ impl Listening {
             .keep_alive_interval(limits.ping)
             .keep_alive_timeout(limits.silence * 8);
         if let Err(error) = builder.serve_connection(TokioIo::new(stream), service).await {
-            tracing::debug!(%error, peer = %from, "a connection of another agent ended");
+            tracing::debug!(%error, peer = %from, "a connection from another agent closed");
         }
         let silent = matches!(notes.seen(), Some(Seen::Silent));
         ends.end(if silent { LinkEnd::Silent } else { LinkEnd::Closed });

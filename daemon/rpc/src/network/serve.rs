@@ -140,7 +140,8 @@ impl Serving {
             return Ok(());
         }
         Err(refused(format!(
-            "the caller speaks RPC format {format:?}, this agent format {:?}: bring both to neighbouring releases",
+            "the caller uses RPC format {format:?} and this agent format {:?}: run the same or consecutive releases \
+             on both",
             wire::FORMAT_VERSION
         )))
     }
@@ -160,7 +161,8 @@ impl Serving {
         let own = &self.shared.config.region;
         if meant != &**own && !method.crosses_regions() {
             return Err(security(format!(
-                "this agent is of region {own}, the caller wants region {meant}: check region, server_join and retry_join of the caller"
+                "this agent is in region {own}, but the caller wants region {meant}: check the caller's region, \
+                 server_join and retry_join"
             )));
         }
         if let Some(identity) = &peer.identity {
@@ -233,7 +235,8 @@ impl Serving {
         let meant = header(request.headers(), wire::REGION);
         if meant != &**own {
             return Err(security(format!(
-                "this agent is of region {own}, the caller wants region {meant}: check region and the server addresses of the caller"
+                "this agent is in region {own}, but the caller wants region {meant}: check the caller's region and \
+                 server addresses"
             )));
         }
         let permit = Arc::clone(&self.streams).try_acquire_owned().map_err(|_| RpcError::Busy)?;
@@ -422,7 +425,8 @@ impl OpenTunnel {
             && (identity.role, hello) != (Role::Server, TunnelHello::Http)
         {
             return Err(security(format!(
-                "the caller's certificate is for {}.{}.nomad, this agent is of region {own}: check region and tls.cert_file of the caller",
+                "the caller's certificate is for {}.{}.nomad, but this agent is in region {own}: check the caller's \
+                 region and tls.cert_file",
                 identity.role, identity.region
             )));
         }

@@ -112,7 +112,7 @@ impl Watched {
                 self.timer.as_mut().reset(now + OWN_STALL);
             } else {
                 self.notes.note(Seen::Silent);
-                return Some(io::Error::new(io::ErrorKind::TimedOut, "the other side is silent"));
+                return Some(io::Error::new(io::ErrorKind::TimedOut, "the peer stopped responding"));
             }
         }
         None
@@ -130,7 +130,7 @@ impl AsyncRead for Watched {
         let this = self.get_mut();
         // Looked at each second at least, when a ping comes.
         if this.trust.is_over() {
-            let reason = "a CA was taken out of tls.ca_file since it was made";
+            let reason = "a CA was removed from tls.ca_file after the connection was opened";
             return Poll::Ready(Err(this.failed(io::Error::new(io::ErrorKind::PermissionDenied, reason))));
         }
         let before = buf.filled().len();

@@ -67,7 +67,7 @@ impl Own {
         if is_refused {
             let names = if names.is_empty() { "no name".to_owned() } else { names.join(", ") };
             return Err(refused(format!(
-                "is for {names}, not for {role}.{region}.nomad: create it by nomadctl tls cert create -{role} \
+                "is for {names}, not for {role}.{region}.nomad: create it with nomadctl tls cert create -{role} \
                  -region {region}"
             )));
         }

@@ -49,7 +49,8 @@ fn certificate(whose: &str, error: &CertificateError) -> String {
         }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
             format!(
-                "{whose} certificate may not be used for both ends of a connection: create it by nomadctl tls cert create"
+                "{whose} certificate is not valid for both server and client authentication: create it with \
+                 nomadctl tls cert create"
             )
         }
         CertificateError::Revoked => format!("{whose} certificate was revoked"),
@@ -61,27 +62,29 @@ fn certificate(whose: &str, error: &CertificateError) -> String {
 fn alert(alert: AlertDescription) -> String {
     match alert {
         AlertDescription::CertificateExpired => {
-            "it says that this agent's certificate has expired: renew tls.cert_file here (nomadctl tls cert create) and reload"
+            "it reports that this agent's certificate has expired: renew tls.cert_file here (nomadctl tls cert \
+             create) and reload"
                 .to_owned()
         }
         AlertDescription::UnknownCA | AlertDescription::DecryptError => {
-            "it says that this agent's certificate was issued by another CA: tls.ca_file must be the CA of all agents of the cluster"
+            "it reports that this agent's certificate was issued by another CA: tls.ca_file must be the CA of all \
+             agents of the cluster"
                 .to_owned()
         }
         AlertDescription::CertificateRequired => {
-            "it wants a certificate of this agent: set tls.cert_file and tls.key_file here".to_owned()
+            "it requires a client certificate: set tls.cert_file and tls.key_file here".to_owned()
         }
         AlertDescription::NoApplicationProtocol => {
-            "it does not speak nomadd's protocol: is this its RPC port (ports.rpc), not another one?".to_owned()
+            "it does not use nomadd's RPC protocol: is this its RPC port (ports.rpc)?".to_owned()
         }
         AlertDescription::ProtocolVersion => {
-            "it does not speak TLS 1.3: is this the RPC port of a nomadd agent?".to_owned()
+            "it does not support TLS 1.3: is this the RPC port of a nomadd agent?".to_owned()
         }
         AlertDescription::HandshakeFailure => {
             "it has no cipher suite in common with this agent: tls.tls_cipher_suites must name one that both have"
                 .to_owned()
         }
-        other => format!("it ended the TLS handshake ({other:?}): check tls.cert_file here and tls.ca_file there"),
+        other => format!("it aborted the TLS handshake ({other:?}): check tls.cert_file here and tls.ca_file there"),
     }
 }
 
@@ -89,7 +92,7 @@ fn alert(alert: AlertDescription) -> String {
 pub(super) fn refused_by_others(error: &webpki::Error, ca: &Path) -> String {
     match error {
         webpki::Error::CertExpired { not_after, .. } => {
-            format!("expired at {}: put a new one there (nomadctl tls cert create) and reload", date(not_after))
+            format!("expired at {}: replace it (nomadctl tls cert create) and reload", date(not_after))
         }
         webpki::Error::CertNotValidYet { not_before, .. } => {
             format!("is not valid before {}: check this host's clock, and reload", date(not_before))
@@ -101,9 +104,9 @@ pub(super) fn refused_by_others(error: &webpki::Error, ca: &Path) -> String {
             )
         }
         webpki::Error::RequiredEkuNotFoundContext(_) => {
-            "may not be used for both ends of a connection: create it by nomadctl tls cert create".to_owned()
+            "is not valid for both server and client authentication: create it with nomadctl tls cert create".to_owned()
         }
-        other => format!("is not accepted by other agents ({other}): create it by nomadctl tls cert create"),
+        other => format!("is not accepted by other agents ({other}): create it with nomadctl tls cert create"),
     }
 }
 
@@ -113,14 +116,14 @@ pub(crate) fn refused_by_dialer(error: &Error) -> String {
         Error::InvalidCertificate(error) => certificate("its", error),
         Error::AlertReceived(description) => alert(*description),
         Error::InvalidMessage(_) | Error::InappropriateMessage { .. } => not_tls(),
-        other => format!("no TLS connection ({other}): check the tls blocks of both agents"),
+        other => format!("the TLS handshake failed ({other}): check the tls blocks of both agents"),
     }
 }
 
 /// The other side does not speak TLS.
 pub(crate) fn not_tls() -> String {
-    "it does not speak TLS on this port: set tls { rpc = true } there, too (tls.rpc_upgrade_mode while a cluster is moved \
-     to TLS), or check that this is its RPC port"
+    "it does not use TLS on this port: set tls { rpc = true } there, too (or tls.rpc_upgrade_mode while the cluster \
+     migrates to TLS), or check that this is its RPC port"
         .to_owned()
 }
 
@@ -133,17 +136,17 @@ pub(crate) fn refused_by_listener(error: &Error) -> (&'static str, String) {
         }
         Error::AlertReceived(AlertDescription::UnknownCA | AlertDescription::DecryptError) => (
             "foreign CA",
-            "the caller trusts another CA than that of this agent's certificate: tls.ca_file must be the CA of all agents".to_owned(),
+            "the caller does not trust the CA of this agent's certificate: tls.ca_file must be the CA of all agents".to_owned(),
         ),
         Error::AlertReceived(AlertDescription::CertificateExpired) => (
             "own certificate expired",
-            "the caller says that this agent's certificate has expired: renew tls.cert_file here and reload".to_owned(),
+            "the caller reports that this agent's certificate has expired: renew tls.cert_file here and reload".to_owned(),
         ),
         Error::AlertReceived(description) => (
             "alert",
             format!(
-                "the caller does not accept this agent's certificate ({description:?}): it is not that of the server which \
-                 the caller wanted to reach (region, tls.cert_file, tls.verify_server_hostname)"
+                "the caller does not accept this agent's certificate ({description:?}): it expected another server \
+                 (check region, tls.cert_file and tls.verify_server_hostname)"
             ),
         ),
         Error::PeerIncompatible(PeerIncompatible::NoCipherSuitesInCommon) => (
@@ -151,6 +154,6 @@ pub(crate) fn refused_by_listener(error: &Error) -> (&'static str, String) {
             "the caller has no cipher suite in common with this agent: tls.tls_cipher_suites must name one that both have"
                 .to_owned(),
         ),
-        other => ("handshake", format!("no TLS connection with the caller ({other})")),
+        other => ("handshake", format!("the TLS handshake with the caller failed ({other})")),
     }
 }

@@ -90,12 +90,12 @@ async fn a_dialer_expects_a_server_of_the_region() {
 async fn agents_of_another_region_are_refused() {
     let ca = Ca::new();
     let client = ca.issue(&["client.west.nomad"]);
-    let sentence = "is for client.west.nomad, this server is of region global";
+    let sentence = "is for client.west.nomad, but this server is in region global";
     check(tls(ca.server()), tls(client), Method::NodeHeartbeat, sentence, sentence).await;
     let server = ca.issue(&["server.west.nomad"]);
     let sentence = "is for server.west.nomad and raft-vote is for region global only";
     check(tls(ca.server()), tls(server), Method::RaftVote, sentence, sentence).await;
-    let sentence = "this agent is of region global, the caller wants region west";
+    let sentence = "this agent is in region global, but the caller wants region west";
     check(NetworkConfig::plain("global"), NetworkConfig::plain("west"), Method::NodeHeartbeat, sentence, sentence)
         .await;
 }
@@ -114,7 +114,7 @@ async fn servers_of_another_region_may_say_hello_and_forward() {
 #[tokio::test]
 async fn a_certificate_of_the_command_line_or_without_a_role_is_refused() {
     let ca = Ca::new();
-    let sentence = "one for the command line";
+    let sentence = "is for the command line";
     let cli = ca.issue(&["cli.global.nomad"]);
     check(tls(ca.server()), tls(cli.clone()), Method::NodeHeartbeat, sentence, sentence).await;
     check(loose(ca.server()), loose(cli), Method::NodeHeartbeat, sentence, sentence).await;
@@ -131,7 +131,7 @@ async fn a_certificate_of_the_command_line_or_without_a_role_is_refused() {
 async fn certificates_of_another_ca_are_refused_on_both_sides() {
     let (ours, theirs) = (Ca::new(), Ca::new());
     let told = "its certificate was issued by another CA: tls.ca_file must be the CA of all agents";
-    let logged = "the caller trusts another CA";
+    let logged = "the caller does not trust the CA";
     check(tls(ours.server()), tls(theirs.client()), Method::NodeHeartbeat, told, logged).await;
     // A caller that trusts us but whose certificate is foreign.
     let mixed = nomadd_rpc::TlsFiles { ca: ours.server().ca, ..theirs.client() };
@@ -156,11 +156,11 @@ async fn expired_certificates_are_refused_on_both_sides() {
 #[tokio::test]
 async fn plain_and_tls_do_not_meet() {
     let ca = Ca::new();
-    let told = "takes only TLS connections: set tls { rpc = true }";
-    let logged = "the caller speaks without TLS: set tls { rpc = true }";
+    let told = "accepts only TLS connections: set tls { rpc = true }";
+    let logged = "the caller does not use TLS: set tls { rpc = true }";
     check(tls(ca.server()), NetworkConfig::plain("global"), Method::NodeHeartbeat, told, logged).await;
-    let told = "does not speak TLS on this port: set tls { rpc = true } there";
-    let logged = "the caller speaks TLS and this agent does not";
+    let told = "does not use TLS on this port: set tls { rpc = true } there";
+    let logged = "the caller uses TLS and this agent does not";
     check(NetworkConfig::plain("global"), tls(ca.client()), Method::NodeHeartbeat, told, logged).await;
 }
 
@@ -198,7 +198,7 @@ async fn another_format_an_unknown_method_and_a_tunnel_with_large_messages_are_r
     let (mut send, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await.unwrap();
     let connection = tokio::spawn(connection);
     for (path, format, method, size, sentence) in [
-        ("Call", "2", "node-heartbeat", 0, "the caller speaks RPC format \"2\", this agent format \"1\""),
+        ("Call", "2", "node-heartbeat", 0, "the caller uses RPC format \"2\" and this agent format \"1\""),
         ("Call", "1", "node-dance", 0, "does not know the method \"node-dance\": upgrade servers first"),
         ("Tunnel", "1", "tunnel", 2, "message length too large"),
     ] {
@@ -216,6 +216,6 @@ async fn another_format_an_unknown_method_and_a_tunnel_with_large_messages_are_r
         assert!(message.contains(sentence), "{message}");
         assert_eq!(answer.headers()["nomadd-error"], "refused");
     }
-    assert!(log.text().contains("the caller speaks RPC format"), "{}", log.text());
+    assert!(log.text().contains("the caller uses RPC format"), "{}", log.text());
     connection.abort();
 }

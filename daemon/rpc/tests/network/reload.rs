@@ -120,7 +120,7 @@ async fn an_agent_starts_with_an_expired_certificate_and_says_so() {
     drop(dialer(agent(Role::Server, ca.server())));
     assert_eq!(log.text(), "");
     drop(dialer(agent(Role::Server, ca.issue_until(&["server.global.nomad"], 2020))));
-    assert!(log.text().contains("expired at 2020-01-01T00:00:00Z: put a new one there"), "{}", log.text());
+    assert!(log.text().contains("expired at 2020-01-01T00:00:00Z: replace it"), "{}", log.text());
 }
 
 #[tokio::test]

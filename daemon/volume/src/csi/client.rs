@@ -130,7 +130,7 @@ impl CsiClient {
         match tokio::time::timeout(timeout, call).await {
             Ok(Ok(answer)) => Ok(answer),
             Ok(Err(status)) if started.elapsed() < timeout => Err(status),
-            _ => Err(Status::deadline_exceeded(format!("the plugin did not answer within {timeout:?}"))),
+            _ => Err(Status::deadline_exceeded(format!("the plugin did not respond within {timeout:?}"))),
         }
     }
 
