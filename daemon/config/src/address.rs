@@ -29,16 +29,16 @@ pub struct Interfaces(pub Vec<Interface>);
 
 /// One address and the interface that has it.
 #[derive(Clone, Debug)]
-struct Found<'a> {
+struct InterfaceAddress<'a> {
     interface: &'a Interface,
     address: IpAddr,
     prefix: u8,
 }
 
 /// The longest template, in bytes.
-const MAX_LENGTH: usize = 1024;
+const MAX_ADDRESS_BYTES: usize = 1024;
 
-impl Found<'_> {
+impl InterfaceAddress<'_> {
     /// Which address comes first: that of the default route, one that others reach, IPv4; of one device that of the larger network,
     /// as in Nomad, else the one that it had first. What keepalived and its like add to it may be another host's in a moment. Of IPv6
     /// the kernel names the newest first: there it is the lowest, and the same whenever the agent starts.
@@ -51,11 +51,15 @@ impl Found<'_> {
 }
 
 impl Interfaces {
-    fn all(&self) -> Vec<Found<'_>> {
+    fn all(&self) -> Vec<InterfaceAddress<'_>> {
         self.0
             .iter()
             .flat_map(|interface| {
-                interface.addresses.iter().map(move |&(address, prefix)| Found { interface, address, prefix })
+                interface.addresses.iter().map(move |&(address, prefix)| InterfaceAddress {
+                    interface,
+                    address,
+                    prefix,
+                })
             })
             .collect()
     }
@@ -63,11 +67,11 @@ impl Interfaces {
     /// Of IPv4 only where it is `bound` to 0.0.0.0: after a boot those of IPv6 are mostly there before DHCP has answered.
     pub fn own_address(&self, bound: Option<IpAddr>) -> Option<IpAddr> {
         let mut found = self.all();
-        found.retain(|Found { interface, address, .. }| {
-            let leads_out = interface.default_route || !interface.inner;
-            let is_heard = address.is_ipv4() || bound.is_none_or(|bound| bound.is_ipv6());
-            let is_good = is_heard && (is_private(*address) || is_public(*address));
-            interface.up && !interface.loopback && leads_out && is_good
+        found.retain(|InterfaceAddress { interface, address, .. }| {
+            let is_external = interface.default_route || !interface.inner;
+            let is_bound_family = address.is_ipv4() || bound.is_none_or(|bound| bound.is_ipv6());
+            let is_good = is_bound_family && (is_private(*address) || is_public(*address));
+            interface.up && !interface.loopback && is_external && is_good
         });
         found.sort_by_key(|found| (!is_private(found.address), found.rank()));
         found.first().map(|found| found.address)
@@ -92,8 +96,8 @@ fn is_public(address: IpAddr) -> bool {
 
 /// A text with its templates filled in.
 pub fn expand(text: &str, interfaces: &Interfaces) -> Result<String, String> {
-    if text.len() > MAX_LENGTH {
-        return Err(format!("the address has {} bytes; at most {MAX_LENGTH} are read", text.len()));
+    if text.len() > MAX_ADDRESS_BYTES {
+        return Err(format!("the address has {} bytes; the limit is {MAX_ADDRESS_BYTES}", text.len()));
     }
     let mut filled = String::new();
     let mut rest = text;
@@ -101,7 +105,7 @@ pub fn expand(text: &str, interfaces: &Interfaces) -> Result<String, String> {
         let (template, after) =
             after.split_once("}}").ok_or_else(|| format!("the template {text:?} has no closing \"}}}}\""))?;
         filled.push_str(before);
-        filled.push_str(&fill(template, interfaces)?);
+        filled.push_str(&evaluate_template(template, interfaces)?);
         rest = after;
     }
     filled.push_str(rest);
@@ -113,7 +117,7 @@ pub fn resolve(text: &str, interfaces: &Interfaces) -> Result<Vec<IpAddr>, Strin
     let filled = expand(text, interfaces)?;
     let parts: Vec<&str> = filled.split_whitespace().collect();
     if parts.is_empty() {
-        return Err(format!("{text:?} gives no address on this host"));
+        return Err(format!("{text:?} matches no address of this host"));
     }
     parts
         .into_iter()
@@ -122,25 +126,25 @@ pub fn resolve(text: &str, interfaces: &Interfaces) -> Result<Vec<IpAddr>, Strin
             if bare == "localhost" {
                 return Ok(IpAddr::from([127, 0, 0, 1]));
             }
-            bare.parse().map_err(|_| format!("{part:?} is no IP address"))
+            bare.parse().map_err(|_| format!("{part:?} is not an IP address"))
         })
         .collect()
 }
 
 /// Evaluates the inside of one template: functions joined by `|`.
-fn fill(template: &str, interfaces: &Interfaces) -> Result<String, String> {
-    let mut found: Option<Vec<Found<'_>>> = None;
+fn evaluate_template(template: &str, interfaces: &Interfaces) -> Result<String, String> {
+    let mut found: Option<Vec<InterfaceAddress<'_>>> = None;
     let mut texts: Option<Vec<String>> = None;
-    for words in stages(template)? {
+    for words in parse_pipeline(template)? {
         let Some((name, arguments)) = words.split_first() else {
             return Err(format!("an empty stage in the template {template:?}"));
         };
         let argument =
             |at: usize| arguments.get(at).map(String::as_str).ok_or_else(|| format!("{name} needs another argument"));
         let all = || interfaces.all();
-        let chosen = |keep: &dyn Fn(&Found<'_>) -> bool| {
+        let chosen = |keep: &dyn Fn(&InterfaceAddress<'_>) -> bool| {
             let mut addresses: Vec<_> = all().into_iter().filter(|found| keep(found)).collect();
-            addresses.sort_by_key(Found::rank);
+            addresses.sort_by_key(InterfaceAddress::rank);
             addresses.into_iter().map(|found| found.address.to_string()).collect::<Vec<_>>()
         };
         match name.as_str() {
@@ -170,7 +174,7 @@ fn fill(template: &str, interfaces: &Interfaces) -> Result<String, String> {
                     return Err(format!("this host has no interface {wanted:?}; it has {}", known.join(", ")));
                 }
                 let mut of: Vec<_> = all().into_iter().filter(|found| found.interface.name == wanted).collect();
-                of.sort_by_key(Found::rank);
+                of.sort_by_key(InterfaceAddress::rank);
                 let count = if name == "GetInterfaceIP" { 1 } else { of.len() };
                 texts = Some(of.into_iter().take(count).map(|found| found.address.to_string()).collect());
             }
@@ -198,7 +202,7 @@ fn fill(template: &str, interfaces: &Interfaces) -> Result<String, String> {
                     "type" => list.sort_by_key(|item| item.address.is_ipv6()),
                     other => {
                         return Err(format!(
-                            "sort knows default, name, address, size, private and type, not {other:?}"
+                            "cannot sort by {other:?}; use default, name, address, size, private or type"
                         ));
                     }
                 }
@@ -233,7 +237,7 @@ fn fill(template: &str, interfaces: &Interfaces) -> Result<String, String> {
             "math" => {
                 let (attribute, amount) = (argument(0)?, argument(1)?);
                 if attribute != "address" {
-                    return Err(format!("math is there for \"address\" only, not {attribute:?}"));
+                    return Err(format!("math supports only \"address\", not {attribute:?}"));
                 }
                 let step: i64 =
                     amount.parse().map_err(|_| format!("math needs a number such as \"+1\", not {amount:?}"))?;
@@ -256,23 +260,23 @@ fn fill(template: &str, interfaces: &Interfaces) -> Result<String, String> {
     match (texts, found) {
         (Some(texts), _) => Ok(texts.join(" ")),
         (None, Some(list)) => Ok(list.iter().map(|item| item.address.to_string()).collect::<Vec<_>>().join(" ")),
-        (None, None) => Err(format!("the template {template:?} gives nothing")),
+        (None, None) => Err(format!("the template {template:?} produces no value")),
     }
 }
 
-fn value(item: &Found<'_>, attribute: &str) -> Result<String, String> {
+fn value(item: &InterfaceAddress<'_>, attribute: &str) -> Result<String, String> {
     match attribute {
         "address" => Ok(item.address.to_string()),
         "name" => Ok(item.interface.name.clone()),
         "size" => Ok(item.prefix.to_string()),
         "type" => Ok(if item.address.is_ipv6() { "IPv6" } else { "IPv4" }.to_owned()),
-        other => Err(format!("address, name, size and type can be shown, not {other:?}")),
+        other => Err(format!("unknown attribute {other:?}; use address, name, size or type")),
     }
 }
 
-fn matches(item: &Found<'_>, attribute: &str, wanted: &str) -> Result<bool, String> {
+fn matches(item: &InterfaceAddress<'_>, attribute: &str, wanted: &str) -> Result<bool, String> {
     let fits = |text: &str| {
-        let pattern = Regex::new(wanted).map_err(|_| format!("{wanted:?} is no regular expression"))?;
+        let pattern = Regex::new(wanted).map_err(|_| format!("{wanted:?} is not a valid regular expression"))?;
         Ok::<_, String>(pattern.is_match(text))
     };
     Ok(match attribute {
@@ -281,16 +285,16 @@ fn matches(item: &Found<'_>, attribute: &str, wanted: &str) -> Result<bool, Stri
             "ipv4" | "v4" => item.address.is_ipv4(),
             "ipv6" | "v6" => item.address.is_ipv6(),
             "ip" => true,
-            other => return Err(format!("the type is ipv4, ipv6 or ip, not {other:?}")),
+            other => return Err(format!("the type must be ipv4, ipv6 or ip, not {other:?}")),
         },
         "address" => fits(&item.address.to_string())?,
         "network" => {
             let (base, length) = wanted
                 .split_once('/')
                 .ok_or_else(|| format!("a network such as 10.0.0.0/8 is expected, not {wanted:?}"))?;
-            let base: IpAddr = base.parse().map_err(|_| format!("{wanted:?} is no network"))?;
-            let length: u8 = length.parse().map_err(|_| format!("{wanted:?} is no network"))?;
-            within(item.address, base, length)
+            let base: IpAddr = base.parse().map_err(|_| format!("{wanted:?} is not a valid CIDR range"))?;
+            let length: u8 = length.parse().map_err(|_| format!("{wanted:?} is not a valid CIDR range"))?;
+            network_contains(item.address, base, length)
         }
         "flags" | "flag" => wanted.split('|').all(|flag| match flag {
             "up" => item.interface.up,
@@ -301,16 +305,16 @@ fn matches(item: &Found<'_>, attribute: &str, wanted: &str) -> Result<bool, Stri
         "rfc" => match wanted {
             "1918" => matches!(item.address, IpAddr::V4(v4) if v4.is_private()),
             "6890" => !is_public(item.address),
-            other => return Err(format!("rfc 1918 and 6890 are known, not {other:?}")),
+            other => return Err(format!("rfc must be 1918 or 6890, not {other:?}")),
         },
         "size" => item.prefix.to_string() == wanted,
         other => {
-            return Err(format!("name, type, address, network, flags, rfc and size can be asked for, not {other:?}"));
+            return Err(format!("unknown selector {other:?}; use name, type, address, network, flags, rfc or size"));
         }
     })
 }
 
-fn within(address: IpAddr, base: IpAddr, length: u8) -> bool {
+fn network_contains(address: IpAddr, base: IpAddr, length: u8) -> bool {
     match (address, base) {
         (IpAddr::V4(a), IpAddr::V4(b)) => {
             let mask = u32::MAX.checked_shl(32 - u32::from(length.min(32))).unwrap_or(0);
@@ -326,7 +330,7 @@ fn within(address: IpAddr, base: IpAddr, length: u8) -> bool {
 
 /// Splits a template at its bars into stages, and these into words. Texts in quotes or, as Go has them too, in backquotes
 /// keep their spaces and bars.
-fn stages(template: &str) -> Result<Vec<Vec<String>>, String> {
+fn parse_pipeline(template: &str) -> Result<Vec<Vec<String>>, String> {
     let mut stages = vec![Vec::new()];
     let mut rest = template.trim();
     while let Some(first) = rest.chars().next() {

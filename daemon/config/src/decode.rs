@@ -20,9 +20,9 @@ use crate::agent::*;
 use crate::files::Source;
 use crate::merge::{Findings, check, overlay};
 use crate::problem::{Place, Problem, Problems, Warning};
+use crate::raw::Written;
 use crate::schema::AGENT;
 use crate::tree::{self, Entry, Node};
-use crate::written::Written;
 
 /// A configuration and what its operator should know.
 #[derive(Clone, Debug)]
@@ -103,7 +103,7 @@ impl<'a> Block<'a> {
     fn flag(self, key: &str, default: bool) -> bool {
         self.entry(key).map_or(default, |entry| if let Node::Bool(flag) = entry.node { flag } else { default })
     }
-    fn span(self, key: &str, default: Duration) -> Duration {
+    fn duration(self, key: &str, default: Duration) -> Duration {
         self.text(key).and_then(|text| Duration::parse(text).ok()).unwrap_or(default)
     }
     fn map(self, key: &str) -> BTreeMap<String, String> {
@@ -142,7 +142,7 @@ const fn seconds(count: i64) -> Duration {
 }
 
 impl Decoder {
-    fn wrong(&mut self, place: Place, sentence: String) {
+    fn error(&mut self, place: Place, sentence: String) {
         self.problems.push(Problem { place, sentence });
     }
 
@@ -151,21 +151,21 @@ impl Decoder {
     }
 
     /// A whole number within bounds.
-    fn whole(&mut self, block: Block<'_>, key: &str, default: i64, range: std::ops::RangeInclusive<i64>) -> i64 {
+    fn integer(&mut self, block: Block<'_>, key: &str, default: i64, range: std::ops::RangeInclusive<i64>) -> i64 {
         let Some(number) = block.number(key) else { return default };
         if number.fract() == 0.0 && range.contains(&(number as i64)) {
             return number as i64;
         }
-        let (least, most) = (range.start(), range.end());
-        self.wrong(block.place(key), format!("{key:?} must be a whole number from {least} to {most}, not {number}"));
+        let (min, max) = (range.start(), range.end());
+        self.error(block.place(key), format!("{key:?} must be a whole number from {min} to {max}, not {number}"));
         default
     }
     fn port(&mut self, block: Block<'_>, key: &str, default: u16) -> u16 {
-        u16::try_from(self.whole(block, key, i64::from(default), 0..=HIGHEST_PORT)).unwrap_or(default)
+        u16::try_from(self.integer(block, key, i64::from(default), 0..=HIGHEST_PORT)).unwrap_or(default)
     }
     fn one_of(&mut self, block: Block<'_>, key: &str, known: &[&str]) {
         if let Some(text) = block.text(key).filter(|text| !known.iter().any(|known| known.eq_ignore_ascii_case(text))) {
-            self.wrong(block.place(key), format!("{key:?} must be one of {}, not {text:?}", known.join(", ")));
+            self.error(block.place(key), format!("{key:?} must be one of {}, not {text:?}", known.join(", ")));
         }
     }
 
@@ -222,15 +222,21 @@ impl Decoder {
         let client = self.client(top.block("client"), development, interfaces);
         let data_dir = top.path("data_dir");
         if let Some(path) = data_dir.as_deref().filter(|path| !path.is_absolute()) {
-            self.wrong(
+            self.error(
                 top.place("data_dir"),
                 format!("\"data_dir\" must be an absolute path, not {:?}", path.display().to_string()),
             );
         }
         if data_dir.is_none() && !development && (server.enabled || client.enabled) {
-            self.wrong(
-                Place { file: sources.first().map_or("command line".into(), |source| source.name.clone()), line: 0, column: 0 },
-                "\"data_dir\" is missing: name the folder in which the agent keeps its state, such as data_dir = \"/opt/nomad/data\"".into(),
+            self.error(
+                Place {
+                    file: sources.first().map_or("command line".into(), |source| source.name.clone()),
+                    line: 0,
+                    column: 0,
+                },
+                "\"data_dir\" is missing: set the directory in which the agent stores its state, such as data_dir = \
+                 \"/opt/nomad/data\""
+                    .into(),
             );
         }
         for (key, text) in
@@ -238,7 +244,7 @@ impl Decoder {
         {
             if let Some(text) = text.filter(|text| text.contains(|c: char| c.is_whitespace() || c == '\0' || c == '/'))
             {
-                self.wrong(top.place(key), format!("{key:?} must not hold spaces or slashes: {text:?}"));
+                self.error(top.place(key), format!("{key:?} must not contain spaces or slashes: {text:?}"));
             }
         }
         let telemetry = top.block("telemetry");
@@ -247,18 +253,18 @@ impl Decoder {
             region: top.text_or("region", "global"),
             datacenter: top.text_or("datacenter", "dc1"),
             name: top.text_or("name", ""),
-            plugin_dir: top.path("plugin_dir").or_else(|| data_dir.as_ref().map(|folder| folder.join("plugins"))),
+            plugin_dir: top.path("plugin_dir").or_else(|| data_dir.as_ref().map(|dir| dir.join("plugins"))),
             data_dir,
             log: Log {
                 level: top.text_or("log_level", if development { "DEBUG" } else { "INFO" }).to_ascii_uppercase(),
                 json: top.flag("log_json", false),
                 file: top.path("log_file"),
-                rotate_duration: top.span(
+                rotate_duration: top.duration(
                     "log_rotate_duration",
                     if top.text("log_file").is_some() { seconds(86_400) } else { Duration(0) },
                 ),
-                rotate_bytes: self.whole(top, "log_rotate_bytes", 0, 0..=i64::MAX).unsigned_abs(),
-                rotate_max_files: self.whole(top, "log_rotate_max_files", 0, 0..=100_000) as usize,
+                rotate_bytes: self.integer(top, "log_rotate_bytes", 0, 0..=i64::MAX).unsigned_abs(),
+                rotate_max_files: self.integer(top, "log_rotate_max_files", 0, 0..=100_000) as usize,
             },
             bind_addr,
             ports,
@@ -277,7 +283,7 @@ impl Decoder {
             limits: self.limits(top.block("limits")),
             telemetry: Telemetry {
                 prometheus_metrics: telemetry.flag("prometheus_metrics", false) || development,
-                collection_interval: telemetry.span("collection_interval", seconds(1)),
+                collection_interval: telemetry.duration("collection_interval", seconds(1)),
                 allocation_metrics: telemetry.flag("publish_allocation_metrics", false) || development,
                 node_metrics: telemetry.flag("publish_node_metrics", false) || development,
             },
@@ -291,7 +297,7 @@ impl Decoder {
             plugins: top
                 .named("plugin")
                 .map(|(name, block)| {
-                    (name.clone(), block.entry("config").map_or(Value::Null, |entry| plain(&entry.node)))
+                    (name.clone(), block.entry("config").map_or(Value::Null, |entry| to_json(&entry.node)))
                 })
                 .collect(),
             files: sources.iter().map(|source| source.name.clone()).collect(),
@@ -302,7 +308,7 @@ impl Decoder {
         match address::resolve(text, interfaces) {
             Ok(addresses) => addresses,
             Err(sentence) => {
-                self.wrong(block.place(key), format!("{key:?}: {sentence}"));
+                self.error(block.place(key), format!("{key:?}: {sentence}"));
                 Vec::new()
             }
         }
@@ -320,7 +326,7 @@ impl Decoder {
         let text = block.text(key).unwrap_or_default();
         if text.is_empty() {
             if own.is_none() {
-                self.wrong(
+                self.error(
                     block.place(key),
                     format!("\"advertise.{key}\": this host has no address that others reach. Defaulting advertise to localhost is unsafe, please set advertise manually"),
                 );
@@ -342,7 +348,7 @@ impl Decoder {
             // A name stays a name: nobody is asked for its address here.
             Err(_) if !host.contains("{{") && !host.contains(char::is_whitespace) => format!("{host}:{port}"),
             Err(sentence) => {
-                self.wrong(block.place(key), format!("advertise {key:?}: {sentence}"));
+                self.error(block.place(key), format!("advertise {key:?}: {sentence}"));
                 String::new()
             }
         }
@@ -350,14 +356,16 @@ impl Decoder {
 }
 
 /// A free value as JSON, for whoever checks it.
-fn plain(node: &Node) -> Value {
+fn to_json(node: &Node) -> Value {
     match node {
         Node::Null => Value::Null,
         Node::Bool(flag) => Value::Bool(*flag),
         Node::Number(number) if number.fract() == 0.0 && number.abs() < 9e15 => Value::from(*number as i64),
         Node::Number(number) => Value::from(*number),
         Node::Text(text) => Value::from(text.as_str()),
-        Node::List(list) => list.iter().map(|item| plain(&item.node)).collect(),
-        Node::Block(block) => Value::Object(block.iter().map(|(key, item)| (key.clone(), plain(&item.node))).collect()),
+        Node::List(list) => list.iter().map(|item| to_json(&item.node)).collect(),
+        Node::Block(block) => {
+            Value::Object(block.iter().map(|(key, item)| (key.clone(), to_json(&item.node))).collect())
+        }
     }
 }

@@ -11,9 +11,9 @@ pub mod files;
 mod integrations;
 mod merge;
 mod problem;
+mod raw;
 mod schema;
 pub mod tree;
-mod written;
 
 pub use address::{Interface, Interfaces};
 pub use agent::*;
@@ -21,7 +21,7 @@ pub use decode::{Loaded, load};
 pub use files::{Source, read};
 pub use integrations::{Acl, Artifact, Consul, DefaultIdentity, Ui, UpstreamTls, Vault};
 pub use problem::{Place, Problem, Problems, Warning};
-pub use written::Written;
+pub use raw::Written;
 
 #[cfg(test)]
 mod tests;

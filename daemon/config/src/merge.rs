@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::problem::{Problem, Warning};
-use crate::schema::{APPENDED, Effect, Key, Kind, REPLACED, SWITCHABLE_BLOCKS, SWITCHES};
+use crate::schema::{APPENDED_LISTS, Key, Kind, REPLACED_BLOCKS, RESETTABLE_BLOCKS, RESETTABLE_FLAGS, Support};
 use crate::tree::{Entry, Node};
 use nomadd_model::Duration;
 use nomadd_text::nearest;
@@ -44,22 +44,22 @@ fn check_value(full: &str, entry: &mut Entry, key: &'static Key, findings: &mut 
         return;
     }
     match key.2 {
-        Effect::In => {}
-        Effect::Later => findings.warnings.push(Warning {
+        Support::Supported => {}
+        Support::Ignored => findings.warnings.push(Warning {
             place: entry.place.clone(),
-            sentence: format!("{full:?} is known, but has no effect in this build yet."),
+            sentence: format!("{full:?} is not supported and has no effect."),
         }),
-        Effect::Guard if is_on(&entry.node) => findings.problems.push(Problem {
+        Support::Rejected if is_enabled(&entry.node) => findings.problems.push(Problem {
             place: entry.place.clone(),
             sentence: format!(
-                "{full:?} asks for a protection that this build does not have yet; the agent does not start as if it had it. Remove the key to start without."
+                "{full:?} enables a safeguard that nomadd does not support; remove the key to start without it."
             ),
         }),
-        Effect::Guard => {}
+        Support::Rejected => {}
     }
 }
 
-fn is_on(node: &Node) -> bool {
+fn is_enabled(node: &Node) -> bool {
     match node {
         Node::Bool(flag) => *flag,
         Node::Text(text) => !text.is_empty(),
@@ -77,10 +77,10 @@ fn convert(full: &str, entry: &mut Entry, kind: Kind, findings: &mut Findings) {
     };
     match (kind, &mut entry.node) {
         // A block that stands several times beside itself, or in a list of JSON: each adds its keys, as in Nomad.
-        (Kind::Free, Node::List(list)) if list.iter().all(|item| matches!(item.node, Node::Block(_))) => {
+        (Kind::Any, Node::List(list)) if list.iter().all(|item| matches!(item.node, Node::Block(_))) => {
             entry.node = Node::Block(flatten(full, list, findings));
         }
-        (Kind::Free, _)
+        (Kind::Any, _)
         | (Kind::Text, Node::Text(_))
         | (Kind::Number, Node::Number(_))
         | (Kind::Bool, Node::Bool(_)) => {}
@@ -91,18 +91,18 @@ fn convert(full: &str, entry: &mut Entry, kind: Kind, findings: &mut Findings) {
         (Kind::Bool, Node::Text(text)) if matches!(text.as_str(), "true" | "false" | "1" | "0") => {
             entry.node = Node::Bool(matches!(text.as_str(), "true" | "1"));
         }
-        (Kind::Span, Node::Text(text)) => {
+        (Kind::Duration, Node::Text(text)) => {
             if let Err(error) = Duration::parse(text) {
                 findings.problems.push(Problem { place: entry.place.clone(), sentence: format!("{full:?}: {error}") });
             }
         }
-        (Kind::Texts, Node::List(list)) => {
+        (Kind::TextList, Node::List(list)) => {
             for item in list.iter_mut() {
                 convert(full, item, Kind::Text, findings);
             }
         }
         // One text where a list is wanted is a list of one.
-        (Kind::Texts, Node::Text(text)) => {
+        (Kind::TextList, Node::Text(text)) => {
             let only = Entry { place: entry.place.clone(), node: Node::Text(text.clone()) };
             entry.node = Node::List(vec![only]);
         }
@@ -176,13 +176,13 @@ fn flatten(full: &str, list: &mut Vec<Entry>, findings: &mut Findings) -> BTreeM
 
 fn expected(kind: Kind) -> &'static str {
     match kind {
-        Kind::Text => "a text",
+        Kind::Text => "a string",
         Kind::Number => "a number",
         Kind::Bool => "true or false",
-        Kind::Span => "a duration such as \"30s\"",
-        Kind::Texts => "a list of texts",
+        Kind::Duration => "a duration such as \"30s\"",
+        Kind::TextList => "a list of strings",
         Kind::Map | Kind::Block(_) | Kind::Named(_) | Kind::Clusters(_) => "a block",
-        Kind::Free => "any value",
+        Kind::Any => "any value",
     }
 }
 
@@ -191,11 +191,11 @@ pub fn overlay(lower: &mut BTreeMap<String, Entry>, upper: BTreeMap<String, Entr
     overlay_block(lower, upper, false, warnings);
 }
 
-/// `switchable`: the block is one of `SWITCHABLE_BLOCKS`, or inside one.
+/// `switchable`: the block is one of `RESETTABLE_BLOCKS`, or inside one.
 fn overlay_block(
     lower: &mut BTreeMap<String, Entry>,
     upper: BTreeMap<String, Entry>,
-    switchable: bool,
+    resettable: bool,
     warnings: &mut Vec<Warning>,
 ) {
     for (name, entry) in upper {
@@ -205,8 +205,8 @@ fn overlay_block(
         };
         match (&mut existing.node, entry.node) {
             // An empty block says nothing.
-            (Node::Block(old), Node::Block(new)) if new.is_empty() || !REPLACED.contains(&name.as_str()) => {
-                overlay_block(old, new, switchable || SWITCHABLE_BLOCKS.contains(&name.as_str()), warnings);
+            (Node::Block(old), Node::Block(new)) if new.is_empty() || !REPLACED_BLOCKS.contains(&name.as_str()) => {
+                overlay_block(old, new, resettable || RESETTABLE_BLOCKS.contains(&name.as_str()), warnings);
             }
             (Node::Block(old), Node::Block(new)) => {
                 for (key, lost) in old.iter().filter(|(key, _)| !new.contains_key(*key)) {
@@ -218,10 +218,10 @@ fn overlay_block(
                 }
                 *existing = Entry { place: entry.place, node: Node::Block(new) };
             }
-            (Node::List(old), Node::List(new)) if APPENDED.contains(&name.as_str()) => old.extend(new),
-            (Node::Bool(true), Node::Bool(false)) if !switchable && !SWITCHES.contains(&name.as_str()) => {
+            (Node::List(old), Node::List(new)) if APPENDED_LISTS.contains(&name.as_str()) => old.extend(new),
+            (Node::Bool(true), Node::Bool(false)) if !resettable && !RESETTABLE_FLAGS.contains(&name.as_str()) => {
                 let first = &existing.place;
-                let sentence = format!("{name:?} stays on: only {first}, which switches it on, can switch it off.");
+                let sentence = format!("{name:?} stays true: a later file cannot reset it; change it at {first}.");
                 warnings.push(Warning { place: entry.place, sentence });
             }
             (_, node) => *existing = Entry { place: entry.place, node },

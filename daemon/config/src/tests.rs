@@ -70,7 +70,7 @@ fn a_server_advertises_an_address_that_other_hosts_reach_or_does_not_start() {
 }
 
 #[test]
-fn later_files_and_flags_win_maps_merge_and_switches_stay_on() {
+fn later_files_and_flags_win_maps_merge_and_booleans_stay_true() {
     let first = format!("{SERVER}\nclient {{\n  enabled = true\n  meta {{ a = \"1\" b = 2 }}\n}}\nleave_on_terminate = true\nname = \"one\"\n")
         .replace("{ a = \"1\" b = 2 }", "{\n a = \"1\"\n b = 2\n}");
     let second = r#"{"name": "two", "client": {"meta": {"b": "3"}, "enabled": false}, "leave_on_terminate": false, "ports": {"http": "5646"}}"#;
@@ -83,7 +83,7 @@ fn later_files_and_flags_win_maps_merge_and_switches_stay_on() {
 }
 
 #[test]
-fn a_later_file_takes_rights_from_a_driver_and_is_told_what_it_cannot_switch_off() {
+fn a_later_file_replaces_driver_config_and_warns_about_booleans_it_cannot_reset() {
     let drivers = |raw_exec: &str, docker: &str| {
         format!("plugin \"raw_exec\" {{ config {{ {raw_exec} }} }}\nplugin \"docker\" {{ config {{ {docker} }} }}\n")
     };
@@ -94,7 +94,7 @@ fn a_later_file_takes_rights_from_a_driver_and_is_told_what_it_cannot_switch_off
     assert_eq!(config.plugins["docker"]["allow_privileged"], true, "an empty block says nothing");
     assert!(config.server.enabled);
     let told: Vec<String> = warnings.iter().map(ToString::to_string).collect();
-    assert_eq!(told, ["b.hcl:3:10: \"enabled\" stays on: only a.hcl:3:3, which switches it on, can switch it off."]);
+    assert_eq!(told, ["b.hcl:3:10: \"enabled\" stays true: a later file cannot reset it; change it at a.hcl:3:3."]);
 }
 
 #[test]
@@ -111,14 +111,14 @@ fn unknown_keys_and_keys_without_effect_are_named() {
     assert_eq!(
         texts,
         [
-            "a.hcl:9:3: \"client.log_file\" is known, but has no effect in this build yet.",
+            "a.hcl:9:3: \"client.log_file\" is not supported and has no effect.",
             "a.hcl:8:3: unknown key \"client.node_clas\": it is ignored. Did you mean \"node_class\"?"
         ]
     );
 }
 
 #[test]
-fn protections_that_are_not_in_force_stop_the_agent() {
+fn unsupported_safeguards_stop_the_agent() {
     for (text, key) in [
         ("audit { enabled = true }", "audit.enabled"),
         ("client { disable_remote_exec = true }", "client.disable_remote_exec"),
@@ -126,13 +126,13 @@ fn protections_that_are_not_in_force_stop_the_agent() {
     ] {
         let text = text.replace("{ ", "{\n").replace(" }", "\n}");
         let problems = loaded(&[("a.hcl", SERVER), ("b.hcl", &text)], "").unwrap_err();
-        assert!(problems.to_string().contains(&format!("{key:?} asks for a protection")), "{problems}");
+        assert!(problems.to_string().contains(&format!("{key:?} enables a safeguard")), "{problems}");
     }
     assert!(loaded(&[("a.hcl", SERVER), ("b.hcl", "acl {\n  enabled = false\n}")], "").is_ok());
 }
 
 #[test]
-fn wrong_kinds_and_values_are_named_with_their_place() {
+fn wrong_types_and_values_are_reported_with_their_position() {
     for (text, expected) in [
         ("ports {\n  http = \"many\"\n}", "b.hcl:2:3: \"ports.http\" must be a number, not \"many\""),
         ("ports {\n  http = 70000\n}", "b.hcl:2:3: \"http\" must be a whole number from 0 to 65535, not 70000"),
@@ -142,24 +142,21 @@ fn wrong_kinds_and_values_are_named_with_their_place() {
         ),
         (
             "server {\n  server_join {\n    retry_join = [\"provider=aws tag_key=x\"]\n  }\n}",
-            "this build does not ask clouds for addresses; write addresses, or a command that prints them: \"exec:COMMAND\"",
+            "cloud auto-join is not supported; list addresses, or use a command that prints them: \"exec:COMMAND\"",
         ),
         (
             "server {\n  retry_join = [\"a\"]\n  start_join = [\"b\"]\n}",
-            "\"start_join\" and \"retry_join\" exclude each other",
+            "\"start_join\" and \"retry_join\" are mutually exclusive",
         ),
-        ("tls {\n  rpc = true\n}", "b.hcl:2:3: \"tls.rpc\" is on, but \"tls.ca_file\" names no file"),
-        (
-            "tls {\n  verify_https_client = true\n}",
-            "b.hcl:2:3: \"tls.verify_https_client\" protects nothing while \"tls.http\" is off",
-        ),
+        ("tls {\n  rpc = true\n}", "b.hcl:2:3: \"tls.rpc\" is enabled, but \"tls.ca_file\" is not set"),
+        ("tls {\n  verify_https_client = true\n}", "b.hcl:2:3: \"tls.verify_https_client\" requires \"tls.http\""),
         (
             "tls {\n  tls_min_version = \"tls10\"\n}",
-            "b.hcl:2:3: \"tls.tls_min_version\": this build does not speak \"tls10\"; it speaks tls12, tls13",
+            "b.hcl:2:3: \"tls.tls_min_version\": \"tls10\" is not supported; use one of tls12, tls13",
         ),
         (
             "tls {\n  tls_cipher_suites = \"TLS_AES_128_GCM_SHA256, TLS_RSA_WITH_AES_128_CBC_SHA\"\n}",
-            "b.hcl:2:3: \"tls.tls_cipher_suites\": this build does not have TLS_RSA_WITH_AES_128_CBC_SHA; it has TLS_AES_128_GCM_SHA256, ",
+            "b.hcl:2:3: \"tls.tls_cipher_suites\": TLS_RSA_WITH_AES_128_CBC_SHA is not supported; use TLS_AES_128_GCM_SHA256, ",
         ),
         (
             "limits {\n  rpc_handshake_timeout = \"0s\"\n}",
@@ -177,10 +174,7 @@ fn wrong_kinds_and_values_are_named_with_their_place() {
             "client {\n  host_network \"a\" {\n    reserved_ports = \"90-80\"\n  }\n}",
             "b.hcl:3:5: \"reserved_ports\": \"90-80\" is neither a port nor a range",
         ),
-        (
-            "client {\n  cgroup_parent = \"../x\"\n}",
-            "b.hcl:2:3: \"cgroup_parent\" must not lead out of the host's cgroups",
-        ),
+        ("client {\n  cgroup_parent = \"../x\"\n}", "b.hcl:2:3: \"cgroup_parent\" must not contain"),
         ("clinet {\n}\nclient = 5", "b.hcl:1:1: warning: "),
         ("log_level = \"loud\"", "b.hcl:1:1: \"log_level\" must be one of"),
         ("client = 5", "b.hcl:1:1: \"client\" must be a block, not 5"),
@@ -188,10 +182,7 @@ fn wrong_kinds_and_values_are_named_with_their_place() {
             "bind_addr = \"{{ GetInterfaceIP \\\"eth9\\\" }}\"",
             "this host has no interface \"eth9\"; it has lo, eth0, eth1",
         ),
-        (
-            "name = \"a\"\nname = \"b\"",
-            "b.hcl:2:1: this is not HCL: \"name\" is set twice; it was set on line 1 before",
-        ),
+        ("name = \"a\"\nname = \"b\"", "b.hcl:2:1: invalid HCL: \"name\" is already set on line 1"),
         ("a = {", "b.hcl:1:"),
         ("data_dir = \"relative\"", "b.hcl:1:1: \"data_dir\" must be an absolute path"),
     ] {
@@ -207,10 +198,10 @@ fn wrong_kinds_and_values_are_named_with_their_place() {
 }
 
 #[test]
-fn the_keys_of_a_cloud_are_not_told_when_it_is_refused() {
+fn the_cloud_auto_join_error_omits_credentials() {
     let text = "server {\n  retry_join = [\"provider=aws access_key_id=A secret_access_key=hidden\"]\n}";
     let problems = loaded(&[("a.hcl", SERVER), ("b.hcl", text)], "").unwrap_err().to_string();
-    assert!(problems.contains("\"provider=aws\": this build does not ask clouds"), "{problems}");
+    assert!(problems.contains("\"provider=aws\": cloud auto-join is not supported"), "{problems}");
     assert!(!problems.contains("hidden"), "{problems}");
 }
 
@@ -245,7 +236,7 @@ fn addresses_come_from_templates() {
 }
 
 #[test]
-fn an_address_that_wanders_between_hosts_is_not_taken_for_the_hosts_own() {
+fn a_floating_ip_is_not_chosen_as_the_host_address() {
     for (addresses, expected) in [
         // As keepalived adds them: alone in its network, or with the length of the host's.
         ([("10.1.2.1", 32), ("10.1.2.3", 24), ("10.1.2.2", 24)], "10.1.2.3"),
@@ -264,7 +255,7 @@ fn an_address_that_wanders_between_hosts_is_not_taken_for_the_hosts_own() {
 }
 
 #[test]
-fn a_template_may_name_the_device_of_tasks() {
+fn network_interface_accepts_a_template() {
     let of = |template: &str, enabled: bool| {
         let client = format!("client {{\n  enabled = {enabled}\n  network_interface = {template:?}\n}}");
         loaded(&[("a.hcl", SERVER), ("b.hcl", &client)], "").map(|loaded| loaded.config.client.network_interface)
@@ -274,12 +265,15 @@ fn a_template_may_name_the_device_of_tasks() {
     assert_eq!(of("eth7", true).unwrap(), "eth7", "the client says that it is not there");
     let none = "{{ GetAllInterfaces | include \"name\" \"eth7\" | attr \"name\" }}";
     let problem = of(none, true).unwrap_err().to_string();
-    assert!(problem.starts_with("b.hcl:3:3: ") && problem.contains("gives no device of this host"), "{problem}");
+    assert!(
+        problem.starts_with("b.hcl:3:3: ") && problem.contains("matches no network interface of this host"),
+        "{problem}"
+    );
     assert!(of(none, false).is_ok(), "who is no client needs none");
 }
 
 #[test]
-fn a_template_may_name_the_device_of_a_host_network_which_only_other_hosts_may_have() {
+fn a_host_network_interface_template_may_match_nothing() {
     let of = |template: &str| {
         let client = format!("client {{\n  host_network \"x\" {{\n    interface = {template:?}\n  }}\n}}");
         loaded(&[("a.hcl", SERVER), ("b.hcl", &client)], "").unwrap().config.client.host_networks["x"].interface.clone()
@@ -291,7 +285,7 @@ fn a_template_may_name_the_device_of_a_host_network_which_only_other_hosts_may_h
 }
 
 #[test]
-fn whom_to_join_is_read_from_both_places_and_a_server_that_joins_waits_to_be_taken_in() {
+fn join_addresses_merge_and_disable_the_default_bootstrap() {
     let text = "server {\n  retry_join = [\"a\"]\n  server_join {\n    retry_join = [\"b:4648\"]\n    retry_max = 3\n    retry_interval = \"5s\"\n  }\n}\nclient {\n  servers = [\"c\"]\n}";
     let first = "data_dir = \"/opt/nomad\"\nserver {\n  enabled = true\n}\n";
     let config = loaded(&[("a.hcl", first), ("b.hcl", text)], "").unwrap().config;
@@ -302,7 +296,7 @@ fn whom_to_join_is_read_from_both_places_and_a_server_that_joins_waits_to_be_tak
 }
 
 #[test]
-fn driver_configuration_is_handed_on_as_written() {
+fn driver_configuration_is_passed_through() {
     let text = "plugin \"raw_exec\" {\n  config {\n    enabled = true\n    denied_envvars = [\"AWS_*\"]\n  }\n}\n";
     let config = loaded(&[("a.hcl", SERVER), ("b.hcl", text)], "").unwrap().config;
     assert_eq!(config.plugins["raw_exec"]["enabled"], true);
@@ -332,7 +326,7 @@ fn suites_and_versions_of_tls_have_nomads_names() {
 }
 
 #[test]
-fn what_differs_between_two_readings_is_named_by_key_and_never_by_value() {
+fn differences_list_keys_and_never_values() {
     let of = |text: &str| loaded(&[("a.hcl", SERVER), ("b.hcl", text)], "").unwrap().written;
     let old = of("name = \"a\"\nclient {\n  node_class = \"x\"\n  meta {\n    rack = \"1\"\n  }\n}");
     let moved = of("\n\nclient {\n  meta {\n    rack = \"1\"\n  }\n  node_class = \"x\"\n}\nname = \"a\"");
@@ -344,25 +338,25 @@ fn what_differs_between_two_readings_is_named_by_key_and_never_by_value() {
 }
 
 #[test]
-fn the_users_page_lists_every_key_as_it_is() {
-    use crate::schema::{AGENT, Effect, Key, Kind};
+fn the_manual_lists_every_key_with_its_type_and_status() {
+    use crate::schema::{AGENT, Key, Kind, Support};
     fn walk(prefix: &str, keys: &[Key], rows: &mut Vec<String>) {
         for Key(name, kind, effect) in keys {
             let takes = match kind {
                 Kind::Text => "string",
                 Kind::Number => "number",
                 Kind::Bool => "bool",
-                Kind::Span => "duration",
-                Kind::Texts => "list of strings",
+                Kind::Duration => "duration",
+                Kind::TextList => "list of strings",
                 Kind::Map => "map of strings",
-                Kind::Free => "any",
+                Kind::Any => "any",
                 Kind::Block(_) | Kind::Clusters(_) => "block",
                 Kind::Named(_) => "named blocks",
             };
             let here = match effect {
-                Effect::In => "supported",
-                Effect::Later => "ignored",
-                Effect::Guard => "rejected",
+                Support::Supported => "supported",
+                Support::Ignored => "ignored",
+                Support::Rejected => "rejected",
             };
             rows.push(format!("| `{prefix}{name}` | {takes} | {here} |"));
             if let Kind::Block(inner) | Kind::Named(inner) | Kind::Clusters(inner) = kind {
@@ -461,14 +455,14 @@ fn artifact_sizes_take_decimal_and_binary_units() {
 }
 
 #[test]
-fn invalid_settings_of_integrations_are_named_with_their_place() {
+fn invalid_integration_settings_are_reported_with_their_position() {
     for (text, expected) in [
         ("client { artifact { http_max_size = \"lots\" } }", "must be a size"),
         ("client { artifact { git_timeout = \"-1s\" } }", "must not be negative"),
         ("client { artifact { filesystem_isolation_extra_paths = [\"/etc\"] } }", "must be d or f"),
         ("ui { consul { ui_url = \"javascript:x\" } }", "must be a URL"),
         ("ui { content_security_policy { img_src = [\"a; script-src *\"] } }", "is not one source"),
-        ("vault { cert_file = \"/c\" }", "needs \"key_file\""),
+        ("vault { cert_file = \"/c\" }", "requires \"key_file\""),
         ("consul { address = \"ftp://c\" }", "must be HOST:PORT"),
         ("acl { token_max_expiration_ttl = \"1s\" }", "exceeds"),
         ("server { oidc_issuer = \"example.com\" }", "must be a URL"),

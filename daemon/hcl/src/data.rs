@@ -79,7 +79,7 @@ impl Node {
     /// What it is, for people.
     pub fn word(&self) -> &'static str {
         match self {
-            Self::Text(_) => "a text",
+            Self::Text(_) => "a string",
             Self::Number(_) => "a number",
             Self::Bool(_) => "true or false",
             Self::Null => "nothing",
@@ -116,7 +116,7 @@ pub fn parse(file: &str, text: &str) -> Result<BTreeMap<String, Entry>, Problem>
 pub fn parse_with(file: &str, text: &str, numbers: Numbers) -> Result<BTreeMap<String, Entry>, Problem> {
     let text = &*nomadd_text::normalize(text);
     if text.len() > MAX_FILE {
-        let sentence = format!("the file has {} bytes; at most {MAX_FILE} are read", text.len());
+        let sentence = format!("the file has {} bytes; the limit is {MAX_FILE}", text.len());
         return Err(Problem { place: Place { file: file.to_owned(), line: 0, column: 0 }, sentence });
     }
     if file.ends_with(".json") || text.trim_start().starts_with('{') {
@@ -139,7 +139,7 @@ pub fn parse_with(file: &str, text: &str, numbers: Numbers) -> Result<BTreeMap<S
         let sentence = match &*problem.summary {
             hcl1::TOO_DEEP => format!("blocks are nested more than {MAX_DEPTH} deep"),
             hcl1::NOT_A_VALUE => problem.detail.clone(),
-            _ => format!("this is not HCL: {}", problem.detail),
+            _ => format!("invalid HCL: {}", problem.detail),
         };
         Problem { place: lower.place(problem.span), sentence: with_hint(sentence, problem.suggestion.clone()) }
     })?;

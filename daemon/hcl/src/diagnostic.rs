@@ -34,7 +34,7 @@ pub struct Diagnostic {
 
 impl Diagnostic {
     /// A diagnostic without a place in any text.
-    pub fn without_place(file: &str, summary: &str, detail: String) -> Self {
+    pub fn without_position(file: &str, summary: &str, detail: String) -> Self {
         let (summary, file) = (summary.to_owned(), file.to_owned());
         Self {
             file,
@@ -66,14 +66,14 @@ impl Diagnostic {
         let ((line, column), (end_line, end_column)) = (file.place(span.start), file.place(span.end));
         // One replacement for each control character keeps the carets aligned and the terminal safe.
         let printable = |c: char| if c != '\t' && nomadd_text::is_terminal_control(c) { '\u{fffd}' } else { c };
-        let source_line = file.line(line).chars().take(LINE_LIMIT).map(printable).collect();
+        let source_line = file.line(line).chars().take(MAX_LINE_CHARS).map(printable).collect();
         let (file, summary) = (file.name.to_owned(), summary.into_owned());
         Self { file, line, column, end_line, end_column, summary, detail, source_line, suggestion }
     }
 }
 
 /// Longer source lines are cut before they are shown.
-const LINE_LIMIT: usize = 400;
+const MAX_LINE_CHARS: usize = 400;
 
 impl fmt::Display for Diagnostic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -82,7 +82,7 @@ impl fmt::Display for Diagnostic {
             let number = self.line.to_string();
             let indent: String =
                 self.source_line.chars().take(self.column - 1).map(|c| if c == '\t' { '\t' } else { ' ' }).collect();
-            let indent = format!("{indent:<width$}", width = (self.column - 1).min(LINE_LIMIT));
+            let indent = format!("{indent:<width$}", width = (self.column - 1).min(MAX_LINE_CHARS));
             let line_end = self.source_line.chars().count() + 1;
             let end = if self.line == self.end_line { self.end_column } else { line_end };
             let carets = "^".repeat(end.min(line_end).saturating_sub(self.column).max(1));
@@ -152,7 +152,7 @@ impl DerefMut for Problem {
     }
 }
 
-pub type Outcome<T> = Result<T, Problem>;
+pub type ParseResult<T> = Result<T, Problem>;
 
 impl Problem {
     pub fn new(span: Span, summary: impl Into<Cow<'static, str>>, detail: impl Into<String>) -> Self {

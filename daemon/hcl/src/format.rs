@@ -46,7 +46,8 @@ fn syntax(text: &str) -> Result<Syntax, Problem> {
         }
         Err(problem) => {
             let body = hcl1::parse(text, Grammar::Data).or_else(|_| hcl1::parse_body(text));
-            let is_hcl1 = body.is_ok_and(|body| hcl1::is_plain(&body)) && !text.trim_start().starts_with('{');
+            let is_hcl1 =
+                body.is_ok_and(|body| hcl1::has_no_hcl2_features(&body)) && !text.trim_start().starts_with('{');
             if is_hcl1 { Ok(Syntax::Hcl1) } else { Err(problem) }
         }
     }

@@ -8,7 +8,7 @@ mod text;
 use std::fmt::Display;
 use std::sync::Arc;
 
-use crate::diagnostic::{Outcome, Problem};
+use crate::diagnostic::{ParseResult, Problem};
 use crate::number::Number;
 use crate::source::Span;
 use crate::tree::{Attribute, Block, Body, Expression, Item, Kind, Label};
@@ -30,11 +30,11 @@ pub(crate) enum Grammar {
 }
 
 /// Parses a job file.
-pub fn parse_body(source: &str) -> Outcome<Body> {
+pub fn parse_body(source: &str) -> ParseResult<Body> {
     parse(source, Grammar::Job)
 }
 
-pub(crate) fn parse(source: &str, grammar: Grammar) -> Outcome<Body> {
+pub(crate) fn parse(source: &str, grammar: Grammar) -> ParseResult<Body> {
     Reader { source, grammar, at: 0 }.items(0, None).map_err(|problem| {
         match nomadd_text::lookalike_hint(source, problem.span.start as usize) {
             Some(hint) => problem.hint(hint),
@@ -44,19 +44,19 @@ pub(crate) fn parse(source: &str, grammar: Grammar) -> Outcome<Body> {
 }
 
 /// Whether nothing in a file speaks of HCL2: then it may be read as HCL1 without having been asked for.
-pub fn is_plain(body: &Body) -> bool {
+pub fn has_no_hcl2_features(body: &Body) -> bool {
     body.items.iter().all(|item| match item {
-        Item::Attribute(attribute) => is_plain_value(&attribute.value),
+        Item::Attribute(attribute) => is_literal_value(&attribute.value),
         Item::Block(block) => {
             let is_fixed = block.labels.iter().all(|label| !label.text.contains("${"));
             is_fixed
                 && !matches!(block.kind.as_str(), "variable" | "variables" | "locals" | "dynamic")
-                && is_plain(&block.body)
+                && has_no_hcl2_features(&block.body)
         }
     })
 }
 
-fn is_plain_value(value: &Expression) -> bool {
+fn is_literal_value(value: &Expression) -> bool {
     match &value.kind {
         Kind::Text(text) => {
             let opened = text
@@ -76,7 +76,7 @@ fn is_plain_value(value: &Expression) -> bool {
                 })
         }
         Kind::List(items) => items.iter().all(is_plain_value),
-        Kind::Object(items) => items.iter().all(|(_, value)| is_plain_value(value)),
+        Kind::Object(items) => items.iter().all(|(_, value)| is_literal_value(value)),
         _ => true,
     }
 }
@@ -96,12 +96,12 @@ impl<'a> Reader<'a> {
         self.rest().chars().next()
     }
 
-    fn problem<T>(&self, at: usize, summary: &'static str, detail: impl Display) -> Outcome<T> {
+    fn problem<T>(&self, at: usize, summary: &'static str, detail: impl Display) -> ParseResult<T> {
         let length = self.source.get(at..).and_then(|rest| rest.chars().next()).map_or(0, char::len_utf8);
         Err(Problem::new(Span::new(at, at + length), summary, detail.to_string()))
     }
 
-    fn invalid<T>(&self, at: usize, detail: impl Display) -> Outcome<T> {
+    fn invalid<T>(&self, at: usize, detail: impl Display) -> ParseResult<T> {
         self.problem(at, "Invalid HCL1", detail)
     }
 
@@ -115,11 +115,11 @@ impl<'a> Reader<'a> {
     }
 
     /// Skips white space, line ends and comments.
-    fn skip_blank(&mut self) -> Outcome<()> {
+    fn skip_whitespace(&mut self) -> ParseResult<()> {
         self.skip_while(char::is_whitespace)
     }
 
-    fn skip_while(&mut self, is_blank: fn(char) -> bool) -> Outcome<()> {
+    fn skip_while(&mut self, is_blank: fn(char) -> bool) -> ParseResult<()> {
         loop {
             let rest = self.rest().trim_start_matches(is_blank);
             self.at = self.source.len() - rest.len();
@@ -134,7 +134,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn check_depth(&self, depth: usize) -> Outcome<()> {
+    fn check_depth(&self, depth: usize) -> ParseResult<()> {
         if depth > MAX_DEPTH {
             return self.problem(
                 self.at,
@@ -146,10 +146,10 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads items up to the end of the file, or up to the brace that closes the one at `opened`.
-    fn items(&mut self, depth: usize, opened: Option<usize>) -> Outcome<Body> {
+    fn items(&mut self, depth: usize, opened: Option<usize>) -> ParseResult<Body> {
         let mut items = Vec::new();
         loop {
-            self.skip_blank()?;
+            self.skip_whitespace()?;
             match (self.peek(), opened) {
                 (None, None) => return Ok(Body { items }),
                 (None, Some(opened)) => {
@@ -159,7 +159,7 @@ impl<'a> Reader<'a> {
                     self.at += 1;
                     return Ok(Body { items });
                 }
-                (Some('}'), None) => return self.invalid(self.at, "nothing is open that this brace could close"),
+                (Some('}'), None) => return self.invalid(self.at, "this closing brace has no matching opening brace"),
                 (Some(','), Some(_)) if self.grammar == Grammar::Job => self.at += 1,
                 (Some(','), _) if self.grammar == Grammar::Data && !items.is_empty() => self.at += 1,
                 _ => items.push(self.item(depth)?),
@@ -168,7 +168,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads `key = value`, `key { … }` or `key "label" { … }`.
-    fn item(&mut self, depth: usize) -> Outcome<Item> {
+    fn item(&mut self, depth: usize) -> ParseResult<Item> {
         self.check_depth(depth)?;
         let Some(name) = self.name()? else {
             return self.invalid(self.at, format_args!("a key is expected here, not {}", self.found()));
@@ -176,13 +176,13 @@ impl<'a> Reader<'a> {
         let mut labels = Vec::new();
         loop {
             match self.grammar {
-                Grammar::Job => self.skip_blank()?,
+                Grammar::Job => self.skip_whitespace()?,
                 Grammar::Data => self.skip_while(|c| c.is_whitespace() && c != '\n')?,
             }
             match (self.peek(), self.grammar) {
                 (Some('='), _) | (Some(':'), Grammar::Data) if labels.is_empty() => {
                     self.at += 1;
-                    self.skip_blank()?;
+                    self.skip_whitespace()?;
                     // An object after an equals sign is a block too.
                     if self.peek() == Some('{') {
                         break;
@@ -196,8 +196,10 @@ impl<'a> Reader<'a> {
             }
             let Some(label) = self.name()? else {
                 let (key, found) = (&name.text, self.found());
-                return self
-                    .invalid(self.at, format_args!("after {key:?} comes an equals sign or a block, not {found}"));
+                return self.invalid(
+                    self.at,
+                    format_args!("an equals sign or a block is expected after {key:?}, not {found}"),
+                );
             };
             labels.push(label);
         }
@@ -208,7 +210,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a word or a quoted string; `None` where there is neither.
-    fn name(&mut self) -> Outcome<Option<Label>> {
+    fn name(&mut self) -> ParseResult<Option<Label>> {
         let start = self.at;
         let text = match self.peek() {
             Some('"') => self.string()?,
@@ -227,7 +229,7 @@ impl<'a> Reader<'a> {
         &rest[..length]
     }
 
-    fn value(&mut self, depth: usize) -> Outcome<Expression> {
+    fn value(&mut self, depth: usize) -> ParseResult<Expression> {
         self.check_depth(depth)?;
         let start = self.at;
         let kind = match self.peek() {
@@ -243,12 +245,12 @@ impl<'a> Reader<'a> {
         Ok(Expression { span: Span::new(start, self.at), kind })
     }
 
-    fn list(&mut self, depth: usize) -> Outcome<Kind> {
+    fn list(&mut self, depth: usize) -> ParseResult<Kind> {
         let opened = self.at;
         self.at += 1;
         let mut items = Vec::new();
         loop {
-            self.skip_blank()?;
+            self.skip_whitespace()?;
             match self.peek() {
                 None => return self.problem(opened, "Unclosed bracket", "this bracket is never closed"),
                 Some(']') => {
@@ -258,7 +260,7 @@ impl<'a> Reader<'a> {
                 Some(',') if self.grammar == Grammar::Job || !items.is_empty() => self.at += 1,
                 _ => {
                     items.push(self.value(depth + 1)?);
-                    self.skip_blank()?;
+                    self.skip_whitespace()?;
                     if self.grammar == Grammar::Data && !matches!(self.peek(), None | Some(',' | ']')) {
                         return self.invalid(self.at, format_args!("a comma is expected here, not {}", self.found()));
                     }
@@ -268,7 +270,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a number, `true`, `false` or `null`.
-    fn word(&mut self) -> Outcome<Kind> {
+    fn word(&mut self) -> ParseResult<Kind> {
         let start = self.at;
         match self.take(|c| c.is_alphanumeric() || matches!(c, '_' | '-' | '+' | '.')) {
             "" => self.invalid(start, format_args!("a value is expected here, not {}", self.found())),
@@ -278,13 +280,12 @@ impl<'a> Reader<'a> {
             word => match number(word) {
                 Some(number) => Ok(Kind::Number(number)),
                 None if word.starts_with(|c: char| c.is_ascii_digit() || matches!(c, '-' | '+')) => {
-                    self.invalid(start, "this is no number; texts stand in quotes, and so do spans of time: \"10s\"")
+                    self.invalid(start, "invalid number; strings and durations need quotes: \"10s\"")
                 }
                 None => self.problem(
                     start,
                     NOT_A_VALUE,
-                    "this word is no value: plain values only are taken here, no variables, functions or conditions; \
-                     texts stand in quotes",
+                    "only literal values are allowed here, no variables, functions or conditions; strings need quotes",
                 ),
             },
         }

@@ -10,7 +10,7 @@ use hcl::edit::expr::{self as edit, BinaryOperator, ObjectKey, TraversalOperator
 use hcl::edit::structure::{self, BlockLabel, Structure};
 use hcl::edit::{Span as _, parser};
 
-use crate::diagnostic::{Outcome, Problem};
+use crate::diagnostic::{ParseResult, Problem};
 use crate::number::Number;
 use crate::scan;
 use crate::source::Span;
@@ -31,12 +31,12 @@ pub const ONLY_HCL2: [&str; 6] = [
 const MISPLACED: &str = "Argument or block definition required";
 
 /// Reads a whole file.
-pub fn parse_body(source: &str) -> Outcome<Body> {
+pub fn parse_body(source: &str) -> ParseResult<Body> {
     let body = parse_structure(source).map_err(|problem| problem.with_invisible_cause(source))?;
     Lower { source, fixed: None }.body(&body)
 }
 
-fn parse_structure(source: &str) -> Outcome<structure::Body> {
+fn parse_structure(source: &str) -> ParseResult<structure::Body> {
     let scanned = scan::scan(source);
     if let Err(problem) = &scanned
         && problem.summary != scan::UNCLOSED_BLOCK
@@ -53,7 +53,7 @@ fn parse_structure(source: &str) -> Outcome<structure::Body> {
 }
 
 /// Reads an expression that stands alone. With `fixed` all spans are this one.
-pub fn parse_expression(source: &str, fixed: Option<Span>) -> Outcome<Expression> {
+pub fn parse_expression(source: &str, fixed: Option<Span>) -> ParseResult<Expression> {
     let at = |problem| place(problem, fixed);
     let source = source.trim();
     scan::scan(source).map_err(at)?;
@@ -69,7 +69,7 @@ pub fn parse_expression(source: &str, fixed: Option<Span>) -> Outcome<Expression
 }
 
 /// Reads a text that may contain `${…}`, such as a string of a JSON file.
-pub fn parse_template(source: &str, fixed: Span) -> Outcome<Expression> {
+pub fn parse_template(source: &str, fixed: Span) -> ParseResult<Expression> {
     if !source.contains("${") && !source.contains("%{") {
         return Ok(Expression { span: fixed, kind: Kind::Text(Arc::from(source)) });
     }
@@ -101,7 +101,7 @@ impl Lower<'_> {
         range.and_then(|range| self.source.get(range)).unwrap_or_default()
     }
 
-    fn body(&self, body: &structure::Body) -> Outcome<Body> {
+    fn body(&self, body: &structure::Body) -> ParseResult<Body> {
         let mut items = Vec::with_capacity(body.len());
         for structure in body {
             items.push(match structure {
@@ -117,7 +117,7 @@ impl Lower<'_> {
         Ok(Body { items })
     }
 
-    fn block(&self, block: &structure::Block) -> Outcome<Block> {
+    fn block(&self, block: &structure::Block) -> ParseResult<Block> {
         let labels = block.labels.iter().map(|label| {
             let (text, span) = match label {
                 BlockLabel::Ident(ident) => (ident.as_str(), ident.span()),
@@ -137,11 +137,11 @@ impl Lower<'_> {
         Expression { span, kind }
     }
 
-    fn expressions<'e>(&self, items: impl IntoIterator<Item = &'e edit::Expression>) -> Outcome<Vec<Expression>> {
+    fn expressions<'e>(&self, items: impl IntoIterator<Item = &'e edit::Expression>) -> ParseResult<Vec<Expression>> {
         items.into_iter().map(|item| self.expression(item)).collect()
     }
 
-    fn expression(&self, expression: &edit::Expression) -> Outcome<Expression> {
+    fn expression(&self, expression: &edit::Expression) -> ParseResult<Expression> {
         let span = self.span(expression.span());
         let kind = match expression {
             edit::Expression::Null(_) => Kind::Null,
@@ -150,7 +150,7 @@ impl Lower<'_> {
                 let text: String = self.slice(expression.span()).split_whitespace().collect();
                 let number = Number::parse(&text);
                 Kind::Number(number.ok_or_else(|| {
-                    Problem::new(span, "Invalid number literal", "This number has too many digits, or is none.")
+                    Problem::new(span, "Invalid number literal", "This number is invalid or has too many digits.")
                 })?)
             }
             edit::Expression::String(text) => Kind::Text(Arc::from(text.as_str())),
@@ -158,7 +158,7 @@ impl Lower<'_> {
             edit::Expression::Object(object) => {
                 let items =
                     object.iter().map(|(key, value)| Ok((self.object_key(key)?, self.expression(value.expr())?)));
-                Kind::Object(items.collect::<Outcome<_>>()?)
+                Kind::Object(items.collect::<ParseResult<_>>()?)
             }
             edit::Expression::StringTemplate(template) => self.template(template, template::Form::Quoted)?,
             edit::Expression::HeredocTemplate(heredoc) => {
@@ -211,7 +211,7 @@ impl Lower<'_> {
         Ok(self.wrap(kind, span))
     }
 
-    fn object_key(&self, key: &ObjectKey) -> Outcome<Expression> {
+    fn object_key(&self, key: &ObjectKey) -> ParseResult<Expression> {
         match key {
             ObjectKey::Ident(name) => Ok(self.wrap(Kind::Text(Arc::from(name.as_str())), self.span(name.span()))),
             ObjectKey::Expression(edit::Expression::Traversal(traversal)) => {
@@ -222,7 +222,7 @@ impl Lower<'_> {
         }
     }
 
-    fn call(&self, call: &edit::FuncCall) -> Outcome<Kind> {
+    fn call(&self, call: &edit::FuncCall) -> ParseResult<Kind> {
         let name_span = self.span(call.name.name.span());
         let path = call.name.namespace.iter().map(|part| part.as_str()).chain([call.name.name.as_str()]);
         let end = name_span.end as usize;
@@ -233,7 +233,7 @@ impl Lower<'_> {
         Ok(Kind::Call(Box::new(Call { name, head, arguments, expand: call.args.expand_final() })))
     }
 
-    fn traversal(&self, traversal: &edit::Traversal, range: Option<std::ops::Range<usize>>) -> Outcome<Kind> {
+    fn traversal(&self, traversal: &edit::Traversal, range: Option<std::ops::Range<usize>>) -> ParseResult<Kind> {
         let steps = traversal.operators.iter().map(|operator| {
             let span = self.span(operator.span());
             let kind = match operator.value() {
@@ -248,7 +248,7 @@ impl Lower<'_> {
             };
             Ok(Step { span, kind })
         });
-        let steps: Vec<Step> = steps.collect::<Outcome<_>>()?;
+        let steps: Vec<Step> = steps.collect::<ParseResult<_>>()?;
         if let edit::Expression::Variable(name) = &traversal.expr {
             let text = format!("${{{}}}", self.slice(range));
             return Ok(Kind::Reference(Box::new(Reference {
@@ -311,7 +311,8 @@ fn syntax_problem(source: &str, error: &parser::Error) -> Problem {
     if message.contains("escape sequence") || message.contains("unicode") {
         let backslash = source[..at].rfind('\\').unwrap_or(at);
         let span = Span::new(backslash, (backslash + 1).max(at));
-        let detail = "The backslash begins an escape; known are \\n, \\r, \\t, \\\", \\\\, \\uNNNN and \\UNNNNNNNN. Write \\\\ for a backslash.";
+        let detail = "The valid escape sequences are \\n, \\r, \\t, \\\", \\\\, \\uNNNN and \\UNNNNNNNN. Write \\\\ for a \
+             backslash.";
         return Problem::new(span, "Invalid escape sequence", detail);
     }
     if message.starts_with("invalid expression") || (before.ends_with('=') && !before.ends_with("==")) {
@@ -323,7 +324,7 @@ fn syntax_problem(source: &str, error: &parser::Error) -> Problem {
                 "Expected the start of an expression, but found the end of the file.",
             ),
             Some('\'') => {
-                Problem::new(span, "Invalid character", "Strings stand in double quotes (\"), not in single ones.")
+                Problem::new(span, "Invalid character", "Strings need double quotes (\"), not single quotes.")
             }
             _ => Problem::new(span, "Invalid expression", detail),
         };
@@ -337,7 +338,7 @@ fn syntax_problem(source: &str, error: &parser::Error) -> Problem {
             _ if rest.starts_with("...") => {
                 let detail = "An argument or block definition is required here.";
                 Problem::new(span, MISPLACED, detail)
-                    .hint("... stands for lines that were left out: put the real ones here")
+                    .hint("... is a placeholder for omitted lines: replace it with the real ones")
             }
             None => Problem::new(
                 span,
@@ -350,12 +351,12 @@ fn syntax_problem(source: &str, error: &parser::Error) -> Problem {
     if message.contains("newline") || message.contains("\\n") {
         return match next {
             Some(',') => {
-                let detail = "Each argument stands in a line of its own, without a comma at its end.";
+                let detail = "Each argument needs its own line, without a trailing comma.";
                 Problem::new(span, "Unexpected comma after argument", detail)
             }
             _ if before.contains('{') && !before.contains('}') => {
                 let detail =
-                    "After the opening brace either a new line follows, or one argument and the closing brace.";
+                    "The opening brace must be followed by a newline, or by one argument and the closing brace.";
                 Problem::new(span, "Invalid single-argument block definition", detail)
             }
             _ if before.ends_with('}') => Problem::new(
@@ -374,7 +375,7 @@ fn syntax_problem(source: &str, error: &parser::Error) -> Problem {
     }
     // Where a brace is wanted and a text stands, a template keeps that from being a label.
     if next == Some('"') && message.contains('{') {
-        let detail = "A label is a fixed text, without ${…} in it. A job may take its id from id = … instead.";
+        let detail = "A label must be a literal string, without ${…}. To compute a job's ID, use id = … instead.";
         return Problem::new(span, "Invalid string literal", detail);
     }
     let found = match next {

@@ -1,6 +1,6 @@
 //! Numbers as job files have them: exact fractions, so that 0.1 + 0.2 is 0.3 and 9007199254740993 stays what it is.
 //!
-//! Size is bounded: what would need more than `BITS` bits is refused by the operation that makes it.
+//! Size is bounded: what would need more than `MAX_BITS` bits is refused by the operation that makes it.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -10,9 +10,9 @@ use num_rational::BigRational;
 use num_traits::{One as _, Pow as _, Signed as _, ToPrimitive as _, Zero as _};
 
 /// How many bits numerator and denominator may have together: every 64-bit float has room, and none takes long.
-const BITS: u64 = 2_048;
+const MAX_BITS: u64 = 2_048;
 /// Digits of a text that is read as a number, and zeros that its exponent adds.
-const LONGEST: usize = 600;
+const MAX_LITERAL_BYTES: usize = 600;
 /// Digits after which a number that never ends is cut, as 512 bits of precision give them.
 const DIGITS: i64 = 154;
 
@@ -27,7 +27,7 @@ impl Number {
 
     /// Reads decimal text such as `12`, `-0.5` or `1.5e3`.
     pub fn parse(text: &str) -> Option<Self> {
-        if text.len() > 2 * LONGEST {
+        if text.len() > 2 * MAX_LITERAL_BYTES {
             return None;
         }
         let (mantissa, exponent) = match text.find(['e', 'E']) {
@@ -41,7 +41,7 @@ impl Number {
         };
         let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
         let plain = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
-        if whole.len() + fraction.len() == 0 || !plain(whole) || !plain(fraction) || digits.len() > LONGEST {
+        if whole.len() + fraction.len() == 0 || !plain(whole) || !plain(fraction) || digits.len() > MAX_LITERAL_BYTES {
             return None;
         }
         let mut digits = BigInt::parse_bytes(format!("{whole}{fraction}").as_bytes(), 10)?;
@@ -49,7 +49,7 @@ impl Number {
             digits = -digits;
         }
         let scale = i64::from(exponent) - fraction.len() as i64;
-        if scale.unsigned_abs() > LONGEST as u64 {
+        if scale.unsigned_abs() > MAX_LITERAL_BYTES as u64 {
             return None;
         }
         let power = BigInt::from(10).pow(scale.unsigned_abs() as u32);
@@ -67,14 +67,14 @@ impl Number {
     }
 
     pub fn to_i64(&self) -> Option<i64> {
-        if self.is_whole() { self.0.numer().to_i64() } else { None }
+        if self.is_integer() { self.0.numer().to_i64() } else { None }
     }
 
     pub fn to_integer(&self) -> Option<&BigInt> {
-        if self.is_whole() { Some(self.0.numer()) } else { None }
+        if self.is_integer() { Some(self.0.numer()) } else { None }
     }
 
-    pub fn is_whole(&self) -> bool {
+    pub fn is_integer(&self) -> bool {
         self.0.denom().is_one()
     }
 
@@ -133,11 +133,11 @@ impl Number {
     }
 
     fn bounded(self) -> Option<Self> {
-        if self.bits() <= BITS { Some(self) } else { None }
+        if self.bits() <= MAX_BITS { Some(self) } else { None }
     }
 
     /// What calculating with it costs, in bytes of the budget: finding common factors takes the square of its length.
-    pub fn effort(&self) -> u64 {
+    pub fn cost(&self) -> u64 {
         self.bits().pow(2) / 64
     }
 
@@ -198,7 +198,7 @@ impl From<BigInt> for Number {
 
 impl fmt::Display for Number {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.is_whole() {
+        if self.is_integer() {
             return write!(f, "{}", self.0.numer());
         }
         // Enough decimals for DIGITS significant ones, whatever the magnitude (log10(2) is 0.30103).
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_number_or_too_large_is_refused() {
+    fn invalid_and_oversized_numbers_are_rejected() {
         for text in ["", "-", "1x", "0x10", "1e99999", "--1", "1.2.3", "NaN", "e5"] {
             assert!(Number::parse(text).is_none(), "{text}");
         }

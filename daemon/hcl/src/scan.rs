@@ -3,19 +3,19 @@
 //! The parser reports an unclosed bracket or quote where it gave up; people need the place where it was opened.
 //! Here is also the first bound on nesting, so that nothing recursive ever meets a tower of brackets.
 
-use crate::diagnostic::{Outcome, Problem};
+use crate::diagnostic::{ParseResult, Problem};
 use crate::source::Span;
 
 pub(crate) const UNCLOSED_BLOCK: &str = "Unclosed configuration block";
 
 /// Lines and items of one object: the parser compares each key with all before it.
-const OBJECT_LIMIT: usize = 4_000;
+const MAX_OBJECT_ITEMS: usize = 4_000;
 
 /// Brackets, strings and templates inside each other.
-const DEPTH_LIMIT: usize = 120;
+const MAX_DEPTH: usize = 120;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Opened {
+enum Delimiter {
     /// `{` of a block or object, with where its line begins and where the first word of that line is.
     Brace {
         line_start: usize,
@@ -40,7 +40,7 @@ struct Scanner<'a> {
     text: &'a [u8],
     source: &'a str,
     at: usize,
-    open: Vec<(Opened, usize)>,
+    open: Vec<(Delimiter, usize)>,
     /// Directives (`%{ if }`, `%{ for }`) that wait for their end: how many things were open, the word, where it is.
     directives: Vec<(usize, &'static str, usize)>,
     /// The last byte of code that was not blank: it tells a block's brace from an object's.
@@ -56,7 +56,7 @@ fn blank_end(text: &[u8], start: usize) -> usize {
 }
 
 /// Checks that everything that is opened is closed.
-pub(crate) fn scan(source: &str) -> Outcome<()> {
+pub(crate) fn scan(source: &str) -> ParseResult<()> {
     Scanner {
         text: source.as_bytes(),
         source,
@@ -71,11 +71,11 @@ pub(crate) fn scan(source: &str) -> Outcome<()> {
 }
 
 impl Scanner<'_> {
-    fn run(&mut self) -> Outcome<()> {
+    fn run(&mut self) -> ParseResult<()> {
         while self.at < self.text.len() {
             match self.open.last().map(|(opened, _)| *opened) {
-                Some(Opened::Quote) => self.quote()?,
-                Some(Opened::Heredoc { tag }) => self.heredoc(tag)?,
+                Some(Delimiter::Quote) => self.quote()?,
+                Some(Delimiter::Heredoc { tag }) => self.heredoc(tag)?,
                 _ => self.code()?,
             }
         }
@@ -89,9 +89,9 @@ impl Scanner<'_> {
         self.text.get(self.at + ahead).copied().unwrap_or(0)
     }
 
-    fn push(&mut self, opened: Opened, length: usize) -> Outcome<()> {
-        if self.open.len() >= DEPTH_LIMIT {
-            let detail = format!("Brackets, templates and strings are nested more than {DEPTH_LIMIT} deep here.");
+    fn push(&mut self, opened: Delimiter, length: usize) -> ParseResult<()> {
+        if self.open.len() >= MAX_DEPTH {
+            let detail = format!("Brackets, templates and strings are nested more than {MAX_DEPTH} deep here.");
             return Err(Problem::new(Span::new(self.at, self.at + length), "Nesting too deep", detail));
         }
         self.open.push((opened, self.at));
@@ -99,7 +99,7 @@ impl Scanner<'_> {
         Ok(())
     }
 
-    fn code(&mut self) -> Outcome<()> {
+    fn code(&mut self) -> ParseResult<()> {
         let byte = self.peek(0);
         match byte {
             b'#' => self.skip_line(),
@@ -115,19 +115,19 @@ impl Scanner<'_> {
                     ));
                 }
             },
-            b'"' => self.push(Opened::Quote, 1)?,
+            b'"' => self.push(Delimiter::Quote, 1)?,
             b'<' if self.peek(1) == b'<' => self.heredoc_start()?,
-            b'{' if self.begins_object() => self.push(Opened::Object { left: OBJECT_LIMIT }, 1)?,
+            b'{' if self.begins_object() => self.push(Delimiter::Object { left: MAX_OBJECT_ITEMS }, 1)?,
             b'{' => {
                 let (line_start, first) = self.line();
-                self.push(Opened::Brace { line_start, first }, 1)?;
+                self.push(Delimiter::Brace { line_start, first }, 1)?;
             }
             b',' | b'\n' => {
                 self.count_item()?;
                 self.at += 1;
             }
-            b'(' => self.push(Opened::Parenthesis, 1)?,
-            b'[' => self.push(Opened::Bracket, 1)?,
+            b'(' => self.push(Delimiter::Parenthesis, 1)?,
+            b'[' => self.push(Delimiter::Bracket, 1)?,
             b'}' | b')' | b']' => self.close(byte)?,
             _ => self.at += 1,
         }
@@ -139,14 +139,14 @@ impl Scanner<'_> {
 
     /// Only what stands in a block and follows a name or label is a block.
     fn begins_object(&self) -> bool {
-        let in_block = matches!(self.open.last(), None | Some((Opened::Brace { .. }, _)));
+        let in_block = matches!(self.open.last(), None | Some((Delimiter::Brace { .. }, _)));
         !in_block || matches!(self.last, b'=' | b'?' | b':' | b'&' | b'|' | b'<' | b'>' | b'!')
     }
 
-    fn count_item(&mut self) -> Outcome<()> {
-        if let Some((Opened::Object { left }, at)) = self.open.last_mut() {
+    fn count_item(&mut self) -> ParseResult<()> {
+        if let Some((Delimiter::Object { left }, at)) = self.open.last_mut() {
             if *left == 0 {
-                let detail = format!("An object that is written out may have {OBJECT_LIMIT} lines or items.");
+                let detail = format!("An object literal may have at most {MAX_OBJECT_ITEMS} lines or items.");
                 return Err(Problem::new(Span::new(*at, *at + 1), "Object too large", detail));
             }
             *left -= 1;
@@ -163,29 +163,29 @@ impl Scanner<'_> {
         (start, first)
     }
 
-    fn close(&mut self, byte: u8) -> Outcome<()> {
+    fn close(&mut self, byte: u8) -> ParseResult<()> {
         let span = Span::new(self.at, self.at + 1);
         let closer = byte as char;
         let (closer_line, closer_first) = self.line();
         match (self.open.last(), byte) {
-            (Some((Opened::Brace { line_start, first }, _)), b'}') => {
+            (Some((Delimiter::Brace { line_start, first }, _)), b'}') => {
                 let alone = closer_first == self.at && closer_line != *line_start;
                 if alone && closer_first - closer_line < first - line_start && self.suspect.is_none() {
                     self.suspect = Some((*first, self.at));
                 }
             }
-            (Some((Opened::Template | Opened::Object { .. }, _)), b'}')
-            | (Some((Opened::Parenthesis, _)), b')')
-            | (Some((Opened::Bracket, _)), b']') => {}
+            (Some((Delimiter::Template | Delimiter::Object { .. }, _)), b'}')
+            | (Some((Delimiter::Parenthesis, _)), b')')
+            | (Some((Delimiter::Bracket, _)), b']') => {}
             (None, _) => {
-                let detail = format!("This {closer} closes nothing: there is no open bracket before it.");
+                let detail = format!("This {closer} has no matching opening bracket.");
                 return Err(Problem::new(span, "Unexpected closing bracket", detail));
             }
             (Some((opened, at)), _) => {
                 let (opener, wanted) = match opened {
-                    Opened::Parenthesis => ("(", ')'),
-                    Opened::Bracket => ("[", ']'),
-                    Opened::Template => ("${", '}'),
+                    Delimiter::Parenthesis => ("(", ')'),
+                    Delimiter::Bracket => ("[", ']'),
+                    Delimiter::Template => ("${", '}'),
                     _ => ("{", '}'),
                 };
                 let line = self.line_of(*at);
@@ -209,7 +209,7 @@ impl Scanner<'_> {
             .map_or(self.text.len(), |length| self.at + length);
     }
 
-    fn quote(&mut self) -> Outcome<()> {
+    fn quote(&mut self) -> ParseResult<()> {
         let (byte, next) = (self.peek(0), self.peek(1));
         match byte {
             b'"' => {
@@ -222,7 +222,7 @@ impl Scanner<'_> {
             b'\n' => {
                 let opened = self.open.last().map_or(0, |(_, at)| *at);
                 let span = Span::new(opened, self.at);
-                let detail = "A quoted string ends in the line that it begins in. Write \\n for a line break, or use a heredoc (<<EOT).";
+                let detail = "A quoted string cannot span lines. Write \\n for a line break, or use a heredoc (<<EOT).";
                 return Err(Problem::new(span, "Invalid multi-line string", detail));
             }
             _ => self.at += 1,
@@ -230,7 +230,7 @@ impl Scanner<'_> {
         Ok(())
     }
 
-    fn heredoc_start(&mut self) -> Outcome<()> {
+    fn heredoc_start(&mut self) -> ParseResult<()> {
         let start = self.at + if self.peek(2) == b'-' { 3 } else { 2 };
         let length = self.text[start.min(self.text.len())..]
             .iter()
@@ -243,12 +243,12 @@ impl Scanner<'_> {
             self.at += 2;
             return Ok(());
         }
-        self.push(Opened::Heredoc { tag: (start, end) }, end - self.at)?;
+        self.push(Delimiter::Heredoc { tag: (start, end) }, end - self.at)?;
         self.next_line(start, end)
     }
 
     /// Goes to the start of the next line; leaves the heredoc if that line is its end.
-    fn next_line(&mut self, start: usize, end: usize) -> Outcome<()> {
+    fn next_line(&mut self, start: usize, end: usize) -> ParseResult<()> {
         self.skip_line();
         self.at = (self.at + 1).min(self.text.len());
         let line = &self.text[self.at..];
@@ -266,7 +266,7 @@ impl Scanner<'_> {
     }
 
     /// `${` or `%{`; a directive is remembered until its end.
-    fn sequence(&mut self) -> Outcome<()> {
+    fn sequence(&mut self) -> ParseResult<()> {
         if self.peek(0) == b'%' {
             let rest = self.source.get(self.at + 2..).unwrap_or_default();
             let rest = rest.strip_prefix('~').unwrap_or(rest).trim_start();
@@ -282,39 +282,37 @@ impl Scanner<'_> {
             if let Some(begin) = ends {
                 let last = self.directives.last().filter(|(at, known, _)| *at == depth && *known == begin);
                 if last.is_none() {
-                    let detail = format!("There is no %{{ {begin} }} before this %{{ {word} }} that it could end.");
+                    let detail = format!("This %{{ {word} }} has no matching %{{ {begin} }}.");
                     return Err(Problem::new(Span::new(self.at, self.at + 2), "Unexpected template directive", detail));
                 }
                 self.directives.pop();
             }
         }
-        self.push(Opened::Template, 2)
+        self.push(Delimiter::Template, 2)
     }
 
-    fn directive(&mut self, word: &'static str) -> Outcome<()> {
+    fn directive(&mut self, word: &'static str) -> ParseResult<()> {
         self.directives.push((self.open.len(), word, self.at));
-        if self.directives.len() > DEPTH_LIMIT {
-            let detail = format!("Template directives are nested more than {DEPTH_LIMIT} deep here.");
+        if self.directives.len() > MAX_DEPTH {
+            let detail = format!("Template directives are nested more than {MAX_DEPTH} deep here.");
             return Err(Problem::new(Span::new(self.at, self.at + 2), "Nesting too deep", detail));
         }
-        self.push(Opened::Template, 2)
+        self.push(Delimiter::Template, 2)
     }
 
     /// Leaves a string or heredoc.
-    fn end_template(&mut self) -> Outcome<()> {
+    fn end_template(&mut self) -> ParseResult<()> {
         if let Some((depth, word, at)) = self.directives.last()
             && *depth == self.open.len()
         {
-            let detail = format!(
-                "This %{{ {word} }} is not ended by %{{ end{word} }} before the end of the text that it stands in."
-            );
+            let detail = format!("This %{{ {word} }} has no %{{ end{word} }} before the end of its string.");
             return Err(Problem::new(Span::new(*at, at + 2), "Unclosed template directive", detail));
         }
         self.open.pop();
         Ok(())
     }
 
-    fn heredoc(&mut self, (start, end): (usize, usize)) -> Outcome<()> {
+    fn heredoc(&mut self, (start, end): (usize, usize)) -> ParseResult<()> {
         let (byte, next) = (self.peek(0), self.peek(1));
         match byte {
             b'\n' => self.next_line(start, end)?,
@@ -325,40 +323,40 @@ impl Scanner<'_> {
         Ok(())
     }
 
-    fn unclosed(&self, opened: Opened, at: usize) -> Problem {
+    fn unclosed(&self, opened: Delimiter, at: usize) -> Problem {
         let end = self.text.len();
         let line = self.line_of(at);
         match opened {
-            Opened::Quote => {
+            Delimiter::Quote => {
                 let detail = format!(
                     "No closing marker was found for the string: the quote that opens in line {line} is never closed."
                 );
                 Problem::new(Span::new(end, end), "Unterminated template string", detail)
             }
-            Opened::Heredoc { tag: (start, tag_end) } => {
+            Delimiter::Heredoc { tag: (start, tag_end) } => {
                 let tag = self.source.get(start..tag_end).unwrap_or_default();
-                let detail = format!("This heredoc has no end: a line with nothing but {tag} must follow.");
+                let detail = format!("This heredoc is not terminated: it needs a line that contains only {tag}.");
                 Problem::new(Span::new(at, tag_end), "Unterminated template string", detail)
             }
-            Opened::Template => {
+            Delimiter::Template => {
                 let detail = "There is no closing brace for this template sequence before the end of the file.";
                 Problem::new(Span::new(at, at + 2), "Unclosed template interpolation sequence", detail)
             }
-            Opened::Parenthesis => Problem::new(
+            Delimiter::Parenthesis => Problem::new(
                 Span::new(at, at + 1),
                 "Unclosed parenthesis",
                 "There is no closing parenthesis for this before the end of the file.",
             ),
-            Opened::Bracket => Problem::new(
+            Delimiter::Bracket => Problem::new(
                 Span::new(at, at + 1),
                 "Unclosed bracket",
                 "There is no closing bracket for this list before the end of the file.",
             ),
-            Opened::Object { .. } => {
+            Delimiter::Object { .. } => {
                 let detail = "There is no closing brace for this object before the end of the file.";
                 Problem::new(Span::new(at, at + 1), "Unclosed object", detail)
             }
-            Opened::Brace { .. } => {
+            Delimiter::Brace { .. } => {
                 let detail = "There is no closing brace for this block before the end of the file.";
                 let problem = Problem::new(Span::new(at, at + 1), UNCLOSED_BLOCK, detail);
                 match self.suspect {
@@ -371,7 +369,8 @@ impl Scanner<'_> {
                             .trim_end();
                         let head: String = head.trim_end_matches('{').trim_end().chars().take(60).collect();
                         problem.hint(format!(
-                            "the missing brace is probably that of `{head}` in line {}: the brace in line {} is indented for a block further out",
+                            "the missing brace is probably that of `{head}` in line {}: the brace in line {} is \
+                             indented for an outer block",
                             self.line_of(first),
                             self.line_of(closer)
                         ))

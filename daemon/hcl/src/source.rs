@@ -39,24 +39,24 @@ pub struct File<'a> {
 struct Lines {
     starts: Vec<u32>,
     /// In lines that are very long: places on the way, with their columns. A whole file may be one line.
-    marks: Vec<(u32, u32)>,
+    checkpoints: Vec<(u32, u32)>,
 }
 
 /// How far apart the places on the way are, and how long a line must be to have some, in bytes.
-const MARK: usize = 2_048;
+const CHECKPOINT_INTERVAL: usize = 2_048;
 
 impl Lines {
     fn of(text: &str) -> Self {
-        let mut lines = Self { starts: Vec::new(), marks: Vec::new() };
+        let mut lines = Self { starts: Vec::new(), checkpoints: Vec::new() };
         let mut start = 0;
         for line in text.split_inclusive('\n') {
             lines.starts.push(start as u32);
-            if line.len() > MARK {
-                let mut next = MARK;
+            if line.len() > CHECKPOINT_INTERVAL {
+                let mut next = CHECKPOINT_INTERVAL;
                 for (column, (at, _)) in line.grapheme_indices(true).enumerate() {
                     if at >= next {
-                        lines.marks.push(((start + at) as u32, column as u32));
-                        next = at + MARK;
+                        lines.checkpoints.push(((start + at) as u32, column as u32));
+                        next = at + CHECKPOINT_INTERVAL;
                     }
                 }
             }
@@ -81,12 +81,14 @@ impl<'a> File<'a> {
     /// Line and column of a byte offset.
     pub fn place(&self, offset: u32) -> (usize, usize) {
         let offset = self.floor(offset);
-        let Lines { starts, marks } = self.lines();
+        let Lines { starts, checkpoints } = self.lines();
         let line = starts.partition_point(|start| *start as usize <= offset);
         let start = starts.get(line.wrapping_sub(1)).map_or(0, |start| *start as usize);
-        let mark =
-            marks.partition_point(|(at, _)| *at as usize <= offset).checked_sub(1).and_then(|index| marks.get(index));
-        let (from, before) = match mark {
+        let checkpoint = checkpoints
+            .partition_point(|(at, _)| *at as usize <= offset)
+            .checked_sub(1)
+            .and_then(|index| checkpoints.get(index));
+        let (from, before) = match checkpoint {
             Some((at, column)) if *at as usize > start => (*at as usize, *column as usize),
             _ => (start, 0),
         };
@@ -106,7 +108,7 @@ impl<'a> File<'a> {
     }
 
     /// `file:line,column-column`, as Nomad names a place.
-    pub fn name_span(&self, span: Span) -> String {
+    pub fn format_span(&self, span: Span) -> String {
         let ((line, column), (end_line, end_column)) = (self.place(span.start), self.place(span.end));
         if line == end_line {
             format!("{}:{line},{column}-{end_column}", self.name)

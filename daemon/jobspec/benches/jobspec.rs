@@ -61,15 +61,15 @@ fn main() {
 }
 
 fn files() -> Vec<(String, String)> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/corpus/jobs");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/corpus/jobs");
     let manifest =
-        std::fs::read_to_string(folder.join("manifest.json")).ok().and_then(|text| serde_json::from_str(&text).ok());
+        std::fs::read_to_string(dir.join("manifest.json")).ok().and_then(|text| serde_json::from_str(&text).ok());
     let entries: Vec<serde_json::Value> = manifest.unwrap_or_default();
     let valid = entries.iter().filter(|entry| entry["expected"] == "valid" && entry["filesystem_functions"] != true);
     let mut files: Vec<(String, String)> = valid
         .filter_map(|entry| {
             let path = entry["path"].as_str()?;
-            Some((path.to_owned(), std::fs::read_to_string(folder.join(path)).ok()?))
+            Some((path.to_owned(), std::fs::read_to_string(dir.join(path)).ok()?))
         })
         .collect();
     if files.is_empty() {

@@ -12,16 +12,16 @@ use dynamic::DynamicForm;
 use nomadd_text::nearest;
 use serde_json::Value as Json;
 
-use crate::diagnostic::{Outcome, Problem};
+use crate::diagnostic::{ParseResult, Problem};
 use crate::evaluate::{Evaluator, REPORTED, Scope};
 use crate::node::{Field, Node};
 use crate::rules;
-use crate::schema::{Content, Count, Inner, Kind, Schema};
+use crate::schema::{BlockSchema, Cardinality, Content, Kind, Schema};
 use crate::source::{File, Span};
 use crate::tree::{Attribute, Block, Body, Item, Label};
 
 /// After so many mistakes the rest is not looked at.
-const PROBLEM_LIMIT: usize = 50;
+const MAX_PROBLEMS: usize = 50;
 
 /// How the file was read, which decides what is tolerated.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -41,7 +41,7 @@ pub(crate) struct Decoder<'d, 'a> {
 }
 
 /// One block, written or made by a dynamic block.
-pub(crate) struct Instance<'t> {
+pub(crate) struct BlockInstance<'t> {
     pub kind: &'t str,
     pub kind_span: Span,
     pub head: Span,
@@ -50,7 +50,7 @@ pub(crate) struct Instance<'t> {
     pub body: &'t Body,
 }
 
-impl<'t> Instance<'t> {
+impl<'t> BlockInstance<'t> {
     pub fn of(block: &'t Block) -> Self {
         Self {
             kind: &block.kind,
@@ -67,22 +67,22 @@ impl<'t> Instance<'t> {
 type Seen = BTreeMap<(&'static str, Option<String>), Span>;
 
 impl Decoder<'_, '_> {
-    pub fn note(&mut self, problem: Problem) {
-        if problem.summary != REPORTED && !self.has_enough() {
+    pub fn report(&mut self, problem: Problem) {
+        if problem.summary != REPORTED && !self.is_at_error_limit() {
             self.problems.push(problem);
         }
     }
 
-    fn has_enough(&self) -> bool {
-        self.problems.len() >= PROBLEM_LIMIT
+    fn is_at_error_limit(&self) -> bool {
+        self.problems.len() >= MAX_PROBLEMS
     }
 
     /// Decodes what stands in a block that has a schema.
-    pub fn block(&mut self, schema: &'static Schema, block: &Instance<'_>, scope: &Scope<'_>) -> Node {
+    pub fn block(&mut self, schema: &'static Schema, block: &BlockInstance<'_>, scope: &Scope<'_>) -> Node {
         let mut node = Node::new(block.head);
         self.labels(schema, block, &mut node);
         if let Err(problem) = self.evaluator.charge(block.head, 512) {
-            self.note(problem);
+            self.report(problem);
             return node;
         }
         let mut seen = Seen::new();
@@ -90,13 +90,13 @@ impl Decoder<'_, '_> {
         for argument in schema.arguments.iter().filter(|argument| argument.required) {
             if !seen.contains_key(&(argument.hcl, None)) {
                 let detail = format!("The argument {:?} is required, but no definition was found.", argument.hcl);
-                self.note(Problem::new(block.head, "Missing required argument", detail));
+                self.report(Problem::new(block.head, "Missing required argument", detail));
             }
         }
         node
     }
 
-    fn labels(&mut self, schema: &Schema, block: &Instance<'_>, node: &mut Node) {
+    fn labels(&mut self, schema: &Schema, block: &BlockInstance<'_>, node: &mut Node) {
         let wanted = schema.labels.len();
         let names = schema.labels.iter().map(|label| if matches!(*label, "ID" | "") { "name" } else { label });
         let names = names.map(str::to_lowercase).collect::<Vec<_>>().join(", ");
@@ -106,11 +106,11 @@ impl Decoder<'_, '_> {
                 0 => format!("No labels are expected for {kind} blocks."),
                 _ => format!("Only {wanted} labels ({names}) are expected for {kind} blocks."),
             };
-            self.note(Problem::new(extra.span, format!("Extraneous label for {kind}"), detail));
+            self.report(Problem::new(extra.span, format!("Extraneous label for {kind}"), detail));
         } else if block.labels.len() < wanted {
             let kind = block.kind;
             let detail = format!("All {kind} blocks must have {wanted} labels ({names}).");
-            self.note(Problem::new(block.brace, format!("Missing name for {kind}"), detail));
+            self.report(Problem::new(block.brace, format!("Missing name for {kind}"), detail));
         }
         for (api, label) in schema.labels.iter().zip(&block.labels) {
             node.set(api, Json::String(label.text.clone()));
@@ -119,17 +119,17 @@ impl Decoder<'_, '_> {
 
     fn items(&mut self, schema: &'static Schema, body: &Body, scope: &Scope<'_>, node: &mut Node, seen: &mut Seen) {
         for item in &body.items {
-            if self.has_enough() {
+            if self.is_at_error_limit() {
                 return;
             }
             match item {
                 Item::Attribute(attribute) => self.attribute(schema, attribute, scope, node, seen),
                 Item::Block(block) if block.kind == "dynamic" => {
                     if let Err(problem) = self.dynamic(schema, block, scope, node, seen) {
-                        self.note(problem);
+                        self.report(problem);
                     }
                 }
-                Item::Block(block) => self.inner(schema, &Instance::of(block), scope, node, seen),
+                Item::Block(block) => self.inner(schema, &BlockInstance::of(block), scope, node, seen),
             }
         }
     }
@@ -146,7 +146,7 @@ impl Decoder<'_, '_> {
             if schema.dropped.contains(&attribute.name.as_str()) {
                 let (line, _) = self.file.place(attribute.name_span.start);
                 let name = &attribute.name;
-                self.warnings.push(format!("{}:{line}: {name} is not known any more and was left out", self.file.name));
+                self.warnings.push(format!("{}:{line}: {name} is no longer supported and was ignored", self.file.name));
                 // Such a key dates the file: it was written for the reader of HCL1.
                 self.dialect = Dialect::Hcl1;
                 return;
@@ -157,8 +157,8 @@ impl Decoder<'_, '_> {
             if self.dialect == Dialect::Hcl1 && schema.block(argument.hcl).is_none() {
                 // HCL1 takes the last of several.
             } else {
-                let problem = self.twice(argument.hcl, attribute.name_span, *before);
-                return self.note(problem);
+                let problem = self.duplicate_argument(argument.hcl, attribute.name_span, *before);
+                return self.report(problem);
             }
         }
         seen.insert((argument.hcl, None), attribute.span);
@@ -169,14 +169,14 @@ impl Decoder<'_, '_> {
         match converted {
             Ok(Json::Null) => {}
             Ok(json) => node.set(argument.api, json),
-            Err(problem) => self.note(problem),
+            Err(problem) => self.report(problem),
         }
     }
 
-    fn twice(&self, name: &str, span: Span, before: Span) -> Problem {
+    fn duplicate_argument(&self, name: &str, span: Span, before: Span) -> Problem {
         let detail = format!(
             "{name} may not be defined more than once. Another definition is defined at {}.",
-            self.file.name_span(before)
+            self.file.format_span(before)
         );
         Problem::new(span, format!("Duplicate {name} block"), detail)
     }
@@ -191,7 +191,7 @@ impl Decoder<'_, '_> {
         } else if let Some(near) = nearest(name, schema.blocks.iter().map(|block| block.hcl)) {
             detail.push_str(&format!(" Did you mean to define a block of type {near:?}?"));
         }
-        self.note(Problem::new(attribute.name_span, "Unsupported argument", detail));
+        self.report(Problem::new(attribute.name_span, "Unsupported argument", detail));
     }
 
     pub fn unknown_block(&mut self, schema: &Schema, kind: &str, span: Span) {
@@ -203,14 +203,14 @@ impl Decoder<'_, '_> {
         } else if let Some(near) = nearest(kind, schema.blocks.iter().map(|block| block.hcl)) {
             detail.push_str(&format!(" Did you mean {near:?}?"));
         }
-        self.note(Problem::new(span, "Unsupported block type", detail));
+        self.report(Problem::new(span, "Unsupported block type", detail));
     }
 
     /// Decodes one block that stands in another.
     fn inner(
         &mut self,
         schema: &'static Schema,
-        block: &Instance<'_>,
+        block: &BlockInstance<'_>,
         scope: &Scope<'_>,
         node: &mut Node,
         seen: &mut Seen,
@@ -228,11 +228,12 @@ impl Decoder<'_, '_> {
             };
         };
         // Blocks of which there may be many are not remembered: nothing depends on them.
-        if inner.count != Count::Many {
-            let label = block.labels.first().filter(|_| inner.count != Count::One).map(|label| label.text.clone());
+        if inner.count != Cardinality::Many {
+            let label =
+                block.labels.first().filter(|_| inner.count != Cardinality::One).map(|label| label.text.clone());
             if let Some(before) = seen.get(&(inner.hcl, label.clone())) {
                 let problem = self.duplicate(inner, block, *before);
-                return self.note(problem);
+                return self.report(problem);
             }
             seen.insert((inner.hcl, label), block.head);
         }
@@ -240,12 +241,12 @@ impl Decoder<'_, '_> {
             Content::Schema(schema) => {
                 let mut child = self.block(schema, block, scope);
                 if let Err(problem) = rules::after_block(inner, block, &mut child) {
-                    self.note(problem);
+                    self.report(problem);
                 }
                 match inner.count {
-                    Count::One => Field::One(child),
-                    Count::Many | Count::OnePerLabel => Field::Many(vec![child]),
-                    Count::Keyed => {
+                    Cardinality::One => Field::One(child),
+                    Cardinality::Many | Cardinality::OnePerLabel => Field::Many(vec![child]),
+                    Cardinality::Keyed => {
                         let key = block.labels.first().map(|label| label.text.clone());
                         Field::Keyed(vec![(key.unwrap_or_default(), child)])
                     }
@@ -259,20 +260,20 @@ impl Decoder<'_, '_> {
             && let Some(extra) = block.labels.first()
         {
             let detail = format!("No labels are expected for {} blocks.", inner.hcl);
-            self.note(Problem::new(extra.span, format!("Extraneous label for {}", inner.hcl), detail));
+            self.report(Problem::new(extra.span, format!("Extraneous label for {}", inner.hcl), detail));
         }
         node.append(inner.api, field);
     }
 
-    fn duplicate(&self, inner: &Inner, block: &Instance<'_>, before: Span) -> Problem {
-        let place = self.file.name_span(before);
+    fn duplicate(&self, inner: &BlockSchema, block: &BlockInstance<'_>, before: Span) -> Problem {
+        let place = self.file.format_span(before);
         let name = inner.hcl;
-        if let (Count::OnePerLabel | Count::Keyed, Some(label)) = (inner.count, block.labels.first()) {
+        if let (Cardinality::OnePerLabel | Cardinality::Keyed, Some(label)) = (inner.count, block.labels.first()) {
             let detail = format!("Only one {name} {} block is allowed. Another was defined at {place}.", label.text);
             return Problem::new(block.head, format!("Duplicate {name} {:?} block", label.text), detail);
         }
         if !matches!(inner.content, Content::Schema(_)) {
-            return self.twice(name, block.head, before);
+            return self.duplicate_argument(name, block.head, before);
         }
         let detail = format!("Only one {name} block is allowed. Another was defined at {place}.");
         Problem::new(block.head, format!("Duplicate {name} block"), detail)
@@ -286,13 +287,13 @@ impl Decoder<'_, '_> {
         scope: &Scope<'_>,
         node: &mut Node,
         seen: &mut Seen,
-    ) -> Outcome<()> {
+    ) -> ParseResult<()> {
         let form = DynamicForm::read(block)?;
         if schema.block(form.kind).is_none() {
             self.unknown_block(schema, form.kind, form.kind_span);
             return Ok(());
         }
-        for names in form.rounds(self.evaluator, scope)? {
+        for names in form.iterations(self.evaluator, scope)? {
             let inner = scope.child(&names);
             let labels = form.labels(self.evaluator, &inner)?;
             let instance = form.instance(labels);

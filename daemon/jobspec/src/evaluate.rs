@@ -4,8 +4,8 @@
 //! Work is bounded: every value and every call is paid for from one budget.
 
 mod access;
+mod loops;
 mod operators;
-mod repeat;
 
 pub(crate) use access::element;
 
@@ -16,16 +16,16 @@ use std::sync::Arc;
 use nomadd_model::value::Time;
 
 use crate::Files;
-use crate::diagnostic::{Outcome, Problem};
+use crate::diagnostic::{ParseResult, Problem};
 use crate::functions;
 use crate::source::Span;
 use crate::tree::{Access, Expression, Kind};
-use crate::value::{DEPTH_LIMIT, SIZE_LIMIT, Value};
+use crate::value::{MAX_DEPTH, SIZE_LIMIT, Value};
 
 /// Bytes of values that one file may make.
-const BUDGET: u64 = 192 << 20;
+const MAX_ALLOCATED_BYTES: u64 = 192 << 20;
 /// How deep evaluation may go: locals that refer to locals, whatever their expressions.
-const RECURSION_LIMIT: u32 = 200;
+const MAX_RECURSION: u32 = 200;
 
 /// Names in scope.
 pub(crate) struct Scope<'s> {
@@ -62,7 +62,7 @@ pub(crate) struct Local<'t> {
 
 #[derive(Clone)]
 pub(crate) enum LocalState {
-    Waiting,
+    Pending,
     Running,
     Known(Value),
     Failed,
@@ -91,7 +91,11 @@ impl Host<'_> {
     pub fn spend(&self, bytes: u64) -> Result<(), String> {
         let spent = self.spent.get().saturating_add(bytes);
         self.spent.set(spent);
-        if spent <= BUDGET { Ok(()) } else { Err(format!("this file makes more than {} MiB of values", BUDGET >> 20)) }
+        if spent <= MAX_ALLOCATED_BYTES {
+            Ok(())
+        } else {
+            Err(format!("this file computes more than {} MiB of values", MAX_ALLOCATED_BYTES >> 20))
+        }
     }
 
     /// A number that differs at each call, the same for the same file.
@@ -128,25 +132,25 @@ impl<'a> Evaluator<'a> {
         }
     }
 
-    pub fn charge(&self, span: Span, bytes: u64) -> Outcome<()> {
+    pub fn charge(&self, span: Span, bytes: u64) -> ParseResult<()> {
         self.host
             .spend(bytes)
             .map_err(|detail| Problem::new(span, "Too much work", format!("Evaluation stopped: {detail}.")))
     }
 
     /// Pays for a value and refuses one that is too large or too deep.
-    fn keep(&self, span: Span, value: Value) -> Outcome<Value> {
-        if value.size() > SIZE_LIMIT || value.depth() > DEPTH_LIMIT {
-            let detail = format!("A value may take {} MiB and be nested {DEPTH_LIMIT} deep.", SIZE_LIMIT >> 20);
+    fn check_limits(&self, span: Span, value: Value) -> ParseResult<Value> {
+        if value.size() > SIZE_LIMIT || value.depth() > MAX_DEPTH {
+            let detail = format!("A value may take {} MiB and be nested {MAX_DEPTH} deep.", SIZE_LIMIT >> 20);
             return Err(Problem::new(span, "Value too large", detail));
         }
         self.charge(span, value.size())?;
         Ok(value)
     }
 
-    pub fn evaluate(&self, expression: &Expression, scope: &Scope<'_>) -> Outcome<Value> {
+    pub fn evaluate(&self, expression: &Expression, scope: &Scope<'_>) -> ParseResult<Value> {
         let depth = self.depth.get();
-        if depth >= RECURSION_LIMIT {
+        if depth >= MAX_RECURSION {
             return Err(Problem::new(
                 expression.span,
                 "Nesting too deep",
@@ -160,7 +164,7 @@ impl<'a> Evaluator<'a> {
         result
     }
 
-    fn evaluate_kind(&self, expression: &Expression, scope: &Scope<'_>) -> Outcome<Value> {
+    fn evaluate_kind(&self, expression: &Expression, scope: &Scope<'_>) -> ParseResult<Value> {
         let span = expression.span;
         match &expression.kind {
             Kind::Null => Ok(Value::Null),
@@ -176,11 +180,11 @@ impl<'a> Evaluator<'a> {
             Kind::Template(parts) => {
                 let mut text = String::new();
                 self.template(parts, scope, span, &mut text)?;
-                self.keep(span, Value::text(text))
+                self.check_limits(span, Value::text(text))
             }
             Kind::List(items) => {
-                let items = items.iter().map(|item| self.evaluate(item, scope)).collect::<Outcome<_>>()?;
-                self.keep(span, Value::tuple(items))
+                let items = items.iter().map(|item| self.evaluate(item, scope)).collect::<ParseResult<_>>()?;
+                self.check_limits(span, Value::tuple(items))
             }
             Kind::Object(items) => {
                 let mut object = BTreeMap::new();
@@ -188,7 +192,7 @@ impl<'a> Evaluator<'a> {
                     let key = self.key(key, scope)?;
                     object.insert(key, self.evaluate(value, scope)?);
                 }
-                self.keep(span, Value::object(object))
+                self.check_limits(span, Value::object(object))
             }
             Kind::Reference(reference) => self.reference(reference, span, scope),
             Kind::Access(access) => {
@@ -198,19 +202,19 @@ impl<'a> Evaluator<'a> {
             }
             Kind::Call(call) => {
                 let value = functions::call(self, call, span, scope)?;
-                self.keep(span, value)
+                self.check_limits(span, value)
             }
             Kind::Unary(operator, operand) => self.unary(*operator, operand, span, scope),
             Kind::Binary(operator, sides) => self.binary(*operator, &sides.0, &sides.1, span, scope),
             Kind::Conditional(parts) => self.conditional(&parts.0, &parts.1, &parts.2, scope),
             Kind::For(form) => {
                 let value = self.for_expression(form, scope)?;
-                self.keep(span, value)
+                self.check_limits(span, value)
             }
         }
     }
 
-    fn key(&self, key: &Expression, scope: &Scope<'_>) -> Outcome<Arc<str>> {
+    fn key(&self, key: &Expression, scope: &Scope<'_>) -> ParseResult<Arc<str>> {
         match self.evaluate(key, scope)? {
             Value::Null => Err(Problem::new(key.span, "Null value as key", "A key cannot be null.")),
             value => value.to_text().ok_or_else(|| {

@@ -21,7 +21,7 @@ pub(crate) use encoding::to_json_text;
 
 use nomadd_text::nearest;
 
-use crate::diagnostic::{Outcome, Problem};
+use crate::diagnostic::{ParseResult, Problem};
 use crate::evaluate::{Evaluator, Host, Scope};
 use crate::number::Number;
 use crate::source::Span;
@@ -33,25 +33,25 @@ use crate::value::{List, Map, Value};
 pub(crate) struct Function {
     pub name: &'static str,
     pub parameters: &'static [&'static str],
-    pub run: fn(&Arguments<'_>) -> Answer,
+    pub run: fn(&Arguments<'_>) -> FunctionResult,
 }
 
 /// A result, or which argument is wrong and why.
-pub(crate) type Answer = Result<Value, Failure>;
+pub(crate) type FunctionResult = Result<Value, FunctionError>;
 
 #[derive(Debug)]
-pub(crate) enum Failure {
+pub(crate) enum FunctionError {
     Argument(usize, String),
     Call(String),
 }
 
-impl From<String> for Failure {
+impl From<String> for FunctionError {
     fn from(message: String) -> Self {
         Self::Call(message)
     }
 }
 
-impl From<&str> for Failure {
+impl From<&str> for FunctionError {
     fn from(message: &str) -> Self {
         Self::Call(message.to_owned())
     }
@@ -98,50 +98,50 @@ impl Arguments<'_> {
         self.values.get(index).unwrap_or(&Value::Null)
     }
 
-    fn present(&self, index: usize) -> Result<&Value, Failure> {
+    fn present(&self, index: usize) -> Result<&Value, FunctionError> {
         match self.value(index) {
-            Value::Null => Err(Failure::Argument(index, "argument must not be null".to_owned())),
+            Value::Null => Err(FunctionError::Argument(index, "argument must not be null".to_owned())),
             value => Ok(value),
         }
     }
 
-    pub fn text(&self, index: usize) -> Result<Arc<str>, Failure> {
-        self.present(index)?.to_text().ok_or_else(|| self.wrong(index, "a string"))
+    pub fn text(&self, index: usize) -> Result<Arc<str>, FunctionError> {
+        self.present(index)?.to_text().ok_or_else(|| self.type_error(index, "a string"))
     }
 
-    pub fn number(&self, index: usize) -> Result<Number, Failure> {
-        self.present(index)?.to_number().ok_or_else(|| self.wrong(index, "a number"))
+    pub fn number(&self, index: usize) -> Result<Number, FunctionError> {
+        self.present(index)?.to_number().ok_or_else(|| self.type_error(index, "a number"))
     }
 
-    pub fn integer(&self, index: usize) -> Result<i64, Failure> {
-        self.number(index)?.to_i64().ok_or_else(|| self.wrong(index, "a whole number"))
+    pub fn integer(&self, index: usize) -> Result<i64, FunctionError> {
+        self.number(index)?.to_i64().ok_or_else(|| self.type_error(index, "a whole number"))
     }
 
-    pub fn list(&self, index: usize) -> Result<&List, Failure> {
-        self.present(index)?.as_list().ok_or_else(|| self.wrong(index, "a list"))
+    pub fn list(&self, index: usize) -> Result<&List, FunctionError> {
+        self.present(index)?.as_list().ok_or_else(|| self.type_error(index, "a list"))
     }
 
-    pub fn map(&self, index: usize) -> Result<&Map, Failure> {
-        self.present(index)?.as_map().ok_or_else(|| self.wrong(index, "a map"))
+    pub fn map(&self, index: usize) -> Result<&Map, FunctionError> {
+        self.present(index)?.as_map().ok_or_else(|| self.type_error(index, "a map"))
     }
 
     /// The elements of a list as texts.
-    pub fn texts(&self, index: usize) -> Result<Vec<Arc<str>>, Failure> {
+    pub fn texts(&self, index: usize) -> Result<Vec<Arc<str>>, FunctionError> {
         let items = self.list(index)?.items.iter().enumerate().map(|(at, item)| {
             item.to_text().ok_or_else(|| {
-                Failure::Argument(index, format!("element {at}: string required, but have {}", item.type_name()))
+                FunctionError::Argument(index, format!("element {at}: string required, but have {}", item.type_name()))
             })
         });
         items.collect()
     }
 
-    pub fn wrong(&self, index: usize, need: &str) -> Failure {
-        Failure::Argument(index, format!("{need} is required, but have {}", self.value(index).type_name()))
+    pub fn type_error(&self, index: usize, need: &str) -> FunctionError {
+        FunctionError::Argument(index, format!("{need} is required, but have {}", self.value(index).type_name()))
     }
 
     /// Pays for work that is not seen in the size of the result.
-    pub fn spend(&self, bytes: u64) -> Result<(), Failure> {
-        self.host.spend(bytes).map_err(Failure::Call)
+    pub fn spend(&self, bytes: u64) -> Result<(), FunctionError> {
+        self.host.spend(bytes).map_err(FunctionError::Call)
     }
 }
 
@@ -149,7 +149,7 @@ impl Arguments<'_> {
 const MISTAKE: u64 = 1 << 14;
 
 /// Calls a function as written.
-pub(crate) fn call(evaluator: &Evaluator<'_>, call: &Call, span: Span, scope: &Scope<'_>) -> Outcome<Value> {
+pub(crate) fn call(evaluator: &Evaluator<'_>, call: &Call, span: Span, scope: &Scope<'_>) -> ParseResult<Value> {
     if LAZY.contains(&call.name.as_str()) {
         return lazy(evaluator, call, span, scope);
     }
@@ -161,7 +161,7 @@ pub(crate) fn call(evaluator: &Evaluator<'_>, call: &Call, span: Span, scope: &S
         return Err(Problem::new(call.head, "Call to unknown function", detail));
     };
     let mut values =
-        call.arguments.iter().map(|argument| evaluator.evaluate(argument, scope)).collect::<Outcome<Vec<_>>>()?;
+        call.arguments.iter().map(|argument| evaluator.evaluate(argument, scope)).collect::<ParseResult<Vec<_>>>()?;
     if call.expand
         && let Some(last) = values.pop()
     {
@@ -170,7 +170,7 @@ pub(crate) fn call(evaluator: &Evaluator<'_>, call: &Call, span: Span, scope: &S
             return Err(Problem::new(
                 at,
                 "Invalid expanding argument value",
-                "What stands before ... must be a list or a set.",
+                "The argument before ... must be a list or a set.",
             ));
         };
         evaluator.charge(at, 24 * list.items.len() as u64)?;
@@ -179,12 +179,12 @@ pub(crate) fn call(evaluator: &Evaluator<'_>, call: &Call, span: Span, scope: &S
     check_count(function, call, values.len(), span)?;
     evaluator.charge(span, values.iter().fold(64, |sum, value| value.size().saturating_add(sum)))?;
     (function.run)(&Arguments { host: &evaluator.host, values: &values }).map_err(|failure| match failure {
-        Failure::Argument(index, message) => {
+        FunctionError::Argument(index, message) => {
             let name = parameter(function, index);
             let at = call.arguments.get(index).or(call.arguments.last()).map_or(span, |argument| argument.span);
             Problem::new(at, "Invalid function argument", format!("Invalid value for {name:?} parameter: {message}."))
         }
-        Failure::Call(message) => Problem::new(
+        FunctionError::Call(message) => Problem::new(
             call.head,
             "Error in function call",
             format!("Call to function {:?} failed: {message}.", call.name),
@@ -197,7 +197,7 @@ fn parameter(function: &Function, index: usize) -> &'static str {
     name.trim_end_matches(['?', '.'])
 }
 
-fn check_count(function: &Function, call: &Call, given: usize, span: Span) -> Outcome<()> {
+fn check_count(function: &Function, call: &Call, given: usize, span: Span) -> ParseResult<()> {
     let needed = function.parameters.iter().filter(|name| !name.ends_with(['?', '.'])).count();
     let variadic = function.parameters.last().is_some_and(|name| name.ends_with("..."));
     if given < needed {
@@ -215,7 +215,7 @@ fn check_count(function: &Function, call: &Call, given: usize, span: Span) -> Ou
     Ok(())
 }
 
-fn lazy(evaluator: &Evaluator<'_>, call: &Call, span: Span, scope: &Scope<'_>) -> Outcome<Value> {
+fn lazy(evaluator: &Evaluator<'_>, call: &Call, span: Span, scope: &Scope<'_>) -> ParseResult<Value> {
     let silently = |argument| {
         let count = evaluator.local_problems.borrow().len();
         let result = evaluator.evaluate(argument, scope);

@@ -4,12 +4,12 @@
 
 use std::sync::Arc;
 
-use crate::diagnostic::{Outcome, Problem};
+use crate::diagnostic::{ParseResult, Problem};
 use crate::number::Number;
 use crate::source::Span;
 use crate::value::Value;
 
-const DEPTH_LIMIT: usize = 100;
+const MAX_DEPTH: usize = 100;
 
 #[derive(Debug)]
 pub(crate) struct Node {
@@ -51,12 +51,12 @@ impl Node {
 }
 
 /// Reads one JSON text.
-pub(crate) fn read(source: &str) -> Outcome<Node> {
+pub(crate) fn read(source: &str) -> ParseResult<Node> {
     let mut reader = Reader { source, text: source.as_bytes(), at: 0 };
     let node = reader.node(0).map_err(|problem| problem.with_invisible_cause(source))?;
-    reader.blank();
+    reader.skip_whitespace();
     if reader.at < source.len() {
-        return Err(reader.wrong("Only white space may follow the JSON value.").with_invisible_cause(source));
+        return Err(reader.error("Only white space may follow the JSON value.").with_invisible_cause(source));
     }
     Ok(node)
 }
@@ -68,7 +68,7 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    fn blank(&mut self) {
+    fn skip_whitespace(&mut self) {
         while matches!(self.text.get(self.at), Some(b' ' | b'\t' | b'\r' | b'\n')) {
             self.at += 1;
         }
@@ -78,21 +78,21 @@ impl Reader<'_> {
         self.text.get(self.at).copied().unwrap_or(0)
     }
 
-    fn wrong(&self, detail: &str) -> Problem {
+    fn error(&self, detail: &str) -> Problem {
         let next = self.source.get(self.at..).and_then(|rest| rest.chars().next());
         let summary = if next.is_some() { "Invalid JSON" } else { "Unexpected end of JSON" };
         Problem::new(Span::new(self.at, self.at + next.map_or(0, char::len_utf8)), summary, detail)
     }
 
-    fn node(&mut self, depth: usize) -> Outcome<Node> {
-        if depth > DEPTH_LIMIT {
+    fn node(&mut self, depth: usize) -> ParseResult<Node> {
+        if depth > MAX_DEPTH {
             return Err(Problem::new(
                 Span::new(self.at, self.at + 1),
                 "Nesting too deep",
-                format!("JSON may be nested {DEPTH_LIMIT} deep."),
+                format!("JSON may be nested {MAX_DEPTH} deep."),
             ));
         }
-        self.blank();
+        self.skip_whitespace();
         let start = self.at;
         let kind = match self.peek() {
             b'{' => self.object(depth)?,
@@ -108,7 +108,10 @@ impl Reader<'_> {
                 } else if rest.starts_with(b"null") {
                     (4, NodeKind::Null)
                 } else {
-                    return Err(self.wrong("A JSON value must begin here: an object, a list, a text in double quotes, a number, true, false or null."));
+                    return Err(self.error(
+                        "A JSON value is expected here: an object, a list, a string in double quotes, a number, \
+                         true, false or null.",
+                    ));
                 };
                 self.at += word;
                 kind
@@ -117,64 +120,64 @@ impl Reader<'_> {
         Ok(Node { span: Span::new(start, self.at), kind })
     }
 
-    fn object(&mut self, depth: usize) -> Outcome<NodeKind> {
+    fn object(&mut self, depth: usize) -> ParseResult<NodeKind> {
         self.at += 1;
         let mut members = Vec::new();
-        self.blank();
+        self.skip_whitespace();
         if self.peek() == b'}' {
             self.at += 1;
             return Ok(NodeKind::Object(members));
         }
         loop {
-            self.blank();
+            self.skip_whitespace();
             if self.peek() != b'"' {
-                return Err(self.wrong("A member name in double quotes is expected here."));
+                return Err(self.error("A member name in double quotes is expected here."));
             }
             let start = self.at;
             let name = self.text_literal()?;
             let name_span = Span::new(start, self.at);
-            self.blank();
+            self.skip_whitespace();
             if self.peek() != b':' {
-                return Err(self.wrong("A colon must follow the member name."));
+                return Err(self.error("A colon must follow the member name."));
             }
             self.at += 1;
             let node = self.node(depth + 1)?;
             members.push(Member { name, name_span, node });
-            self.blank();
+            self.skip_whitespace();
             match self.peek() {
                 b',' => self.at += 1,
                 b'}' => {
                     self.at += 1;
                     return Ok(NodeKind::Object(members));
                 }
-                _ => return Err(self.wrong("A comma or the closing brace of the object is expected here.")),
+                _ => return Err(self.error("A comma or the closing brace of the object is expected here.")),
             }
         }
     }
 
-    fn array(&mut self, depth: usize) -> Outcome<NodeKind> {
+    fn array(&mut self, depth: usize) -> ParseResult<NodeKind> {
         self.at += 1;
         let mut items = Vec::new();
-        self.blank();
+        self.skip_whitespace();
         if self.peek() == b']' {
             self.at += 1;
             return Ok(NodeKind::Array(items));
         }
         loop {
             items.push(self.node(depth + 1)?);
-            self.blank();
+            self.skip_whitespace();
             match self.peek() {
                 b',' => self.at += 1,
                 b']' => {
                     self.at += 1;
                     return Ok(NodeKind::Array(items));
                 }
-                _ => return Err(self.wrong("A comma or the closing bracket of the list is expected here.")),
+                _ => return Err(self.error("A comma or the closing bracket of the list is expected here.")),
             }
         }
     }
 
-    fn number(&mut self) -> Outcome<NodeKind> {
+    fn number(&mut self) -> ParseResult<NodeKind> {
         let start = self.at;
         while matches!(self.peek(), b'0'..=b'9' | b'-' | b'+' | b'.' | b'e' | b'E') {
             self.at += 1;
@@ -185,7 +188,7 @@ impl Reader<'_> {
         })
     }
 
-    fn text_literal(&mut self) -> Outcome<String> {
+    fn text_literal(&mut self) -> ParseResult<String> {
         let start = self.at;
         self.at += 1;
         let mut out = String::new();
@@ -208,15 +211,15 @@ impl Reader<'_> {
                     return Err(Problem::new(
                         Span::new(start, start + 1),
                         "Unexpected end of JSON",
-                        "This text is not closed by a double quote.",
+                        "This string is not closed by a double quote.",
                     ));
                 }
-                _ => return Err(self.wrong("Control characters must be written as escapes, such as \\n.")),
+                _ => return Err(self.error("Control characters must be written as escapes, such as \\n.")),
             }
         }
     }
 
-    fn escape(&mut self) -> Outcome<char> {
+    fn escape(&mut self) -> ParseResult<char> {
         let letter = self.peek();
         self.at += 1;
         Ok(match letter {
@@ -244,16 +247,16 @@ impl Reader<'_> {
             }
             _ => {
                 self.at -= 1;
-                return Err(self.wrong("This is not an escape that JSON knows."));
+                return Err(self.error("This is not a valid JSON escape sequence."));
             }
         })
     }
 
-    fn hex(&mut self) -> Outcome<u32> {
+    fn hex(&mut self) -> ParseResult<u32> {
         let digits =
             self.source.get(self.at..self.at + 4).filter(|digits| digits.bytes().all(|byte| byte.is_ascii_hexdigit()));
         let code = digits.and_then(|digits| u32::from_str_radix(digits, 16).ok());
-        let code = code.ok_or_else(|| self.wrong("Four hexadecimal digits must follow \\u."))?;
+        let code = code.ok_or_else(|| self.error("Four hexadecimal digits must follow \\u."))?;
         self.at += 4;
         Ok(code)
     }

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use crate::diagnostic::Outcome;
+use crate::diagnostic::ParseResult;
 use crate::json::{Member, Node, NodeKind, read};
 use crate::native;
-use crate::schema::{Content, FILE, Inner, Schema};
+use crate::schema::{BlockSchema, Content, FILE, Schema};
 use crate::source::Span;
 use crate::tree::{Attribute, Block, Body, Expression, Item, Kind, Label};
 
@@ -15,17 +15,17 @@ pub(crate) fn is_json(source: &str) -> bool {
 }
 
 /// Reads a whole job file.
-pub(crate) fn parse_body(source: &str) -> Outcome<Body> {
+pub(crate) fn parse_body(source: &str) -> ParseResult<Body> {
     let node = read(source)?;
     body(&node, Content::Schema(&FILE))
 }
 
 /// Reads a file of variables: each member is one.
-pub(crate) fn parse_attributes(source: &str) -> Outcome<Body> {
+pub(crate) fn parse_attributes(source: &str) -> ParseResult<Body> {
     body(&read(source)?, Content::Free)
 }
 
-fn body(node: &Node, content: Content) -> Outcome<Body> {
+fn body(node: &Node, content: Content) -> ParseResult<Body> {
     let mut items = Vec::new();
     match &node.kind {
         NodeKind::Object(members) => {
@@ -43,7 +43,7 @@ fn body(node: &Node, content: Content) -> Outcome<Body> {
     Ok(Body { items })
 }
 
-fn member(member: &Member, content: Content, items: &mut Vec<Item>) -> Outcome<()> {
+fn member(member: &Member, content: Content, items: &mut Vec<Item>) -> ParseResult<()> {
     let Content::Schema(schema) = content else { return attribute(member, items) };
     let structured = matches!(member.node.kind, NodeKind::Object(_) | NodeKind::Array(_));
     match schema.block(&member.name) {
@@ -75,7 +75,7 @@ fn blocks(
     node: &Node,
     labels: &mut Vec<Label>,
     items: &mut Vec<Item>,
-) -> Outcome<()> {
+) -> ParseResult<()> {
     match &node.kind {
         NodeKind::Array(nodes) => {
             nodes.iter().try_for_each(|node| blocks(kind, kind_span, content, wanted, node, labels, items))
@@ -104,18 +104,18 @@ fn blocks(
 }
 
 /// `"dynamic": {"port": {"for_each": …, "labels": …, "content": {…}}}`
-fn dynamic(schema: &Schema, node: &Node, items: &mut Vec<Item>) -> Outcome<()> {
+fn dynamic(schema: &Schema, node: &Node, items: &mut Vec<Item>) -> ParseResult<()> {
     match &node.kind {
         NodeKind::Array(nodes) => nodes.iter().try_for_each(|node| dynamic(schema, node, items)),
         NodeKind::Object(members) => members.iter().try_for_each(|member| {
-            let content = schema.block(&member.name).map_or(Content::Free, |inner: &Inner| inner.content);
+            let content = schema.block(&member.name).map_or(Content::Free, |inner: &BlockSchema| inner.content);
             dynamic_of(member, content, &member.node, items)
         }),
         _ => Ok(()),
     }
 }
 
-fn dynamic_of(kind: &Member, content: Content, node: &Node, items: &mut Vec<Item>) -> Outcome<()> {
+fn dynamic_of(kind: &Member, content: Content, node: &Node, items: &mut Vec<Item>) -> ParseResult<()> {
     let members = match &node.kind {
         NodeKind::Array(nodes) => return nodes.iter().try_for_each(|node| dynamic_of(kind, content, node, items)),
         NodeKind::Object(members) => members,
@@ -141,7 +141,7 @@ fn dynamic_of(kind: &Member, content: Content, node: &Node, items: &mut Vec<Item
     Ok(())
 }
 
-fn attribute(member: &Member, items: &mut Vec<Item>) -> Outcome<()> {
+fn attribute(member: &Member, items: &mut Vec<Item>) -> ParseResult<()> {
     let span = member.name_span.to(member.node.span);
     let value = expression(&member.node)?;
     items.push(Item::Attribute(Attribute { name: member.name.clone(), name_span: member.name_span, span, value }));
@@ -149,13 +149,13 @@ fn attribute(member: &Member, items: &mut Vec<Item>) -> Outcome<()> {
 }
 
 /// JSON as an expression: texts are templates.
-fn expression(node: &Node) -> Outcome<Expression> {
+fn expression(node: &Node) -> ParseResult<Expression> {
     let kind = match &node.kind {
         NodeKind::Null => Kind::Null,
         NodeKind::Bool(bool) => Kind::Bool(*bool),
         NodeKind::Number(number) => Kind::Number(number.clone()),
         NodeKind::Text(text) => return native::parse_template(text, node.span),
-        NodeKind::Array(nodes) => Kind::List(nodes.iter().map(expression).collect::<Outcome<_>>()?),
+        NodeKind::Array(nodes) => Kind::List(nodes.iter().map(expression).collect::<ParseResult<_>>()?),
         NodeKind::Object(members) => {
             let items = members.iter().map(|member| {
                 let key = if member.name.contains("${") || member.name.contains("%{") {
@@ -165,7 +165,7 @@ fn expression(node: &Node) -> Outcome<Expression> {
                 };
                 Ok((key, expression(&member.node)?))
             });
-            Kind::Object(items.collect::<Outcome<_>>()?)
+            Kind::Object(items.collect::<ParseResult<_>>()?)
         }
     };
     Ok(Expression { span: node.span, kind })

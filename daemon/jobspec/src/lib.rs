@@ -31,7 +31,7 @@ use nomadd_model::spec::Job;
 use nomadd_model::value::Time;
 use serde_json::Value as Json;
 
-use decode::{Decoder, Instance};
+use decode::{BlockInstance, Decoder};
 use diagnostic::Problem;
 pub use diagnostic::{Diagnostic, Errors};
 use evaluate::{Evaluator, Scope};
@@ -98,7 +98,7 @@ pub trait Files {
     /// Whether a regular file is there.
     fn exists(&self, path: &str) -> Result<bool, FileError>;
     /// All regular files below a folder, relative to it, with `/` between the steps.
-    fn list(&self, folder: &str) -> Result<Vec<String>, FileError>;
+    fn list(&self, dir: &str) -> Result<Vec<String>, FileError>;
     /// What `~` means.
     fn home(&self) -> Option<String>;
     /// The folder that relative paths are relative to.
@@ -137,8 +137,8 @@ pub struct Parsed {
 /// Reads a job file. Errors are in the order of the file.
 pub fn parse(source: Source<'_>, options: &Options<'_>) -> Result<Parsed, Errors> {
     if source.text.len() > SIZE_LIMIT {
-        let detail = format!("The file has {} bytes; at most {SIZE_LIMIT} are read.", source.text.len());
-        return Err(Diagnostic::without_place(source.name, "File too large", detail).into());
+        let detail = format!("The file has {} bytes; the limit is {SIZE_LIMIT}.", source.text.len());
+        return Err(Diagnostic::without_position(source.name, "File too large", detail).into());
     }
     let text = &*nomadd_text::normalize(source.text);
     let file = File::new(source.name, text);
@@ -150,7 +150,7 @@ pub fn parse(source: Source<'_>, options: &Options<'_>) -> Result<Parsed, Errors
         if is_api_json(text) {
             let detail =
                 "This is a job in the JSON format of the API, not a job file; use -json, or send it to /v1/jobs.";
-            return Err(Diagnostic::without_place(source.name, "Missing job block", detail.to_owned()).into());
+            return Err(Diagnostic::without_position(source.name, "Missing job block", detail.to_owned()).into());
         }
         return evaluate(&json_body::parse_body(text).map_err(fail)?, &file, decode::Dialect::Json, options);
     }
@@ -166,7 +166,7 @@ pub fn parse(source: Source<'_>, options: &Options<'_>) -> Result<Parsed, Errors
     // The error of HCL2 is the one to show, unless the file is good HCL1: HCL2 is what people write today.
     let foreign = !native::ONLY_HCL2.contains(&&*problem.summary);
     let mut errors = fail(problem);
-    let old = hcl1::parse_body(text).ok().filter(|body| foreign && hcl1::is_plain(body));
+    let old = hcl1::parse_body(text).ok().filter(|body| foreign && hcl1::has_no_hcl2_features(body));
     let mut parsed = match old.map(|body| evaluate(&body, &file, decode::Dialect::Hcl1, options)) {
         Some(Ok(parsed)) => parsed,
         Some(Err(of_hcl1)) => {
@@ -249,7 +249,7 @@ fn decode_job(body: &Body, decoder: &mut Decoder<'_, '_>) -> Result<Node, Errors
                     "An argument named {:?} is not expected here: the top level has blocks of type job, variable, variables and locals.",
                     attribute.name
                 );
-                decoder.note(Problem::new(attribute.name_span, "Unsupported argument", detail));
+                decoder.report(Problem::new(attribute.name_span, "Unsupported argument", detail));
             }
         }
     }
@@ -257,17 +257,19 @@ fn decode_job(body: &Body, decoder: &mut Decoder<'_, '_>) -> Result<Node, Errors
         // A file of another kind is wrong in every line: one sentence is enough, unless "job" is only misspelt.
         decoder.problems.retain(|problem| problem.detail.contains("Did you mean \"job\"?"));
         let detail = "A job file has one block of the form: job \"name\" { … }".to_owned();
-        return Err(Diagnostic::without_place(decoder.file.name, "Missing job block", detail).into());
+        return Err(Diagnostic::without_position(decoder.file.name, "Missing job block", detail).into());
     };
     for other in others {
-        let detail =
-            format!("Only one job block is allowed. Another was defined at {}.", decoder.file.name_span(block.head()));
-        decoder.note(Problem::new(other.head(), "Duplicate job block", detail));
+        let detail = format!(
+            "Only one job block is allowed. Another was defined at {}.",
+            decoder.file.format_span(block.head())
+        );
+        decoder.report(Problem::new(other.head(), "Duplicate job block", detail));
     }
     let Some(schema::Content::Schema(schema)) = schema::FILE.block("job").map(|inner| inner.content) else {
         return Ok(Node::new(block.head()));
     };
-    let mut job = decoder.block(schema, &Instance::of(block), &Scope::root(&[]));
+    let mut job = decoder.block(schema, &BlockInstance::of(block), &Scope::root(&[]));
     if let Some(label) = block.labels.first() {
         job.set("Label", Json::from(label.text.clone()));
     }

@@ -3,14 +3,14 @@
 
 use serde_json::{Value as Json, json};
 
-use crate::decode::{Dialect, Instance};
-use crate::diagnostic::{Outcome, Problem};
+use crate::decode::{BlockInstance, Dialect};
+use crate::diagnostic::{ParseResult, Problem};
 use crate::evaluate::Evaluator;
 use crate::node::{Field, Node};
-use crate::schema::Inner;
+use crate::schema::BlockSchema;
 
 /// Applies the rules of one block, right after it was decoded.
-pub(crate) fn after_block(inner: &Inner, block: &Instance<'_>, node: &mut Node) -> Outcome<()> {
+pub(crate) fn after_block(inner: &BlockSchema, block: &BlockInstance<'_>, node: &mut Node) -> ParseResult<()> {
     match inner.api {
         "Constraints" | "Affinities" => operand(node),
         "Networks" => reserve_ports(node),
@@ -75,7 +75,7 @@ fn reserve_ports(node: &mut Node) {
     }
 }
 
-fn group_scaling(block: &Instance<'_>, node: &mut Node) -> Outcome<()> {
+fn group_scaling(block: &BlockInstance<'_>, node: &mut Node) -> ParseResult<()> {
     if node.text("Type").is_some_and(|kind| kind != "horizontal") {
         let detail = format!(
             "Invalid policy type, expected \"horizontal\" but found {:?}",
@@ -91,7 +91,7 @@ fn group_scaling(block: &Instance<'_>, node: &mut Node) -> Outcome<()> {
     Ok(())
 }
 
-fn task_scaling(block: &Instance<'_>, node: &mut Node) -> Outcome<()> {
+fn task_scaling(block: &BlockInstance<'_>, node: &mut Node) -> ParseResult<()> {
     let Some(label) = block.labels.first() else { return Ok(()) };
     node.take("name");
     let kind = match label.text.to_lowercase().as_str() {
@@ -114,7 +114,7 @@ fn task_scaling(block: &Instance<'_>, node: &mut Node) -> Outcome<()> {
 }
 
 /// Applies the rules of the whole job. Groups of old job files mean the default Consul, as the Nomad that read them said.
-pub(crate) fn after_job(job: &mut Node, dialect: Dialect, evaluator: &Evaluator<'_>) -> Outcome<()> {
+pub(crate) fn after_job(job: &mut Node, dialect: Dialect, evaluator: &Evaluator<'_>) -> ParseResult<()> {
     job.fill("ID", Json::from(""));
     if !job.has("Name")
         && let Some(label) = job.text("Label").map(str::to_owned)
@@ -122,11 +122,11 @@ pub(crate) fn after_job(job: &mut Node, dialect: Dialect, evaluator: &Evaluator<
         job.set("Name", Json::from(label));
     }
     job.take("Label");
-    let lone = job.take_many("Tasks").into_iter().map(lone_group);
-    let groups: Vec<Node> = lone.chain(job.take_many("TaskGroups")).collect();
+    let implicit = job.take_many("Tasks").into_iter().map(lone_group);
+    let groups: Vec<Node> = implicit.chain(job.take_many("TaskGroups")).collect();
     let (job_vault, job_secrets) = (job.take_one("Vault"), job.take_many("Secrets"));
     let groups = groups.into_iter().map(|group| inherit(group, job_vault.as_ref(), &job_secrets, evaluator));
-    let mut groups = groups.collect::<Outcome<Vec<Node>>>()?;
+    let mut groups = groups.collect::<ParseResult<Vec<Node>>>()?;
     for group in groups.iter_mut().filter(|group| dialect == Dialect::Hcl1 && !group.has("Consul")) {
         group.set("Consul", json!({ "Cluster": "default" }));
     }
@@ -137,7 +137,7 @@ pub(crate) fn after_job(job: &mut Node, dialect: Dialect, evaluator: &Evaluator<
 }
 
 /// A task that stands in the job makes a group of its own name.
-fn lone_group(task: Node) -> Node {
+fn implicit_group(task: Node) -> Node {
     let mut group = Node::new(task.span);
     group.set("Name", Json::from(task.text("Name").unwrap_or_default()));
     group.put("Tasks", Field::Many(vec![task]));
@@ -150,7 +150,7 @@ fn inherit(
     job_vault: Option<&Node>,
     job_secrets: &[Node],
     evaluator: &Evaluator<'_>,
-) -> Outcome<Node> {
+) -> ParseResult<Node> {
     let own = group.take_one("Vault");
     let vault = own.as_ref().or(job_vault);
     let secrets = group.take_many("Secrets");

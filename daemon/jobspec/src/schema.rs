@@ -35,7 +35,7 @@ pub(crate) struct Argument {
 
 /// How many blocks of a type there may be, and what they become.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Count {
+pub(crate) enum Cardinality {
     /// At most one: an object.
     One,
     /// A list.
@@ -58,14 +58,14 @@ pub(crate) enum Content {
     Free,
 }
 
-pub(crate) struct Inner {
+pub(crate) struct BlockSchema {
     pub hcl: &'static str,
     pub api: &'static str,
-    pub count: Count,
+    pub count: Cardinality,
     pub content: Content,
 }
 
-impl Inner {
+impl BlockSchema {
     pub fn labels(&self) -> &'static [&'static str] {
         match self.content {
             Content::Schema(schema) => schema.labels,
@@ -78,7 +78,7 @@ pub(crate) struct Schema {
     /// The API's names of the labels.
     pub labels: &'static [&'static str],
     pub arguments: &'static [Argument],
-    pub blocks: &'static [Inner],
+    pub blocks: &'static [BlockSchema],
     /// Arguments that older versions knew: dropped, and said so.
     pub dropped: &'static [&'static str],
 }
@@ -88,16 +88,20 @@ impl Schema {
         self.arguments.iter().find(|argument| argument.hcl == name)
     }
 
-    pub fn block(&self, name: &str) -> Option<&'static Inner> {
+    pub fn block(&self, name: &str) -> Option<&'static BlockSchema> {
         self.blocks.iter().find(|block| block.hcl == name)
     }
 }
 
-const fn schema(arguments: &'static [Argument], blocks: &'static [Inner]) -> Schema {
+const fn schema(arguments: &'static [Argument], blocks: &'static [BlockSchema]) -> Schema {
     Schema { labels: &[], arguments, blocks, dropped: &[] }
 }
 
-const fn labelled(labels: &'static [&'static str], arguments: &'static [Argument], blocks: &'static [Inner]) -> Schema {
+const fn labelled(
+    labels: &'static [&'static str],
+    arguments: &'static [Argument],
+    blocks: &'static [BlockSchema],
+) -> Schema {
     Schema { labels, arguments, blocks, dropped: &[] }
 }
 
@@ -138,30 +142,30 @@ const fn required(mut argument: Argument) -> Argument {
     argument
 }
 
-const fn one(hcl: &'static str, api: &'static str, schema: &'static Schema) -> Inner {
-    Inner { hcl, api, count: Count::One, content: Content::Schema(schema) }
+const fn one(hcl: &'static str, api: &'static str, schema: &'static Schema) -> BlockSchema {
+    BlockSchema { hcl, api, count: Cardinality::One, content: Content::Schema(schema) }
 }
 
-const fn many(hcl: &'static str, api: &'static str, schema: &'static Schema) -> Inner {
-    Inner { hcl, api, count: Count::Many, content: Content::Schema(schema) }
+const fn many(hcl: &'static str, api: &'static str, schema: &'static Schema) -> BlockSchema {
+    BlockSchema { hcl, api, count: Cardinality::Many, content: Content::Schema(schema) }
 }
 
-const fn keyed(hcl: &'static str, api: &'static str, schema: &'static Schema) -> Inner {
-    Inner { hcl, api, count: Count::Keyed, content: Content::Schema(schema) }
+const fn keyed(hcl: &'static str, api: &'static str, schema: &'static Schema) -> BlockSchema {
+    BlockSchema { hcl, api, count: Cardinality::Keyed, content: Content::Schema(schema) }
 }
 
-const fn one_per_label(hcl: &'static str, api: &'static str, schema: &'static Schema) -> Inner {
-    Inner { hcl, api, count: Count::OnePerLabel, content: Content::Schema(schema) }
+const fn one_per_label(hcl: &'static str, api: &'static str, schema: &'static Schema) -> BlockSchema {
+    BlockSchema { hcl, api, count: Cardinality::OnePerLabel, content: Content::Schema(schema) }
 }
 
-const fn map_block(hcl: &'static str, api: &'static str) -> Inner {
-    Inner { hcl, api, count: Count::One, content: Content::TextMap }
+const fn map_block(hcl: &'static str, api: &'static str) -> BlockSchema {
+    BlockSchema { hcl, api, count: Cardinality::One, content: Content::TextMap }
 }
 
-const fn list_map_block(hcl: &'static str, api: &'static str) -> Inner {
-    Inner { hcl, api, count: Count::One, content: Content::ListMap }
+const fn list_map_block(hcl: &'static str, api: &'static str) -> BlockSchema {
+    BlockSchema { hcl, api, count: Cardinality::One, content: Content::ListMap }
 }
 
-const fn free(hcl: &'static str, api: &'static str) -> Inner {
-    Inner { hcl, api, count: Count::One, content: Content::Free }
+const fn free(hcl: &'static str, api: &'static str) -> BlockSchema {
+    BlockSchema { hcl, api, count: Cardinality::One, content: Content::Free }
 }

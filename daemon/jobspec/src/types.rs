@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::diagnostic::{Outcome, Problem};
+use crate::diagnostic::{ParseResult, Problem};
 use crate::evaluate::{Evaluator, Scope};
 use crate::tree::{Expression, Kind};
 use crate::value::{ListKind, MapKind, Value};
@@ -57,7 +57,7 @@ impl Mismatch {
 
 impl Type {
     /// Reads a type expression.
-    pub fn parse(expression: &Expression, evaluator: &Evaluator<'_>) -> Outcome<Self> {
+    pub fn parse(expression: &Expression, evaluator: &Evaluator<'_>) -> ParseResult<Self> {
         let known = "string, number, bool, any, list(…), set(…), map(…), object({…}) and tuple([…])";
         match &expression.kind {
             Kind::Reference(reference) if reference.steps.is_empty() => match &*reference.root {
@@ -74,7 +74,7 @@ impl Type {
                     Err(Problem::new(expression.span, "Invalid type specification", detail))
                 }
                 other => {
-                    let detail = format!("{other:?} is no type; known are {known}.");
+                    let detail = format!("{other:?} is not a type; the types are {known}.");
                     Err(Problem::new(expression.span, "Invalid type specification", detail))
                 }
             },
@@ -89,7 +89,7 @@ impl Type {
                     "map" => Ok(Self::Map(Box::new(Self::parse(argument, evaluator)?))),
                     "tuple" => match &argument.kind {
                         Kind::List(items) => Ok(Self::Tuple(
-                            items.iter().map(|item| Self::parse(item, evaluator)).collect::<Outcome<_>>()?,
+                            items.iter().map(|item| Self::parse(item, evaluator)).collect::<ParseResult<_>>()?,
                         )),
                         _ => Err(Problem::new(
                             argument.span,
@@ -107,7 +107,7 @@ impl Type {
                                     "The attributes of an object type have plain names.",
                                 )),
                             });
-                            Ok(Self::Object(fields.collect::<Outcome<_>>()?))
+                            Ok(Self::Object(fields.collect::<ParseResult<_>>()?))
                         }
                         _ => Err(Problem::new(
                             argument.span,
@@ -116,7 +116,7 @@ impl Type {
                         )),
                     },
                     other => {
-                        let detail = format!("{other:?} is no type; known are {known}.");
+                        let detail = format!("{other:?} is not a type; the types are {known}.");
                         Err(Problem::new(call.head, "Invalid type specification", detail))
                     }
                 }
@@ -236,7 +236,7 @@ impl Type {
 }
 
 impl Field {
-    fn parse(expression: &Expression, evaluator: &Evaluator<'_>) -> Outcome<Self> {
+    fn parse(expression: &Expression, evaluator: &Evaluator<'_>) -> ParseResult<Self> {
         if let Kind::Call(call) = &expression.kind
             && call.name == "optional"
         {
@@ -260,7 +260,7 @@ impl Field {
                 _ => Err(Problem::new(
                     call.head,
                     "Invalid type specification",
-                    "optional() takes a type and perhaps a default value.",
+                    "optional() takes a type and an optional default value.",
                 )),
             };
         }

@@ -10,7 +10,7 @@ use serde_json::Value as Json;
 use crate::number::Number;
 
 /// How deep values may be nested.
-pub const DEPTH_LIMIT: u32 = 100;
+pub const MAX_DEPTH: u32 = 100;
 /// How large one value may be, in bytes, with everything in it counted as often as it occurs.
 pub const SIZE_LIMIT: u64 = 32 << 20;
 

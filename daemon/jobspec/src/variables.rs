@@ -55,7 +55,7 @@ pub(crate) fn collect<'a>(
             _ => {}
         }
     }
-    variables.given(options);
+    variables.apply_inputs(options);
     variables.check();
     if !variables.problems.is_empty() {
         return Err(variables.problems);
@@ -72,14 +72,14 @@ pub(crate) fn collect<'a>(
 }
 
 impl<'a> Variables<'_, 'a> {
-    fn note(&mut self, problem: Problem) {
+    fn report(&mut self, problem: Problem) {
         self.problems.push(Diagnostic::at(self.file, problem));
     }
 
     fn declare(&mut self, block: &'a Block) {
         let [label] = &*block.labels else {
             let span = block.labels.get(1).map_or(block.brace, |label| label.span);
-            return self.note(Problem::new(
+            return self.report(Problem::new(
                 span,
                 "Missing name for variable",
                 "All variable blocks must have 1 labels (name).",
@@ -93,7 +93,7 @@ impl<'a> Variables<'_, 'a> {
                     "default" => default = Some(&attribute.value),
                     "type" => match self.read_type(&attribute.value) {
                         Ok(kind) => declared.kind = Some(kind),
-                        Err(problem) => self.note(problem),
+                        Err(problem) => self.report(problem),
                     },
                     "description" => {}
                     name => {
@@ -101,13 +101,13 @@ impl<'a> Variables<'_, 'a> {
                         if let Some(near) = nearest(name, ["default", "type", "description"]) {
                             detail.push_str(&format!(" Did you mean {near:?}?"));
                         }
-                        self.note(Problem::new(attribute.name_span, "Unsupported argument", detail));
+                        self.report(Problem::new(attribute.name_span, "Unsupported argument", detail));
                     }
                 },
                 Item::Block(rule) if rule.kind == "validation" => declared.rules.push(rule),
                 Item::Block(other) => {
                     let detail = format!("Blocks of type {:?} are not expected here.", other.kind);
-                    self.note(Problem::new(other.kind_span, "Unsupported block type", detail));
+                    self.report(Problem::new(other.kind_span, "Unsupported block type", detail));
                 }
             }
         }
@@ -121,7 +121,7 @@ impl<'a> Variables<'_, 'a> {
         self.insert(&label.text, declared);
     }
 
-    fn read_type(&self, expression: &Expression) -> crate::diagnostic::Outcome<Type> {
+    fn read_type(&self, expression: &Expression) -> crate::diagnostic::ParseResult<Type> {
         // In JSON the type is a text.
         if let Kind::Text(text) = &expression.kind {
             return Type::parse(&native::parse_expression(text, Some(expression.span))?, self.evaluator);
@@ -144,7 +144,7 @@ impl<'a> Variables<'_, 'a> {
                 Problem::new(expression.span, "Invalid default value for variable", detail)
             }),
         });
-        result.map_err(|problem| self.note(problem)).ok()
+        result.map_err(|problem| self.report(problem)).ok()
     }
 
     fn declare_all(&mut self, block: &'a Block) {
@@ -158,8 +158,8 @@ impl<'a> Variables<'_, 'a> {
                     );
                 }
                 Item::Block(other) => {
-                    let detail = "Only arguments (name = default) may stand in a variables block.";
-                    self.note(Problem::new(other.kind_span, "Unsupported block type", detail));
+                    let detail = "Only arguments (name = default) are allowed in a variables block.";
+                    self.report(Problem::new(other.kind_span, "Unsupported block type", detail));
                 }
             }
         }
@@ -168,8 +168,8 @@ impl<'a> Variables<'_, 'a> {
     fn insert(&mut self, name: &str, mut declared: Declared<'a>) {
         if let Some(before) = self.declared.get(name) {
             let detail =
-                format!("A variable named {name:?} is already declared at {}.", self.file.name_span(before.span));
-            return self.note(Problem::new(declared.span, "Duplicate variable", detail));
+                format!("A variable named {name:?} is already declared at {}.", self.file.format_span(before.span));
+            return self.report(Problem::new(declared.span, "Duplicate variable", detail));
         }
         // What is given in the place of a number is a number, too: `var.n == 3` holds with -var n=3.
         declared.kind = declared.kind.or_else(|| declared.value.as_ref().map(Type::of));
@@ -181,26 +181,26 @@ impl<'a> Variables<'_, 'a> {
             match item {
                 Item::Attribute(attribute) if locals.contains_key(&attribute.name) => {
                     let detail = format!("The local value {:?} is defined more than once.", attribute.name);
-                    self.note(Problem::new(attribute.name_span, "Duplicate value in locals", detail));
+                    self.report(Problem::new(attribute.name_span, "Duplicate value in locals", detail));
                 }
                 Item::Attribute(attribute) => {
                     locals.insert(
                         attribute.name.clone(),
-                        Local { expression: &attribute.value, state: LocalState::Waiting },
+                        Local { expression: &attribute.value, state: LocalState::Pending },
                     );
                 }
                 Item::Block(other) => {
-                    self.note(Problem::new(
+                    self.report(Problem::new(
                         other.kind_span,
                         "Unsupported block type",
-                        "Only arguments (name = value) may stand in a locals block.",
+                        "Only arguments (name = value) are allowed in a locals block.",
                     ));
                 }
             }
         }
     }
 
-    fn given(&mut self, options: &Options<'_>) {
+    fn apply_inputs(&mut self, options: &Options<'_>) {
         let given = &options.variables;
         for (name, text) in &given.env {
             if let Some(name) = name.strip_prefix(PREFIX).filter(|name| self.declared.contains_key(*name)) {
@@ -229,7 +229,7 @@ impl<'a> Variables<'_, 'a> {
         if !strict {
             return self.warnings.push(format!("{summary}: {detail}"));
         }
-        let mut diagnostic = Diagnostic::without_place(self.file.name, summary, detail);
+        let mut diagnostic = Diagnostic::without_position(self.file.name, summary, detail);
         diagnostic.suggestion = nearest(name, self.declared.keys().map(String::as_str).take(crate::MAX_CANDIDATES))
             .map(|near| format!("did you mean {near:?}?"));
         self.problems.push(diagnostic);
@@ -308,7 +308,7 @@ impl<'a> Variables<'_, 'a> {
             let hint = format!(
                 "set it with -var {name}=…, in a file given by -var-file, or as {PREFIX}{name} in the environment"
             );
-            self.note(Problem::new(span, format!("Unset variable {name:?}"), detail).hint(hint));
+            self.report(Problem::new(span, format!("Unset variable {name:?}"), detail).hint(hint));
         }
         if self.problems.is_empty() {
             self.validate();
@@ -326,12 +326,12 @@ impl<'a> Variables<'_, 'a> {
             .collect();
         for (name, value, rule) in rules {
             if let Err(problem) = self.validate_one(&name, value, rule) {
-                self.note(problem);
+                self.report(problem);
             }
         }
     }
 
-    fn validate_one(&self, name: &str, value: Value, rule: &Block) -> crate::diagnostic::Outcome<()> {
+    fn validate_one(&self, name: &str, value: Value, rule: &Block) -> crate::diagnostic::ParseResult<()> {
         let find = |wanted: &str| {
             let found = rule.body.items.iter().find_map(|item| match item {
                 Item::Attribute(attribute) if attribute.name == wanted => Some(attribute),
@@ -382,10 +382,10 @@ impl<'a> Variables<'_, 'a> {
 }
 
 /// Name, place and value of one line of a variable file.
-pub(crate) type Given = (String, Span, Value);
+pub(crate) type Assignment = (String, Span, Value);
 
 /// The values of a variable file, in HCL or JSON, with their places.
-pub(crate) fn read_variable_file(text: &str, evaluator: &Evaluator<'_>) -> Result<Vec<Given>, Vec<Problem>> {
+pub(crate) fn read_variable_file(text: &str, evaluator: &Evaluator<'_>) -> Result<Vec<Assignment>, Vec<Problem>> {
     let body = if json_body::is_json(text) { json_body::parse_attributes(text) } else { native::parse_body(text) };
     let body = body.map_err(|problem| vec![problem])?;
     let (mut values, mut problems) = (Vec::new(), Vec::new());
@@ -397,7 +397,7 @@ pub(crate) fn read_variable_file(text: &str, evaluator: &Evaluator<'_>) -> Resul
                 Err(problem) => problems.push(problem),
             },
             Item::Block(block) => {
-                let detail = "Blocks are not allowed here: a file of variables has lines of the form name = value.";
+                let detail = "Blocks are not allowed here: a variable file has lines of the form name = value.";
                 problems.push(Problem::new(block.kind_span, format!("Unexpected {:?} block", block.kind), detail));
             }
         }

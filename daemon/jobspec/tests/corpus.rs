@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 use nomadd_jobspec::{Dialect, FileError, Files, Options, Source, parse};
 use serde_json::Value;
 
-struct Folder(PathBuf);
+struct Directory(PathBuf);
 
-impl Files for Folder {
+impl Files for Directory {
     fn read(&self, path: &str) -> Result<Vec<u8>, FileError> {
         std::fs::read(self.0.join(path)).map_err(|error| match error.kind() {
             std::io::ErrorKind::NotFound => FileError::NotFound,
@@ -35,22 +35,22 @@ impl Files for Folder {
 }
 
 fn corpus() -> Option<PathBuf> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/corpus/jobs");
-    if folder.join("manifest.json").is_file() {
-        return Some(folder);
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/corpus/jobs");
+    if dir.join("manifest.json").is_file() {
+        return Some(dir);
     }
-    assert!(std::env::var("CI").as_deref() != Ok("true"), "the corpus is required with CI=true: {}", folder.display());
-    println!("skipped: there is no corpus at {}", folder.display());
+    assert!(std::env::var("CI").as_deref() != Ok("true"), "the corpus is required with CI=true: {}", dir.display());
+    println!("skipped: there is no corpus at {}", dir.display());
     None
 }
 
-fn manifest(folder: &Path) -> Vec<Value> {
-    let text = std::fs::read_to_string(folder.join("manifest.json")).unwrap();
+fn manifest(dir: &Path) -> Vec<Value> {
+    let text = std::fs::read_to_string(dir.join("manifest.json")).unwrap();
     serde_json::from_str(&text).unwrap()
 }
 
-fn read(folder: &Path, path: &str) -> String {
-    String::from_utf8_lossy(&std::fs::read(folder.join(path)).unwrap()).into_owned()
+fn read(dir: &Path, path: &str) -> String {
+    String::from_utf8_lossy(&std::fs::read(dir.join(path)).unwrap()).into_owned()
 }
 
 /// Drops null, zero, false and empty, which an older Nomad left out.
@@ -100,18 +100,18 @@ fn differences(path: &str, ours: &Value, golden: &Value, out: &mut Vec<String>) 
 
 #[test]
 fn every_valid_file_equals_its_golden_json() {
-    let Some(folder) = corpus() else { return };
+    let Some(dir) = corpus() else { return };
     let (mut count, mut failures) = (0, Vec::new());
-    for entry in manifest(&folder) {
+    for entry in manifest(&dir) {
         let path = entry["path"].as_str().unwrap();
         if entry["expected"] != "valid" {
             continue;
         }
         count += 1;
-        let text = read(&folder, path);
-        let files = Folder(folder.join(path).parent().unwrap().to_owned());
+        let text = read(&dir, path);
+        let files = Directory(dir.join(path).parent().unwrap().to_owned());
         let files: Option<&dyn Files> = if entry["filesystem_functions"] == true { Some(&files) } else { None };
-        let golden: Value = serde_json::from_str(&read(&folder, entry["golden"].as_str().unwrap())).unwrap();
+        let golden: Value = serde_json::from_str(&read(&dir, entry["golden"].as_str().unwrap())).unwrap();
         let old = entry["dialect"] == "hcl1";
         for dialect in if old { vec![Dialect::Auto, Dialect::Hcl1] } else { vec![Dialect::Auto] } {
             let options = Options { dialect, files, ..Options::default() };
@@ -141,9 +141,9 @@ fn every_valid_file_equals_its_golden_json() {
 
 #[test]
 fn every_invalid_file_is_refused_where_nomad_refuses_it() {
-    let Some(folder) = corpus() else { return };
+    let Some(dir) = corpus() else { return };
     let (mut count, mut failures) = (0, Vec::new());
-    for entry in manifest(&folder) {
+    for entry in manifest(&dir) {
         if entry["expected"] != "invalid" {
             continue;
         }
@@ -151,8 +151,8 @@ fn every_invalid_file_is_refused_where_nomad_refuses_it() {
         let path = entry["path"].as_str().unwrap();
         let nomad = entry["nomad_error"].as_str().unwrap();
         let place = nomad.strip_prefix(path).unwrap().trim_start_matches(':').split(['-', ':']).next().unwrap();
-        let text = read(&folder, path);
-        let files = Folder(folder.clone());
+        let text = read(&dir, path);
+        let files = Directory(dir.clone());
         let files: Option<&dyn Files> = if entry["filesystem_functions"] == true { Some(&files) } else { None };
         match parse(Source { name: path, text: &text }, &Options { files, ..Options::default() }) {
             Ok(_) => failures.push(format!("{path}: accepted, but Nomad says {nomad}")),
@@ -176,15 +176,15 @@ fn every_invalid_file_is_refused_where_nomad_refuses_it() {
 
 #[test]
 fn formatting_is_idempotent_and_keeps_every_job_and_comment() {
-    let Some(folder) = corpus() else { return };
+    let Some(dir) = corpus() else { return };
     let mut count = 0;
-    for entry in manifest(&folder).iter().filter(|entry| entry["expected"] == "valid") {
+    for entry in manifest(&dir).iter().filter(|entry| entry["expected"] == "valid") {
         let path = entry["path"].as_str().unwrap();
-        let text = read(&folder, path);
+        let text = read(&dir, path);
         if text.trim_start().starts_with('{') {
             continue;
         }
-        let files = Folder(folder.join(path).parent().unwrap().to_owned());
+        let files = Directory(dir.join(path).parent().unwrap().to_owned());
         let options = Options { files: Some(&files), ..Options::default() };
         let job = |text: &str| parse(Source { name: path, text }, &options).unwrap().job;
         let format = |text: &str| nomadd_hcl::format(path, text).unwrap_or_else(|error| panic!("{error}"));

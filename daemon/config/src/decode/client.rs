@@ -14,7 +14,7 @@ impl Decoder {
         let (min_port, max_port) =
             (self.port(block, "min_dynamic_port", 20_000), self.port(block, "max_dynamic_port", 32_000));
         if min_port > max_port {
-            self.wrong(
+            self.error(
                 block.place("min_dynamic_port"),
                 format!("\"min_dynamic_port\" ({min_port}) is greater than \"max_dynamic_port\" ({max_port})"),
             );
@@ -25,7 +25,7 @@ impl Decoder {
                 Some(path) => {
                     host_volumes.insert(name.clone(), HostVolume { path, read_only: volume.flag("read_only", false) });
                 }
-                None => self.wrong(
+                None => self.error(
                     block.block("host_volume").place(name),
                     format!("host_volume {name:?} needs an absolute path, such as path = \"/srv/{name}\""),
                 ),
@@ -40,12 +40,12 @@ impl Decoder {
                 let network = HostNetwork {
                     cidr: network.text_or("cidr", ""),
                     interface: device.unwrap_or(interface),
-                    reserved_ports: self.ports(network),
+                    reserved_ports: self.reserved_ports(network),
                 };
                 (name.clone(), network)
             })
             .collect();
-        let amount = |decoder: &mut Self, block: Block<'_>, key: &str| decoder.whole(block, key, 0, 0..=i64::MAX);
+        let amount = |decoder: &mut Self, block: Block<'_>, key: &str| decoder.integer(block, key, 0, 0..=i64::MAX);
         // A development agent is not bothered by the disk of a laptop.
         let full = if development { 99.0 } else { 0.0 };
         Client {
@@ -56,7 +56,11 @@ impl Decoder {
             alloc_dir: block.path("alloc_dir"),
             host_volumes_dir: self.absolute_path(block, "host_volumes_dir"),
             host_volume_plugin_dir: self.absolute_path(block, "host_volume_plugin_dir"),
-            vault_default_lease: self.duration(block.block("template"), "vault_default_lease_duration", seconds(300)),
+            vault_default_lease: self.non_negative_duration(
+                block.block("template"),
+                "vault_default_lease_duration",
+                seconds(300),
+            ),
             artifact: self.artifact(block.block("artifact")),
             template: self.template(block.block("template")),
             node_class: block.text_or("node_class", ""),
@@ -64,7 +68,7 @@ impl Decoder {
             meta: block.map("meta"),
             options: block.map("options"),
             network_interface: match block.text("network_interface") {
-                Some(text) if enabled => self.device(block, text, interfaces),
+                Some(text) if enabled => self.network_interface(block, text, interfaces),
                 text => text.unwrap_or(if development { "lo" } else { "" }).to_owned(),
             },
             preferred_address_family: block.text_or("preferred_address_family", "").to_ascii_lowercase(),
@@ -74,7 +78,7 @@ impl Decoder {
             disk_total_mb: amount(self, block, "disk_total_mb"),
             disk_free_mb: amount(self, block, "disk_free_mb"),
             reservable_cores: block.text_or("reservable_cores", ""),
-            max_kill_timeout: block.span("max_kill_timeout", seconds(30)),
+            max_kill_timeout: block.duration("max_kill_timeout", seconds(30)),
             min_dynamic_port: min_port,
             max_dynamic_port: max_port,
             reserved: Reserved {
@@ -82,19 +86,19 @@ impl Decoder {
                 cores: reserved.text_or("cores", ""),
                 memory_mb: amount(self, reserved, "memory").unsigned_abs(),
                 disk_mb: amount(self, reserved, "disk").unsigned_abs(),
-                ports: self.ports(reserved),
+                ports: self.reserved_ports(reserved),
             },
             gc: ClientGc {
-                interval: block.span("gc_interval", seconds(if development { 600 } else { 60 })),
-                parallel_destroys: self.whole(block, "gc_parallel_destroys", 2, 1..=1024) as usize,
+                interval: block.duration("gc_interval", seconds(if development { 600 } else { 60 })),
+                parallel_destroys: self.integer(block, "gc_parallel_destroys", 2, 1..=1024) as usize,
                 disk_usage_threshold: block.number("gc_disk_usage_threshold").unwrap_or(f64::max(full, 80.0)),
                 inode_usage_threshold: block.number("gc_inode_usage_threshold").unwrap_or(f64::max(full, 70.0)),
-                max_allocs: self.whole(block, "gc_max_allocs", 50, 0..=10_000_000) as usize,
+                max_allocs: self.integer(block, "gc_max_allocs", 50, 0..=10_000_000) as usize,
             },
             drain_on_shutdown: block.entry("drain_on_shutdown").is_some().then(|| {
                 let drain = block.block("drain_on_shutdown");
                 Drain {
-                    deadline: drain.span("deadline", seconds(3600)),
+                    deadline: drain.duration("deadline", seconds(3600)),
                     ignore_system_jobs: drain.flag("ignore_system_jobs", false),
                     force: drain.flag("force", false),
                 }
@@ -113,13 +117,13 @@ impl Decoder {
     fn absolute_path(&mut self, block: Block<'_>, key: &str) -> Option<PathBuf> {
         let path = block.path(key)?;
         if !path.is_absolute() {
-            self.wrong(block.place(key), format!("{key:?} must be an absolute path, not {path:?}"));
+            self.error(block.place(key), format!("{key:?} must be an absolute path, not {path:?}"));
         }
         Some(path)
     }
 
     /// The ports that no task gets: `22,80,8000-8100`.
-    fn ports(&mut self, block: Block<'_>) -> String {
+    fn reserved_ports(&mut self, block: Block<'_>) -> String {
         let text = block.text_or("reserved_ports", "");
         let port = |text: &str| text.trim().parse::<u16>().ok();
         let is_known = |part: &&str| match part.split_once('-') {
@@ -128,9 +132,10 @@ impl Decoder {
         };
         if let Some(wrong) = text.split(',').find(|part| !text.is_empty() && !is_known(part)) {
             let sentence = format!(
-                "\"reserved_ports\": {wrong:?} is neither a port nor a range; write them with commas, such as \"22,80,8000-8100\""
+                "\"reserved_ports\": {wrong:?} is neither a port nor a range; separate entries with commas, as in \
+                 \"22,80,8000-8100\""
             );
-            self.wrong(block.place("reserved_ports"), sentence);
+            self.error(block.place("reserved_ports"), sentence);
         }
         text
     }
@@ -139,21 +144,20 @@ impl Decoder {
     fn cgroup_parent(&mut self, block: Block<'_>) -> String {
         let text = block.text_or("cgroup_parent", "");
         if Path::new(&text).components().any(|part| part == Component::ParentDir) {
-            let sentence =
-                format!("\"cgroup_parent\" must not lead out of the host's cgroups, as {text:?} does by \"..\"");
-            self.wrong(block.place("cgroup_parent"), sentence);
+            let sentence = format!("\"cgroup_parent\" must not contain \"..\", but is {text:?}");
+            self.error(block.place("cgroup_parent"), sentence);
         }
         text
     }
 
     /// The device whose addresses tasks get: its name, or a template that gives it.
-    fn device(&mut self, block: Block<'_>, text: &str, interfaces: &Interfaces) -> String {
+    fn network_interface(&mut self, block: Block<'_>, text: &str, interfaces: &Interfaces) -> String {
         let name = address::expand(text, interfaces).and_then(|name| match name.trim() {
-            "" if !text.is_empty() => Err(format!("{text:?} gives no device of this host")),
+            "" if !text.is_empty() => Err(format!("{text:?} matches no network interface of this host")),
             name => Ok(name.to_owned()),
         });
         name.unwrap_or_else(|sentence| {
-            self.wrong(block.place("network_interface"), format!("\"network_interface\": {sentence}"));
+            self.error(block.place("network_interface"), format!("\"network_interface\": {sentence}"));
             String::new()
         })
     }
@@ -167,8 +171,11 @@ impl Decoder {
         // The kernel takes 15 bytes.
         let is_name = |letter: u8| letter.is_ascii_graphic() && !b"/:".contains(&letter);
         if bridge_name.len() > 15 || !bridge_name.bytes().all(is_name) || matches!(bridge_name.as_str(), "." | "..") {
-            let sentence = format!("\"bridge_network_name\" = {bridge_name:?} cannot be the name of a network device");
-            self.wrong(block.place("bridge_network_name"), sentence);
+            let sentence = format!(
+                "\"bridge_network_name\" = {bridge_name:?} is not a valid interface name; use up to 15 ASCII \
+                 characters without spaces, / or :"
+            );
+            self.error(block.place("bridge_network_name"), sentence);
         }
         let bridge_subnet = text("bridge_network_subnet", "172.26.64.0/20");
         let bridge_subnet6 = text("bridge_network_subnet_ipv6", "");
@@ -178,13 +185,13 @@ impl Decoder {
         ];
         for (key, subnet, family, example) in subnets.into_iter().filter(|(_, subnet, ..)| !subnet.is_empty()) {
             if !is_subnet(subnet, family == "IPv4") {
-                let sentence = format!("{key:?} = {subnet:?} is no {family} subnet such as {example:?}");
-                self.wrong(block.place(key), sentence);
+                let sentence = format!("{key:?} must be an {family} subnet such as {example:?}, not {subnet:?}");
+                self.error(block.place(key), sentence);
             }
         }
-        let folders = text("cni_path", "/opt/cni/bin:/usr/libexec/cni:/usr/lib/cni");
+        let dirs = text("cni_path", "/opt/cni/bin:/usr/libexec/cni:/usr/lib/cni");
         ClientNetwork {
-            cni_path: folders.split(':').filter(|folder| !folder.is_empty()).map(PathBuf::from).collect(),
+            cni_path: dirs.split(':').filter(|dir| !dir.is_empty()).map(PathBuf::from).collect(),
             cni_config_dir: text("cni_config_dir", "/opt/cni/config").into(),
             bridge_name,
             bridge_subnet,

@@ -20,8 +20,8 @@ impl Decoder {
         if tls.flag("http", false) && tls.flag("verify_https_client", false) {
             if consul_api.is_some() && block.entry("consul_api_address").is_some() {
                 let sentence = "\"consul_api_address\" would serve the catalog without the client certificate that \
-                                tls.verify_https_client asks for; remove the key or set it to \"off\"";
-                self.wrong(block.place("consul_api_address"), sentence.to_owned());
+                     tls.verify_https_client requires; remove the key or set it to \"off\"";
+                self.error(block.place("consul_api_address"), sentence.to_owned());
             }
             consul_api = None;
         }
@@ -42,7 +42,7 @@ impl Decoder {
         let address = text.parse().ok();
         if address.is_none() && text != "off" {
             let sentence = format!("{key:?} must be IP:PORT, such as \"127.0.0.1:8653\", or \"off\", not {text:?}");
-            self.wrong(block.place(key), sentence);
+            self.error(block.place(key), sentence);
         }
         address
     }
@@ -50,7 +50,7 @@ impl Decoder {
     fn recursors(&mut self, block: Block<'_>) -> Vec<SocketAddr> {
         let (texts, place) = (block.texts("recursors"), block.place("recursors"));
         if texts.len() > MAX_RECURSORS {
-            self.wrong(
+            self.error(
                 place,
                 format!("\"recursors\" has {} entries; at most {MAX_RECURSORS} are allowed", texts.len()),
             );
@@ -60,7 +60,7 @@ impl Decoder {
         for text in texts {
             match text.parse().or_else(|_| text.parse().map(|ip| SocketAddr::new(ip, 53))) {
                 Ok(recursor) => recursors.push(recursor),
-                Err(_) => self.wrong(place.clone(), format!("\"recursors\": {text:?} is neither IP nor IP:PORT")),
+                Err(_) => self.error(place.clone(), format!("\"recursors\": {text:?} is neither IP nor IP:PORT")),
             }
         }
         recursors
@@ -81,10 +81,10 @@ impl Decoder {
     /// A block with `min` and `max`. A default gives way to the other bound where only that one is set.
     fn wait_range(&mut self, parent: Block<'_>, key: &str, default: (Duration, Duration)) -> (Duration, Duration) {
         let block = parent.block(key);
-        let min = block.span("min", default.0.min(block.span("max", default.1)));
-        let max = block.span("max", default.1.max(min));
+        let min = block.duration("min", default.0.min(block.duration("max", default.1)));
+        let max = block.duration("max", default.1.max(min));
         if min < Duration(0) || min > max {
-            self.wrong(parent.place(key), format!("{key:?}: min ({min}) must be between 0s and max ({max})"));
+            self.error(parent.place(key), format!("{key:?}: min ({min}) must be between 0s and max ({max})"));
         }
         (min, max)
     }

@@ -16,11 +16,11 @@ const DIRECTIVES: [(&str, &str, &[&str]); 7] = [
 
 impl Decoder {
     pub(super) fn acl(&mut self, block: Block<'_>) -> Acl {
-        let min = self.duration(block, "token_min_expiration_ttl", seconds(60));
-        let max = self.duration(block, "token_max_expiration_ttl", seconds(86_400).max(min));
+        let min = self.non_negative_duration(block, "token_min_expiration_ttl", seconds(60));
+        let max = self.non_negative_duration(block, "token_max_expiration_ttl", seconds(86_400).max(min));
         if min > max {
             let sentence = format!("\"token_min_expiration_ttl\" ({min}) exceeds \"token_max_expiration_ttl\" ({max})");
-            self.wrong(block.place("token_max_expiration_ttl"), sentence);
+            self.error(block.place("token_max_expiration_ttl"), sentence);
         }
         Acl {
             enabled: block.flag("enabled", false),
@@ -40,7 +40,7 @@ impl Decoder {
             if let Some(source) = sources.iter().find(|source| !is_valid(source)) {
                 let sentence =
                     format!("{key:?}: {source:?} is not one source; list each source as a string of its own");
-                self.wrong(policy.place(key), sentence);
+                self.error(policy.place(key), sentence);
             }
             if sources.is_empty() {
                 sources = default.iter().map(|source| (*source).to_owned()).collect();
@@ -64,7 +64,7 @@ impl Decoder {
         let identity = block.block("default_identity");
         let default_identity = identity.0.map(|_| DefaultIdentity {
             audience: identity.texts("aud"),
-            ttl: self.duration(identity, "ttl", Duration(0)),
+            ttl: self.non_negative_duration(identity, "ttl", Duration(0)),
             env: identity.flag("env", false),
             file: identity.flag("file", false),
             extra_claims: identity.map("extra_claims"),
@@ -89,7 +89,7 @@ impl Decoder {
     pub(super) fn consul(&mut self, block: Block<'_>, interfaces: &Interfaces) -> Option<Consul> {
         let written = block.text("address").filter(|address| !address.is_empty())?;
         let address = address::expand(written, interfaces).unwrap_or_else(|sentence| {
-            self.wrong(block.place("address"), format!("consul \"address\": {sentence}"));
+            self.error(block.place("address"), format!("consul \"address\": {sentence}"));
             String::new()
         });
         let address = match address.split_once("://") {
@@ -97,7 +97,7 @@ impl Decoder {
             Some((scheme, _)) => {
                 let sentence =
                     format!("consul \"address\" must be HOST:PORT or an http, https or unix URL, not {scheme:?}");
-                self.wrong(block.place("address"), sentence);
+                self.error(block.place("address"), sentence);
                 address
             }
             None if block.flag("ssl", false) => format!("https://{address}"),
@@ -107,7 +107,7 @@ impl Decoder {
             address: address.trim_end_matches('/').to_owned(),
             token: Secret(block.text_or("token", "")),
             auth: Secret(block.text_or("auth", "")),
-            timeout: self.duration(block, "timeout", seconds(5)),
+            timeout: self.non_negative_duration(block, "timeout", seconds(5)),
             tls: self.upstream_tls(block, !block.flag("verify_ssl", true)),
         })
     }
@@ -119,18 +119,18 @@ impl Decoder {
             let sentence = format!(
                 "\"filesystem_isolation_extra_paths\": {rule:?} must be d or f, one or more of the letters rwxc, and an absolute path, such as \"d:r:/etc/pki\""
             );
-            self.wrong(block.place("filesystem_isolation_extra_paths"), sentence);
+            self.error(block.place("filesystem_isolation_extra_paths"), sentence);
         }
         Artifact {
-            s3_timeout: self.duration(block, "s3_timeout", seconds(1800)),
+            s3_timeout: self.non_negative_duration(block, "s3_timeout", seconds(1800)),
             disable_filesystem_isolation: block.flag("disable_filesystem_isolation", false),
             disable_artifact_inspection: block.flag("disable_artifact_inspection", false),
             filesystem_isolation_extra_paths: extra_paths,
-            http_read_timeout: self.duration(block, "http_read_timeout", seconds(1800)),
+            http_read_timeout: self.non_negative_duration(block, "http_read_timeout", seconds(1800)),
             http_max_size: self.size(block, "http_max_size", 100_000_000_000),
-            git_timeout: self.duration(block, "git_timeout", seconds(1800)),
+            git_timeout: self.non_negative_duration(block, "git_timeout", seconds(1800)),
             decompression_file_count_limit: self
-                .whole(block, "decompression_file_count_limit", 4096, 0..=i64::MAX)
+                .integer(block, "decompression_file_count_limit", 4096, 0..=i64::MAX)
                 .unsigned_abs(),
             decompression_size_limit: self.size(block, "decompression_size_limit", 100_000_000_000),
             set_environment_variables: variables
@@ -146,7 +146,7 @@ impl Decoder {
         let Some(text) = block.text(key).filter(|text| !text.is_empty()) else { return default.to_owned() };
         let host = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://"));
         if host.is_none_or(|host| host.is_empty() || host.contains(char::is_whitespace)) {
-            self.wrong(block.place(key), format!("{key:?} must be a URL that begins with https:// or http://"));
+            self.error(block.place(key), format!("{key:?} must be a URL that begins with https:// or http://"));
         }
         text.to_owned()
     }
@@ -156,7 +156,7 @@ impl Decoder {
         if cert_file.is_some() != key_file.is_some() {
             let (set, missing) =
                 if cert_file.is_some() { ("cert_file", "key_file") } else { ("key_file", "cert_file") };
-            self.wrong(block.place(set), format!("{set:?} needs {missing:?} beside it"));
+            self.error(block.place(set), format!("{set:?} requires {missing:?}"));
         }
         UpstreamTls {
             ca_file: block.path("ca_file"),
@@ -169,10 +169,10 @@ impl Decoder {
     }
 
     /// A duration that is not negative.
-    pub(super) fn duration(&mut self, block: Block<'_>, key: &str, default: Duration) -> Duration {
-        let duration = block.span(key, default);
+    pub(super) fn non_negative_duration(&mut self, block: Block<'_>, key: &str, default: Duration) -> Duration {
+        let duration = block.duration(key, default);
         if duration < Duration(0) {
-            self.wrong(block.place(key), format!("{key:?} must not be negative, as {duration} is"));
+            self.error(block.place(key), format!("{key:?} must not be negative, but is {duration}"));
         }
         duration
     }
@@ -180,7 +180,7 @@ impl Decoder {
     fn size(&mut self, block: Block<'_>, key: &str, default: u64) -> u64 {
         let Some(text) = block.text(key) else { return default };
         parse_size(text).unwrap_or_else(|| {
-            self.wrong(block.place(key), format!("{key:?} must be a size such as \"500MB\" or \"2GiB\", not {text:?}"));
+            self.error(block.place(key), format!("{key:?} must be a size such as \"500MB\" or \"2GiB\", not {text:?}"));
             default
         })
     }

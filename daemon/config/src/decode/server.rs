@@ -16,21 +16,21 @@ impl Decoder {
         let join = self.join(block);
         // A server that is told whom to join, and not how many form a new cluster, waits to be taken in.
         let alone = i64::from(join.start.is_empty() && join.retry.is_empty());
-        let bootstrap_expect = self.whole(block, "bootstrap_expect", alone, 0..=15).unsigned_abs();
-        let max_priority = self.whole(block, "job_max_priority", 100, 100..=32_766);
+        let bootstrap_expect = self.integer(block, "bootstrap_expect", alone, 0..=15).unsigned_abs();
+        let max_priority = self.integer(block, "job_max_priority", 100, 100..=32_766);
         let source_size = block.text("job_max_source_size").unwrap_or("1M");
         let job_max_source_size = parse_size(source_size).unwrap_or_else(|| {
-            self.wrong(
+            self.error(
                 block.place("job_max_source_size"),
                 format!("\"job_max_source_size\" must be a size such as \"1M\" or \"512K\", not {source_size:?}"),
             );
             1_000_000
         });
         // Nomad's bound. With none a core would do nothing but look.
-        let snapshot_interval = block.span("raft_snapshot_interval", seconds(120));
+        let snapshot_interval = block.duration("raft_snapshot_interval", seconds(120));
         if snapshot_interval < Duration(5_000_000) {
             let sentence = format!("\"raft_snapshot_interval\" must be at least 5ms, not {snapshot_interval}");
-            self.wrong(block.place("raft_snapshot_interval"), sentence);
+            self.error(block.place("raft_snapshot_interval"), sentence);
         }
         Server {
             enabled,
@@ -42,39 +42,41 @@ impl Decoder {
             data_dir: block.path("data_dir"),
             num_schedulers: block
                 .number("num_schedulers")
-                .map(|_| self.whole(block, "num_schedulers", 1, 0..=1024) as usize),
+                .map(|_| self.integer(block, "num_schedulers", 1, 0..=1024) as usize),
             gc: ServerGc {
-                node: block.span("node_gc_threshold", seconds(24 * HOUR)),
-                job_interval: block.span("job_gc_interval", seconds(300)),
-                job: block.span("job_gc_threshold", seconds(4 * HOUR)),
-                evaluation: block.span("eval_gc_threshold", seconds(HOUR)),
-                batch_evaluation: block.span("batch_eval_gc_threshold", seconds(24 * HOUR)),
-                deployment: block.span("deployment_gc_threshold", seconds(HOUR)),
-                acl_token: self.duration(block, "acl_token_gc_threshold", seconds(HOUR)),
+                node: block.duration("node_gc_threshold", seconds(24 * HOUR)),
+                job_interval: block.duration("job_gc_interval", seconds(300)),
+                job: block.duration("job_gc_threshold", seconds(4 * HOUR)),
+                evaluation: block.duration("eval_gc_threshold", seconds(HOUR)),
+                batch_evaluation: block.duration("batch_eval_gc_threshold", seconds(24 * HOUR)),
+                deployment: block.duration("deployment_gc_threshold", seconds(HOUR)),
+                acl_token: self.non_negative_duration(block, "acl_token_gc_threshold", seconds(HOUR)),
             },
-            heartbeat_grace: block.span("heartbeat_grace", seconds(10)),
-            min_heartbeat_ttl: block.span("min_heartbeat_ttl", seconds(10)),
+            heartbeat_grace: block.duration("heartbeat_grace", seconds(10)),
+            min_heartbeat_ttl: block.duration("min_heartbeat_ttl", seconds(10)),
             max_heartbeats_per_second: block
                 .number("max_heartbeats_per_second")
                 .filter(|rate| *rate > 0.0)
                 .unwrap_or(50.0),
-            failover_heartbeat_ttl: block.span("failover_heartbeat_ttl", seconds(300)),
-            raft_snapshot_threshold: self.whole(block, "raft_snapshot_threshold", 8192, 1..=i64::MAX).unsigned_abs(),
+            failover_heartbeat_ttl: block.duration("failover_heartbeat_ttl", seconds(300)),
+            raft_snapshot_threshold: self.integer(block, "raft_snapshot_threshold", 8192, 1..=i64::MAX).unsigned_abs(),
             raft_snapshot_interval: snapshot_interval,
-            raft_trailing_logs: self.whole(block, "raft_trailing_logs", 10_240, 0..=i64::MAX).unsigned_abs(),
-            job_default_priority: self.whole(block, "job_default_priority", 50, 1..=max_priority),
+            raft_trailing_logs: self.integer(block, "raft_trailing_logs", 10_240, 0..=i64::MAX).unsigned_abs(),
+            job_default_priority: self.integer(block, "job_default_priority", 50, 1..=max_priority),
             job_max_priority: max_priority,
             job_max_count: self.count_or_default(block, "job_max_count", 50_000),
             job_max_source_size: usize::try_from(job_max_source_size).unwrap_or(usize::MAX),
             enabled_schedulers: self.enabled_schedulers(block),
             search: self.search(block.block("search")),
-            job_tracked_versions: self.whole(block, "job_tracked_versions", 6, 1..=1000).unsigned_abs(),
+            job_tracked_versions: self.integer(block, "job_tracked_versions", 6, 1..=1000).unsigned_abs(),
             scheduler: Scheduler {
                 algorithm: scheduler.text_or("scheduler_algorithm", "binpack").to_ascii_lowercase(),
                 memory_oversubscription: scheduler.flag("memory_oversubscription_enabled", false),
                 reject_job_registration: scheduler.flag("reject_job_registration", false),
                 pause_eval_broker: scheduler.flag("pause_eval_broker", false),
-                node_limit: self.whole(scheduler, "node_limit_for_feasibility_checks", 0, 0..=1_000_000).unsigned_abs(),
+                node_limit: self
+                    .integer(scheduler, "node_limit_for_feasibility_checks", 0, 0..=1_000_000)
+                    .unsigned_abs(),
                 preempt_batch: preemption.flag("batch_scheduler_enabled", false),
                 preempt_system: preemption.flag("system_scheduler_enabled", true),
                 preempt_service: preemption.flag("service_scheduler_enabled", false),
@@ -89,26 +91,29 @@ impl Decoder {
         let mut join = Join {
             start: block.texts("start_join"),
             retry: block.texts("retry_join"),
-            retry_max: self.whole(block, "retry_max", 0, 0..=1_000_000).unsigned_abs(),
-            retry_interval: block.span("retry_interval", seconds(30)),
+            retry_max: self.integer(block, "retry_max", 0, 0..=1_000_000).unsigned_abs(),
+            retry_interval: block.duration("retry_interval", seconds(30)),
         };
         join.start.extend(inner.texts("start_join"));
         join.retry.extend(inner.texts("retry_join"));
-        join.retry_max = self.whole(inner, "retry_max", join.retry_max as i64, 0..=1_000_000).unsigned_abs();
-        join.retry_interval = inner.span("retry_interval", join.retry_interval);
+        join.retry_max = self.integer(inner, "retry_max", join.retry_max as i64, 0..=1_000_000).unsigned_abs();
+        join.retry_interval = inner.duration("retry_interval", join.retry_interval);
         let place_of = |key| if inner.entry(key).is_some() { inner.place(key) } else { block.place(key) };
         if !join.start.is_empty() && !join.retry.is_empty() {
-            self.wrong(
+            self.error(
                 place_of("start_join"),
-                "\"start_join\" and \"retry_join\" exclude each other: write all addresses in \"retry_join\"".into(),
+                "\"start_join\" and \"retry_join\" are mutually exclusive: put all addresses in \"retry_join\"".into(),
             );
         }
         for text in join.start.iter().chain(&join.retry).filter(|text| text.contains("provider=")) {
             // What else is there may be the keys of an account.
             let provider = text.split_whitespace().find(|word| word.starts_with("provider=")).unwrap_or("provider=");
-            self.wrong(
+            self.error(
                 place_of(if join.start.is_empty() { "retry_join" } else { "start_join" }),
-                format!("{provider:?}: this build does not ask clouds for addresses; write addresses, or a command that prints them: \"exec:COMMAND\""),
+                format!(
+                    "{provider:?}: cloud auto-join is not supported; list addresses, or use a command that prints \
+                     them: \"exec:COMMAND\""
+                ),
             );
         }
         join
@@ -117,10 +122,10 @@ impl Decoder {
     pub(super) fn autopilot(&mut self, block: Block<'_>) -> Autopilot {
         Autopilot {
             cleanup_dead_servers: block.flag("cleanup_dead_servers", true),
-            last_contact_threshold: block.span("last_contact_threshold", Duration(200_000_000)),
-            max_trailing_logs: self.whole(block, "max_trailing_logs", 250, 0..=i64::MAX).unsigned_abs(),
-            min_quorum: self.whole(block, "min_quorum", 0, 0..=15).unsigned_abs(),
-            server_stabilization_time: block.span("server_stabilization_time", seconds(10)),
+            last_contact_threshold: block.duration("last_contact_threshold", Duration(200_000_000)),
+            max_trailing_logs: self.integer(block, "max_trailing_logs", 250, 0..=i64::MAX).unsigned_abs(),
+            min_quorum: self.integer(block, "min_quorum", 0, 0..=15).unsigned_abs(),
+            server_stabilization_time: block.duration("server_stabilization_time", seconds(10)),
         }
     }
 

@@ -6,7 +6,7 @@ use super::{Block, Decoder, seconds};
 use crate::agent::{CIPHER_SUITES, Limits, Tls, TlsVersion};
 
 /// The longest handshake that anybody waits for.
-const LONGEST_HANDSHAKE: Duration = Duration::from_secs(600);
+const MAX_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(600);
 
 impl Decoder {
     pub(super) fn tls(&mut self, block: Block<'_>) -> Tls {
@@ -26,7 +26,7 @@ impl Decoder {
             for (key, file) in [("ca_file", &tls.ca_file), ("cert_file", &tls.cert_file), ("key_file", &tls.key_file)] {
                 if file.is_none() {
                     let on = if tls.rpc { "rpc" } else { "http" };
-                    self.wrong(block.place(on), format!("\"tls.{on}\" is on, but \"tls.{key}\" names no file"));
+                    self.error(block.place(on), format!("\"tls.{on}\" is enabled, but \"tls.{key}\" is not set"));
                 }
             }
         }
@@ -35,10 +35,7 @@ impl Decoder {
             ("verify_https_client", tls.verify_https_client, "http", tls.http),
         ] {
             if wanted && !has {
-                self.wrong(
-                    block.place(key),
-                    format!("\"tls.{key}\" protects nothing while \"tls.{needs}\" is off: switch it on, too"),
-                );
+                self.error(block.place(key), format!("\"tls.{key}\" requires \"tls.{needs}\"; enable both"));
             }
         }
         tls
@@ -52,9 +49,9 @@ impl Decoder {
             return *version;
         }
         let known = TlsVersion::ALL.map(|(name, _)| name).join(", ");
-        self.wrong(
+        self.error(
             block.place("tls_min_version"),
-            format!("\"tls.tls_min_version\": this build does not speak {text:?}; it speaks {known}"),
+            format!("\"tls.tls_min_version\": {text:?} is not supported; use one of {known}"),
         );
         TlsVersion::default()
     }
@@ -74,9 +71,9 @@ impl Decoder {
         }
         if !unknown.is_empty() {
             let (unknown, known) = (unknown.join(", "), CIPHER_SUITES.join(", "));
-            self.wrong(
+            self.error(
                 block.place("tls_cipher_suites"),
-                format!("\"tls.tls_cipher_suites\": this build does not have {unknown}; it has {known}"),
+                format!("\"tls.tls_cipher_suites\": {unknown} is not supported; use {known}"),
             );
         }
         suites
@@ -84,23 +81,23 @@ impl Decoder {
 
     pub(super) fn limits(&mut self, block: Block<'_>) -> Limits {
         let mut handshake = |key: &str| {
-            let span = block.span(key, seconds(5));
-            if span.0 > 0 && span <= LONGEST_HANDSHAKE {
+            let span = block.duration(key, seconds(5));
+            if span.0 > 0 && span <= MAX_HANDSHAKE_TIMEOUT {
                 return span;
             }
-            self.wrong(
+            self.error(
                 block.place(key),
-                format!("\"limits.{key}\" must be longer than 0s and at most {LONGEST_HANDSHAKE}, not {span}"),
+                format!("\"limits.{key}\" must be longer than 0s and at most {MAX_HANDSHAKE_TIMEOUT}, not {span}"),
             );
             seconds(5)
         };
         let (https_handshake, rpc_handshake) =
             (handshake("https_handshake_timeout"), handshake("rpc_handshake_timeout"));
-        let most = 0..=1_000_000;
+        let range = 0..=1_000_000;
         Limits {
-            http_connections: self.whole(block, "http_max_conns_per_client", 100, most.clone()) as usize,
+            http_connections: self.integer(block, "http_max_conns_per_client", 100, range.clone()) as usize,
             https_handshake,
-            rpc_connections: self.whole(block, "rpc_max_conns_per_client", 0, most) as usize,
+            rpc_connections: self.integer(block, "rpc_max_conns_per_client", 0, range) as usize,
             rpc_handshake,
         }
     }

@@ -118,7 +118,7 @@ impl Decoder {
         for (paths, min, rule) in rules {
             for path in paths {
                 let (block, key) = top.parent_of(path);
-                let value = block.span(key, min);
+                let value = block.duration(key, min);
                 if value < min {
                     self.warn(
                         block.place(key),
@@ -171,7 +171,7 @@ impl Decoder {
                     "\"ports.{first}\" and \"ports.{second}\" are both {}; give each listener its own port",
                     shared.port()
                 );
-                self.wrong(ports.place(key), message);
+                self.error(ports.place(key), message);
             }
         }
     }
@@ -181,7 +181,7 @@ impl Decoder {
             let (block, key) = client.parent_of(path);
             if let Some(text) = block.text(key).filter(|text| !is_core_list(text)) {
                 let message = format!("\"client.{path}\" must be a list of cores such as \"0-2,7\", not {text:?}");
-                self.wrong(block.place(key), message);
+                self.error(block.place(key), message);
             }
         }
         let pool = client.text("node_pool").unwrap_or_default();
@@ -192,7 +192,7 @@ impl Decoder {
                 "a node cannot register in \"client.node_pool\" = {pool:?}; use a name other than \"all\" with up to \
                  128 letters, digits, dashes and underscores"
             );
-            self.wrong(client.place("node_pool"), message);
+            self.error(client.place("node_pool"), message);
         }
         let is_valid = |path: &&String| {
             let path = Path::new(path);
@@ -201,7 +201,7 @@ impl Decoder {
         for (source, target) in &client.map("chroot_env") {
             if let Some(path) = [source, target].into_iter().find(|path| !is_valid(path)) {
                 let message = format!("\"client.chroot_env\": {path:?} must be an absolute path without \"..\"");
-                self.wrong(client.block("chroot_env").place(source), message);
+                self.error(client.block("chroot_env").place(source), message);
             }
         }
     }

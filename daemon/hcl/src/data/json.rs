@@ -19,12 +19,12 @@ pub(super) fn parse(file: &str, text: &str, numbers: Numbers) -> Result<BTreeMap
         let line_start = text.split_inclusive('\n').take(error.line().saturating_sub(1)).map(str::len).sum();
         // An unclosed string is reported at column 0 of the next line.
         let offset = if error.column() == 0 { usize::saturating_sub(line_start, 1) } else { line_start };
-        let message = with_hint(format!("this is not JSON: {error}"), nomadd_text::lookalike_hint(text, offset));
+        let message = with_hint(format!("invalid JSON: {error}"), nomadd_text::lookalike_hint(text, offset));
         problem(error.line(), error.column(), message)
     })?;
     match (Reader { file: File::new(file, text), rest: text, numbers }).entry().node {
         Node::Block(block) => Ok(block),
-        other => Err(problem(1, 1, format!("the file must hold an object, not {}", other.word()))),
+        other => Err(problem(1, 1, format!("the file must contain an object, not {}", other.word()))),
     }
 }
 

@@ -53,7 +53,7 @@ impl Lower<'_> {
     fn value(&self, value: &Expression, depth: usize) -> Result<Node, Problem> {
         self.check_depth(depth, value.span)?;
         let not_plain =
-            |span| Problem { place: self.place(span), sentence: "only plain values are allowed here".to_owned() };
+            |span| Problem { place: self.place(span), sentence: "only literal values are allowed here".to_owned() };
         Ok(match &value.kind {
             Kind::Null => Node::Null,
             Kind::Bool(flag) => Node::Bool(*flag),
@@ -85,7 +85,7 @@ fn set(entries: &mut Entries, key: &str, entry: Entry) -> Result<(), Problem> {
         // `meta = { … }` is the same as `meta { … }`, which may be repeated.
         Some(old) if !matches!((&old.node, &entry.node), (Node::Block(_) | Node::List(_), Node::Block(_))) => {
             let first = old.place.line;
-            let sentence = format!("this is not HCL: {key:?} is set twice; it was set on line {first} before");
+            let sentence = format!("invalid HCL: {key:?} is already set on line {first}");
             Err(Problem { place: entry.place, sentence })
         }
         _ => {

@@ -24,7 +24,7 @@ fn read(text: &str) -> String {
 }
 
 #[test]
-fn what_nomads_users_write_is_read() {
+fn common_nomad_configuration_syntax_is_parsed() {
     for (text, expected) in [
         ("\"data_dir\" = \"/x\"", r#"{data_dir="/x"}"#),
         ("ports { http = 5656 rpc = 5657, serf = 5658 }", "{ports={http=5656 rpc=5657 serf=5658}}"),
@@ -49,23 +49,26 @@ fn what_nomads_users_write_is_read() {
 }
 
 #[test]
-fn what_is_wrong_is_told_where_it_is() {
+fn syntax_errors_have_their_position() {
     for (text, expected) in [
-        ("a = {", "a.hcl:1:5: this is not HCL: this brace is never closed"),
-        ("a {\n  b = 1\n", "a.hcl:1:3: this is not HCL: this brace is never closed"),
-        ("a = 1\n}", "a.hcl:2:1: this is not HCL: nothing is open that this brace could close"),
-        ("a = [1, 2", "a.hcl:1:5: this is not HCL: this bracket is never closed"),
-        ("a = [1 2]", "a.hcl:1:8: this is not HCL: a comma is expected here, not '2'"),
-        ("a = \"x\nb = 1", "a.hcl:1:5: this is not HCL: this text is not closed on its line"),
-        ("a = \"\\q\"", "a.hcl:1:6: this is not HCL: \\q is no escape; a backslash is written \\\\"),
-        ("interval = 5s", "a.hcl:1:12: this is not HCL: this is no number; texts stand in quotes"),
-        ("a = b", "a.hcl:1:5: this word is no value: plain values only are taken here"),
-        ("a\n= 1", "a.hcl:1:2: this is not HCL: after \"a\" comes an equals sign or a block, not the end of the line"),
-        ("= 1", "a.hcl:1:1: this is not HCL: a key is expected here, not '='"),
-        ("a = ", "a.hcl:1:5: this is not HCL: a value is expected here, not the end of the file"),
-        ("a = 1\na = 2", "a.hcl:2:1: this is not HCL: \"a\" is set twice; it was set on line 1 before"),
-        ("a = <<EOF\nx\n", "a.hcl:1:5: this is not HCL: no line EOF ends this text"),
-        ("/* a", "a.hcl:1:1: this is not HCL: this comment is never closed"),
+        ("a = {", "a.hcl:1:5: invalid HCL: this brace is never closed"),
+        ("a {\n  b = 1\n", "a.hcl:1:3: invalid HCL: this brace is never closed"),
+        ("a = 1\n}", "a.hcl:2:1: invalid HCL: this closing brace has no matching opening brace"),
+        ("a = [1, 2", "a.hcl:1:5: invalid HCL: this bracket is never closed"),
+        ("a = [1 2]", "a.hcl:1:8: invalid HCL: a comma is expected here, not '2'"),
+        ("a = \"x\nb = 1", "a.hcl:1:5: invalid HCL: this string is not closed on its line"),
+        ("a = \"\\q\"", "a.hcl:1:6: invalid HCL: \\q is not a valid escape sequence"),
+        ("interval = 5s", "a.hcl:1:12: invalid HCL: invalid number; strings and durations need quotes"),
+        ("a = b", "a.hcl:1:5: only literal values are allowed here"),
+        (
+            "a\n= 1",
+            "a.hcl:1:2: invalid HCL: an equals sign or a block is expected after \"a\", not the end of the line",
+        ),
+        ("= 1", "a.hcl:1:1: invalid HCL: a key is expected here, not '='"),
+        ("a = ", "a.hcl:1:5: invalid HCL: a value is expected here, not the end of the file"),
+        ("a = 1\na = 2", "a.hcl:2:1: invalid HCL: \"a\" is already set on line 1"),
+        ("a = <<EOF\nx\n", "a.hcl:1:5: invalid HCL: this heredoc has no closing EOF line"),
+        ("/* a", "a.hcl:1:1: invalid HCL: this comment is never closed"),
     ] {
         let found = read(text);
         assert!(found.starts_with(expected), "{text}\n{found}");

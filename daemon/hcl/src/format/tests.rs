@@ -18,7 +18,7 @@ fn blocks_are_indented_and_neighbouring_values_and_comments_aligned() {
 }
 
 #[test]
-fn expressions_get_canonical_blanks() {
+fn expressions_get_canonical_spacing() {
     for (given, expected) in [
         ("[ 1,-2 ,a -3, ! b ]", "[1, -2, a - 3, !b]"),
         ("f ( a . b [ 0 ] , c ... )", "f(a.b[0], c...)"),
@@ -30,7 +30,7 @@ fn expressions_get_canonical_blanks() {
 }
 
 #[test]
-fn text_and_runtime_variables_keep_their_blanks() {
+fn strings_and_runtime_variables_keep_their_spacing() {
     assert_formats(
         "job \"a\" {\nx=\"a  \\\" $${ b } ${ var.c }${ meta.d } %{ if true ~} e %{ endif }\"\nyy=<<-EOT\n   a=1 # ${ f( \"}\" ) }\n  EOT\n}\n",
         "job \"a\" {\n  x  = \"a  \\\" $${ b } ${var.c}${ meta.d } %{if true~} e %{endif}\"\n  yy = <<-EOT\n   a=1 # ${f(\"}\")}\n  EOT\n}\n",
@@ -47,7 +47,7 @@ fn hcl1_is_formatted_too() {
 }
 
 #[test]
-fn a_syntax_error_has_its_place() {
+fn a_syntax_error_has_its_position() {
     let error = format("x.hcl", "a = 1\nb {\n").unwrap_err();
     assert!(error.headline().starts_with("x.hcl:2,3-4: Unclosed configuration block"), "{error}");
 }

@@ -1,25 +1,25 @@
 //! Strings and heredocs of HCL1.
 
 use super::{Grammar, Reader};
-use crate::diagnostic::Outcome;
+use crate::diagnostic::ParseResult;
 
 impl Reader<'_> {
     /// Reads a string in double quotes. Inside of `${ }`, quotes and escapes are left alone.
-    pub(super) fn string(&mut self) -> Outcome<String> {
+    pub(super) fn string(&mut self) -> ParseResult<String> {
         let opened = self.at;
         self.at += 1;
         let mut text = String::new();
         let mut braces = 0_usize;
         loop {
             let Some(c) = self.peek() else {
-                return self.problem(opened, "Unterminated string", "this text is never closed");
+                return self.problem(opened, "Unterminated string", "this string is never closed");
             };
             let at = self.at;
             self.at += c.len_utf8();
             match c {
                 '"' if braces == 0 => return Ok(text),
                 '\n' if braces == 0 => {
-                    return self.problem(opened, "Unterminated string", "this text is not closed on its line");
+                    return self.problem(opened, "Unterminated string", "this string is not closed on its line");
                 }
                 '\\' if braces == 0 => {
                     text.push(self.escape(at)?);
@@ -34,8 +34,8 @@ impl Reader<'_> {
     }
 
     /// Reads what follows the backslash at `at`.
-    fn escape(&mut self, at: usize) -> Outcome<char> {
-        let Some(c) = self.peek() else { return self.invalid(at, "this escape is not complete") };
+    fn escape(&mut self, at: usize) -> ParseResult<char> {
+        let Some(c) = self.peek() else { return self.invalid(at, "this escape sequence is incomplete") };
         self.at += c.len_utf8();
         let digits = match (c, self.grammar) {
             ('n', _) => return Ok('\n'),
@@ -51,19 +51,23 @@ impl Reader<'_> {
             ('U', _) => 8,
             _ => {
                 let shown = c.escape_debug();
-                return self.invalid(at, format_args!("\\{shown} is no escape; a backslash is written \\\\"));
+                return self
+                    .invalid(at, format_args!("\\{shown} is not a valid escape sequence; write \\\\ for a backslash"));
             }
         };
         let code = self.rest().get(..digits).and_then(|hex| u32::from_str_radix(hex, 16).ok());
         let Some(escaped) = code.and_then(char::from_u32) else {
-            return self.invalid(at, format_args!("after \\{c} come {digits} hexadecimal digits of a character"));
+            return self.invalid(
+                at,
+                format_args!("\\{c} must be followed by {digits} hexadecimal digits that encode a character"),
+            );
         };
         self.at += digits;
         Ok(escaped)
     }
 
     /// Reads `<<WORD`, lines, `WORD`. With `<<-`, the indentation that the lines share is removed.
-    pub(super) fn heredoc(&mut self) -> Outcome<String> {
+    pub(super) fn heredoc(&mut self) -> ParseResult<String> {
         let opened = self.at;
         let rest = &self.rest()[2..];
         let (indented, rest) = rest.strip_prefix('-').map_or((false, rest), |rest| (true, rest));
@@ -71,7 +75,11 @@ impl Reader<'_> {
         let tag = head.trim();
         let is_word = tag.chars().all(|c| c.is_alphanumeric() || matches!(c, '_' | '-'));
         if tag.is_empty() || (self.grammar == Grammar::Data && !is_word) {
-            return self.problem(opened, "Invalid heredoc", "after << comes the word that ends this text");
+            return self.problem(
+                opened,
+                "Invalid heredoc",
+                "<< must be followed by the heredoc's delimiter, such as EOF",
+            );
         }
         let mut lines: Vec<&str> = Vec::new();
         while !body.is_empty() {
@@ -86,6 +94,6 @@ impl Reader<'_> {
             lines.push(line.trim_end_matches('\r'));
             body = next;
         }
-        self.problem(opened, "Unterminated heredoc", format_args!("no line {tag} ends this text"))
+        self.problem(opened, "Unterminated heredoc", format_args!("this heredoc has no closing {tag} line"))
     }
 }

@@ -10,7 +10,7 @@ use hcl::edit::template::{Directive, Element, ForDirective, IfDirective, Interpo
 use unicode_segmentation::UnicodeSegmentation as _;
 
 use super::Lower;
-use crate::diagnostic::Outcome;
+use crate::diagnostic::ParseResult;
 use crate::tree::{Kind, Part, TemplateFor};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -44,7 +44,7 @@ impl Piece<'_> {
 }
 
 impl Lower<'_> {
-    pub(super) fn template(&self, template: &Template, form: Form) -> Outcome<Kind> {
+    pub(super) fn template(&self, template: &Template, form: Form) -> ParseResult<Kind> {
         let mut pieces = Vec::new();
         self.flatten(template, form, &mut pieces);
         if let [Piece::Value(value, range)] = &*pieces {
@@ -98,7 +98,7 @@ impl Lower<'_> {
         &self,
         value: &Interpolation,
         range: Option<std::ops::Range<usize>>,
-    ) -> Outcome<crate::tree::Expression> {
+    ) -> ParseResult<crate::tree::Expression> {
         let mut expression = self.expression(&value.expr)?;
         let bare =
             matches!(value.expr, hcl::edit::expr::Expression::Variable(_) | hcl::edit::expr::Expression::Traversal(_));
@@ -112,7 +112,7 @@ impl Lower<'_> {
     }
 
     /// Builds the parts up to the piece that ends this level, which is returned too.
-    fn parts<'e>(&self, pieces: &mut impl Iterator<Item = Piece<'e>>) -> Outcome<(Vec<Part>, Option<Piece<'e>>)> {
+    fn parts<'e>(&self, pieces: &mut impl Iterator<Item = Piece<'e>>) -> ParseResult<(Vec<Part>, Option<Piece<'e>>)> {
         let mut parts: Vec<Part> = Vec::new();
         while let Some(piece) = pieces.next() {
             match piece {

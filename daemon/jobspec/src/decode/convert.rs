@@ -4,7 +4,7 @@ use nomadd_model::value::Duration;
 use serde_json::{Map, Value as Json};
 
 use super::Decoder;
-use crate::diagnostic::{Outcome, Problem};
+use crate::diagnostic::{ParseResult, Problem};
 use crate::schema::{Argument, Kind};
 use crate::source::Span;
 use crate::tree::{self, Expression};
@@ -24,7 +24,7 @@ impl Decoder<'_, '_> {
         span
     }
 
-    pub(super) fn texts(&self, value: &Value, expression: &Expression) -> Outcome<Json> {
+    pub(super) fn texts(&self, value: &Value, expression: &Expression) -> ParseResult<Json> {
         let Some(list) = value.as_list() else {
             return Err(
                 self.unsuitable(expression, &format!("list of string required, but have {}", value.type_name()))
@@ -40,10 +40,10 @@ impl Decoder<'_, '_> {
             })?;
             Ok(Json::String(text.to_string()))
         });
-        items.collect::<Outcome<Vec<_>>>().map(Json::Array)
+        items.collect::<ParseResult<Vec<_>>>().map(Json::Array)
     }
 
-    pub(super) fn convert(&self, argument: &Argument, value: &Value, expression: &Expression) -> Outcome<Json> {
+    pub(super) fn convert(&self, argument: &Argument, value: &Value, expression: &Expression) -> ParseResult<Json> {
         if value.is_null() {
             return Ok(Json::Null);
         }
@@ -54,7 +54,7 @@ impl Decoder<'_, '_> {
                 Value::Text(text) if text.starts_with("${") => {
                     format!("{text}, which is known only where the task runs")
                 }
-                Value::Text(text) => format!("the text {:?}", text.chars().take(60).collect::<String>()),
+                Value::Text(text) => format!("the string {:?}", text.chars().take(60).collect::<String>()),
                 Value::Number(number) => format!("the number {number}"),
                 other => format!("a {}", other.type_name()),
             };
@@ -91,7 +91,7 @@ impl Decoder<'_, '_> {
                     let number = item.to_number().filter(|number| number.to_i64().is_some());
                     number.map(|number| number_to_json(&number)).ok_or_else(|| wrong("a list of whole numbers"))
                 });
-                items.collect::<Outcome<Vec<_>>>().map(Json::Array)
+                items.collect::<ParseResult<Vec<_>>>().map(Json::Array)
             }
             Kind::TextMap => {
                 let map = value.as_map().ok_or_else(|| wrong("a map of strings"))?;

@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use nomadd_text::nearest;
 
-use super::Instance;
-use crate::diagnostic::{Outcome, Problem};
+use super::BlockInstance;
+use crate::diagnostic::{ParseResult, Problem};
 use crate::evaluate::{Evaluator, Scope};
 use crate::source::Span;
 use crate::tree::{self, Block, Body, Expression, Item, Label};
 use crate::value::Value;
 
 /// The name that one made block brings into scope.
-pub(super) type Round = [(Arc<str>, Value); 1];
+pub(super) type Iteration = [(Arc<str>, Value); 1];
 
 /// The parts of a dynamic block.
 pub(super) struct DynamicForm<'t> {
@@ -27,13 +27,13 @@ pub(super) struct DynamicForm<'t> {
 }
 
 impl<'t> DynamicForm<'t> {
-    pub(super) fn read(block: &'t Block) -> Outcome<Self> {
+    pub(super) fn read(block: &'t Block) -> ParseResult<Self> {
         let [label] = &*block.labels else {
             let span = block.labels.get(1).map_or(block.brace, |label| label.span);
             return Err(Problem::new(
                 span,
                 "Invalid dynamic block",
-                "A dynamic block has one label: the type of the blocks that it makes.",
+                "A dynamic block has one label: the type of the blocks that it generates.",
             ));
         };
         let (mut for_each, mut iterator, mut labels, mut content) = (None, None, None, None);
@@ -63,7 +63,7 @@ impl<'t> DynamicForm<'t> {
                 }
                 Item::Block(inner) => {
                     let detail = format!(
-                        "Blocks of type {:?} are not expected here: what a dynamic block makes stands in its content block.",
+                        "Blocks of type {:?} are not expected here: put the generated body in the content block.",
                         inner.kind
                     );
                     return Err(Problem::new(inner.kind_span, "Unsupported block type", detail));
@@ -82,7 +82,7 @@ impl<'t> DynamicForm<'t> {
             Problem::new(
                 head,
                 "Missing dynamic content block",
-                "A dynamic block needs a content block, which says what stands in each block that it makes.",
+                "A dynamic block needs a content block, which is the body of each generated block.",
             )
         })?;
         let iterator = iterator.unwrap_or_else(|| Arc::from(label.text.as_str()));
@@ -99,7 +99,7 @@ impl<'t> DynamicForm<'t> {
     }
 
     /// The names that each made block brings into scope.
-    pub(super) fn rounds(&self, evaluator: &Evaluator<'_>, scope: &Scope<'_>) -> Outcome<Vec<Round>> {
+    pub(super) fn iterations(&self, evaluator: &Evaluator<'_>, scope: &Scope<'_>) -> ParseResult<Vec<Iteration>> {
         let value = evaluator.evaluate(self.for_each, scope)?;
         let Some(pairs) = value.pairs() else {
             let detail = match &value {
@@ -118,7 +118,7 @@ impl<'t> DynamicForm<'t> {
         Ok(rounds.collect())
     }
 
-    pub(super) fn labels(&self, evaluator: &Evaluator<'_>, scope: &Scope<'_>) -> Outcome<Vec<Label>> {
+    pub(super) fn labels(&self, evaluator: &Evaluator<'_>, scope: &Scope<'_>) -> ParseResult<Vec<Label>> {
         let Some(expression) = self.labels else { return Ok(Vec::new()) };
         let value = evaluator.evaluate(expression, scope)?;
         evaluator.charge(expression.span, value.size())?;
@@ -128,14 +128,14 @@ impl<'t> DynamicForm<'t> {
             let text = item
                 .to_text()
                 .filter(|text| !text.is_empty())
-                .ok_or_else(|| wrong("A label is a string that is not empty."))?;
+                .ok_or_else(|| wrong("A label must be a non-empty string."))?;
             Ok(Label { text: text.to_string(), span: expression.span })
         });
         labels.collect()
     }
 
-    pub(super) fn instance(&self, labels: Vec<Label>) -> Instance<'t> {
-        Instance {
+    pub(super) fn instance(&self, labels: Vec<Label>) -> BlockInstance<'t> {
+        BlockInstance {
             kind: self.kind,
             kind_span: self.kind_span,
             head: self.head,
@@ -146,14 +146,14 @@ impl<'t> DynamicForm<'t> {
     }
 }
 
-fn iterator_name(expression: &Expression) -> Outcome<Arc<str>> {
+fn iterator_name(expression: &Expression) -> ParseResult<Arc<str>> {
     match &expression.kind {
         tree::Kind::Reference(reference) if reference.steps.is_empty() => Ok(Arc::clone(&reference.root)),
         tree::Kind::Text(name) => Ok(Arc::clone(name)),
         _ => Err(Problem::new(
             expression.span,
             "Invalid expression",
-            "A single name is required here: what the content calls the element at hand.",
+            "A single name is required here: the variable that holds the current element.",
         )),
     }
 }

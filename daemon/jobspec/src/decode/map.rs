@@ -3,8 +3,8 @@
 use serde_json::{Map, Value as Json};
 
 use super::dynamic::DynamicForm;
-use super::{Decoder, Dialect, Instance};
-use crate::diagnostic::{Outcome, Problem};
+use super::{BlockInstance, Decoder, Dialect};
+use crate::diagnostic::{ParseResult, Problem};
 use crate::evaluate::Scope;
 use crate::tree::{self, Attribute, Block, Body, Item};
 use crate::value::Value;
@@ -16,7 +16,7 @@ impl Decoder<'_, '_> {
             let Some(text) = value.to_text() else {
                 let problem =
                     decoder.unsuitable(&attribute.value, &format!("string required, but have {}", value.type_name()));
-                return decoder.note(problem);
+                return decoder.report(problem);
             };
             map.insert(attribute.name.clone(), Json::String(text.to_string()));
         });
@@ -29,7 +29,7 @@ impl Decoder<'_, '_> {
             Ok(texts) => {
                 map.insert(attribute.name.clone(), texts);
             }
-            Err(problem) => decoder.note(problem),
+            Err(problem) => decoder.report(problem),
         });
         map
     }
@@ -42,7 +42,7 @@ impl Decoder<'_, '_> {
         each: &mut dyn FnMut(&mut Self, &Attribute, Value),
     ) {
         for item in &body.items {
-            if self.has_enough() {
+            if self.is_at_error_limit() {
                 break;
             }
             match item {
@@ -51,13 +51,13 @@ impl Decoder<'_, '_> {
                     // A name gives its value for nothing, but here it is copied.
                     Ok(value) => match self.evaluator.charge(attribute.span, value.size()) {
                         Ok(()) => each(self, attribute, value),
-                        Err(problem) => self.note(problem),
+                        Err(problem) => self.report(problem),
                     },
-                    Err(problem) => self.note(problem),
+                    Err(problem) => self.report(problem),
                 },
                 Item::Block(block) => {
-                    let detail = "Only arguments (name = value) may stand here, no blocks.";
-                    self.note(Problem::new(block.kind_span, format!("Unexpected {:?} block", block.kind), detail));
+                    let detail = "Only arguments (name = value) are allowed here, not blocks.";
+                    self.report(Problem::new(block.kind_span, format!("Unexpected {:?} block", block.kind), detail));
                 }
             }
         }
@@ -67,7 +67,7 @@ impl Decoder<'_, '_> {
     pub(super) fn free(&mut self, body: &Body, scope: &Scope<'_>) -> Map<String, Json> {
         let mut map = Map::new();
         for item in &body.items {
-            if self.has_enough() {
+            if self.is_at_error_limit() {
                 break;
             }
             match item {
@@ -82,21 +82,21 @@ impl Decoder<'_, '_> {
                             self.dialect != Dialect::Json && matches!(attribute.value.kind, tree::Kind::Object(_));
                         map.insert(attribute.name.clone(), if written_out { Json::Array(vec![json]) } else { json });
                     }
-                    Err(problem) => self.note(problem),
+                    Err(problem) => self.report(problem),
                 },
                 Item::Block(block) if block.kind == "dynamic" => {
                     if let Err(problem) = self.free_dynamic(block, scope, &mut map) {
-                        self.note(problem);
+                        self.report(problem);
                     }
                 }
-                Item::Block(block) => self.free_block(&Instance::of(block), scope, &mut map),
+                Item::Block(block) => self.free_block(&BlockInstance::of(block), scope, &mut map),
             }
         }
         map
     }
 
     pub(super) fn stop(&mut self, problem: Problem, map: Map<String, Json>) -> Map<String, Json> {
-        self.note(problem);
+        self.report(problem);
         map
     }
 
@@ -105,9 +105,9 @@ impl Decoder<'_, '_> {
         block: &Block,
         scope: &Scope<'_>,
         map: &mut Map<String, Json>,
-    ) -> Outcome<()> {
+    ) -> ParseResult<()> {
         let form = DynamicForm::read(block)?;
-        for names in form.rounds(self.evaluator, scope)? {
+        for names in form.iterations(self.evaluator, scope)? {
             let inner = scope.child(&names);
             let instance = form.instance(form.labels(self.evaluator, &inner)?);
             self.free_block(&instance, &inner, map);
@@ -115,9 +115,9 @@ impl Decoder<'_, '_> {
         Ok(())
     }
 
-    pub(super) fn free_block(&mut self, block: &Instance<'_>, scope: &Scope<'_>, map: &mut Map<String, Json>) {
+    pub(super) fn free_block(&mut self, block: &BlockInstance<'_>, scope: &Scope<'_>, map: &mut Map<String, Json>) {
         if let Err(problem) = self.evaluator.charge(block.head, 512) {
-            return self.note(problem);
+            return self.report(problem);
         }
         let body = Json::Object(self.free(block.body, scope));
         let value = block.labels.iter().rev().fold(body, |body, label| {

@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use nomadd_text::nearest;
 
-use super::{Evaluator, LocalState, RECURSION_LIMIT, REPORTED, Scope, Unknown};
+use super::{Evaluator, LocalState, MAX_RECURSION, REPORTED, Scope, Unknown};
 use crate::MAX_CANDIDATES;
-use crate::diagnostic::{Outcome, Problem};
+use crate::diagnostic::{ParseResult, Problem};
 use crate::source::Span;
 use crate::tree::{Kind, Reference, Step, StepKind};
 use crate::value::{ListKind, Value};
 
 impl Evaluator<'_> {
-    pub(super) fn reference(&self, reference: &Reference, span: Span, scope: &Scope<'_>) -> Outcome<Value> {
+    pub(super) fn reference(&self, reference: &Reference, span: Span, scope: &Scope<'_>) -> ParseResult<Value> {
         let root = &*reference.root;
         if let Some(value) = scope.get(root) {
             return self.steps(value.clone(), &reference.steps, scope);
@@ -24,7 +24,7 @@ impl Evaluator<'_> {
             }
             "local" if self.locals.borrow().is_some() => self.local(reference, span, scope),
             _ if self.unknown.get() == Unknown::Error => {
-                let detail = format!("Variables may not be used here, so {root:?} means nothing.");
+                let detail = format!("Variables may not be used here, so {root:?} cannot be resolved.");
                 Err(Problem::new(span, "Variables not allowed", detail))
             }
             _ => {
@@ -36,7 +36,8 @@ impl Evaluator<'_> {
                     };
                     if !literal {
                         let detail = format!(
-                            "{root} is known only where the task runs, so only fixed names and indexes can be taken out of it."
+                            "{root} is known only where the task runs, so it can be indexed only by literal names \
+                             and numbers."
                         );
                         return Err(Problem::new(step.span, "Invalid index", detail));
                     }
@@ -47,7 +48,7 @@ impl Evaluator<'_> {
         }
     }
 
-    pub(super) fn local(&self, reference: &Reference, span: Span, scope: &Scope<'_>) -> Outcome<Value> {
+    pub(super) fn local(&self, reference: &Reference, span: Span, scope: &Scope<'_>) -> ParseResult<Value> {
         match reference.steps.split_first() {
             Some((Step { kind: StepKind::Attribute(name), span: step }, rest)) => {
                 let value = self.local_value(name, *step)?;
@@ -58,14 +59,14 @@ impl Evaluator<'_> {
                     self.locals.borrow().iter().flat_map(|locals| locals.keys().cloned()).collect();
                 let values =
                     names.into_iter().map(|name| Ok((Arc::from(name.as_str()), self.local_value(&name, span)?)));
-                let all = Value::object(values.collect::<Outcome<_>>()?);
-                self.steps(self.keep(span, all)?, &reference.steps, scope)
+                let all = Value::object(values.collect::<ParseResult<_>>()?);
+                self.steps(self.check_limits(span, all)?, &reference.steps, scope)
             }
         }
     }
 
     /// Evaluates a local value at its first use.
-    pub fn local_value(&self, name: &str, step: Span) -> Outcome<Value> {
+    pub fn local_value(&self, name: &str, step: Span) -> ParseResult<Value> {
         let (expression, state) = {
             let locals = self.locals.borrow();
             let Some(local) = locals.as_ref().and_then(|locals| locals.get(name)) else {
@@ -83,10 +84,10 @@ impl Evaluator<'_> {
             LocalState::Known(value) => Ok(value),
             LocalState::Failed => Err(Problem::new(step, REPORTED, "")),
             LocalState::Running => {
-                let detail = format!("The local value {name:?} needs itself to be known.");
+                let detail = format!("The local value {name:?} depends on itself.");
                 Err(Problem::new(step, "Circular reference between locals", detail))
             }
-            LocalState::Waiting => {
+            LocalState::Pending => {
                 set(LocalState::Running);
                 match self.evaluate(expression, &Scope::root(&[])) {
                     Ok(value) => {
@@ -112,13 +113,13 @@ impl Evaluator<'_> {
             problems.truncate(count);
             if let Some(locals) = self.locals.borrow_mut().as_mut() {
                 for local in locals.values_mut().filter(|local| matches!(local.state, LocalState::Failed)) {
-                    local.state = LocalState::Waiting;
+                    local.state = LocalState::Pending;
                 }
             }
         }
     }
 
-    pub(super) fn steps(&self, mut value: Value, steps: &[Step], scope: &Scope<'_>) -> Outcome<Value> {
+    pub(super) fn steps(&self, mut value: Value, steps: &[Step], scope: &Scope<'_>) -> ParseResult<Value> {
         for (index, step) in steps.iter().enumerate() {
             value = match &step.kind {
                 StepKind::Attribute(name) => attribute(&value, name, step.span)?,
@@ -145,9 +146,9 @@ impl Evaluator<'_> {
         after: &[Step],
         span: Span,
         scope: &Scope<'_>,
-    ) -> Outcome<Value> {
+    ) -> ParseResult<Value> {
         let depth = self.depth.get();
-        if depth >= RECURSION_LIMIT {
+        if depth >= MAX_RECURSION {
             return Err(Problem::new(span, "Nesting too deep", "There are too many splat operators here."));
         }
         let items = match &value {
@@ -157,13 +158,13 @@ impl Evaluator<'_> {
         };
         self.charge(span, 16 * items.len() as u64)?;
         self.depth.set(depth + 1);
-        let items: Outcome<Vec<Value>> = items.into_iter().map(|item| self.steps(item, each, scope)).collect();
+        let items: ParseResult<Vec<Value>> = items.into_iter().map(|item| self.steps(item, each, scope)).collect();
         self.depth.set(depth);
         let kind = match &value {
             Value::List(list) if list.kind != ListKind::Tuple => ListKind::List,
             _ => ListKind::Tuple,
         };
-        let list = self.keep(span, Value::list(kind, items?))?;
+        let list = self.check_limits(span, Value::list(kind, items?))?;
         if after.is_empty() { Ok(list) } else { self.steps(list, after, scope) }
     }
 }
@@ -177,7 +178,7 @@ fn missing_attribute<'n>(name: &str, span: Span, known: impl IntoIterator<Item =
     }
 }
 
-fn attribute(value: &Value, name: &str, span: Span) -> Outcome<Value> {
+fn attribute(value: &Value, name: &str, span: Span) -> ParseResult<Value> {
     match value {
         Value::Map(map) => match map.items.get(name) {
             Some(value) => Ok(value.clone()),
@@ -207,15 +208,15 @@ fn attribute(value: &Value, name: &str, span: Span) -> Outcome<Value> {
     }
 }
 
-pub(crate) fn element(value: &Value, key: &Value, span: Span) -> Outcome<Value> {
+pub(crate) fn element(value: &Value, key: &Value, span: Span) -> ParseResult<Value> {
     let invalid = |detail: String| Problem::new(span, "Invalid index", detail);
     match value {
         Value::List(list) => {
             let Some(number) = key.to_number() else {
-                return Err(invalid(format!("A list has numbered elements, but this index is a {}.", key.type_name())));
+                return Err(invalid(format!("A list index must be a number, but this is a {}.", key.type_name())));
             };
             let Some(index) = number.to_i64() else {
-                return Err(invalid("A list has numbered elements, but this index is no whole number.".to_owned()));
+                return Err(invalid("A list index must be a whole number.".to_owned()));
             };
             match usize::try_from(index).ok().and_then(|index| list.items.get(index)) {
                 Some(item) => Ok(item.clone()),
@@ -230,7 +231,7 @@ pub(crate) fn element(value: &Value, key: &Value, span: Span) -> Outcome<Value> 
         }
         Value::Map(map) => {
             let Some(key) = key.to_text() else {
-                return Err(invalid(format!("A map has named elements, but this key is a {}.", key.type_name())));
+                return Err(invalid(format!("A map key must be a string, but this is a {}.", key.type_name())));
             };
             match map.items.get(&key) {
                 Some(item) => Ok(item.clone()),

@@ -1,21 +1,21 @@
 //! Operators and conditions.
 
 use super::{Evaluator, Scope};
-use crate::diagnostic::{Outcome, Problem};
+use crate::diagnostic::{ParseResult, Problem};
 use crate::number::Number;
 use crate::source::Span;
 use crate::tree::{Binary, Expression, Kind, Unary};
 use crate::value::Value;
 
 impl Evaluator<'_> {
-    pub(super) fn number(&self, value: &Value, span: Span) -> Outcome<Number> {
+    pub(super) fn number(&self, value: &Value, span: Span) -> ParseResult<Number> {
         self.charge(span, value.size())?;
         let number = value.to_number().ok_or_else(|| operand(value, "a number", span))?;
-        self.charge(span, number.effort())?;
+        self.charge(span, number.cost())?;
         Ok(number)
     }
 
-    pub(super) fn bool(&self, value: &Value, span: Span) -> Outcome<bool> {
+    pub(super) fn bool(&self, value: &Value, span: Span) -> ParseResult<bool> {
         self.charge(span, value.size())?;
         value.to_bool().ok_or_else(|| operand(value, "a bool", span))
     }
@@ -26,7 +26,7 @@ impl Evaluator<'_> {
         expression: &Expression,
         span: Span,
         scope: &Scope<'_>,
-    ) -> Outcome<Value> {
+    ) -> ParseResult<Value> {
         let value = self.evaluate(expression, scope)?;
         self.charge(span, 48)?;
         match operator {
@@ -42,7 +42,7 @@ impl Evaluator<'_> {
         right: &Expression,
         span: Span,
         scope: &Scope<'_>,
-    ) -> Outcome<Value> {
+    ) -> ParseResult<Value> {
         let first = self.evaluate(left, scope)?;
         if let Binary::And | Binary::Or = operator {
             let first = self.bool(&first, left.span)?;
@@ -91,7 +91,7 @@ impl Evaluator<'_> {
         yes: &Expression,
         no: &Expression,
         scope: &Scope<'_>,
-    ) -> Outcome<Value> {
+    ) -> ParseResult<Value> {
         let value = self.evaluate(condition, scope)?;
         if value.is_null() {
             return Err(Problem::new(

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{Answer, Arguments, Failure, Function, texts_to_list};
+use super::{Arguments, Function, FunctionError, FunctionResult, texts_to_list};
 use crate::evaluate::element as element_of;
 use crate::number::Number;
 use crate::source::Span;
@@ -35,21 +35,22 @@ pub(super) const FUNCTIONS: &[Function] = &[
     Function { name: "zipmap", parameters: &["keys", "values"], run: zipmap },
 ];
 
-fn chunklist(a: &Arguments<'_>) -> Answer {
+fn chunklist(a: &Arguments<'_>) -> FunctionResult {
     let (list, size) = (a.list(0)?, a.integer(1)?);
-    let size = usize::try_from(size).map_err(|_| Failure::Argument(1, "the size must not be negative".to_owned()))?;
+    let size =
+        usize::try_from(size).map_err(|_| FunctionError::Argument(1, "the size must not be negative".to_owned()))?;
     let size = if size == 0 { list.items.len().max(1) } else { size };
     let chunks = list.items.chunks(size).map(|chunk| Value::list(list.kind, chunk.to_vec()));
     Ok(Value::tuple(chunks.collect()))
 }
 
-fn coalesce(a: &Arguments<'_>) -> Answer {
+fn coalesce(a: &Arguments<'_>) -> FunctionResult {
     let mut values = a.values.to_vec();
     unify(&mut values);
     values.into_iter().find(|value| !value.is_null()).ok_or_else(|| "no non-null arguments".into())
 }
 
-fn coalescelist(a: &Arguments<'_>) -> Answer {
+fn coalescelist(a: &Arguments<'_>) -> FunctionResult {
     for index in 0..a.len() {
         if !a.value(index).is_null() && !a.list(index)?.items.is_empty() {
             return Ok(a.value(index).clone());
@@ -58,18 +59,18 @@ fn coalescelist(a: &Arguments<'_>) -> Answer {
     Err("all lists are null or empty".into())
 }
 
-fn compact(a: &Arguments<'_>) -> Answer {
+fn compact(a: &Arguments<'_>) -> FunctionResult {
     let kept = a
         .list(0)?
         .items
         .iter()
         .filter(|item| !item.is_null())
-        .map(|item| item.to_text().ok_or_else(|| a.wrong(0, "a list of strings")));
+        .map(|item| item.to_text().ok_or_else(|| a.type_error(0, "a list of strings")));
     let kept = kept.collect::<Result<Vec<_>, _>>()?;
     Ok(texts_to_list(kept.into_iter().filter(|text| !text.is_empty())))
 }
 
-fn concat(a: &Arguments<'_>) -> Answer {
+fn concat(a: &Arguments<'_>) -> FunctionResult {
     let mut all = Vec::new();
     let mut kind = ListKind::List;
     for index in 0..a.len() {
@@ -82,13 +83,13 @@ fn concat(a: &Arguments<'_>) -> Answer {
     Ok(Value::list(kind, all))
 }
 
-fn contains(a: &Arguments<'_>) -> Answer {
+fn contains(a: &Arguments<'_>) -> FunctionResult {
     let wanted = a.value(1);
     Ok(Value::Bool(a.list(0)?.items.iter().any(|item| item.equals(wanted))))
 }
 
 /// The first of each value, in order. Sorted for the search, so that long lists stay cheap.
-fn distinct(a: &Arguments<'_>) -> Answer {
+fn distinct(a: &Arguments<'_>) -> FunctionResult {
     let list = a.list(0)?;
     let mut order: Vec<usize> = (0..list.items.len()).collect();
     order.sort_by(|x, y| list.items[*x].order(&list.items[*y]).then(x.cmp(y)));
@@ -97,16 +98,16 @@ fn distinct(a: &Arguments<'_>) -> Answer {
     Ok(Value::list(ListKind::List, order.into_iter().map(|at| list.items[at].clone()).collect()))
 }
 
-fn element(a: &Arguments<'_>) -> Answer {
+fn element(a: &Arguments<'_>) -> FunctionResult {
     let (list, index) = (a.list(0)?, a.integer(1)?);
     if list.items.is_empty() {
         return Err("the list is empty".into());
     }
-    let index = usize::try_from(index).map_err(|_| Failure::Argument(1, "the index is negative".to_owned()))?;
+    let index = usize::try_from(index).map_err(|_| FunctionError::Argument(1, "the index is negative".to_owned()))?;
     Ok(list.items[index % list.items.len()].clone())
 }
 
-fn flatten(a: &Arguments<'_>) -> Answer {
+fn flatten(a: &Arguments<'_>) -> FunctionResult {
     fn into(items: &[Value], out: &mut Vec<Value>) {
         for item in items {
             match item.as_list() {
@@ -121,9 +122,9 @@ fn flatten(a: &Arguments<'_>) -> Answer {
 }
 
 /// Element access, not a search.
-fn index(a: &Arguments<'_>) -> Answer {
+fn index(a: &Arguments<'_>) -> FunctionResult {
     element_of(a.value(0), a.value(1), Span::default())
-        .map_err(|problem| Failure::Call(problem.detail.trim_end_matches('.').to_owned()))
+        .map_err(|problem| FunctionError::Call(problem.detail.trim_end_matches('.').to_owned()))
 }
 
 /// The kind of list that the keys and the values of a map are.
@@ -134,41 +135,41 @@ fn kind_of_parts(map: MapKind) -> ListKind {
     }
 }
 
-fn keys(a: &Arguments<'_>) -> Answer {
+fn keys(a: &Arguments<'_>) -> FunctionResult {
     let map = a.map(0)?;
     Ok(Value::list(kind_of_parts(map.kind), map.items.keys().map(Value::text).collect()))
 }
 
-fn values(a: &Arguments<'_>) -> Answer {
+fn values(a: &Arguments<'_>) -> FunctionResult {
     let map = a.map(0)?;
     Ok(Value::list(kind_of_parts(map.kind), map.items.values().cloned().collect()))
 }
 
-fn length(a: &Arguments<'_>) -> Answer {
+fn length(a: &Arguments<'_>) -> FunctionResult {
     let count = match a.value(0) {
         Value::List(list) => list.items.len(),
         Value::Map(map) if map.kind == MapKind::Map => map.items.len(),
         Value::Map(_) => {
-            return Err(Failure::Argument(
+            return Err(FunctionError::Argument(
                 0,
                 "a list, set or map is required; convert(…, map(any)) makes a map of an object".to_owned(),
             ));
         }
-        _ => return Err(Failure::Argument(0, "a list, set or map is required".to_owned())),
+        _ => return Err(FunctionError::Argument(0, "a list, set or map is required".to_owned())),
     };
     Ok(Value::Number(Number::from(count)))
 }
 
-fn lookup(a: &Arguments<'_>) -> Answer {
+fn lookup(a: &Arguments<'_>) -> FunctionResult {
     let (map, key) = (a.map(0)?, a.text(1)?);
     match map.items.get(&key) {
         Some(value) => Ok(value.clone()),
         None if a.len() > 2 => Ok(a.value(2).clone()),
-        None => Err(Failure::Call(format!("lookup failed to find {key:?}"))),
+        None => Err(FunctionError::Call(format!("lookup failed to find {key:?}"))),
     }
 }
 
-fn merge(a: &Arguments<'_>) -> Answer {
+fn merge(a: &Arguments<'_>) -> FunctionResult {
     let mut all = BTreeMap::new();
     let mut kind = MapKind::Map;
     for index in 0..a.len() {
@@ -185,9 +186,9 @@ fn merge(a: &Arguments<'_>) -> Answer {
 }
 
 /// More values than this are refused, as in Nomad.
-const RANGE_LIMIT: usize = 1_024;
+const MAX_RANGE_ITEMS: usize = 1_024;
 
-fn range(a: &Arguments<'_>) -> Answer {
+fn range(a: &Arguments<'_>) -> FunctionResult {
     let one = || Number::from(1_i64);
     let toward = |start: &Number, end: &Number| if end < start { one().negate() } else { one() };
     let (start, end, step) = match a.len() {
@@ -204,32 +205,32 @@ fn range(a: &Arguments<'_>) -> Answer {
         _ => return Err("must have one, two, or three arguments".into()),
     };
     if step.is_zero() {
-        return Err(Failure::Argument(2, "step must not be zero".to_owned()));
+        return Err(FunctionError::Argument(2, "step must not be zero".to_owned()));
     }
     let down = step.is_negative();
     if (down && end > start) || (!down && end < start) {
         let (word, order) = if down { ("negative", "less") } else { ("positive", "greater") };
-        return Err(Failure::Call(format!("with a {word} step the end must be {order} than the start")));
+        return Err(FunctionError::Call(format!("with a {word} step the end must be {order} than the start")));
     }
     let mut all = Vec::new();
     let mut at = start;
     while if down { at > end } else { at < end } {
-        if all.len() >= RANGE_LIMIT {
-            return Err(Failure::Call(format!("a range may have {RANGE_LIMIT} values")));
+        if all.len() >= MAX_RANGE_ITEMS {
+            return Err(FunctionError::Call(format!("a range may have {MAX_RANGE_ITEMS} values")));
         }
         let next = at.add(&step).ok_or("the numbers are too large")?;
-        a.spend(next.effort())?;
+        a.spend(next.cost())?;
         all.push(Value::Number(at));
         at = next;
     }
     Ok(Value::list(ListKind::List, all))
 }
 
-fn set(a: &Arguments<'_>, index: usize) -> Result<Value, Failure> {
+fn set(a: &Arguments<'_>, index: usize) -> Result<Value, FunctionError> {
     Ok(Value::list(ListKind::Set, a.list(index)?.items.clone()))
 }
 
-fn setunion(a: &Arguments<'_>) -> Answer {
+fn setunion(a: &Arguments<'_>) -> FunctionResult {
     let mut all = Vec::new();
     for index in 0..a.len() {
         all.extend(a.list(index)?.items.iter().cloned());
@@ -238,7 +239,7 @@ fn setunion(a: &Arguments<'_>) -> Answer {
     Ok(Value::list(ListKind::Set, all))
 }
 
-fn setintersection(a: &Arguments<'_>) -> Answer {
+fn setintersection(a: &Arguments<'_>) -> FunctionResult {
     let mut kept = a.list(0)?.items.clone();
     for index in 1..a.len() {
         let other = set(a, index)?;
@@ -248,7 +249,7 @@ fn setintersection(a: &Arguments<'_>) -> Answer {
     Ok(Value::list(ListKind::Set, kept))
 }
 
-fn setproduct(a: &Arguments<'_>) -> Answer {
+fn setproduct(a: &Arguments<'_>) -> FunctionResult {
     if a.len() < 2 {
         return Err("at least two arguments are required".into());
     }
@@ -272,38 +273,42 @@ fn setproduct(a: &Arguments<'_>) -> Answer {
     Ok(Value::list(kind, rows.into_iter().map(Value::tuple).collect()))
 }
 
-fn slice(a: &Arguments<'_>) -> Answer {
+fn slice(a: &Arguments<'_>) -> FunctionResult {
     let (list, start, end) = (a.list(0)?, a.integer(1)?, a.integer(2)?);
     if list.kind == ListKind::Set {
-        return Err(Failure::Argument(
+        return Err(FunctionError::Argument(
             0,
             "the elements of a set have no order; sort it or convert it to a list first".to_owned(),
         ));
     }
     let length = list.items.len();
     let start = usize::try_from(start)
-        .map_err(|_| Failure::Argument(1, "start index must not be less than zero".to_owned()))?;
-    let end =
-        usize::try_from(end).map_err(|_| Failure::Argument(2, "end index must not be less than zero".to_owned()))?;
+        .map_err(|_| FunctionError::Argument(1, "start index must not be less than zero".to_owned()))?;
+    let end = usize::try_from(end)
+        .map_err(|_| FunctionError::Argument(2, "end index must not be less than zero".to_owned()))?;
     if end > length {
-        return Err(Failure::Argument(2, "end index must not be greater than the length of the list".to_owned()));
+        return Err(FunctionError::Argument(2, "end index must not be greater than the length of the list".to_owned()));
     }
     if start > end {
-        return Err(Failure::Argument(1, "start index must not be greater than end index".to_owned()));
+        return Err(FunctionError::Argument(1, "start index must not be greater than end index".to_owned()));
     }
     Ok(Value::list(list.kind, list.items[start..end].to_vec()))
 }
 
-fn sort(a: &Arguments<'_>) -> Answer {
+fn sort(a: &Arguments<'_>) -> FunctionResult {
     let mut texts = a.texts(0)?;
     texts.sort();
     Ok(texts_to_list(texts))
 }
 
-fn zipmap(a: &Arguments<'_>) -> Answer {
+fn zipmap(a: &Arguments<'_>) -> FunctionResult {
     let (keys, values) = (a.texts(0)?, a.list(1)?);
     if keys.len() != values.items.len() {
-        return Err(Failure::Call(format!("{} keys do not go with {} values", keys.len(), values.items.len())));
+        return Err(FunctionError::Call(format!(
+            "the number of keys ({}) differs from the number of values ({})",
+            keys.len(),
+            values.items.len()
+        )));
     }
     let kind = if values.kind == ListKind::List { MapKind::Map } else { MapKind::Object };
     Ok(Value::map(kind, keys.into_iter().zip(values.items.iter().cloned()).collect()))

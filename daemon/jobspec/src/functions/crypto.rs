@@ -7,7 +7,7 @@ use num_bigint::BigUint;
 use sha1::Sha1;
 use sha2::{Digest, Sha256, Sha512};
 
-use super::{Answer, Arguments, Failure, Function};
+use super::{Arguments, Function, FunctionError, FunctionResult};
 use crate::value::Value;
 
 pub(super) const FUNCTIONS: &[Function] = &[
@@ -21,7 +21,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
     Function { name: "uuidv5", parameters: &["namespace", "name"], run: uuidv5 },
 ];
 
-fn hash<D: Digest>(a: &Arguments<'_>) -> Answer {
+fn hash<D: Digest>(a: &Arguments<'_>) -> FunctionResult {
     Ok(Value::text(hex(&D::digest(a.text(0)?.as_bytes()))))
 }
 
@@ -48,7 +48,7 @@ fn uuid(mut bytes: [u8; 16], version: u8) -> String {
     [&text[..8], &text[8..12], &text[12..16], &text[16..20], &text[20..]].join("-")
 }
 
-fn uuidv5(a: &Arguments<'_>) -> Answer {
+fn uuidv5(a: &Arguments<'_>) -> FunctionResult {
     let (namespace, name) = (a.text(0)?, a.text(1)?);
     // RFC 4122, appendix C: the four names differ in one byte.
     let named = |last: u8| {
@@ -62,7 +62,7 @@ fn uuidv5(a: &Arguments<'_>) -> Answer {
         other => parse_uuid(other),
     };
     let space = space.ok_or_else(|| {
-        Failure::Argument(0, format!("unknown namespace {namespace:?}; dns, url, oid, x500 or a UUID is needed"))
+        FunctionError::Argument(0, format!("unknown namespace {namespace:?}; dns, url, oid, x500 or a UUID is needed"))
     })?;
     let mut digest = Sha1::new();
     digest.update(space);
@@ -84,33 +84,33 @@ fn parse_uuid(text: &str) -> Option<[u8; 16]> {
     Some(bytes)
 }
 
-fn bcrypt(a: &Arguments<'_>) -> Answer {
+fn bcrypt(a: &Arguments<'_>) -> FunctionResult {
     let text = a.text(0)?;
     let cost = if a.len() > 1 { a.integer(1)? } else { 10 };
     let Some(cost) = u32::try_from(cost).ok().filter(|cost| (4..=31).contains(cost)) else {
-        return Err(Failure::Argument(1, format!("the cost is {cost}, but must be between 4 and 31")));
+        return Err(FunctionError::Argument(1, format!("the cost is {cost}, but must be between 4 and 31")));
     };
     // A cost of 10 takes about 50 ms: what would take minutes is refused.
     a.spend(1 << (cost + 14).min(63))?;
-    let parts =
-        bcrypt::hash_with_salt(text.as_bytes(), cost, random(a)).map_err(|error| Failure::Call(error.to_string()))?;
+    let parts = bcrypt::hash_with_salt(text.as_bytes(), cost, random(a))
+        .map_err(|error| FunctionError::Call(error.to_string()))?;
     Ok(Value::text(parts.format_for_version(bcrypt::Version::TwoA)))
 }
 
 /// Undoes PKCS #1 v1.5 encryption with a private key in PEM form.
-fn rsadecrypt(a: &Arguments<'_>) -> Answer {
+fn rsadecrypt(a: &Arguments<'_>) -> FunctionResult {
     let ciphertext = STANDARD
         .decode(a.text(0)?.as_bytes())
-        .map_err(|_| Failure::Argument(0, "ciphertext must be base64".to_owned()))?;
+        .map_err(|_| FunctionError::Argument(0, "ciphertext must be base64".to_owned()))?;
     let (modulus, exponent) = private_key(&a.text(1)?).ok_or_else(|| {
-        Failure::Argument(1, "failed to parse key: an RSA private key in PEM form is required".to_owned())
+        FunctionError::Argument(1, "failed to parse key: an RSA private key in PEM form is required".to_owned())
     })?;
     let bytes = modulus.bits().div_ceil(8) as usize;
     if !(64..=1024).contains(&bytes) {
-        return Err(Failure::Argument(1, "an RSA key may have 512 to 8192 bits".to_owned()));
+        return Err(FunctionError::Argument(1, "an RSA key may have 512 to 8192 bits".to_owned()));
     }
     a.spend((bytes * bytes * bytes / 64) as u64)?;
-    let failed = || Failure::Call("failed to decrypt: the ciphertext was not made for this key".to_owned());
+    let failed = || FunctionError::Call("failed to decrypt: the ciphertext was not made for this key".to_owned());
     let number = BigUint::from_bytes_be(&ciphertext);
     if ciphertext.len() != bytes || number >= modulus {
         return Err(failed());

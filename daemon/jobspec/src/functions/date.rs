@@ -5,7 +5,7 @@ use jiff::civil::DateTime;
 use jiff::fmt::temporal::Pieces;
 use nomadd_model::value::Duration;
 
-use super::{Answer, Arguments, Failure, Function};
+use super::{Arguments, Function, FunctionError, FunctionResult};
 use crate::value::Value;
 
 pub(super) const FUNCTIONS: &[Function] = &[
@@ -19,9 +19,9 @@ struct LocalTime {
     offset: i32,
 }
 
-fn time(a: &Arguments<'_>, index: usize) -> Result<LocalTime, Failure> {
+fn time(a: &Arguments<'_>, index: usize) -> Result<LocalTime, FunctionError> {
     let text = a.text(index)?;
-    let invalid = |why: String| Failure::Argument(index, format!("not a valid RFC3339 timestamp: {why}"));
+    let invalid = |why: String| FunctionError::Argument(index, format!("not a valid RFC3339 timestamp: {why}"));
     let pieces = Pieces::parse(text.as_bytes()).map_err(|error| invalid(error.to_string()))?;
     // The parser also takes the other forms of ISO 8601, which Nomad rejects.
     let bytes = text.as_bytes();
@@ -36,11 +36,11 @@ fn time(a: &Arguments<'_>, index: usize) -> Result<LocalTime, Failure> {
     }
 }
 
-fn timeadd(a: &Arguments<'_>) -> Answer {
+fn timeadd(a: &Arguments<'_>) -> FunctionResult {
     let time = time(a, 0)?;
     let text = a.text(1)?;
     let span = Duration::parse(&text)
-        .map_err(|_| Failure::Argument(1, format!("invalid duration {text:?}; such as \"1h30m\" is expected")))?;
+        .map_err(|_| FunctionError::Argument(1, format!("invalid duration {text:?}; use a form such as \"1h30m\"")))?;
     let sum =
         time.clock.checked_add(SignedDuration::from_nanos(span.as_nanos())).ok().ok_or("the time is out of range")?;
     Ok(Value::text(format!("{}{}", sum.strftime("%Y-%m-%dT%H:%M:%S"), zone(1, time.offset))))
@@ -63,7 +63,7 @@ const MONTHS: [&str; 12] = [
 const DAYS: [&str; 7] = ["Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday"];
 
 /// Letters stand for parts of the time by how often they occur, quoted text and everything else for itself.
-fn formatdate(a: &Arguments<'_>) -> Answer {
+fn formatdate(a: &Arguments<'_>) -> FunctionResult {
     let (format, time) = (a.text(0)?, time(a, 1)?);
     let mut out = String::new();
     let mut rest = &*format;
@@ -86,9 +86,9 @@ fn formatdate(a: &Arguments<'_>) -> Answer {
 }
 
 /// Text up to the closing quote; two quotes are one.
-fn quoted<'t>(mut rest: &'t str, out: &mut String) -> Result<&'t str, Failure> {
+fn quoted<'t>(mut rest: &'t str, out: &mut String) -> Result<&'t str, FunctionError> {
     loop {
-        let end = rest.find('\'').ok_or_else(|| Failure::Argument(0, "unterminated literal '".to_owned()))?;
+        let end = rest.find('\'').ok_or_else(|| FunctionError::Argument(0, "unterminated literal '".to_owned()))?;
         out.push_str(&rest[..end]);
         rest = &rest[end + 1..];
         if !rest.starts_with('\'') {
@@ -99,7 +99,7 @@ fn quoted<'t>(mut rest: &'t str, out: &mut String) -> Result<&'t str, Failure> {
     }
 }
 
-fn part(verb: &str, &LocalTime { clock: time, offset }: &LocalTime) -> Result<String, Failure> {
+fn part(verb: &str, &LocalTime { clock: time, offset }: &LocalTime) -> Result<String, FunctionError> {
     let month = MONTHS.get(time.month() as usize - 1).copied().unwrap_or_default();
     let day = DAYS.get(time.weekday().to_monday_zero_offset() as usize).copied().unwrap_or_default();
     let (afternoon, hour12) = (time.hour() >= 12, (time.hour() + 11) % 12 + 1);
@@ -126,9 +126,9 @@ fn part(verb: &str, &LocalTime { clock: time, offset }: &LocalTime) -> Result<St
         "s" => time.second().to_string(),
         "Z" | "ZZZ" | "ZZZZ" | "ZZZZZ" => zone(verb.len(), offset),
         _ => {
-            return Err(Failure::Argument(
+            return Err(FunctionError::Argument(
                 0,
-                format!("invalid date format verb {verb:?}; text that means itself is put between single quotes"),
+                format!("invalid date format verb {verb:?}; put literal text in single quotes"),
             ));
         }
     })

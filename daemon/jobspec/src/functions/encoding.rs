@@ -7,7 +7,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-use super::{Answer, Arguments, Failure, Function, yaml};
+use super::{Arguments, Function, FunctionError, FunctionResult, yaml};
 use crate::json;
 use crate::value::{ListKind, Value};
 
@@ -26,20 +26,20 @@ pub(super) const FUNCTIONS: &[Function] = &[
     Function { name: "yamlencode", parameters: &["value"], run: |a| Ok(Value::text(yaml::encode(a.value(0)))) },
 ];
 
-fn base64decode(a: &Arguments<'_>) -> Answer {
+fn base64decode(a: &Arguments<'_>) -> FunctionResult {
     let bytes = STANDARD
         .decode(a.text(0)?.as_bytes())
-        .map_err(|error| Failure::Call(format!("failed to decode base64 data: {error}").to_lowercase()))?;
-    String::from_utf8(bytes).map(Value::text).map_err(|_| "what it decodes to is not valid UTF-8".into())
+        .map_err(|error| FunctionError::Call(format!("failed to decode base64 data: {error}").to_lowercase()))?;
+    String::from_utf8(bytes).map(Value::text).map_err(|_| "the decoded data is not valid UTF-8".into())
 }
 
-fn jsondecode(a: &Arguments<'_>) -> Answer {
+fn jsondecode(a: &Arguments<'_>) -> FunctionResult {
     let text = a.text(0)?;
     // A value takes much more room than the two letters that it may be written with.
     let values = text.bytes().filter(|byte| matches!(byte, b',' | b'[' | b'{')).count();
     a.spend(128 * values as u64)?;
-    let node =
-        json::read(&text).map_err(|problem| Failure::Argument(0, problem.detail.trim_end_matches('.').to_owned()))?;
+    let node = json::read(&text)
+        .map_err(|problem| FunctionError::Argument(0, problem.detail.trim_end_matches('.').to_owned()))?;
     Ok(node.to_value())
 }
 
@@ -101,15 +101,15 @@ fn write_json_text(text: &str, out: &mut String) {
     out.push('"');
 }
 
-fn csvdecode(a: &Arguments<'_>) -> Answer {
+fn csvdecode(a: &Arguments<'_>) -> FunctionResult {
     let text = a.text(0)?;
-    let fail = |error: csv::Error| Failure::Argument(0, error.to_string());
+    let fail = |error: csv::Error| FunctionError::Argument(0, error.to_string());
     let mut reader = csv::ReaderBuilder::new().has_headers(true).from_reader(text.as_bytes());
     let headers = reader.headers().map_err(fail)?.clone();
     let names: Vec<Arc<str>> = headers.iter().map(Arc::from).collect();
     let mut known = BTreeSet::new();
     if let Some(twice) = names.iter().find(|name| !known.insert(*name)) {
-        return Err(Failure::Argument(0, format!("duplicate column name {twice:?}")));
+        return Err(FunctionError::Argument(0, format!("duplicate column name {twice:?}")));
     }
     let mut rows = Vec::new();
     for record in reader.records() {
@@ -121,7 +121,7 @@ fn csvdecode(a: &Arguments<'_>) -> Answer {
     Ok(Value::list(ListKind::List, rows))
 }
 
-fn urlencode(a: &Arguments<'_>) -> Answer {
+fn urlencode(a: &Arguments<'_>) -> FunctionResult {
     let mut out = String::new();
     for byte in a.text(0)?.bytes() {
         match byte {

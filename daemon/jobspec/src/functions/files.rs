@@ -4,7 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use regex::Regex;
 
-use super::{Answer, Arguments, Failure, Function};
+use super::{Arguments, Function, FunctionError, FunctionResult};
 use crate::value::{ListKind, SIZE_LIMIT, Value};
 use crate::{FileError, Files};
 
@@ -19,53 +19,53 @@ pub(crate) const FUNCTIONS: &[Function] = &[
     Function { name: "pathexpand", parameters: &["path"], run: pathexpand },
 ];
 
-fn files<'a>(a: &Arguments<'a>) -> Result<&'a dyn Files, Failure> {
+fn files<'a>(a: &Arguments<'a>) -> Result<&'a dyn Files, FunctionError> {
     a.host.files.ok_or_else(|| {
         "filesystem functions are disabled where the server reads the job; parse it with nomadctl".into()
     })
 }
 
 /// A path with `~` replaced by the home folder.
-fn expanded(a: &Arguments<'_>, path: &str) -> Result<String, Failure> {
+fn expanded(a: &Arguments<'_>, path: &str) -> Result<String, FunctionError> {
     let Some(rest) = path.strip_prefix('~').filter(|rest| rest.is_empty() || rest.starts_with('/')) else {
         return Ok(path.to_owned());
     };
-    let home = files(a)?.home().ok_or("the home folder is not known")?;
+    let home = files(a)?.home().ok_or("the home directory is unknown")?;
     Ok(format!("{}{rest}", home.trim_end_matches('/')))
 }
 
 /// A path from the root on.
-fn whole(files: &dyn Files, path: &str) -> String {
+fn absolute(files: &dyn Files, path: &str) -> String {
     if path.starts_with('/') { clean(path) } else { clean(&format!("{}/{path}", files.current())) }
 }
 
-fn failed(files: &dyn Files, path: &str, error: FileError) -> Failure {
-    let path = whole(files, path);
+fn failed(files: &dyn Files, path: &str, error: FileError) -> FunctionError {
+    let path = absolute(files, path);
     match error {
-        FileError::NotFound => Failure::Call(format!("no file exists at {path}")),
-        FileError::Failed(reason) => Failure::Call(format!("failed to read {path}: {reason}")),
+        FileError::NotFound => FunctionError::Call(format!("no file exists at {path}")),
+        FileError::Failed(reason) => FunctionError::Call(format!("failed to read {path}: {reason}")),
     }
 }
 
-fn read(a: &Arguments<'_>) -> Result<Vec<u8>, Failure> {
+fn read(a: &Arguments<'_>) -> Result<Vec<u8>, FunctionError> {
     let path = expanded(a, &a.text(0)?)?;
     let files = files(a)?;
     let bytes = files.read(&path).map_err(|error| failed(files, &path, error))?;
     if bytes.len() as u64 > SIZE_LIMIT {
-        return Err(Failure::Call(format!("{path} is larger than {} MiB", SIZE_LIMIT >> 20)));
+        return Err(FunctionError::Call(format!("{path} is larger than {} MiB", SIZE_LIMIT >> 20)));
     }
     a.spend(bytes.len() as u64)?;
     Ok(bytes)
 }
 
-fn file(a: &Arguments<'_>) -> Answer {
+fn file(a: &Arguments<'_>) -> FunctionResult {
     let bytes = read(a)?;
     nomadd_text::decode_verbatim(&bytes)
         .map(Value::text)
         .map_err(|error| format!("{}: {error}, or use filebase64", a.text(0).unwrap_or_default()).into())
 }
 
-fn fileexists(a: &Arguments<'_>) -> Answer {
+fn fileexists(a: &Arguments<'_>) -> FunctionResult {
     let path = expanded(a, &a.text(0)?)?;
     let files = files(a)?;
     match files.exists(&path) {
@@ -75,17 +75,17 @@ fn fileexists(a: &Arguments<'_>) -> Answer {
     }
 }
 
-fn pathexpand(a: &Arguments<'_>) -> Answer {
+fn pathexpand(a: &Arguments<'_>) -> FunctionResult {
     files(a)?;
     Ok(Value::text(expanded(a, &a.text(0)?)?))
 }
 
-fn abspath(a: &Arguments<'_>) -> Answer {
+fn abspath(a: &Arguments<'_>) -> FunctionResult {
     let path = a.text(0)?;
-    Ok(Value::text(whole(files(a)?, &path)))
+    Ok(Value::text(absolute(files(a)?, &path)))
 }
 
-fn basename(a: &Arguments<'_>) -> Answer {
+fn basename(a: &Arguments<'_>) -> FunctionResult {
     files(a)?;
     let path = a.text(0)?;
     let trimmed = path.trim_end_matches('/');
@@ -96,11 +96,11 @@ fn basename(a: &Arguments<'_>) -> Answer {
     }))
 }
 
-fn dirname(a: &Arguments<'_>) -> Answer {
+fn dirname(a: &Arguments<'_>) -> FunctionResult {
     files(a)?;
     let path = a.text(0)?;
     Ok(Value::text(match path.rsplit_once('/') {
-        Some((folder, _)) => clean(if folder.is_empty() { "/" } else { folder }),
+        Some((dir, _)) => clean(if dir.is_empty() { "/" } else { dir }),
         None => ".".to_owned(),
     }))
 }
@@ -126,11 +126,12 @@ fn clean(path: &str) -> String {
     }
 }
 
-fn fileset(a: &Arguments<'_>) -> Answer {
-    let (folder, pattern) = (expanded(a, &a.text(0)?)?, a.text(1)?);
-    let regex = glob(&pattern).ok_or_else(|| Failure::Argument(1, format!("failed to glob pattern {pattern:?}")))?;
+fn fileset(a: &Arguments<'_>) -> FunctionResult {
+    let (dir, pattern) = (expanded(a, &a.text(0)?)?, a.text(1)?);
+    let regex =
+        glob(&pattern).ok_or_else(|| FunctionError::Argument(1, format!("failed to glob pattern {pattern:?}")))?;
     let files = files(a)?;
-    let all = files.list(&folder).map_err(|error| failed(files, &folder, error))?;
+    let all = files.list(&dir).map_err(|error| failed(files, &dir, error))?;
     a.spend(64 * all.len() as u64)?;
     // macOS adds a binary `._NAME` file for every file in an archive. Only a pattern that asks for them matches them.
     let is_metadata =

@@ -4,7 +4,7 @@ use num_bigint::BigInt;
 use num_traits::Signed as _;
 
 use super::text::bounded;
-use super::{Answer, Arguments, Failure, Function, encoding};
+use super::{Arguments, Function, FunctionError, FunctionResult, encoding};
 use crate::number::Number;
 use crate::value::{ListKind, Value};
 
@@ -17,7 +17,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
     Function { name: "formatlist", parameters: &["format", "args..."], run: formatlist },
 ];
 
-const WIDTH_LIMIT: usize = 1_024;
+const MAX_WIDTH: usize = 1_024;
 
 #[derive(Default)]
 struct Verb {
@@ -30,7 +30,7 @@ struct Verb {
     precision: Option<usize>,
 }
 
-fn formatlist(a: &Arguments<'_>) -> Answer {
+fn formatlist(a: &Arguments<'_>) -> FunctionResult {
     let template = a.text(0)?;
     let arguments = a.values.get(1..).unwrap_or_default();
     let lengths =
@@ -38,7 +38,7 @@ fn formatlist(a: &Arguments<'_>) -> Answer {
     let lengths: Vec<(usize, usize)> = lengths.collect();
     let length = lengths.first().map_or(1, |(_, length)| *length);
     if let Some((at, other)) = lengths.iter().find(|(_, other)| *other != length) {
-        return Err(Failure::Argument(
+        return Err(FunctionError::Argument(
             at + 1,
             format!("argument {} has {other} elements, but argument {} has {length}", at + 1, lengths[0].0 + 1),
         ));
@@ -51,10 +51,10 @@ fn formatlist(a: &Arguments<'_>) -> Answer {
         a.spend(64 * values.len() as u64)?;
         Ok(Value::text(format(a, &template, &values)?))
     });
-    Ok(Value::list(ListKind::List, rows.collect::<Result<_, Failure>>()?))
+    Ok(Value::list(ListKind::List, rows.collect::<Result<_, FunctionError>>()?))
 }
 
-fn format(a: &Arguments<'_>, template: &str, values: &[Value]) -> Result<String, Failure> {
+fn format(a: &Arguments<'_>, template: &str, values: &[Value]) -> Result<String, FunctionError> {
     let mut out = String::new();
     let mut chars = template.char_indices().peekable();
     let mut next = 0;
@@ -67,10 +67,10 @@ fn format(a: &Arguments<'_>, template: &str, values: &[Value]) -> Result<String,
         }
         let mut verb = Verb::default();
         let unsupported = || {
-            Failure::Argument(
+            FunctionError::Argument(
                 0,
                 format!(
-                    "{:?} at offset {start} is no format verb",
+                    "{:?} at offset {start} is not a format verb",
                     template.get(start..).unwrap_or_default().chars().take(10).collect::<String>()
                 ),
             )
@@ -78,7 +78,7 @@ fn format(a: &Arguments<'_>, template: &str, values: &[Value]) -> Result<String,
         let mut precise = false;
         let letter = loop {
             let Some((_, c)) = chars.next() else {
-                return Err(Failure::Argument(0, format!("unterminated format verb at offset {start}")));
+                return Err(FunctionError::Argument(0, format!("unterminated format verb at offset {start}")));
             };
             match c {
                 '-' => verb.minus = true,
@@ -89,7 +89,7 @@ fn format(a: &Arguments<'_>, template: &str, values: &[Value]) -> Result<String,
                 '0'..='9' => {
                     let slot = if precise { &mut verb.precision } else { &mut verb.width };
                     let digit = c as usize - '0' as usize;
-                    *slot = Some((slot.unwrap_or(0) * 10 + digit).min(WIDTH_LIMIT + 1));
+                    *slot = Some((slot.unwrap_or(0) * 10 + digit).min(MAX_WIDTH + 1));
                 }
                 '.' => {
                     precise = true;
@@ -107,19 +107,19 @@ fn format(a: &Arguments<'_>, template: &str, values: &[Value]) -> Result<String,
                     next = number.checked_sub(1).ok_or_else(unsupported)?;
                     explicit = true;
                 }
-                '*' => return Err(Failure::Argument(0, "a width of * is not supported".to_owned())),
+                '*' => return Err(FunctionError::Argument(0, "a width of * is not supported".to_owned())),
                 letter => break letter,
             }
         };
-        if verb.width.max(verb.precision).is_some_and(|width| width > WIDTH_LIMIT) {
-            return Err(Failure::Argument(0, format!("width and precision may be at most {WIDTH_LIMIT}")));
+        if verb.width.max(verb.precision).is_some_and(|width| width > MAX_WIDTH) {
+            return Err(FunctionError::Argument(0, format!("width and precision may be at most {MAX_WIDTH}")));
         }
         if letter == '%' {
             out.push('%');
             continue;
         }
         let Some(value) = values.get(next) else {
-            return Err(Failure::Argument(
+            return Err(FunctionError::Argument(
                 0,
                 format!(
                     "not enough arguments: {:?} at offset {start} needs one more than {}",
@@ -131,7 +131,7 @@ fn format(a: &Arguments<'_>, template: &str, values: &[Value]) -> Result<String,
         next += 1;
         highest = highest.max(next);
         let text = one(&verb, letter, value).map_err(|message| match message {
-            Some(message) => Failure::Argument(next, message),
+            Some(message) => FunctionError::Argument(next, message),
             None => unsupported(),
         })?;
         bounded(a, text.len() as u64)?;
@@ -144,7 +144,7 @@ fn format(a: &Arguments<'_>, template: &str, values: &[Value]) -> Result<String,
         );
     }
     if highest < values.len() && !explicit {
-        return Err(Failure::Argument(highest + 1, format!("too many arguments: the format uses {highest}")));
+        return Err(FunctionError::Argument(highest + 1, format!("too many arguments: the format uses {highest}")));
     }
     Ok(out)
 }

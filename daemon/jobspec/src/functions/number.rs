@@ -2,7 +2,7 @@
 
 use num_bigint::BigInt;
 
-use super::{Answer, Arguments, Failure, Function};
+use super::{Arguments, Function, FunctionError, FunctionResult};
 use crate::number::Number;
 use crate::value::Value;
 
@@ -18,7 +18,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
     Function { name: "signum", parameters: &["num"], run: signum },
 ];
 
-fn extreme(a: &Arguments<'_>, better: fn(&Number, &Number) -> bool) -> Answer {
+fn extreme(a: &Arguments<'_>, better: fn(&Number, &Number) -> bool) -> FunctionResult {
     let mut best = None;
     for index in 0..a.len() {
         let number = a.number(index)?;
@@ -29,20 +29,22 @@ fn extreme(a: &Arguments<'_>, better: fn(&Number, &Number) -> bool) -> Answer {
     best.map(Value::Number).ok_or_else(|| "must pass at least one number".into())
 }
 
-fn finite(number: f64, what: &str) -> Answer {
-    Number::from_f64(number).map(Value::Number).ok_or_else(|| Failure::Call(format!("{what} is not a finite number")))
+fn finite(number: f64, what: &str) -> FunctionResult {
+    Number::from_f64(number)
+        .map(Value::Number)
+        .ok_or_else(|| FunctionError::Call(format!("{what} is not a finite number")))
 }
 
-fn log(a: &Arguments<'_>) -> Answer {
+fn log(a: &Arguments<'_>) -> FunctionResult {
     let (number, base) = (a.number(0)?.to_f64(), a.number(1)?.to_f64());
     finite(number.ln() / base.ln(), "the logarithm")
 }
 
-fn pow(a: &Arguments<'_>) -> Answer {
+fn pow(a: &Arguments<'_>) -> FunctionResult {
     finite(a.number(0)?.to_f64().powf(a.number(1)?.to_f64()), "the power")
 }
 
-fn signum(a: &Arguments<'_>) -> Answer {
+fn signum(a: &Arguments<'_>) -> FunctionResult {
     let number = a.number(0)?;
     Ok(Value::Number(Number::from(if number.is_zero() {
         0_i64
@@ -54,12 +56,12 @@ fn signum(a: &Arguments<'_>) -> Answer {
 }
 
 /// Digits above 9 are letters; above base 36 the small letters come before the large ones.
-fn parseint(a: &Arguments<'_>) -> Answer {
+fn parseint(a: &Arguments<'_>) -> FunctionResult {
     let (text, base) = (a.text(0)?, a.integer(1)?);
     if !(2..=62).contains(&base) {
-        return Err(Failure::Argument(1, "base must be a whole number between 2 and 62 inclusive".to_owned()));
+        return Err(FunctionError::Argument(1, "base must be a whole number between 2 and 62 inclusive".to_owned()));
     }
-    let cannot = || Failure::Argument(0, format!("cannot parse {text:?} as a base {base} integer"));
+    let cannot = || FunctionError::Argument(0, format!("cannot parse {text:?} as a base {base} integer"));
     let (negative, digits) = match text.strip_prefix('-') {
         Some(rest) => (true, rest),
         None => (false, text.strip_prefix('+').unwrap_or(&text)),

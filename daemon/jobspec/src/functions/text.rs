@@ -3,7 +3,7 @@
 use regex::RegexBuilder;
 use unicode_segmentation::UnicodeSegmentation as _;
 
-use super::{Answer, Arguments, Failure, Function, texts_to_list};
+use super::{Arguments, Function, FunctionError, FunctionResult, texts_to_list};
 use crate::number::Number;
 use crate::value::{SIZE_LIMIT, Value};
 
@@ -36,16 +36,16 @@ pub(super) const FUNCTIONS: &[Function] = &[
 ];
 
 /// Refuses a result that would be too large before it is made.
-pub(super) fn bounded(a: &Arguments<'_>, bytes: u64) -> Result<(), Failure> {
+pub(super) fn bounded(a: &Arguments<'_>, bytes: u64) -> Result<(), FunctionError> {
     if bytes > SIZE_LIMIT {
-        return Err(Failure::Call(format!("the result would be larger than {} MiB", SIZE_LIMIT >> 20)));
+        return Err(FunctionError::Call(format!("the result would be larger than {} MiB", SIZE_LIMIT >> 20)));
     }
     a.spend(bytes)
 }
 
-fn indent(a: &Arguments<'_>) -> Answer {
+fn indent(a: &Arguments<'_>) -> FunctionResult {
     let (spaces, text) = (a.integer(0)?, a.text(1)?);
-    let spaces = usize::try_from(spaces).map_err(|_| Failure::Argument(0, "must not be negative".to_owned()))?;
+    let spaces = usize::try_from(spaces).map_err(|_| FunctionError::Argument(0, "must not be negative".to_owned()))?;
     let lines = text.bytes().filter(|byte| *byte == b'\n').count();
     bounded(a, (lines as u64).saturating_mul(spaces as u64).saturating_add(text.len() as u64))?;
     if lines == 0 {
@@ -54,7 +54,7 @@ fn indent(a: &Arguments<'_>) -> Answer {
     Ok(Value::text(text.replace('\n', &format!("\n{}", " ".repeat(spaces)))))
 }
 
-fn join(a: &Arguments<'_>) -> Answer {
+fn join(a: &Arguments<'_>) -> FunctionResult {
     let separator = a.text(0)?;
     if a.len() < 2 {
         return Err("at least one list is required".into());
@@ -68,17 +68,17 @@ fn join(a: &Arguments<'_>) -> Answer {
     Ok(Value::text(texts.join(&separator)))
 }
 
-fn replace(a: &Arguments<'_>) -> Answer {
+fn replace(a: &Arguments<'_>) -> FunctionResult {
     let (text, from, to) = (a.text(0)?, a.text(1)?, a.text(2)?);
     let count = if from.is_empty() { text.len() + 1 } else { text.len() / from.len() };
     bounded(a, (count as u64).saturating_mul(to.len() as u64).saturating_add(text.len() as u64))?;
     Ok(Value::text(text.replace(&*from, &to)))
 }
 
-fn regex_replace(a: &Arguments<'_>) -> Answer {
+fn regex_replace(a: &Arguments<'_>) -> FunctionResult {
     let (text, pattern, to) = (a.text(0)?, a.text(1)?, a.text(2)?);
     if pattern.len() > 4_096 {
-        return Err(Failure::Argument(1, "a regular expression may have 4096 bytes".to_owned()));
+        return Err(FunctionError::Argument(1, "a regular expression may have 4096 bytes".to_owned()));
     }
     // Few letters may take long to compile.
     a.spend(1 << 16)?;
@@ -86,7 +86,7 @@ fn regex_replace(a: &Arguments<'_>) -> Answer {
     let regex = regex.map_err(|error| {
         let text = error.to_string();
         let reason = text.lines().last().unwrap_or_default().trim_start_matches("error: ");
-        Failure::Argument(1, format!("invalid regular expression {pattern:?}: {reason}"))
+        FunctionError::Argument(1, format!("invalid regular expression {pattern:?}: {reason}"))
     })?;
     // A match costs about pattern times text; each one can bring every group, which is at most the text.
     a.spend((text.len() as u64).saturating_mul(1 + pattern.len() as u64 / 8))?;
@@ -100,18 +100,18 @@ fn regex_replace(a: &Arguments<'_>) -> Answer {
         // The next one may be found only after a look at all that is left.
         a.spend((to.len() + 16 + (text.len() - after) / 64) as u64)?;
         if out.len() as u64 > SIZE_LIMIT {
-            return Err(Failure::Call(format!("the result would be larger than {} MiB", SIZE_LIMIT >> 20)));
+            return Err(FunctionError::Call(format!("the result would be larger than {} MiB", SIZE_LIMIT >> 20)));
         }
     }
     out.push_str(&text[after..]);
     Ok(Value::text(out))
 }
 
-fn reverse(a: &Arguments<'_>) -> Answer {
+fn reverse(a: &Arguments<'_>) -> FunctionResult {
     Ok(Value::text(a.text(0)?.graphemes(true).rev().collect::<String>()))
 }
 
-fn split(a: &Arguments<'_>) -> Answer {
+fn split(a: &Arguments<'_>) -> FunctionResult {
     let (separator, text) = (a.text(0)?, a.text(1)?);
     let parts = if separator.is_empty() { text.len() } else { text.matches(&*separator).count() };
     a.spend(64 * parts as u64)?;
@@ -121,7 +121,7 @@ fn split(a: &Arguments<'_>) -> Answer {
     Ok(texts_to_list(text.split(&*separator)))
 }
 
-fn substr(a: &Arguments<'_>) -> Answer {
+fn substr(a: &Arguments<'_>) -> FunctionResult {
     let (text, offset, length) = (a.text(0)?, a.integer(1)?, a.integer(2)?);
     let offset = if offset < 0 {
         let all = text.graphemes(true).count() as i64;
@@ -136,7 +136,7 @@ fn substr(a: &Arguments<'_>) -> Answer {
     }))
 }
 
-fn title(a: &Arguments<'_>) -> Answer {
+fn title(a: &Arguments<'_>) -> FunctionResult {
     let mut out = String::new();
     let mut inside = false;
     for c in a.text(0)?.chars() {
@@ -151,18 +151,18 @@ fn title(a: &Arguments<'_>) -> Answer {
     Ok(Value::text(out))
 }
 
-fn trim(a: &Arguments<'_>) -> Answer {
+fn trim(a: &Arguments<'_>) -> FunctionResult {
     let (text, cutset) = (a.text(0)?, a.text(1)?);
     a.spend((text.len() as u64).saturating_mul(cutset.len() as u64) / 16)?;
     Ok(Value::text(text.trim_matches(|c| cutset.contains(c))))
 }
 
-fn trimprefix(a: &Arguments<'_>) -> Answer {
+fn trimprefix(a: &Arguments<'_>) -> FunctionResult {
     let (text, prefix) = (a.text(0)?, a.text(1)?);
     Ok(Value::text(text.strip_prefix(&*prefix).unwrap_or(&text)))
 }
 
-fn trimsuffix(a: &Arguments<'_>) -> Answer {
+fn trimsuffix(a: &Arguments<'_>) -> FunctionResult {
     let (text, suffix) = (a.text(0)?, a.text(1)?);
     Ok(Value::text(text.strip_suffix(&*suffix).unwrap_or(&text)))
 }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use saphyr_parser::{Event, Parser, ScalarStyle};
 
-use super::{Answer, Arguments, Failure, encoding};
+use super::{Arguments, FunctionError, FunctionResult, encoding};
 use crate::number::Number;
-use crate::value::{DEPTH_LIMIT, SIZE_LIMIT, Value};
+use crate::value::{MAX_DEPTH, SIZE_LIMIT, Value};
 
 /// A collection that is being read.
 enum Open {
@@ -15,8 +15,8 @@ enum Open {
     Map(BTreeMap<Arc<str>, Value>, Option<Arc<str>>, usize),
 }
 
-pub(super) fn decode(a: &Arguments<'_>, text: &str) -> Answer {
-    let fail = |message: String| Failure::Argument(0, message);
+pub(super) fn decode(a: &Arguments<'_>, text: &str) -> FunctionResult {
+    let fail = |message: String| FunctionError::Argument(0, message);
     let mut open: Vec<Open> = Vec::new();
     let mut anchors: HashMap<usize, Value> = HashMap::new();
     let mut root = None;
@@ -61,11 +61,11 @@ pub(super) fn decode(a: &Arguments<'_>, text: &str) -> Answer {
             }
             _ => (None, 0),
         };
-        if open.len() > DEPTH_LIMIT as usize {
-            return Err(fail(format!("on line {line}: nested more than {DEPTH_LIMIT} deep")));
+        if open.len() > MAX_DEPTH as usize {
+            return Err(fail(format!("on line {line}: nested more than {MAX_DEPTH} deep")));
         }
         let Some(value) = value else { continue };
-        if value.size() > SIZE_LIMIT || value.depth() > DEPTH_LIMIT {
+        if value.size() > SIZE_LIMIT || value.depth() > MAX_DEPTH {
             return Err(fail(format!("on line {line}: the value is too large")));
         }
         a.spend(value.size())?;

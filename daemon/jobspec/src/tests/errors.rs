@@ -54,7 +54,7 @@ fn wrong_types_name_the_argument_and_the_value() {
     check(
         "job \"x\" {\n  priority = \"high\"\n  datacenters = \"dc1\"\n  all_at_once = [true]\n  group \"g\" {\n    shutdown_delay = \"soon\"\n    count = 1.5\n  }\n}\n",
         r#"
-test.hcl:2,15-19: Unsuitable value type; Unsuitable value: a number is required for priority, but this is the text "high"
+test.hcl:2,15-19: Unsuitable value type; Unsuitable value: a number is required for priority, but this is the string "high"
   2 |   priority = "high"
     |               ^^^^
 test.hcl:3,18-21: Unsuitable value type; Unsuitable value: list of string required, but have string
@@ -63,7 +63,7 @@ test.hcl:3,18-21: Unsuitable value type; Unsuitable value: list of string requir
 test.hcl:4,17-23: Unsuitable value type; Unsuitable value: a bool (true or false) is required for all_at_once, but this is a tuple
   4 |   all_at_once = [true]
     |                 ^^^^^^
-test.hcl:6,23-27: Unsuitable value type; Unsuitable value: a duration such as "30s" or "1h10m" is required for shutdown_delay, but this is the text "soon"
+test.hcl:6,23-27: Unsuitable value type; Unsuitable value: a duration such as "30s" or "1h10m" is required for shutdown_delay, but this is the string "soon"
   6 |     shutdown_delay = "soon"
     |                       ^^^^
 test.hcl:7,13-16: Unsuitable value type; Unsuitable value: a whole number is required for count, but this is the number 1.5
@@ -97,13 +97,13 @@ test.hcl:3,14-15: Unclosed configuration block; There is no closing brace for th
 test.hcl:1,9-10: Unclosed configuration block; There is no closing brace for this block before the end of the file.
   1 | job "x" {
     |         ^
-  the missing brace is probably that of `group "g"` in line 2: the brace in line 7 is indented for a block further out
+  the missing brace is probably that of `group "g"` in line 2: the brace in line 7 is indented for an outer block
 "#,
     );
     check(
         "job \"x\" {\n  name = \"a\n}\n",
         r#"
-test.hcl:2,10-12: Invalid multi-line string; A quoted string ends in the line that it begins in. Write \n for a line break, or use a heredoc (<<EOT).
+test.hcl:2,10-12: Invalid multi-line string; A quoted string cannot span lines. Write \n for a line break, or use a heredoc (<<EOT).
   2 |   name = "a
     |          ^^
 "#,
@@ -111,7 +111,7 @@ test.hcl:2,10-12: Invalid multi-line string; A quoted string ends in the line th
     check(
         "job \"x\" {\n  meta {\n    a = <<EOT\n  x\n}\n",
         r#"
-test.hcl:3,9-14: Unterminated template string; This heredoc has no end: a line with nothing but EOT must follow.
+test.hcl:3,9-14: Unterminated template string; This heredoc is not terminated: it needs a line that contains only EOT.
   3 |     a = <<EOT
     |         ^^^^^
 "#,
@@ -127,7 +127,7 @@ test.hcl:3,1-2: Unexpected closing bracket; The [ of line 2 must be closed by ] 
     check(
         "job \"x\" {\n}\n}\n",
         r#"
-test.hcl:3,1-2: Unexpected closing bracket; This } closes nothing: there is no open bracket before it.
+test.hcl:3,1-2: Unexpected closing bracket; This } has no matching opening bracket.
   3 | }
     | ^
 "#,
@@ -135,7 +135,7 @@ test.hcl:3,1-2: Unexpected closing bracket; This } closes nothing: there is no o
     check(
         "job \"x\" {\n  name = \"a\\d\"\n}\n",
         r#"
-test.hcl:2,12-14: Invalid escape sequence; The backslash begins an escape; known are \n, \r, \t, \", \\, \uNNNN and \UNNNNNNNN. Write \\ for a backslash.
+test.hcl:2,12-14: Invalid escape sequence; The valid escape sequences are \n, \r, \t, \", \\, \uNNNN and \UNNNNNNNN. Write \\ for a backslash.
   2 |   name = "a\d"
     |            ^^
 "#,
@@ -143,7 +143,7 @@ test.hcl:2,12-14: Invalid escape sequence; The backslash begins an escape; known
     check(
         "job \"x\" {\n  name = 'a'\n}\n",
         r#"
-test.hcl:2,10-11: Invalid character; Strings stand in double quotes ("), not in single ones.
+test.hcl:2,10-11: Invalid character; Strings need double quotes ("), not single quotes.
   2 |   name = 'a'
     |          ^
 "#,
@@ -201,7 +201,7 @@ test.hcl:1,5-6: Missing name for job; All job blocks must have 1 labels (name).
 }
 
 #[test]
-fn what_is_required_is_asked_for() {
+fn missing_required_arguments_are_reported() {
     check(
         "job \"x\" {\n  task \"t\" {\n    lifecycle {\n      sidecar = true\n    }\n    action \"a\" {}\n  }\n}\n",
         r#"
@@ -226,7 +226,7 @@ fn columns_count_characters_and_long_lines_are_cut() {
 }
 
 #[test]
-fn errors_inside_of_locals_are_told_once() {
+fn errors_in_locals_are_reported_once() {
     check(
         "locals {\n  a = [1][5]\n}\njob \"x\" {\n  name = local.a\n  region = local.a\n}\n",
         r#"
@@ -253,7 +253,7 @@ fn place(text: &str, group: &str, task: &str, path: &[&str]) -> Option<(usize, u
 }
 
 #[test]
-fn what_is_found_wrong_later_is_told_at_its_place() {
+fn task_errors_are_mapped_to_their_position() {
     let text = "job \"x\" {\n  group \"a\" {\n    task \"t\" {\n      driver = \"dokcer\"\n    }\n  }\n  group \"b\" {\n    task \"t\" {\n      config {\n        comand = 1\n        auth {\n          user = 1\n        }\n        mount {}\n        mount {}\n      }\n    }\n  }\n  task \"lone\" {}\n}\n";
     for (group, task, path, expected) in [
         ("a", "t", &["driver"][..], Some((4, 7))),
@@ -275,7 +275,7 @@ fn what_is_found_wrong_later_is_told_at_its_place() {
 }
 
 #[test]
-fn places_are_found_in_every_language_and_in_dynamic_blocks() {
+fn positions_are_found_in_every_dialect_and_in_dynamic_blocks() {
     let path = &["config", "comand"];
     let json = r#"{"job": {"x": {"group": {"g": {"task": {"t": {"config": {"comand": 1}}}}}}}}"#;
     assert_eq!(place(json, "g", "t", path), Some((1, json.find("\"comand\"").unwrap() + 1)));

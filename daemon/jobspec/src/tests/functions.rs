@@ -56,7 +56,7 @@ fn functions_on_numbers() {
 }
 
 #[test]
-fn functions_on_texts() {
+fn functions_on_strings() {
     check(&[
         ("chomp(\"a\\r\\n\\n\")", "\"a\""),
         ("indent(2, \"a\\nb\\nc\")", "\"a\\n  b\\n  c\""),
@@ -110,7 +110,7 @@ fn formats_follow_go() {
         ("format(\"%s\")", "not enough arguments"),
         ("format(\"%d\", \"x\")", "a number is required"),
         ("format(\"%s\", 1, 2)", "too many arguments"),
-        ("format(\"%y\", 1)", "is no format verb"),
+        ("format(\"%y\", 1)", "is not a format verb"),
         ("format(\"%\")", "unterminated"),
         ("format(\"%999999999d\", 1)", "at most"),
         ("formatlist(\"%s%s\", [1], [1, 2])", "elements, but argument"),
@@ -162,7 +162,7 @@ fn functions_on_collections() {
         ("range(0, 1, 0)", "must not be zero"),
         ("range(2000)", "1024"),
         ("slice([1], 0, 2)", "end index"),
-        ("zipmap([\"a\"], [])", "do not go with"),
+        ("zipmap([\"a\"], [])", "differs from the number of values"),
         ("keys([1])", "a map is required"),
     ]);
 }
@@ -219,7 +219,7 @@ fn hashes_and_ids() {
     assert_eq!(value("uuidv4()"), value("uuidv4()"), "the same seed makes the same ids");
     refused(&[
         ("uuidv5(\"nope\", \"x\")", "namespace"),
-        ("bcrypt(\"a\", 31)", "makes more than"),
+        ("bcrypt(\"a\", 31)", "computes more than"),
         ("bcrypt(\"a\", 99)", "between 4 and 31"),
         ("rsadecrypt(\"AAAA\", \"no key\")", "failed to parse key"),
     ]);
@@ -280,13 +280,13 @@ fn functions_on_dates_and_networks() {
         ("cidrhost(\"nope\", 4)", "invalid CIDR"),
         ("cidrnetmask(\"::/64\")", "IPv6"),
         ("cidrsubnet(\"10.0.0.0/30\", 3, 0)", "cannot extend"),
-        ("cidrsubnet(\"10.0.0.0/8\", 2, 4)", "give no network"),
-        ("cidrsubnets(\"10.0.0.0/30\", 1, 1, 1)", "no room left"),
+        ("cidrsubnet(\"10.0.0.0/8\", 2, 4)", "has no subnet"),
+        ("cidrsubnets(\"10.0.0.0/30\", 1, 1, 1)", "not enough address space"),
     ]);
 }
 
 #[test]
-fn try_can_and_convert_look_before_they_evaluate() {
+fn try_can_and_convert_evaluate_lazily() {
     check(&[
         ("try([1][5], \"x\")", "\"x\""),
         ("try(jsondecode(\"{\"), [1][9], 3)", "3"),
@@ -306,7 +306,7 @@ fn try_can_and_convert_look_before_they_evaluate() {
         ("convert(\"x\", number)", "a number required"),
         ("convert({}, object({a = string}))", "attribute \"a\" is required"),
         ("convert([{p = \"x\"}], list(object({p = number})))", "[0].p"),
-        ("convert(1, strin)", "is no type"),
+        ("convert(1, strin)", "is not a type"),
         ("nope(1)", "There is no function named \"nope\""),
         ("uper(\"a\")", "Did you mean \"upper\"?"),
         ("upper()", "expects 1 argument(s). Missing value for \"str\""),
@@ -330,9 +330,9 @@ impl Files for OneFile {
     fn exists(&self, path: &str) -> Result<bool, FileError> {
         self.read(path).map(|_| true)
     }
-    fn list(&self, folder: &str) -> Result<Vec<String>, FileError> {
+    fn list(&self, dir: &str) -> Result<Vec<String>, FileError> {
         let all = ["._b.txt", "b.txt", "c.md", "sub/d.txt", "sub/deep/e.txt"];
-        if folder == "a" { Ok(all.map(str::to_owned).to_vec()) } else { Err(FileError::NotFound) }
+        if dir == "a" { Ok(all.map(str::to_owned).to_vec()) } else { Err(FileError::NotFound) }
     }
     fn home(&self) -> Option<String> {
         Some("/home/me".to_owned())
@@ -343,7 +343,7 @@ impl Files for OneFile {
 }
 
 #[test]
-fn functions_on_files_use_what_the_caller_lends() {
+fn file_functions_use_the_callers_file_system() {
     for (expression, expected) in [
         ("file(\"a/b.txt\")", "\"content\""),
         ("file(\"~/b.txt\")", "\"content\""),

@@ -196,7 +196,7 @@ fn variables_are_converted_to_their_types() {
 }
 
 #[test]
-fn what_is_given_for_a_variable_is_of_its_defaults_type() {
+fn a_variable_without_a_type_takes_that_of_its_default() {
     let text = r#"
         variable "n" { default = 1 }
         variable "on" { default = false }
@@ -225,7 +225,7 @@ fn what_is_given_for_a_variable_is_of_its_defaults_type() {
 }
 
 #[test]
-fn what_is_wrong_with_variables_is_said() {
+fn variable_errors_are_reported() {
     let check = |text: &str, variables: Variables, reason: &str| {
         let error = with(text, variables, true).expect_err(text);
         assert!(error.contains(reason), "{error}");
@@ -372,7 +372,7 @@ fn free_blocks_become_lists_of_objects() {
 }
 
 #[test]
-fn places_name_each_block() {
+fn every_block_has_a_position() {
     let text = "job \"j\" {\n  group \"a\" {\n    task \"t\" {\n      template {\n        data = \"x\"\n      }\n    }\n  }\n  task \"lone\" {\n    driver = \"x\"\n  }\n}\n";
     let places = job(text).unwrap().places;
     assert_eq!(places[""], (1, 1));
@@ -502,7 +502,7 @@ fn values_and_variable_files_can_stand_alone() {
     assert_eq!(file("{\"a\": {\"b\": \"x\"}}").unwrap()["a"], json!({ "b": "x" }));
     assert_eq!(
         file("a {\n}\n").unwrap_err(),
-        "v:1,1-2: Unexpected \"a\" block; Blocks are not allowed here: a file of variables has lines of the form name = value."
+        "v:1,1-2: Unexpected \"a\" block; Blocks are not allowed here: a variable file has lines of the form name = value."
     );
 }
 

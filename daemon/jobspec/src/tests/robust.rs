@@ -13,7 +13,7 @@ fn in_job(expression: &str) -> String {
 }
 
 #[test]
-fn towers_are_refused_before_they_fall() {
+fn deep_nesting_is_rejected_before_the_stack_overflows() {
     let high = 50_000;
     let towers = [
         in_job(&format!("{}1{}", "(".repeat(high), ")".repeat(high))),
@@ -55,7 +55,7 @@ fn towers_are_refused_before_they_fall() {
 }
 
 #[test]
-fn reasonable_depth_is_no_tower() {
+fn moderate_nesting_is_accepted() {
     let depth = 40;
     assert!(value(&format!("{}1{}", "[".repeat(depth), "]".repeat(depth))).is_ok());
     assert!(value(&format!("1{}", " + 1".repeat(100))).is_ok());
@@ -64,7 +64,7 @@ fn reasonable_depth_is_no_tower() {
 }
 
 #[test]
-fn small_files_cannot_name_enormous_values() {
+fn small_files_cannot_compute_enormous_values() {
     let doubling = |first: &str, next: &dyn Fn(usize) -> String| {
         let lines: String = (1..90).map(|n| format!("  a{n} = {}\n", next(n - 1))).collect();
         format!("locals {{\n  a0 = {first}\n{lines}}}\njob \"j\" {{\n  name = jsonencode(local.a89)\n}}\n")
@@ -115,11 +115,11 @@ fn small_files_cannot_name_enormous_values() {
 }
 
 #[test]
-fn what_is_taken_apart_is_paid_before_it_takes_room() {
+fn decoding_is_charged_before_it_allocates() {
     let long = |piece: &str| format!("join(\"\", [for a in range(1000) : \"{}\"])", piece.repeat(4_000));
     for expression in [format!("split(\",\", {})", long(",")), format!("jsondecode(\"[${{{}}}0]\")", long("0,"))] {
         let error = value(&expression).unwrap_err();
-        assert!(error.contains("makes more than"), "{error}");
+        assert!(error.contains("computes more than"), "{error}");
     }
 }
 
@@ -171,8 +171,8 @@ pub(super) fn small_rsa_key() -> (BigUint, BigUint, String) {
 
 /// Files to begin from: those of the corpus where it is at hand, and a few that use everything.
 fn seeds() -> Vec<String> {
-    fn walk(folder: &Path, out: &mut Vec<String>) {
-        for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
+    fn walk(dir: &Path, out: &mut Vec<String>) {
+        for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
             let path = entry.path();
             if path.is_dir() {
                 walk(&path, out);

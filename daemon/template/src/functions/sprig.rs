@@ -27,7 +27,9 @@ pub(super) const TABLES: [&[Function]; 8] = [
 ];
 
 fn random_bytes() -> CallResult<[u8; 16]> {
-    generate(&SystemRandom::new()).map(|random| random.expose()).map_err(|_| CallError::new("no random numbers"))
+    generate(&SystemRandom::new())
+        .map(|random| random.expose())
+        .map_err(|_| CallError::new("the random number generator failed"))
 }
 
 /// A random number below `end`, which is not 0.

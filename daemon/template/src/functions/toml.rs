@@ -61,7 +61,7 @@ fn inline(value: &Value) -> CallResult<String> {
         return Ok(format!("{{{}}}", pairs.collect::<CallResult<Vec<_>>>()?.join(", ")));
     }
     match value {
-        Value::Nil => fail!("TOML has no null for a list to hold"),
+        Value::Nil => fail!("TOML cannot represent null in a list"),
         Value::Bool(_) | Value::Int(_) => Ok(value.to_string()),
         Value::Float(number) => Ok(format!("{number:?}").to_lowercase()),
         Value::List(items) => Ok(format!("[{}]", items.iter().map(inline).collect::<CallResult<Vec<_>>>()?.join(", "))),

@@ -5,13 +5,13 @@ use crate::functions::collections::{Conflict, merge_all};
 use crate::functions::{Call, Function, between, builtin, exact, store, variadic};
 use crate::value::{MapKind, Value};
 
-macro_rules! with_twins {
+macro_rules! with_must_variants {
     ($($plain:expr,)* ; $($name:literal $twin:literal $min:literal $max:expr => $run:expr,)*) => {
         &[$($plain,)* $(between($name, $min, $max, $run), between($twin, $min, $max, $run),)*]
     };
 }
 
-pub(super) static FUNCTIONS: &[Function] = with_twins![
+pub(super) static FUNCTIONS: &[Function] = with_must_variants![
     variadic("sprig_list", 0, |c| Ok(Value::list(c.arguments))),
     variadic("sprig_tuple", 0, |c| Ok(Value::list(c.arguments))),
     variadic("sprig_concat", 0, concat),

@@ -5,16 +5,16 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use super::{Evaluator, Scope};
-use crate::diagnostic::{Outcome, Problem};
+use crate::diagnostic::{ParseResult, Problem};
 use crate::source::Span;
 use crate::tree::{Expression, For, Part, TemplateFor};
 use crate::value::{SIZE_LIMIT, Value};
 
 /// The names that one round of a loop brings into scope.
-type Round = Vec<(Arc<str>, Value)>;
+type Iteration = Vec<(Arc<str>, Value)>;
 
 impl Evaluator<'_> {
-    pub(super) fn for_expression(&self, form: &For, scope: &Scope<'_>) -> Outcome<Value> {
+    pub(super) fn for_expression(&self, form: &For, scope: &Scope<'_>) -> ParseResult<Value> {
         let mut list = Vec::new();
         let mut object: BTreeMap<Arc<str>, Value> = BTreeMap::new();
         let mut groups: BTreeMap<Arc<str>, Vec<Value>> = BTreeMap::new();
@@ -27,7 +27,8 @@ impl Evaluator<'_> {
                     Some(true) => {}
                     Some(false) => continue,
                     None => {
-                        let detail = format!("What follows if is true or false, but this is a {}.", holds.type_name());
+                        let detail =
+                            format!("The if condition must be true or false, but this is a {}.", holds.type_name());
                         return Err(Problem::new(condition.span, "Invalid 'for' condition", detail));
                     }
                 }
@@ -69,12 +70,12 @@ impl Evaluator<'_> {
         key: Option<&Arc<str>>,
         value: &Arc<str>,
         scope: &Scope<'_>,
-    ) -> Outcome<Vec<Round>> {
+    ) -> ParseResult<Vec<Iteration>> {
         let items = self.evaluate(collection, scope)?;
         let Some(pairs) = items.pairs() else {
             let detail = match &items {
-                Value::Null => "A list, set or map is required to go through, but this is null.".to_owned(),
-                other => format!("A list, set or map is required to go through, but this is a {}.", other.type_name()),
+                Value::Null => "A list, set or map is required for iteration, but this is null.".to_owned(),
+                other => format!("A list, set or map is required for iteration, but this is a {}.", other.type_name()),
             };
             return Err(Problem::new(collection.span, "Iteration over non-iterable value", detail));
         };
@@ -87,7 +88,7 @@ impl Evaluator<'_> {
         Ok(rounds.collect())
     }
 
-    pub(super) fn template(&self, parts: &[Part], scope: &Scope<'_>, span: Span, out: &mut String) -> Outcome<()> {
+    pub(super) fn template(&self, parts: &[Part], scope: &Scope<'_>, span: Span, out: &mut String) -> ParseResult<()> {
         for part in parts {
             match part {
                 Part::Text(text) => self.append(text, span, out)?,
@@ -123,9 +124,9 @@ impl Evaluator<'_> {
         Ok(())
     }
 
-    pub(super) fn append(&self, text: &str, span: Span, out: &mut String) -> Outcome<()> {
+    pub(super) fn append(&self, text: &str, span: Span, out: &mut String) -> ParseResult<()> {
         if (out.len() + text.len()) as u64 > SIZE_LIMIT {
-            let detail = format!("A text may have {} MiB.", SIZE_LIMIT >> 20);
+            let detail = format!("A string may have at most {} MiB.", SIZE_LIMIT >> 20);
             return Err(Problem::new(span, "Value too large", detail));
         }
         self.charge(span, 8 + text.len() as u64)?;
