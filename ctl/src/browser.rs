@@ -5,17 +5,17 @@ use std::time::Duration;
 
 use crate::input;
 
-/// A launcher that has not failed by then counts as the browser itself.
-const LAUNCH_TIME: Duration = Duration::from_secs(1);
+/// A launcher that is still running after this time is assumed to be the browser itself.
+const LAUNCH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Why no browser opened.
+/// An error from opening the browser.
 #[derive(Debug, thiserror::Error)]
 pub enum BrowserError {
     #[error("only http and https addresses are opened")]
     Scheme,
-    #[error("{program} cannot be started: {}; name a browser in the variable BROWSER", input::reason(.error))]
+    #[error("cannot start {program}: {}; set BROWSER to the command of a browser", input::reason(.error))]
     Start { program: String, error: std::io::Error },
-    #[error("{program} ended with {status}")]
+    #[error("{program} failed with {status}")]
     Failed { program: String, status: std::process::ExitStatus },
 }
 
@@ -34,7 +34,7 @@ pub async fn open(url: &str) -> Result<(), BrowserError> {
         Ok(child) => child,
         Err(error) => return Err(BrowserError::Start { program, error }),
     };
-    match tokio::time::timeout(LAUNCH_TIME, child.wait()).await {
+    match tokio::time::timeout(LAUNCH_TIMEOUT, child.wait()).await {
         Ok(Ok(status)) if !status.success() => Err(BrowserError::Failed { program, status }),
         _ => Ok(()),
     }

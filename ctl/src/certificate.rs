@@ -1,6 +1,6 @@
-//! Certificates of a cluster: a CA, and what it signs for servers, clients and the command line; read back for `info`.
+//! Creates and inspects certificates for the `tls` commands: a CA, and server, client and CLI certificates.
 //!
-//! ECDSA on P-256, as Nomad makes them. Asks no agent. Used by the commands below `tls`.
+//! Keys are ECDSA P-256, as in Nomad. No agent is contacted.
 
 use std::io::Write as _;
 use std::net::IpAddr;
@@ -17,40 +17,40 @@ use rcgen::{
 use x509_parser::prelude::{FromDer as _, GeneralName, ParsedExtension, Pem, X509Certificate, X509Name};
 
 /// A certificate and its private key, both PEM.
-pub struct Pair {
+pub struct CertificateAndKey {
     /// The certificate.
     pub certificate: String,
-    /// The key; secret.
+    /// The private key.
     pub key: String,
 }
 
-/// How a CA calls itself.
+/// The subject of a CA certificate.
 #[derive(Debug, Default)]
 pub struct Subject {
-    /// Its common name; "" is one with the serial number.
+    /// The common name. If empty, a name with the serial number is generated.
     pub common_name: String,
-    /// Other attributes by their types' short names, where they are set.
+    /// Further attributes, keyed by short name such as `O`.
     pub others: Vec<(&'static str, String)>,
 }
 
-/// What a certificate is for.
+/// The contents of a certificate to sign.
 #[derive(Debug)]
-pub struct Wanted {
-    /// Its common name.
+pub struct CertificateRequest {
+    /// The common name.
     pub name: String,
     /// DNS names.
     pub names: Vec<String>,
     /// IP addresses.
     pub addresses: Vec<IpAddr>,
-    /// Until when, in days from now.
+    /// The validity period in days from now.
     pub days: u32,
 }
 
-/// Hosts' clocks differ a little: a certificate is good from a moment before it was made.
-const BEFORE: std::time::Duration = std::time::Duration::from_secs(300);
-const DAY: u64 = 86_400;
+/// Certificates are backdated by this much to tolerate clock skew.
+const BACKDATE: std::time::Duration = std::time::Duration::from_secs(300);
+const SECONDS_PER_DAY: u64 = 86_400;
 
-/// The short names of a name's attributes and their object identifiers (X.520).
+/// The short names and object identifiers of distinguished name attributes (X.520).
 const ATTRIBUTES: &[(&str, &[u64])] = &[
     ("CN", &[2, 5, 4, 3]),
     ("SERIALNUMBER", &[2, 5, 4, 5]),
@@ -65,29 +65,31 @@ const ATTRIBUTES: &[(&str, &[u64])] = &[
 
 fn random_serial() -> anyhow::Result<u128> {
     let mut bytes = [0; 16];
-    getrandom::fill(&mut bytes).map_err(|error| anyhow!("no random bytes: {error}"))?;
-    // Positive, and never shorter than it looks.
+    getrandom::fill(&mut bytes).map_err(|error| anyhow!("cannot generate random bytes: {error}"))?;
+    // Clear the top bit, because DER would read the serial number as negative.
     Ok(u128::from_be_bytes(bytes) >> 1)
 }
 
-fn valid(params: &mut CertificateParams, days: u32) -> anyhow::Result<()> {
-    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).context("the clock is before 1970")?;
+fn set_validity(params: &mut CertificateParams, days: u32) -> anyhow::Result<()> {
+    let now = std::time::SystemTime::now()
+        .duration_since(std::time::UNIX_EPOCH)
+        .context("the system clock is set to before 1970")?;
     let epoch = date_time_ymd(1970, 1, 1);
-    params.not_before = epoch + now.saturating_sub(BEFORE);
-    let end = now + std::time::Duration::from_secs(u64::from(days) * DAY);
-    // The last day that a certificate can write.
+    params.not_before = epoch + now.saturating_sub(BACKDATE);
+    let end = now + std::time::Duration::from_secs(u64::from(days) * SECONDS_PER_DAY);
+    // X.509 cannot encode a time after the year 9999.
     if days == 0 || end.as_secs() > 253_402_300_799 {
-        bail!("-days must be a positive number, and the end before the year 10000");
+        bail!("-days must be a positive number, and the certificate must expire before the year 10000");
     }
     params.not_after = epoch + end;
     Ok(())
 }
 
-/// Makes a CA; `permitted`: the only DNS zones that it may sign for, all where it is empty.
-pub fn ca(subject: &Subject, days: u32, permitted: &[String]) -> anyhow::Result<Pair> {
+/// Creates a CA. A non-empty `permitted` restricts the DNS zones that it may sign for.
+pub fn ca(subject: &Subject, days: u32, permitted: &[String]) -> anyhow::Result<CertificateAndKey> {
     let serial = random_serial()?;
     let mut params = CertificateParams::default();
-    valid(&mut params, days)?;
+    set_validity(&mut params, days)?;
     params.serial_number = Some(SerialNumber::from_slice(&serial.to_be_bytes()));
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
@@ -108,10 +110,10 @@ pub fn ca(subject: &Subject, days: u32, permitted: &[String]) -> anyhow::Result<
     }
     let key = KeyPair::generate()?;
     let certificate = params.self_signed(&key)?.pem();
-    Ok(Pair { certificate, key: key.serialize_pem() })
+    Ok(CertificateAndKey { certificate, key: key.serialize_pem() })
 }
 
-/// The octets of a DER value's header: its tag and length.
+/// Encodes the tag and length of a DER value.
 fn der_header(tag: u8, length: usize) -> Vec<u8> {
     match u8::try_from(length) {
         Ok(short) if short < 0x80 => vec![tag, short],
@@ -123,24 +125,24 @@ fn der_header(tag: u8, length: usize) -> Vec<u8> {
     }
 }
 
-/// A key of P-256 as SEC 1 writes it ("EC PRIVATE KEY", what Nomad writes) in the envelope of PKCS 8 (RFC 5208).
-fn enveloped(sec1: &[u8]) -> Vec<u8> {
+/// Wraps a SEC 1 P-256 key ("EC PRIVATE KEY", as Nomad writes it) in PKCS 8 (RFC 5208).
+fn sec1_to_pkcs8(sec1: &[u8]) -> Vec<u8> {
     /// Version 0; the algorithm: an EC key (1.2.840.10045.2.1) on P-256 (1.2.840.10045.3.1.7).
-    const HEAD: &[u8] =
+    const PKCS8_PREFIX: &[u8] =
         &[2, 1, 0, 0x30, 0x13, 6, 7, 0x2a, 0x86, 0x48, 0xce, 0x3d, 2, 1, 6, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 3, 1, 7];
-    let inner = [HEAD, &der_header(4, sec1.len()), sec1].concat();
+    let inner = [PKCS8_PREFIX, &der_header(4, sec1.len()), sec1].concat();
     [der_header(0x30, inner.len()), inner].concat()
 }
 
 /// The first PEM block of a text.
-fn block(text: &str) -> anyhow::Result<Pem> {
+fn first_pem_block(text: &str) -> anyhow::Result<Pem> {
     let (pem, _) =
         Pem::read(std::io::Cursor::new(text.as_bytes())).map_err(|_| anyhow!("no PEM-encoded data found"))?;
     Ok(pem)
 }
 
 fn certificate_block(text: &str) -> anyhow::Result<Pem> {
-    let pem = block(text)?;
+    let pem = first_pem_block(text)?;
     if pem.label != "CERTIFICATE" {
         bail!("first PEM-block should be CERTIFICATE type");
     }
@@ -148,13 +150,13 @@ fn certificate_block(text: &str) -> anyhow::Result<Pem> {
 }
 
 /// Reads a private key: PKCS 8, or what Nomad and openssl write for EC keys.
-fn key_of(text: &str) -> anyhow::Result<KeyPair> {
+fn parse_key(text: &str) -> anyhow::Result<KeyPair> {
     // openssl writes the curve in a block of its own before an EC key.
     let pem = Pem::iter_from_buffer(text.as_bytes()).flatten().find(|pem| pem.label != "EC PARAMETERS");
     let pem = pem.context("no PEM-encoded data found")?;
     let der = match pem.label.as_str() {
         "PRIVATE KEY" => pem.contents,
-        "EC PRIVATE KEY" => enveloped(&pem.contents),
+        "EC PRIVATE KEY" => sec1_to_pkcs8(&pem.contents),
         other => bail!("unknown PEM block type for signing key: {other}"),
     };
     let text = base64::engine::general_purpose::STANDARD.encode(&der);
@@ -162,21 +164,21 @@ fn key_of(text: &str) -> anyhow::Result<KeyPair> {
         .context("the key of the CA cannot be used: it must be an unencrypted ECDSA, Ed25519 or RSA key")
 }
 
-/// Signs a certificate with a CA's.
-pub fn sign(ca: &str, ca_key: &str, wanted: &Wanted) -> anyhow::Result<Pair> {
+/// Creates a key pair and signs its certificate with the CA.
+pub fn sign(ca: &str, ca_key: &str, wanted: &CertificateRequest) -> anyhow::Result<CertificateAndKey> {
     let ca_block = certificate_block(ca)?;
     let (_, parent) =
         X509Certificate::from_der(&ca_block.contents).context("the certificate of the CA cannot be read")?;
     if !parent.is_ca() {
-        bail!("the certificate given by -ca is not that of a CA");
+        bail!("the certificate given by -ca is not a CA certificate");
     }
-    let ca_key = key_of(ca_key)?;
+    let ca_key = parse_key(ca_key)?;
     if parent.public_key().subject_public_key.data != ca_key.public_key_raw() {
-        bail!("the key given by -key is not that of the CA given by -ca");
+        bail!("the key given by -key does not match the CA given by -ca");
     }
     let issuer = Issuer::from_ca_cert_pem(ca, ca_key)?;
     let mut params = CertificateParams::default();
-    valid(&mut params, wanted.days)?;
+    set_validity(&mut params, wanted.days)?;
     params.serial_number = Some(SerialNumber::from_slice(&random_serial()?.to_be_bytes()));
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, wanted.name.as_str());
@@ -188,31 +190,29 @@ pub fn sign(ca: &str, ca_key: &str, wanted: &Wanted) -> anyhow::Result<Pair> {
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     params.use_authority_key_identifier_extension = true;
-    // Not a CA, and says so (RFC 5280, 4.2.1.9): basic constraints, critical, empty.
+    // An empty, critical basic constraints extension marks the certificate as not a CA (RFC 5280, 4.2.1.9).
     let mut constraints = CustomExtension::from_oid_content(&[2, 5, 29, 19], vec![0x30, 0]);
     constraints.set_criticality(true);
     params.custom_extensions.push(constraints);
     let key = KeyPair::generate()?;
     let certificate = params.signed_by(&key, &issuer)?;
-    let (_, child) = X509Certificate::from_der(certificate.der()).context("what was signed cannot be read")?;
+    let (_, child) = X509Certificate::from_der(certificate.der()).context("cannot parse the signed certificate")?;
     if child.issuer().as_raw() != parent.subject().as_raw() {
-        bail!(
-            "the name of the CA is written in a way that cannot be repeated: create the CA by nomadctl tls ca create"
-        );
+        bail!("the CA's subject uses an unsupported encoding; create the CA with 'nomadctl tls ca create'");
     }
-    child.verify_signature(Some(parent.public_key())).context("the signature of the CA does not fit")?;
-    Ok(Pair { certificate: certificate.pem(), key: key.serialize_pem() })
+    child.verify_signature(Some(parent.public_key())).context("the signature does not verify against the CA")?;
+    Ok(CertificateAndKey { certificate: certificate.pem(), key: key.serialize_pem() })
 }
 
-/// What is shown of a certificate.
+/// The fields that the `info` commands show.
 pub struct Info {
-    /// As a decimal number.
+    /// The serial number in decimal.
     pub serial: String,
     /// The issuer's common name.
     pub issuer: String,
     /// The subject, last attribute first: `CN=…,O=…`.
     pub subject: String,
-    /// `2027-11-21 03:03:40 +0000 UTC`.
+    /// The expiry time, formatted as `2027-11-21 03:03:40 +0000 UTC`.
     pub expires: String,
     /// DNS names.
     pub names: Vec<String>,
@@ -247,7 +247,7 @@ fn address(bytes: &[u8]) -> Option<IpAddr> {
     }
 }
 
-/// Reads a certificate.
+/// Parses a PEM certificate.
 pub fn info(text: &str) -> anyhow::Result<Info> {
     let pem = certificate_block(text)?;
     let (_, certificate) =
@@ -290,16 +290,16 @@ fn common_name(name: &X509Name<'_>) -> String {
     name.iter_common_name().last().and_then(|name| name.as_str().ok()).unwrap_or_default().to_owned()
 }
 
-/// Who may read a file.
+/// The read permission of a new file.
 #[derive(Clone, Copy, Debug)]
 pub enum Access {
-    /// Everyone.
+    /// Readable by everyone.
     All,
-    /// Its owner only.
+    /// Readable by the owner only.
     Owner,
 }
 
-/// Writes a file that is not there yet.
+/// Writes a new file. Fails if it exists.
 pub fn write(path: &Path, text: &str, access: Access) -> anyhow::Result<()> {
     let mode = match access {
         Access::All => 0o644,
@@ -316,7 +316,7 @@ pub fn write(path: &Path, text: &str, access: Access) -> anyhow::Result<()> {
         .with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// Reads a file; an error sounds like Go's.
+/// Reads a PEM file. Errors are worded as in Go.
 pub fn read(path: &str) -> Result<String, String> {
     const MAX_PEM_BYTES: usize = 8 << 20;
     crate::input::text(path, MAX_PEM_BYTES).map_err(|error| format!("open {path}: {error}"))
@@ -327,20 +327,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ca_whose_key_nomad_or_openssl_wrote_signs() {
+    fn a_ca_key_written_by_nomad_or_openssl_can_sign() {
         let made = ca(&Subject::default(), 10, &[]).unwrap();
-        let der = block(&made.key).unwrap().contents;
-        // The last 109 bytes of an envelope are the key as SEC 1 writes it.
+        let der = first_pem_block(&made.key).unwrap().contents;
+        // The last 109 bytes of the PKCS 8 structure are the SEC 1 key.
         let sec1 = &der[der.len() - 109..];
-        assert_eq!(enveloped(sec1)[..3], [0x30, 0x81, 0x87]);
+        assert_eq!(sec1_to_pkcs8(sec1)[..3], [0x30, 0x81, 0x87]);
         let text = base64::engine::general_purpose::STANDARD.encode(sec1);
         let parameters = "-----BEGIN EC PARAMETERS-----\nBggqhkjOPQMBBw==\n-----END EC PARAMETERS-----\n";
         let key = format!("{parameters}-----BEGIN EC PRIVATE KEY-----\n{text}\n-----END EC PRIVATE KEY-----\n");
-        let wanted = Wanted { name: "x".to_owned(), names: Vec::new(), addresses: Vec::new(), days: 1 };
+        let wanted = CertificateRequest { name: "x".to_owned(), names: Vec::new(), addresses: Vec::new(), days: 1 };
         assert!(sign(&made.certificate, &key, &wanted).is_ok());
         let other = ca(&Subject::default(), 10, &[]).unwrap();
         let error = sign(&other.certificate, &key, &wanted).err().unwrap();
-        assert!(error.to_string().contains("not that of the CA"), "{error}");
+        assert!(error.to_string().contains("does not match the CA"), "{error}");
         let child = sign(&made.certificate, &key, &wanted).unwrap();
         assert!(sign(&child.certificate, &child.key, &wanted).is_err(), "a certificate that is no CA signed");
     }
@@ -361,7 +361,7 @@ mod tests {
         let expected = "CN=Ours,O=A\\, B & Sons,STREET=101 Second Street,L=San Francisco,ST=CA,POSTALCODE=94105,C=US";
         assert_eq!(shown.subject, expected);
         assert_eq!(shown.permitted, ["nomad", "localhost"]);
-        let wanted = Wanted {
+        let wanted = CertificateRequest {
             name: "server.global.nomad".to_owned(),
             names: vec!["server.global.nomad".to_owned()],
             addresses: vec!["127.0.0.1".parse().unwrap(), "::1".parse().unwrap()],
@@ -372,10 +372,10 @@ mod tests {
     }
 
     #[test]
-    fn garbage_is_told() {
+    fn invalid_pem_is_reported() {
         for text in ["", "x", "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"] {
             assert!(info(text).is_err(), "{text}");
-            assert!(key_of(text).is_err(), "{text}");
+            assert!(parse_key(text).is_err(), "{text}");
         }
         assert!(ca(&Subject::default(), 0, &[]).is_err());
         assert!(ca(&Subject::default(), u32::MAX, &[]).is_err());

@@ -1,7 +1,6 @@
-//! From the command line to a command.
+//! Parses the command line and runs the command.
 //!
-//! Nomad's flags have one dash (`-check-index`); clap wants two: every word that begins with one dash and a letter and is longer than a
-//! short flag gets a second one.
+//! Nomad's long flags have one dash (`-check-index`) and clap expects two, so a second dash is added before parsing.
 
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
@@ -13,7 +12,7 @@ use crate::command::Command;
 use crate::context::{Context, Global};
 use crate::failure::program;
 
-/// nomadctl runs and looks at jobs, nodes and allocations of a nomadd or Nomad cluster.
+/// nomadctl manages the jobs, nodes and allocations of a nomadd or Nomad cluster.
 #[derive(Debug, Parser)]
 #[command(name = "nomadctl", version = VERSION, disable_help_subcommand = true, subcommand_required = true, args_override_self = true, max_term_width = 100)]
 pub struct Cli {
@@ -23,29 +22,29 @@ pub struct Cli {
     command: Command,
 }
 
-/// What `-version` prints after the program's name.
+/// The text that `-version` prints after the program name.
 pub const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (compatible with Nomad v2.0.5)");
 
-/// The whole command tree, for completions and man pages.
+/// Returns the command tree, for completions and man pages.
 pub fn tree() -> clap::Command {
     Cli::command()
 }
 
-/// Runs the program.
+/// Runs the command.
 pub fn run(arguments: Vec<String>) -> ExitCode {
-    // `nomad agent …` and `nomadctl agent …` are nomadd's.
+    // nomadd implements `agent` and `config`.
     if let [_, command, rest @ ..] = arguments.as_slice()
         && matches!(command.as_str(), "agent" | "config")
     {
         return crate::command::agent::exec(command, rest);
     }
-    let arguments = doubled(arguments);
+    let arguments = normalize_flags(arguments);
     let cli = match parse(arguments.clone()) {
         Ok(cli) => cli,
-        Err(error) => return refused(error, &arguments),
+        Err(error) => return report_usage_error(error, &arguments),
     };
-    let reactor = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-        Ok(reactor) => reactor,
+    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => runtime,
         Err(error) => {
             eprintln!("Error: {}", nomadd_text::error_chain(&error));
             return ExitCode::FAILURE;
@@ -53,14 +52,14 @@ pub fn run(arguments: Vec<String>) -> ExitCode {
     };
     let global = &cli.global;
     let red = !global.no_color && (global.force_color || std::io::stderr().is_terminal());
-    let ended =
-        Context::new(&cli.global, cli.command.needs()).and_then(|context| reactor.block_on(cli.command.run(context)));
-    if global.ui && ended.is_ok() && !crate::hint::has_page() {
+    let result =
+        Context::new(&cli.global, cli.command.needs()).and_then(|context| runtime.block_on(cli.command.run(context)));
+    if global.ui && result.is_ok() && !crate::hint::has_page() {
         eprintln!("-ui opened nothing: this output has no page in the web UI");
     }
     // A reader of standard input blocks its thread: do not wait for it.
-    reactor.shutdown_background();
-    match ended {
+    runtime.shutdown_background();
+    match result {
         Ok(code) => ExitCode::from(code),
         Err(failure) => {
             let (code, message) = (failure.code, failure.to_string());
@@ -73,7 +72,8 @@ pub fn run(arguments: Vec<String>) -> ExitCode {
     }
 }
 
-/// Reads the arguments. Go's switches take `=true` and `=false`; clap's do not, so these are resolved where clap refuses them.
+/// Parses the arguments. Go's boolean flags accept `=true` and `=false` and clap's do not, so such an argument is
+/// rewritten when clap rejects it.
 fn parse(mut arguments: Vec<String>) -> Result<Cli, clap::Error> {
     loop {
         let error = match Cli::try_parse_from(&arguments) {
@@ -98,13 +98,13 @@ fn parse(mut arguments: Vec<String>) -> Result<Cli, clap::Error> {
     }
 }
 
-/// Gives single-dash long flags their second dash; stops at `--`, and where the command of `alloc exec` begins.
-fn doubled(arguments: Vec<String>) -> Vec<String> {
-    let command = command_of_exec(&arguments).unwrap_or(usize::MAX);
+/// Adds a second dash to long flags, up to `--` or the start of a child command.
+fn normalize_flags(arguments: Vec<String>) -> Vec<String> {
+    let command = child_command_start(&arguments).unwrap_or(usize::MAX);
     let mut plain = false;
     let words = arguments.into_iter().enumerate().map(|(at, word)| {
         plain |= word == "--" || at >= command;
-        // As in Nomad, the only argument: elsewhere -v may be a command's own.
+        // As in Nomad, -v means -version only as the first argument. Subcommands may define their own -v.
         if at == 1 && word == "-v" {
             return "--version".to_owned();
         }
@@ -117,16 +117,17 @@ fn doubled(arguments: Vec<String>) -> Vec<String> {
     words.collect()
 }
 
-/// Whether a flag without its dash is more than one letter.
+/// Whether a flag name, given without its dash, is longer than one letter.
 fn is_long(flag: &str) -> bool {
     let name = flag.split('=').next().unwrap_or_default();
     name.len() > 1 && name.starts_with(|c: char| c.is_ascii_lowercase())
 }
 
-/// Where the words begin that are another program's: after the allocation of `alloc exec` and `exec`, and the path of `var lock`.
-fn command_of_exec(arguments: &[String]) -> Option<usize> {
-    /// Flags that take the next word.
-    const WITH_VALUE: &[&str] = &[
+/// Returns the index at which a child command starts: after the allocation of `alloc exec` and `exec`, or after the
+/// path of `var lock`.
+fn child_command_start(arguments: &[String]) -> Option<usize> {
+    /// Flags whose value is the next argument.
+    const FLAGS_WITH_VALUE: &[&str] = &[
         "address",
         "region",
         "namespace",
@@ -145,10 +146,10 @@ fn command_of_exec(arguments: &[String]) -> Option<usize> {
         "max-retry",
     ];
     let word = |at: usize| arguments.get(at).map(String::as_str);
-    // The first word from there on that is no flag: flags may stand before each of them.
+    // Finds the next argument that is not a flag. Flags may precede each subcommand.
     let after_flags = |mut at: usize| {
         while let Some(flag) = word(at)?.strip_prefix('-') {
-            at += if WITH_VALUE.contains(&flag.trim_start_matches('-')) { 2 } else { 1 };
+            at += if FLAGS_WITH_VALUE.contains(&flag.trim_start_matches('-')) { 2 } else { 1 };
         }
         Some(at)
     };
@@ -161,8 +162,9 @@ fn command_of_exec(arguments: &[String]) -> Option<usize> {
     Some(subject + 1)
 }
 
-/// Help and version go to standard output with 0; everything else is a wrong use with 1, an unknown command 127.
-fn refused(mut error: clap::Error, arguments: &[String]) -> ExitCode {
+/// Prints a parse result. Help and version exit with 0, an unknown top-level command with 127, and other usage errors
+/// with 1.
+fn report_usage_error(mut error: clap::Error, arguments: &[String]) -> ExitCode {
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
             print!("{error}");
@@ -180,9 +182,9 @@ fn refused(mut error: clap::Error, arguments: &[String]) -> ExitCode {
             let top = arguments.get(1).is_some_and(|word| tree().find_subcommand(word).is_none());
             if top
                 && let Some(ContextValue::String(group)) = error.get(ContextKind::InvalidSubcommand)
-                && let Some(what) = lacking(group)
+                && let Some(what) = unsupported_feature(group)
             {
-                eprintln!("{} {group} is not there yet: this build has no {what}", program());
+                eprintln!("{} {group} is not supported: nomadd has no {what}", program());
                 return ExitCode::FAILURE;
             }
             suggest(&mut error, arguments);
@@ -196,22 +198,23 @@ fn refused(mut error: clap::Error, arguments: &[String]) -> ExitCode {
     }
 }
 
-/// Names the command that was meant; clap's own measure finds some that have little in common, and misses letters that changed places.
+/// Replaces clap's suggestion for a misspelt command, because clap offers dissimilar names and misses transposed
+/// letters.
 fn suggest(error: &mut clap::Error, arguments: &[String]) {
-    let Some(ContextValue::String(wrong)) = error.get(ContextKind::InvalidSubcommand) else { return };
+    let Some(ContextValue::String(invalid)) = error.get(ContextKind::InvalidSubcommand) else { return };
     let tree = tree();
-    let within = arguments.iter().skip(1).take_while(|word| *word != wrong);
+    let within = arguments.iter().skip(1).take_while(|word| *word != invalid);
     let group = within.fold(&tree, |group, word| group.find_subcommand(word).unwrap_or(group));
     let known = group.get_subcommands().filter(|command| !command.is_hide_set()).map(clap::Command::get_name);
-    let meant = nomadd_text::nearest(wrong, known).map(str::to_owned);
+    let suggestion = nomadd_text::nearest(invalid, known).map(str::to_owned);
     error.remove(ContextKind::SuggestedSubcommand);
-    if let Some(meant) = meant {
-        error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(vec![meant]));
+    if let Some(suggestion) = suggestion {
+        error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(vec![suggestion]));
     }
 }
 
-/// What one of Nomad's groups of commands is about when this build does not have it; the API says the same of its paths.
-fn lacking(group: &str) -> Option<&'static str> {
+/// Names the feature behind a Nomad command group that is not implemented. The API reports the same for its routes.
+fn unsupported_feature(group: &str) -> Option<&'static str> {
     match group {
         "quota" => Some("quotas"),
         "recommendation" => Some("recommendations"),
@@ -227,12 +230,12 @@ mod tests {
     #[test]
     fn words_of_the_remote_command_stay_as_they_are() {
         let words = ["nomad", "alloc", "exec", "-i=false", "-task", "web", "8a4a5953", "ls", "-la", "-tail"];
-        let got = doubled(words.iter().map(|word| (*word).to_owned()).collect());
+        let got = normalize_flags(words.iter().map(|word| (*word).to_owned()).collect());
         assert_eq!(got[4], "--task");
         assert_eq!(got[7..], ["ls", "-la", "-tail"]);
         for before in [&["-namespace", "exec", "alloc"][..], &["-region=eu", "alloc", "-no-color"], &["-token", "x"]] {
             let words = [&["nomad"][..], before, &["exec", "8a4a5953", "ls", "-la"]].concat();
-            let got = doubled(words.iter().map(|word| (*word).to_owned()).collect());
+            let got = normalize_flags(words.iter().map(|word| (*word).to_owned()).collect());
             assert!(got[1].starts_with("--") && got.ends_with(&["ls".to_owned(), "-la".to_owned()]), "{got:?}");
         }
     }
@@ -240,14 +243,14 @@ mod tests {
     #[test]
     fn words_of_the_command_under_a_lock_stay_as_they_are() {
         let words = ["nomad", "var", "lock", "-ttl", "20s", "-shell=false", "app/lock", "find", "-name", "-verbose"];
-        let got = doubled(words.map(str::to_owned).to_vec());
+        let got = normalize_flags(words.map(str::to_owned).to_vec());
         assert_eq!(got[3..], ["--ttl", "20s", "--shell=false", "app/lock", "find", "-name", "-verbose"]);
         assert!(format!("{:?}", parse(got).unwrap()).contains(r#"["app/lock", "find", "-name", "-verbose"]"#));
     }
 
     #[test]
-    fn a_misspelt_command_is_shown_the_one_that_was_meant() {
-        for (words, meant) in [
+    fn a_misspelt_command_gets_a_suggestion() {
+        for (words, suggestion) in [
             (["nomadctl", "jbo", "status"], Some("'job'")),
             (["nomadctl", "job", "statsu"], Some("'status'")),
             (["nomadctl", "keygen", "x"], None),
@@ -256,14 +259,14 @@ mod tests {
             let mut error = parse(words.clone()).unwrap_err();
             suggest(&mut error, &words);
             let text = error.to_string();
-            assert_eq!(text.contains("similar"), meant.is_some(), "{text}");
-            assert!(text.contains(meant.unwrap_or_default()), "{text}");
+            assert_eq!(text.contains("similar"), suggestion.is_some(), "{text}");
+            assert!(text.contains(suggestion.unwrap_or_default()), "{text}");
         }
     }
 
     #[test]
     fn a_lone_v_asks_for_the_version() {
-        let got = |words: &[&str]| doubled(words.iter().map(|word| (*word).to_owned()).collect());
+        let got = |words: &[&str]| normalize_flags(words.iter().map(|word| (*word).to_owned()).collect());
         assert_eq!(got(&["nomadctl", "-v"])[1], "--version");
         assert_eq!(got(&["nomadctl", "node", "-v"])[2], "-v");
     }
@@ -295,7 +298,7 @@ mod tests {
             "--",
             "-verbose",
         ];
-        let got = doubled(words.iter().map(|word| (*word).to_owned()).collect());
+        let got = normalize_flags(words.iter().map(|word| (*word).to_owned()).collect());
         let expected = [
             "nomadctl",
             "job",

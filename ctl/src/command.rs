@@ -1,10 +1,12 @@
-//! The tree of commands. A group is an enum in its own file, a command a file of its own below its group.
+//! The command tree. Each command group is an enum in its own file, and each command has a file in the group's
+//! directory.
 //!
-//! Every command has `Args` (what clap reads) and `run` (what it does); groups only pass on.
+//! A command consists of `Args`, which clap parses, and `run`. Groups only dispatch.
 
 pub mod acl;
 pub mod agent;
 pub mod agent_info;
+pub mod aliases;
 pub mod alloc;
 pub mod arguments;
 pub mod check;
@@ -24,7 +26,6 @@ pub mod members;
 pub mod monitor;
 pub mod namespace;
 pub mod node;
-pub mod old;
 pub mod operator;
 pub mod page;
 pub mod plugin;
@@ -43,33 +44,33 @@ pub mod volume;
 use clap::Subcommand;
 
 use crate::context::{Context, Needs};
-use crate::failure::Outcome;
+use crate::failure::CommandResult;
 
-/// A command or group at the top.
+/// The top-level commands and command groups.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Run, change, look at and stop jobs
+    /// Run, update, inspect and stop jobs
     #[command(subcommand)]
     Job(job::Job),
     /// Manage ACL policies, roles, tokens, auth methods and binding rules
     #[command(subcommand)]
     Acl(acl::Acl),
-    /// Show what the agent counts and knows of itself
+    /// Show statistics about the agent
     AgentInfo(agent_info::Args),
-    /// Look at allocations and into them
+    /// Interact with allocations
     #[command(subcommand)]
     Alloc(alloc::Alloc),
-    /// Say with the exit code whether the agent is well, for monitoring programs
+    /// Check the agent's health, with exit codes for monitoring systems
     Check(check::Args),
-    /// Look at deployments and change them
+    /// Inspect and control deployments
     #[command(subcommand)]
     Deployment(deployment::Deployment),
-    /// Check whether this host can run an agent and tasks, and say how to repair what is missing
+    /// Check whether this host can run an agent and tasks, and suggest fixes
     Doctor(doctor::Args),
-    /// Look at evaluations
+    /// Inspect and delete evaluations
     #[command(subcommand)]
     Eval(eval::Eval),
-    /// Follow what happens in the cluster
+    /// Stream cluster events
     #[command(subcommand)]
     Event(event::Event),
     /// Rewrite job and configuration files in the canonical format
@@ -79,40 +80,40 @@ pub enum Command {
     Kv(kv::Kv),
     /// Exchange an OIDC sign-in or a JWT for an ACL token
     Login(login::Args),
-    /// List all servers and clients as gossip sees them, also without a leader
+    /// List all servers and clients known to gossip; works without a leader
     Members(members::Args),
-    /// Show the agent's log as it is written
+    /// Stream the log of an agent
     Monitor(monitor::Args),
-    /// Look at namespaces and change them
+    /// Manage namespaces
     #[command(subcommand)]
     Namespace(namespace::Namespace),
-    /// Look at nodes and change them
+    /// Interact with nodes
     #[command(subcommand)]
     Node(node::Node),
-    /// Run the cluster: raft, scheduler, snapshots, keys, any API call
+    /// Operate the cluster: Raft, scheduler, snapshots, keys and raw API requests
     #[command(subcommand)]
     Operator(operator::Operator),
     /// Show CSI plugins
     #[command(subcommand)]
     Plugin(plugin::Plugin),
-    /// Look at what jobs allow autoscalers
+    /// Inspect scaling policies
     #[command(subcommand)]
     Scaling(scaling::Scaling),
-    /// Look at servers and change them
+    /// Interact with servers
     #[command(subcommand)]
     Server(server::Server),
     /// Show registered services and their health
     #[command(subcommand)]
     Service(service::Service),
-    /// Show all jobs, or whatever an id means
+    /// List all jobs, or show the status of the object with an ID or prefix
     Status(status::Args),
-    /// Collect garbage and count anew
+    /// Run garbage collection and reconcile job summaries
     #[command(subcommand)]
     System(system::System),
-    /// Try templates against the cluster
+    /// Render templates with the cluster's data
     #[command(subcommand)]
     Template(template::Template),
-    /// Make and look at certificates for the cluster
+    /// Create and inspect TLS certificates for the cluster
     #[command(subcommand)]
     Tls(tls::Tls),
     /// Open the web UI
@@ -120,7 +121,7 @@ pub enum Command {
     /// Store, read and lock encrypted variables
     #[command(subcommand)]
     Var(var::Var),
-    /// Print the versions of this program and of Nomad's interface
+    /// Print the version of nomadctl and the Nomad version it is compatible with
     Version(version::Args),
     /// Manage CSI volumes and dynamic host volumes
     #[command(subcommand)]
@@ -128,27 +129,27 @@ pub enum Command {
     /// Write shell completions to standard output
     #[command(hide = true)]
     Completions(completions::Args),
-    /// Write man pages into a folder
+    /// Write man pages into a directory
     #[command(hide = true)]
     Man(man::Args),
     #[command(flatten)]
-    Old(job::Old),
+    Alias(job::Alias),
     #[command(flatten)]
-    Others(old::Old),
+    OtherAlias(aliases::Alias),
 }
 
 impl Command {
-    /// Whether it asks an agent.
+    /// Returns whether the command contacts an agent.
     pub fn needs(&self) -> Needs {
         match self {
             Self::Doctor(_) | Self::Fmt(_) | Self::Tls(_) | Self::Version(_) | Self::Completions(_) | Self::Man(_) => {
-                Needs::Nobody
+                Needs::Nothing
             }
             _ => Needs::Agent,
         }
     }
-    /// Does it.
-    pub async fn run(self, context: Context) -> Outcome {
+    /// Runs the selected subcommand.
+    pub async fn run(self, context: Context) -> CommandResult {
         match self {
             Self::Job(command) => command.run(context).await,
             Self::AgentInfo(args) => agent_info::run(args, context).await,
@@ -181,8 +182,8 @@ impl Command {
             Self::Version(args) => version::run(args, context).await,
             Self::Completions(args) => completions::run(args),
             Self::Man(args) => man::run(args),
-            Self::Old(command) => command.run(context).await,
-            Self::Others(command) => command.run(context).await,
+            Self::Alias(command) => command.run(context).await,
+            Self::OtherAlias(command) => command.run(context).await,
         }
     }
 }

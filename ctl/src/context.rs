@@ -1,4 +1,4 @@
-//! What every command needs: the agent, the terminal, the environment.
+//! The global flags, and the context that every command receives: API client, terminal and environment.
 
 use std::io::IsTerminal as _;
 use std::path::PathBuf;
@@ -8,19 +8,19 @@ use nomadd_api::{Address, BasicAuth, Client, Tls, TlsSettings, Verification};
 
 use crate::failure::Failure;
 
-/// The flags of every command that asks an agent.
+/// The global flags.
 #[derive(Args, Clone, Debug, Default)]
 pub struct Global {
     /// Address of the agent [default: http://127.0.0.1:4646]
     #[arg(long, env = "NOMAD_ADDR", hide_env = true, global = true, value_name = "ADDR", help_heading = "General")]
     pub address: Option<String>,
-    /// Region to ask
+    /// Region to query
     #[arg(long, env = "NOMAD_REGION", hide_env = true, global = true, value_name = "REGION", help_heading = "General")]
     pub region: Option<String>,
-    /// Namespace to ask
+    /// Namespace to query
     #[arg(long, global = true, value_name = "NAMESPACE", help_heading = "General")]
     pub namespace: Option<String>,
-    /// Token of the request
+    /// Secret ID of an ACL token
     #[arg(
         long,
         env = "NOMAD_TOKEN",
@@ -31,11 +31,11 @@ pub struct Global {
         help_heading = "General"
     )]
     pub token: Option<String>,
-    /// PEM file of the CA of an https:// agent's certificate [default: what the system trusts]
+    /// PEM file of the CA that signed the agent's certificate [default: the system's CAs]
     #[arg(long, env = "NOMAD_CACERT", hide_env = true, global = true, value_name = "FILE", help_heading = "General")]
     pub ca_cert: Option<String>,
-    /// Folder of PEM files of such CAs; -ca-cert comes first
-    #[arg(long, env = "NOMAD_CAPATH", hide_env = true, global = true, value_name = "FOLDER", help_heading = "General")]
+    /// Directory of PEM CA files; -ca-cert takes precedence
+    #[arg(long, env = "NOMAD_CAPATH", hide_env = true, global = true, value_name = "DIR", help_heading = "General")]
     pub ca_path: Option<String>,
     /// PEM file of the certificate to present to the agent; needs -client-key
     #[arg(
@@ -47,7 +47,7 @@ pub struct Global {
         help_heading = "General"
     )]
     pub client_cert: Option<String>,
-    /// PEM file of its key
+    /// PEM file of the client certificate's private key
     #[arg(
         long,
         env = "NOMAD_CLIENT_KEY",
@@ -67,13 +67,13 @@ pub struct Global {
         help_heading = "General"
     )]
     pub tls_server_name: Option<String>,
-    /// Do not check the agent's certificate: whoever answers may listen in
+    /// Do not verify the agent's certificate (insecure)
     #[arg(long, env = "NOMAD_SKIP_VERIFY", hide_env = true, global = true, help_heading = "General", value_parser = clap::builder::FalseyValueParser::new())]
     pub tls_skip_verify: bool,
-    /// Never colour
+    /// Disable coloured output
     #[arg(long, env = "NOMAD_CLI_NO_COLOR", hide_env = true, global = true, help_heading = "General", value_parser = clap::builder::FalseyValueParser::new())]
     pub no_color: bool,
-    /// Colour even when the output is no terminal
+    /// Colour the output even if it is not a terminal
     #[arg(long, env = "NOMAD_CLI_FORCE_COLOR", hide_env = true, global = true, help_heading = "General", value_parser = clap::builder::FalseyValueParser::new())]
     pub force_color: bool,
     /// Also open the command's page of the web UI in the browser
@@ -81,10 +81,10 @@ pub struct Global {
     pub ui: bool,
 }
 
-/// What a command works with.
+/// The environment in which a command runs.
 #[derive(Clone, Debug)]
 pub struct Context {
-    /// The agent.
+    /// The API client.
     pub client: Client,
     /// The settings of TLS.
     pub tls: TlsSettings,
@@ -98,20 +98,20 @@ pub struct Context {
     pub namespace_flag: Option<String>,
 }
 
-/// Whether a command asks an agent: only then wrong settings of how to reach one are a failure.
+/// Whether a command contacts an agent. Invalid connection settings are an error only if it does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Needs {
-    /// It does.
+    /// The command contacts an agent.
     Agent,
-    /// It works on files, or on nothing.
-    Nobody,
+    /// The command works locally.
+    Nothing,
 }
 
-/// Where an agent is asked unless something else is said.
-const HERE: &str = "http://127.0.0.1:4646";
+/// The agent address if neither `-address` nor `NOMAD_ADDR` is set.
+const DEFAULT_ADDRESS: &str = "http://127.0.0.1:4646";
 
 impl Global {
-    /// What the flags say; an empty value is none.
+    /// Collects the TLS flags. Empty values count as unset.
     fn tls(&self) -> TlsSettings {
         let file = |file: &Option<String>| file.as_ref().filter(|file| !file.is_empty()).map(PathBuf::from);
         TlsSettings {
@@ -123,13 +123,13 @@ impl Global {
             verification: if self.tls_skip_verify { Verification::Skipped } else { Verification::Full },
         }
     }
-    /// A client of the agent.
+    /// Creates the API client.
     fn client(&self) -> Result<Client, Failure> {
-        client(self.address.as_deref().filter(|text| !text.is_empty()).unwrap_or(HERE), &self.tls())
+        client(self.address.as_deref().filter(|text| !text.is_empty()).unwrap_or(DEFAULT_ADDRESS), &self.tls())
     }
 }
 
-/// A client of the agent at an address. The user that a proxy asks for stands there or in the environment.
+/// Creates a client for an address. Basic auth credentials come from the address or from `NOMAD_HTTP_AUTH`.
 fn client(address: &str, settings: &TlsSettings) -> Result<Client, Failure> {
     let failed = |error: &dyn std::fmt::Display| Failure::new(format!("Error initializing client: {error}"));
     let (address, user) = Address::with_user(address).map_err(|error| failed(&error))?;
@@ -148,7 +148,7 @@ impl Context {
         let mut client = match (global.client(), needs) {
             (Ok(client), _) => client,
             (Err(failure), Needs::Agent) => return Err(failure),
-            (Err(_), Needs::Nobody) => Global::default().client()?,
+            (Err(_), Needs::Nothing) => Global::default().client()?,
         };
         let terminal = std::io::stdout().is_terminal();
         let wanted = global.force_color || (terminal && std::env::var_os("NO_COLOR").is_none());
@@ -157,9 +157,7 @@ impl Context {
             global.namespace.clone().or_else(|| std::env::var("NOMAD_NAMESPACE").ok()).unwrap_or_default();
         client.token = global.token.as_deref().unwrap_or_default().trim().to_owned();
         if needs == Needs::Agent && !client.token.bytes().all(|byte| byte.is_ascii_graphic()) {
-            return Err(Failure::new(
-                "The token in -token or NOMAD_TOKEN has blanks or other characters that no token has",
-            ));
+            return Err(Failure::new("The token in -token or NOMAD_TOKEN contains spaces or other invalid characters"));
         }
         Ok(Self {
             client,
@@ -170,7 +168,7 @@ impl Context {
             namespace_flag: global.namespace.clone(),
         })
     }
-    /// The same with an agent at another address, which the command itself names.
+    /// Returns the context with another agent address.
     pub fn at(mut self, address: &str) -> Result<Self, Failure> {
         let Client { address, tls, basic, .. } = client(address, &self.tls)?;
         self.client = Client { address, tls, basic, ..self.client };
@@ -180,11 +178,11 @@ impl Context {
     pub fn namespace(&self) -> &str {
         if self.client.namespace.is_empty() { "default" } else { &self.client.namespace }
     }
-    /// Bold on a terminal.
+    /// Makes text bold if colour is enabled.
     pub fn bold(&self, text: &str) -> String {
         self.paint("1", text)
     }
-    /// An ANSI style on a terminal, such as `1;91`.
+    /// Applies an ANSI style such as `1;91` if colour is enabled.
     pub fn paint(&self, style: &str, text: &str) -> String {
         if self.color && !text.is_empty() { format!("\u{1b}[{style}m{text}\u{1b}[0m") } else { text.to_owned() }
     }

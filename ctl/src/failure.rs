@@ -1,21 +1,21 @@
-//! How a command ends: its exit code, and what it says when it failed.
+//! Exit codes and error messages of commands.
 
 use nomadd_api::ApiError;
 
-/// A failed command. Printed to standard error as it is.
+/// A failed command. Its message is printed to standard error.
 #[derive(Debug)]
 pub struct Failure {
-    /// The exit code; Nomad's 1 unless something else is known.
+    /// The exit code, which is 1 unless a command defines another.
     pub code: u8,
-    /// What is printed.
+    /// The message. If it is empty, nothing is printed.
     pub message: String,
 }
 
-/// What a command returns: its exit code.
-pub type Outcome = Result<u8, Failure>;
+/// The exit code of a command, or its failure.
+pub type CommandResult = Result<u8, Failure>;
 
-/// The exit code that shells give to a program whose reader has gone.
-const READER_GONE: u8 = 141;
+/// The exit code that shells report for SIGPIPE.
+const EXIT_BROKEN_PIPE: u8 = 141;
 
 /// The text with which servers reject a request while there is no leader.
 const NO_LEADER: &str = "No cluster leader";
@@ -41,25 +41,25 @@ impl Failure {
     pub fn new(message: impl Into<String>) -> Self {
         Self { code: 1, message: sanitize(&message.into()) }
     }
-    /// A failed request: `Error <doing>: <cause>`, with advice if there is any.
-    pub fn request(doing: &str, error: &ApiError) -> Self {
+    /// A failed request: `Error <action>: <cause>`, with advice if there is any.
+    pub fn request(action: &str, error: &ApiError) -> Self {
         let hint = match error {
-            ApiError::Unreachable { address, .. } => format!("\n{}", nobody(address)),
+            ApiError::Unreachable { address, .. } => format!("\n{}", unreachable_advice(address)),
             // A server that knows the cause appends it after a colon, and general advice would only distract from it.
-            ApiError::Status { body, .. } if body.ends_with(NO_LEADER) => format!("\n{}", no_leader()),
+            ApiError::Status { body, .. } if body.ends_with(NO_LEADER) => format!("\n{}", no_leader_advice()),
             _ => String::new(),
         };
-        Self::new(format!("Error {doing}: {}{hint}", chain(error)))
+        Self::new(format!("Error {action}: {}{hint}", chain(error)))
     }
-    /// Output that cannot be written, as on a full disk: a part of it must not pass for all. That nobody reads any more, as in
-    /// `nomadctl alloc logs ID | head -1`, is nothing to report.
-    pub fn unwritten(error: &std::io::Error) -> Self {
+    /// A failure to write the output, such as a full disk. A broken pipe, as in `nomadctl alloc logs ID | head -1`,
+    /// exits without a message.
+    pub fn from_write_error(error: &std::io::Error) -> Self {
         match error.kind() {
-            std::io::ErrorKind::BrokenPipe => Self { code: READER_GONE, message: String::new() },
+            std::io::ErrorKind::BrokenPipe => Self { code: EXIT_BROKEN_PIPE, message: String::new() },
             _ => Self::new(format!("Error writing the output: {error}")),
         }
     }
-    /// A wrong use: one sentence, then where help is.
+    /// A usage error, followed by a pointer to the command's help.
     pub fn usage(sentence: &str, command: &str) -> Self {
         Self::new(format!("{sentence}\nFor additional help try '{} {command} -help'", program()))
     }
@@ -72,7 +72,7 @@ pub fn program() -> &'static str {
     if name == "nomad" { "nomad" } else { "nomadctl" }
 }
 
-/// A command of this program for something in a namespace, as it can be copied. `name` may have flags behind it.
+/// Formats a command to suggest, with `-namespace` if needed. `name` may include flags.
 pub fn command(name: &str, namespace: &str, arguments: &str) -> String {
     let program = program();
     let arguments = crate::text::printable(arguments);
@@ -88,24 +88,25 @@ impl From<anyhow::Error> for Failure {
     }
 }
 
-/// What helps when no agent answers. One with -dev is for trying out: started in the place of another it would be empty.
-fn nobody(address: &nomadd_api::Address) -> String {
+/// Advice for an unreachable agent. `-dev` is offered only for trying out, because such an agent starts with empty
+/// state.
+fn unreachable_advice(address: &nomadd_api::Address) -> String {
     format!(
-        "No agent answers at {address}. On its host 'systemctl status nomadd' shows its service, \
-         '{} doctor' what hinders it.\n\
-         Name another agent with -address or NOMAD_ADDR; to try nomadd out, start one with 'nomadd agent -dev'",
+        "No agent responds at {address}. On its host, check the service with 'systemctl status nomadd' and the \
+         setup with '{} doctor'.\nSelect another agent with -address or NOMAD_ADDR; to try nomadd out, start one \
+         with 'nomadd agent -dev'",
         program()
     )
 }
 
-/// What helps when the servers have no leader. Who clears the data of one to begin anew may lose it all.
-fn no_leader() -> String {
+/// Advice for a cluster without a leader. It says to keep the data, because wiping a server may lose the cluster's
+/// state.
+fn no_leader_advice() -> String {
     format!(
-        "More than half of the servers must run and reach each other: '{program} server members' shows who is missing.\n\
-         A new cluster begins when as many servers know each other as their bootstrap_expect says: \
-         '{program} server join ADDRESS' brings them together.\n\
-         Start those of an old one again with the data that they have; how to go on without them is in operations.md, \
-         \"Recover from lost quorum\"",
+        "A quorum (more than half) of the servers must be running and connected: '{program} server members' shows \
+         which are missing.\nA new cluster elects a leader when bootstrap_expect servers of one region have joined: \
+         connect them with '{program} server join ADDRESS'.\nIn an existing cluster, restart the servers with their \
+         data. If they are lost, see operations.md, \"Recover from lost quorum\"",
         program = program()
     )
 }
@@ -126,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_gets_no_answer_is_told_what_helps_a_cluster() {
+    fn an_unreachable_agent_and_a_missing_leader_come_with_advice() {
         let address = "http://10.0.0.1:4646".parse().unwrap();
         let error = std::io::ErrorKind::ConnectionRefused.into();
         let nobody = ApiError::Unreachable { request: "Get".to_owned(), address, error };

@@ -64,7 +64,7 @@ pub fn text(path: impl AsRef<Path>, limit: usize) -> Result<String, InputError> 
     nomadd_text::decode(&bytes(path, limit)?).map_err(|error| InputError::Content(ReadErrorKind::Decode(error)))
 }
 
-/// A token, without the blanks and line ends around it.
+/// Reads a token and trims the surrounding whitespace.
 pub fn secret(path: &str) -> Result<String, InputError> {
     let text = text(path, MAX_SECRET_BYTES)?;
     let mut words = text.split_whitespace();

@@ -1,9 +1,9 @@
-//! From a path on the command line to a job, and to what is kept of its file.
+//! Reads a job from a file, standard input or a URL, together with the source that is submitted with it.
 //!
-//! Reads files, standard input and addresses; the language itself is `nomadd_jobspec`'s.
+//! `nomadd_jobspec` does the parsing.
 
+mod errors;
 mod local;
-mod refusal;
 mod remote;
 
 use std::collections::BTreeMap;
@@ -17,18 +17,18 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::text;
 
-pub use remote::shown;
+pub use remote::redact_url;
 
 /// The flags of commands that read a job file.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Flags {
-    /// The file is JSON, bare or under "Job"
+    /// Parse the file as API JSON, bare or wrapped in "Job" (usually detected without this flag)
     #[arg(long)]
     pub json: bool,
-    /// The file is HCL1
+    /// Parse the file as HCL1
     #[arg(long, conflicts_with = "json")]
     pub hcl1: bool,
-    /// Whether a value for a variable that the file does not declare is an error
+    /// Reject values for variables that the file does not declare
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "true", action = clap::ArgAction::Set)]
     pub hcl2_strict: bool,
     /// Value of a variable; can be repeated
@@ -37,7 +37,7 @@ pub struct Flags {
     /// File with values of variables; can be repeated
     #[arg(long = "var-file", value_name = "PATH")]
     pub variable_files: Vec<String>,
-    /// Namespace of Vault that goes into the job
+    /// Vault namespace to set in the job
     #[arg(long, value_name = "NAMESPACE", hide = true)]
     pub vault_namespace: Option<String>,
 }
@@ -45,13 +45,13 @@ pub struct Flags {
 /// A job file that was read.
 #[derive(Debug)]
 pub struct JobFile {
-    /// What errors call the file; `None` for the API's JSON, in which nothing has a place.
+    /// The file's name in errors. `None` for API JSON, which has no source locations.
     pub name: Option<String>,
     /// The job as its author wrote it.
     pub job: spec::Job,
-    /// What goes to the servers beside it.
+    /// The source that is submitted with the job.
     pub submission: Option<JobSubmission>,
-    /// What looks wrong, one sentence each.
+    /// The parser's warnings.
     pub warnings: Vec<String>,
 }
 
@@ -69,11 +69,11 @@ impl JobFile {
         periodic.spec_type = "cron".into();
         Some(periodic)
     }
-    /// Whether it runs when it is dispatched only.
+    /// Whether the job is parameterized.
     pub fn is_parameterized(&self) -> bool {
         self.job.parameterized_job.is_some()
     }
-    /// A context that asks the region and namespace that the job names.
+    /// Returns a context for the region and namespace that the job specifies.
     pub fn context(&self, context: &Context) -> Context {
         let mut context = context.clone();
         if let Some(region) = self.job.region.as_ref().filter(|region| !region.is_empty()) {
@@ -86,21 +86,21 @@ impl JobFile {
     }
 }
 
-/// Reads the job file at a path or an address; `-` is standard input.
+/// Reads the job file at a path or URL. `-` is standard input.
 pub async fn read(path: &str, flags: &Flags) -> Result<JobFile, Failure> {
     if flags.json && !(flags.variables.is_empty() && flags.variable_files.is_empty()) {
         return Err(Failure::new("Invalid job options: cannot use variables with JSON files."));
     }
-    let wrong = |text: String| Failure::new(format!("Error getting job struct: {text}"));
-    let name = shown(path);
+    let invalid = |text: String| Failure::new(format!("Error getting job struct: {text}"));
+    let name = redact_url(path);
     let text = if remote::is_address(path) { remote::fetch(path).await } else { content(path) };
-    let text = text.map_err(|text| wrong(format!("Error getting jobfile from {name:?}: {text}")))?;
+    let text = text.map_err(|text| invalid(format!("Error getting jobfile from {name:?}: {text}")))?;
     let has_variables = !(flags.variables.is_empty() && flags.variable_files.is_empty());
-    let is_json = flags.json || is_api_json(&text);
+    let is_json = flags.json || nomadd_jobspec::is_api_json(&text);
     if is_json && has_variables {
-        return Err(wrong(format!("{name} is a job in the API's JSON, which has no variables")));
+        return Err(invalid(format!("{name} is a job in the API's JSON, which has no variables")));
     }
-    let mut file = if is_json { from_json(text) } else { from_hcl(&name, text, flags) }.map_err(wrong)?;
+    let mut file = if is_json { from_json(text) } else { from_hcl(&name, text, flags) }.map_err(invalid)?;
     if let Some(namespace) = &flags.vault_namespace {
         file.job.vault_namespace = Some(namespace.as_str().into());
     }
@@ -115,12 +115,6 @@ fn content(path: &str) -> Result<String, String> {
         Some(ErrorKind::IsADirectory) => format!("{} is a directory, not a job file", absolute.display()),
         _ => error.to_string(),
     })
-}
-
-/// Whether a text is the API's JSON, as `job inspect` writes it. The JSON form of HCL has the key `job` instead.
-fn is_api_json(text: &str) -> bool {
-    let keys = serde_json::from_str::<BTreeMap<String, serde::de::IgnoredAny>>(text).unwrap_or_default();
-    ["Job", "TaskGroups"].iter().any(|key| keys.contains_key(*key))
 }
 
 fn from_json(text: String) -> Result<JobFile, String> {
@@ -147,12 +141,12 @@ fn from_hcl(path: &str, text: String, flags: &Flags) -> Result<JobFile, String> 
         })?;
         variables.files.push((path.clone(), text));
     }
-    // Any of them may hold what is no UTF-8, such as a name that was cut.
+    // Any environment variable may contain invalid UTF-8, which would make `env::vars` panic.
     let lossy = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
     let environment = std::env::vars_os().map(|(name, value)| (lossy(name), lossy(value)));
     variables.env = environment.filter(|(name, _)| name.starts_with("NOMAD_VAR_")).collect();
-    // The current folder, as in Nomad, wherever the job file is.
-    let files = local::Local::new(Path::new("."));
+    // As in Nomad, paths are relative to the current directory and not to the job file.
+    let files = local::LocalFiles::new(Path::new("."));
     let now = text::now();
     let options = Options {
         variables,

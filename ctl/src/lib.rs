@@ -1,7 +1,8 @@
-//! nomadctl: Nomad's command line over the HTTP API. `nomad` as the program's name behaves the same.
+//! nomadctl: Nomad's command line, implemented over the HTTP API. It behaves the same when invoked as `nomad`.
 //!
-//! Owns words, columns, colours and exit codes; asks agents through `nomadd_api`. One file per command below `command/`.
-//! A library because the agent's program is this one, too, when it is called by its name (`daemon/src/main.rs`).
+//! This crate owns wording, tables, colours and exit codes, and sends requests through `nomadd_api`. Each command has a
+//! file below `command/`. It is a library because the nomadd binary also acts as the CLI when invoked under its name
+//! (`daemon/src/main.rs`).
 
 mod browser;
 mod certificate;
@@ -12,13 +13,13 @@ mod failure;
 mod hint;
 mod input;
 mod jobfile;
-mod moment;
 mod monitor;
 mod output;
 mod show;
 mod specfile;
 mod table;
 mod text;
+mod time_arg;
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -27,10 +28,10 @@ use failure::Failure;
 
 /// Runs the command that the process was started with.
 pub fn main() -> ExitCode {
-    let told = std::panic::take_hook();
+    let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        let Some(error) = panic.payload_as_str().and_then(unprinted) else { return told(panic) };
-        let Failure { code, message } = Failure::unwritten(&error);
+        let Some(error) = panic.payload_as_str().and_then(unprinted) else { return default_hook(panic) };
+        let Failure { code, message } = Failure::from_write_error(&error);
         if !message.is_empty() {
             // Not `eprintln!`, which would panic in turn: standard error may be on the same full disk.
             let _best_effort = writeln!(std::io::stderr(), "{message}");
@@ -40,8 +41,8 @@ pub fn main() -> ExitCode {
     cli::run(std::env::args().collect())
 }
 
-/// Why `print!` could not write: it panics with the error in its text.
-fn unprinted(panic: &str) -> Option<std::io::Error> {
+/// Recovers the I/O error from the panic message of a failed `print!`.
+fn print_error(panic: &str) -> Option<std::io::Error> {
     let (_, number) = panic.strip_prefix("failed printing to ")?.rsplit_once("(os error ")?;
     Some(std::io::Error::from_raw_os_error(number.strip_suffix(')')?.parse().ok()?))
 }

@@ -1,4 +1,4 @@
-//! The command line as a program of its own, for machines without an agent.
+//! The standalone nomadctl binary, for machines without an agent.
 
 fn main() -> std::process::ExitCode {
     nomadctl::main()

@@ -1,7 +1,7 @@
-//! Watching an evaluation and the deployment that it starts, line by line as things happen.
+//! Monitors an evaluation and the deployment that it starts, and prints each change.
 //!
-//! `evaluation` follows the chain of evaluations and then the deployment; its result is the exit code. `deployment` is
-//! also used alone.
+//! `evaluation` follows the chain of evaluations and then the deployment, and returns the exit code. `deployment` is
+//! also used on its own.
 
 mod deployment;
 pub mod retry;
@@ -18,21 +18,21 @@ pub use deployment::{Rollout, deployment};
 
 use crate::command::{find, job};
 use crate::context::Context;
-use crate::failure::{Failure, Outcome, command};
+use crate::failure::{CommandResult, Failure, command};
 use crate::show::{dependencies, placement};
-use crate::text::{self, Length};
+use crate::text::{self, IdLength};
 
-/// How an evaluation ended.
+/// The result of monitoring an evaluation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ended {
-    /// Some allocations found no place.
+pub struct MonitorResult {
+    /// Whether some allocations could not be placed.
     pub unplaced: bool,
-    /// How its deployment ended, when it had one.
+    /// The result of its deployment, if it had one.
     pub deployment: Option<Rollout>,
 }
 
-impl Ended {
-    /// The exit code: 2 when allocations found no place, 1 when the deployment did not succeed.
+impl MonitorResult {
+    /// Returns the exit code: 1 if the deployment did not succeed, and without a deployment 2 if placement failed.
     pub fn code(self) -> u8 {
         match self.deployment.map(|rollout| rollout.own) {
             Some(DeploymentStatus::Successful) => 0,
@@ -43,17 +43,17 @@ impl Ended {
     }
 }
 
-/// Watches an evaluation to its end, and the deployment that it belongs to.
-pub async fn evaluation(context: &Context, id: &str, length: Length) -> Outcome {
-    watch(context, id, length).await.map(Ended::code)
+/// Monitors an evaluation and its deployment until they finish.
+pub async fn evaluation(context: &Context, id: &str, length: IdLength) -> CommandResult {
+    watch(context, id, length).await.map(MonitorResult::code)
 }
 
-/// The same, for those who want to know more than the exit code.
-pub async fn watch(context: &Context, id: &str, length: Length) -> Result<Ended, Failure> {
+/// Like [`evaluation`], but returns the detailed result.
+pub async fn watch(context: &Context, id: &str, length: IdLength) -> Result<MonitorResult, Failure> {
     let mut id = id.to_owned();
     loop {
         head(context, &format!("Monitoring evaluation {:?}", length.id(&id)));
-        let (evaluation, unplaced) = one(context, &id, length).await?;
+        let (evaluation, unplaced) = watch_one(context, &id, length).await?;
         if !evaluation.waiting_groups.is_empty() || !evaluation.failed_groups.is_empty() {
             let client = &find::within(context, &evaluation.namespace).client;
             let unmet = dependencies::unmet(&job::read::dependencies(client, &evaluation.job_id).await?);
@@ -69,25 +69,25 @@ pub async fn watch(context: &Context, id: &str, length: Length) -> Result<Ended,
             continue;
         }
         if evaluation.deployment_id.is_none() {
-            return Ok(Ended { unplaced, deployment: None });
+            return Ok(MonitorResult { unplaced, deployment: None });
         }
         let deployment_id = evaluation.deployment_id.to_string();
-        // Nomad watches on for ever here: a deployment without a single placement has no deadline.
+        // Nomad would monitor forever here, because a deployment without placements has no progress deadline.
         if unplaced && deployment::is_empty(context, &deployment_id).await? {
             head(context, "Nothing could be placed: the job waits for capacity");
             let why = command("job why", &evaluation.namespace, &text::shell_word(&evaluation.job_id));
             detail(&format!("See what would help: {why}"));
-            return Ok(Ended { unplaced, deployment: None });
+            return Ok(MonitorResult { unplaced, deployment: None });
         }
         head(context, &format!("Monitoring deployment {:?}", length.id(&deployment_id)));
         let status = deployment(context, &deployment_id, length, "    ").await?;
-        return Ok(Ended { unplaced, deployment: Some(status) });
+        return Ok(MonitorResult { unplaced, deployment: Some(status) });
     }
 }
 
-/// Follows one evaluation until nothing more happens to it.
-async fn one(context: &Context, id: &str, length: Length) -> Result<(Evaluation, bool), Failure> {
-    let mut seen = Seen::default();
+/// Monitors one evaluation until it is terminal.
+async fn watch_one(context: &Context, id: &str, length: IdLength) -> Result<(Evaluation, bool), Failure> {
+    let mut seen = Reported::default();
     let mut index = 0;
     loop {
         let path = format!("/v1/evaluation/{}", nomadd_api::segment(id));
@@ -95,21 +95,21 @@ async fn one(context: &Context, id: &str, length: Length) -> Result<(Evaluation,
         if index > 0 {
             request = request.query("index", index).query("wait", "1s");
         }
-        let answer = retry::call::<Evaluation>(context, request, |error| unknown(id, error)).await?;
-        index = answer.meta.index;
+        let response = retry::call::<Evaluation>(context, request, |error| unknown(id, error)).await?;
+        index = response.meta.index;
         let request = Request::get(format!("{path}/allocations"));
         let failed = |error: &ApiError| Failure::request("reading allocations", error);
         let allocations = retry::call::<Option<Vec<AllocationListStub>>>(context, request, failed).await?;
-        for line in seen.update(&answer.value, &allocations.value.unwrap_or_default(), length) {
+        for line in seen.update(&response.value, &allocations.value.unwrap_or_default(), length) {
             detail(&line);
         }
-        if answer.value.status.is_terminal() {
-            finished(context, &answer.value, length);
-            let unplaced = !answer.value.failed_tg_allocs.is_empty() || !answer.value.failed_groups.is_empty();
-            return Ok((answer.value, unplaced));
+        if response.value.status.is_terminal() {
+            finished(context, &response.value, length);
+            let unplaced = !response.value.failed_tg_allocs.is_empty() || !response.value.failed_groups.is_empty();
+            return Ok((response.value, unplaced));
         }
         if index == 0 {
-            // An answer without an index cannot be waited for.
+            // A blocking query needs an index, so poll instead.
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     }
@@ -122,8 +122,8 @@ fn unknown(id: &str, error: &ApiError) -> Failure {
     Failure::request("reading evaluation", error)
 }
 
-/// The last lines of an evaluation.
-fn finished(context: &Context, evaluation: &Evaluation, length: Length) {
+/// Prints the final status of an evaluation and its placement failures.
+fn finished(context: &Context, evaluation: &Evaluation, length: IdLength) {
     let mut line =
         format!("Evaluation {:?} finished with status {:?}", length.id(evaluation.id), evaluation.status.as_str());
     if evaluation.failed_tg_allocs.is_empty() {
@@ -145,19 +145,19 @@ fn finished(context: &Context, evaluation: &Evaluation, length: Length) {
     }
 }
 
-/// A headline: `==> ` and the time.
+/// Prints a heading with `==> ` and the time.
 pub fn head(context: &Context, text: &str) {
     println!("{}", context.bold(&format!("==> {}: {}", text::local(text::now()), text::printable(text))));
 }
 
-/// A detail below a headline: four spaces and the time.
+/// Prints an indented line with the time.
 pub fn detail(text: &str) {
     println!("    {}: {}", text::local(text::now()), text::printable(text));
 }
 
-/// What was told already.
+/// The state that has already been printed.
 #[derive(Debug, Default)]
-struct Seen {
+struct Reported {
     node: bool,
     job: bool,
     deployment: bool,
@@ -165,9 +165,9 @@ struct Seen {
     allocations: BTreeMap<AllocationId, ClientStatus>,
 }
 
-impl Seen {
-    /// The news of a look at the evaluation.
-    fn update(&mut self, evaluation: &Evaluation, allocations: &[AllocationListStub], length: Length) -> Vec<String> {
+impl Reported {
+    /// Returns the lines for the changes since the previous call.
+    fn update(&mut self, evaluation: &Evaluation, allocations: &[AllocationListStub], length: IdLength) -> Vec<String> {
         let mut lines = Vec::new();
         if !self.node && evaluation.node_id.is_some() {
             self.node = true;
@@ -234,12 +234,12 @@ mod tests {
     }
 
     #[test]
-    fn every_change_is_told_once_in_the_words_of_the_real_program() {
-        let mut seen = Seen::default();
-        let short = Length::Short;
-        let news =
+    fn every_change_is_reported_once_in_nomads_words() {
+        let mut seen = Reported::default();
+        let short = IdLength::Short;
+        let updates =
             [allocation("01d10cc4", 11, "pending", ""), allocation("9404ea8f", 5, "running", "Tasks are running")];
-        let lines = seen.update(&evaluation("pending", ""), &news, short);
+        let lines = seen.update(&evaluation("pending", ""), &updates, short);
         assert_eq!(
             lines,
             [
@@ -248,23 +248,23 @@ mod tests {
                 "Allocation \"9404ea8f\" modified: node \"cffa1cd8\", group \"app\"",
             ]
         );
-        let news = [allocation("01d10cc4", 11, "running", "Tasks are running"), news[1].clone()];
+        let updates = [allocation("01d10cc4", 11, "running", "Tasks are running"), updates[1].clone()];
         let done = evaluation("complete", "042095bf-0000-0000-0000-000000000000");
         assert_eq!(
-            seen.update(&done, &news, short),
+            seen.update(&done, &updates, short),
             [
                 "Evaluation within deployment: \"042095bf\"",
                 "Allocation \"01d10cc4\" status changed: \"pending\" -> \"running\" (Tasks are running)",
                 "Evaluation status changed: \"pending\" -> \"complete\"",
             ]
         );
-        assert!(seen.update(&done, &news, short).is_empty());
+        assert!(seen.update(&done, &updates, short).is_empty());
     }
 
     #[test]
     fn the_deployment_decides_the_exit_code_before_placements_do() {
         let code = |unplaced, deployment: Option<DeploymentStatus>| {
-            Ended { unplaced, deployment: deployment.map(|own| Rollout { own, rollback: None }) }.code()
+            MonitorResult { unplaced, deployment: deployment.map(|own| Rollout { own, rollback: None }) }.code()
         };
         assert_eq!(code(true, None), 2);
         assert_eq!(code(false, None), 0);

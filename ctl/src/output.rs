@@ -1,4 +1,4 @@
-//! `-json`, `-t` and `-o`: the answer itself instead of the text for people.
+//! `-json`, `-t` and `-o`: machine-readable output.
 
 use clap::{Args, ValueEnum};
 use nomadd_model::{Evaluation, NetworkResource, Port};
@@ -6,13 +6,13 @@ use serde_json::{Map, Value};
 
 use crate::failure::Failure;
 
-/// The flags of commands whose answer can be shown as it is.
+/// The output format flags.
 #[derive(Args, Clone, Debug, Default)]
 pub struct Output {
-    /// Print the answer as JSON
+    /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
-    /// Format the answer with a Go-like template, such as '{{.ID}}'
+    /// Format the result with a Go template, such as '{{.ID}}'
     #[arg(short = 't', value_name = "TEMPLATE")]
     pub template: Option<String>,
     /// Print as json, yaml, table or name
@@ -20,50 +20,50 @@ pub struct Output {
     pub format: Option<Format>,
 }
 
-/// Puts the fields of a noun that servers leave out when they are empty into an object: `Evaluation::complete`.
+/// Adds the fields that the API omits when empty to a JSON object. An example is `Evaluation::complete`.
 pub type Complete = fn(&mut Map<String, Value>);
 
-/// How an answer is printed.
+/// An output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Format {
-    /// JSON, indented.
+    /// Indented JSON.
     Json,
     /// YAML.
     Yaml,
-    /// The text for people.
+    /// The default human-readable text.
     Table,
-    /// One id or name a line.
+    /// One ID or name per line.
     Name,
 }
 
 impl Output {
-    /// Whether something else than the text for people is wanted.
+    /// Whether a machine-readable format is requested.
     pub fn is_raw(&self) -> bool {
         self.json || self.template.is_some() || !matches!(self.format, None | Some(Format::Table))
     }
 
-    /// Prints a typed answer in the wanted form. Returns false, and prints nothing, when the text for people is wanted.
-    pub fn print(&self, answer: &impl serde::Serialize) -> Result<bool, Failure> {
+    /// Prints a value in the requested format. For the default format it prints nothing and returns false.
+    pub fn print(&self, response: &impl serde::Serialize) -> Result<bool, Failure> {
         if !self.is_raw() {
             return Ok(false);
         }
-        let value = serde_json::to_value(answer)
+        let value = serde_json::to_value(response)
             .map_err(|error| Failure::new(format!("Error formatting the data: {error}")))?;
         print!("{}", self.render(&value)?.unwrap_or_default());
         Ok(true)
     }
 
-    /// As `render`, for an answer that is a noun or a list of it: with every field that it has.
-    pub fn render_noun(&self, value: &Value, complete: Complete) -> Result<Option<String>, Failure> {
+    /// Like [`Self::render`], but first adds the omitted fields of an API object or a list of them.
+    pub fn render_complete(&self, value: &Value, complete: Complete) -> Result<Option<String>, Failure> {
         if !self.is_raw() {
             return Ok(None);
         }
         let mut value = value.clone();
-        whole(&mut value, complete);
+        fill_omitted(&mut value, complete);
         self.render(&value)
     }
 
-    /// The answer in the wanted form, with a line end; `None` when the text for people is wanted.
+    /// Formats a value with a trailing newline. Returns `None` for the default format.
     pub fn render(&self, value: &Value) -> Result<Option<String>, Failure> {
         if self.json && self.template.is_some() {
             return Err(Failure::new("Both json and template formatting are not allowed"));
@@ -90,10 +90,10 @@ impl Output {
     }
 }
 
-/// Completes an object or all of a list, and the lists below that hold nouns of which fields are left out.
-fn whole(value: &mut Value, complete: Complete) {
+/// Adds the omitted fields to an object or list, and to the nested lists whose items omit fields.
+fn fill_omitted(value: &mut Value, complete: Complete) {
     match value {
-        Value::Array(items) => items.iter_mut().for_each(|item| whole(item, complete)),
+        Value::Array(items) => items.iter_mut().for_each(|item| fill_omitted(item, complete)),
         Value::Object(fields) => {
             complete(fields);
             for (name, field) in fields {
@@ -103,14 +103,14 @@ fn whole(value: &mut Value, complete: Complete) {
                     "DynamicPorts" | "ReservedPorts" if field.is_array() => Port::complete,
                     _ => |_| {},
                 };
-                whole(field, inner);
+                fill_omitted(field, inner);
             }
         }
         _ => {}
     }
 }
 
-/// The ids (or names) of a list or of one thing, one a line.
+/// Lists the ID or name of each object, one per line.
 fn names(value: &Value) -> String {
     let name = |item: &Value| {
         ["ID", "Name", "Accessor"]
@@ -134,10 +134,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn programs_find_every_field_of_an_answer() {
-        let mut answer = json!([{ "ID": "a", "Networks": [{ "IP": "10.0.0.1" }], "Extra": [{}], "NodeID": "n" }]);
-        whole(&mut answer, Evaluation::complete);
-        let evaluation = &answer[0];
+    fn omitted_fields_are_added_for_scripts() {
+        let mut response = json!([{ "ID": "a", "Networks": [{ "IP": "10.0.0.1" }], "Extra": [{}], "NodeID": "n" }]);
+        fill_omitted(&mut response, Evaluation::complete);
+        let evaluation = &response[0];
         assert_eq!((&evaluation["BlockedEval"], &evaluation["NodeID"]), (&json!(""), &json!("n")));
         assert_eq!((&evaluation["Wait"], &evaluation["WaitUntil"]), (&json!(0), &Value::Null));
         assert!(evaluation.get("QueuedAllocations").is_some_and(Value::is_null));

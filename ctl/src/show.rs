@@ -1,6 +1,6 @@
-//! Texts that several commands show: allocations, deployments, failed placements, differences.
+//! Formatting that several commands share: allocations, deployments, placement failures and diffs.
 //!
-//! Pure: nouns in, text out; times are parameters.
+//! These functions do no I/O, and take the current time as a parameter.
 
 pub mod allocations;
 pub mod dependencies;

@@ -1,6 +1,6 @@
-//! Small files that describe one thing (a namespace, a node pool, a volume, a variable): HCL or JSON, from a file or standard input.
+//! Parses the specification of a namespace, node pool, volume or variable, in HCL or JSON.
 //!
-//! A key that is not known is an error with its place, and the key that may have been meant. Job files have `jobfile`.
+//! An unknown key is an error with its location and a suggestion. Job files are read by `jobfile`.
 
 mod file;
 
@@ -11,9 +11,9 @@ use nomadd_hcl::data::{self, Entry, Node, Numbers, Place};
 use crate::failure::Failure;
 pub use file::{Syntax, read, read_spec, write_private};
 
-/// The keys of a block that are not yet taken.
+/// The keys of a block that have not been consumed yet.
 pub struct Fields {
-    /// Where the block begins.
+    /// The location of the block.
     place: Place,
     numbers: Numbers,
     entries: BTreeMap<String, Entry>,
@@ -36,24 +36,24 @@ pub fn parse_api_json<T: serde::de::DeserializeOwned>(name: &str, text: &str, kn
     serde_json::from_str(text).map_err(failed)
 }
 
-fn wrong(place: &Place, sentence: impl std::fmt::Display) -> Failure {
+fn parse_failure(place: &Place, sentence: impl std::fmt::Display) -> Failure {
     Failure::new(format!("Error parsing {place}: {sentence}"))
 }
 
 impl Fields {
-    /// The keys of a file.
+    /// Parses a file.
     pub fn parse(name: &str, text: &str) -> Result<Self, Failure> {
         Self::parse_with(name, text, Numbers::AsValues)
     }
 
-    /// The same with unquoted numbers read as the text that they are written with.
+    /// Like [`Self::parse`], but keeps unquoted numbers exactly as written.
     pub fn parse_exact(name: &str, text: &str) -> Result<Self, Failure> {
         Self::parse_with(name, text, Numbers::AsWritten)
     }
 
     fn parse_with(name: &str, text: &str, numbers: Numbers) -> Result<Self, Failure> {
         let entries =
-            data::parse_with(name, text, numbers).map_err(|problem| wrong(&problem.place, problem.sentence))?;
+            data::parse_with(name, text, numbers).map_err(|problem| parse_failure(&problem.place, problem.sentence))?;
         Ok(Self { place: Place { file: name.to_owned(), ..Place::default() }, numbers, entries, known: Vec::new() })
     }
 
@@ -61,7 +61,7 @@ impl Fields {
     pub fn with_api_names(mut self) -> Self {
         for key in self.entries.keys().cloned().collect::<Vec<_>>() {
             let renamed = snake_case(&key);
-            // A file with both spellings keeps the second, which `finish` then refuses.
+            // If a file has both spellings, the API one is left over, and `finish` rejects it.
             if !self.entries.contains_key(&renamed)
                 && let Some(entry) = self.entries.remove(&key)
             {
@@ -80,16 +80,16 @@ impl Fields {
         self.entries.remove(key).filter(|entry| !matches!(entry.node, Node::Null))
     }
 
-    /// A text.
+    /// Takes a string.
     pub fn text(&mut self, key: &'static str) -> Result<Option<String>, Failure> {
         let Some(entry) = self.take(key) else { return Ok(None) };
         match entry.node {
             Node::Text(text) => Ok(Some(text)),
-            other => Err(wrong(&entry.place, format!("{key} must be a text, not {}", other.word()))),
+            other => Err(parse_failure(&entry.place, format!("{key} must be a string, not {}", other.word()))),
         }
     }
 
-    /// A text, or true or false as a text.
+    /// Takes a string, or a boolean as a string.
     pub fn scalar(&mut self, key: &'static str) -> Result<Option<String>, Failure> {
         match self.entries.get(key).map(|entry| &entry.node) {
             Some(Node::Bool(_)) => Ok(self.flag(key)?.map(|flag| flag.to_string())),
@@ -97,7 +97,7 @@ impl Fields {
         }
     }
 
-    /// A text that `parse` understands; `expected` describes such texts.
+    /// Takes a string and parses it. `expected` describes valid values in the error.
     pub fn parsed<T>(
         &mut self,
         key: &'static str,
@@ -108,24 +108,24 @@ impl Fields {
         let value = if let Node::Text(text) = &entry.node { parse(text) } else { None };
         value
             .map(Some)
-            .ok_or_else(|| wrong(&entry.place, format!("{key} must be {expected}, not {}", entry.node.shown())))
+            .ok_or_else(|| parse_failure(&entry.place, format!("{key} must be {expected}, not {}", entry.node.shown())))
     }
 
-    /// One of a few words.
+    /// Takes a string that must be one of `words`.
     pub fn choice(&mut self, key: &'static str, words: &[&str]) -> Result<Option<String>, Failure> {
         self.parsed(key, &format!("one of {}", words.join(", ")), |text| words.contains(&text).then(|| text.to_owned()))
     }
 
-    /// True or false.
+    /// Takes a boolean.
     pub fn flag(&mut self, key: &'static str) -> Result<Option<bool>, Failure> {
         let Some(entry) = self.take(key) else { return Ok(None) };
         match entry.node {
             Node::Bool(flag) => Ok(Some(flag)),
-            other => Err(wrong(&entry.place, format!("{key} must be true or false, not {}", other.word()))),
+            other => Err(parse_failure(&entry.place, format!("{key} must be true or false, not {}", other.word()))),
         }
     }
 
-    /// A span of time: `"24h"`, or a number of nanoseconds.
+    /// Takes a duration: `"24h"`, or a number of nanoseconds.
     pub fn duration(&mut self, key: &'static str) -> Result<Option<nomadd_model::Duration>, Failure> {
         let Some(entry) = self.take(key) else { return Ok(None) };
         let parsed = match &entry.node {
@@ -135,16 +135,18 @@ impl Fields {
         };
         match parsed {
             Some(span) => Ok(Some(span)),
-            None => {
-                Err(wrong(&entry.place, format!("{key} must be a span such as \"24h\", not {}", entry.node.shown())))
-            }
+            None => Err(parse_failure(
+                &entry.place,
+                format!("{key} must be a duration such as \"24h\", not {}", entry.node.shown()),
+            )),
         }
     }
 
-    /// A list of texts.
+    /// Takes a list of strings.
     pub fn texts(&mut self, key: &'static str) -> Result<Option<Vec<String>>, Failure> {
         let Some(entry) = self.take(key) else { return Ok(None) };
-        let refuse = |node: &Node| wrong(&entry.place, format!("{key} must be a list of texts, not {}", node.word()));
+        let refuse =
+            |node: &Node| parse_failure(&entry.place, format!("{key} must be a list of strings, not {}", node.word()));
         let Node::List(items) = &entry.node else { return Err(refuse(&entry.node)) };
         let text = |item: &Entry| match &item.node {
             Node::Text(text) => Ok(text.clone()),
@@ -153,7 +155,7 @@ impl Fields {
         items.iter().map(text).collect::<Result<_, _>>().map(Some)
     }
 
-    /// A block of texts, such as `meta`.
+    /// Takes a map of strings, such as `meta`.
     pub fn map(&mut self, key: &'static str) -> Result<Option<BTreeMap<String, String>>, Failure> {
         let Some(entry) = self.take(key) else { return Ok(None) };
         let (place, block) = one_block(key, entry)?;
@@ -162,24 +164,29 @@ impl Fields {
             let text = match value.node {
                 Node::Text(text) => text,
                 Node::Number(_) if self.numbers == Numbers::AsWritten => {
-                    return Err(wrong(&place, format!("{key}.{name} must be in quotes, or it may lose digits")));
+                    return Err(parse_failure(
+                        &place,
+                        format!("{key}.{name} must be in quotes, or it may lose digits"),
+                    ));
                 }
                 Node::Number(number) => number.to_string(),
                 Node::Bool(flag) => flag.to_string(),
-                other => return Err(wrong(&place, format!("{key}.{name} must be a text, not {}", other.word()))),
+                other => {
+                    return Err(parse_failure(&place, format!("{key}.{name} must be a string, not {}", other.word())));
+                }
             };
             map.insert(name, text);
         }
         Ok(Some(map))
     }
 
-    /// A block with keys of its own.
+    /// Takes a nested block.
     pub fn block(&mut self, key: &'static str) -> Result<Option<Self>, Failure> {
         let Some(entry) = self.take(key) else { return Ok(None) };
         Ok(Some(self.inner(one_block(key, entry)?)))
     }
 
-    /// A block that may be repeated.
+    /// Takes a block that may be repeated.
     pub fn blocks(&mut self, key: &'static str) -> Result<Vec<Self>, Failure> {
         let entries = match self.take(key) {
             Some(Entry { node: Node::List(items), .. }) => items,
@@ -188,26 +195,28 @@ impl Fields {
         entries.into_iter().map(|entry| Ok(self.inner(one_block(key, entry)?))).collect()
     }
 
-    /// A block with one label: the label and its keys.
+    /// Takes a block with one label, and returns the label and the keys.
     pub fn labelled(&mut self, key: &'static str) -> Result<Option<(String, Self)>, Failure> {
         let Some(entry) = self.take(key) else { return Ok(None) };
         let (place, mut block) = one_block(key, entry)?;
         match (block.pop_first(), block.is_empty()) {
             (Some((label, inner)), true) => Ok(Some((label, self.inner(one_block(key, inner)?)))),
-            (None, _) => Err(wrong(&place, format!("{key} needs a name: {key} \"NAME\" {{ … }}"))),
-            (_, false) => Err(wrong(&place, format!("only one {key} may stand in a file"))),
+            (None, _) => Err(parse_failure(&place, format!("{key} needs a name: {key} \"NAME\" {{ … }}"))),
+            (_, false) => Err(parse_failure(&place, format!("only one {key} is allowed per file"))),
         }
     }
 
     /// The failure for a required key that is absent. If it is only misspelt, that is what is reported.
     pub fn missing(&self, key: &str, hint: &str) -> Failure {
         match self.entries.iter().find(|(typed, _)| nomadd_text::nearest(typed, [key]).is_some()) {
-            Some((typed, entry)) => wrong(&entry.place, format!("{typed:?} is not known here; did you mean {key:?}?")),
-            None => wrong(&self.place, format!("{key} is missing: {hint}")),
+            Some((typed, entry)) => {
+                parse_failure(&entry.place, format!("{typed:?} is not known here; did you mean {key:?}?"))
+            }
+            None => parse_failure(&self.place, format!("{key} is missing: {hint}")),
         }
     }
 
-    /// Refuses what was not taken.
+    /// Rejects any key that was not taken.
     pub fn finish(self) -> Result<(), Failure> {
         let Some((key, entry)) = self.entries.first_key_value() else { return Ok(()) };
         let known = || self.known.iter().copied();
@@ -217,11 +226,11 @@ impl Fields {
             Some(known) => format!("; did you mean {known:?}?"),
             None => format!("; the keys are {}", self.known.join(", ")),
         };
-        Err(wrong(&entry.place, format!("{key:?} is not known here{hint}")))
+        Err(parse_failure(&entry.place, format!("{key:?} is not known here{hint}")))
     }
 }
 
-/// `ModifyIndex` as `modify_index`.
+/// Converts `ModifyIndex` to `modify_index`.
 fn snake_case(key: &str) -> String {
     let mut out = String::new();
     let mut after_lowercase = false;
@@ -241,8 +250,8 @@ fn one_block(key: &str, entry: Entry) -> Result<(Place, BTreeMap<String, Entry>)
         Node::List(mut items) if items.len() == 1 && matches!(items[0].node, Node::Block(_)) => {
             one_block(key, items.remove(0))
         }
-        Node::List(_) => Err(wrong(&entry.place, format!("only one {key} may stand here"))),
-        other => Err(wrong(&entry.place, format!("{key} must be a block, not {}", other.word()))),
+        Node::List(_) => Err(parse_failure(&entry.place, format!("only one {key} is allowed here"))),
+        other => Err(parse_failure(&entry.place, format!("{key} must be a block, not {}", other.word()))),
     }
 }
 
@@ -274,7 +283,7 @@ mod tests {
     fn a_wrong_kind_is_named() {
         let mut fields = Fields::parse("f.hcl", "name = [1]\nmeta = 3\n").unwrap_or_else(|f| panic!("{}", f.message));
         let message = |failure: Option<Failure>| failure.map(|failure| failure.message).unwrap_or_default();
-        assert_eq!(message(fields.text("name").err()), "Error parsing f.hcl:1:1: name must be a text, not a list");
+        assert_eq!(message(fields.text("name").err()), "Error parsing f.hcl:1:1: name must be a string, not a list");
         assert_eq!(message(fields.map("meta").err()), "Error parsing f.hcl:2:1: meta must be a block, not a number");
     }
 }

@@ -1,7 +1,8 @@
-//! Tables and key/value blocks in Nomad's shape.
+//! Tables and key-value blocks in Nomad's layout.
 //!
-//! A list's columns are padded to their widest cell and separated by two spaces; the last is not padded. A block's keys are
-//! padded to the longest key of that block. Control characters are escaped, so that no value forges a row or commands the terminal.
+//! Columns are padded to their widest cell and separated by two spaces; the last is not padded. Keys are padded to the
+//! longest key of their block. Control characters are escaped, so that no value can forge a row or control the
+//! terminal.
 
 use crate::text::printable;
 
@@ -24,7 +25,7 @@ impl Table {
     pub fn is_empty(&self) -> bool {
         self.rows.len() <= 1
     }
-    /// The text without a line end at the end.
+    /// Returns the text without a trailing newline.
     pub fn text(&self) -> String {
         let columns = self.rows.iter().map(Vec::len).max().unwrap_or(0);
         let width = |column: usize| {
@@ -68,7 +69,7 @@ impl Block {
         let value = printable(&value.to_string());
         self.rows.push((printable(key), if value.is_empty() { "<none>".to_owned() } else { value }));
     }
-    /// The text without a line end at the end.
+    /// Returns the text without a trailing newline.
     pub fn text(&self) -> String {
         let width = self.rows.iter().map(|(key, _)| key.chars().count()).max().unwrap_or(0);
         let lines =

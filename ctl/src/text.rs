@@ -1,4 +1,4 @@
-//! Words for times, sizes, ids and missing values, as Nomad prints them.
+//! Formats times, sizes, IDs and missing values as Nomad does, and escapes untrusted text.
 
 use std::path::{Component, Path};
 use std::sync::OnceLock;
@@ -10,21 +10,21 @@ use nomadd_model::{Duration, Time};
 /// The size limit for a time zone file. `TZ` may name any path.
 const MAX_ZONE_BYTES: usize = 1 << 20;
 
-/// How much of an id is shown.
+/// The length at which IDs are shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Length {
+pub enum IdLength {
     /// Eight characters.
     Short,
-    /// All 36.
+    /// The full ID.
     Full,
 }
 
-impl Length {
-    /// `-verbose` shows all.
+impl IdLength {
+    /// Returns the full length with `-verbose`, and otherwise the short one.
     pub fn of(verbose: bool) -> Self {
         if verbose { Self::Full } else { Self::Short }
     }
-    /// The id, cut or not.
+    /// Formats an ID at this length.
     pub fn id(self, id: impl ToString) -> String {
         let mut id = id.to_string();
         if self == Self::Short && id.len() > 8 && id.is_char_boundary(8) {
@@ -34,30 +34,30 @@ impl Length {
     }
 }
 
-/// Now.
+/// Returns the current time.
 pub fn now() -> Time {
     Time(i64::try_from(Timestamp::now().as_nanosecond()).unwrap_or(i64::MAX))
 }
 
 /// RFC 3339 with seconds in the user's time zone; `N/A` when there is no time.
 pub fn local(time: Time) -> String {
-    zoned(time, own_zone(), "%Y-%m-%dT%H:%M:%S%:z")
+    zoned(time, local_zone(), "%Y-%m-%dT%H:%M:%S%:z")
 }
 
-/// The same with milliseconds.
+/// Like [`local`], with milliseconds.
 pub fn precise(time: Time) -> String {
-    zoned(time, own_zone(), "%Y-%m-%dT%H:%M:%S%.3f%:z")
+    zoned(time, local_zone(), "%Y-%m-%dT%H:%M:%S%.3f%:z")
 }
 
 /// The user's time zone.
-pub fn own_zone() -> &'static TimeZone {
+pub fn local_zone() -> &'static TimeZone {
     static ZONE: OnceLock<TimeZone> = OnceLock::new();
     ZONE.get_or_init(|| zone(std::env::var("TZ").ok().as_deref()))
 }
 
-/// The user's time zone by `TZ` or `/etc/localtime`; UTC where that says nothing that is understood.
+/// Loads the time zone from `TZ` or `/etc/localtime`, and falls back to UTC.
 ///
-/// One file is read: a search of the whole zone database would take longer than most commands.
+/// Only one file is read, because indexing the zone database would take longer than most commands.
 fn zone(variable: Option<&str>) -> TimeZone {
     let name = match variable {
         None => "/etc/localtime",
@@ -75,7 +75,7 @@ pub fn utc(time: Time) -> String {
     zoned(time, &TimeZone::UTC, "%Y-%m-%dT%H:%M:%S%:z")
 }
 
-/// The same in a given time zone.
+/// RFC 3339 with seconds in the given time zone.
 pub fn in_zone(time: Time, zone: &TimeZone) -> String {
     zoned(time, zone, "%Y-%m-%dT%H:%M:%S%:z")
 }
@@ -99,7 +99,7 @@ pub fn ago(time: Time, now: Time) -> String {
     if span.0 < 0 { format!("{} from now", two_units(Duration(-span.0))) } else { format!("{} ago", two_units(span)) }
 }
 
-/// A span in at most two units: `1mo2d`, `3h5m`, `2m`, `0s`.
+/// Formats a duration with at most two units: `1mo2d`, `3h5m`, `2m`, `0s`.
 pub fn two_units(span: Duration) -> String {
     const UNITS: &[(u64, &str)] =
         &[(31_536_000, "y"), (2_592_000, "mo"), (86_400, "d"), (3600, "h"), (60, "m"), (1, "s")];
@@ -112,14 +112,14 @@ pub fn two_units(span: Duration) -> String {
             seconds %= size;
             shown += 1;
         } else if shown > 0 {
-            // Only neighbouring units belong together: 1h0m5s is "1h".
+            // Only adjacent units are combined: 1h0m5s is "1h".
             break;
         }
     }
     if text.is_empty() { "0s".to_owned() } else { text }
 }
 
-/// A span in whole seconds, in all its units: `21h0m13s`, `1s`.
+/// Formats a duration in whole seconds, with all units: `21h0m13s`, `1s`.
 pub fn seconds(span: Duration) -> String {
     Duration(span.0 / 1_000_000_000 * 1_000_000_000).to_string()
 }
@@ -160,7 +160,7 @@ pub fn printable_lines(text: &str) -> String {
     text.replace("\r\n", "\n").split('\n').map(line).collect::<Vec<_>>().join("\n")
 }
 
-/// A word of a suggested command, in quotes if a shell would interpret it.
+/// Quotes an argument of a suggested command if a shell would interpret it.
 pub fn shell_word(word: &str) -> String {
     if !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:".contains(c)) {
         return word.to_owned();
@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spans_have_two_units_at_most() {
+    fn durations_have_at_most_two_units() {
         for (seconds, text) in [(0, "0s"), (5, "5s"), (231, "3m51s"), (60, "1m"), (3600 * 26, "1d2h"), (3605, "1h")] {
             assert_eq!(two_units(Duration::from_secs(seconds)), text);
         }

@@ -1,4 +1,4 @@
-//! `job logs` against an agent whose answers break off, are refused, or are longer than expected.
+//! Tests `job logs` against a mock agent whose responses are interrupted, rejected or longer than expected.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot start the program or its agent has failed")]
 
@@ -12,17 +12,18 @@ use serde_json::json;
 
 const ID: &str = "11111111-1111-1111-1111-111111111111";
 
-/// What the agent answers.
+/// A response of the mock agent.
 enum Answer {
     Whole(String),
-    /// The connection breaks off behind it.
+    /// The connection is closed after this partial body.
     Broken(String),
     Refused,
     /// The host has no journal.
     Lacking,
 }
 
-/// Serves a job named "web" until the test ends: how it is, its allocations as of an index, and what is asked of their files.
+/// Serves a job named "web" until the test ends. The closures supply its status, its allocations at an index, and all
+/// other responses.
 fn agent(
     status: impl Fn() -> &'static str + Send + Sync + 'static,
     allocations: impl Fn(u64) -> &'static [&'static str] + Send + Sync + 'static,
@@ -93,7 +94,7 @@ fn logs(address: &str, arguments: &[&str]) -> (Output, Vec<String>) {
 }
 
 #[test]
-fn a_log_is_followed_from_the_first_allocation_on_and_past_a_connection_that_broke_off() {
+fn a_log_is_followed_from_the_first_allocation_and_across_a_dropped_connection() {
     static READ: OnceLock<()> = OnceLock::new();
     let allocations = |index| match index {
         0 => &[][..],
@@ -157,7 +158,7 @@ fn a_job_that_never_had_a_log_is_not_waited_for() {
 }
 
 #[test]
-fn journals_also_have_what_ran_where_servers_know_of_no_allocation_any_more() {
+fn journals_have_the_lines_of_garbage_collected_allocations() {
     let nodes = ["2", "3", "4", "5"].map(|digit| {
         let datacenter = if digit == "5" { "elsewhere" } else { "dc1" };
         let id = ID.replace('1', digit);

@@ -1,6 +1,6 @@
-//! The program against an agent that answers as the real one was recorded to answer.
+//! Tests the binary against a mock agent that replays responses recorded from Nomad.
 //!
-//! The recordings lie beside the repository; where they are absent the tests say so, with CI=true they are required.
+//! The recordings are outside the repository. Without them the tests are skipped, unless CI=true.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot read its files or start the program has failed")]
 
@@ -14,24 +14,24 @@ use std::sync::Arc;
 /// Status line and body by method and target.
 type Answers = BTreeMap<String, (String, String)>;
 
-/// The recorded exchanges, and one list that nobody recorded.
+/// Loads the recorded exchanges, and adds one list response that was not recorded.
 fn answers() -> Option<Answers> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/peer/http");
-    if !folder.is_dir() {
-        assert!(std::env::var("CI").as_deref() != Ok("true"), "{} is required with CI=true", folder.display());
-        println!("skipped: there are no recordings at {}", folder.display());
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/peer/http");
+    if !directory.is_dir() {
+        assert!(std::env::var("CI").as_deref() != Ok("true"), "{} is required with CI=true", directory.display());
+        println!("skipped: there are no recordings at {}", directory.display());
         return None;
     }
     let mut answers = Answers::new();
     let mut files: Vec<PathBuf> = Vec::new();
     for resource in ["job", "jobs", "deployments", "evaluations", "allocations"] {
-        files.extend(std::fs::read_dir(folder.join(resource)).unwrap().map(|entry| entry.unwrap().path()));
+        files.extend(std::fs::read_dir(directory.join(resource)).unwrap().map(|entry| entry.unwrap().path()));
     }
     files.sort();
     for file in files {
         let text = std::fs::read_to_string(&file).unwrap();
         if text.starts_with("# cut after") {
-            // Half a JSON text is none.
+            // A truncated recording is not valid JSON.
             continue;
         }
         let (asked, answered) = text.split_once("\n\nHTTP/1.1 ").unwrap_or_default();
@@ -45,7 +45,7 @@ fn answers() -> Option<Answers> {
     Some(answers)
 }
 
-/// Answers requests until the test ends; returns the address.
+/// Serves the responses until the test ends, and returns the address.
 fn serve(answers: Answers) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
@@ -59,7 +59,7 @@ fn serve(answers: Answers) -> String {
     address
 }
 
-/// The same by an agent that breaks off the first of all alike reads of its API, as one that is restarted does.
+/// Like `serve`, but drops the first attempt of each read, as a restarting agent would.
 fn serve_restarting(answers: Answers) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
@@ -93,7 +93,7 @@ fn answer(stream: TcpStream, answers: &Answers) -> Option<()> {
         }
     }
     reader.take(length).read_to_end(&mut Vec::new()).ok()?;
-    // The program names the namespace of a job that it found; recordings do not.
+    // nomadctl adds the namespace of a resolved job, which the recordings lack.
     let asked =
         request.trim().strip_suffix(" HTTP/1.1")?.replace("&namespace=default", "").replace("?namespace=default", "");
     let without_query = asked.split('?').next()?;
@@ -112,7 +112,7 @@ fn run(address: &str, words: &[&str]) -> (String, String, i32) {
     (text(ended.stdout), text(ended.stderr), ended.status.code().unwrap())
 }
 
-/// What an agent hears of one command, the head and the body of its request, and what comes on standard error.
+/// Runs a command, and returns the request that the agent received and the standard error.
 fn heard(words: &[&str], user: &str, input: Stdio) -> (String, String) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
@@ -136,7 +136,7 @@ fn heard(words: &[&str], user: &str, input: Stdio) -> (String, String) {
     (hearing.join().unwrap(), String::from_utf8(ended.stderr).unwrap())
 }
 
-/// A pipe that holds a text, and its other end: until that goes, who reads waits for more.
+/// Returns a pipe that contains `text`, and its write end. A reader blocks until that is dropped.
 fn pipe(text: &str) -> (Stdio, PipeWriter) {
     let (reader, mut writer) = std::io::pipe().unwrap();
     writer.write_all(text.as_bytes()).unwrap();
@@ -151,7 +151,7 @@ fn a_request_reads_only_what_is_meant_for_it() {
         assert!(request.starts_with("POST /v1/search HTTP/1.1"), "{request}");
         assert!(request.ends_with(&format!("\r\n\r\n{text}")), "{request}");
     };
-    // The other end goes.
+    // The write end is dropped.
     let ending = || pipe(text).0;
     posted(&["-X", "POST", "/v1/search"], ending());
     posted(&["-d", "-", "/v1/search"], ending());
@@ -165,9 +165,9 @@ fn a_request_reads_only_what_is_meant_for_it() {
         open.push(writer);
         reader
     };
-    let not_read = "What is piped into this command was not read: add -d - to send it.\n";
+    let not_read = "The piped input was not read: add -d - to send it.\n";
     for (words, input, told) in [
-        // Somebody has begun to read it.
+        // The file has been partly read.
         (&["operator", "api", "jobs"][..], Stdio::from(file), ""),
         (&["operator", "api", "jobs"], endless("the ids of a loop\n"), not_read),
         (&["operator", "api", "jobs"], endless(""), ""),
@@ -182,7 +182,7 @@ fn a_request_reads_only_what_is_meant_for_it() {
 #[test]
 fn output_that_is_cut_off_is_never_a_success() {
     let address = serve(Answers::new());
-    // One writes bytes, the other prints lines.
+    // One command writes raw bytes, and the other prints lines.
     for words in [&["operator", "api", "jobs"][..], &["version"]] {
         let ended = |output: Stdio| {
             let mut command = Command::new(env!("CARGO_BIN_EXE_nomadctl"));
@@ -190,7 +190,7 @@ fn output_that_is_cut_off_is_never_a_success() {
             let ended = command.output().unwrap();
             (ended.status.code(), String::from_utf8(ended.stderr).unwrap())
         };
-        // A disk without room.
+        // A full disk.
         let full = std::fs::OpenOptions::new().write(true).open("/dev/full").unwrap();
         let (code, told) = ended(full.into());
         assert!(code == Some(1) && told.starts_with("Error writing the output: No space left"), "{code:?} {told}");
@@ -200,12 +200,12 @@ fn output_that_is_cut_off_is_never_a_success() {
     }
 }
 
-/// An agent's answer to a request.
+/// Builds one mock response.
 fn answered(request: &str, status: &str, body: &str) -> (String, (String, String)) {
     (request.to_owned(), (status.to_owned(), body.to_owned()))
 }
 
-/// A job file at an address.
+/// A job file that is served over HTTP.
 fn far() -> (String, (String, String)) {
     let text = "job \"far\" {\n  group \"g\" {\n    task \"t\" {\n      driver = \"raw_exec\"\n    }\n  }\n}\n";
     answered("GET /jobs/far.nomad.hcl", "200 OK", text)
@@ -217,24 +217,24 @@ fn a_job_file_is_read_from_an_address() {
     let (out, err, code) = run(&address, &["job", "run", "-output", &format!("{address}/jobs/far.nomad.hcl")]);
     assert!(code == 0 && out.contains("\"far\""), "{out}{err}");
     let (_, err, code) = run(&address, &["job", "plan", &format!("{address}/none.hcl")]);
-    assert!(code == 255 && err.contains("the server answers 404 Not Found"), "{err}");
+    assert!(code == 255 && err.contains("the server responded with 404 Not Found"), "{err}");
 }
 
 #[test]
-fn an_outdated_index_is_told_with_the_way_to_the_new_one() {
+fn an_outdated_check_index_suggests_job_plan() {
     let reason = "Enforcing job modify index 7: job exists with conflicting job modify index: 9";
     let address = serve([far(), answered("PUT /v1/jobs", "500 Internal Server Error", reason)].into());
     let file = format!("{address}/jobs/far.nomad.hcl");
     let (_, err, code) = run(&address, &["job", "run", "-check-index", "7", &file]);
-    let next = "Run 'nomadctl job plan' again: it prints the index to pass on";
+    let next = "Run 'nomadctl job plan' again to get the current index";
     assert!(code == 1 && err.ends_with(&format!("{reason}\nJob not updated\n{next}\n")), "{err}");
 }
 
 #[test]
-fn the_end_of_a_batch_job_is_waited_for_where_it_shows() {
+fn waiting_for_a_batch_job_blocks_on_the_job() {
     let id = "0ccb9ee9-dae0-4f3c-8a51-1f6b7a1f0c11";
     let at = |index: u64| format!("200 OK\r\nX-Nomad-Index: {index}");
-    // Its allocation has failed, and nothing will come of that: only the job still changes.
+    // The allocation has failed and will not change again. Only the job still changes.
     let answers = [
         far(),
         answered("PUT /v1/jobs", "200 OK", &format!("{{\"EvalID\": \"{id}\"}}")),
@@ -251,7 +251,7 @@ fn the_end_of_a_batch_job_is_waited_for_where_it_shows() {
 }
 
 #[test]
-fn a_batch_job_that_was_over_and_is_registered_again_as_it_was_has_no_new_fate() {
+fn registering_a_finished_batch_job_unchanged_runs_nothing() {
     let id = "0ccb9ee9-dae0-4f3c-8a51-1f6b7a1f0c11";
     let registered = format!("{{\"EvalID\": \"{id}\", \"EvalCreateIndex\": 9, \"JobModifyIndex\": 5}}");
     for (status, fate) in [("complete", "succeeded"), ("failed", "failed")] {
@@ -272,7 +272,7 @@ fn a_batch_job_that_was_over_and_is_registered_again_as_it_was_has_no_new_fate()
 }
 
 #[test]
-fn a_job_that_goes_on_while_its_agent_is_restarted_has_not_failed() {
+fn the_monitor_survives_an_agent_restart() {
     let id = "0ccb9ee9-dae0-4f3c-8a51-1f6b7a1f0c11";
     let registered = format!("{{\"EvalID\": \"{id}\", \"EvalCreateIndex\": 9, \"JobModifyIndex\": 9}}");
     let answers = [
@@ -286,9 +286,9 @@ fn a_job_that_goes_on_while_its_agent_is_restarted_has_not_failed() {
     let address = serve_restarting(answers.into());
     let (out, err, code) = run(&address, &["job", "run", "-wait", &format!("{address}/jobs/far.nomad.hcl")]);
     assert!(code == 0 && out.contains("Job \"far\" succeeded"), "{code}\n{out}\n{err}");
-    // Two while the evaluation is watched, two for the fate.
+    // Two retries while the evaluation is monitored, and two while waiting for the outcome.
     let told = |text: &str| err.matches(text).count();
-    assert_eq!((told("; asking again for up to 10 minutes\n"), told("The agent answers again\n")), (4, 4), "{err}");
+    assert_eq!((told("; retrying for up to 10 minutes\n"), told("The agent is responding again\n")), (4, 4), "{err}");
 }
 
 /// The only allocation, `0ccb9ee9`, with its only task.
@@ -301,7 +301,7 @@ fn allocated() -> [(String, (String, String)); 2] {
 }
 
 #[test]
-fn a_command_beside_a_task_that_is_not_there_lists_those_that_are() {
+fn exec_in_an_unknown_task_lists_the_tasks() {
     let address = serve(allocated().into());
     let (_, err, code) = run(&address, &["alloc", "exec", "-task", "nope", "0ccb9ee9", "/bin/true"]);
     assert_eq!((err.as_str(), code), ("Could not find task named: nope, found:\n  * main\n", 1));
@@ -322,7 +322,7 @@ fn a_command_whose_output_goes_into_a_pipe_has_no_terminal() {
 
 #[test]
 fn programs_find_the_newest_allocation_or_node_first() {
-    // Servers answer them by id.
+    // Servers list them by ID.
     let listed = r#"[{"ID": "a", "CreateIndex": 7}, {"ID": "b", "CreateIndex": 12}, {"ID": "c", "CreateIndex": 9}]"#;
     let answers = [
         answered("GET /v1/jobs?prefix=web", "200 OK", r#"[{"ID": "web"}]"#),
@@ -376,10 +376,10 @@ fn templates_name_what_an_agent_says_of_itself_as_in_go() {
 }
 
 #[test]
-fn without_a_leader_the_way_to_the_raft_servers_is_told() {
+fn without_a_leader_list_peers_suggests_stale() {
     let none = answered("GET /v1/operator/raft/configuration", "500 Internal Server Error", "No cluster leader");
     let (_, err, code) = run(&serve([none].into()), &["operator", "raft", "list-peers"]);
-    assert!(code == 1 && err.ends_with(": No cluster leader\nWith -stale any server answers\n"), "{err}");
+    assert!(code == 1 && err.ends_with(": No cluster leader\nUse -stale to let any server respond\n"), "{err}");
 }
 
 #[test]
@@ -418,7 +418,7 @@ fn everything_about_a_recorded_job_can_be_shown() {
 }
 
 #[test]
-fn an_ambiguous_beginning_lists_what_it_may_mean() {
+fn an_ambiguous_prefix_lists_the_matches() {
     let Some(answers) = answers() else { return };
     let address = serve(answers);
     let (out, err, code) = run(&address, &["job", "stop", "api"]);
@@ -435,7 +435,7 @@ api-one  service  50        running  2026-11-21T03:10:59Z
 }
 
 #[test]
-fn a_server_that_joined_nobody_is_told_so() {
+fn joining_no_other_server_is_an_error() {
     let joined = |count: u64| {
         let body = format!("{{\"num_joined\": {count}, \"error\": \"\", \"warning\": \"\"}}");
         let address = serve([("PUT /v1/agent/join".to_owned(), ("200 OK".to_owned(), body))].into());
@@ -443,5 +443,5 @@ fn a_server_that_joined_nobody_is_told_so() {
     };
     assert_eq!(joined(2), ("Joined 2 servers successfully\n".to_owned(), String::new(), 0));
     let (out, err, code) = joined(0);
-    assert!(out.is_empty() && err.starts_with("Error joining: only this agent itself is there") && code == 1, "{err}");
+    assert!(out.is_empty() && err.starts_with("Error joining: the address is this agent's own") && code == 1, "{err}");
 }

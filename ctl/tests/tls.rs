@@ -1,4 +1,4 @@
-//! `tls …` as a process: files, their names and modes, texts and exit codes.
+//! Tests the `tls` commands of the binary: file names and modes, output and exit codes.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot start the program has failed")]
 
@@ -6,9 +6,9 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
 
-fn run(folder: &Path, words: &[&str]) -> (String, String, i32) {
+fn run(directory: &Path, words: &[&str]) -> (String, String, i32) {
     let ran =
-        Command::new(env!("CARGO_BIN_EXE_nomadctl")).args(words).current_dir(folder).env_clear().output().unwrap();
+        Command::new(env!("CARGO_BIN_EXE_nomadctl")).args(words).current_dir(directory).env_clear().output().unwrap();
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
     (text(ran.stdout), text(ran.stderr), ran.status.code().unwrap())
 }
@@ -19,13 +19,13 @@ fn mode(path: &Path) -> u32 {
 
 #[test]
 fn a_ca_and_certificates_are_made_and_shown_as_nomad_does() {
-    let folder = tempfile::tempdir().unwrap();
-    let run = |words: &[&str]| run(folder.path(), words);
+    let directory = tempfile::tempdir().unwrap();
+    let run = |words: &[&str]| run(directory.path(), words);
     let (out, err, code) = run(&["tls", "ca", "create"]);
     let expected =
         "==> CA certificate saved to: nomad-agent-ca.pem\n==> CA certificate key saved to: nomad-agent-ca-key.pem\n";
     assert_eq!((out.as_str(), err.as_str(), code), (expected, "", 0));
-    assert_eq!(mode(&folder.path().join("nomad-agent-ca-key.pem")), 0o600);
+    assert_eq!(mode(&directory.path().join("nomad-agent-ca-key.pem")), 0o600);
     let (_, err, code) = run(&["tls", "ca", "create"]);
     assert_eq!((err.as_str(), code), ("CA certificate file 'nomad-agent-ca.pem' already exists\n", 1));
 
@@ -35,7 +35,7 @@ fn a_ca_and_certificates_are_made_and_shown_as_nomad_does() {
                     ==> Server Certificate key saved to global-server-nomad-key.pem\n";
     assert_eq!((out.as_str(), code), (expected, 0));
     assert!(err.starts_with("==> WARNING: Server Certificates grants authority"), "{err}");
-    assert_eq!(mode(&folder.path().join("global-server-nomad-key.pem")), 0o600);
+    assert_eq!(mode(&directory.path().join("global-server-nomad-key.pem")), 0o600);
     let (out, err, code) = run(&["tls", "cert", "create", "-client", "-days=2", "-additional-ipaddress", "10.0.0.1"]);
     assert!(out.contains("==> Client Certificate saved to global-client-nomad.pem\n"), "{out}{err}");
     assert_eq!((err.as_str(), code), ("", 0));
@@ -64,10 +64,10 @@ fn a_ca_and_certificates_are_made_and_shown_as_nomad_does() {
 }
 
 #[test]
-fn wrong_uses_are_told() {
-    let folder = tempfile::tempdir().unwrap();
+fn usage_errors_are_reported() {
+    let directory = tempfile::tempdir().unwrap();
     let check = |words: &[&str], expected: &str| {
-        let (out, err, code) = run(folder.path(), words);
+        let (out, err, code) = run(directory.path(), words);
         assert_eq!((out.as_str(), code), ("", 1), "{words:?}");
         assert!(err.starts_with(expected), "{words:?}: {err}");
     };
@@ -84,6 +84,6 @@ fn wrong_uses_are_told() {
         &["tls", "cert", "info", "nope.pem"],
         "Error reading certificate file: open nope.pem: no such file or directory",
     );
-    std::fs::write(folder.path().join("x.pem"), "nothing").unwrap();
+    std::fs::write(directory.path().join("x.pem"), "nothing").unwrap();
     check(&["tls", "ca", "info", "x.pem"], "no PEM-encoded data found");
 }

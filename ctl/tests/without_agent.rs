@@ -1,4 +1,4 @@
-//! The program as a process where no agent answers: texts, exit codes, and on which stream they come.
+//! Tests the binary without an agent: messages, output streams and exit codes.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot start the program has failed")]
 
@@ -19,7 +19,7 @@ fn run(folder: &std::path::Path, words: &[&str], input: &str) -> Ran {
         .args(words)
         .current_dir(folder)
         .env_clear()
-        // Nobody listens on the port of "discard".
+        // Nothing listens on port 9 (discard).
         .env("NOMAD_ADDR", "http://127.0.0.1:9")
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -54,7 +54,7 @@ fn an_agent_that_does_not_answer_is_named_with_what_to_do() {
 fn a_job_file_is_validated_without_an_agent() {
     let folder = tempfile::tempdir().unwrap();
     let valid = run(folder.path(), &["job", "validate", "-"], JOB);
-    let expected = "No agent answers: the job was checked here, without what depends on the cluster and its settings.\n\nJob validation successful\n";
+    let expected = "No agent is available: the job was validated locally, without the checks that depend on the cluster.\n\nJob validation successful\n";
     assert_eq!((valid.out.as_str(), valid.err.as_str(), valid.code), (expected, "", 0));
     let wrong = run(folder.path(), &["job", "validate", "-"], "job \"x\" {\n  namespace = \"any\"\n}\n");
     assert!(wrong.code == 1 && wrong.err.contains("1 error occurred:\n\t* Missing job task groups"), "{}", wrong.err);
@@ -86,7 +86,7 @@ fn files_that_cannot_be_read_are_named() {
     let expected = "Error getting job struct: Error getting jobfile from \"http://127.0.0.1:9/x.hcl\": Get \"http://127.0.0.1:9/x.hcl\": dial tcp";
     assert!(address.err.starts_with(expected), "{}", address.err);
     let address = run(&whole, &["job", "run", "s3://bucket/x.hcl"], "");
-    assert!(address.err.contains("s3:// addresses are not read: http:// and https:// are"), "{}", address.err);
+    assert!(address.err.contains("s3:// URLs are not supported: use http:// or https://"), "{}", address.err);
 }
 
 #[test]
@@ -115,7 +115,7 @@ fn variables_do_not_go_with_json() {
 }
 
 #[test]
-fn functions_on_files_begin_at_the_current_folder() {
+fn file_functions_resolve_paths_from_the_current_directory() {
     let folder = tempfile::tempdir().unwrap();
     let whole = folder.path().canonicalize().unwrap();
     let job = "job \"x\" {\n  meta {\n    a = file(\"a.txt\")\n  }\n}\n";
@@ -147,7 +147,7 @@ fn a_job_file_is_read_whatever_the_environment_holds() {
 }
 
 #[test]
-fn a_wish_for_the_web_ui_is_no_error() {
+fn the_ui_flag_without_a_page_is_not_an_error() {
     let folder = tempfile::tempdir().unwrap();
     let plain = run(folder.path(), &["run", "-output", "-"], JOB);
     let with = run(folder.path(), &["run", "-ui", "-output", "-"], JOB);
@@ -156,7 +156,7 @@ fn a_wish_for_the_web_ui_is_no_error() {
 }
 
 #[test]
-fn wrong_uses_have_the_exit_codes_of_the_real_program() {
+fn usage_errors_have_nomads_exit_codes() {
     let folder = tempfile::tempdir().unwrap();
     let code = |words: &[&str]| run(folder.path(), words, "").code;
     assert_eq!(code(&[]), 127);
@@ -168,7 +168,7 @@ fn wrong_uses_have_the_exit_codes_of_the_real_program() {
     assert!(format.code == 1 && format.err.contains("Error reading web.nomad.hcl: no such file"), "{}", format.err);
     for words in [&["quota", "inspect", "-t", "key", "app"][..], &["-namespace=a", "quota", "-help"]] {
         let lacking = run(folder.path(), words, "");
-        let told = "nomadctl quota is not there yet: this build has no quotas\n";
+        let told = "nomadctl quota is not supported: nomadd has no quotas\n";
         assert_eq!((lacking.err.as_str(), lacking.code), (told, 1), "{words:?}");
     }
     let check = run(folder.path(), &["check"], "");

@@ -1,4 +1,4 @@
-//! The group `acl`: one file for each kind of object.
+//! The `acl` command group: one file for each kind of object.
 
 mod auth_method;
 mod binding_rule;
@@ -12,16 +12,16 @@ use nomadd_model::Time;
 use serde::Serialize;
 
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::output::Output;
 
-/// A command about access control.
+/// The `acl` subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Acl {
-    /// Manage the ways to sign in: OIDC and JWT
+    /// Manage OIDC and JWT auth methods
     #[command(subcommand)]
     AuthMethod(auth_method::Command),
-    /// Manage the rules that give roles and policies to those who sign in
+    /// Manage the rules that grant roles and policies at login
     #[command(subcommand)]
     BindingRule(binding_rule::Command),
     /// Create the first management token
@@ -39,7 +39,7 @@ pub enum Acl {
 
 impl Acl {
     /// Runs the command.
-    pub async fn run(self, context: &Context) -> Outcome {
+    pub async fn run(self, context: &Context) -> CommandResult {
         match self {
             Self::AuthMethod(command) => command.run(context).await,
             Self::BindingRule(command) => command.run(context).await,
@@ -51,15 +51,15 @@ impl Acl {
     }
 }
 
-/// Prints an object as JSON or through a template if that is wanted, and else as `text` has it.
-fn show<T: Serialize>(object: &T, output: &Output, text: impl FnOnce(&T) -> String) -> Outcome {
+/// Prints an object in the requested output format, or by default with `text`.
+fn show<T: Serialize>(object: &T, output: &Output, text: impl FnOnce(&T) -> String) -> CommandResult {
     if !output.print(object)? {
         println!("{}", text(object));
     }
     Ok(0)
 }
 
-/// A time as Go prints it: `2026-11-21 03:03:53.091365508 +0000 UTC`.
+/// Formats a time as Go does: `2026-11-21 03:03:53.091365508 +0000 UTC`.
 fn time(time: Time) -> String {
     time.to_rfc3339().replace('T', " ").replace('Z', " +0000 UTC")
 }

@@ -1,4 +1,4 @@
-//! `nomadctl agent …` and `nomadctl config …` are nomadd's: this replaces the process by it.
+//! Delegates `agent`, `config` and other host commands to nomadd by executing it.
 
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -6,7 +6,7 @@ use std::process::{Command, ExitCode};
 
 /// Replaces this process by `nomadd COMMAND ARGUMENTS…`; returns only when that fails.
 pub fn exec(command: &str, arguments: &[String]) -> ExitCode {
-    let program = beside_this().unwrap_or_else(|| PathBuf::from("nomadd"));
+    let program = sibling_nomadd().unwrap_or_else(|| PathBuf::from("nomadd"));
     let error = Command::new(&program).arg(command).args(arguments).exec();
     let error = nomadd_text::error_chain(&error);
     eprintln!(
@@ -17,8 +17,8 @@ pub fn exec(command: &str, arguments: &[String]) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// nomadd in the folder of this program (links resolved).
-fn beside_this() -> Option<PathBuf> {
+/// Finds nomadd in the directory of this executable, with symlinks resolved.
+fn sibling_nomadd() -> Option<PathBuf> {
     let this = std::env::current_exe().ok()?;
     let found = this.parent().map(Path::to_owned)?.join("nomadd");
     found.is_file().then_some(found)

@@ -1,25 +1,25 @@
-//! `agent-info`: what the agent counts and knows of itself.
+//! `agent-info`: shows the agent's statistics.
 
 use nomadd_api::{ApiError, Request};
 use nomadd_model::AgentSelf;
 use serde_json::{Value, json};
 
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::output::Output;
 
-/// No more than how.
+/// Arguments of `agent-info`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
     output: Output,
 }
 
-/// Shows it.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     let failed = |error: ApiError| Failure::request("querying agent info", &error);
     let value = context.client.call::<Value>(Request::get("/v1/agent/self")).await.map_err(failed)?.value;
-    // Only the JSON has these names in small letters: templates know them as Go does.
+    // These keys are lower case only in the JSON. Templates use the Go field names.
     let value = match args.output.template {
         Some(_) => json!({ "Config": value["config"], "Member": value["member"], "Stats": value["stats"] }),
         None => value,

@@ -1,4 +1,4 @@
-//! The group `alloc`.
+//! The `alloc` command group.
 
 pub mod checks;
 pub mod choose;
@@ -14,32 +14,32 @@ pub mod stream;
 use clap::Subcommand;
 
 use crate::context::Context;
-use crate::failure::Outcome;
+use crate::failure::CommandResult;
 
-/// A command about allocations.
+/// The `alloc` subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Alloc {
     /// Show the health checks of an allocation
     Checks(checks::Args),
-    /// Run a command beside a task
+    /// Run a command inside a task
     Exec(exec::Args),
-    /// Show files of an allocation
+    /// List and read the files of an allocation
     Fs(fs::Args),
-    /// Show the output of a task
+    /// Show the logs of a task
     Logs(logs::Args),
-    /// Restart tasks where they are
+    /// Restart tasks in place
     Restart(restart::Args),
     /// Send a signal to tasks
     Signal(signal::Args),
-    /// Show everything about an allocation
+    /// Show the status of an allocation
     Status(status::Args),
-    /// Stop an allocation; its job gets another one
+    /// Stop an allocation so that it is rescheduled
     Stop(stop::Args),
 }
 
 impl Alloc {
-    /// Does it.
-    pub async fn run(self, context: Context) -> Outcome {
+    /// Runs the selected subcommand.
+    pub async fn run(self, context: Context) -> CommandResult {
         match self {
             Self::Checks(args) => checks::run(args, context).await,
             Self::Exec(args) => exec::run(args, context).await,

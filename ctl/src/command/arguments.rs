@@ -1,8 +1,8 @@
-//! How many words a command takes; wrong counts get Nomad's sentence.
+//! Checks the number of positional arguments, with Nomad's error messages.
 
 use crate::failure::Failure;
 
-/// Exactly one word.
+/// Requires exactly one argument.
 pub fn one<'a>(words: &'a [String], what: &str, command: &str) -> Result<&'a str, Failure> {
     match words {
         [word] => Ok(word),
@@ -10,7 +10,7 @@ pub fn one<'a>(words: &'a [String], what: &str, command: &str) -> Result<&'a str
     }
 }
 
-/// One word or none.
+/// Requires at most one argument.
 pub fn optional<'a>(words: &'a [String], what: &str, command: &str) -> Result<Option<&'a str>, Failure> {
     match words {
         [] => Ok(None),

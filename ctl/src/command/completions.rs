@@ -1,10 +1,10 @@
-//! `nomadctl completions SHELL`: the build makes the files that packages install.
+//! `completions SHELL`: generates the shell completions that packages install.
 
 use clap_complete::Shell;
 
-use crate::failure::Outcome;
+use crate::failure::CommandResult;
 
-/// Which shell.
+/// Arguments of `completions`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// bash, elvish, fish, powershell or zsh
@@ -12,7 +12,7 @@ pub struct Args {
 }
 
 /// Writes the completions to standard output.
-pub fn run(args: Args) -> Outcome {
+pub fn run(args: Args) -> CommandResult {
     clap_complete::generate(args.shell, &mut crate::cli::tree(), "nomadctl", &mut std::io::stdout());
     Ok(0)
 }

@@ -1,4 +1,4 @@
-//! Questions that want a yes.
+//! Confirmation prompts.
 
 use std::io::{BufRead as _, Read as _, Write as _};
 
@@ -7,7 +7,7 @@ use crate::failure::Failure;
 /// Standard input may be a file without line breaks.
 const MAX_ANSWER_BYTES: u64 = 1024;
 
-/// Asks a question; only a clear yes is one.
+/// Prompts for confirmation. Only `y` and `yes` confirm.
 pub fn ask(question: &str) -> Result<bool, Failure> {
     print!("{question} [y/N] ");
     let _ = std::io::stdout().flush();
@@ -19,7 +19,7 @@ pub fn ask(question: &str) -> Result<bool, Failure> {
         Ok(_) => match answer.trim() {
             "y" | "yes" => Ok(true),
             "" | "n" | "no" => Ok(false),
-            // A capital may be a slip: the question is about something that cannot be taken back.
+            // As in Nomad, upper case does not confirm: it may be a typo, and the action cannot be undone.
             "Y" | "Yes" | "YES" => {
                 println!("For confirmation, an exact ‘y’ is required.");
                 Ok(false)

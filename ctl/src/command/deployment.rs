@@ -1,4 +1,4 @@
-//! The group `deployment`.
+//! The `deployment` command group.
 
 pub mod change;
 pub mod list;
@@ -8,31 +8,31 @@ pub mod status;
 use clap::Subcommand;
 
 use crate::context::Context;
-use crate::failure::Outcome;
+use crate::failure::CommandResult;
 use change::Change;
 
-/// A command about deployments.
+/// The `deployment` subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Deployment {
-    /// Give a deployment up
+    /// Mark a deployment as failed
     Fail(change::Args),
-    /// Show deployments
+    /// List deployments
     List(list::Args),
-    /// Hold a deployment until it is resumed
+    /// Pause a deployment
     Pause(change::Args),
-    /// Let the canaries become the new version
+    /// Promote the canaries of a deployment
     Promote(promote::Args),
-    /// Let a paused deployment go on
+    /// Resume a paused deployment
     Resume(change::Args),
-    /// Show everything about a deployment
+    /// Show the status of a deployment
     Status(status::Args),
-    /// Let a deployment that waits for other regions go on
+    /// Unblock a deployment that waits for other regions
     Unblock(change::Args),
 }
 
 impl Deployment {
-    /// Does it.
-    pub async fn run(self, context: Context) -> Outcome {
+    /// Runs the selected subcommand.
+    pub async fn run(self, context: Context) -> CommandResult {
         match self {
             Self::Fail(args) => change::run(args, Change::Fail, context).await,
             Self::List(args) => list::run(args, context).await,

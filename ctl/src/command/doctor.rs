@@ -1,23 +1,23 @@
-//! `doctor`: looks at the host; nomadd's own command, which this process becomes.
+//! `doctor`: checks the host by executing `nomadd doctor`.
 
 use std::path::PathBuf;
 
 use crate::command::agent;
-use crate::failure::Outcome;
+use crate::failure::CommandResult;
 
-/// What it looks at.
+/// Arguments of `doctor`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// File or folder of the agent's configuration; may be given often. Without it /etc/nomad.d
+    /// Agent configuration file or directory; can be repeated [default: /etc/nomad.d]
     #[arg(long)]
     config: Vec<PathBuf>,
-    /// Write JSON
+    /// Print the results as JSON
     #[arg(long)]
     json: bool,
 }
 
-/// Becomes `nomadd doctor`; 2, nothing was looked at, when that is not there.
-pub fn run(args: Args) -> Outcome {
+/// Executes `nomadd doctor`. Returns 2, meaning that nothing was checked, if nomadd is missing.
+pub fn run(args: Args) -> CommandResult {
     let mut words: Vec<String> = args.config.iter().map(|path| format!("-config={}", path.display())).collect();
     words.extend(args.json.then(|| "-json".to_owned()));
     agent::exec("doctor", &words);

@@ -1,4 +1,4 @@
-//! The group `eval`.
+//! The `eval` command group.
 
 pub mod delete;
 pub mod list;
@@ -7,22 +7,22 @@ pub mod status;
 use clap::Subcommand;
 
 use crate::context::Context;
-use crate::failure::Outcome;
+use crate::failure::CommandResult;
 
-/// A command about evaluations.
+/// The `eval` subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Eval {
-    /// Delete evaluations that nothing needs
+    /// Delete evaluations
     Delete(delete::Args),
-    /// Show evaluations
+    /// List evaluations
     List(list::Args),
-    /// Show everything about an evaluation
+    /// Show the status of an evaluation
     Status(status::Args),
 }
 
 impl Eval {
-    /// Does it.
-    pub async fn run(self, context: Context) -> Outcome {
+    /// Runs the selected subcommand.
+    pub async fn run(self, context: Context) -> CommandResult {
         match self {
             Self::Delete(args) => delete::run(args, context).await,
             Self::List(args) => list::run(args, context).await,

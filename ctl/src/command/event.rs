@@ -1,22 +1,22 @@
-//! The group `event`: what happens in the cluster, as it happens. An addition to Nomad's commands.
+//! The `event` command group, which Nomad does not have.
 
 pub mod stream;
 
 use clap::Subcommand;
 
 use crate::context::Context;
-use crate::failure::Outcome;
+use crate::failure::CommandResult;
 
-/// A command about events.
+/// The `event` subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Event {
-    /// Print events as they come, a line each
+    /// Stream events, one per line
     Stream(stream::Args),
 }
 
 impl Event {
-    /// Does it.
-    pub async fn run(self, context: Context) -> Outcome {
+    /// Runs the selected subcommand.
+    pub async fn run(self, context: Context) -> CommandResult {
         match self {
             Self::Stream(args) => stream::run(args, context).await,
         }

@@ -1,6 +1,6 @@
-//! From the beginning of an id to the one allocation, node, evaluation or deployment that it means.
+//! Resolves an ID prefix to one allocation, node, evaluation, deployment or scaling policy.
 //!
-//! Ambiguous beginnings are failures that carry the table of what matched.
+//! An ambiguous prefix is an error that lists the matches.
 
 use nomadd_api::{Client, Request};
 use nomadd_model::{AllocationListStub, Deployment, Evaluation, NodeListStub, ScalingPolicyListStub};
@@ -9,9 +9,9 @@ use serde::de::DeserializeOwned;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::show::{allocations, deployment};
-use crate::text::{self, Length};
+use crate::text::{self, IdLength};
 
-/// The context that asks another namespace.
+/// Returns a context for another namespace. An empty name keeps the current one.
 pub fn within(context: &Context, namespace: &str) -> Context {
     let mut context = context.clone();
     if !namespace.is_empty() {
@@ -20,11 +20,11 @@ pub fn within(context: &Context, namespace: &str) -> Context {
     context
 }
 
-/// The allocation that a beginning of an id means.
-pub async fn allocation(context: &Context, prefix: &str, length: Length) -> Result<AllocationListStub, Failure> {
+/// Resolves an allocation ID prefix.
+pub async fn allocation(context: &Context, prefix: &str, length: IdLength) -> Result<AllocationListStub, Failure> {
     let id = |found: &AllocationListStub| found.id.to_string();
     let found = matching(&context.client, "/v1/allocations", prefix, id, "querying allocation").await?;
-    let verbose = length == Length::Full;
+    let verbose = length == IdLength::Full;
     only(
         found,
         || format!("No allocation(s) with prefix or id {prefix:?} found"),
@@ -32,16 +32,16 @@ pub async fn allocation(context: &Context, prefix: &str, length: Length) -> Resu
     )
 }
 
-/// The node that a beginning of an id means; `doing` names what failed, `none` what is said when there is no such node.
+/// Resolves a node ID prefix. `action` and `none` supply the wording for a failed request and for no match.
 pub async fn node(
     context: &Context,
     prefix: &str,
-    length: Length,
-    doing: &str,
+    length: IdLength,
+    action: &str,
     none: &str,
 ) -> Result<NodeListStub, Failure> {
     let id = |found: &NodeListStub| found.id.to_string();
-    let found = matching(&context.client, "/v1/nodes", prefix, id, doing).await?;
+    let found = matching(&context.client, "/v1/nodes", prefix, id, action).await?;
     only(
         found,
         || format!("No node(s) with {none} {prefix:?} found"),
@@ -51,18 +51,18 @@ pub async fn node(
     )
 }
 
-/// This agent's own node.
-pub async fn own_node(context: &Context) -> Result<String, Failure> {
-    let asked = context.client.call::<serde_json::Value>(Request::get("/v1/agent/self")).await;
-    let answer = asked.map_err(|error| Failure::request("querying agent info", &error))?.value;
-    match answer["stats"]["client"]["node_id"].as_str() {
+/// Returns the ID of the agent's own node.
+pub async fn local_node_id(context: &Context) -> Result<String, Failure> {
+    let result = context.client.call::<serde_json::Value>(Request::get("/v1/agent/self")).await;
+    let response = result.map_err(|error| Failure::request("querying agent info", &error))?.value;
+    match response["stats"]["client"]["node_id"].as_str() {
         Some(id) if !id.is_empty() => Ok(id.to_owned()),
         _ => Err(Failure::new("Nomad not running in client mode")),
     }
 }
 
-/// The evaluation that a beginning of an id means.
-pub async fn evaluation(context: &Context, prefix: &str, length: Length) -> Result<Evaluation, Failure> {
+/// Resolves an evaluation ID prefix.
+pub async fn evaluation(context: &Context, prefix: &str, length: IdLength) -> Result<Evaluation, Failure> {
     let id = |found: &Evaluation| found.id.to_string();
     let found = matching(&context.client, "/v1/evaluations", prefix, id, "querying evaluation").await?;
     only(
@@ -72,8 +72,8 @@ pub async fn evaluation(context: &Context, prefix: &str, length: Length) -> Resu
     )
 }
 
-/// The deployment that a beginning of an id means.
-pub async fn deployment(context: &Context, prefix: &str, length: Length) -> Result<Deployment, Failure> {
+/// Resolves a deployment ID prefix.
+pub async fn deployment(context: &Context, prefix: &str, length: IdLength) -> Result<Deployment, Failure> {
     let id = |found: &Deployment| found.id.to_string();
     let found = matching(&context.client, "/v1/deployments", prefix, id, "retrieving deployment").await?;
     let none = || format!("Error retrieving deployment: Deployment ID {prefix:?} matched no deployments");
@@ -85,8 +85,12 @@ pub async fn deployment(context: &Context, prefix: &str, length: Length) -> Resu
     })
 }
 
-/// The scaling policy that a beginning of an id means.
-pub async fn scaling_policy(context: &Context, prefix: &str, length: Length) -> Result<ScalingPolicyListStub, Failure> {
+/// Resolves a scaling policy ID prefix.
+pub async fn scaling_policy(
+    context: &Context,
+    prefix: &str,
+    length: IdLength,
+) -> Result<ScalingPolicyListStub, Failure> {
     let id = |found: &ScalingPolicyListStub| found.id.to_string();
     let found = matching(&context.client, "/v1/scaling/policies", prefix, id, "querying scaling policy").await?;
     only(
@@ -96,7 +100,7 @@ pub async fn scaling_policy(context: &Context, prefix: &str, length: Length) -> 
     )
 }
 
-/// The exact match among what a prefix found, or else the only match.
+/// Returns the exact match if there is one, and otherwise the only match.
 pub fn exact_or_only<T>(
     mut found: Vec<T>,
     is_exact: impl Fn(&T) -> bool,
@@ -121,19 +125,19 @@ async fn matching<T: DeserializeOwned>(
     path: &str,
     prefix: &str,
     id: impl Fn(&T) -> String,
-    doing: &str,
+    action: &str,
 ) -> Result<Vec<T>, Failure> {
     if prefix.chars().count() < 2 {
         return Err(Failure::new("Identifier must contain at least two characters."));
     }
-    let request = Request::get(path).query("prefix", even(prefix));
-    let answer = client.call::<Option<Vec<T>>>(request).await.map_err(|error| Failure::request(doing, &error))?;
+    let request = Request::get(path).query("prefix", even_prefix(prefix));
+    let response = client.call::<Option<Vec<T>>>(request).await.map_err(|error| Failure::request(action, &error))?;
     let wanted = prefix.to_lowercase();
-    Ok(answer.value.unwrap_or_default().into_iter().filter(|item| id(item).starts_with(&wanted)).collect())
+    Ok(response.value.unwrap_or_default().into_iter().filter(|item| id(item).starts_with(&wanted)).collect())
 }
 
-/// Servers look ids up by whole bytes: a beginning with an odd number of digits loses its last one here.
-fn even(prefix: &str) -> &str {
+/// Drops the last digit of an odd-length prefix, because servers match IDs by whole bytes.
+fn even_prefix(prefix: &str) -> &str {
     let digits = prefix.chars().filter(|c| *c != '-').count();
     match prefix.char_indices().next_back() {
         Some((at, last)) if digits % 2 == 1 && last != '-' => &prefix[..at],
@@ -146,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_ambiguous_beginning_is_a_failure_that_lists_what_matched() {
+    fn an_ambiguous_prefix_fails_and_lists_the_matches() {
         let of = |ids: &[&str]| {
             only(ids.iter().map(|id| (*id).to_owned()).collect(), || "none".to_owned(), |many| many.join(" "))
         };
@@ -157,11 +161,11 @@ mod tests {
     }
 
     #[test]
-    fn odd_beginnings_lose_a_digit_on_the_way_to_the_server() {
+    fn an_odd_length_prefix_is_sent_without_its_last_digit() {
         for (prefix, sent) in
             [("6a", "6a"), ("6a3", "6a"), ("de10d033-0", "de10d033-"), ("de10d033-", "de10d033"), ("zzz", "zz")]
         {
-            assert_eq!(even(prefix), sent);
+            assert_eq!(even_prefix(prefix), sent);
         }
     }
 }

@@ -5,11 +5,11 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::input;
 use crate::text::printable;
 
-/// Which files, and what to do with them.
+/// Arguments of `fmt`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Files, or directories with .hcl and .nomad files; - formats standard input [default: .]
@@ -30,7 +30,7 @@ pub struct Args {
 }
 
 /// Formats every file that can be formatted, and then reports those that cannot.
-pub fn run(mut args: Args) -> Outcome {
+pub fn run(mut args: Args) -> CommandResult {
     if args.paths.is_empty() {
         args.paths.push(".".into());
     }
@@ -56,7 +56,9 @@ pub fn run(mut args: Args) -> Outcome {
 fn collect(directory: &Path, recursive: bool, files: &mut Vec<PathBuf>, errors: &mut Vec<String>) {
     let mut entries = match directory.read_dir().and_then(Iterator::collect::<io::Result<Vec<_>>>) {
         Ok(entries) => entries,
-        Err(error) => return errors.push(format!("Error reading {}: {}", shown(directory), input::reason(&error))),
+        Err(error) => {
+            return errors.push(format!("Error reading {}: {}", display_path(directory), input::reason(&error)));
+        }
     };
     entries.retain(|entry| !entry.file_name().as_encoded_bytes().starts_with(b"."));
     entries.sort_by_key(std::fs::DirEntry::file_name);
@@ -71,14 +73,14 @@ fn collect(directory: &Path, recursive: bool, files: &mut Vec<PathBuf>, errors: 
     }
 }
 
-fn shown(path: &Path) -> String {
+fn display_path(path: &Path) -> String {
     printable(&path.strip_prefix("./").unwrap_or(path).to_string_lossy())
 }
 
 /// Returns whether the file was not formatted.
 fn format_file(path: &Path, args: &Args) -> Result<bool, String> {
     let is_stdin = path.as_os_str() == "-";
-    let name = if is_stdin { "<stdin>".to_owned() } else { shown(path) };
+    let name = if is_stdin { "<stdin>".to_owned() } else { display_path(path) };
     let text =
         input::text(path, nomadd_jobspec::SIZE_LIMIT).map_err(|error| format!("Error reading {name}: {error}"))?;
     if text.trim_start().starts_with('{') {

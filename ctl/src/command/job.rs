@@ -1,11 +1,10 @@
-//! The group `job`, and the old short names at the top.
+//! The `job` command group and its top-level aliases.
 
 pub mod action;
 pub mod allocs;
 pub mod deployments;
 pub mod dispatch;
 pub mod eval;
-pub mod fate;
 pub mod history;
 pub mod init;
 pub mod inspect;
@@ -26,14 +25,15 @@ pub mod status;
 pub mod stop;
 pub mod tag;
 pub mod validate;
+pub mod wait;
 pub mod why;
 
 use clap::Subcommand;
 
 use crate::context::Context;
-use crate::failure::Outcome;
+use crate::failure::CommandResult;
 
-/// A command about jobs.
+/// The `job` subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Job {
     /// Run an action that a task declares
@@ -42,53 +42,53 @@ pub enum Job {
     Allocs(allocs::Args),
     /// Show the deployments of a job
     Deployments(deployments::Args),
-    /// Run a parameterized job with values
+    /// Dispatch an instance of a parameterized job
     Dispatch(dispatch::Args),
-    /// Let the scheduler look at a job again
+    /// Force a new evaluation of a job
     Eval(eval::Args),
-    /// Show the versions of a job that are kept
+    /// Show the version history of a job
     History(history::Args),
     /// Write an example job file
     Init(init::Args),
-    /// Show a job as the servers keep it
+    /// Print the stored specification of a job
     Inspect(inspect::Args),
     /// Show the logs of all allocations of a job
     Logs(logs::Args),
-    /// Jobs that the clock launches
+    /// Interact with periodic jobs
     #[command(subcommand)]
     Periodic(periodic::Periodic),
-    /// Show what a job would change, without changing anything
+    /// Preview the changes that running a job would make
     Plan(plan::Args),
-    /// Make the canaries of a job its new version
+    /// Promote the canaries of a job's deployment
     Promote(promote::Args),
-    /// Restart the tasks of a job, or move its allocations
+    /// Restart the tasks of a job, or reschedule its allocations
     Restart(restart::Args),
-    /// Return to an earlier version of a job
+    /// Revert a job to an earlier version
     Revert(revert::Args),
-    /// Run a new job, or change one that runs
+    /// Register a new job or update an existing one
     Run(run::Args),
     /// Change the count of a group
     Scale(scale::Args),
-    /// Show who changed counts, and when
+    /// Show the scaling events of a job
     ScalingEvents(scaling_events::Args),
     /// Start a stopped job
     Start(start::Args),
-    /// Show jobs, or everything about one
+    /// List jobs, or show the status of one
     Status(status::Args),
     /// Stop jobs
     Stop(stop::Args),
-    /// Names for versions
+    /// Manage job version tags
     #[command(subcommand)]
     Tag(tag::Tag),
-    /// Check a job file
+    /// Validate a job file
     Validate(validate::Args),
-    /// Say why something of a job is not placed or not running
+    /// Explain why allocations of a job are not placed or not running
     Why(why::Args),
 }
 
 impl Job {
-    /// Does it.
-    pub async fn run(self, context: Context) -> Outcome {
+    /// Runs the selected subcommand.
+    pub async fn run(self, context: Context) -> CommandResult {
         match self {
             Self::Action(args) => action::run(args, context).await,
             Self::Allocs(args) => allocs::run(args, context).await,
@@ -117,30 +117,30 @@ impl Job {
     }
 }
 
-/// Job commands under their old names at the top.
+/// Top-level aliases of `job` subcommands.
 #[derive(Debug, Subcommand)]
-pub enum Old {
+pub enum Alias {
     /// Run an action that a task declares
     Action(action::Args),
     /// Write an example job file
     Init(init::Args),
-    /// Show a job as the servers keep it
+    /// Print the stored specification of a job
     Inspect(inspect::Args),
-    /// Show what a job would change, without changing anything
+    /// Preview the changes that running a job would make
     Plan(plan::Args),
-    /// Run a new job, or change one that runs
+    /// Register a new job or update an existing one
     Run(run::Args),
     /// Start a stopped job
     Start(start::Args),
     /// Stop jobs
     Stop(stop::Args),
-    /// Check a job file
+    /// Validate a job file
     Validate(validate::Args),
 }
 
-impl Old {
-    /// Does it.
-    pub async fn run(self, context: Context) -> Outcome {
+impl Alias {
+    /// Runs the selected subcommand.
+    pub async fn run(self, context: Context) -> CommandResult {
         match self {
             Self::Action(args) => action::run(args, context).await,
             Self::Init(args) => init::run(args, context).await,

@@ -1,4 +1,4 @@
-//! The group `kv`: the key-value store, with the commands and the export format of Consul.
+//! The `kv` command group: the key-value store, with the commands and the export format of Consul.
 
 mod get;
 mod transfer;
@@ -7,9 +7,9 @@ mod write;
 use clap::Subcommand;
 
 use crate::context::Context;
-use crate::failure::Outcome;
+use crate::failure::CommandResult;
 
-/// A command about the key-value store.
+/// The `kv` subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Kv {
     /// Delete a key, or all keys with a prefix
@@ -18,7 +18,7 @@ pub enum Kv {
     Export(transfer::Export),
     /// Print a value, or list keys
     Get(get::Args),
-    /// Write the keys of an export, ours or Consul's
+    /// Import keys from a nomadctl or Consul export
     Import(transfer::Import),
     /// Set the value of a key
     Put(write::Put),
@@ -26,7 +26,7 @@ pub enum Kv {
 
 impl Kv {
     /// Runs the command.
-    pub async fn run(self, context: &Context) -> Outcome {
+    pub async fn run(self, context: &Context) -> CommandResult {
         match self {
             Self::Delete(args) => write::delete(args, context).await,
             Self::Export(args) => transfer::export(args, context).await,
@@ -37,7 +37,7 @@ impl Kv {
     }
 }
 
-/// Keys have no leading slash, but people type one.
+/// Strips the leading slash that users often type. Keys have none.
 fn key(typed: &str) -> &str {
     typed.strip_prefix('/').unwrap_or(typed)
 }

@@ -12,12 +12,12 @@ use nomadd_model::{
 use super::acl::token;
 use super::job::read;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome, program};
+use crate::failure::{CommandResult, Failure, program};
 use crate::output::Output;
 use crate::text::printable;
 use crate::{browser, input};
 
-/// How to sign in.
+/// Arguments of `login`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The auth method [default: the cluster's default method]
@@ -26,7 +26,7 @@ pub struct Args {
     /// For a JWT method: @FILE, - for standard input, or the JWT itself
     #[arg(long, value_name = "JWT")]
     login_token: Option<String>,
-    /// For an OIDC method: where the browser is sent back to
+    /// Local address for the OIDC redirect
     #[arg(long, value_name = "HOST:PORT", default_value = "localhost:4649")]
     oidc_callback_addr: String,
     #[command(flatten)]
@@ -34,8 +34,8 @@ pub struct Args {
 }
 
 /// Runs the command.
-pub async fn run(args: Args, mut context: Context) -> Outcome {
-    // People sign in because their token has expired, and it must not stand in the way.
+pub async fn run(args: Args, mut context: Context) -> CommandResult {
+    // Users often log in because their token has expired, and sending it would fail the request.
     context.client.token.clear();
     let request = Request::get("/v1/acl/auth-methods");
     let methods: Option<Vec<AclAuthMethod>> = read::get(&context, request, "listing ACL auth methods").await?;

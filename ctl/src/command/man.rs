@@ -1,19 +1,19 @@
-//! `nomadctl man FOLDER`: one page per command; the build makes what packages install.
+//! `man DIRECTORY`: generates the man pages that packages install, one per command.
 
 use std::path::PathBuf;
 
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 
-/// Where to.
+/// Arguments of `man`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The folder, which must exist
-    folder: PathBuf,
+    /// Output directory, which must exist
+    directory: PathBuf,
 }
 
-/// Writes the pages.
-pub fn run(args: Args) -> Outcome {
-    clap_mangen::generate_to(crate::cli::tree(), &args.folder)
-        .map_err(|error| Failure::new(format!("Error writing man pages to {}: {error}", args.folder.display())))?;
+/// Runs the command.
+pub fn run(args: Args) -> CommandResult {
+    clap_mangen::generate_to(crate::cli::tree(), &args.directory)
+        .map_err(|error| Failure::new(format!("Error writing man pages to {}: {error}", args.directory.display())))?;
     Ok(0)
 }

@@ -5,12 +5,12 @@ use nomadd_model::Host;
 
 use super::job::read;
 use crate::context::Context;
-use crate::failure::Outcome;
+use crate::failure::CommandResult;
 use crate::output::Output;
 use crate::table::Table;
-use crate::text::{Length, or_none};
+use crate::text::{IdLength, or_none};
 
-/// Which hosts.
+/// Arguments of `members`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Only hosts with this role
@@ -19,7 +19,7 @@ pub struct Args {
     /// Only hosts in this state
     #[arg(long, value_parser = ["alive", "suspect", "failed", "left"])]
     status: Option<String>,
-    /// Show whole IDs
+    /// Show full IDs
     #[arg(long)]
     verbose: bool,
     #[command(flatten)]
@@ -27,7 +27,7 @@ pub struct Args {
 }
 
 /// Runs the command.
-pub async fn run(args: Args, context: Context) -> Outcome {
+pub async fn run(args: Args, context: Context) -> CommandResult {
     let hosts: Option<Vec<Host>> = read::get(&context, Request::get("/v1/agent/hosts"), "querying members").await?;
     let mut hosts = hosts.unwrap_or_default();
     hosts.retain(|host| args.role.as_ref().is_none_or(|role| host.role.split('+').any(|has| has == role)));
@@ -39,7 +39,7 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     let mut table = Table::new(&["Name", "Address", "Role", "Status", "Datacenter", "Version", "ID"]);
     for Host { id, name, address, role, status, datacenter, version } in &hosts {
         table.row(
-            [name, address, role, status, datacenter, version, &Length::of(args.verbose).id(id)]
+            [name, address, role, status, datacenter, version, &IdLength::of(args.verbose).id(id)]
                 .map(|cell| or_none(cell)),
         );
     }

@@ -1,37 +1,37 @@
-//! `monitor`: the agent's log as it is written.
+//! `monitor`: streams the log of an agent.
 
 use nomadd_api::Request;
 
-use super::alloc::stream::{self, To};
+use super::alloc::stream::{self, Destination};
 use super::find;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome, chain};
-use crate::text::Length;
+use crate::failure::{CommandResult, Failure, chain};
+use crate::text::IdLength;
 
-/// Whose log, and how much.
+/// Arguments of `monitor`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// trace, debug, info, warn or error
+    /// Log level: trace, debug, info, warn or error
     #[arg(long, value_name = "LEVEL", default_value = "info")]
     log_level: String,
-    /// The log of this node's agent
+    /// Stream the log of this node's agent
     #[arg(long, value_name = "ID")]
     node_id: Option<String>,
-    /// The log of this server
+    /// Stream the log of this server
     #[arg(long, value_name = "ID", default_value = "", hide_default_value = true)]
     server_id: String,
-    /// As JSON
+    /// Print log lines as JSON
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", value_name = "BOOL", action = clap::ArgAction::Set)]
     json: bool,
 }
 
-/// Shows it until Ctrl-C.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Prints the log until Ctrl-C.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     let failed = |error: nomadd_api::ApiError| Failure::new(format!("error starting monitor: {}", chain(&error)));
     let node = match &args.node_id {
         None => String::new(),
         Some(prefix) => {
-            let found = find::node(&context, prefix, Length::Short, "querying node", "prefix or id").await?;
+            let found = find::node(&context, prefix, IdLength::Short, "querying node", "prefix or id").await?;
             found.id.to_string()
         }
     };
@@ -43,7 +43,7 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     let follow = async {
         let mut frames = context.client.frames(request).await.map_err(failed)?;
         while let Some(frame) = frames.next().await.map_err(failed)? {
-            stream::put(To::Stdout, &frame.data.0)?;
+            stream::put(Destination::Stdout, &frame.data.0)?;
         }
         Ok(0)
     };

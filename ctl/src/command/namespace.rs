@@ -1,46 +1,46 @@
-//! The group `namespace`: what namespaces there are; writing and deleting them have their own files.
+//! The `namespace` command group, with its read-only commands.
 
 pub mod apply;
 pub mod delete;
 
 use clap::Subcommand;
 use nomadd_api::{ApiError, Request};
-use nomadd_model::Namespace as Noun;
+use nomadd_model::Namespace as ApiNamespace;
 use serde_json::Value;
 
 use super::arguments;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::output::Output;
 use crate::table::{Block, Table};
 use crate::text::or_none;
 
-/// A command about namespaces.
+/// The `namespace` subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Namespace {
-    /// Create a namespace, or change it
+    /// Create or update a namespace
     Apply(apply::Args),
     /// Delete a namespace
     Delete(delete::Args),
-    /// Show a namespace as the servers keep it
-    Inspect(One),
-    /// Show all namespaces
+    /// Print a namespace as JSON
+    Inspect(ShowArgs),
+    /// List namespaces
     List(List),
     /// Show one namespace
-    Status(One),
+    Status(ShowArgs),
 }
 
-/// Which namespace.
+/// Arguments of `namespace inspect` and `namespace status`.
 #[derive(Debug, clap::Args)]
-pub struct One {
-    /// The namespace's name or the beginning of it
+pub struct ShowArgs {
+    /// Namespace name or prefix
     #[arg(value_name = "NAMESPACE")]
     name: Vec<String>,
     #[command(flatten)]
     output: Output,
 }
 
-/// No more than how.
+/// Arguments of `namespace list`.
 #[derive(Debug, clap::Args)]
 pub struct List {
     #[command(flatten)]
@@ -48,8 +48,8 @@ pub struct List {
 }
 
 impl Namespace {
-    /// Does it.
-    pub async fn run(self, context: Context) -> Outcome {
+    /// Runs the selected subcommand.
+    pub async fn run(self, context: Context) -> CommandResult {
         match self {
             Self::Apply(args) => apply::run(args, context).await,
             Self::Delete(args) => delete::run(args, context).await,
@@ -63,22 +63,22 @@ impl Namespace {
     }
 }
 
-async fn list(args: List, context: &Context) -> Outcome {
+async fn list(args: List, context: &Context) -> CommandResult {
     let value = all(context, "").await?;
     if let Some(text) = args.output.render(&value)? {
         print!("{text}");
         return Ok(0);
     }
     let mut table = Table::new(&["Name", "Description"]);
-    for namespace in read::<Option<Vec<Noun>>>(value)?.unwrap_or_default() {
+    for namespace in read::<Option<Vec<ApiNamespace>>>(value)?.unwrap_or_default() {
         table.row([namespace.name.as_str(), or_none(&namespace.description)]);
     }
     println!("{}", if table.is_empty() { "No namespaces found".to_owned() } else { table.text() });
     Ok(0)
 }
 
-/// One namespace; also for `status`.
-pub async fn status_of(prefix: &str, output: Output, context: &Context) -> Outcome {
+/// Shows one namespace. The top-level `status` command uses this too.
+pub async fn status_of(prefix: &str, output: Output, context: &Context) -> CommandResult {
     let value = find(prefix, context).await?;
     if let Some(text) = output.render(&value)? {
         print!("{text}");
@@ -88,7 +88,7 @@ pub async fn status_of(prefix: &str, output: Output, context: &Context) -> Outco
     Ok(0)
 }
 
-async fn inspect(args: One, context: &Context) -> Outcome {
+async fn inspect(args: ShowArgs, context: &Context) -> CommandResult {
     let prefix = arguments::one(&args.name, "<namespace>", "namespace inspect")?;
     let value = find(prefix, context).await?;
     let output = if args.output.is_raw() { args.output } else { Output { json: true, ..args.output } };
@@ -101,11 +101,11 @@ fn read<T: serde::de::DeserializeOwned>(value: Value) -> Result<T, Failure> {
 }
 
 async fn all(context: &Context, prefix: &str) -> Result<Value, Failure> {
-    let answer = context.client.call::<Value>(Request::get("/v1/namespaces").query("prefix", prefix)).await;
-    Ok(answer.map_err(|error| Failure::request("retrieving namespaces", &error))?.value)
+    let response = context.client.call::<Value>(Request::get("/v1/namespaces").query("prefix", prefix)).await;
+    Ok(response.map_err(|error| Failure::request("retrieving namespaces", &error))?.value)
 }
 
-/// The one namespace that a beginning means; an exact name wins.
+/// Resolves a prefix to one namespace. An exact name takes precedence.
 async fn find(prefix: &str, context: &Context) -> Result<Value, Failure> {
     let found = all(context, prefix).await?;
     let found = found.as_array().cloned().unwrap_or_default();
@@ -121,7 +121,7 @@ async fn find(prefix: &str, context: &Context) -> Result<Value, Failure> {
     }
 }
 
-fn text(namespace: &Noun, context: &Context) -> String {
+fn text(namespace: &ApiNamespace, context: &Context) -> String {
     let none = |list: &[String]| list.join(",");
     let any = |list: &[String]| if list.is_empty() { "*".to_owned() } else { list.join(",") };
     let may = namespace.capabilities.clone().unwrap_or_default();

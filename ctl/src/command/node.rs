@@ -1,4 +1,4 @@
-//! The group `node`.
+//! The `node` command group.
 
 pub mod config;
 pub mod drain;
@@ -11,30 +11,30 @@ pub mod status;
 use clap::Subcommand;
 
 use crate::context::Context;
-use crate::failure::Outcome;
+use crate::failure::CommandResult;
 
-/// A command about nodes.
+/// The `node` subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Node {
-    /// Show or change which servers this agent's client speaks with
+    /// Show or update the client's list of servers
     Config(config::Args),
-    /// Move all work off a node
+    /// Enable or disable drain mode on a node
     Drain(drain::Args),
-    /// Let a node take new allocations, or not
+    /// Make a node eligible or ineligible for scheduling
     Eligibility(eligibility::Args),
     /// Show or change a node's metadata
     #[command(subcommand)]
     Meta(meta::Meta),
-    /// Look at node pools and change them
+    /// Manage node pools
     #[command(subcommand)]
     Pool(pool::Pool),
-    /// Show nodes, or everything about one
+    /// List nodes, or show the status of one
     Status(status::Args),
 }
 
 impl Node {
-    /// Does it.
-    pub async fn run(self, context: Context) -> Outcome {
+    /// Runs the selected subcommand.
+    pub async fn run(self, context: Context) -> CommandResult {
         match self {
             Self::Config(args) => config::run(args, context).await,
             Self::Drain(args) => drain::run(args, context).await,

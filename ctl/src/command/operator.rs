@@ -1,4 +1,4 @@
-//! The group `operator`.
+//! The `operator` command group.
 
 pub mod api;
 pub mod autopilot;
@@ -13,30 +13,30 @@ pub mod snapshot;
 use clap::Subcommand;
 
 use crate::context::Context;
-use crate::failure::Outcome;
+use crate::failure::CommandResult;
 
-/// A command for whoever runs the cluster.
+/// The `operator` subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Operator {
     /// Send any request to the agent's HTTP API
     Api(api::Args),
-    /// Look at how servers take care of each other
+    /// Inspect and configure Autopilot
     #[command(subcommand)]
     Autopilot(autopilot::Autopilot),
     /// Capture the state, metrics and logs of the cluster into one archive
     Debug(debug::Args),
-    /// Look at the keys of gossip and change them
+    /// Manage the gossip encryption keys
     #[command(subcommand)]
     Gossip(gossip::Gossip),
     /// Show the agent's metrics
     Metrics(metrics::Args),
-    /// Look at the raft servers and change them
+    /// Inspect and change the Raft configuration
     #[command(subcommand)]
     Raft(raft::Raft),
-    /// Look at the cluster's own keys
+    /// Manage the root keys
     #[command(subcommand)]
     Root(keyring::Root),
-    /// Look at how the scheduler works and change it
+    /// Inspect and configure the scheduler
     #[command(subcommand)]
     Scheduler(scheduler::Scheduler),
     /// Save and restore the cluster's state
@@ -45,8 +45,8 @@ pub enum Operator {
 }
 
 impl Operator {
-    /// Does it.
-    pub async fn run(self, context: Context) -> Outcome {
+    /// Runs the selected subcommand.
+    pub async fn run(self, context: Context) -> CommandResult {
         match self {
             Self::Api(args) => api::run(args, context).await,
             Self::Autopilot(command) => command.run(context).await,

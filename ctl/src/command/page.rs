@@ -1,4 +1,4 @@
-//! The flags of paginated lists, and the hint to the next page.
+//! The pagination flags, and the hint that shows how to get the next page.
 
 use nomadd_api::ListOptions;
 
@@ -6,19 +6,19 @@ use crate::context::Context;
 use crate::failure::program;
 use crate::text::shell_word;
 
-/// Which page.
+/// The pagination flags.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct Page {
-    /// At most so many
+    /// Maximum number of results per page
     #[arg(long, value_name = "COUNT")]
     per_page: Option<u64>,
-    /// Where the page begins
+    /// Token of the page to show, as printed with the previous page
     #[arg(long, value_name = "TOKEN", default_value = "", hide_default_value = true)]
     page_token: String,
 }
 
 impl Page {
-    /// The options that ask for this page.
+    /// Returns the list options that request this page.
     pub fn options(&self) -> ListOptions {
         ListOptions { per_page: self.per_page, next_token: self.page_token.clone(), ..ListOptions::default() }
     }
@@ -37,7 +37,7 @@ pub fn print_next(command: &str, flags: &[(&str, &str)], per_page: Option<u64>, 
     println!("\nResults have been paginated. To get the next page run:\n\n{} {command}{flags}", program());
 }
 
-/// Says on standard error how to get the next page, if there is one.
+/// Prints to standard error how to get the next page, if there is one.
 pub fn announce_next(command: &str, token: &str) {
     if !token.is_empty() {
         eprintln!(

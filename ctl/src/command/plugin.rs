@@ -7,25 +7,25 @@ use serde_json::json;
 
 use crate::command::{arguments, find};
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::output::Output;
 use crate::show::allocations;
 use crate::table::{Block, Table};
-use crate::text::{self, Length, or_none};
+use crate::text::{self, IdLength, or_none};
 
-/// A command about plugins.
+/// The `plugin` subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Plugin {
     /// List the CSI plugins, or show one
     Status(Args),
 }
 
-/// Which plugin.
+/// Arguments of `plugin status`.
 #[derive(Debug, Default, clap::Args)]
 pub struct Args {
-    /// The plugin's ID or the beginning of it
+    /// Plugin ID or prefix
     id: Vec<String>,
-    /// The kind of plugin
+    /// Plugin type
     #[arg(long = "type", value_name = "TYPE", value_parser = ["csi"])]
     _kind: Option<String>,
     /// Leave out instances and allocations
@@ -40,18 +40,18 @@ pub struct Args {
 
 impl Plugin {
     /// Runs the command.
-    pub async fn run(self, context: Context) -> Outcome {
+    pub async fn run(self, context: Context) -> CommandResult {
         let Self::Status(args) = self;
         status(args, &context).await
     }
 }
 
-/// The same for `status`, which knows only the ID.
-pub async fn status_of(id: &str, verbose: bool, output: Output, context: &Context) -> Outcome {
+/// Shows the object for the top-level `status` command, which passes only an ID.
+pub async fn status_of(id: &str, verbose: bool, output: Output, context: &Context) -> CommandResult {
     status(Args { id: vec![id.to_owned()], verbose, output, ..Args::default() }, context).await
 }
 
-/// The plugin that an ID or its beginning means.
+/// Resolves a plugin ID or prefix.
 pub async fn resolve(prefix: &str, context: &Context) -> Result<CSIPluginListStub, Failure> {
     let mut found = context.client.csi_plugins().await.map_err(failed)?;
     found.retain(|plugin| plugin.id.starts_with(prefix));
@@ -67,7 +67,7 @@ fn failed(error: ApiError) -> Failure {
     Failure::request("querying CSI plugins", &error)
 }
 
-async fn status(args: Args, context: &Context) -> Outcome {
+async fn status(args: Args, context: &Context) -> CommandResult {
     let Some(prefix) = arguments::optional(&args.id, "<plugin>", "plugin status")? else {
         let plugins = context.client.csi_plugins().await.map_err(failed)?;
         if !args.output.print(&plugins)? {
@@ -110,7 +110,7 @@ fn details(plugin: &CSIPlugin, args: &Args, context: &Context) -> String {
     let mut unhealthy = Table::new(&["Node ID", "Type", "Description"]);
     for (kind, instances) in [("controller", &plugin.controllers), ("node", &plugin.nodes)] {
         for (node_id, info) in instances.iter().filter(|(_, info)| !info.healthy) {
-            unhealthy.row([&Length::of(args.verbose).id(node_id), kind, or_none(&info.health_description)]);
+            unhealthy.row([&IdLength::of(args.verbose).id(node_id), kind, or_none(&info.health_description)]);
         }
     }
     if !unhealthy.is_empty() {
@@ -128,7 +128,7 @@ fn details(plugin: &CSIPlugin, args: &Args, context: &Context) -> String {
     parts.join("\n\n")
 }
 
-/// The names of the fields that are true, one a line.
+/// Lists the names of the fields that are true, one per line.
 fn capabilities(info: &serde_json::Value) -> String {
     let set = info.as_object().into_iter().flatten().filter(|(_, value)| value.as_bool() == Some(true));
     let names: Vec<String> = set.map(|(name, _)| format!("  {}", name.trim_start_matches("Supports"))).collect();

@@ -1,4 +1,4 @@
-//! The group `scaling policy`: the bounds that jobs set for whoever changes their counts.
+//! `scaling policy`: lists and shows the scaling policies that jobs define.
 
 use std::collections::BTreeMap;
 
@@ -9,50 +9,50 @@ use serde_json::Value;
 
 use super::find;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::output::Output;
 use crate::table::{Block, Table};
-use crate::text::Length;
+use crate::text::IdLength;
 
-/// The group `scaling`.
+/// The `scaling` command group.
 #[derive(Debug, Subcommand)]
 pub enum Scaling {
-    /// Look at scaling policies
+    /// Inspect scaling policies
     #[command(subcommand)]
     Policy(Policy),
 }
 
-/// A command about scaling policies.
+/// The `scaling policy` subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Policy {
     /// Show one policy
     Info(Info),
-    /// Show the policies of all jobs
+    /// List scaling policies
     List(List),
 }
 
-/// Which policy.
+/// Arguments of `scaling policy info`.
 #[derive(Debug, clap::Args)]
 pub struct Info {
-    /// The policy's id or the beginning of it
+    /// Policy ID or prefix
     policy: Vec<String>,
-    /// Show whole ids
+    /// Show full IDs
     #[arg(long)]
     verbose: bool,
     #[command(flatten)]
     output: Output,
 }
 
-/// Which policies.
+/// Arguments of `scaling policy list`.
 #[derive(Debug, clap::Args)]
 pub struct List {
-    /// Only those of a job
+    /// List only the policies of this job
     #[arg(long, value_name = "JOB", default_value = "", hide_default_value = true)]
     job: String,
-    /// Only those of a type, such as horizontal
+    /// List only policies of this type, such as horizontal
     #[arg(long = "type", value_name = "TYPE", default_value = "", hide_default_value = true)]
     kind: String,
-    /// Show whole ids
+    /// Show full IDs
     #[arg(long)]
     verbose: bool,
     #[command(flatten)]
@@ -60,8 +60,8 @@ pub struct List {
 }
 
 impl Scaling {
-    /// Does it.
-    pub async fn run(self, context: Context) -> Outcome {
+    /// Runs the selected subcommand.
+    pub async fn run(self, context: Context) -> CommandResult {
         match self {
             Self::Policy(Policy::Info(args)) => info(args, &context).await,
             Self::Policy(Policy::List(args)) => list(args, &context).await,
@@ -69,7 +69,7 @@ impl Scaling {
     }
 }
 
-async fn list(args: List, context: &Context) -> Outcome {
+async fn list(args: List, context: &Context) -> CommandResult {
     let failed = |error: ApiError| Failure::request("listing scaling policies", &error);
     let request = Request::get("/v1/scaling/policies").query("job", &args.job).query("type", &args.kind);
     let value = context.client.call::<Value>(request).await.map_err(failed)?.value;
@@ -79,11 +79,11 @@ async fn list(args: List, context: &Context) -> Outcome {
     }
     let found: Option<Vec<ScalingPolicyListStub>> =
         serde_json::from_value(value).map_err(|error| failed(ApiError::Decode(error)))?;
-    println!("{}", table(&found.unwrap_or_default(), Length::of(args.verbose)));
+    println!("{}", table(&found.unwrap_or_default(), IdLength::of(args.verbose)));
     Ok(0)
 }
 
-async fn info(args: Info, context: &Context) -> Outcome {
+async fn info(args: Info, context: &Context) -> CommandResult {
     let prefix = match args.policy.as_slice() {
         [prefix] => prefix,
         [] if args.output.is_raw() => {
@@ -95,7 +95,7 @@ async fn info(args: Info, context: &Context) -> Outcome {
             return Err(Failure::usage(text, "scaling policy info"));
         }
     };
-    let length = Length::of(args.verbose);
+    let length = IdLength::of(args.verbose);
     let found = find::scaling_policy(context, prefix, length).await?;
     let failed = |error: ApiError| Failure::request("querying scaling policy", &error);
     let request = Request::get(format!("/v1/scaling/policy/{}", found.id));
@@ -109,7 +109,7 @@ async fn info(args: Info, context: &Context) -> Outcome {
     Ok(0)
 }
 
-fn text(policy: &ScalingPolicy, length: Length) -> Result<String, Failure> {
+fn text(policy: &ScalingPolicy, length: IdLength) -> Result<String, Failure> {
     let block = Block::new()
         .with("ID", length.id(policy.id))
         .with("Enabled", policy.enabled)
@@ -123,8 +123,8 @@ fn text(policy: &ScalingPolicy, length: Length) -> Result<String, Failure> {
     Ok(format!("{}\n\nPolicy:\n{}", block.text(), rules.as_deref().unwrap_or("<empty>").trim_end()))
 }
 
-/// The policies by what they are of.
-pub fn table(policies: &[ScalingPolicyListStub], length: Length) -> String {
+/// Formats policies as a table, sorted by target.
+pub fn table(policies: &[ScalingPolicyListStub], length: IdLength) -> String {
     if policies.is_empty() {
         return "No policies found".to_owned();
     }
@@ -137,7 +137,7 @@ pub fn table(policies: &[ScalingPolicyListStub], length: Length) -> String {
     table.text()
 }
 
-/// `Namespace:default,Job:web,Group:api`, then what else there is.
+/// Formats a target as `Namespace:default,Job:web,Group:api`, followed by any other keys.
 fn target(target: &BTreeMap<String, String>) -> String {
     const FIRST: [&str; 3] = ["Namespace", "Job", "Group"];
     let first = FIRST.iter().filter_map(|name| target.get_key_value(*name));
@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn policies_stand_by_what_they_are_of() {
+    fn policies_are_sorted_by_target() {
         let policy = |id: &str, job: &str| -> ScalingPolicyListStub {
             let target = json!({ "Group": "g", "Job": job, "Namespace": "default" });
             let id = format!("{id}-5716-5634-cb04-73349f2bbd0b");
@@ -163,8 +163,8 @@ mod tests {
 ID        Enabled  Type        Target
 aaaaaaaa  true     horizontal  Namespace:default,Job:api,Group:g
 cffa1cd8  true     horizontal  Namespace:default,Job:web,Group:g";
-        assert_eq!(table(&[policy("cffa1cd8", "web"), policy("aaaaaaaa", "api")], Length::Short), expected);
-        assert_eq!(table(&[], Length::Short), "No policies found");
+        assert_eq!(table(&[policy("cffa1cd8", "web"), policy("aaaaaaaa", "api")], IdLength::Short), expected);
+        assert_eq!(table(&[], IdLength::Short), "No policies found");
     }
 
     #[test]
@@ -185,6 +185,6 @@ Policy:
 {
     \"cooldown\": \"1m\"
 }";
-        assert_eq!(text(&policy, Length::Short).unwrap(), expected);
+        assert_eq!(text(&policy, IdLength::Short).unwrap(), expected);
     }
 }

@@ -1,4 +1,4 @@
-//! The group `server`.
+//! The `server` command group.
 
 pub mod force_leave;
 pub mod join;
@@ -7,22 +7,22 @@ pub mod members;
 use clap::Subcommand;
 
 use crate::context::Context;
-use crate::failure::Outcome;
+use crate::failure::CommandResult;
 
-/// A command about servers.
+/// The `server` subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Server {
-    /// Count a server as gone
+    /// Force a failed server into the left state
     ForceLeave(force_leave::Args),
-    /// Make this agent's server join others
+    /// Join this server to other servers
     Join(join::Args),
-    /// Show the servers
+    /// List the servers
     Members(members::Args),
 }
 
 impl Server {
-    /// Does it.
-    pub async fn run(self, context: Context) -> Outcome {
+    /// Runs the selected subcommand.
+    pub async fn run(self, context: Context) -> CommandResult {
         match self {
             Self::ForceLeave(args) => force_leave::run(args, context).await,
             Self::Join(args) => join::run(args, context).await,

@@ -1,4 +1,4 @@
-//! The group `service`: the registered instances of both providers.
+//! The `service` command group: the registered instances of both providers.
 
 mod info;
 mod list;
@@ -6,9 +6,9 @@ mod list;
 use clap::Subcommand;
 
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 
-/// A command about services.
+/// The `service` subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Service {
     /// Remove one instance from the registry
@@ -19,7 +19,7 @@ pub enum Service {
     List(list::Args),
 }
 
-/// Which instance.
+/// Arguments of `service delete`.
 #[derive(Debug, clap::Args)]
 pub struct Delete {
     /// The service's name and the instance's ID
@@ -29,7 +29,7 @@ pub struct Delete {
 
 impl Service {
     /// Runs the command.
-    pub async fn run(self, context: Context) -> Outcome {
+    pub async fn run(self, context: Context) -> CommandResult {
         match self {
             Self::Delete(args) => delete(args, &context).await,
             Self::Info(args) => info::run(args, &context).await,
@@ -38,7 +38,7 @@ impl Service {
     }
 }
 
-async fn delete(args: Delete, context: &Context) -> Outcome {
+async fn delete(args: Delete, context: &Context) -> CommandResult {
     let [name, id] = args.words.as_slice() else {
         return Err(Failure::usage(
             "This command takes two arguments: <service_name> and <service_id>",

@@ -1,27 +1,27 @@
-//! `status`: all jobs, or the one job, allocation, node, volume or other object that an id's beginning means.
+//! `status`: lists all jobs, or shows the job, allocation, node, volume or other object that an ID prefix identifies.
 
 use nomadd_api::{ApiError, Request};
 use nomadd_model::{SearchRequest, SearchResponse};
 
 use super::{alloc, arguments, deployment, eval, job, namespace, node, plugin, volume};
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::output::Output;
-use crate::text::Length;
+use crate::text::IdLength;
 
-/// What to show.
+/// Arguments of `status`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The beginning of an id; none: all jobs
+    /// ID or prefix; without it, all jobs are listed
     id: Vec<String>,
-    /// Whole ids and times
+    /// Show full IDs and timestamps
     #[arg(long)]
     verbose: bool,
     #[command(flatten)]
     output: Output,
 }
 
-/// The kinds that are looked at, as searches name them, with the word for people.
+/// The search contexts, with their headings in the output.
 const KINDS: &[(&str, &str)] = &[
     ("jobs", "Jobs"),
     ("allocs", "Allocations"),
@@ -35,11 +35,11 @@ const KINDS: &[(&str, &str)] = &[
     ("host_volumes", "Host Volumes"),
 ];
 
-/// Kinds that are often named after their job, which then wins.
+/// Kinds that are often named after their job. In a tie the job takes precedence.
 const NAMED_AFTER_JOBS: [&str; 3] = ["plugins", "volumes", "host_volumes"];
 
-/// Shows it.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     let Some(id) = arguments::optional(&args.id, "<identifier>", "status")? else {
         return job::status::of(None, args.verbose, args.output, &context).await;
     };
@@ -58,7 +58,7 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     }
 }
 
-/// Everything whose ID has this prefix.
+/// Searches all object kinds for an ID prefix.
 pub async fn search(id: &str, context: &Context) -> Result<SearchResponse, Failure> {
     let failed = |error: ApiError| Failure::request(&format!("querying search with id: {id:?}"), &error);
     let body = SearchRequest { context: "all".to_owned(), prefix: id.to_owned(), ..SearchRequest::default() };
@@ -66,7 +66,7 @@ pub async fn search(id: &str, context: &Context) -> Result<SearchResponse, Failu
     Ok(context.client.call::<SearchResponse>(request).await.map_err(failed)?.value)
 }
 
-/// The one kind that matched; an exact id wins over beginnings.
+/// Returns the one kind that matched. An exact ID takes precedence over prefixes.
 pub fn choose<'a>(found: &'a SearchResponse, id: &str) -> Result<&'a str, Failure> {
     let of = |kind: &str| found.matches.get(kind).and_then(Option::as_deref).unwrap_or_default();
     let matched: Vec<&(&str, &str)> = KINDS.iter().filter(|(kind, _)| !of(kind).is_empty()).collect();
@@ -85,7 +85,7 @@ pub fn choose<'a>(found: &'a SearchResponse, id: &str) -> Result<&'a str, Failur
                         if matches!(*kind, "jobs" | "namespaces" | "node_pools" | "plugins" | "volumes") {
                             crate::text::printable(name)
                         } else {
-                            Length::Short.id(name)
+                            IdLength::Short.id(name)
                         }
                     })
                     .collect();
@@ -109,8 +109,8 @@ mod tests {
 
     #[test]
     fn kinds_without_matches_are_null_in_the_answer() {
-        let answer = r#"{"Matches":{"allocs":["1774d041"],"jobs":null,"vars":null},"Truncations":{"jobs":false}}"#;
-        let found: SearchResponse = serde_json::from_str(answer).unwrap();
+        let response = r#"{"Matches":{"allocs":["1774d041"],"jobs":null,"vars":null},"Truncations":{"jobs":false}}"#;
+        let found: SearchResponse = serde_json::from_str(response).unwrap();
         assert_eq!(choose(&found, "1774").unwrap(), "allocs");
     }
 

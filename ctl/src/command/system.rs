@@ -1,38 +1,38 @@
-//! The group `system`: housekeeping on demand.
+//! The `system` command group: garbage collection and reconciliation on demand.
 
 use clap::Subcommand;
 use nomadd_api::Request;
 
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 
-/// A command about the whole system.
+/// The `system` subcommands.
 #[derive(Debug, Subcommand)]
 pub enum System {
-    /// Collect what is over and kept for nobody
+    /// Run garbage collection
     Gc,
-    /// Count anew what is counted
+    /// Reconcile derived state
     #[command(subcommand)]
     Reconcile(Reconcile),
 }
 
-/// What is counted anew.
+/// The `system reconcile` subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Reconcile {
-    /// The summaries of all jobs
+    /// Recompute the summaries of all jobs
     Summaries,
 }
 
 impl System {
-    /// Does it.
-    pub async fn run(self, context: Context) -> Outcome {
-        let (path, doing) = match self {
+    /// Runs the selected subcommand.
+    pub async fn run(self, context: Context) -> CommandResult {
+        let (path, action) = match self {
             Self::Gc => ("/v1/system/gc", "running system garbage-collection"),
             Self::Reconcile(Reconcile::Summaries) => {
                 ("/v1/system/reconcile/summaries", "running system summary reconciliation")
             }
         };
-        context.client.bytes(Request::put(path)).await.map_err(|error| Failure::request(doing, &error))?;
+        context.client.bytes(Request::put(path)).await.map_err(|error| Failure::request(action, &error))?;
         Ok(0)
     }
 }

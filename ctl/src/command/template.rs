@@ -1,4 +1,4 @@
-//! The group `template`: try a template against the live cluster. An addition to Nomad's commands.
+//! The `template` command group, which Nomad does not have. It renders templates with the cluster's data.
 
 pub mod render;
 mod source;
@@ -6,18 +6,18 @@ mod source;
 use clap::Subcommand;
 
 use crate::context::Context;
-use crate::failure::Outcome;
+use crate::failure::CommandResult;
 
-/// A command about templates.
+/// The `template` subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Template {
-    /// Print a template as a task would get it
+    /// Render a template as it would be rendered for a task
     Render(render::Args),
 }
 
 impl Template {
     /// Runs the command.
-    pub async fn run(self, context: Context) -> Outcome {
+    pub async fn run(self, context: Context) -> CommandResult {
         match self {
             Self::Render(args) => render::run(args, context).await,
         }

@@ -1,4 +1,4 @@
-//! The group `tls`: certificates for the cluster. Asks no agent.
+//! The `tls` command group, which creates and inspects certificates without contacting an agent.
 
 pub mod ca;
 pub mod cert;
@@ -6,22 +6,22 @@ pub mod cert;
 use clap::Subcommand;
 
 use crate::context::Context;
-use crate::failure::Outcome;
+use crate::failure::CommandResult;
 
-/// A command about certificates.
+/// The `tls` subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Tls {
-    /// Make and look at the certificate authority of a cluster
+    /// Create and inspect a certificate authority
     #[command(subcommand)]
     Ca(ca::Ca),
-    /// Make and look at certificates of servers, clients and the command line
+    /// Create and inspect server, client and CLI certificates
     #[command(subcommand)]
     Cert(cert::Cert),
 }
 
 impl Tls {
-    /// Does it.
-    pub async fn run(self, context: Context) -> Outcome {
+    /// Runs the selected subcommand.
+    pub async fn run(self, context: Context) -> CommandResult {
         match self {
             Self::Ca(command) => command.run(),
             Self::Cert(command) => command.run(&context),

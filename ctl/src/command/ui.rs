@@ -7,10 +7,10 @@ use serde_json::Value;
 use super::job::read;
 use super::{arguments, status};
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::{browser, hint};
 
-/// Which page, and how.
+/// Arguments of `ui`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The ID of a job, allocation or node, or a prefix of it
@@ -18,13 +18,13 @@ pub struct Args {
     /// Sign the browser in with your token, through a one-time token
     #[arg(long)]
     authenticate: bool,
-    /// Print the address and open nothing
+    /// Print the URL instead of opening it
     #[arg(long)]
     show_url: bool,
 }
 
 /// Runs the command.
-pub async fn run(args: Args, context: Context) -> Outcome {
+pub async fn run(args: Args, context: Context) -> CommandResult {
     let id = arguments::optional(&args.id, "<identifier>", "ui")?;
     if matches!(context.client.address, Address::Unix(_)) {
         return Err(Failure::new("A browser cannot open a Unix socket: name the agent's HTTP address with -address"));
@@ -43,9 +43,9 @@ pub async fn run(args: Args, context: Context) -> Outcome {
         |query: &[String]| if query.is_empty() { url.clone() } else { format!("{url}?{}", query.join("&")) };
     let public = with_query(&query);
     if args.authenticate {
-        let answer: Value =
+        let response: Value =
             read::get(&context, Request::put("/v1/acl/token/onetime"), "getting a one-time token").await?;
-        let secret = answer["OneTimeToken"]["OneTimeSecretID"].as_str();
+        let secret = response["OneTimeToken"]["OneTimeSecretID"].as_str();
         query.push(format!("ott={}", segment(secret.ok_or_else(|| Failure::new("The agent sent no one-time token"))?)));
     }
     if args.show_url {
@@ -58,7 +58,8 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     browser::open(&with_query(&query)).await.map(|()| 0).map_err(failed)
 }
 
-/// The page of what an ID or prefix means. What cannot be resolved is taken for a job, whose page says if there is none.
+/// Returns the UI path for an ID or prefix. An unresolved one is treated as a job, whose page reports that it does not
+/// exist.
 async fn page(id: &str, context: &Context) -> Result<String, Failure> {
     let mut found = status::search(id, context).await.unwrap_or_else(|_| SearchResponse::default());
     let has_matches = |ids: &Option<Vec<String>>| ids.as_ref().is_some_and(|ids| !ids.is_empty());

@@ -1,4 +1,4 @@
-//! The group `var`: encrypted variables and their locks.
+//! The `var` command group: encrypted variables and their locks.
 
 mod get;
 mod init;
@@ -13,15 +13,15 @@ use clap::Subcommand;
 use nomadd_model::{Time, VariableMetadata};
 
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::text;
 
-/// A command about variables.
+/// The `var` subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Var {
     /// Show a variable, or one of its items
     Get(get::Args),
-    /// Write an example of a variable's file
+    /// Write an example variable specification
     Init(init::Args),
     /// List variables, without their items
     List(list::Args),
@@ -35,7 +35,7 @@ pub enum Var {
 
 impl Var {
     /// Runs the command.
-    pub async fn run(self, context: Context) -> Outcome {
+    pub async fn run(self, context: Context) -> CommandResult {
         match self {
             Self::Get(args) => get::run(args, &context).await,
             Self::Init(args) => init::run(&args),
@@ -47,7 +47,7 @@ impl Var {
     }
 }
 
-/// A path as the API wants it. One variable is in one namespace, so the wildcard is refused.
+/// Normalises a variable path. The wildcard namespace is rejected, because the command acts on one variable.
 fn checked_path<'a>(path: &'a str, context: &Context) -> Result<&'a str, Failure> {
     if context.namespace() == "*" {
         return Err(Failure::new("The wildcard namespace (\"*\") is not valid for this command."));
@@ -58,7 +58,7 @@ fn checked_path<'a>(path: &'a str, context: &Context) -> Result<&'a str, Failure
     }
 }
 
-/// Explains a refused write. `override_with` names what the command offers besides the current index.
+/// Explains a check-and-set conflict. `override_with` names the command's alternative to passing the current index.
 fn conflict(check_index: Option<u64>, current: &VariableMetadata, override_with: &str) -> Failure {
     let index = current.modify_index;
     let text = match check_index {

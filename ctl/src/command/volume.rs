@@ -1,4 +1,4 @@
-//! The group `volume`: CSI volumes and dynamic host volumes.
+//! The `volume` command group: CSI volumes and dynamic host volumes.
 
 mod claim;
 mod create;
@@ -13,25 +13,25 @@ use clap::{Subcommand, ValueEnum};
 use nomadd_model::{Redacted, SecretMap};
 
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 
-/// A command about volumes.
+/// The `volume` subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Volume {
     /// List and delete the claims that bind groups to sticky host volumes
     #[command(subcommand)]
     Claim(claim::Claim),
-    /// Have a plugin create or expand the volume that a file describes
+    /// Create or expand a volume from a specification
     Create(create::Create),
     /// Delete a volume and its data
     Delete(delete::Delete),
     /// Remove a CSI volume from the cluster and keep its data
     Deregister(delete::Deregister),
-    /// Release the claims that a node's ended allocations have on a CSI volume
+    /// Release the claims of a node's terminal allocations on a CSI volume
     Detach(delete::Detach),
-    /// Write an example of a volume's file
+    /// Write an example volume specification
     Init(init::Args),
-    /// Add the existing volume that a file describes
+    /// Register an existing volume from a specification
     Register(create::Register),
     /// Create, list and delete snapshots of CSI volumes
     #[command(subcommand)]
@@ -51,7 +51,7 @@ pub enum Kind {
 
 impl Volume {
     /// Runs the command.
-    pub async fn run(self, context: Context) -> Outcome {
+    pub async fn run(self, context: Context) -> CommandResult {
         match self {
             Self::Claim(command) => command.run(&context).await,
             Self::Create(args) => create::create(args, &context).await,

@@ -1,24 +1,24 @@
-//! Files of this host, for a job file's functions such as `file` and `fileset`.
+//! Local file access for job file functions such as `file` and `fileset`.
 
 use std::path::{Path, PathBuf};
 
 use nomadd_jobspec::{FileError, Files};
 
-/// More files than this are not listed.
+/// The maximum number of files in a listing.
 const MAX_FILES: usize = 100_000;
 
-/// The files below and beside one folder.
+/// The local file system, with a base directory for relative paths.
 #[derive(Debug)]
-pub struct Local(PathBuf);
+pub struct LocalFiles(PathBuf);
 
-impl Local {
-    /// Relative paths are relative to this folder.
-    pub fn new(folder: &Path) -> Self {
-        Self(std::path::absolute(folder).unwrap_or_else(|_| folder.to_owned()))
+impl LocalFiles {
+    /// Resolves relative paths against `directory`.
+    pub fn new(directory: &Path) -> Self {
+        Self(std::path::absolute(directory).unwrap_or_else(|_| directory.to_owned()))
     }
 }
 
-impl Files for Local {
+impl Files for LocalFiles {
     fn read(&self, path: &str) -> Result<Vec<u8>, FileError> {
         nomadd_fs::read_bytes(self.0.join(path), nomadd_jobspec::VALUE_LIMIT).map_err(|error| failed(error.into()))
     }
@@ -29,18 +29,18 @@ impl Files for Local {
             Err(error) => Err(failed(error)),
         }
     }
-    fn list(&self, folder: &str) -> Result<Vec<String>, FileError> {
-        let root = self.0.join(folder);
+    fn list(&self, directory: &str) -> Result<Vec<String>, FileError> {
+        let root = self.0.join(directory);
         let mut files = Vec::new();
-        let mut folders = vec![root.clone()];
-        while let Some(folder) = folders.pop() {
-            // What cannot be read is left out, as in Nomad: the data of a service may lie beside its job file.
-            let Ok(entries) = std::fs::read_dir(&folder) else { continue };
+        let mut directories = vec![root.clone()];
+        while let Some(directory) = directories.pop() {
+            // Unreadable directories are skipped, as in Nomad: a service's data may be next to its job file.
+            let Ok(entries) = std::fs::read_dir(&directory) else { continue };
             for entry in entries {
                 let entry = entry.map_err(failed)?;
                 let kind = entry.file_type().map_err(failed)?;
                 if kind.is_dir() {
-                    folders.push(entry.path());
+                    directories.push(entry.path());
                 } else if entry.path().is_file() {
                     let path = entry.path();
                     files.push(path.strip_prefix(&root).unwrap_or(&path).to_string_lossy().into_owned());
@@ -73,10 +73,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_that_cannot_be_read_has_no_files() {
-        let folder = tempfile::tempdir().unwrap();
-        std::fs::write(folder.path().join("web.conf"), "").unwrap();
-        let files = Local::new(folder.path());
+    fn an_unreadable_directory_has_no_files() {
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::write(directory.path().join("web.conf"), "").unwrap();
+        let files = LocalFiles::new(directory.path());
         assert_eq!(files.list(".").unwrap(), ["web.conf"]);
         assert_eq!(files.list("none").unwrap(), [""; 0]);
     }

@@ -1,7 +1,7 @@
-//! Job files by address: `https://example.com/web.nomad.hcl`.
+//! Downloads job files: `https://example.com/web.nomad.hcl`.
 //!
-//! Nothing of what agents are asked with goes there: no token, no certificate. A user and a password may stand in the address;
-//! errors never show them.
+//! The agent's token and client certificate are never sent. The URL may contain a user and password, which errors never
+//! show.
 
 use std::time::Duration;
 
@@ -11,34 +11,34 @@ use nomadd_jobspec::SIZE_LIMIT;
 
 use crate::failure::chain;
 
-/// How long everything may take.
-const TIME: Duration = Duration::from_secs(30);
-/// How often a server may send on.
-const MOST_STEPS: usize = 5;
+/// The timeout for the whole download, including redirects.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
+/// The maximum number of redirects.
+const MAX_REDIRECTS: usize = 5;
 
-/// Whether a path is an address: it begins with a scheme, whichever. One may also stand in the query of another.
+/// Whether a path is a URL, that is, starts with any scheme. A `://` later in the text does not count.
 pub fn is_address(path: &str) -> bool {
     let is_letter = |letter: u8| letter.is_ascii_alphanumeric() || b"+-.".contains(&letter);
     path.split_once("://").is_some_and(|(scheme, _)| !scheme.is_empty() && scheme.bytes().all(is_letter))
 }
 
-/// An address without the user and the query in it, which may hold a password or a token.
-pub fn shown(address: &str) -> String {
+/// Removes the user and the query from a URL, because they may contain a password or token.
+pub fn redact_url(address: &str) -> String {
     let Some((scheme, rest)) = address.split_once("://") else { return address.to_owned() };
     let (place, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
     let (place, path) = (place.rsplit('@').next().unwrap_or_default(), path.split('?').next().unwrap_or_default());
     format!("{scheme}://{place}{path}")
 }
 
-/// The text at an address.
+/// Downloads and decodes the text at a URL.
 pub async fn fetch(address: &str) -> Result<String, String> {
-    let late = |_| Err(format!("it was not there within {} s", TIME.as_secs()));
-    tokio::time::timeout(TIME, follow(address.to_owned())).await.unwrap_or_else(late)
+    let late = |_| Err(format!("the download timed out after {} s", FETCH_TIMEOUT.as_secs()));
+    tokio::time::timeout(FETCH_TIMEOUT, follow(address.to_owned())).await.unwrap_or_else(late)
 }
 
 async fn follow(mut address: String) -> Result<String, String> {
-    for _ in 0..=MOST_STEPS {
-        let (server, path) = cut(&address)?;
+    for _ in 0..=MAX_REDIRECTS {
+        let (server, path) = split_url(&address)?;
         let (place, user) = Address::with_user(server).map_err(|error| error.to_string())?;
         let mut client = Client::new(place);
         client.basic = user;
@@ -51,33 +51,33 @@ async fn follow(mut address: String) -> Result<String, String> {
             continue;
         }
         if !status.is_success() {
-            return Err(format!("the server answers {status}"));
+            return Err(format!("the server responded with {status}"));
         }
         let body = Limited::new(response.into_body(), SIZE_LIMIT).collect().await.map_err(|error| {
             if error.is::<LengthLimitError>() {
-                format!("it has more than {} MiB, which no job file has", SIZE_LIMIT >> 20)
+                format!("it is larger than the limit of {} MiB", SIZE_LIMIT >> 20)
             } else {
-                format!("the connection broke off: {error}")
+                format!("the connection was interrupted: {error}")
             }
         })?;
         return nomadd_text::decode(&body.to_bytes()).map_err(|error| error.to_string());
     }
-    Err(format!("the server sends on more than {MOST_STEPS} times"))
+    Err(format!("the server redirected more than {MAX_REDIRECTS} times"))
 }
 
-/// The server and the path of an address.
-fn cut(address: &str) -> Result<(&str, String), String> {
+/// Splits a URL into its origin and its path.
+fn split_url(address: &str) -> Result<(&str, String), String> {
     let scheme = ["http://", "https://"].into_iter().find(|scheme| address.starts_with(scheme));
     let Some(scheme) = scheme else {
         let scheme = address.split("://").next().unwrap_or_default();
-        return Err(format!("{scheme}:// addresses are not read: http:// and https:// are; or fetch the file first"));
+        return Err(format!("{scheme}:// URLs are not supported: use http:// or https://, or download the file first"));
     };
     let end = address[scheme.len()..].find(['/', '?']).map_or(address.len(), |at| scheme.len() + at);
     let (server, path) = address.split_at(end);
     Ok((server, if path.starts_with('/') { path.to_owned() } else { format!("/{path}") }))
 }
 
-/// Where a server sends on to: a whole address, a path, or a name beside the one that was asked for.
+/// Resolves a redirect target, which may be an absolute URL, an absolute path or a relative path.
 fn next(server: &str, path: &str, to: &str) -> String {
     if is_address(to) {
         return to.to_owned();
@@ -92,15 +92,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_taken_apart_and_followed() {
+    fn urls_are_split_and_redirects_resolved() {
         for (address, server, path) in [
             ("https://a:1/b/c?d=/e", "https://a:1", "/b/c?d=/e"),
             ("http://a", "http://a", "/"),
             ("http://a?d=/e", "http://a", "/?d=/e"),
         ] {
-            assert_eq!(cut(address), Ok((server, path.to_owned())), "{address}");
+            assert_eq!(split_url(address), Ok((server, path.to_owned())), "{address}");
         }
-        assert!(cut("s3://a/b").unwrap_err().starts_with("s3:// addresses are not read"));
+        assert!(split_url("s3://a/b").unwrap_err().starts_with("s3:// URLs are not supported"));
         for (to, expected) in [
             ("https://b/x", "https://b/x"),
             ("/x", "https://a/x"),
@@ -114,8 +114,8 @@ mod tests {
 
     #[test]
     fn a_password_and_a_token_are_not_shown() {
-        assert_eq!(shown("https://ann:secret@a:1/b@c?token=secret"), "https://a:1/b@c");
-        assert_eq!(shown("https://a?token=secret/secret"), "https://a");
-        assert_eq!(shown("web.nomad.hcl"), "web.nomad.hcl");
+        assert_eq!(redact_url("https://ann:secret@a:1/b@c?token=secret"), "https://a:1/b@c");
+        assert_eq!(redact_url("https://a?token=secret/secret"), "https://a");
+        assert_eq!(redact_url("web.nomad.hcl"), "web.nomad.hcl");
     }
 }

@@ -1,26 +1,27 @@
-//! Watching a deployment: a block at each change; on a terminal a line that moves, with the newest block below it.
+//! Monitors a deployment. It prints a status block at each change, or on a terminal redraws a spinner and the latest
+//! block.
 
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
-use nomadd_api::{Answer, ApiError, Request};
+use nomadd_api::{ApiError, ApiResponse, Request};
 use nomadd_model::{AllocationListStub, Deployment, DeploymentStatus};
 
 use super::retry;
 use crate::context::Context;
 use crate::failure::{Failure, command};
 use crate::show::{allocations, deployment};
-use crate::text::{self, Length};
+use crate::text::{self, IdLength};
 
-const FRAMES: &[char] = &['⠋', '⠙', '⠹', '⠸', '⠼', '⠴', '⠦', '⠧', '⠇', '⠏'];
-/// How often the moving line moves.
+const SPINNER_FRAMES: &[char] = &['⠋', '⠙', '⠹', '⠸', '⠼', '⠴', '⠦', '⠧', '⠇', '⠏'];
+/// The interval between spinner frames.
 const FRAME_TIME: Duration = Duration::from_millis(100);
-/// How long servers are given to begin a rollback.
-const ROLLBACK_TIME: Duration = Duration::from_secs(1);
-/// The same when the failed deployment says that one follows.
-const ANNOUNCED_ROLLBACK_TIME: Duration = Duration::from_secs(10);
+/// The time to wait for the servers to start a rollback.
+const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time to wait if the failed deployment announces a rollback.
+const ANNOUNCED_ROLLBACK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How a deployment ended.
+/// The result of a deployment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rollout {
     /// Its own status.
@@ -29,12 +30,13 @@ pub struct Rollout {
     pub rollback: Option<DeploymentStatus>,
 }
 
-/// Watches a deployment to its end, and the rollback that follows a failed one. `indent` begins the line before each block.
-pub async fn deployment(context: &Context, id: &str, length: Length, indent: &str) -> Result<Rollout, Failure> {
+/// Monitors a deployment until it finishes, and then its rollback if there is one. `indent` is printed on the line
+/// before each block.
+pub async fn deployment(context: &Context, id: &str, length: IdLength, indent: &str) -> Result<Rollout, Failure> {
     let mut id = id.to_owned();
     let mut ended: Option<Rollout> = None;
     loop {
-        let last = one(context, &id, length, indent).await?;
+        let last = watch_one(context, &id, length, indent).await?;
         let rollout = match ended {
             None => Rollout { own: last.status, rollback: None },
             Some(rollout) => Rollout { rollback: Some(last.status), ..rollout },
@@ -53,7 +55,7 @@ async fn rollback(context: &Context, failed: &Deployment) -> Result<Option<Deplo
     }
     // Without a stable version there is no rollback, and the description says so.
     let announced = failed.status_description.contains("- rolling back");
-    let deadline = Instant::now() + if announced { ANNOUNCED_ROLLBACK_TIME } else { ROLLBACK_TIME };
+    let deadline = Instant::now() + if announced { ANNOUNCED_ROLLBACK_TIMEOUT } else { ROLLBACK_TIMEOUT };
     let request = Request::get(format!("/v1/job/{}/deployment", nomadd_api::segment(&failed.job_id)));
     let unread = |error: &ApiError| Failure::request("reading deployment", error);
     while Instant::now() < deadline {
@@ -66,40 +68,40 @@ async fn rollback(context: &Context, failed: &Deployment) -> Result<Option<Deplo
     Ok(None)
 }
 
-/// Watches one deployment to its end and returns its last form.
-async fn one(context: &Context, id: &str, length: Length, indent: &str) -> Result<Deployment, Failure> {
-    let mut live = Live { shown: 0, frame: 0 };
+/// Monitors one deployment until it finishes, and returns its final state.
+async fn watch_one(context: &Context, id: &str, length: IdLength, indent: &str) -> Result<Deployment, Failure> {
+    let mut live = LiveView { shown: 0, frame: 0 };
     let mut index = 0;
     let mut newest: Option<Deployment> = None;
     loop {
-        let mut asking = std::pin::pin!(context.client.call::<Option<Deployment>>(question(id, index)));
+        let mut asking = std::pin::pin!(context.client.call::<Option<Deployment>>(deployment_request(id, index)));
         let first = loop {
             tokio::select! {
-                answer = &mut asking => break answer,
-                () = tokio::time::sleep(FRAME_TIME), if live.shown > 0 => live.turn(id, length),
+                response = &mut asking => break response,
+                () = tokio::time::sleep(FRAME_TIME), if live.shown > 0 => live.tick(id, length),
             }
         };
-        let answer = match first {
-            Ok(answer) => answer,
+        let response = match first {
+            Ok(response) => response,
             Err(error) => {
                 if live.shown > 0 {
-                    // What is told meanwhile moves the block away from its place: it is drawn anew below.
+                    // The retry messages move the cursor, so the block is drawn again below them.
                     (live.shown, newest) = (0, None);
                 }
-                retry::again(context, question(id, index), error, unfetched).await?
+                retry::retry_after_error(context, deployment_request(id, index), error, unfetched).await?
             }
         };
-        let (found, now_index) = known(id, answer)?;
+        let (found, now_index) = require_deployment(id, response)?;
         let changed = newest.as_ref().is_none_or(|newest| newest.modify_index != found.modify_index);
         if changed {
-            let mut block = deployment::moment(&found, length, context, text::now());
-            if length == Length::Full {
+            let mut block = deployment::with_timestamp(&found, length, context, text::now());
+            if length == IdLength::Full {
                 let table = placed(context, id).await?;
                 block.push_str(&format!("\n\n{}\n{table}", context.bold("Allocations")));
             }
             if awaits_promotion(&found) {
                 let promote = command("job promote", &found.namespace, &text::shell_word(&found.job_id));
-                block.push_str(&format!("\n\nThe canaries are healthy. To go on, run: {promote}"));
+                block.push_str(&format!("\n\nThe canaries are healthy. To continue, run: {promote}"));
             }
             if context.terminal && fits(&block) {
                 live.show(id, length, &found, &block);
@@ -108,7 +110,7 @@ async fn one(context: &Context, id: &str, length: Length, indent: &str) -> Resul
                 println!("{indent}\n{block}");
             }
         }
-        if !goes_on(found.status) {
+        if !is_in_progress(found.status) {
             return Ok(found);
         }
         if now_index == 0 {
@@ -119,10 +121,10 @@ async fn one(context: &Context, id: &str, length: Length, indent: &str) -> Resul
     }
 }
 
-/// Whether a deployment that goes on has not placed anything yet.
+/// Whether a deployment is in progress and has not placed anything yet.
 pub async fn is_empty(context: &Context, id: &str) -> Result<bool, Failure> {
-    let (deployment, _) = known(id, retry::call(context, question(id, 0), unfetched).await?)?;
-    Ok(goes_on(deployment.status) && deployment.task_groups.values().all(|group| group.placed_allocs == 0))
+    let (deployment, _) = require_deployment(id, retry::call(context, deployment_request(id, 0), unfetched).await?)?;
+    Ok(is_in_progress(deployment.status) && deployment.task_groups.values().all(|group| group.placed_allocs == 0))
 }
 
 fn awaits_promotion(deployment: &Deployment) -> bool {
@@ -132,24 +134,25 @@ fn awaits_promotion(deployment: &Deployment) -> bool {
         && waiting().all(|group| group.healthy_allocs >= group.desired_canaries)
 }
 
-fn goes_on(status: DeploymentStatus) -> bool {
+fn is_in_progress(status: DeploymentStatus) -> bool {
     status.is_active() && status != DeploymentStatus::Blocked
 }
 
-/// Asks for a deployment, once it has changed since an index; 0 does not wait.
-fn question(id: &str, index: u64) -> Request {
+/// Builds a blocking query for a deployment. Index 0 does not block.
+fn deployment_request(id: &str, index: u64) -> Request {
     let request = Request::get(format!("/v1/deployment/{}", nomadd_api::segment(id)));
     if index > 0 { request.query("index", index).query("wait", "1m") } else { request }
 }
 
-fn unfetched(error: &ApiError) -> Failure {
+fn fetch_failure(error: &ApiError) -> Failure {
     Failure::request("fetching deployment", error)
 }
 
-/// The deployment of an answer, and its index.
-fn known(id: &str, answer: Answer<Option<Deployment>>) -> Result<(Deployment, u64), Failure> {
-    let found = answer.value.ok_or_else(|| Failure::new(format!("Error fetching deployment: no deployment {id:?}")))?;
-    Ok((found, answer.meta.index))
+/// Returns the deployment and the index of a response.
+fn require_deployment(id: &str, response: ApiResponse<Option<Deployment>>) -> Result<(Deployment, u64), Failure> {
+    let found =
+        response.value.ok_or_else(|| Failure::new(format!("Error fetching deployment: no deployment {id:?}")))?;
+    Ok((found, response.meta.index))
 }
 
 async fn placed(context: &Context, id: &str) -> Result<String, Failure> {
@@ -161,46 +164,46 @@ async fn placed(context: &Context, id: &str) -> Result<String, Failure> {
     Ok(allocations::table(&found, true, text::now()))
 }
 
-/// Whether a block can be drawn anew in its place: a terminal that scrolls or wraps it has lost the place.
+/// Whether a block fits the terminal. One that scrolls or wraps cannot be redrawn in place.
 fn fits(block: &str) -> bool {
     let Ok(size) = rustix::termios::tcgetwinsize(std::io::stdout()) else { return false };
     let (rows, columns) = (usize::from(size.ws_row), usize::from(size.ws_col));
-    // A pseudo-terminal whose size nobody has set says 0.
+    // A pseudo-terminal without a configured size reports 0.
     let high = rows == 0 || block.lines().count() + 3 <= rows;
     high && (columns == 0 || block.lines().all(|line| line.chars().count() + 4 <= columns))
 }
 
-/// What stands on the terminal now.
-struct Live {
-    /// Lines below the moving one.
+/// The spinner and block that are currently on the terminal.
+struct LiveView {
+    /// The number of lines below the spinner.
     shown: usize,
     frame: usize,
 }
 
-impl Live {
-    /// Draws the moving line anew; the cursor is below the block before and after.
-    fn turn(&mut self, id: &str, length: Length) {
-        self.frame = (self.frame + 1) % FRAMES.len();
+impl LiveView {
+    /// Advances the spinner. The cursor is below the block before and after.
+    fn tick(&mut self, id: &str, length: IdLength) {
+        self.frame = (self.frame + 1) % SPINNER_FRAMES.len();
         let up = self.shown + 1;
-        let line = self.moving(id, length);
+        let line = self.spinner_line(id, length);
         print!("\u{1b}[{up}A\u{1b}[0G\u{1b}[2K{line}\u{1b}[{up}B\u{1b}[0G");
         let _ = std::io::stdout().flush();
     }
 
-    fn moving(&self, id: &str, length: Length) -> String {
-        let frame = FRAMES.get(self.frame).copied().unwrap_or('*');
+    fn spinner_line(&self, id: &str, length: IdLength) -> String {
+        let frame = SPINNER_FRAMES.get(self.frame).copied().unwrap_or('*');
         format!("  {frame} Deployment {:?} in progress...", length.id(id))
     }
 
-    /// Draws the line and the block in place of the earlier ones.
-    fn show(&mut self, id: &str, length: Length, deployment: &Deployment, block: &str) {
+    /// Redraws the spinner and the block.
+    fn show(&mut self, id: &str, length: IdLength, deployment: &Deployment, block: &str) {
         if self.shown > 0 {
             print!("\u{1b}[{}A\u{1b}[0G\u{1b}[J", self.shown + 1);
         }
         let short = length.id(id);
         match deployment.status {
             DeploymentStatus::Successful => println!("  ✓ Deployment {short:?} successful"),
-            status if goes_on(status) => println!("{}", self.moving(id, length)),
+            status if is_in_progress(status) => println!("{}", self.spinner_line(id, length)),
             status => println!("  ! Deployment {short:?} {status}"),
         }
         println!("    ");

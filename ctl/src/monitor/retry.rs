@@ -1,54 +1,55 @@
-//! Asks an agent again that is restarted, or has no leader, while somebody watches: what he watches goes on without it.
+//! Retries a monitor's requests while the agent restarts or has no leader, since the monitored operation continues
+//! meanwhile.
 //!
-//! For requests that only read, of commands that the agent has answered before.
+//! Use it only for reads, after the agent has already responded to the command.
 
 use std::time::Duration;
 
-use nomadd_api::{Answer, ApiError, Request};
+use nomadd_api::{ApiError, ApiResponse, Request};
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use crate::context::Context;
 use crate::failure::{Failure, chain};
 
-/// The exit code when nobody tells any more how it ends: that of `ssh` when it loses its connection.
-const UNKNOWN: u8 = 255;
-/// How long an agent is asked again: its host may have to boot.
-const PATIENCE: Duration = Duration::from_secs(600);
-/// The shortest and the longest pause before it is.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
+/// The exit code if the outcome is unknown. `ssh` uses it for a lost connection.
+const EXIT_OUTCOME_UNKNOWN: u8 = 255;
+/// The total time to retry, which allows for a reboot of the agent's host.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(600);
+/// The minimum and maximum backoff.
+const BACKOFF_RANGE: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
 
-/// Sends a request, and again for as long as its failure may pass. `failed` words the failure that ends it.
+/// Sends a request and retries transient errors. `failed` formats the final error.
 pub async fn call<T: DeserializeOwned>(
     context: &Context,
     request: Request,
     failed: impl Fn(&ApiError) -> Failure,
-) -> Result<Answer<T>, Failure> {
+) -> Result<ApiResponse<T>, Failure> {
     match context.client.call(request.clone()).await {
-        Ok(answer) => Ok(answer),
-        Err(error) => again(context, request, error, failed).await,
+        Ok(response) => Ok(response),
+        Err(error) => retry_after_error(context, request, error, failed).await,
     }
 }
 
-/// The same for a request that has failed once. Says on standard error that it is sent again, and that it was answered.
-pub async fn again<T: DeserializeOwned>(
+/// Like [`call`], for a request that has already failed once. Reports the retrying and the recovery on standard error.
+pub async fn retry_after_error<T: DeserializeOwned>(
     context: &Context,
     request: Request,
     mut error: ApiError,
     failed: impl Fn(&ApiError) -> Failure,
-) -> Result<Answer<T>, Failure> {
-    if !may_pass(&error) {
+) -> Result<ApiResponse<T>, Failure> {
+    if !is_retryable(&error) {
         return Err(failed(&error));
     }
-    eprintln!("{}; asking again for up to {} minutes", chain(&error), PATIENCE.as_secs() / 60);
+    eprintln!("{}; retrying for up to {} minutes", chain(&error), RETRY_TIMEOUT.as_secs() / 60);
     let start = Instant::now();
-    while may_pass(&error) {
-        let Some(pause) = pause(start.elapsed()) else { return Err(given_up(failed(&error))) };
-        tokio::time::sleep(pause).await;
+    while is_retryable(&error) {
+        let Some(delay) = backoff(start.elapsed()) else { return Err(retries_exhausted(failed(&error))) };
+        tokio::time::sleep(delay).await;
         match context.client.call(request.clone()).await {
-            Ok(answer) => {
-                eprintln!("The agent answers again");
-                return Ok(answer);
+            Ok(response) => {
+                eprintln!("The agent is responding again");
+                return Ok(response);
             }
             Err(next) => error = next,
         }
@@ -56,8 +57,8 @@ pub async fn again<T: DeserializeOwned>(
     Err(failed(&error))
 }
 
-/// Whether the same request may succeed later. An agent that ends may do so in the midst of a TLS handshake, too.
-fn may_pass(error: &ApiError) -> bool {
+/// Whether an error may be transient. TLS errors count, because an agent may exit during a handshake.
+fn is_retryable(error: &ApiError) -> bool {
     match error {
         ApiError::Unreachable { .. } | ApiError::Tls { .. } | ApiError::Broken(_) => true,
         ApiError::Status { status, .. } => *status >= 500,
@@ -65,19 +66,19 @@ fn may_pass(error: &ApiError) -> bool {
     }
 }
 
-/// The pause before the next request when they have failed for so long; `None` when that is long enough.
-fn pause(failing: Duration) -> Option<Duration> {
-    (failing < PATIENCE).then(|| failing.clamp(PAUSES.0, PAUSES.1))
+/// Returns the delay before the next attempt, given the time since the first failure, or `None` to give up.
+fn backoff(failing: Duration) -> Option<Duration> {
+    (failing < RETRY_TIMEOUT).then(|| failing.clamp(BACKOFF_RANGE.0, BACKOFF_RANGE.1))
 }
 
-fn given_up(last: Failure) -> Failure {
+fn retries_exhausted(last: Failure) -> Failure {
     let message = format!(
-        "{}\nHow it ends is unknown, after {} minutes without an answer: \
-         see whether it goes on before you begin it again",
+        "{}\nThe outcome is unknown after {} minutes without a response: check whether the operation is still in \
+         progress before you repeat it",
         last.message,
-        PATIENCE.as_secs() / 60
+        RETRY_TIMEOUT.as_secs() / 60
     );
-    Failure { code: UNKNOWN, message }
+    Failure { code: EXIT_OUTCOME_UNKNOWN, message }
 }
 
 #[cfg(test)]
@@ -85,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_an_agent_refuses_is_not_asked_again() {
+    fn only_transient_errors_are_retried() {
         let answered = |status| ApiError::Status { status, body: String::new() };
         for (error, passes) in [
             (answered(500), true),
@@ -95,16 +96,19 @@ mod tests {
             (ApiError::Broken("reset".into()), true),
             (ApiError::TooLarge(1), false),
         ] {
-            assert_eq!(may_pass(&error), passes, "{error:?}");
+            assert_eq!(is_retryable(&error), passes, "{error:?}");
         }
     }
 
     #[test]
-    fn pauses_grow_until_an_agent_is_given_up() {
-        let after = |seconds| pause(Duration::from_secs(seconds));
-        assert_eq!([after(0), after(2), after(60)], [PAUSES.0, Duration::from_secs(2), PAUSES.1].map(Some));
-        assert_eq!([after(599), after(600)], [Some(PAUSES.1), None]);
-        let failure = given_up(Failure::new("Error reading job: refused"));
+    fn the_backoff_grows_until_the_retry_timeout() {
+        let after = |seconds| backoff(Duration::from_secs(seconds));
+        assert_eq!(
+            [after(0), after(2), after(60)],
+            [BACKOFF_RANGE.0, Duration::from_secs(2), BACKOFF_RANGE.1].map(Some)
+        );
+        assert_eq!([after(599), after(600)], [Some(BACKOFF_RANGE.1), None]);
+        let failure = retries_exhausted(Failure::new("Error reading job: refused"));
         assert!(failure.code == 255 && failure.message.starts_with("Error reading job: refused\n"), "{failure:?}");
     }
 }

@@ -1,6 +1,6 @@
-//! `-t`: Go templates over the answer.
+//! `-t`: Go templates over the JSON of a response.
 //!
-//! The fields are those of the JSON; beside Go's own functions there are `json` and `prettyjson`.
+//! Besides Go's built-in functions there are `json` and `prettyjson`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,9 +12,9 @@ use super::fields;
 /// Renders a template, with a trailing newline.
 ///
 /// As in Nomad, a field that the object does not have is an error, while a missing key of a map such as `Meta` is not.
-pub fn render(template: &str, answer: &serde_json::Value) -> Result<String, TemplateError> {
-    let mut text = parse(template, MissingKey::Invalid)?.execute_to_string(&value(answer))?;
-    check_fields(template, answer)?;
+pub fn render(template: &str, response: &serde_json::Value) -> Result<String, TemplateError> {
+    let mut text = parse(template, MissingKey::Invalid)?.execute_to_string(&value(response))?;
+    check_fields(template, response)?;
     text.push('\n');
     Ok(text)
 }
@@ -29,9 +29,9 @@ fn parse(template: &str, missing: MissingKey) -> Result<Template, TemplateError>
 
 /// Finds unknown fields. JSON does not tell objects from maps, so the template runs strictly on a copy of the data.
 /// Each key that it misses is added wherever it may be absent; a key that is still missing then is unknown.
-fn check_fields(template: &str, answer: &serde_json::Value) -> Result<(), TemplateError> {
+fn check_fields(template: &str, response: &serde_json::Value) -> Result<(), TemplateError> {
     let strict = parse(template, MissingKey::Error)?;
-    let mut data = answer.clone();
+    let mut data = response.clone();
     while let Err(TemplateError::MissingKey { key }) = strict.execute_to_string(&value(&data)) {
         if !fields::add_optional(&mut data, &key) {
             return Err(TemplateError::Exec(format!("can't evaluate field {key}; -json shows the fields")));
@@ -40,9 +40,9 @@ fn check_fields(template: &str, answer: &serde_json::Value) -> Result<(), Templa
     Ok(())
 }
 
-fn value(answer: &serde_json::Value) -> Value {
+fn value(response: &serde_json::Value) -> Value {
     use serde_json::Value as Json;
-    match answer {
+    match response {
         Json::Null => Value::Nil,
         Json::Bool(truth) => Value::Bool(*truth),
         Json::Number(number) => match (number.as_i64(), number.as_u64()) {
@@ -65,7 +65,7 @@ fn json(value: Option<&Value>, pretty: bool) -> String {
     if pretty { format!("{json:#}") } else { json.to_string() }
 }
 
-fn back(value: &Value) -> serde_json::Value {
+fn to_json(value: &Value) -> serde_json::Value {
     match value {
         Value::Bool(truth) => (*truth).into(),
         Value::Int(number) => (*number).into(),
@@ -73,7 +73,7 @@ fn back(value: &Value) -> serde_json::Value {
         Value::Float(number) => (*number).into(),
         Value::String(text) => text.as_ref().into(),
         Value::List(items) => items.iter().map(back).collect(),
-        Value::Map(fields) => fields.iter().map(|(key, field)| (key.to_string(), back(field))).collect(),
+        Value::Map(fields) => fields.iter().map(|(key, field)| (key.to_string(), to_json(field))).collect(),
         _ => serde_json::Value::Null,
     }
 }
@@ -84,16 +84,16 @@ mod tests {
 
     #[test]
     fn templates_see_the_fields_of_the_answer() {
-        let answer = serde_json::json!([{"Name": "dev-node", "Status": "ready", "N": 3}, {"Name": "b", "Status": "down", "N": 4}]);
+        let response = serde_json::json!([{"Name": "dev-node", "Status": "ready", "N": 3}, {"Name": "b", "Status": "down", "N": 4}]);
         for (template, expected) in [
             ("{{range .}}{{.Name}} {{.Status}}{{println}}{{end}}", "dev-node ready\nb down\n\n"),
             ("{{len .}}", "2\n"),
             ("{{with index . 1}}{{printf \"%s=%d\" .Name .N}}{{end}}", "b=4\n"),
             ("{{json (index . 0)}}", "{\"N\":3,\"Name\":\"dev-node\",\"Status\":\"ready\"}\n"),
         ] {
-            assert_eq!(render(template, &answer).unwrap(), expected);
+            assert_eq!(render(template, &response).unwrap(), expected);
         }
-        assert!(render("{{.x", &answer).is_err());
+        assert!(render("{{.x", &response).is_err());
     }
 
     #[test]

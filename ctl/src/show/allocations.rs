@@ -1,17 +1,17 @@
-//! The table of allocations.
+//! Formats the table of allocations.
 
 use nomadd_model::{AllocationListStub, Time};
 use serde_json::Value;
 
 use crate::table::Table;
-use crate::text::{self, Length};
+use crate::text::{self, IdLength};
 
-/// The allocations as a table, in the order given; a sentence when there are none.
+/// Formats allocations as a table in the given order, or a message if there are none.
 pub fn table(allocations: &[AllocationListStub], verbose: bool, now: Time) -> String {
     if allocations.is_empty() {
         return "No allocations placed".to_owned();
     }
-    let length = Length::of(verbose);
+    let length = IdLength::of(verbose);
     let header: &[&str] = if verbose {
         &["ID", "Eval ID", "Node ID", "Node Name", "Task Group", "Version", "Desired", "Status", "Created", "Modified"]
     } else {
@@ -19,7 +19,7 @@ pub fn table(allocations: &[AllocationListStub], verbose: bool, now: Time) -> St
     };
     let mut table = Table::new(header);
     for allocation in allocations {
-        let moment = |nanoseconds: i64| match verbose {
+        let format_time = |nanoseconds: i64| match verbose {
             true => text::local(Time(nanoseconds)),
             false => text::ago(Time(nanoseconds), now),
         };
@@ -36,28 +36,28 @@ pub fn table(allocations: &[AllocationListStub], verbose: bool, now: Time) -> St
             allocation.job_version.to_string(),
             allocation.desired_status.to_string(),
             allocation.client_status.to_string(),
-            moment(allocation.create_time),
-            moment(allocation.modify_time),
+            format_time(allocation.create_time),
+            format_time(allocation.modify_time),
         ]);
         table.row(row);
     }
     table.text()
 }
 
-/// As `table` with the newest first, or a sentence if there are none.
+/// Like [`table`], but sorted newest first.
 pub fn table_or_none(allocations: &[AllocationListStub], verbose: bool, now: Time) -> String {
     let mut allocations = allocations.to_vec();
     newest_first(&mut allocations);
     if allocations.is_empty() { "No allocations placed".to_owned() } else { table(&allocations, verbose, now) }
 }
 
-/// Newest first, as Nomad's client orders them.
+/// Sorts newest first, as Nomad's API client does.
 pub fn newest_first(allocations: &mut [AllocationListStub]) {
     allocations.sort_by_key(|allocation| std::cmp::Reverse(allocation.create_index));
 }
 
-/// The same for a list as servers answer it, of nodes, too: scripts take its first for the newest.
-pub fn newest_first_of(answer: &mut Value) {
-    let items = answer.as_array_mut().map(Vec::as_mut_slice).unwrap_or_default();
+/// Sorts a JSON list of allocations or nodes newest first. Scripts rely on that order.
+pub fn newest_first_of(response: &mut Value) {
+    let items = response.as_array_mut().map(Vec::as_mut_slice).unwrap_or_default();
     items.sort_by_key(|item| std::cmp::Reverse(item["CreateIndex"].as_u64()));
 }

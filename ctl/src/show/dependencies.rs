@@ -1,4 +1,4 @@
-//! What waits for what.
+//! Formats the state of a job's dependencies.
 
 use nomadd_model::{DependencyState, DependencyStatus};
 

@@ -1,13 +1,13 @@
-//! One deployment as a block with its groups, and the table of deployments.
+//! Formats one deployment with its groups, and the table of deployments.
 
 use nomadd_model::{Deployment, Time};
 
 use crate::context::Context;
 use crate::table::{Block, Table};
-use crate::text::{self, Length};
+use crate::text::{self, IdLength};
 
-/// The deployment with the job's id and version.
-pub fn whole(deployment: &Deployment, length: Length, context: &Context) -> String {
+/// Formats a deployment, including its job's ID and version.
+pub fn details(deployment: &Deployment, length: IdLength, context: &Context) -> String {
     let block = Block::new()
         .with("ID", length.id(deployment.id))
         .with("Job ID", &deployment.job_id)
@@ -17,8 +17,8 @@ pub fn whole(deployment: &Deployment, length: Length, context: &Context) -> Stri
     format!("{}{}", block.text(), groups(deployment, context))
 }
 
-/// The same below its job, which is known there.
-pub fn of_job(deployment: &Deployment, length: Length, context: &Context) -> String {
+/// Formats a deployment for `job status`, without the job's fields.
+pub fn of_job(deployment: &Deployment, length: IdLength, context: &Context) -> String {
     let block = Block::new()
         .with("ID", length.id(deployment.id))
         .with("Status", deployment.status)
@@ -26,7 +26,7 @@ pub fn of_job(deployment: &Deployment, length: Length, context: &Context) -> Str
     format!("{}{}", block.text(), groups(deployment, context))
 }
 
-/// The groups under their title; columns appear where some group uses them.
+/// Formats the table of groups. Optional columns appear if any group uses them.
 fn groups(deployment: &Deployment, context: &Context) -> String {
     let groups = &deployment.task_groups;
     if groups.is_empty() {
@@ -58,7 +58,7 @@ fn groups(deployment: &Deployment, context: &Context) -> String {
 }
 
 /// The table of deployments, in the order given.
-pub fn table(deployments: &[Deployment], length: Length) -> String {
+pub fn table(deployments: &[Deployment], length: IdLength) -> String {
     if deployments.is_empty() {
         return "No deployments found".to_owned();
     }
@@ -75,9 +75,9 @@ pub fn table(deployments: &[Deployment], length: Length) -> String {
     table.text()
 }
 
-/// What a monitor prints at each change: the time, then the deployment.
-pub fn moment(deployment: &Deployment, length: Length, context: &Context, now: Time) -> String {
-    format!("{}\n{}", text::local(now), whole(deployment, length, context))
+/// Formats a deployment below a timestamp, as the monitor prints it.
+pub fn with_timestamp(deployment: &Deployment, length: IdLength, context: &Context, now: Time) -> String {
+    format!("{}\n{}", text::local(now), details(deployment, length, context))
 }
 
 #[cfg(test)]
@@ -94,7 +94,7 @@ mod tests {
         .unwrap();
         let deployment = json!({"ID": "7e3cec59-0000-0000-0000-000000000000", "JobID": "roll", "JobVersion": 2,
             "Status": "running", "StatusDescription": "Deployment is running", "TaskGroups": groups});
-        let text = whole(&serde_json::from_value(deployment).unwrap(), Length::Short, &context);
+        let text = details(&serde_json::from_value(deployment).unwrap(), IdLength::Short, &context);
         text.split_once("Deployed\n").unwrap().1.to_owned()
     }
 

@@ -1,13 +1,14 @@
-//! What differs between two versions of a job, aligned and coloured as `job plan` and `job history -p` show it.
+//! Formats the diff between two job versions for `job plan` and `job history -p`.
 //!
-//! A line is: indent, marker (`+ `, `- `, `+/- ` or nothing), padding up to the widest marker of its neighbours, words.
+//! A line consists of an indent, a marker (`+ `, `- `, `+/- ` or none), padding to the widest marker among its
+//! siblings, and the text.
 
 use nomadd_model::{FieldDiff, JobDiff, ObjectDiff, TaskDiff, TaskGroupDiff};
 
 use crate::context::Context;
 use crate::text::printable;
 
-/// The whole difference without a line end at the end; `verbose` shows what is inside of new and deleted parts.
+/// Formats a job diff without a trailing newline. `verbose` shows the contents of added and deleted blocks.
 pub fn job(diff: &JobDiff, verbose: bool, context: &Context) -> String {
     let painter = Painter { context, verbose };
     let mut out = format!("{}{}\n", painter.marker(&diff.kind), context.bold(&format!("Job: {:?}", diff.id)));
@@ -42,7 +43,7 @@ impl Widths {
     }
 }
 
-/// How wide a marker is.
+/// Returns the width of a marker.
 fn width(kind: &str) -> usize {
     match kind {
         "Added" | "Deleted" => 2,
@@ -134,7 +135,7 @@ impl Painter<'_> {
         format!(" ({})", painted.collect::<Vec<_>>().join(", "))
     }
 
-    /// Fields, then blocks, each line with its end.
+    /// Appends the fields and then the blocks, each line with a newline.
     fn parts(&self, out: &mut String, fields: &[FieldDiff], objects: &[ObjectDiff], indent: usize, widths: Widths) {
         for field in fields {
             let padding = spaces(widths.marker - width(&field.kind));
@@ -163,7 +164,7 @@ impl Painter<'_> {
     }
 }
 
-/// A text in quotes with Go's escapes.
+/// A string that is formatted in quotes with Go's escapes.
 struct Quoted<'a>(&'a str);
 
 impl std::fmt::Debug for Quoted<'_> {

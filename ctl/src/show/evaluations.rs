@@ -3,10 +3,10 @@
 use nomadd_model::{Evaluation, EvaluationStatus};
 
 use crate::table::Table;
-use crate::text::Length;
+use crate::text::IdLength;
 
-/// The evaluations in the order given.
-pub fn of_job(evaluations: &[Evaluation], length: Length) -> String {
+/// Formats evaluations as a table, in the given order.
+pub fn of_job(evaluations: &[Evaluation], length: IdLength) -> String {
     let mut table = Table::new(&["ID", "Priority", "Triggered By", "Status", "Placement Failures"]);
     for evaluation in evaluations {
         table.row([
@@ -20,7 +20,7 @@ pub fn of_job(evaluations: &[Evaluation], length: Length) -> String {
     table.text()
 }
 
-/// Whether an evaluation could not place something; a blocked one is not done.
+/// Returns the "Placement Failures" cell. A blocked evaluation is still in progress.
 pub fn failures(evaluation: &Evaluation) -> &'static str {
     match evaluation.status {
         EvaluationStatus::Blocked => "N/A - In Progress",

@@ -1,4 +1,4 @@
-//! Why allocations could not be placed: the lines below a group.
+//! Formats the reasons why a group's allocations could not be placed.
 
 use nomadd_model::AllocationMetric;
 

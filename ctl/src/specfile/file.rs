@@ -1,4 +1,4 @@
-//! Reading and writing the files themselves.
+//! Reads and writes specification files.
 
 use std::io::{self, Write as _};
 use std::path::Path;
@@ -21,7 +21,7 @@ pub enum Syntax {
 }
 
 impl Syntax {
-    /// Refuses a text that is not JSON although JSON was promised. As in Nomad, HCL includes its JSON form.
+    /// Rejects a text that is not JSON if `-in json` is set. As in Nomad, `-in hcl` also accepts the JSON form of HCL.
     pub fn check(self, name: &str, text: &str) -> Result<(), Failure> {
         if self == Self::Json && !text.trim_start().starts_with('{') {
             return Err(Failure::new(format!("Error parsing {name}: this is not a JSON object; for HCL, use -in hcl")));
@@ -30,7 +30,7 @@ impl Syntax {
     }
 }
 
-/// The name for errors and the decoded text of a file, or of standard input for `-`.
+/// Reads a file, or standard input for `-`. Returns its name for errors and its text.
 pub fn read(name: &str) -> Result<(String, String), InputError> {
     Ok((if name == "-" { STDIN } else { name }.to_owned(), input::text(name, MAX_FILE)?))
 }

@@ -1,4 +1,4 @@
-//! Where an agent is: `http://127.0.0.1:4646`, `https://node-1:4646` or `unix:///run/nomad.sock`.
+//! Agent addresses: `http://127.0.0.1:4646`, `https://node-1:4646` or `unix:///run/nomad.sock`.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -27,17 +27,17 @@ pub enum Address {
     Unix(PathBuf),
 }
 
-/// A text that names no agent.
+/// An error from parsing an address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AddressError {
-    /// Not a URL that is understood.
+    /// The text is not a supported URL.
     #[error("invalid address {0:?}: http://HOST:PORT, https://HOST:PORT or unix://PATH is expected")]
     Form(String),
 }
 
 impl Address {
-    /// Reads an address that may name a user: `http://USER:PASSWORD@HOST:PORT`. The address itself, which is shown in errors,
-    /// holds neither.
+    /// Parses an address that may contain credentials: `http://USER:PASSWORD@HOST:PORT`. They are returned separately,
+    /// so that errors never show them.
     pub fn with_user(text: &str) -> Result<(Self, Option<BasicAuth>), AddressError> {
         let (scheme, rest) = text.split_once("://").unwrap_or(("http", text));
         match rest.rsplit_once('@') {
@@ -52,10 +52,10 @@ impl Address {
 impl FromStr for Address {
     type Err = AddressError;
     fn from_str(text: &str) -> Result<Self, AddressError> {
-        // What stands before an @ may be a password.
-        let wrong = || AddressError::Form(text.rsplit('@').next().unwrap_or_default().to_owned());
+        // The text before an @ may be a password.
+        let invalid = || AddressError::Form(text.rsplit('@').next().unwrap_or_default().to_owned());
         if let Some(path) = text.strip_prefix("unix://") {
-            return if path.is_empty() { Err(wrong()) } else { Ok(Self::Unix(path.into())) };
+            return if path.is_empty() { Err(invalid()) } else { Ok(Self::Unix(path.into())) };
         }
         let (encrypted, rest) = match text.strip_prefix("https://") {
             Some(rest) => (true, rest),
@@ -63,19 +63,19 @@ impl FromStr for Address {
         };
         let rest = rest.trim_end_matches('/');
         if rest.is_empty() || rest.contains(['/', ' ', '?', '#', '@']) {
-            return Err(wrong());
+            return Err(invalid());
         }
         let (host, port) = match rest.strip_prefix('[').and_then(|inner| inner.split_once(']')) {
             Some((host, "")) => (host, None),
-            Some((host, after)) => (host, Some(after.strip_prefix(':').ok_or_else(wrong)?)),
+            Some((host, after)) => (host, Some(after.strip_prefix(':').ok_or_else(invalid)?)),
             None => match rest.split_once(':') {
                 Some((host, port)) => (host, Some(port)),
                 None => (rest, None),
             },
         };
-        let port = port.map_or(Ok(if encrypted { 443 } else { 80 }), str::parse).map_err(|_| wrong())?;
+        let port = port.map_or(Ok(if encrypted { 443 } else { 80 }), str::parse).map_err(|_| invalid())?;
         if host.is_empty() {
-            return Err(wrong());
+            return Err(invalid());
         }
         let host = host.to_owned();
         Ok(if encrypted { Self::Tls { host, port } } else { Self::Tcp { host, port } })
@@ -128,8 +128,8 @@ mod tests {
             assert_eq!((address.to_string().as_str(), basic), (shown, user.map(BasicAuth::of)), "{text}");
         }
         let unread = "http://ann:secret@x".parse::<Address>().unwrap_err();
-        for wrong in [Address::with_user("http://ann:secret@a b").unwrap_err(), unread] {
-            assert!(!wrong.to_string().contains("secret"), "{wrong}");
+        for invalid in [Address::with_user("http://ann:secret@a b").unwrap_err(), unread] {
+            assert!(!invalid.to_string().contains("secret"), "{invalid}");
         }
     }
 }

@@ -1,9 +1,9 @@
-//! HTTP basic authentication, which a proxy before an agent may ask for.
+//! HTTP basic authentication, for a proxy in front of an agent.
 
 use base64::Engine as _;
 use percent_encoding::percent_decode_str;
 
-/// A user's name and password, as the header `Authorization` carries them. Debug prints neither.
+/// A user name and password, encoded for the `Authorization` header. `Debug` prints neither.
 #[derive(Clone, PartialEq, Eq)]
 pub struct BasicAuth(String);
 
@@ -19,7 +19,7 @@ impl BasicAuth {
         let (name, password) = text.split_once(':').unwrap_or((text, ""));
         Self::new(name, password)
     }
-    /// The same as a part of a URL, where letters may be escaped.
+    /// Like [`Self::of`], for the percent-encoded credentials of a URL.
     pub(crate) fn of_url(text: &str) -> Self {
         let plain = |text| percent_decode_str(text).decode_utf8_lossy();
         let (name, password) = text.split_once(':').unwrap_or((text, ""));

@@ -1,4 +1,4 @@
-//! Requests and answers.
+//! The client, its requests and its responses.
 
 use std::time::Duration;
 
@@ -17,34 +17,34 @@ use tokio::net::{TcpStream, UnixStream};
 use crate::address::Address;
 use crate::basic::BasicAuth;
 use crate::error::ApiError;
-use crate::tls::{Refused, Tls, TlsSettings};
+use crate::tls::{Tls, TlsFailure, TlsSettings};
 
-/// What is escaped in a path segment or parameter.
+/// The characters that are percent-encoded in path segments and parameters.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
-/// The largest answer that is read whole, in bytes.
-const MAX_ANSWER: usize = 1 << 30;
+/// The size limit for a buffered response.
+const MAX_RESPONSE_BYTES: usize = 1 << 30;
 /// The header with the token.
-pub(crate) const TOKEN: &str = "X-Nomad-Token";
-/// How long a connection may take.
-const CONNECT_TIME: Duration = Duration::from_secs(10);
-/// After so much silence an agent's host is asked whether it is still there, and again after as much. Nine questions without an
-/// answer end the connection: who waits for news would wait for ever when the host vanishes.
+pub(crate) const TOKEN_HEADER: &str = "X-Nomad-Token";
+/// The timeout for connecting, including the TLS handshake.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The idle time and interval of TCP keepalive probes. Nine unanswered probes close the connection. Without them, a
+/// blocking query would hang forever if the agent's host disappeared.
 const KEEPALIVE: Duration = Duration::from_secs(15);
 
 /// A client of one agent.
 #[derive(Clone)]
 pub struct Client {
-    /// Where the agent is.
+    /// The agent's address.
     pub address: Address,
-    /// The region to ask; "" is the agent's own.
+    /// The region to query. If empty, it is the agent's own.
     pub region: String,
-    /// The namespace to ask; "" is `default`.
+    /// The namespace to query. If empty, it is `default`.
     pub namespace: String,
-    /// The token; "" is none.
+    /// The ACL token. If empty, none is sent.
     pub token: String,
-    /// The user that a proxy before the agent asks for.
+    /// Basic auth credentials for a proxy in front of the agent.
     pub basic: Option<BasicAuth>,
-    /// How `https://` addresses are spoken to; `None` trusts the system's CAs.
+    /// The TLS configuration for `https://` addresses. `None` trusts the system's CAs.
     pub tls: Option<Tls>,
 }
 
@@ -57,29 +57,29 @@ impl std::fmt::Debug for Client {
     }
 }
 
-/// What an answer's headers tell.
+/// The query metadata from a response's headers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Meta {
-    /// The index of what was read or written.
+    /// The Raft index of the read or write.
     pub index: u64,
     /// Whether a leader is known.
     pub known_leader: bool,
-    /// How long ago the leader was heard, in milliseconds.
+    /// The time since the server's last contact with the leader, in milliseconds.
     pub last_contact: u64,
-    /// Where the next page begins; "" when there is none.
+    /// The token of the next page. It is empty on the last page.
     pub next_token: String,
 }
 
-/// An answer and what its headers tell.
+/// A response body with its query metadata.
 #[derive(Clone, Debug)]
-pub struct Answer<T> {
-    /// The answer.
+pub struct ApiResponse<T> {
+    /// The body.
     pub value: T,
-    /// What its headers tell.
+    /// The query metadata.
     pub meta: Meta,
 }
 
-/// A request that is being put together.
+/// A request builder.
 #[derive(Clone, Debug)]
 pub struct Request {
     method: Method,
@@ -93,23 +93,23 @@ impl Request {
     fn new(method: Method, path: impl Into<String>) -> Self {
         Self { method, path: path.into(), parameters: Vec::new(), headers: Vec::new(), body: Bytes::new() }
     }
-    /// Reads; `path` begins with `/v1/` and is escaped already (see `segment`).
+    /// Creates a GET request. `path` starts with `/v1/` and is already escaped (see [`segment`]).
     pub fn get(path: impl Into<String>) -> Self {
         Self::new(Method::GET, path)
     }
-    /// Writes.
+    /// Creates a PUT request.
     pub fn put(path: impl Into<String>) -> Self {
         Self::new(Method::PUT, path)
     }
-    /// Writes, for endpoints that know POST only.
+    /// Creates a POST request, for routes that do not accept PUT.
     pub fn post(path: impl Into<String>) -> Self {
         Self::new(Method::POST, path)
     }
-    /// Removes.
+    /// Creates a DELETE request.
     pub fn delete(path: impl Into<String>) -> Self {
         Self::new(Method::DELETE, path)
     }
-    /// Any method.
+    /// Creates a request with any method. Returns `None` if the method is invalid.
     pub fn with_method(method: &str, path: impl Into<String>) -> Option<Self> {
         Some(Self::new(method.parse().ok()?, path))
     }
@@ -128,12 +128,12 @@ impl Request {
         self.headers.push((name.to_owned(), value.to_owned()));
         self
     }
-    /// Sets the body.
+    /// Sets a JSON body.
     pub fn json<T: Serialize + ?Sized>(mut self, body: &T) -> Result<Self, ApiError> {
         self.body = serde_json::to_vec(body).map_err(ApiError::Decode)?.into();
         Ok(self)
     }
-    /// Sets the body as it is.
+    /// Sets a raw body.
     #[must_use]
     pub fn bytes(mut self, body: impl Into<Bytes>) -> Self {
         self.body = body.into();
@@ -192,8 +192,8 @@ impl Client {
         }
     }
 
-    /// A request as Go's programs name it in errors: `Get "http://127.0.0.1:4646/v1/jobs"`.
-    pub(crate) fn described(&self, request: &Request) -> String {
+    /// Describes a request as Go's errors do: `Get "http://127.0.0.1:4646/v1/jobs"`.
+    pub(crate) fn describe_request(&self, request: &Request) -> String {
         let method = request.method.as_str();
         let (first, rest) = method.split_at_checked(1).unwrap_or((method, ""));
         format!("{first}{} \"{}{}\"", rest.to_lowercase(), self.address, self.target(request))
@@ -201,36 +201,43 @@ impl Client {
 
     /// Opens a connection for a request.
     pub(crate) async fn connect(&self, request: &Request) -> Result<Box<dyn Stream>, ApiError> {
-        let unreachable =
-            |error| ApiError::Unreachable { request: self.described(request), address: self.address.clone(), error };
+        let unreachable = |error| ApiError::Unreachable {
+            request: self.describe_request(request),
+            address: self.address.clone(),
+            error,
+        };
         let connecting = async {
             Ok::<Box<dyn Stream>, ApiError>(match &self.address {
                 Address::Tcp { host, port } => Box::new(dial(host, *port).await.map_err(unreachable)?),
                 Address::Tls { host, port } => {
                     let stream = dial(host, *port).await.map_err(unreachable)?;
-                    let refused = |text: String| ApiError::Tls { request: self.described(request), text };
+                    let refused = |text: String| ApiError::Tls { request: self.describe_request(request), text };
                     let tls = match &self.tls {
                         Some(tls) => tls.clone(),
                         None => Tls::load(&TlsSettings::default()).map_err(|error| refused(error.to_string()))?,
                     };
-                    Box::new(tls.connect(host, stream).await.map_err(|Refused(text)| refused(text))?)
+                    Box::new(tls.connect(host, stream).await.map_err(|TlsFailure(text)| refused(text))?)
                 }
                 Address::Unix(path) => Box::new(UnixStream::connect(path).await.map_err(unreachable)?),
             })
         };
-        let late = || std::io::Error::new(std::io::ErrorKind::TimedOut, "no answer within 10 s");
-        tokio::time::timeout(CONNECT_TIME, connecting).await.unwrap_or_else(|_| Err(unreachable(late())))
+        let late = || std::io::Error::new(std::io::ErrorKind::TimedOut, "connection timed out after 10 s");
+        tokio::time::timeout(CONNECT_TIMEOUT, connecting).await.unwrap_or_else(|_| Err(unreachable(late())))
     }
 
-    /// A connection that broke off; where TLS knows why, that is said.
-    pub(crate) fn broken(&self, described: &str, error: Box<dyn std::error::Error + Send + Sync>) -> ApiError {
-        match Refused::within(error.as_ref()) {
-            Some(Refused(text)) => ApiError::Tls { request: described.to_owned(), text },
+    /// Converts a connection error, and reports the TLS cause if there is one.
+    pub(crate) fn connection_error(
+        &self,
+        described: &str,
+        error: Box<dyn std::error::Error + Send + Sync>,
+    ) -> ApiError {
+        match TlsFailure::find_in(error.as_ref()) {
+            Some(TlsFailure(text)) => ApiError::Tls { request: described.to_owned(), text },
             None => ApiError::Broken(error),
         }
     }
 
-    /// Sends a request and returns the answer's head with its body still to be read; an error status is an error.
+    /// Sends a request and returns the response with its body unread. A status other than 2xx is an error.
     pub async fn send(&self, request: Request) -> Result<Response<Incoming>, ApiError> {
         let response = self.send_any(request).await?;
         if response.status().is_success() {
@@ -242,22 +249,22 @@ impl Client {
         Err(ApiError::Status { status, body: String::from_utf8_lossy(&body).trim().to_owned() })
     }
 
-    /// The same, whatever the status.
+    /// Like [`Self::send`], but accepts any status.
     pub async fn send_any(&self, request: Request) -> Result<Response<Incoming>, ApiError> {
         let stream = self.connect(&request).await?;
-        let described = self.described(&request);
-        let broken = |error: hyper::Error| self.broken(&described, Box::new(error));
+        let described = self.describe_request(&request);
+        let broken = |error: hyper::Error| self.connection_error(&described, Box::new(error));
         let (mut sender, connection) =
             nomadd_http1::handshake(stream, nomadd_http1::Options::default()).await.map_err(broken)?;
-        // The connection lives as long as its answer is read; it ends by itself.
+        // The connection task ends when the response has been read or dropped.
         tokio::spawn(connection);
         let mut builder = hyper::Request::builder()
             .method(request.method.clone())
             .uri(self.target(&request))
             .header(HOST, self.host());
-        // What the request brings along counts, not what is added to all.
-        if !self.token.is_empty() && !request.has_header(TOKEN) {
-            builder = builder.header(TOKEN, &self.token);
+        // The request's own headers override the client's defaults.
+        if !self.token.is_empty() && !request.has_header(TOKEN_HEADER) {
+            builder = builder.header(TOKEN_HEADER, &self.token);
         }
         if let Some(basic) = self.basic.as_ref().filter(|_| !request.has_header(AUTHORIZATION.as_str())) {
             builder = builder.header(AUTHORIZATION, basic.value());
@@ -272,29 +279,29 @@ impl Client {
         sender.send_request(prepared).await.map_err(broken)
     }
 
-    /// Sends a request and reads the whole answer.
-    pub async fn bytes(&self, request: Request) -> Result<Answer<Bytes>, ApiError> {
+    /// Sends a request and reads the whole response.
+    pub async fn bytes(&self, request: Request) -> Result<ApiResponse<Bytes>, ApiError> {
         let response = self.send(request).await?;
         let meta = meta(&response);
-        let collected = Limited::new(response.into_body(), MAX_ANSWER).collect().await.map_err(|error| {
+        let collected = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect().await.map_err(|error| {
             if error.is::<http_body_util::LengthLimitError>() {
-                ApiError::TooLarge(MAX_ANSWER)
+                ApiError::TooLarge(MAX_RESPONSE_BYTES)
             } else {
                 ApiError::Broken(error)
             }
         })?;
-        Ok(Answer { value: collected.to_bytes(), meta })
+        Ok(ApiResponse { value: collected.to_bytes(), meta })
     }
 
-    /// Sends a request and decodes the answer; an empty one is `null`.
-    pub async fn call<T: DeserializeOwned>(&self, request: Request) -> Result<Answer<T>, ApiError> {
-        let Answer { value, meta } = self.bytes(request).await?;
+    /// Sends a request and decodes the JSON response. An empty body counts as `null`.
+    pub async fn call<T: DeserializeOwned>(&self, request: Request) -> Result<ApiResponse<T>, ApiError> {
+        let ApiResponse { value, meta } = self.bytes(request).await?;
         let text: &[u8] = if value.is_empty() { b"null" } else { &value };
-        Ok(Answer { value: serde_json::from_slice(text).map_err(ApiError::Decode)?, meta })
+        Ok(ApiResponse { value: serde_json::from_slice(text).map_err(ApiError::Decode)?, meta })
     }
 }
 
-/// A connection of either kind.
+/// A TCP, TLS or Unix socket connection.
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
@@ -308,7 +315,7 @@ async fn dial(host: &str, port: u16) -> std::io::Result<TcpStream> {
 }
 
 fn meta<B>(response: &Response<B>) -> Meta {
-    // The token of a page holds a name, which may have any letters.
+    // A page token may contain a name with non-ASCII characters.
     let text = |name: &str| {
         let value = response.headers().get(name).map(HeaderValue::as_bytes).unwrap_or_default();
         str::from_utf8(value).unwrap_or_default()
@@ -332,7 +339,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_agent_that_is_silent_is_asked_whether_it_is_still_there() {
+    async fn connections_use_tcp_keepalive() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let socket = dial("127.0.0.1", listener.local_addr().unwrap().port()).await.unwrap();
         assert!(sockopt::socket_keepalive(&socket).unwrap());

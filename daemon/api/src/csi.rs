@@ -5,7 +5,7 @@ use nomadd_model::{
     CSIVolumeListStub, CSIVolumesRequest, SecretMap,
 };
 
-use crate::list::switch;
+use crate::list::true_or_empty;
 use crate::{ApiError, Client, ListOptions, Request, segment};
 
 const SNAPSHOTS: &str = "/v1/volumes/snapshot";
@@ -72,7 +72,7 @@ impl Client {
 
     /// Removes a volume's registration and keeps its data. `force` also drops the claims of ended allocations.
     pub async fn deregister_csi_volume(&self, id: &str, force: bool) -> Result<(), ApiError> {
-        self.execute(Request::delete(route(id, "")).query("force", switch(force))).await
+        self.execute(Request::delete(route(id, "")).query("force", true_or_empty(force))).await
     }
 
     /// Deletes a volume with its data.
@@ -83,7 +83,8 @@ impl Client {
     /// Releases the claims that ended allocations of a node have on a volume. `force` does not wait for the node to confirm
     /// that it has unmounted the volume.
     pub async fn detach_csi_volume(&self, id: &str, node_id: &str, force: bool) -> Result<(), ApiError> {
-        self.execute(Request::delete(route(id, "/detach")).query("node", node_id).query("force", switch(force))).await
+        self.execute(Request::delete(route(id, "/detach")).query("node", node_id).query("force", true_or_empty(force)))
+            .await
     }
 
     /// Takes a snapshot of a volume.

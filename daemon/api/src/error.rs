@@ -1,68 +1,68 @@
-//! What can go wrong with a request.
+//! The errors of API requests.
 
 use crate::address::Address;
 
 /// A request that failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ApiError {
-    /// Nobody answers.
-    #[error("{request}: {}", dialled(.address, .error))]
+    /// The agent cannot be reached.
+    #[error("{request}: {}", dial_error(.address, .error))]
     Unreachable {
-        /// What was asked: `Get "http://127.0.0.1:4646/v1/jobs"`.
+        /// The request: `Get "http://127.0.0.1:4646/v1/jobs"`.
         request: String,
-        /// Where it was looked for.
+        /// The agent's address.
         address: Address,
-        /// Why not; it is part of the text already.
+        /// The cause, which the message already includes.
         error: std::io::Error,
     },
-    /// There is no TLS connection; the text names the setting that helps.
+    /// The TLS connection failed. The message names the setting to change.
     #[error("{request}: {text}")]
     Tls {
-        /// What was asked: `Get "https://127.0.0.1:4646/v1/jobs"`.
+        /// The request: `Get "https://127.0.0.1:4646/v1/jobs"`.
         request: String,
-        /// Why not, and what helps.
+        /// The cause and the remedy.
         text: String,
     },
-    /// The agent answered with an error.
-    #[error("Unexpected response code: {status} ({body}){}", advised(*.status, .body))]
+    /// The agent responded with an error status.
+    #[error("Unexpected response code: {status} ({body}){}", advice_suffix(*.status, .body))]
     Status {
         /// The HTTP status.
         status: u16,
-        /// What it said, without white space around it.
+        /// The response body, trimmed.
         body: String,
     },
-    /// The connection broke off.
-    #[error("the connection to the agent broke off")]
+    /// The connection was interrupted.
+    #[error("the connection to the agent was interrupted")]
     Broken(#[source] Box<dyn std::error::Error + Send + Sync>),
-    /// The answer is not what was expected.
-    #[error("the agent's answer cannot be read")]
+    /// The response cannot be decoded.
+    #[error("cannot decode the agent's response")]
     Decode(#[source] serde_json::Error),
-    /// The answer is larger than what is read.
-    #[error("the agent's answer has more than {0} bytes")]
+    /// The response exceeds the size limit.
+    #[error("the agent's response is larger than {0} bytes")]
     TooLarge(usize),
 }
 
 impl ApiError {
-    /// The HTTP status, when the agent answered.
+    /// Returns the HTTP status, if the agent responded.
     pub fn status(&self) -> Option<u16> {
         if let Self::Status { status, .. } = self { Some(*status) } else { None }
     }
     /// Returns the error's message without the status code, if the agent sent one.
     pub fn reason(&self) -> String {
         match self {
-            Self::Status { status, body } => format!("{body}{}", advised(*status, body)),
+            Self::Status { status, body } => format!("{body}{}", advice_suffix(*status, body)),
             other => nomadd_text::error_chain(other),
         }
     }
-    /// Whether there is no such thing.
+    /// Whether the status is 404.
     pub fn is_not_found(&self) -> bool {
         self.status() == Some(404)
     }
 }
 
-/// Some answers are known to mean a wrong setting on this side.
-fn advised(status: u16, body: &str) -> String {
-    crate::tls::advice(status, body).map(|helps| format!("; {helps}")).unwrap_or_default()
+/// Returns advice for responses that indicate a wrong client setting.
+fn advice_suffix(status: u16, body: &str) -> String {
+    crate::tls::advice(status, body).map(|remedy| format!("; {remedy}")).unwrap_or_default()
 }
 
 /// Formats an I/O error as Go does: in lower case and without the errno number.
@@ -71,8 +71,8 @@ pub(crate) fn io_reason(error: &std::io::Error) -> String {
     if error.raw_os_error().is_some() { nomadd_text::without_errno(&text).to_lowercase() } else { text }
 }
 
-/// How Go's programs say that nobody answers: `dial tcp 127.0.0.1:4646: connect: connection refused`.
-fn dialled(address: &Address, error: &std::io::Error) -> String {
+/// Formats a connection error as Go does: `dial tcp 127.0.0.1:4646: connect: connection refused`.
+fn dial_error(address: &Address, error: &std::io::Error) -> String {
     let why = io_reason(error);
     let call = if error.raw_os_error().is_some() { "connect: " } else { "" };
     match address {

@@ -1,4 +1,4 @@
-//! Commands inside a task, over a web socket with Nomad's JSON frames.
+//! Runs commands inside a task, over a WebSocket with Nomad's JSON frames.
 
 use futures_util::stream::{SplitSink, SplitStream};
 use futures_util::{SinkExt as _, StreamExt as _};
@@ -8,16 +8,16 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 
-use crate::client::{Client, Request, Stream, TOKEN};
+use crate::client::{Client, Request, Stream, TOKEN_HEADER};
 use crate::error::ApiError;
 
 noun! {
-    /// What goes to the command.
+    /// A frame sent to the command.
     pub struct ExecInput {
         pub stdin: Option<ExecData> = "stdin" [omit],
         pub tty_size: Option<ExecSize> = "tty_size" [omit],
     }
-    /// A piece of a stream, or its end.
+    /// A chunk of a stream, or its end.
     pub struct ExecData {
         pub data: Base64 = "data" [omit],
         pub close: bool = "close" [omit],
@@ -27,14 +27,14 @@ noun! {
         pub height: i64 = "height" [omit],
         pub width: i64 = "width" [omit],
     }
-    /// What comes from the command.
+    /// A frame received from the command.
     pub struct ExecOutput {
         pub stdout: Option<ExecData> = "stdout" [omit],
         pub stderr: Option<ExecData> = "stderr" [omit],
         pub exited: bool = "exited" [omit],
         pub result: Option<ExecResult> = "result" [omit],
     }
-    /// How the command ended.
+    /// The command's exit status.
     pub struct ExecResult {
         pub exit_code: i64 = "exit_code" [omit],
     }
@@ -52,7 +52,7 @@ impl std::fmt::Debug for ExecSession {
 impl Client {
     /// Runs a command inside a task; `request` is a GET of `/v1/client/allocation/ID/exec` with its parameters.
     pub async fn exec(&self, request: Request) -> Result<ExecSession, ApiError> {
-        let described = self.described(&request);
+        let described = self.describe_request(&request);
         let broken = |error: tokio_tungstenite::tungstenite::Error| match error {
             tokio_tungstenite::tungstenite::Error::Http(response) => ApiError::Status {
                 status: response.status().as_u16(),
@@ -62,13 +62,13 @@ impl Client {
                     .map(|body| String::from_utf8_lossy(body).trim().to_owned())
                     .unwrap_or_default(),
             },
-            other => self.broken(&described, Box::new(other)),
+            other => self.connection_error(&described, Box::new(other)),
         };
         let mut handshake =
             format!("ws://{}{}", self.host(), self.target(&request)).into_client_request().map_err(broken)?;
         if !self.token.is_empty() {
             let token = HeaderValue::from_str(&self.token).map_err(|error| ApiError::Broken(Box::new(error)))?;
-            handshake.headers_mut().insert(TOKEN, token);
+            handshake.headers_mut().insert(TOKEN_HEADER, token);
         }
         if let Some(Ok(user)) = self.basic.as_ref().map(|basic| basic.value().parse()) {
             handshake.headers_mut().insert(AUTHORIZATION, user);
@@ -99,16 +99,16 @@ impl std::fmt::Debug for ExecReceiver {
 }
 
 impl ExecSession {
-    /// Both directions on their own, so that neither waits for the other.
+    /// Splits the session into a sender and a receiver that can be used concurrently.
     pub fn split(self) -> (ExecSender, ExecReceiver) {
         let (sink, stream) = self.0.split();
         (ExecSender(sink), ExecReceiver(stream))
     }
     /// Sends input, or a new size of the terminal.
     pub async fn send(&mut self, input: &ExecInput) -> Result<(), ApiError> {
-        self.0.send(written(input)?).await.map_err(broken)
+        self.0.send(encode(input)?).await.map_err(broken)
     }
-    /// The next output, or `None` when the connection is closed. A refusal comes as a status error.
+    /// Receives the next output, or `None` once the connection is closed. A rejection is an [`ApiError::Status`].
     pub async fn next(&mut self) -> Result<Option<ExecOutput>, ApiError> {
         next(&mut self.0).await
     }
@@ -117,18 +117,18 @@ impl ExecSession {
 impl ExecSender {
     /// Sends input, or a new size of the terminal.
     pub async fn send(&mut self, input: &ExecInput) -> Result<(), ApiError> {
-        self.0.send(written(input)?).await.map_err(broken)
+        self.0.send(encode(input)?).await.map_err(broken)
     }
 }
 
 impl ExecReceiver {
-    /// The next output, or `None` when the connection is closed. A refusal comes as a status error.
+    /// Receives the next output, or `None` once the connection is closed. A rejection is an [`ApiError::Status`].
     pub async fn next(&mut self) -> Result<Option<ExecOutput>, ApiError> {
         next(&mut self.0).await
     }
 }
 
-fn written(input: &ExecInput) -> Result<Message, ApiError> {
+fn encode(input: &ExecInput) -> Result<Message, ApiError> {
     serde_json::to_string(input).map(Message::text).map_err(ApiError::Decode)
 }
 

@@ -2,8 +2,8 @@
 
 use nomadd_model::{HostVolume, HostVolumeRequest, HostVolumeStub, TaskGroupHostVolumeClaim};
 
-use crate::list::switch;
-use crate::{Answer, ApiError, Client, Request, segment};
+use crate::list::true_or_empty;
+use crate::{ApiError, ApiResponse, Client, Request, segment};
 
 impl Client {
     /// Lists host volumes: those of a node and of a node pool. Either may be empty.
@@ -13,7 +13,7 @@ impl Client {
     }
 
     /// Reads a host volume once it has changed after `index`; 0 does not wait.
-    pub async fn host_volume(&self, id: &str, index: u64) -> Result<Answer<HostVolume>, ApiError> {
+    pub async fn host_volume(&self, id: &str, index: u64) -> Result<ApiResponse<HostVolume>, ApiError> {
         let request = Request::get(format!("/v1/volume/host/{}", segment(id)));
         self.call(if index > 0 { request.query("index", index).query("wait", "5s") } else { request }).await
     }
@@ -36,7 +36,7 @@ impl Client {
     /// Deletes a host volume. `force` removes it from the state even if its node is gone.
     pub async fn delete_host_volume(&self, id: &str, force: bool) -> Result<(), ApiError> {
         let request = Request::delete(format!("/v1/volume/host/{}/delete", segment(id)));
-        self.execute(request.query("force", switch(force))).await
+        self.execute(request.query("force", true_or_empty(force))).await
     }
 
     /// Lists the claims on sticky host volumes.

@@ -44,7 +44,7 @@ impl Client {
 
     async fn kv_list<T: DeserializeOwned>(&self, request: Request) -> Result<Vec<T>, ApiError> {
         match self.call::<Option<Vec<T>>>(request).await {
-            Ok(answer) => Ok(answer.value.unwrap_or_default()),
+            Ok(response) => Ok(response.value.unwrap_or_default()),
             Err(error) if error.is_not_found() => Ok(Vec::new()),
             Err(error) => Err(error),
         }

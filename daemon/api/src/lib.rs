@@ -1,7 +1,7 @@
-//! A client of the HTTP API v1, for nomadctl, tests and anybody's programs.
+//! A client for the HTTP API v1 of nomadd and Nomad, used by nomadctl, the tests and third-party programs.
 //!
-//! Owns addresses, TLS, headers, parameters, errors and streams; the nouns are `nomadd_model`'s. One connection per request: commands
-//! are short, and a connection on loopback costs less than keeping a pool in order.
+//! It handles addresses, TLS, headers, parameters, errors and streams. The API types are in `nomadd_model`. Each
+//! request uses a new connection, because commands are short and a loopback connection costs less than managing a pool.
 
 mod address;
 mod basic;
@@ -20,7 +20,7 @@ mod variables;
 
 pub use address::{Address, AddressError};
 pub use basic::BasicAuth;
-pub use client::{Answer, Client, Meta, Request, segment};
+pub use client::{ApiResponse, Client, Meta, Request, segment};
 pub use error::ApiError;
 pub use exec::{ExecData, ExecInput, ExecOutput, ExecReceiver, ExecResult, ExecSender, ExecSession, ExecSize};
 pub use kv::kv_request;
@@ -28,3 +28,7 @@ pub use list::ListOptions;
 pub use stream::{Frames, Lines};
 pub use tls::{Tls, TlsError, TlsSettings, Verification};
 pub use variables::Checked;
+
+/// The former name of [`ApiResponse`].
+#[deprecated(note = "renamed to `ApiResponse`")]
+pub type Answer<T> = ApiResponse<T>;

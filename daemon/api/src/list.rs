@@ -1,10 +1,10 @@
-//! What the typed methods share: options of lists, and answers without their headers.
+//! Helpers for the typed methods: list options, and responses without their metadata.
 
 use serde::de::{DeserializeOwned, IgnoredAny};
 
-use crate::{Answer, ApiError, Client, Request};
+use crate::{ApiError, ApiResponse, Client, Request};
 
-/// Which part of a list is wanted. Empty values select everything.
+/// Options for list requests. Empty values select everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ListOptions {
     /// Only entries whose ID or path begins with this.
@@ -13,7 +13,7 @@ pub struct ListOptions {
     pub filter: String,
     /// The size of a page.
     pub per_page: Option<u64>,
-    /// Where the page begins: `Meta::next_token` of the previous one.
+    /// The `Meta::next_token` of the previous page.
     pub next_token: String,
 }
 
@@ -28,7 +28,7 @@ impl ListOptions {
 }
 
 /// The value of a parameter that is sent only when it is true.
-pub(crate) fn switch(on: bool) -> &'static str {
+pub(crate) fn true_or_empty(on: bool) -> &'static str {
     if on { "true" } else { "" }
 }
 
@@ -38,12 +38,12 @@ impl Client {
     }
 
     /// Reads a list; `null` is an empty one.
-    pub(crate) async fn list<T: DeserializeOwned>(&self, request: Request) -> Result<Answer<Vec<T>>, ApiError> {
-        let Answer { value, meta } = self.call::<Option<Vec<T>>>(request).await?;
-        Ok(Answer { value: value.unwrap_or_default(), meta })
+    pub(crate) async fn list<T: DeserializeOwned>(&self, request: Request) -> Result<ApiResponse<Vec<T>>, ApiError> {
+        let ApiResponse { value, meta } = self.call::<Option<Vec<T>>>(request).await?;
+        Ok(ApiResponse { value: value.unwrap_or_default(), meta })
     }
 
-    /// Sends a request whose answer says nothing but that it succeeded.
+    /// Sends a request and discards the response body.
     pub(crate) async fn execute(&self, request: Request) -> Result<(), ApiError> {
         self.value::<IgnoredAny>(request).await.map(drop)
     }

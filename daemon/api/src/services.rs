@@ -2,7 +2,7 @@
 
 use nomadd_model::{Provider, ServiceDetail, ServiceRegistrationListStub};
 
-use crate::{Answer, ApiError, Client, ListOptions, Request, segment};
+use crate::{ApiError, ApiResponse, Client, ListOptions, Request, segment};
 
 fn of_provider(request: Request, provider: Option<Provider>) -> Request {
     request.query("provider", provider.map_or("all", Provider::as_str))
@@ -20,16 +20,16 @@ impl Client {
         name: &str,
         provider: Option<Provider>,
         options: &ListOptions,
-    ) -> Result<Answer<Vec<ServiceDetail>>, ApiError> {
+    ) -> Result<ApiResponse<Vec<ServiceDetail>>, ApiError> {
         let request = of_provider(Request::get(format!("/v1/service/{}", segment(name))), provider);
-        let Answer { value, meta } = self.list::<serde_json::Map<_, _>>(options.apply(request)).await?;
+        let ApiResponse { value, meta } = self.list::<serde_json::Map<_, _>>(options.apply(request)).await?;
         let instances = value.into_iter().map(|mut instance| {
             // Nomad lists only its own provider, and treats every registered instance as usable.
             instance.entry("Provider").or_insert("nomad".into());
             instance.entry("Status").or_insert("passing".into());
             serde_json::from_value(instance.into()).map_err(ApiError::Decode)
         });
-        Ok(Answer { value: instances.collect::<Result<_, _>>()?, meta })
+        Ok(ApiResponse { value: instances.collect::<Result<_, _>>()?, meta })
     }
 
     /// Removes one instance from the registry.

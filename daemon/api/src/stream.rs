@@ -1,4 +1,4 @@
-//! Answers that go on: frames back to back, and lines.
+//! Streaming responses: concatenated JSON frames, and lines.
 
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
@@ -9,9 +9,9 @@ use crate::client::{Client, Request};
 use crate::error::ApiError;
 
 /// The largest frame or line, in bytes.
-const MAX_PIECE: usize = 16 << 20;
+const MAX_FRAME_BYTES: usize = 16 << 20;
 
-/// A stream of frames (`fs/logs`, `fs/stream`, `agent/monitor`); heartbeats are passed over.
+/// A stream of frames (`fs/logs`, `fs/stream`, `agent/monitor`). Heartbeats are skipped.
 #[derive(Debug)]
 pub struct Frames {
     body: Incoming,
@@ -36,8 +36,8 @@ impl Client {
     }
 }
 
-/// More of a body, or `None` at its end.
-async fn more(body: &mut Incoming) -> Result<Option<Bytes>, ApiError> {
+/// Reads the next chunk of a body, or `None` at its end.
+async fn next_chunk(body: &mut Incoming) -> Result<Option<Bytes>, ApiError> {
     loop {
         match body.frame().await {
             None => return Ok(None),
@@ -51,8 +51,8 @@ async fn more(body: &mut Incoming) -> Result<Option<Bytes>, ApiError> {
     }
 }
 
-/// Takes the first whole frame out of what has come; `None` while it is not whole. That it is not is asked of the text,
-/// because what reads a frame wraps its errors and then says no more that only the end was missing.
+/// Removes the first complete frame from the buffer, or returns `None` if it is incomplete. Completeness is checked
+/// with `IgnoredAny`, because the frame's own deserializer wraps errors and loses their EOF category.
 fn take_frame(buffer: &mut BytesMut) -> Result<Option<StreamFrame>, ApiError> {
     let mut pieces = serde_json::Deserializer::from_slice(buffer).into_iter::<serde::de::IgnoredAny>();
     match pieces.next() {
@@ -67,7 +67,7 @@ fn take_frame(buffer: &mut BytesMut) -> Result<Option<StreamFrame>, ApiError> {
 }
 
 impl Frames {
-    /// The next frame with something in it, or `None` at the end.
+    /// Reads the next non-empty frame, or `None` at the end.
     pub async fn next(&mut self) -> Result<Option<StreamFrame>, ApiError> {
         loop {
             while let Some(frame) = take_frame(&mut self.buffer)? {
@@ -75,10 +75,10 @@ impl Frames {
                     return Ok(Some(frame));
                 }
             }
-            if self.buffer.len() > MAX_PIECE {
-                return Err(ApiError::TooLarge(MAX_PIECE));
+            if self.buffer.len() > MAX_FRAME_BYTES {
+                return Err(ApiError::TooLarge(MAX_FRAME_BYTES));
             }
-            match more(&mut self.body).await? {
+            match next_chunk(&mut self.body).await? {
                 Some(data) => self.buffer.extend_from_slice(&data),
                 None => return Ok(None),
             }
@@ -87,17 +87,17 @@ impl Frames {
 }
 
 impl Lines {
-    /// The next line without its end, or `None` at the end.
+    /// Reads the next line without its newline, or `None` at the end.
     pub async fn next(&mut self) -> Result<Option<String>, ApiError> {
         loop {
             if let Some(end) = self.buffer.iter().position(|byte| *byte == b'\n') {
                 let line = self.buffer.split_to(end + 1);
                 return Ok(Some(String::from_utf8_lossy(&line[..end]).into_owned()));
             }
-            if self.buffer.len() > MAX_PIECE {
-                return Err(ApiError::TooLarge(MAX_PIECE));
+            if self.buffer.len() > MAX_FRAME_BYTES {
+                return Err(ApiError::TooLarge(MAX_FRAME_BYTES));
             }
-            match more(&mut self.body).await? {
+            match next_chunk(&mut self.body).await? {
                 Some(data) => self.buffer.extend_from_slice(&data),
                 None if self.buffer.is_empty() => return Ok(None),
                 None => return Ok(Some(String::from_utf8_lossy(&self.buffer.split()).into_owned())),
@@ -109,7 +109,7 @@ impl Lines {
         if !self.buffer.is_empty() {
             return Ok(Some(self.buffer.split().freeze()));
         }
-        more(&mut self.body).await
+        next_chunk(&mut self.body).await
     }
 }
 

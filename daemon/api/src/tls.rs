@@ -1,6 +1,6 @@
-//! TLS to agents: whom the client trusts, what it presents, and what goes wrong as one sentence that names the setting.
+//! TLS for connections to agents: trusted CAs, the client certificate, and error messages.
 //!
-//! The texts in front are those of Go's programs, which scripts know; what helps stands behind them. Used by `client`.
+//! Each message starts with Go's wording, which scripts match, and ends with the setting to change.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -37,59 +37,59 @@ pub struct TlsSettings {
 /// Whether an agent's certificate is checked.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Verification {
-    /// Its CA, its time and its name.
+    /// Verifies the issuer, the validity period and the name.
     #[default]
     Full,
-    /// Not at all (`-tls-skip-verify`, `NOMAD_SKIP_VERIFY`): whoever answers may listen in.
+    /// Verifies nothing (`-tls-skip-verify`, `NOMAD_SKIP_VERIFY`), which allows a man-in-the-middle attack.
     Skipped,
 }
 
-/// Settings that cannot be used.
+/// An error in the TLS settings.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// The CA's file.
+    /// A CA file cannot be loaded.
     #[error("Error loading CA File: {}", pem_text(.file, .source))]
     Ca {
         /// The file.
         file: PathBuf,
-        /// Why; it is part of the text already.
+        /// The cause, which the message already includes.
         source: PemError,
     },
-    /// The folder of CAs.
+    /// The CA directory cannot be read.
     #[error("Error loading CA Directory: open {}: {}", .folder.display(), io_reason(.error))]
     Folder {
-        /// The folder.
+        /// The directory.
         folder: PathBuf,
-        /// Why; it is part of the text already.
+        /// The cause, which the message already includes.
         error: io::Error,
     },
-    /// The certificate to present, or its key.
+    /// The client certificate or its key cannot be loaded.
     #[error("Error loading {what}: {}", pem_text(.file, .source))]
     Client {
         /// `client certificate` or `client key`.
         what: &'static str,
         /// The file.
         file: PathBuf,
-        /// Why; it is part of the text already.
+        /// The cause, which the message already includes.
         source: PemError,
     },
-    /// One without the other.
-    #[error("-client-cert (NOMAD_CLIENT_CERT) and -client-key (NOMAD_CLIENT_KEY) need each other: only one is set")]
+    /// Only one of the client certificate and its key is set.
+    #[error("-client-cert (NOMAD_CLIENT_CERT) and -client-key (NOMAD_CLIENT_KEY) must be set together")]
     Half,
-    /// A certificate and a key that do not go together, or are of a kind that cannot be used.
+    /// The certificate and key do not match, or have an unsupported type.
     #[error("the client certificate {cert:?} cannot be used with the key {key:?}: {error}")]
     Pair {
         /// The certificate's file.
         cert: PathBuf,
         /// The key's file.
         key: PathBuf,
-        /// Why; it is part of the text already.
+        /// The cause, which the message already includes.
         error: rustls::Error,
     },
-    /// A name that is none.
-    #[error("-tls-server-name (NOMAD_TLS_SERVER_NAME) {0:?} is no DNS name and no IP address")]
+    /// The server name is invalid.
+    #[error("-tls-server-name (NOMAD_TLS_SERVER_NAME) {0:?} is neither a DNS name nor an IP address")]
     Name(String),
-    /// No protocol version; never with the versions that are built in.
+    /// No protocol version is available. This cannot happen with the built-in versions.
     #[error("TLS cannot be set up: {0}")]
     Setup(rustls::Error),
 }
@@ -102,7 +102,7 @@ fn pem_text(file: &Path, error: &PemError) -> String {
     }
 }
 
-/// TLS as the settings say; a clone shares sessions, so that the next connection is opened faster.
+/// A loaded TLS configuration. Clones share the session cache, which speeds up later connections.
 #[derive(Clone, Debug)]
 pub struct Tls {
     config: Arc<ClientConfig>,
@@ -110,7 +110,7 @@ pub struct Tls {
 }
 
 impl Tls {
-    /// Reads the files.
+    /// Loads the certificates and the key.
     pub fn load(settings: &TlsSettings) -> Result<Self, TlsError> {
         let TlsSettings { ca_cert, ca_path, client_cert, client_key, server_name, verification } = settings;
         let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -126,12 +126,12 @@ impl Tls {
         let mut config = match (client_cert, client_key) {
             (None, None) => builder.with_no_client_auth(),
             (Some(cert), Some(key)) => {
-                let wrong = |what, file: &Path, source| TlsError::Client { what, file: file.to_owned(), source };
+                let invalid = |what, file: &Path, source| TlsError::Client { what, file: file.to_owned(), source };
                 let what = "client certificate";
-                let chain = certificates(cert).map_err(|source| wrong(what, cert, source))?;
+                let chain = certificates(cert).map_err(|source| invalid(what, cert, source))?;
                 let secret = read_pem(key)
                     .and_then(|pem| PrivateKeyDer::from_pem_slice(&pem))
-                    .map_err(|source| wrong("client key", key, source))?;
+                    .map_err(|source| invalid("client key", key, source))?;
                 builder.with_client_auth_cert(chain, secret).map_err(|error| TlsError::Pair {
                     cert: cert.clone(),
                     key: key.clone(),
@@ -147,15 +147,15 @@ impl Tls {
         Ok(Self { config: Arc::new(config), name: name.transpose()? })
     }
 
-    /// Encrypts a connection to a host.
-    pub(crate) async fn connect<S: Stream>(&self, host: &str, stream: S) -> Result<TlsStream<S>, Refused> {
+    /// Performs the TLS handshake with a host.
+    pub(crate) async fn connect<S: Stream>(&self, host: &str, stream: S) -> Result<TlsStream<S>, TlsFailure> {
         let name = match &self.name {
             Some(name) => name.clone(),
             None => ServerName::try_from(host.to_owned())
-                .map_err(|_| Refused(format!("tls: {host:?} cannot be the name in a certificate; {}", help::NAME)))?,
+                .map_err(|_| TlsFailure(format!("tls: {host:?} is not a valid server name; {}", help::NAME)))?,
         };
         let connected = TlsConnector::from(Arc::clone(&self.config)).connect(name.clone(), stream).await;
-        connected.map_err(|error| Refused::of_handshake(&error, &name.to_str()))
+        connected.map_err(|error| TlsFailure::of_handshake(&error, &name.to_str()))
     }
 }
 
@@ -171,25 +171,25 @@ fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, PemError> {
     if found.is_empty() { Err(PemError::NoItemsFound) } else { Ok(found) }
 }
 
-/// The CAs of the settings, else the system's.
+/// Loads the configured CAs, or else the system's.
 fn roots(file: Option<&Path>, folder: Option<&Path>) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
     if let Some(file) = file {
-        let wrong = |source| TlsError::Ca { file: file.to_owned(), source };
-        // A file whose certificates are all unreadable would make every agent a stranger.
-        return match roots.add_parsable_certificates(certificates(file).map_err(wrong)?) {
-            (0, _) => Err(wrong(PemError::NoItemsFound)),
+        let invalid = |source| TlsError::Ca { file: file.to_owned(), source };
+        // A file without one usable certificate would make every agent untrusted.
+        return match roots.add_parsable_certificates(certificates(file).map_err(invalid)?) {
+            (0, _) => Err(invalid(PemError::NoItemsFound)),
             _ => Ok(roots),
         };
     }
     let Some(folder) = folder else {
-        // A host without CAs trusts nobody, and the first connection says so.
+        // If the system has no CAs, the first connection reports the untrusted certificate.
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         return Ok(roots);
     };
-    let wrong = |error| TlsError::Folder { folder: folder.to_owned(), error };
-    for entry in std::fs::read_dir(folder).map_err(wrong)? {
-        let file = entry.map_err(wrong)?.path();
+    let invalid = |error| TlsError::Folder { folder: folder.to_owned(), error };
+    for entry in std::fs::read_dir(folder).map_err(invalid)? {
+        let file = entry.map_err(invalid)?.path();
         if file.is_file() && !nomadd_fs::is_editor_or_os_file(&file) {
             let found = certificates(&file).map_err(|source| TlsError::Ca { file, source })?;
             roots.add_parsable_certificates(found);
@@ -198,31 +198,34 @@ fn roots(file: Option<&Path>, folder: Option<&Path>) -> Result<RootCertStore, Tl
     Ok(roots)
 }
 
-/// What helps, by the setting.
+/// The remedies that errors suggest.
 mod help {
-    pub const CA: &str = "name the CA of the agent's certificate with -ca-cert or NOMAD_CACERT";
-    pub const NAME: &str = "name the agent as its certificate does with -tls-server-name or NOMAD_TLS_SERVER_NAME (server.REGION.nomad, client.REGION.nomad)";
+    pub const CA: &str = "specify the CA of the agent's certificate with -ca-cert or NOMAD_CACERT";
+    pub const NAME: &str = "specify a name from the agent's certificate with -tls-server-name or NOMAD_TLS_SERVER_NAME \
+         (server.REGION.nomad, client.REGION.nomad)";
     pub const RENEW: &str =
         "renew tls.cert_file of the agent (nomadctl tls cert create) and reload it, or check the clocks of both hosts";
-    pub const CLIENT: &str = "the agent wants a certificate of its CA: give one with -client-cert and -client-key, or NOMAD_CLIENT_CERT and NOMAD_CLIENT_KEY (nomadctl tls cert create -cli)";
-    pub const PLAIN: &str = "the agent does not speak TLS there: use http:// in -address or NOMAD_ADDR, or set tls { http = true } for the agent";
+    pub const CLIENT: &str = "the agent requires a client certificate from its CA: specify one with -client-cert and -client-key, or \
+         NOMAD_CLIENT_CERT and NOMAD_CLIENT_KEY (nomadctl tls cert create -cli)";
+    pub const PLAIN: &str = "the agent does not use TLS at this address: use http:// in -address or NOMAD_ADDR, or set tls { http = \
+         true } for the agent";
     pub const TLS: &str = "use https:// in -address or NOMAD_ADDR";
 }
 
-/// What helps whoever got this body with 400.
+/// Returns advice for the response to plain HTTP on a TLS port.
 pub(crate) fn advice(status: u16, body: &str) -> Option<&'static str> {
     (status == 400 && body.starts_with("Client sent an HTTP request to an HTTPS server")).then_some(help::TLS)
 }
 
-/// Why there is no TLS connection.
+/// The message of a TLS failure.
 #[derive(Debug)]
-pub(crate) struct Refused(pub(crate) String);
+pub(crate) struct TlsFailure(pub(crate) String);
 
-impl Refused {
+impl TlsFailure {
     fn of_handshake(error: &io::Error, name: &str) -> Self {
         match tls_error(error) {
             Some(error) => Self(text(error, name)),
-            // A server that cannot read what it got just closes.
+            // A plain HTTP server closes the connection when it cannot parse the handshake.
             None if error.kind() == io::ErrorKind::UnexpectedEof => {
                 Self(format!("tls: the connection was closed during the handshake; {}", help::PLAIN))
             }
@@ -230,9 +233,9 @@ impl Refused {
         }
     }
 
-    /// What TLS says about an error of a connection that was open already: with TLS 1.3 a client learns only with the first
-    /// answer that its certificate is not welcome.
-    pub(crate) fn within(error: &(dyn std::error::Error + 'static)) -> Option<Self> {
+    /// Finds a TLS error on an established connection. With TLS 1.3, a client learns that its certificate was rejected
+    /// only when it reads the first response.
+    pub(crate) fn find_in(error: &(dyn std::error::Error + 'static)) -> Option<Self> {
         let mut at = Some(error);
         while let Some(error) = at {
             if let Some(found) = error.downcast_ref::<io::Error>().and_then(tls_error) {
@@ -254,9 +257,9 @@ fn bare(name: &str) -> &str {
 }
 
 fn text(error: &rustls::Error, name: &str) -> String {
-    let verify = |why: &str, helps: &str| format!("tls: failed to verify certificate: x509: {why}; {helps}");
+    let verify = |why: &str, remedy: &str| format!("tls: failed to verify certificate: x509: {why}; {remedy}");
     match error {
-        rustls::Error::InvalidCertificate(wrong) => match wrong {
+        rustls::Error::InvalidCertificate(invalid) => match invalid {
             CertificateError::UnknownIssuer | CertificateError::BadSignature => {
                 verify("certificate signed by unknown authority", help::CA)
             }
@@ -264,7 +267,7 @@ fn text(error: &rustls::Error, name: &str) -> String {
                 verify("certificate has expired or is not yet valid: it has expired", help::RENEW)
             }
             CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-                verify("certificate has expired or is not yet valid: its time has not begun", help::RENEW)
+                verify("certificate has expired or is not yet valid: it is not valid yet", help::RENEW)
             }
             CertificateError::NotValidForNameContext { presented, .. } => {
                 let presented: Vec<&str> = presented.iter().map(|name| bare(name)).collect();
@@ -274,11 +277,11 @@ fn text(error: &rustls::Error, name: &str) -> String {
             other => verify(&other.to_string(), "check tls.cert_file of the agent"),
         },
         rustls::Error::AlertReceived(alert) => {
-            let (why, helps) = match alert {
+            let (why, remedy) = match alert {
                 AlertDescription::CertificateRequired => ("certificate required", help::CLIENT),
                 AlertDescription::UnknownCA => (
                     "unknown certificate authority",
-                    "the certificate of -client-cert (NOMAD_CLIENT_CERT) is not of the agent's tls.ca_file",
+                    "the certificate of -client-cert (NOMAD_CLIENT_CERT) is not signed by the agent's tls.ca_file",
                 ),
                 AlertDescription::CertificateExpired => (
                     "expired certificate",
@@ -288,11 +291,11 @@ fn text(error: &rustls::Error, name: &str) -> String {
                 | AlertDescription::CertificateUnknown
                 | AlertDescription::DecryptError
                 | AlertDescription::UnsupportedCertificate => {
-                    ("bad certificate", "the agent does not accept that of -client-cert (NOMAD_CLIENT_CERT)")
+                    ("bad certificate", "the agent rejected the certificate of -client-cert (NOMAD_CLIENT_CERT)")
                 }
                 AlertDescription::ProtocolVersion => (
                     "protocol version not supported",
-                    "the agent speaks no TLS 1.2 or 1.3 there: check -address (NOMAD_ADDR)",
+                    "the agent supports neither TLS 1.2 nor 1.3 at this address: check -address (NOMAD_ADDR)",
                 ),
                 other => {
                     return format!(
@@ -300,7 +303,7 @@ fn text(error: &rustls::Error, name: &str) -> String {
                     );
                 }
             };
-            format!("remote error: tls: {why}; {helps}")
+            format!("remote error: tls: {why}; {remedy}")
         }
         rustls::Error::InvalidMessage(_) | rustls::Error::InappropriateMessage { .. } => {
             format!("http: server gave HTTP response to HTTPS client; {}", help::PLAIN)
@@ -309,7 +312,7 @@ fn text(error: &rustls::Error, name: &str) -> String {
     }
 }
 
-/// Accepts whoever answers; signatures are checked all the same, as the protocol wants.
+/// Accepts any certificate. Handshake signatures are still verified, as the protocol requires.
 #[derive(Debug)]
 struct Unverified(Arc<CryptoProvider>);
 

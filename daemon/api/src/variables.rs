@@ -2,14 +2,14 @@
 
 use nomadd_model::{Variable, VariableLock, VariableMetadata};
 
-use crate::{Answer, ApiError, Client, ListOptions, Request, segment};
+use crate::{ApiError, ApiResponse, Client, ListOptions, Request, segment};
 
 /// The result of a write that another writer or a lock can prevent.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Checked<T> {
     /// It was applied.
     Applied(T),
-    /// It was refused. This is the variable as it is now; the indexes are 0 if it is missing or locked.
+    /// It was rejected. This is the variable's current metadata; the indexes are 0 if it is missing or locked.
     Conflict(VariableMetadata),
 }
 
@@ -40,7 +40,7 @@ fn lock_request(operation: &str, path: &str, lock_id: &str) -> Result<Request, A
 
 impl Client {
     /// Lists variables, without their items.
-    pub async fn variables(&self, options: &ListOptions) -> Result<Answer<Vec<VariableMetadata>>, ApiError> {
+    pub async fn variables(&self, options: &ListOptions) -> Result<ApiResponse<Vec<VariableMetadata>>, ApiError> {
         self.list(options.apply(Request::get("/v1/vars"))).await
     }
 
@@ -66,7 +66,7 @@ impl Client {
         checked(self.execute(with_cas(Request::delete(route(path)), check_index)).await)
     }
 
-    /// Takes a variable's lock; the answer has the lock's ID.
+    /// Acquires a variable's lock. The response has the lock's ID.
     pub async fn acquire_lock(&self, variable: &Variable) -> Result<Checked<Variable>, ApiError> {
         checked(self.value(Request::put(format!("{}?lock-acquire", route(&variable.path))).json(variable)?).await)
     }

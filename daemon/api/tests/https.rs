@@ -1,4 +1,4 @@
-//! HTTPS against a small listener: whom the client trusts, what it presents, and the sentence for each way to get it wrong.
+//! Tests HTTPS against a small listener: trusted CAs, client certificates, and the message for each misconfiguration.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot make certificates or listen has failed")]
 
@@ -23,7 +23,7 @@ struct Authority {
     folder: TempDir,
 }
 
-/// Until when a certificate is good.
+/// The validity period of a certificate.
 #[derive(Clone, Copy)]
 enum Good {
     Long,
@@ -64,7 +64,7 @@ impl Authority {
             ..self.trust()
         }
     }
-    /// A server with a certificate, which asks callers for one of `clients`, if any.
+    /// Starts a server. If `clients` is set, it requires a client certificate from that CA.
     async fn serve(&self, name: &str, clients: Option<&Self>) -> String {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let builder =
@@ -97,7 +97,7 @@ impl Authority {
     }
 }
 
-/// Answers one request: `/exec` becomes a web socket, all else is `"ok"`.
+/// Serves one request: `/exec` is upgraded to a WebSocket, and any other path returns `"ok"`.
 async fn answer<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin>(mut stream: S) {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
@@ -151,7 +151,7 @@ async fn an_agent_is_trusted_by_its_ca_and_name() {
 }
 
 #[tokio::test]
-async fn each_wrong_certificate_names_the_setting_that_mends_it() {
+async fn each_certificate_error_names_the_setting_that_fixes_it() {
     let authority = Authority::new();
     authority.sign("server", &["server.global.nomad"], Good::Long);
     authority.sign("old", &["127.0.0.1"], Good::Expired);
@@ -166,12 +166,12 @@ async fn each_wrong_certificate_names_the_setting_that_mends_it() {
     check(
         ask(&address, &strangers.trust()).await,
         &request,
-        "tls: failed to verify certificate: x509: certificate signed by unknown authority; name the CA of the agent's certificate with -ca-cert or NOMAD_CACERT",
+        "tls: failed to verify certificate: x509: certificate signed by unknown authority; specify the CA of the agent's certificate with -ca-cert or NOMAD_CACERT",
     );
     check(
         ask(&address, &authority.trust()).await,
         &request,
-        "tls: failed to verify certificate: x509: certificate is valid for server.global.nomad, not 127.0.0.1; name the agent as its certificate does with -tls-server-name or NOMAD_TLS_SERVER_NAME",
+        "tls: failed to verify certificate: x509: certificate is valid for server.global.nomad, not 127.0.0.1; specify a name from the agent's certificate with -tls-server-name or NOMAD_TLS_SERVER_NAME",
     );
     let old = authority.serve("old", None).await;
     check(
@@ -190,10 +190,10 @@ async fn a_certificate_that_the_agent_wants_is_presented_or_asked_for() {
     assert_eq!(ask(&address, &authority.presenting("cli")).await.unwrap(), "ok");
     let without = ask(&address, &authority.trust()).await.unwrap_err();
     assert!(
-        without.contains("remote error: tls: certificate required; the agent wants a certificate of its CA: give one with -client-cert and -client-key"),
+        without.contains("remote error: tls: certificate required; the agent requires a client certificate from its CA: specify one with -client-cert and -client-key"),
         "{without}"
     );
-    // Of another CA: what the agent says depends on the version of TLS, but it names the setting.
+    // With a certificate from another CA, the alert depends on the TLS version, but the message names the setting.
     let strangers = Authority::new();
     strangers.sign("cli", &["cli.global.nomad"], Good::Long);
     let foreign = TlsSettings { ca_cert: authority.trust().ca_cert, ..strangers.presenting("cli") };
@@ -222,7 +222,7 @@ async fn plain_and_encrypted_ports_are_told_apart() {
         }
     });
     let encrypted = ask(&format!("https://127.0.0.1:{port}"), &authority.trust()).await.unwrap_err();
-    let expected = "http: server gave HTTP response to HTTPS client; the agent does not speak TLS there: use http:// in -address or NOMAD_ADDR";
+    let expected = "http: server gave HTTP response to HTTPS client; the agent does not use TLS at this address: use http:// in -address or NOMAD_ADDR";
     assert!(encrypted.contains(expected), "{encrypted}");
     let plain = ask(&format!("http://127.0.0.1:{port}"), &authority.trust()).await.unwrap_err();
     assert_eq!(
@@ -246,7 +246,7 @@ async fn commands_inside_tasks_run_over_tls_as_well() {
 }
 
 #[test]
-fn settings_that_cannot_be_used_are_told_with_their_file() {
+fn invalid_settings_are_reported_with_their_file() {
     let authority = Authority::new();
     authority.sign("cli", &["cli.global.nomad"], Good::Long);
     authority.sign("other", &["cli.global.nomad"], Good::Long);
@@ -262,9 +262,9 @@ fn settings_that_cannot_be_used_are_told_with_their_file() {
     let folder = TlsSettings { ca_path: Some("nope".into()), ..TlsSettings::default() };
     check(folder, "Error loading CA Directory: open nope: no such file or directory");
     let half = TlsSettings { client_key: None, ..authority.presenting("cli") };
-    check(half, "-client-cert (NOMAD_CLIENT_CERT) and -client-key (NOMAD_CLIENT_KEY) need each other");
+    check(half, "-client-cert (NOMAD_CLIENT_CERT) and -client-key (NOMAD_CLIENT_KEY) must be set together");
     let mixed = TlsSettings { client_key: Some(authority.path("other-key.pem")), ..authority.presenting("cli") };
     assert!(matches!(Tls::load(&mixed), Err(TlsError::Pair { .. })));
     let name = TlsSettings { server_name: Some("no name".into()), ..authority.trust() };
-    check(name, "-tls-server-name (NOMAD_TLS_SERVER_NAME) \"no name\" is no DNS name");
+    check(name, "-tls-server-name (NOMAD_TLS_SERVER_NAME) \"no name\" is neither a DNS name");
 }

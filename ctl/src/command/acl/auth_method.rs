@@ -1,4 +1,4 @@
-//! `acl auth-method`.
+//! `acl auth-method`: creates, reads, updates and deletes auth methods.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 
 use super::resource::{Edit, Resource};
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::input;
 use crate::output::Output;
 use crate::table::{Block, Table};
@@ -21,12 +21,12 @@ const RESOURCE: Resource = Resource {
     empty_list: "No ACL auth methods found",
 };
 
-/// A command about auth methods.
+/// The `acl auth-method` subcommands.
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     /// Create an auth method
     Create {
-        /// Its name: letters, digits and dashes
+        /// Name of the method: letters, digits and dashes
         #[arg(long)]
         name: String,
         #[command(flatten)]
@@ -55,25 +55,25 @@ pub enum Command {
     },
 }
 
-/// What can be set and changed.
+/// The fields that `create` and `update` set.
 #[derive(Debug, clap::Args)]
 pub struct Fields {
-    /// How people or programs sign in
+    /// Type of the auth method
     #[arg(long = "type", value_name = "TYPE", value_parser = ["OIDC", "JWT"], ignore_case = true)]
     kind: Option<String>,
-    /// How long its tokens are valid, such as 1h
+    /// Lifetime of the tokens it issues, such as 1h
     #[arg(long, value_name = "DURATION", value_parser = super::duration)]
     max_token_ttl: Option<Duration>,
-    /// Whether its tokens are valid in this region or in all
+    /// Whether its tokens are valid in this region (local) or in all (global)
     #[arg(long, value_name = "LOCALITY", value_parser = ["local", "global"])]
     token_locality: Option<String>,
-    /// The name of its tokens [default: ${auth_method_type}-${auth_method_name}]
+    /// Format of its tokens' names [default: ${auth_method_type}-${auth_method_name}]
     #[arg(long, value_name = "FORMAT")]
     token_name_format: Option<String>,
-    /// Use it when login names no method
+    /// Make it the default method for login
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = clap::builder::BoolishValueParser::new())]
     default: Option<bool>,
-    /// Its whole configuration in JSON: @FILE, - for standard input, or the JSON itself
+    /// Complete configuration as JSON: @FILE, - for standard input, or the JSON itself
     #[arg(long, value_name = "JSON")]
     config: Option<String>,
 }
@@ -98,7 +98,7 @@ impl Fields {
 }
 
 impl Command {
-    pub async fn run(self, context: &Context) -> Outcome {
+    pub async fn run(self, context: &Context) -> CommandResult {
         let (method, output, title) = match self {
             Self::Create { name, edit } => {
                 let method = edit.fields.merged(AclAuthMethod { name: name.into(), ..AclAuthMethod::default() })?;
@@ -118,18 +118,19 @@ impl Command {
     }
 }
 
-/// Unknown keys are rejected: a misspelt `BoundAudiences` would let more people in. No error quotes a value.
+/// Parses `-config`. Unknown keys are rejected, because a misspelt `BoundAudiences` would widen access. Errors never
+/// quote a value.
 fn read_config(argument: &str) -> Result<AclAuthMethodConfig, Failure> {
-    let wrong = |reason: String| Failure::new(format!("Error parsing the auth method's -config: {reason}"));
+    let invalid = |reason: String| Failure::new(format!("Error parsing the auth method's -config: {reason}"));
     let json = match input::path_of(argument) {
         Some(path) => {
-            input::text(path, nomadd_hcl::data::MAX_FILE).map_err(|error| wrong(format!("{path}: {error}")))?
+            input::text(path, nomadd_hcl::data::MAX_FILE).map_err(|error| invalid(format!("{path}: {error}")))?
         }
         None => argument.to_owned(),
     };
     let fields: Map<String, Value> = serde_json::from_str(&json).map_err(|error| {
-        wrong(format!(
-            "line {}, column {}: a JSON object is expected; a file is named as @FILE",
+        invalid(format!(
+            "line {}, column {}: a JSON object is expected; use @FILE to read a file",
             error.line(),
             error.column()
         ))
@@ -137,18 +138,18 @@ fn read_config(argument: &str) -> Result<AclAuthMethodConfig, Failure> {
     let known = AclAuthMethodConfig::FIELDS;
     for (key, value) in &fields {
         if !known.iter().any(|name| name.eq_ignore_ascii_case(key)) {
-            let meant = nomadd_text::nearest(key, known.iter().copied());
-            let advice = meant
+            let suggestion = nomadd_text::nearest(key, known.iter().copied());
+            let advice = suggestion
                 .map_or_else(|| format!("the keys are {}", known.join(", ")), |name| format!("did you mean {name:?}?"));
-            return Err(wrong(format!("{key:?} is not known; {advice}")));
+            return Err(invalid(format!("unknown key {key:?}; {advice}")));
         }
         if serde_json::from_value::<AclAuthMethodConfig>(serde_json::json!({ key: value })).is_err() {
-            return Err(wrong(format!(
+            return Err(invalid(format!(
                 "the value of {key:?} has the wrong type; a list needs brackets even with one item"
             )));
         }
     }
-    serde_json::from_value(fields.into()).map_err(|_| wrong("a value has the wrong type".to_owned()))
+    serde_json::from_value(fields.into()).map_err(|_| invalid("a value has the wrong type".to_owned()))
 }
 
 fn describe(method: &AclAuthMethod, context: &Context) -> String {

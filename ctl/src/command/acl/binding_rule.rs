@@ -1,10 +1,10 @@
-//! `acl binding-rule`.
+//! `acl binding-rule`: creates, reads, updates and deletes binding rules.
 
 use nomadd_model::AclBindingRule;
 
 use super::resource::{Edit, Resource};
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::output::Output;
 use crate::table::{Block, Table};
 use crate::text::or_none;
@@ -18,7 +18,7 @@ const RESOURCE: Resource = Resource {
     empty_list: "No ACL binding rules found",
 };
 
-/// A command about binding rules.
+/// The `acl binding-rule` subcommands.
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     /// Create a binding rule
@@ -52,22 +52,22 @@ pub enum Command {
     },
 }
 
-/// What can be set and changed.
+/// The fields that `create` and `update` set.
 #[derive(Debug, clap::Args)]
 pub struct Fields {
-    /// What the rule is for
+    /// Description of the rule
     #[arg(long, value_name = "TEXT")]
     description: Option<String>,
     /// The auth method whose sign-ins it applies to
     #[arg(long, value_name = "NAME")]
     auth_method: Option<String>,
-    /// An expression over the mapped claims, such as '"ops" in list.groups'; empty matches everybody
+    /// Expression over the mapped claims, such as '"ops" in list.groups'; empty matches every login
     #[arg(long, value_name = "EXPRESSION")]
     selector: Option<String>,
-    /// What a match grants
+    /// Kind of access that a match grants
     #[arg(long, value_name = "TYPE", value_parser = ["role", "policy", "management"])]
     bind_type: Option<String>,
-    /// The name of the role or policy; may hold ${value.CLAIM}
+    /// Name of the role or policy; may contain ${value.CLAIM}
     #[arg(long, value_name = "NAME")]
     bind_name: Option<String>,
 }
@@ -91,7 +91,7 @@ impl Fields {
 }
 
 impl Command {
-    pub async fn run(self, context: &Context) -> Outcome {
+    pub async fn run(self, context: &Context) -> CommandResult {
         let (rule, output) = match self {
             Self::Create { edit } => {
                 (RESOURCE.create(None, &edit.fields.merged(AclBindingRule::default())?, context).await?, edit.output)

@@ -1,4 +1,4 @@
-//! `acl policy`.
+//! `acl policy`: writes, reads and deletes policies.
 
 use nomadd_api::Request;
 use nomadd_model::{AclPolicy, AclToken, JobAcl};
@@ -7,7 +7,7 @@ use serde::de::IgnoredAny;
 use super::resource::Resource;
 use crate::command::job::read;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::output::Output;
 use crate::specfile;
 use crate::table::{Block, Table};
@@ -22,7 +22,7 @@ const RESOURCE: Resource = Resource {
     empty_list: "No policies found",
 };
 
-/// A command about policies.
+/// The `acl policy` subcommands.
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     /// Create or replace a policy; with -namespace it is attached to that namespace's workloads
@@ -46,14 +46,14 @@ pub enum Command {
     Own(Output),
 }
 
-/// The policy to write.
+/// Arguments of `acl policy apply`.
 #[derive(Debug, clap::Args)]
 pub struct Apply {
     /// The policy's name
     name: String,
     /// The file with its rules, or - for standard input
     path: String,
-    /// What the policy is for
+    /// Description of the policy
     #[arg(long, value_name = "TEXT")]
     description: Option<String>,
     /// Attach it to the workloads of this job; needs -namespace
@@ -68,7 +68,7 @@ pub struct Apply {
 }
 
 impl Command {
-    pub async fn run(self, context: &Context) -> Outcome {
+    pub async fn run(self, context: &Context) -> CommandResult {
         match self {
             Self::Apply(args) => apply(args, context).await,
             Self::Delete { name } => {
@@ -79,7 +79,7 @@ impl Command {
             }
             Self::List(output) => RESOURCE.list(&output, context, table).await,
             Self::Own(output) => {
-                // A workload identity is no token, so this may fail.
+                // This fails for a workload identity, which is not an ACL token.
                 let token = context.client.call::<AclToken>(Request::get("/v1/acl/token/self")).await;
                 if !output.is_raw() && token.is_ok_and(|token| token.value.is_management()) {
                     println!("This is a management token. No individual policies are assigned.");
@@ -91,7 +91,7 @@ impl Command {
     }
 }
 
-async fn apply(args: Apply, context: &Context) -> Outcome {
+async fn apply(args: Apply, context: &Context) -> CommandResult {
     let Apply { name, path: file, description, job, group, task } = args;
     // An empty value would widen the policy to all jobs, groups or tasks.
     if [&job, &group, &task].iter().any(|value| value.as_deref() == Some("")) {

@@ -6,7 +6,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 
 use crate::command::job::read;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::output::Output;
 use crate::table::Table;
 
@@ -76,7 +76,7 @@ impl Resource {
     }
 
     /// Deletes an object and prints `confirmation`.
-    pub async fn delete(self, id: &str, confirmation: &str, context: &Context) -> Outcome {
+    pub async fn delete(self, id: &str, confirmation: &str, context: &Context) -> CommandResult {
         read::get::<IgnoredAny>(context, Request::delete(self.path(id)?), &format!("deleting {}", self.singular))
             .await?;
         println!("{confirmation}");
@@ -89,7 +89,7 @@ impl Resource {
         output: &Output,
         context: &Context,
         table: impl FnOnce(&[T]) -> Table,
-    ) -> Outcome {
+    ) -> CommandResult {
         let (request, action) =
             (Request::get(format!("/v1/acl/{}", self.list_route)), format!("listing {}", self.plural));
         let objects: Option<Vec<serde_json::Value>> = read::get(context, request, &action).await?;

@@ -1,10 +1,10 @@
-//! `acl role`.
+//! `acl role`: creates, reads, updates and deletes roles.
 
 use nomadd_model::{AclPolicyLink, AclRole};
 
 use super::resource::{Edit, Resource};
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::output::Output;
 use crate::table::{Block, Table};
 use crate::text::or_none;
@@ -18,7 +18,7 @@ const RESOURCE: Resource = Resource {
     empty_list: "No ACL roles found",
 };
 
-/// A command about roles.
+/// The `acl role` subcommands.
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     /// Create a role
@@ -35,7 +35,7 @@ pub enum Command {
     Info {
         /// The role's ID
         id: String,
-        /// The argument is the role's name
+        /// Look the role up by name instead of by ID
         #[arg(long)]
         by_name: bool,
         #[command(flatten)]
@@ -43,7 +43,7 @@ pub enum Command {
     },
     /// List roles
     List(Output),
-    /// Change a role; policies are added to those that it has
+    /// Update a role; policies are added to the existing ones
     Update {
         /// The role's ID
         id: String,
@@ -55,13 +55,13 @@ pub enum Command {
     },
 }
 
-/// What can be set and changed.
+/// The fields that `create` and `update` set.
 #[derive(Debug, clap::Args)]
 pub struct Fields {
     /// The role's name: letters, digits and dashes
     #[arg(long)]
     name: Option<String>,
-    /// What the role is for
+    /// Description of the role
     #[arg(long, value_name = "TEXT")]
     description: Option<String>,
     /// A policy of the role; can be repeated
@@ -87,7 +87,7 @@ impl Fields {
 }
 
 impl Command {
-    pub async fn run(self, context: &Context) -> Outcome {
+    pub async fn run(self, context: &Context) -> CommandResult {
         let (role, output) = match self {
             Self::Create { edit } => {
                 (RESOURCE.create(None, &edit.fields.merged(AclRole::default())?, context).await?, edit.output)

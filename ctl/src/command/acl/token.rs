@@ -6,7 +6,7 @@ use nomadd_model::{AclRoleLink, AclToken, BootstrapRequest, Duration, ObjectId, 
 use super::resource::{Edit, Resource};
 use crate::command::job::read;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::output::Output;
 use crate::table::{Block, Table};
 use crate::{input, text};
@@ -20,7 +20,7 @@ const RESOURCE: Resource = Resource {
     empty_list: "No tokens found",
 };
 
-/// A command about tokens.
+/// The `acl token` subcommands.
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     /// Create a token
@@ -51,13 +51,13 @@ pub enum Command {
     },
 }
 
-/// What can be set and changed.
+/// The fields that `create` and `update` set.
 #[derive(Debug, clap::Args)]
 pub struct Fields {
-    /// A name for people
+    /// Human-readable name of the token
     #[arg(long)]
     name: Option<String>,
-    /// A management token may do everything [default: client]
+    /// Token type; a management token has all permissions [default: client]
     #[arg(long = "type", value_name = "TYPE", value_parser = ["client", "management"])]
     kind: Option<String>,
     /// A policy of the token; can be repeated, and replaces all earlier ones
@@ -66,12 +66,12 @@ pub struct Fields {
     /// A role of the token; can be repeated, and replaces all earlier ones
     #[arg(long = "role-id", value_name = "ID", value_parser = role_id)]
     role_ids: Vec<ObjectId>,
-    /// The same by the role's name
+    /// Like -role-id, but by the role's name
     #[arg(long = "role-name", value_name = "NAME")]
     role_names: Vec<String>,
 }
 
-/// The token to create.
+/// Arguments of `acl token create`.
 #[derive(Debug, clap::Args)]
 pub struct Create {
     #[command(flatten)]
@@ -79,7 +79,7 @@ pub struct Create {
     /// Make it valid in all regions
     #[arg(long)]
     global: bool,
-    /// Let it expire after this time, such as 8h
+    /// Time after which the token expires, such as 8h
     #[arg(long, value_name = "DURATION", value_parser = super::duration)]
     ttl: Option<Duration>,
     /// Give it this accessor ID, and the secret that is in FILE
@@ -92,7 +92,7 @@ pub struct Create {
     output: Output,
 }
 
-/// The first token.
+/// Arguments of `acl bootstrap`.
 #[derive(Debug, clap::Args)]
 pub struct Bootstrap {
     /// A file with the UUID to use as its secret, or - for standard input [default: a random one]
@@ -103,7 +103,7 @@ pub struct Bootstrap {
 }
 
 fn role_id(text: &str) -> Result<ObjectId, &'static str> {
-    text.parse().map_err(|_| "the whole ID of a role is expected; a name is given with -role-name")
+    text.parse().map_err(|_| "a full role ID is expected; use -role-name for a name")
 }
 
 impl Fields {
@@ -129,7 +129,7 @@ impl Fields {
 }
 
 impl Command {
-    pub async fn run(self, context: &Context) -> Outcome {
+    pub async fn run(self, context: &Context) -> CommandResult {
         let (token, output) = match self {
             Self::Create(Create { fields, global, ttl, accessor, secret_file, output }) => {
                 let mut token = AclToken {
@@ -166,7 +166,7 @@ impl Command {
     }
 }
 
-pub async fn bootstrap(args: Bootstrap, context: &Context) -> Outcome {
+pub async fn bootstrap(args: Bootstrap, context: &Context) -> CommandResult {
     // The secret is shown only once, so a template that does not work must fail first.
     args.output.render(&serde_json::to_value(AclToken::default()).unwrap_or_default())?;
     let body = BootstrapRequest { bootstrap_secret: secret(args.secret_file.as_deref())? };
@@ -181,7 +181,7 @@ fn secret(file: Option<&str>) -> Result<Redacted<String>, Failure> {
 }
 
 /// Prints a token with its secret.
-pub fn show(token: &AclToken, output: &Output) -> Outcome {
+pub fn show(token: &AclToken, output: &Output) -> CommandResult {
     super::show(token, output, describe)
 }
 

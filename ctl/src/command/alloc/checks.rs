@@ -1,4 +1,4 @@
-//! `alloc checks`: the results of Nomad's own service checks.
+//! `alloc checks`: shows the results of an allocation's Nomad service checks.
 
 use std::collections::BTreeMap;
 
@@ -9,30 +9,30 @@ use serde_json::Value;
 use super::choose;
 use crate::command::arguments;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::output::Output;
-use crate::text::{self, Length};
+use crate::text::{self, IdLength};
 
-/// Whose checks.
+/// Arguments of `alloc checks`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The allocation's id or the beginning of it
+    /// Allocation ID or prefix
     allocation: Vec<String>,
-    /// Show whole ids
+    /// Show full IDs
     #[arg(long)]
     verbose: bool,
     #[command(flatten)]
     output: Output,
 }
 
-/// Shows them.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     let prefix = arguments::one(&args.allocation, "<allocation>", "alloc checks")?;
-    let chosen = choose::allocation(&context, prefix, Length::of(args.verbose)).await?;
+    let chosen = choose::allocation(&context, prefix, IdLength::of(args.verbose)).await?;
     let request = Request::get(format!("/v1/client/allocation/{}/checks", chosen.id));
-    let answer = chosen.client.call::<Value>(request).await;
-    let value = match answer {
-        Ok(answer) => answer.value,
+    let response = chosen.client.call::<Value>(request).await;
+    let value = match response {
+        Ok(response) => response.value,
         Err(error) => return Err(chosen.explain("", Failure::request("querying allocation checks", &error)).await),
     };
     if let Some(text) = args.output.render(&value)? {
@@ -45,7 +45,7 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     Ok(0)
 }
 
-/// All checks, one block each.
+/// Formats one block per check.
 fn table(checks: &BTreeMap<String, AllocCheckStatus>) -> String {
     if checks.is_empty() {
         return "No Nomad Service Checks".to_owned();

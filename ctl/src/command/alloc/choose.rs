@@ -1,4 +1,4 @@
-//! Which allocation and which task somebody means: by id, or any of a job; the only task, or a named one.
+//! Selects the allocation and task that a command acts on, and explains why a task is not running.
 
 use nomadd_api::{Client, Request};
 use nomadd_model::{AllocationListStub, ClientStatus, Job, JobStatus, TaskStatus};
@@ -7,25 +7,25 @@ use serde_json::Value;
 use crate::command::{find, job};
 use crate::context::Context;
 use crate::failure::{Failure, command};
-use crate::text::{self, Length};
+use crate::text::{self, IdLength};
 
 /// How often a command that waits checks for a new allocation.
 const PLACEMENT_POLL: std::time::Duration = std::time::Duration::from_millis(500);
 
-/// An allocation, and a client of its namespace.
+/// An allocation, with a client for its namespace.
 #[derive(Debug)]
-pub struct Chosen {
-    /// Its whole id.
+pub struct SelectedAllocation {
+    /// The full allocation ID.
     pub id: String,
-    /// Asks its namespace.
+    /// A client for the allocation's namespace.
     pub client: Client,
 }
 
-/// The allocation that an id's beginning means.
-pub async fn allocation(context: &Context, prefix: &str, length: Length) -> Result<Chosen, Failure> {
+/// Selects an allocation by ID or prefix.
+pub async fn allocation(context: &Context, prefix: &str, length: IdLength) -> Result<SelectedAllocation, Failure> {
     let found = find::allocation(context, prefix, length).await?;
     let client = find::within(context, &found.namespace).client;
-    Ok(Chosen { id: found.id.to_string(), client })
+    Ok(SelectedAllocation { id: found.id.to_string(), client })
 }
 
 /// The flags and arguments that select an allocation.
@@ -44,7 +44,11 @@ pub struct Selector<'a> {
 }
 
 /// Selects an allocation by its ID, or with `-job` the best match among those of a job.
-pub async fn select(context: &Context, selector: Selector<'_>, length: Length) -> Result<Chosen, Failure> {
+pub async fn select(
+    context: &Context,
+    selector: Selector<'_>,
+    length: IdLength,
+) -> Result<SelectedAllocation, Failure> {
     if selector.by_job {
         return of_job(context, selector).await;
     }
@@ -56,20 +60,20 @@ pub async fn select(context: &Context, selector: Selector<'_>, length: Length) -
 
 /// Selects among the allocations of a job that have the group and the task: the newest in which the task runs, else
 /// the newest running one, else the newest.
-pub async fn of_job(context: &Context, selector: Selector<'_>) -> Result<Chosen, Failure> {
+pub async fn of_job(context: &Context, selector: Selector<'_>) -> Result<SelectedAllocation, Failure> {
     let Selector { prefix, group, task, wait, by_job: _ } = selector;
     let (found, context) = job::read::job(prefix, context).await?;
     let mut is_announced = false;
     loop {
         let all = job::read::allocations(&found, &context, false).await?;
         if task.is_empty()
-            && let Some(id) = best(&all, None, group, task)
+            && let Some(id) = best_match(&all, None, group, task)
         {
-            return Ok(Chosen { id, client: found.client });
+            return Ok(SelectedAllocation { id, client: found.client });
         }
         let job: Job = job::read::get(&context, Request::get(found.path("")), "querying job").await?;
-        if let Some(id) = best(&all, Some(&job), group, task) {
-            return Ok(Chosen { id, client: found.client });
+        if let Some(id) = best_match(&all, Some(&job), group, task) {
+            return Ok(SelectedAllocation { id, client: found.client });
         }
         job::names::check(&job, &all, &[group], &[task])?;
         let suggest = |name| command(name, &found.client.namespace, &text::shell_word(&found.id));
@@ -94,7 +98,7 @@ pub async fn of_job(context: &Context, selector: Selector<'_>) -> Result<Chosen,
 }
 
 /// Returns the ID of the best match. An allocation that has not started reports no tasks, so the job supplies them.
-fn best(allocations: &[AllocationListStub], job: Option<&Job>, group: &str, task: &str) -> Option<String> {
+fn best_match(allocations: &[AllocationListStub], job: Option<&Job>, group: &str, task: &str) -> Option<String> {
     let has_task = |allocation: &AllocationListStub| {
         if !allocation.task_states.is_empty() {
             return allocation.task_states.contains_key(task);
@@ -112,22 +116,22 @@ fn best(allocations: &[AllocationListStub], job: Option<&Job>, group: &str, task
     best.map(|allocation| allocation.id.to_string())
 }
 
-impl Chosen {
-    /// The whole allocation with its job, as the servers say it.
+impl SelectedAllocation {
+    /// Fetches the allocation, including its job.
     pub async fn read(&self) -> Result<Value, Failure> {
         let request = Request::get(format!("/v1/allocation/{}", self.id));
-        let asked = self.client.call::<Value>(request).await;
-        Ok(asked.map_err(|error| Failure::request("querying allocation", &error))?.value)
+        let result = self.client.call::<Value>(request).await;
+        Ok(result.map_err(|error| Failure::request("querying allocation", &error))?.value)
     }
 
-    /// The names of its tasks, in the job's order.
+    /// Returns the task names in job order.
     pub async fn tasks(&self) -> Result<Vec<String>, Failure> {
         Ok(tasks(&self.read().await?))
     }
 
-    /// Refuses a task that it does not have.
-    pub async fn must_have(&self, task: &str) -> Result<(), Failure> {
-        known(task, &self.tasks().await?)
+    /// Fails if the allocation has no such task.
+    pub async fn require_task(&self, task: &str) -> Result<(), Failure> {
+        require_known_task(task, &self.tasks().await?)
     }
 
     /// Reads the states of the allocation and its tasks.
@@ -143,19 +147,19 @@ impl Chosen {
             return failure;
         }
         let Some(reason) = self.state().await.ok().and_then(|state| not_running(&state, task)) else { return failure };
-        let status = command("alloc status", &self.client.namespace, &Length::Short.id(&self.id));
+        let status = command("alloc status", &self.client.namespace, &IdLength::Short.id(&self.id));
         Failure { message: format!("{}\n{reason}\nSee '{status}'", failure.message.trim_end()), ..failure }
     }
 
-    /// The only task, or a failure that lists them.
+    /// Returns the only task. Fails with a list of the tasks if there are several.
     pub async fn only_task(&self) -> Result<String, Failure> {
-        pick(&self.id, &self.tasks().await?)
+        single_task(&self.id, &self.tasks().await?)
     }
 }
 
 /// Describes why a task, or with "" the allocation, is not running. Returns `None` if it is.
 pub fn not_running(allocation: &AllocationListStub, task: &str) -> Option<String> {
-    let id = Length::Short.id(allocation.id);
+    let id = IdLength::Short.id(allocation.id);
     if allocation.task_states.is_empty() {
         return Some(match allocation.client_status {
             ClientStatus::Pending => format!("Allocation {id:?} is pending: its node has not started it yet"),
@@ -191,25 +195,25 @@ fn tasks(allocation: &Value) -> Vec<String> {
     tasks.iter().filter_map(|task| task["Name"].as_str().map(str::to_owned)).collect()
 }
 
-fn known(task: &str, tasks: &[String]) -> Result<(), Failure> {
+fn require_known_task(task: &str, tasks: &[String]) -> Result<(), Failure> {
     if tasks.iter().any(|known| known == task) {
         return Ok(());
     }
     let list: String = tasks.iter().map(|task| format!("\n  * {}", text::printable(task))).collect();
-    let meant = nomadd_text::nearest(task, tasks.iter().map(String::as_str));
-    let hint = meant.map(|name| format!("\nDid you mean {name:?}?")).unwrap_or_default();
+    let suggestion = nomadd_text::nearest(task, tasks.iter().map(String::as_str));
+    let hint = suggestion.map(|name| format!("\nDid you mean {name:?}?")).unwrap_or_default();
     Err(Failure::new(format!("Could not find task named: {task}, found:{list}{hint}")))
 }
 
-fn pick(id: &str, tasks: &[String]) -> Result<String, Failure> {
+fn single_task(id: &str, tasks: &[String]) -> Result<String, Failure> {
     match tasks {
         [only] => Ok(only.clone()),
-        [] => Err(Failure::new(format!("Could not find tasks of allocation {:?}", Length::Short.id(id)))),
+        [] => Err(Failure::new(format!("Could not find tasks of allocation {:?}", IdLength::Short.id(id)))),
         many => {
             let list: String = many.iter().map(|task| format!("  * {}\n", text::printable(task))).collect();
             Err(Failure::new(format!(
                 "Allocation {:?} is running the following tasks:\n{list}\nPlease specify the task.",
-                Length::Short.id(id)
+                IdLength::Short.id(id)
             )))
         }
     }
@@ -238,7 +242,7 @@ mod tests {
             stub(3, "b", "running", json!({"shell": {"State": "running"}})),
             stub(4, "c", "pending", Value::Null),
         ];
-        let best = |group, task| best(&all, Some(&job), group, task).map(|id| id[7..8].to_owned());
+        let best = |group, task| best_match(&all, Some(&job), group, task).map(|id| id[7..8].to_owned());
         for (group, task, expected) in [
             ("", "", Some("3")),
             ("", "api", Some("1")),
@@ -246,7 +250,7 @@ mod tests {
             ("a", "", Some("2")),
             ("b", "api", None),
         ] {
-            assert_eq!(best(group, task).as_deref(), expected, "{group} {task}");
+            assert_eq!(best_match(group, task).as_deref(), expected, "{group} {task}");
         }
     }
 
@@ -266,9 +270,9 @@ mod tests {
         });
         let all = tasks(&allocation);
         assert_eq!(all, ["init", "main"]);
-        assert_eq!(pick("0ccb9ee9-dae0", &all[..1]).unwrap(), "init");
+        assert_eq!(single_task("0ccb9ee9-dae0", &all[..1]).unwrap(), "init");
         let expected =
             "Allocation \"0ccb9ee9\" is running the following tasks:\n  * init\n  * main\n\nPlease specify the task.";
-        assert_eq!(pick("0ccb9ee9-dae0", &all).unwrap_err().message, expected);
+        assert_eq!(single_task("0ccb9ee9-dae0", &all).unwrap_err().message, expected);
     }
 }

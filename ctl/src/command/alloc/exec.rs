@@ -1,4 +1,4 @@
-//! `alloc exec`: a command beside a task, with this terminal when there is one.
+//! `alloc exec`: runs a command inside a task, attached to the local terminal if there is one.
 
 use std::io::IsTerminal as _;
 
@@ -8,57 +8,57 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
 use super::choose::{self, Selector};
-use super::stream::{self, To};
+use super::stream::{self, Destination};
 use crate::context::Context;
-use crate::failure::{Failure, Outcome, chain};
-use crate::text::Length;
+use crate::failure::{CommandResult, Failure, chain};
+use crate::text::IdLength;
 
 mod escape;
 mod terminal;
 
-use escape::{Escape, Seen};
-use terminal::Raw;
+use escape::{Escape, EscapeScanner};
+use terminal::RawMode;
 
-/// Where and what to run. Everything after the allocation is the command.
+/// Arguments of `alloc exec`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The task
+    /// Task name
     #[arg(long, value_name = "TASK", default_value = "", hide_default_value = true)]
     task: String,
-    /// The newest running allocation of a job
+    /// Treat the argument as a job ID and use its newest running allocation
     #[arg(long)]
     job: bool,
-    /// With -job: only allocations of this group
+    /// With -job, select only among allocations of this group
     #[arg(long, value_name = "GROUP", default_value = "", hide_default_value = true)]
     group: String,
     #[command(flatten)]
     session: Session,
-    /// An allocation's id or the beginning of it (with -job: a job's), then the command
+    /// Allocation ID or prefix (with -job, a job ID), followed by the command
     #[arg(value_name = "ALLOCATION COMMAND", trailing_var_arg = true)]
     what: Vec<String>,
 }
 
-/// How a remote command is connected to this terminal.
+/// Flags that control how a remote command is attached to the local terminal.
 #[derive(Debug, clap::Args)]
 pub struct Session {
-    /// Pass standard input on
+    /// Forward standard input
     #[arg(short = 'i', num_args = 0..=1, require_equals = true, default_value_t = true, default_missing_value = "true", value_name = "BOOL", action = clap::ArgAction::Set)]
     interactive: bool,
-    /// Give the command a terminal [default: when standard input and output are one]
+    /// Allocate a pseudo-terminal [default: if standard input and output are terminals]
     #[arg(short = 't', num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL", action = clap::ArgAction::Set)]
     terminal: Option<bool>,
-    /// With a terminal: this character and a dot at the beginning of a line end the session; none: nothing does
+    /// Escape character: followed by a dot at the start of a line, it ends a terminal session; "none" disables it
     #[arg(short = 'e', value_name = "CHAR", default_value = "~")]
     escape: String,
 }
 
-/// How many pieces of input may wait for the network.
-const WAITING: usize = 16;
-/// How much input is sent at a time, in bytes.
-const PIECE: usize = 8 << 10;
+/// The number of input chunks that may be queued for sending.
+const INPUT_QUEUE_LEN: usize = 16;
+/// The maximum size of an input chunk.
+const CHUNK_BYTES: usize = 8 << 10;
 
-/// Runs it; its exit code is this program's.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the remote command and returns its exit code.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     let (first, command) = match args.what.split_first() {
         None if args.job => return Err(Failure::usage("A job ID is required", "alloc exec")),
         None => return Err(Failure::usage("An allocation ID is required", "alloc exec")),
@@ -66,11 +66,11 @@ pub async fn run(args: Args, context: Context) -> Outcome {
         Some((first, command)) => (first, command),
     };
     let selector = Selector { prefix: first, by_job: args.job, group: &args.group, task: &args.task, wait: false };
-    let chosen = choose::select(&context, selector, Length::Short).await?;
+    let chosen = choose::select(&context, selector, IdLength::Short).await?;
     let task = if args.task.is_empty() {
         chosen.only_task().await?
     } else {
-        chosen.must_have(&args.task).await?;
+        chosen.require_task(&args.task).await?;
         args.task.clone()
     };
     let words = serde_json::to_string(command).map_err(|error| Failure::new(error.to_string()))?;
@@ -84,27 +84,27 @@ pub async fn run(args: Args, context: Context) -> Outcome {
 
 impl Session {
     /// Opens the session of an exec or action request, and serves it until the command ends.
-    pub async fn run(&self, client: &Client, request: Request, context: &Context, command: &str) -> Outcome {
+    pub async fn run(&self, client: &Client, request: Request, context: &Context, command: &str) -> CommandResult {
         let escape =
             Escape::parse(&self.escape).ok_or_else(|| Failure::usage("-e takes one character, or none", command))?;
         let at_terminal = std::io::stdin().is_terminal();
-        // Into a file or pipe comes what the command writes, byte by byte: a terminal would add to it, and mix in its errors.
+        // Redirected output must be byte-exact. A pseudo-terminal would translate newlines and mix in standard error.
         let tty = self.terminal.unwrap_or(at_terminal && context.terminal);
-        let session = client.exec(request.query("tty", tty)).await.map_err(|error| refused(&error))?;
+        let session = client.exec(request.query("tty", tty)).await.map_err(|error| exec_failure(&error))?;
         let (sender, receiver) = session.split();
-        let raw = if tty && at_terminal && self.interactive { Raw::enter() } else { None };
+        let raw = if tty && at_terminal && self.interactive { RawMode::enter() } else { None };
         let input = Input { pass: self.interactive, tty, escape: raw.is_some().then_some(escape).flatten() };
         let done = serve(sender, receiver, input).await;
-        // The terminal is as before when the failure is printed.
+        // Restore the terminal before a failure is printed.
         drop(raw);
         done
     }
 }
 
-/// Why the command did not run, or not to its end.
-fn refused(error: &ApiError) -> Failure {
+/// Formats the error of a command that failed to start or was cut off.
+fn exec_failure(error: &ApiError) -> Failure {
     let text = match error {
-        // The reason of a close frame: the command did not start.
+        // Codes from 1000 come from a WebSocket close frame, whose reason says why the command did not start.
         ApiError::Status { status: 400 | 403 | 1000.., body } => body.clone(),
         other => chain(other),
     };
@@ -112,7 +112,7 @@ fn refused(error: &ApiError) -> Failure {
     Failure::new(format!("failed to exec into task: {why}"))
 }
 
-/// How input is passed on.
+/// Options for forwarding input.
 #[derive(Clone, Copy, Debug)]
 struct Input {
     pass: bool,
@@ -120,36 +120,38 @@ struct Input {
     escape: Option<Escape>,
 }
 
-async fn serve(sender: ExecSender, receiver: ExecReceiver, input: Input) -> Outcome {
-    // Tells the sending half that the command writes no more.
-    let (ended, silent) = mpsc::channel(1);
+async fn serve(sender: ExecSender, receiver: ExecReceiver, input: Input) -> CommandResult {
+    // Notifies the sender that the command has closed its output.
+    let (ended, output_closed) = mpsc::channel(1);
     let receiving = receive(receiver, ended);
-    let sending = send(sender, input, silent);
+    let sending = send(sender, input, output_closed);
     tokio::pin!(receiving, sending);
-    let mut sends = true;
+    let mut is_sending = true;
     loop {
         tokio::select! {
             done = &mut receiving => return done,
-            left = &mut sending, if sends => match left {
-                Sent::Left => return Ok(0),
-                // What the other side says is the better reason.
-                Sent::All => sends = false,
+            left = &mut sending, if is_sending => match left {
+                SendOutcome::Escaped => return Ok(0),
+                // Keep receiving: the agent's error is more informative than a send error.
+                SendOutcome::Finished => is_sending = false,
             },
         }
     }
 }
 
-async fn receive(mut receiver: ExecReceiver, ended: mpsc::Sender<()>) -> Outcome {
+async fn receive(mut receiver: ExecReceiver, ended: mpsc::Sender<()>) -> CommandResult {
     let (mut out, mut error) = (true, true);
-    while let Some(output) = receiver.next().await.map_err(|error| refused(&error))? {
-        for (piece, to, open) in [(output.stdout, To::Stdout, &mut out), (output.stderr, To::Stderr, &mut error)] {
-            let Some(piece) = piece else { continue };
-            stream::put(to, &piece.data.0)?;
-            *open &= !piece.close;
+    while let Some(output) = receiver.next().await.map_err(|error| exec_failure(&error))? {
+        for (chunk, to, open) in
+            [(output.stdout, Destination::Stdout, &mut out), (output.stderr, Destination::Stderr, &mut error)]
+        {
+            let Some(chunk) = chunk else { continue };
+            stream::put(to, &chunk.data.0)?;
+            *open &= !chunk.close;
         }
         if !out && !error {
-            // The other side waits for the end of the input before it tells the exit code.
-            let _told = ended.try_send(());
+            // The agent reports the exit code only after standard input is closed.
+            let _best_effort = ended.try_send(());
         }
         if output.exited {
             let code = output.result.map(|result| result.exit_code).unwrap_or_default();
@@ -159,27 +161,27 @@ async fn receive(mut receiver: ExecReceiver, ended: mpsc::Sender<()>) -> Outcome
     Err(Failure::new("failed to exec into task: the connection was closed before the command ended"))
 }
 
-/// How sending ended.
+/// The reason why sending ended.
 #[derive(Debug, PartialEq, Eq)]
-enum Sent {
-    /// Everything is sent, or nobody takes it any more.
-    All,
-    /// The user left the session by its escape.
-    Left,
+enum SendOutcome {
+    /// All input was sent, or the connection no longer accepts any.
+    Finished,
+    /// The user typed the escape sequence.
+    Escaped,
 }
 
-async fn send(mut sender: ExecSender, input: Input, mut silent: mpsc::Receiver<()>) -> Sent {
-    let (pieces, mut typed) = mpsc::channel(WAITING);
+async fn send(mut sender: ExecSender, input: Input, mut output_closed: mpsc::Receiver<()>) -> SendOutcome {
+    let (chunks, mut typed) = mpsc::channel(INPUT_QUEUE_LEN);
     if input.pass {
-        tokio::spawn(read(pieces));
+        tokio::spawn(read(chunks));
     } else {
-        drop(pieces);
+        drop(chunks);
     }
     let mut sizes = if input.tty { signal(SignalKind::window_change()).ok() } else { None };
     if input.tty && sender.send(&size()).await.is_err() {
-        return Sent::All;
+        return SendOutcome::Finished;
     }
-    let mut seen = Seen::default();
+    let mut seen = EscapeScanner::default();
     loop {
         let resized = async {
             match &mut sizes {
@@ -189,44 +191,44 @@ async fn send(mut sender: ExecSender, input: Input, mut silent: mpsc::Receiver<(
         };
         let next = tokio::select! {
             () = resized => size(),
-            piece = typed.recv() => match piece {
-                Some(piece) => {
-                    let (piece, left) = match input.escape {
-                        Some(escape) => seen.pass(escape, piece),
-                        None => (piece, false),
+            chunk = typed.recv() => match chunk {
+                Some(chunk) => {
+                    let (chunk, left) = match input.escape {
+                        Some(escape) => seen.pass(escape, chunk),
+                        None => (chunk, false),
                     };
                     if left {
-                        return Sent::Left;
+                        return SendOutcome::Escaped;
                     }
-                    if piece.is_empty() {
+                    if chunk.is_empty() {
                         continue;
                     }
-                    stdin(piece)
+                    stdin(chunk)
                 }
                 None => break,
             },
-            _ = silent.recv() => break,
+            _ = output_closed.recv() => break,
         };
         if sender.send(&next).await.is_err() {
-            return Sent::All;
+            return SendOutcome::Finished;
         }
     }
-    // A failure shows itself on the receiving half.
-    let _told = sender.send(&closed()).await;
+    // A connection error is reported by the receiver.
+    let _best_effort = sender.send(&stdin_eof()).await;
     while let Some(sizes) = &mut sizes {
         if sizes.recv().await.is_none() || sender.send(&size()).await.is_err() {
             break;
         }
     }
-    // The half must live as long as the session.
+    // Keep the sender alive for the rest of the session.
     std::future::pending().await
 }
 
-async fn read(pieces: mpsc::Sender<Vec<u8>>) {
+async fn read(chunks: mpsc::Sender<Vec<u8>>) {
     let mut input = tokio::io::stdin();
-    let mut buffer = vec![0; PIECE];
+    let mut buffer = vec![0; CHUNK_BYTES];
     while let Ok(count @ 1..) = input.read(&mut buffer).await {
-        if pieces.send(buffer[..count].to_vec()).await.is_err() {
+        if chunks.send(buffer[..count].to_vec()).await.is_err() {
             return;
         }
     }
@@ -237,7 +239,7 @@ fn stdin(bytes: Vec<u8>) -> ExecInput {
     ExecInput { stdin: Some(nomadd_api::ExecData { data, close: false }), tty_size: None }
 }
 
-fn closed() -> ExecInput {
+fn stdin_eof() -> ExecInput {
     ExecInput { stdin: Some(nomadd_api::ExecData { close: true, ..Default::default() }), tty_size: None }
 }
 

@@ -1,55 +1,55 @@
-//! `alloc fs`: the folders and files of an allocation.
+//! `alloc fs`: lists directories and prints files of an allocation.
 
 use nomadd_api::{ApiError, Request};
 use nomadd_model::{AllocFileInfo, ClientStatus};
 
-use super::choose::{self, Chosen, Selector};
-use super::stream::{self, Part, Shown, To};
+use super::choose::{self, SelectedAllocation, Selector};
+use super::stream::{self, Destination, Extent, StreamOptions};
 use crate::context::Context;
-use crate::failure::{Failure, Outcome, chain};
+use crate::failure::{CommandResult, Failure, chain};
 use crate::output::Output;
 use crate::table::Table;
-use crate::text::{self, Length};
+use crate::text::{self, IdLength};
 
-/// Which file or folder, and how much of it.
+/// Arguments of `alloc fs`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// An allocation's id or the beginning of it (with -job: a job's), then a path in it
+    /// Allocation ID or prefix (with -job, a job ID), optionally followed by a path
     #[arg(value_name = "ALLOCATION [PATH]")]
     what: Vec<String>,
-    /// Show what a file is, not what is in it
+    /// Show the file's metadata instead of its content
     #[arg(long)]
     stat: bool,
-    /// Sizes in bytes
+    /// Show sizes in bytes
     #[arg(short = 'H')]
     machine: bool,
-    /// Go on with what is written later
+    /// Follow the file, and wait for it if the allocation is still pending
     #[arg(short = 'f')]
     follow: bool,
-    /// Begin near the end: 10 lines, or as -n or -c say
+    /// Show only the end: the last 10 lines, or as set by -n or -c
     #[arg(long)]
     tail: bool,
-    /// The last so many lines
+    /// Show the last LINES lines
     #[arg(short = 'n', value_name = "LINES")]
     lines: Option<usize>,
-    /// The last so many bytes
+    /// Show the last BYTES bytes
     #[arg(short = 'c', value_name = "BYTES")]
     bytes: Option<u64>,
-    /// With -job: only allocations of this group
+    /// With -job, select only among allocations of this group
     #[arg(long, value_name = "GROUP", default_value = "", hide_default_value = true)]
     group: String,
-    /// The newest running allocation of a job
+    /// Treat the argument as a job ID and use its newest running allocation
     #[arg(long)]
     job: bool,
-    /// Show whole ids
+    /// Show full IDs
     #[arg(long)]
     verbose: bool,
     #[command(flatten)]
     output: Output,
 }
 
-/// Shows it.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     let (first, path) = match args.what.as_slice() {
         [first] => (first, "/"),
         [first, path] => (first, path.as_str()),
@@ -59,23 +59,23 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     };
     let part = stream::part(args.tail, args.lines, args.bytes).map_err(|text| Failure::usage(text, "alloc fs"))?;
     let selector = Selector { prefix: first, by_job: args.job, group: &args.group, task: "", wait: args.follow };
-    let chosen = choose::select(&context, selector, Length::of(args.verbose)).await?;
+    let chosen = choose::select(&context, selector, IdLength::of(args.verbose)).await?;
     let file = file_info(&chosen, path, args.follow).await?;
     if args.stat {
         return print(&args.output, &file, || stat(&file, args.machine));
     }
     if file.is_dir {
-        let files: Option<Vec<AllocFileInfo>> = ask(&chosen, "ls", path).await?;
+        let files: Option<Vec<AllocFileInfo>> = fs_query(&chosen, "ls", path).await?;
         let files = files.unwrap_or_default();
         return print(&args.output, &files, || list(&files, args.machine));
     }
-    if part == Part::Whole && !args.follow {
+    if part == Extent::Whole && !args.follow {
         return cat(&chosen, path).await;
     }
     let request = Request::get(format!("/v1/client/fs/stream/{}", chosen.id)).query("path", path);
-    let shown = Shown { part, follow: args.follow, to: To::Stdout };
+    let rendered = StreamOptions { part, follow: args.follow, to: Destination::Stdout };
     tokio::select! {
-        done = stream::show(&chosen.client, request, shown) => {
+        done = stream::show(&chosen.client, request, rendered) => {
             done.map_err(|error| Failure::new(format!("error reading file: {}", chain(&error))))?.map(|()| 0)
         }
         _ = tokio::signal::ctrl_c() => Ok(0),
@@ -83,7 +83,7 @@ pub async fn run(args: Args, context: Context) -> Outcome {
 }
 
 /// Reads a file's metadata. With `follow` it waits for the file while the allocation is pending.
-async fn file_info(chosen: &Chosen, path: &str, follow: bool) -> Result<AllocFileInfo, Failure> {
+async fn file_info(chosen: &SelectedAllocation, path: &str, follow: bool) -> Result<AllocFileInfo, Failure> {
     let request = Request::get(format!("/v1/client/fs/stat/{}", chosen.id)).query("path", path);
     let (mut may_appear, mut is_announced) = (follow, false);
     loop {
@@ -103,30 +103,34 @@ async fn file_info(chosen: &Chosen, path: &str, follow: bool) -> Result<AllocFil
     }
 }
 
-/// Prints an answer as it is wanted, or the text for people.
-fn print<T: serde::Serialize>(output: &Output, answer: &T, text: impl FnOnce() -> String) -> Outcome {
+/// Prints a response in the requested output format, or by default with `text`.
+fn print<T: serde::Serialize>(output: &Output, answer: &T, text: impl FnOnce() -> String) -> CommandResult {
     let value =
         serde_json::to_value(answer).map_err(|error| Failure::new(format!("Error formatting the data: {error}")))?;
     match output.render(&value)? {
-        Some(shown) => print!("{shown}"),
+        Some(rendered) => print!("{rendered}"),
         None => println!("{}", text()),
     }
     Ok(0)
 }
 
-async fn ask<T: serde::de::DeserializeOwned>(chosen: &Chosen, what: &str, path: &str) -> Result<T, Failure> {
+async fn fs_query<T: serde::de::DeserializeOwned>(
+    chosen: &SelectedAllocation,
+    what: &str,
+    path: &str,
+) -> Result<T, Failure> {
     let request = Request::get(format!("/v1/client/fs/{what}/{}", chosen.id)).query("path", path);
     let answer = chosen.client.call(request).await;
     answer.map(|answer| answer.value).map_err(|error| Failure::new(chain(&error)))
 }
 
-/// The whole file as it is, byte by byte.
-async fn cat(chosen: &Chosen, path: &str) -> Outcome {
+/// Prints a whole file unchanged.
+async fn cat(chosen: &SelectedAllocation, path: &str) -> CommandResult {
     let failed = |error: ApiError| Failure::new(format!("Error reading file: {}", chain(&error)));
     let request = Request::get(format!("/v1/client/fs/cat/{}", chosen.id)).query("path", path);
     let mut bytes = chosen.client.lines(request).await.map_err(failed)?;
     while let Some(chunk) = bytes.chunk().await.map_err(failed)? {
-        stream::put(To::Stdout, &chunk)?;
+        stream::put(Destination::Stdout, &chunk)?;
     }
     Ok(0)
 }
@@ -165,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn folders_end_with_a_slash() {
+    fn directories_end_with_a_slash() {
         let file = |name: &str, mode: &str, size, is_dir| AllocFileInfo {
             name: name.into(),
             file_mode: mode.into(),

@@ -1,56 +1,56 @@
-//! `alloc logs`: what a task wrote, and what it goes on to write.
+//! `alloc logs`: prints or follows the logs of a task.
 
 use std::sync::Once;
 
 use nomadd_api::{ApiError, Request};
 use nomadd_model::{ClientStatus, TaskStatus};
 
-use super::choose::{self, Chosen, Selector};
-use super::stream::{self, START_POLL, Shown, To};
+use super::choose::{self, SelectedAllocation, Selector};
+use super::stream::{self, Destination, START_POLL, StreamOptions};
 use crate::context::Context;
-use crate::failure::{self, Failure, Outcome};
-use crate::text::Length;
+use crate::failure::{self, CommandResult, Failure};
+use crate::text::IdLength;
 
-/// Whose output, which, and how much of it.
+/// Arguments of `alloc logs`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// An allocation's id or the beginning of it (with -job: a job's), then the task when there are several
+    /// Allocation ID or prefix (with -job, a job ID), followed by the task name if there are several tasks
     #[arg(value_name = "ALLOCATION [TASK]")]
     what: Vec<String>,
-    /// Standard output (the default; with -f both are)
+    /// Show standard output [default; with -f, both streams]
     #[arg(long)]
     stdout: bool,
-    /// Standard error
+    /// Show standard error
     #[arg(long)]
     stderr: bool,
-    /// Go on with what is written later
+    /// Follow the output, and wait for it if the task is still pending
     #[arg(short = 'f')]
     follow: bool,
-    /// Begin near the end: 10 lines, or as -n or -c say
+    /// Show only the end: the last 10 lines, or as set by -n or -c
     #[arg(long)]
     tail: bool,
-    /// The last so many lines
+    /// Show the last LINES lines
     #[arg(short = 'n', value_name = "LINES")]
     lines: Option<usize>,
-    /// The last so many bytes
+    /// Show the last BYTES bytes
     #[arg(short = 'c', value_name = "BYTES")]
     bytes: Option<u64>,
-    /// The task
+    /// Task name
     #[arg(long, value_name = "TASK")]
     task: Option<String>,
-    /// With -job: only allocations of this group
+    /// With -job, select only among allocations of this group
     #[arg(long, value_name = "GROUP", default_value = "", hide_default_value = true)]
     group: String,
-    /// The newest running allocation of a job
+    /// Treat the argument as a job ID and use its newest running allocation
     #[arg(long)]
     job: bool,
-    /// Show whole ids
+    /// Show full IDs
     #[arg(long)]
     verbose: bool,
 }
 
-/// Shows it.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     let (first, task) = match args.what.as_slice() {
         [first] => (first, None),
         [first, task] => (first, Some(task.clone())),
@@ -62,7 +62,7 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     let task = args.task.clone().or(task);
     let named = task.as_deref().unwrap_or_default();
     let selector = Selector { prefix: first, by_job: args.job, group: &args.group, task: named, wait: args.follow };
-    let chosen = choose::select(&context, selector, Length::of(args.verbose)).await?;
+    let chosen = choose::select(&context, selector, IdLength::of(args.verbose)).await?;
     let task = match task {
         Some(task) => task,
         None => chosen
@@ -70,47 +70,53 @@ pub async fn run(args: Args, context: Context) -> Outcome {
             .await
             .map_err(|failure| Failure::new(format!("Failed to validate task: {}", failure.message)))?,
     };
-    // Both only when neither was named and the stream goes on.
+    // Without -stdout or -stderr, only -f shows both streams.
     let (out, error) = match (args.stdout, args.stderr) {
         (false, false) => (true, args.follow),
         named => named,
     };
     let both = out && error;
     let announce = Once::new();
-    let of = |kind: &'static str, to: To| {
-        let shown = Shown { part, follow: args.follow, to };
-        one(&chosen, &task, kind, shown, &announce)
+    let of = |kind: &'static str, to: Destination| {
+        let shown = StreamOptions { part, follow: args.follow, to };
+        print_log(&chosen, &task, kind, shown, &announce)
     };
-    let to_stderr = if both { To::Stderr } else { To::Stdout };
+    let to_stderr = if both { Destination::Stderr } else { Destination::Stdout };
     let streams = async {
         match (out, error) {
             (true, true) if args.follow => {
-                tokio::try_join!(of("stdout", To::Stdout), of("stderr", to_stderr)).map(|_| ())
+                tokio::try_join!(of("stdout", Destination::Stdout), of("stderr", to_stderr)).map(|_| ())
             }
             (true, true) => {
-                of("stdout", To::Stdout).await?;
+                of("stdout", Destination::Stdout).await?;
                 of("stderr", to_stderr).await
             }
             (false, true) => of("stderr", to_stderr).await,
-            _ => of("stdout", To::Stdout).await,
+            _ => of("stdout", Destination::Stdout).await,
         }
     };
     tokio::select! {
         done = streams => done.map(|()| 0),
-        // Whoever follows ends it with Ctrl-C: that is no failure.
+        // Ctrl-C is the normal way to stop following.
         _ = tokio::signal::ctrl_c() => Ok(0),
     }
 }
 
 /// Prints one log. With `-f` it waits for a pending task, and `announce` makes both logs report that only once.
-async fn one(chosen: &Chosen, task: &str, kind: &'static str, shown: Shown, announce: &Once) -> Result<(), Failure> {
+async fn print_log(
+    chosen: &SelectedAllocation,
+    task: &str,
+    kind: &'static str,
+    shown: StreamOptions,
+    announce: &Once,
+) -> Result<(), Failure> {
     let request = Request::get(format!("/v1/client/fs/logs/{}", chosen.id)).query("task", task).query("type", kind);
     let mut may_start = shown.follow;
     loop {
         match stream::show(&chosen.client, request.clone(), shown).await {
-            // The task may start between the two requests, so the first answer that it is not pending gets one more try.
+            // The task may start between the two requests, so retry once more after it is no longer pending.
             Err(error) if error.is_not_found() && may_start => {
-                chosen.must_have(task).await?;
+                chosen.require_task(task).await?;
                 let allocation = chosen.state().await?;
                 may_start = matches!(allocation.client_status, ClientStatus::Pending | ClientStatus::Running)
                     && allocation.task_states.get(task).is_none_or(|state| state.state == TaskStatus::Pending);
@@ -119,12 +125,12 @@ async fn one(chosen: &Chosen, task: &str, kind: &'static str, shown: Shown, anno
                 }
                 tokio::time::sleep(START_POLL).await;
             }
-            Err(error) => return Err(chosen.explain(task, refused(kind, &error)).await),
+            Err(error) => return Err(chosen.explain(task, read_failure(kind, &error)).await),
             Ok(written) => return written,
         }
     }
 }
 
-fn refused(kind: &str, error: &ApiError) -> Failure {
+fn read_failure(kind: &str, error: &ApiError) -> Failure {
     Failure::new(format!("Failed to read {kind} file: error reading file: {}", failure::chain(error)))
 }

@@ -1,32 +1,32 @@
-//! `alloc restart`: restarts tasks where they are.
+//! `alloc restart`: restarts tasks in place.
 
 use nomadd_api::Request;
 use nomadd_model::AllocationRestartRequest;
 
 use super::choose;
 use crate::context::Context;
-use crate::failure::{self, Failure, Outcome};
-use crate::text::Length;
+use crate::failure::{self, CommandResult, Failure};
+use crate::text::IdLength;
 
-/// What to restart.
+/// Arguments of `alloc restart`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The allocation's id or the beginning of it, then a task
+    /// Allocation ID or prefix, optionally followed by a task name
     #[arg(value_name = "ALLOCATION [TASK]")]
     what: Vec<String>,
-    /// All tasks, those that have ended, too
+    /// Restart all tasks, including those that have exited
     #[arg(long)]
     all_tasks: bool,
-    /// The task
+    /// Task name
     #[arg(long, value_name = "TASK")]
     task: Option<String>,
-    /// Show whole ids
+    /// Show full IDs
     #[arg(long)]
     verbose: bool,
 }
 
-/// Restarts them.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     let (prefix, task) = match args.what.as_slice() {
         [prefix] => (prefix, None),
         [prefix, task] => (prefix, Some(task.clone())),
@@ -40,9 +40,9 @@ pub async fn run(args: Args, context: Context) -> Outcome {
         let text = "The -all-tasks option is not allowed when restarting a specific task";
         return Err(Failure::usage(text, "alloc restart"));
     }
-    let chosen = choose::allocation(&context, prefix, Length::of(args.verbose)).await?;
+    let chosen = choose::allocation(&context, prefix, IdLength::of(args.verbose)).await?;
     if !task.is_empty() {
-        chosen.must_have(&task).await?;
+        chosen.require_task(&task).await?;
     }
     let body = AllocationRestartRequest { all_tasks: args.all_tasks, task_name: task.clone() };
     let request = Request::put(format!("/v1/client/allocation/{}/restart", chosen.id)).json(&body);

@@ -5,28 +5,28 @@ use nomadd_model::AllocSignalRequest;
 
 use super::choose;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
-use crate::text::Length;
+use crate::failure::{CommandResult, Failure};
+use crate::text::IdLength;
 
-/// Which signal to whom.
+/// Arguments of `alloc signal`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The allocation's id or the beginning of it, then a task
+    /// Allocation ID or prefix, optionally followed by a task name
     #[arg(value_name = "ALLOCATION [TASK]")]
     what: Vec<String>,
     /// The signal, such as SIGHUP
     #[arg(short = 's', value_name = "SIGNAL", default_value = "SIGKILL")]
     signal: String,
-    /// The task
+    /// Task name
     #[arg(long, value_name = "TASK")]
     task: Option<String>,
-    /// Show whole ids
+    /// Show full IDs
     #[arg(long)]
     verbose: bool,
 }
 
-/// Sends it.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     let (prefix, task) = match args.what.as_slice() {
         [prefix] => (prefix, None),
         [prefix, task] => (prefix, Some(task.clone())),
@@ -35,10 +35,10 @@ pub async fn run(args: Args, context: Context) -> Outcome {
             return Err(Failure::usage(text, "alloc signal"));
         }
     };
-    let chosen = choose::allocation(&context, prefix, Length::of(args.verbose)).await?;
+    let chosen = choose::allocation(&context, prefix, IdLength::of(args.verbose)).await?;
     let task = args.task.or(task).unwrap_or_default();
     if !task.is_empty() {
-        chosen.must_have(&task).await?;
+        chosen.require_task(&task).await?;
     }
     let body = AllocSignalRequest { signal: args.signal, task: task.clone() };
     let request = Request::put(format!("/v1/client/allocation/{}/signal", chosen.id)).json(&body);

@@ -1,4 +1,4 @@
-//! `alloc stop`: stops an allocation and watches what replaces it.
+//! `alloc stop`: stops an allocation and monitors its replacement.
 
 use nomadd_api::Request;
 use nomadd_model::AllocStopResponse;
@@ -6,36 +6,36 @@ use nomadd_model::AllocStopResponse;
 use super::choose;
 use crate::command::arguments;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::monitor;
-use crate::text::Length;
+use crate::text::IdLength;
 
-/// How to stop.
+/// Arguments of `alloc stop`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The allocation's id or the beginning of it
+    /// Allocation ID or prefix
     allocation: Vec<String>,
-    /// Return at once, do not monitor
+    /// Return immediately instead of monitoring the evaluation
     #[arg(long)]
     detach: bool,
-    /// Do not wait for shutdown delays
+    /// Skip the shutdown_delay of groups and tasks
     #[arg(long)]
     no_shutdown_delay: bool,
-    /// Show whole ids
+    /// Show full IDs
     #[arg(long)]
     verbose: bool,
 }
 
-/// Stops it.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     let prefix = arguments::one(&args.allocation, "<alloc-id>", "alloc stop")?;
-    let length = Length::of(args.verbose);
+    let length = IdLength::of(args.verbose);
     let chosen = choose::allocation(&context, prefix, length).await?;
     let request = Request::post(format!("/v1/allocation/{}/stop", chosen.id))
         .query("no_shutdown_delay", if args.no_shutdown_delay { "true" } else { "" });
-    let answer = chosen.client.call::<AllocStopResponse>(request).await;
-    let answer = answer.map_err(|error| Failure::request("stopping allocation", &error))?.value;
-    let evaluation = answer.eval_id.to_string();
+    let response = chosen.client.call::<AllocStopResponse>(request).await;
+    let response = response.map_err(|error| Failure::request("stopping allocation", &error))?.value;
+    let evaluation = response.eval_id.to_string();
     if args.detach {
         println!("{evaluation}");
         return Ok(0);

@@ -1,4 +1,4 @@
-//! Files and logs of an allocation as streams: from the start, the last lines or bytes, and what comes after.
+//! Streams files and logs of an allocation: whole or only the tail, optionally followed.
 
 use std::io::Write as _;
 use std::time::Duration;
@@ -8,10 +8,10 @@ use nomadd_model::StreamFrame;
 
 use crate::failure::Failure;
 
-/// What is shown of a stream.
+/// The part of a stream to show.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Part {
-    /// All of it.
+pub enum Extent {
+    /// The whole stream.
     Whole,
     /// The last lines.
     Lines(usize),
@@ -19,66 +19,66 @@ pub enum Part {
     Bytes(u64),
 }
 
-/// Where it is shown.
+/// The output stream to write to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum To {
+pub enum Destination {
     /// Standard output.
     Stdout,
     /// Standard error.
     Stderr,
 }
 
-/// How a stream is shown.
+/// Options for showing a stream.
 #[derive(Clone, Copy, Debug)]
-pub struct Shown {
-    /// What of it.
-    pub part: Part,
-    /// Whether what is written later is shown, too.
+pub struct StreamOptions {
+    /// The part to show.
+    pub part: Extent,
+    /// Whether to follow new data.
     pub follow: bool,
-    /// Where.
-    pub to: To,
+    /// The output stream.
+    pub to: Destination,
 }
 
 /// How often `-f` checks whether a task has started or a file exists.
 pub const START_POLL: Duration = Duration::from_millis(250);
-/// How many bytes of the end are read for each line that is wanted, at first.
-const LINE: u64 = 256;
-/// At most so much of the end is read for the last lines, in bytes.
-const MOST: u64 = 16 << 20;
-/// How long the known part of a followed stream may take.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// The initial estimate of a line's length, used to size the tail request.
+const BYTES_PER_LINE: u64 = 256;
+/// The maximum number of bytes that are read to find the last lines.
+const MAX_TAIL_BYTES: u64 = 16 << 20;
+/// The timeout for receiving the existing part of a followed stream.
+const BACKLOG_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The part that `-tail`, `-n` and `-c` mean; each of the latter two implies the first.
-pub fn part(tail: bool, lines: Option<usize>, bytes: Option<u64>) -> Result<Part, &'static str> {
+/// Interprets `-tail`, `-n` and `-c`. The last two imply `-tail`.
+pub fn part(tail: bool, lines: Option<usize>, bytes: Option<u64>) -> Result<Extent, &'static str> {
     match (lines, bytes) {
         (Some(_), Some(_)) => Err("Only one of '-n' and '-c' may be set"),
-        (Some(lines), None) => Ok(Part::Lines(lines)),
-        (None, Some(bytes)) => Ok(Part::Bytes(bytes)),
-        (None, None) if tail => Ok(Part::Lines(10)),
-        (None, None) => Ok(Part::Whole),
+        (Some(lines), None) => Ok(Extent::Lines(lines)),
+        (None, Some(bytes)) => Ok(Extent::Bytes(bytes)),
+        (None, None) if tail => Ok(Extent::Lines(10)),
+        (None, None) => Ok(Extent::Whole),
     }
 }
 
-/// Shows a stream to its end; `request` is a GET of `fs/logs` or `fs/stream` with the parameters that say which. The outer result is
-/// about reading it, the inner one about the output.
-pub async fn show(client: &Client, request: Request, shown: Shown) -> Result<Result<(), Failure>, ApiError> {
+/// Copies a stream to the output. `request` is a GET of `fs/logs` or `fs/stream`. The outer error is from reading, the
+/// inner one from writing.
+pub async fn show(client: &Client, request: Request, shown: StreamOptions) -> Result<Result<(), Failure>, ApiError> {
     let lines = match shown.part {
-        Part::Whole => return copy(client.frames(from(request, shown.follow, "start", 0)).await?, shown.to).await,
-        Part::Bytes(bytes) => {
+        Extent::Whole => return copy(client.frames(from(request, shown.follow, "start", 0)).await?, shown.to).await,
+        Extent::Bytes(bytes) => {
             return copy(client.frames(from(request, shown.follow, "end", bytes)).await?, shown.to).await;
         }
-        Part::Lines(lines) => lines,
+        Extent::Lines(lines) => lines,
     };
     let (known, window) = end(client, &request, lines).await?;
     let known = known.data.0;
     if !shown.follow {
         return Ok(put(shown.to, last_lines(&known, lines)));
     }
-    // Followed from the same distance to the end: as many bytes as were there a moment ago are the past, all later ones
-    // are new. So no line is cut and none is missed in between.
+    // Follow from the same offset before the end. The first `known.len()` bytes are the backlog and the rest is new, so
+    // no line is cut or missed between the two requests.
     let mut frames = client.frames(from(request, true, "end", window)).await?;
     let mut past = Vec::new();
-    let until = tokio::time::Instant::now() + PATIENCE;
+    let until = tokio::time::Instant::now() + BACKLOG_TIMEOUT;
     while past.len() < known.len() {
         match tokio::time::timeout_at(until, frames.next()).await {
             Ok(next) => match next? {
@@ -95,25 +95,26 @@ pub async fn show(client: &Client, request: Request, shown: Shown) -> Result<Res
     }
 }
 
-/// So much of the end of a stream that so many whole lines are in it, in one frame; and how many bytes were asked for.
+/// Reads enough of a stream's end to contain `lines` whole lines. Returns it as one frame, with the number of bytes
+/// requested.
 pub async fn end(client: &Client, request: &Request, lines: usize) -> Result<(StreamFrame, u64), ApiError> {
-    let mut window = (lines as u64).saturating_mul(LINE).clamp(4096, MOST);
+    let mut window = (lines as u64).saturating_mul(BYTES_PER_LINE).clamp(4096, MAX_TAIL_BYTES);
     loop {
         let read = collect(client.frames(from(request.clone(), false, "end", window)).await?).await?;
         let enough = newlines(&read.data.0) > lines || (read.data.0.len() as u64) < window;
-        if enough || window >= MOST {
+        if enough || window >= MAX_TAIL_BYTES {
             return Ok((read, window));
         }
-        window = window.saturating_mul(4).min(MOST);
+        window = window.saturating_mul(4).min(MAX_TAIL_BYTES);
     }
 }
 
-/// A request for a stream that begins so many bytes behind its start or before its end.
+/// Adds the parameters that start a stream at `offset` bytes from its start or end.
 pub fn from(request: Request, follow: bool, origin: &str, offset: impl ToString) -> Request {
     request.query("follow", follow).query("origin", origin).query("offset", offset)
 }
 
-async fn copy(mut frames: Frames, to: To) -> Result<Result<(), Failure>, ApiError> {
+async fn copy(mut frames: Frames, to: Destination) -> Result<Result<(), Failure>, ApiError> {
     while let Some(frame) = frames.next().await? {
         if let Err(failure) = put(to, &frame.data.0) {
             return Ok(Err(failure));
@@ -122,7 +123,7 @@ async fn copy(mut frames: Frames, to: To) -> Result<Result<(), Failure>, ApiErro
     Ok(Ok(()))
 }
 
-/// What is left of a stream, in one frame.
+/// Collects the rest of a stream into one frame.
 async fn collect(mut frames: Frames) -> Result<StreamFrame, ApiError> {
     let mut all = StreamFrame::default();
     while let Some(frame) = frames.next().await? {
@@ -132,23 +133,23 @@ async fn collect(mut frames: Frames) -> Result<StreamFrame, ApiError> {
     Ok(all)
 }
 
-/// Writes at once; whoever cannot has no reason to go on.
-pub fn put(to: To, bytes: &[u8]) -> Result<(), Failure> {
+/// Writes and flushes. The caller should stop if this fails.
+pub fn put(to: Destination, bytes: &[u8]) -> Result<(), Failure> {
     let written = match to {
-        To::Stdout => {
+        Destination::Stdout => {
             let mut out = std::io::stdout().lock();
             out.write_all(bytes).and_then(|()| out.flush())
         }
-        To::Stderr => std::io::stderr().lock().write_all(bytes),
+        Destination::Stderr => std::io::stderr().lock().write_all(bytes),
     };
-    written.map_err(|error| Failure::unwritten(&error))
+    written.map_err(|error| Failure::from_write_error(&error))
 }
 
 fn newlines(bytes: &[u8]) -> usize {
     bytes.iter().filter(|byte| **byte == b'\n').count()
 }
 
-/// The end of a text with so many lines; a last one without its end counts.
+/// Returns the last `lines` lines. A final line without a newline counts.
 fn last_lines(bytes: &[u8], lines: usize) -> &[u8] {
     if lines == 0 {
         return &[];
@@ -179,10 +180,10 @@ mod tests {
 
     #[test]
     fn counts_imply_the_tail_and_exclude_each_other() {
-        assert_eq!(part(false, None, None), Ok(Part::Whole));
-        assert_eq!(part(true, None, None), Ok(Part::Lines(10)));
-        assert_eq!(part(false, Some(3), None), Ok(Part::Lines(3)));
-        assert_eq!(part(true, None, Some(70)), Ok(Part::Bytes(70)));
+        assert_eq!(part(false, None, None), Ok(Extent::Whole));
+        assert_eq!(part(true, None, None), Ok(Extent::Lines(10)));
+        assert_eq!(part(false, Some(3), None), Ok(Extent::Lines(3)));
+        assert_eq!(part(true, None, Some(70)), Ok(Extent::Bytes(70)));
         assert!(part(true, Some(1), Some(1)).is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! `deployment fail`, `pause`, `resume` and `unblock`: changes of one deployment.
+//! `deployment fail`, `pause`, `resume` and `unblock`: change the state of one deployment.
 
 use nomadd_api::{ApiError, Request};
 use nomadd_model::{DeploymentPauseRequest, DeploymentStatus, DeploymentUpdateResponse};
@@ -6,38 +6,38 @@ use serde_json::json;
 
 use crate::command::{arguments, find};
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::monitor;
-use crate::text::Length;
+use crate::text::IdLength;
 
-/// Which deployment.
+/// Arguments of the commands that change a deployment's state.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The deployment's id or the beginning of it
+    /// Deployment ID or prefix
     deployment: Vec<String>,
-    /// Return at once, do not monitor
+    /// Return immediately instead of monitoring the evaluation
     #[arg(long)]
     detach: bool,
-    /// Show whole ids
+    /// Show full IDs
     #[arg(long)]
     verbose: bool,
 }
 
-/// What is done to it.
+/// The state change to request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// It is given up.
+    /// Marks the deployment as failed.
     Fail,
-    /// It waits.
+    /// Pauses the deployment.
     Pause,
-    /// It goes on after a pause.
+    /// Resumes a paused deployment.
     Resume,
-    /// It goes on although other regions did not.
+    /// Continues without waiting for other regions.
     Unblock,
 }
 
 impl Change {
-    /// The command, what is done in errors, and what was done.
+    /// Returns the command's name, the action for errors, and the past tense for the confirmation.
     fn words(self) -> (&'static str, &'static str, &'static str) {
         match self {
             Self::Fail => ("deployment fail", "failing deployment", "failed"),
@@ -48,15 +48,15 @@ impl Change {
     }
 }
 
-/// Does it.
-pub async fn run(args: Args, change: Change, context: Context) -> Outcome {
-    let (command, doing, done) = change.words();
+/// Applies the change.
+pub async fn run(args: Args, change: Change, context: Context) -> CommandResult {
+    let (command, action, done) = change.words();
     let prefix = arguments::one(&args.deployment, "<deployment id>", command)?;
-    let length = Length::of(args.verbose);
+    let length = IdLength::of(args.verbose);
     let found = find::deployment(&context, prefix, length).await?;
     let context = find::within(&context, &found.namespace);
     let id = found.id.to_string();
-    let failed = |error: ApiError| Failure::request(doing, &error);
+    let failed = |error: ApiError| Failure::request(action, &error);
     let put = |action: &str| Request::put(format!("/v1/deployment/{action}/{id}"));
     let request = match change {
         Change::Fail => put("fail").json(&json!({ "DeploymentID": id })),
@@ -66,28 +66,34 @@ pub async fn run(args: Args, change: Change, context: Context) -> Outcome {
             put("pause").json(&body)
         }
     };
-    let answer = context.client.call::<DeploymentUpdateResponse>(request.map_err(failed)?).await.map_err(failed)?.value;
-    match answer.reverted_job_version {
+    let response =
+        context.client.call::<DeploymentUpdateResponse>(request.map_err(failed)?).await.map_err(failed)?.value;
+    match response.reverted_job_version {
         Some(version) => println!("Deployment {id:?} {done}. Auto-reverted to job version {version}."),
         None => println!("Deployment {id:?} {done}"),
     }
-    finish(&answer, args.detach, length, &context).await
+    finish(&response, args.detach, length, &context).await
 }
 
-/// Watches the evaluation that a change made, if it made one.
-pub async fn finish(answer: &DeploymentUpdateResponse, detach: bool, length: Length, context: &Context) -> Outcome {
-    if answer.eval_id.is_none() {
+/// Monitors the evaluation that a change created, if any.
+pub async fn finish(
+    response: &DeploymentUpdateResponse,
+    detach: bool,
+    length: IdLength,
+    context: &Context,
+) -> CommandResult {
+    if response.eval_id.is_none() {
         return Ok(0);
     }
-    let evaluation = answer.eval_id.to_string();
+    let evaluation = response.eval_id.to_string();
     if detach {
         println!("Evaluation ID: {evaluation}");
         return Ok(0);
     }
     println!();
     let ended = monitor::watch(context, &evaluation, length).await?;
-    // Who fails a deployment on purpose wants to know how the rollback went.
-    match ended.deployment.and_then(|rollout| rollout.rollback).filter(|_| answer.reverted_job_version.is_some()) {
+    // A user who fails a deployment on purpose needs the result of the rollback.
+    match ended.deployment.and_then(|rollout| rollout.rollback).filter(|_| response.reverted_job_version.is_some()) {
         Some(status) => Ok(u8::from(status != DeploymentStatus::Successful)),
         None => Ok(ended.code()),
     }

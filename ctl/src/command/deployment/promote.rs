@@ -1,4 +1,4 @@
-//! `deployment promote`: the canaries of all groups, or of some, become the new version.
+//! `deployment promote`: promotes the canaries of all or some groups.
 
 use nomadd_api::{ApiError, Request};
 use nomadd_model::{DeploymentPromoteRequest, DeploymentUpdateResponse};
@@ -6,35 +6,35 @@ use nomadd_model::{DeploymentPromoteRequest, DeploymentUpdateResponse};
 use super::change;
 use crate::command::{arguments, find};
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
-use crate::text::Length;
+use crate::failure::{CommandResult, Failure};
+use crate::text::IdLength;
 
-/// Which deployment, and which groups.
+/// Arguments of `deployment promote`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The deployment's id or the beginning of it
+    /// Deployment ID or prefix
     deployment: Vec<String>,
-    /// Only this group (may be given again)
+    /// Promote only this group; can be repeated
     #[arg(long, value_name = "GROUP")]
     group: Vec<String>,
-    /// Return at once, do not monitor
+    /// Return immediately instead of monitoring the evaluation
     #[arg(long)]
     detach: bool,
-    /// Show whole ids
+    /// Show full IDs
     #[arg(long)]
     verbose: bool,
 }
 
-/// Does it.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     let prefix = arguments::one(&args.deployment, "<deployment id>", "deployment promote")?;
-    let length = Length::of(args.verbose);
+    let length = IdLength::of(args.verbose);
     let found = find::deployment(&context, prefix, length).await?;
     let context = find::within(&context, &found.namespace);
     let id = found.id.to_string();
     let failed = |error: ApiError| Failure::request("promoting deployment", &error);
     let body = DeploymentPromoteRequest { deployment_id: id.clone(), all: args.group.is_empty(), groups: args.group };
     let request = Request::put(format!("/v1/deployment/promote/{id}")).json(&body).map_err(failed)?;
-    let answer = context.client.call::<DeploymentUpdateResponse>(request).await.map_err(failed)?.value;
-    change::finish(&answer, args.detach, length, &context).await
+    let response = context.client.call::<DeploymentUpdateResponse>(request).await.map_err(failed)?.value;
+    change::finish(&response, args.detach, length, &context).await
 }

@@ -1,4 +1,4 @@
-//! `deployment status`: everything about one deployment, or all of them.
+//! `deployment status`: shows one deployment, or lists all.
 
 use nomadd_api::{ApiError, Request};
 use nomadd_model::{AllocationListStub, Deployment, DeploymentStatus};
@@ -7,48 +7,48 @@ use serde_json::Value;
 use super::list;
 use crate::command::{arguments, find};
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::output::Output;
 use crate::show::{allocations, deployment};
-use crate::text::{self, Length};
+use crate::text::{self, IdLength};
 use crate::{hint, monitor};
 
-/// What to show.
+/// Arguments of `deployment status`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The deployment's id or the beginning of it; none: all
+    /// Deployment ID or prefix; without it, all deployments are listed
     deployment: Vec<String>,
-    /// Watch it to its end
+    /// Monitor it until it finishes
     #[arg(long)]
     monitor: bool,
-    /// With -monitor: how often to look; every change is shown whatever is given here
+    /// Accepted for compatibility; -monitor shows every change as it happens
     #[arg(long, value_name = "DURATION", hide = true)]
     wait: Option<String>,
-    /// Only those that an expression is true for (without an id)
+    /// Filter the list with an expression
     #[arg(long, value_name = "EXPRESSION", default_value = "", hide_default_value = true)]
     filter: String,
-    /// Show whole ids, and the allocations
+    /// Show full IDs and the allocations
     #[arg(long)]
     verbose: bool,
     #[command(flatten)]
     output: Output,
 }
 
-/// Shows it.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     match arguments::optional(&args.deployment, "<deployment id>", "deployment status")? {
         Some(prefix) => show(prefix, args.monitor, args.verbose, args.output, &context).await,
         None => list::all(args.verbose, &args.filter, args.output, &context).await,
     }
 }
 
-/// The same for `status`, which knows only the id.
-pub async fn of(prefix: &str, verbose: bool, output: Output, context: &Context) -> Outcome {
+/// Shows the object for the top-level `status` command, which passes only an ID.
+pub async fn of(prefix: &str, verbose: bool, output: Output, context: &Context) -> CommandResult {
     show(prefix, false, verbose, output, context).await
 }
 
-async fn show(prefix: &str, watch: bool, verbose: bool, output: Output, context: &Context) -> Outcome {
-    let length = Length::of(verbose);
+async fn show(prefix: &str, watch: bool, verbose: bool, output: Output, context: &Context) -> CommandResult {
+    let length = IdLength::of(verbose);
     let found = find::deployment(context, prefix, length).await?;
     let context = &find::within(context, &found.namespace);
     let id = found.id.to_string();
@@ -61,10 +61,10 @@ async fn show(prefix: &str, watch: bool, verbose: bool, output: Output, context:
     if watch {
         println!("{}: Monitoring deployment {:?}", text::local(text::now()), length.id(&id));
         let ended = monitor::deployment(context, &id, length, "    ").await?;
-        hinted(&found, context).await;
+        print_ui_link(&found, context).await;
         return Ok(if ended.own == DeploymentStatus::Successful { 0 } else { 1 });
     }
-    println!("{}", deployment::whole(&found, length, context));
+    println!("{}", deployment::details(&found, length, context));
     if verbose {
         let request = Request::get(format!("/v1/deployment/allocations/{id}"));
         let placed = context.client.call::<Option<Vec<AllocationListStub>>>(request).await.map_err(failed)?.value;
@@ -74,11 +74,11 @@ async fn show(prefix: &str, watch: bool, verbose: bool, output: Output, context:
             println!("\n{}\n{}", context.bold("Allocations"), allocations::table(&placed, true, text::now()));
         }
     }
-    hinted(&found, context).await;
+    print_ui_link(&found, context).await;
     Ok(0)
 }
 
-async fn hinted(found: &Deployment, context: &Context) {
+async fn print_ui_link(found: &Deployment, context: &Context) {
     let job = match &*found.namespace {
         "" | "default" => format!("/jobs/{}", nomadd_api::segment(&found.job_id)),
         namespace => hint::job_page(&found.job_id, namespace),

@@ -1,31 +1,31 @@
-//! `eval delete`: deletes evaluations that nothing needs, by id or by expression.
+//! `eval delete`: deletes evaluations by ID or filter expression.
 
 use nomadd_api::{ApiError, Request};
 use nomadd_model::{EvalCountResponse, EvalDeleteRequest, EvalDeleteResponse};
 
 use crate::command::{confirm, find};
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
-use crate::text::Length;
+use crate::failure::{CommandResult, Failure};
+use crate::text::IdLength;
 
-/// Which evaluations.
+/// Arguments of `eval delete`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The evaluation's id or the beginning of it
+    /// Evaluation ID or prefix
     evaluation: Vec<String>,
-    /// All that an expression is true for
+    /// Delete all evaluations that match this expression
     #[arg(long, value_name = "EXPRESSION", default_value = "", hide_default_value = true)]
     filter: String,
-    /// Do not ask
+    /// Skip the confirmation prompt
     #[arg(long, short = 'y')]
     yes: bool,
 }
 
-/// Deletes them.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     let request = match (args.evaluation.as_slice(), args.filter.as_str()) {
         ([prefix], "") => {
-            let found = find::evaluation(&context, prefix, Length::Short).await?;
+            let found = find::evaluation(&context, prefix, IdLength::Short).await?;
             EvalDeleteRequest { eval_ids: vec![found.id.to_string()], ..EvalDeleteRequest::default() }
         }
         ([], filter) if !filter.is_empty() => {
@@ -47,8 +47,8 @@ pub async fn run(args: Args, context: Context) -> Outcome {
         }
     };
     let failed = |error: ApiError| Failure::request("deleting evaluations", &error);
-    let asked = Request::delete("/v1/evaluations").json(&request).map_err(failed)?;
-    let deleted = context.client.call::<Option<EvalDeleteResponse>>(asked).await.map_err(failed)?.value;
+    let result = Request::delete("/v1/evaluations").json(&request).map_err(failed)?;
+    let deleted = context.client.call::<Option<EvalDeleteResponse>>(result).await.map_err(failed)?.value;
     let count = deleted.map(|deleted| deleted.count).filter(|count| *count > 0);
     let count = count.unwrap_or_else(|| i64::try_from(request.eval_ids.len()).unwrap_or_default());
     println!("Successfully deleted {count} {}", if count == 1 { "evaluation" } else { "evaluations" });

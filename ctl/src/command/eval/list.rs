@@ -1,4 +1,4 @@
-//! `eval list`: all evaluations, or those of a job or status.
+//! `eval list`: lists evaluations, optionally filtered by job or status.
 
 use nomadd_api::{ApiError, Request};
 use nomadd_model::Evaluation;
@@ -6,40 +6,40 @@ use serde_json::Value;
 
 use crate::command::page;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::hint;
 use crate::output::Output;
 use crate::show::evaluations::failures;
 use crate::table::Table;
-use crate::text::{Length, or_none};
+use crate::text::{IdLength, or_none};
 
-/// Which evaluations.
+/// Arguments of `eval list`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Only of this job
+    /// List only the evaluations of this job
     #[arg(long, value_name = "JOB", default_value = "", hide_default_value = true)]
     job: String,
-    /// Only with this status
+    /// List only evaluations with this status
     #[arg(long, value_name = "STATUS", default_value = "", hide_default_value = true)]
     status: String,
-    /// Only those that an expression is true for
+    /// Filter the results with an expression
     #[arg(long, value_name = "EXPRESSION", default_value = "", hide_default_value = true)]
     filter: String,
-    /// At most so many
+    /// Maximum number of results per page
     #[arg(long, value_name = "COUNT")]
     per_page: Option<u64>,
-    /// Where the page begins
+    /// Token of the page to show, as printed with the previous page
     #[arg(long, value_name = "TOKEN", default_value = "", hide_default_value = true)]
     page_token: String,
-    /// Show whole ids
+    /// Show full IDs
     #[arg(long)]
     verbose: bool,
     #[command(flatten)]
     output: Output,
 }
 
-/// Shows them.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     let request = Request::get("/v1/evaluations")
         .query("reverse", "true")
         .query("job", &args.job)
@@ -48,26 +48,26 @@ pub async fn run(args: Args, context: Context) -> Outcome {
         .query("per_page", args.per_page.map(|count| count.to_string()).unwrap_or_default())
         .query("next_token", &args.page_token);
     let failed = |error: ApiError| Failure::request("querying evaluations", &error);
-    let answer = context.client.call::<Value>(request).await.map_err(failed)?;
-    if let Some(text) = args.output.render_noun(&answer.value, Evaluation::complete)? {
+    let response = context.client.call::<Value>(request).await.map_err(failed)?;
+    if let Some(text) = args.output.render_complete(&response.value, Evaluation::complete)? {
         print!("{text}");
         return Ok(0);
     }
     let found: Option<Vec<Evaluation>> =
-        serde_json::from_value(answer.value).map_err(|error| failed(ApiError::Decode(error)))?;
+        serde_json::from_value(response.value).map_err(|error| failed(ApiError::Decode(error)))?;
     let found = found.unwrap_or_default();
     match found.is_empty() {
         true => println!("No evals found"),
-        false => println!("{}", table(&found, Length::of(args.verbose))),
+        false => println!("{}", table(&found, IdLength::of(args.verbose))),
     }
     let flags = [("job", args.job.as_str()), ("status", &args.status), ("filter", &args.filter)];
-    page::print_next("eval list", &flags, args.per_page, &answer.meta.next_token, &context);
+    page::print_next("eval list", &flags, args.per_page, &response.meta.next_token, &context);
     hint::web_ui(&context, "evaluations", "/evaluations").await;
     Ok(0)
 }
 
-/// The evaluations in the order given.
-pub fn table(evaluations: &[Evaluation], length: Length) -> String {
+/// Formats evaluations as a table, in the given order.
+pub fn table(evaluations: &[Evaluation], length: IdLength) -> String {
     let mut table = Table::new(&[
         "ID",
         "Priority",

@@ -1,4 +1,4 @@
-//! `eval status`: everything about one evaluation.
+//! `eval status`: shows the status of one evaluation.
 
 use nomadd_api::{ApiError, Request};
 use nomadd_model::{AllocationListStub, Evaluation, EvaluationStub, Time};
@@ -6,42 +6,42 @@ use serde_json::Value;
 
 use crate::command::{arguments, find};
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::output::Output;
 use crate::show::evaluations::failures;
 use crate::show::placement;
 use crate::table::{Block, Table};
-use crate::text::{self, Length, or_none};
+use crate::text::{self, IdLength, or_none};
 use crate::{hint, monitor};
 
-/// What to show.
+/// Arguments of `eval status`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The evaluation's id or the beginning of it
+    /// Evaluation ID or prefix
     evaluation: Vec<String>,
-    /// Watch it to its end
+    /// Monitor it until it finishes
     #[arg(long)]
     monitor: bool,
-    /// Whole ids and times
+    /// Show full IDs and timestamps
     #[arg(long)]
     verbose: bool,
     #[command(flatten)]
     output: Output,
 }
 
-/// An evaluation and what belongs to it.
+/// An evaluation with the related data that its status shows.
 #[derive(Debug, Default)]
-pub struct Whole {
+pub struct EvaluationView {
     /// The evaluation.
     pub evaluation: Evaluation,
-    /// Those before and after it.
+    /// The previous, next and blocked evaluations.
     pub related: Vec<EvaluationStub>,
-    /// What it placed or changed.
+    /// The allocations that it placed or updated.
     pub allocations: Vec<AllocationListStub>,
 }
 
-/// Shows it.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     let prefix = match args.evaluation.as_slice() {
         [prefix] => prefix,
         _ => return Err(Failure::usage("This command takes one argument", "eval status")),
@@ -49,14 +49,14 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     show(&args, prefix, &context).await
 }
 
-/// The same for `status`, which knows only the id.
-pub async fn of(prefix: &str, verbose: bool, output: Output, context: &Context) -> Outcome {
+/// Shows the object for the top-level `status` command, which passes only an ID.
+pub async fn of(prefix: &str, verbose: bool, output: Output, context: &Context) -> CommandResult {
     let args = Args { evaluation: Vec::new(), monitor: false, verbose, output };
     show(&args, arguments::one(&[prefix.to_owned()], "<evaluation>", "status")?, context).await
 }
 
-async fn show(args: &Args, prefix: &str, context: &Context) -> Outcome {
-    let length = Length::of(args.verbose);
+async fn show(args: &Args, prefix: &str, context: &Context) -> CommandResult {
+    let length = IdLength::of(args.verbose);
     let found = find::evaluation(context, prefix, length).await?;
     let context = &find::within(context, &found.namespace);
     let id = found.id.to_string();
@@ -66,7 +66,7 @@ async fn show(args: &Args, prefix: &str, context: &Context) -> Outcome {
     let failed = |error: ApiError| Failure::request("querying evaluation", &error);
     let request = Request::get(format!("/v1/evaluation/{id}")).query("related", "true");
     let value = context.client.call::<Value>(request).await.map_err(failed)?.value;
-    if let Some(text) = args.output.render_noun(&value, Evaluation::complete)? {
+    if let Some(text) = args.output.render_complete(&value, Evaluation::complete)? {
         print!("{text}");
         return Ok(0);
     }
@@ -74,36 +74,36 @@ async fn show(args: &Args, prefix: &str, context: &Context) -> Outcome {
     let related = related.map_err(|error| failed(ApiError::Decode(error)))?.unwrap_or_default();
     let evaluation = serde_json::from_value(value).map_err(|error| failed(ApiError::Decode(error)))?;
     let request = Request::get(format!("/v1/evaluation/{id}/allocations"));
-    let answer = context.client.call::<Option<_>>(request).await;
-    let answer = answer.map_err(|error| Failure::request("querying related allocations", &error))?;
-    let whole = Whole { evaluation, related, allocations: answer.value.unwrap_or_default() };
-    println!("{}", text(&whole, args.verbose, context, text::now()));
+    let response = context.client.call::<Option<_>>(request).await;
+    let response = response.map_err(|error| Failure::request("querying related allocations", &error))?;
+    let view = EvaluationView { evaluation, related, allocations: response.value.unwrap_or_default() };
+    println!("{}", text(&view, args.verbose, context, text::now()));
     hint::web_ui(context, "evaluation details", &format!("/evaluations?currentEval={id}")).await;
     Ok(0)
 }
 
-/// All parts, with an empty line between them.
-fn text(whole: &Whole, verbose: bool, context: &Context, now: Time) -> String {
+/// Formats all sections, separated by empty lines.
+fn text(view: &EvaluationView, verbose: bool, context: &Context, now: Time) -> String {
     let titled = |title: &str, text: String| format!("{}\n{text}", context.bold(title));
-    let mut parts = vec![block(whole, verbose, now)];
-    parts.extend(related(whole, verbose).map(|table| titled("Related Evaluations", table)));
-    parts.extend(annotations(whole, verbose).map(|table| titled("Plan Annotations", table)));
-    if !whole.evaluation.failed_tg_allocs.is_empty() {
-        let groups = whole.evaluation.failed_tg_allocs.iter().map(|(group, metric)| {
+    let mut parts = vec![block(view, verbose, now)];
+    parts.extend(related(view, verbose).map(|table| titled("Related Evaluations", table)));
+    parts.extend(annotations(view, verbose).map(|table| titled("Plan Annotations", table)));
+    if !view.evaluation.failed_tg_allocs.is_empty() {
+        let groups = view.evaluation.failed_tg_allocs.iter().map(|(group, metric)| {
             format!("{}\n{}", placement::headline(group, metric), placement::reasons(metric, "  ").join("\n"))
         });
         parts.push(titled("Failed Placements", groups.collect::<Vec<_>>().join("\n\n")));
     }
-    if !whole.allocations.is_empty() {
-        parts.push(titled("Placed Allocations", placed(&whole.allocations, verbose, now)));
+    if !view.allocations.is_empty() {
+        parts.push(titled("Placed Allocations", placed(&view.allocations, verbose, now)));
     }
     parts.join("\n\n")
 }
 
-fn block(whole: &Whole, verbose: bool, now: Time) -> String {
-    let evaluation = &whole.evaluation;
-    let length = Length::of(verbose);
-    let moment = |nanoseconds: i64| match verbose {
+fn block(view: &EvaluationView, verbose: bool, now: Time) -> String {
+    let evaluation = &view.evaluation;
+    let length = IdLength::of(verbose);
+    let format_time = |nanoseconds: i64| match verbose {
         true => text::local(Time(nanoseconds)),
         false => text::ago(Time(nanoseconds), now),
     };
@@ -113,8 +113,8 @@ fn block(whole: &Whole, verbose: bool, now: Time) -> String {
     };
     let mut block = Block::new()
         .with("ID", length.id(evaluation.id))
-        .with("Create Time", moment(evaluation.create_time))
-        .with("Modify Time", moment(evaluation.modify_time))
+        .with("Create Time", format_time(evaluation.create_time))
+        .with("Modify Time", format_time(evaluation.modify_time))
         .with("Status", evaluation.status)
         .with("Status Description", description)
         .with("Type", &evaluation.kind)
@@ -127,7 +127,7 @@ fn block(whole: &Whole, verbose: bool, now: Time) -> String {
     block.put("Priority", evaluation.priority);
     block.put("Placement Failures", failures(evaluation));
     if evaluation.wait_until != Time::default() {
-        block.put("Wait Until", moment(evaluation.wait_until.0));
+        block.put("Wait Until", format_time(evaluation.wait_until.0));
     }
     block.put("Previous Eval", length.id(evaluation.previous_eval));
     block.put("Next Eval", length.id(evaluation.next_eval));
@@ -135,10 +135,10 @@ fn block(whole: &Whole, verbose: bool, now: Time) -> String {
     block.text()
 }
 
-fn related(whole: &Whole, verbose: bool) -> Option<String> {
-    let length = Length::of(verbose);
+fn related(view: &EvaluationView, verbose: bool) -> Option<String> {
+    let length = IdLength::of(verbose);
     let mut table = Table::new(&["ID", "Priority", "Triggered By", "Node ID", "Status", "Description"]);
-    for evaluation in &whole.related {
+    for evaluation in &view.related {
         table.row([
             length.id(evaluation.id),
             evaluation.priority.to_string(),
@@ -151,8 +151,8 @@ fn related(whole: &Whole, verbose: bool) -> Option<String> {
     (!table.is_empty()).then(|| table.text())
 }
 
-fn annotations(whole: &Whole, verbose: bool) -> Option<String> {
-    let updates = &whole.evaluation.plan_annotations.as_ref()?.desired_tg_updates;
+fn annotations(view: &EvaluationView, verbose: bool) -> Option<String> {
+    let updates = &view.evaluation.plan_annotations.as_ref()?.desired_tg_updates;
     let mut header = vec!["Task Group", "Ignore", "Place", "Stop", "InPlace", "Destructive"];
     if verbose {
         header.extend([
@@ -184,9 +184,9 @@ fn annotations(whole: &Whole, verbose: bool) -> Option<String> {
     (!table.is_empty()).then(|| table.text())
 }
 
-/// What was placed: whole ids when asked for, times always relative.
+/// Formats the placed allocations. Times are relative even with `verbose`.
 fn placed(allocations: &[AllocationListStub], verbose: bool, now: Time) -> String {
-    let length = Length::of(verbose);
+    let length = IdLength::of(verbose);
     let mut table = Table::new(&["ID", "Node ID", "Task Group", "Version", "Desired", "Status", "Created", "Modified"]);
     for allocation in allocations {
         table.row([

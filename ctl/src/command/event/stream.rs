@@ -1,27 +1,27 @@
-//! `event stream`: events as they come, a line each, or the API's own lines with `-json`.
+//! `event stream`: prints one line per event, or the API's JSON lines with `-json`.
 
 use nomadd_api::Request;
 use serde_json::Value;
 
-use crate::command::alloc::stream::{self, To};
+use crate::command::alloc::stream::{self, Destination};
 use crate::context::Context;
-use crate::failure::{Failure, Outcome, chain};
+use crate::failure::{CommandResult, Failure, chain};
 
-/// Which events.
+/// Arguments of `event stream`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// TOPIC or TOPIC:KEY, such as Job, Allocation:web or Node (may be given again) [default: all]
+    /// TOPIC or TOPIC:KEY, such as Job, Allocation:web or Node; can be repeated [default: all]
     #[arg(long, value_name = "TOPIC")]
     topic: Vec<String>,
-    /// What is kept from this index of the log on comes first
+    /// Start with the buffered events from this Raft index
     #[arg(long, value_name = "INDEX")]
     index: Option<u64>,
-    /// The API's lines as they are, without signs of life
+    /// Print the API's JSON lines, without heartbeats
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", value_name = "BOOL", action = clap::ArgAction::Set)]
     json: bool,
 }
 
-/// What events are about, on nomadd's servers and Nomad's.
+/// The event topics of nomadd and Nomad.
 const TOPICS: [&str; 15] = [
     "*",
     "ACLPolicy",
@@ -40,29 +40,29 @@ const TOPICS: [&str; 15] = [
     "Variable",
 ];
 
-/// Refuses a topic of which no event would ever come.
-fn must_know(topic: &str) -> Result<(), Failure> {
+/// Rejects an unknown topic, which would never produce an event.
+fn check_topic(topic: &str) -> Result<(), Failure> {
     let name = topic.split(':').next().unwrap_or_default();
     if name.is_empty() || TOPICS.contains(&name) {
         return Ok(());
     }
     let hint = match nomadd_text::nearest(name, TOPICS) {
-        Some(meant) => format!("did you mean {meant:?}?"),
-        None => format!("there are {}", TOPICS[1..].join(", ")),
+        Some(suggestion) => format!("did you mean {suggestion:?}?"),
+        None => format!("the topics are {}", TOPICS[1..].join(", ")),
     };
-    Err(Failure::new(format!("No events have the topic {name:?}: {hint}")))
+    Err(Failure::new(format!("Unknown event topic {name:?}: {hint}")))
 }
 
-/// Shows them until Ctrl-C.
-pub async fn run(args: Args, context: Context) -> Outcome {
-    args.topic.iter().try_for_each(|topic| must_know(topic))?;
+/// Prints events until Ctrl-C.
+pub async fn run(args: Args, context: Context) -> CommandResult {
+    args.topic.iter().try_for_each(|topic| check_topic(topic))?;
     tokio::select! {
         ended = follow(&args, &context) => ended,
         _ = tokio::signal::ctrl_c() => Ok(0),
     }
 }
 
-async fn follow(args: &Args, context: &Context) -> Outcome {
+async fn follow(args: &Args, context: &Context) -> CommandResult {
     let failed = |error: nomadd_api::ApiError| Failure::new(format!("Error following events: {}", chain(&error)));
     let mut request = Request::get("/v1/event/stream").query("index", args.index.unwrap_or_default());
     for topic in &args.topic {
@@ -80,21 +80,21 @@ async fn follow(args: &Args, context: &Context) -> Outcome {
             Value::Array(events) => events.iter().map(text).collect(),
             _ => continue,
         };
-        stream::put(To::Stdout, printed.as_bytes())?;
+        stream::put(Destination::Stdout, printed.as_bytes())?;
     }
-    Err(Failure::new("Error following events: the agent has ended the stream"))
+    Err(Failure::new("Error following events: the agent closed the stream"))
 }
 
-/// `INDEX  TOPIC  TYPE  KEY  what matters`.
+/// Formats an event as `INDEX  TOPIC  TYPE  KEY  DETAILS`.
 fn text(event: &Value) -> String {
     let word = |name: &str| event[name].as_str().unwrap_or_default();
-    let thing = &event["Payload"][match word("Topic") {
+    let object = &event["Payload"][match word("Topic") {
         "CSIVolume" | "HostVolume" => "Volume",
         "CSIPlugin" => "Plugin",
         topic => topic,
     }];
-    let field = |name: &str| thing[name].as_str().filter(|text| !text.is_empty());
-    let mut told: Vec<String> = Vec::new();
+    let field = |name: &str| object[name].as_str().filter(|text| !text.is_empty());
+    let mut details: Vec<String> = Vec::new();
     for (name, label) in [
         ("ServiceName", "service"),
         ("JobID", "job"),
@@ -109,15 +109,15 @@ fn text(event: &Value) -> String {
         ("State", "state"),
         ("SchedulingEligibility", "eligibility"),
     ] {
-        // The name of an allocation or job says nothing that the key and job do not.
+        // The name of an allocation or job adds nothing to its key and job ID.
         if (name != "Name" || matches!(word("Topic"), "Node" | "HostVolume"))
             && let Some(text) = field(name)
         {
-            told.push(format!("{label}={}", crate::text::printable(text)));
+            details.push(format!("{label}={}", crate::text::printable(text)));
         }
     }
     if event["Payload"]["Deleted"] == true {
-        told.push("deleted".to_owned());
+        details.push("deleted".to_owned());
     }
     let namespace = word("Namespace");
     let key = if namespace.is_empty() { word("Key").to_owned() } else { format!("{namespace}/{}", word("Key")) };
@@ -127,7 +127,7 @@ fn text(event: &Value) -> String {
         event["Index"].to_string(),
         word("Topic"),
         word("Type"),
-        told.join(" ")
+        details.join(" ")
     )
 }
 
@@ -136,8 +136,8 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_topic_that_no_event_has_is_refused_with_the_one_that_was_meant() {
-        let refused = |topic| super::must_know(topic).err().map(|failure| failure.message).unwrap_or_default();
+    fn an_unknown_topic_is_rejected_with_a_suggestion() {
+        let refused = |topic| super::check_topic(topic).err().map(|failure| failure.message).unwrap_or_default();
         assert_eq!(["Job:web", "*", ""].map(refused), [""; 3]);
         assert!(refused("job:web").contains("did you mean \"Job\"?"));
         assert!(refused("Jobs").contains("did you mean \"Job\"?"));
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_is_one_line_with_what_matters() {
+    fn an_event_is_one_line_with_its_key_fields() {
         let event = json!({"Index": 12, "Topic": "Allocation", "Type": "AllocationUpdated", "Key": "a1", "Namespace": "default",
             "Payload": {"Allocation": {"JobID": "web", "Name": "web.g[0]", "TaskGroup": "g", "ClientStatus": "running", "DesiredStatus": "run"}}});
         assert_eq!(

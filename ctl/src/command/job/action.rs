@@ -4,14 +4,14 @@ use nomadd_api::Request;
 use nomadd_model::JobAction;
 
 use super::read;
-use crate::command::alloc::choose::{self, Chosen, Selector};
+use crate::command::alloc::choose::{self, SelectedAllocation, Selector};
 use crate::command::alloc::exec::Session;
 use crate::command::{arguments, find};
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
-use crate::text::Length;
+use crate::failure::{CommandResult, Failure};
+use crate::text::IdLength;
 
-/// Which action, and where.
+/// Arguments of `job action`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The name of the action
@@ -32,11 +32,11 @@ pub struct Args {
     session: Session,
 }
 
-/// Runs the action; its exit code is this program's.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the action and returns its exit code.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     let name = arguments::one(&args.action, "<action>", "job action")?;
     let allocation = match &args.alloc {
-        Some(prefix) => Some(find::allocation(&context, prefix, Length::Short).await?),
+        Some(prefix) => Some(find::allocation(&context, prefix, IdLength::Short).await?),
         None => None,
     };
     let job = args.job.as_deref().or(allocation.as_ref().map(|allocation| &*allocation.job_id));
@@ -51,7 +51,7 @@ pub async fn run(args: Args, context: Context) -> Outcome {
         }
         group = allocation.task_group.to_string();
     }
-    // With the task named, the client decides: its allocation may have another version of the job.
+    // If group and task are given, the client validates the action, because the allocation may run another job version.
     let mut task = args.task.clone();
     if task.is_empty() || group.is_empty() {
         let request = Request::get(found.path("/actions"));
@@ -62,7 +62,7 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     }
     let selector = Selector { prefix: &found.id, by_job: true, group: &group, task: &task, wait: false };
     let chosen = match allocation {
-        Some(allocation) => Chosen { id: allocation.id.to_string(), client: context.client.clone() },
+        Some(allocation) => SelectedAllocation { id: allocation.id.to_string(), client: context.client.clone() },
         None => choose::of_job(&context, selector).await?,
     };
     let request = Request::get(found.path("/action"))
@@ -76,7 +76,7 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     }
 }
 
-/// The one action of this name; an empty group or task matches all.
+/// Finds the one action with this name. An empty group or task matches any.
 fn select<'a>(actions: &'a [JobAction], name: &str, group: &str, task: &str) -> Result<&'a JobAction, Failure> {
     let fits = |wanted: &str, actual: &str| wanted.is_empty() || wanted == actual;
     let is_wanted = |action: &&JobAction| {

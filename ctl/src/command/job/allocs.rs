@@ -1,4 +1,4 @@
-//! `job allocs`: the allocations of a job.
+//! `job allocs`: lists the allocations of a job.
 
 use nomadd_api::Request;
 use serde_json::Value;
@@ -6,28 +6,28 @@ use serde_json::Value;
 use super::read;
 use crate::command::arguments;
 use crate::context::Context;
-use crate::failure::Outcome;
+use crate::failure::CommandResult;
 use crate::output::Output;
 use crate::show::allocations;
 use crate::text;
 
-/// Which job.
+/// Arguments of `job allocs`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The job's id or the beginning of it
+    /// Job ID or prefix
     job: Vec<String>,
-    /// Allocations of earlier jobs of this name, too
+    /// Include allocations of earlier jobs with the same ID
     #[arg(long)]
     all: bool,
-    /// Whole ids and times
+    /// Show full IDs and timestamps
     #[arg(long)]
     verbose: bool,
     #[command(flatten)]
     output: Output,
 }
 
-/// Lists them.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     let prefix = arguments::one(&args.job, "<job>", "job allocs")?;
     let (found, context) = read::job(prefix, &context).await?;
     if args.output.is_raw() {

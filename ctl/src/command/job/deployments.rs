@@ -1,4 +1,4 @@
-//! `job deployments`: the deployments of a job, or its newest one.
+//! `job deployments`: lists the deployments of a job, or shows the latest.
 
 use nomadd_api::Request;
 use nomadd_model::Deployment;
@@ -7,46 +7,46 @@ use serde_json::Value;
 use super::read;
 use crate::command::arguments;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::output::Output;
 use crate::show::deployment;
-use crate::text::Length;
+use crate::text::IdLength;
 
-/// Which job.
+/// Arguments of `job deployments`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The job's id or the beginning of it
+    /// Job ID or prefix
     job: Vec<String>,
-    /// Deployments of earlier jobs of this name, too
+    /// Include deployments of earlier jobs with the same ID
     #[arg(long)]
     all: bool,
-    /// Only the newest, with its groups
+    /// Show only the latest deployment, with its groups
     #[arg(long)]
     latest: bool,
-    /// Whole ids
+    /// Show full IDs
     #[arg(long)]
     verbose: bool,
     #[command(flatten)]
     output: Output,
 }
 
-/// Lists them.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     let prefix = arguments::one(&args.job, "<job>", "job deployments")?;
     let (found, context) = read::job(prefix, &context).await?;
-    let length = Length::of(args.verbose);
+    let length = IdLength::of(args.verbose);
     let below = if args.latest { "/deployment" } else { "/deployments" };
     let request = Request::get(found.path(below)).query("all", if args.all { "true" } else { "" });
     let value: Value = read::get(&context, request, "retrieving deployments").await?;
-    if let Some(shown) = args.output.render(&value)? {
-        print!("{shown}");
+    if let Some(rendered) = args.output.render(&value)? {
+        print!("{rendered}");
         return Ok(0);
     }
     let unreadable = |error| Failure::request("retrieving deployments", &nomadd_api::ApiError::Decode(error));
     if args.latest {
         let newest: Option<Deployment> = serde_json::from_value(value).map_err(unreadable)?;
         match newest {
-            Some(newest) => println!("{}", deployment::whole(&newest, length, &context)),
+            Some(newest) => println!("{}", deployment::details(&newest, length, &context)),
             None => println!("No deployment found"),
         }
         return Ok(0);

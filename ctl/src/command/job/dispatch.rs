@@ -5,47 +5,47 @@ use std::collections::BTreeMap;
 use nomadd_api::Request;
 use nomadd_model::{Bytes, JobDispatchRequest, JobDispatchResponse};
 
-use super::{fate, resolve};
+use super::{resolve, wait};
 use crate::context::Context;
-use crate::failure::{Failure, Outcome, chain};
+use crate::failure::{CommandResult, Failure, chain};
 use crate::input::{self, InputError};
 use crate::table::Block;
-use crate::text::Length;
+use crate::text::IdLength;
 use crate::{hint, monitor};
 
 /// Payloads up to this size are sent, so that the servers state their own limit.
 const MAX_INPUT_BYTES: usize = 1 << 20;
 
-/// What to dispatch.
+/// Arguments of `job dispatch`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The job, and the file of its payload (- is standard input)
+    /// Job ID, optionally followed by the payload file (- for standard input)
     words: Vec<String>,
-    /// Return at once, do not monitor
+    /// Return immediately instead of monitoring the evaluation
     #[arg(long)]
     detach: bool,
-    /// A value for the job; can be repeated
+    /// Metadata for the dispatched job; can be repeated
     #[arg(long, value_name = "KEY=VALUE")]
     meta: Vec<String>,
-    /// What the new job's id has between the parent's id and the time
+    /// Text to insert into the dispatched job's ID, between the parent's ID and the time
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     id_prefix_template: String,
-    /// A dispatch with the same token happens once
+    /// Token that prevents the same job from being dispatched twice
     #[arg(long, value_name = "TOKEN", default_value = "", hide_default_value = true)]
     idempotency_token: String,
-    /// Priority instead of the job's
+    /// Override the job's priority
     #[arg(long, value_name = "PRIORITY", default_value_t = 0, hide_default_value = true)]
     priority: i64,
-    /// Show whole ids
+    /// Show full IDs
     #[arg(long)]
     verbose: bool,
-    /// Stay until the job has ended; its fate is the exit code, as with job run -wait
+    /// Wait for the job to finish and exit with its result, as job run -wait does
     #[arg(long, conflicts_with = "detach")]
     wait: bool,
 }
 
-/// Dispatches.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     let (prefix, source) = match args.words.as_slice() {
         [job] => (job, None),
         [job, source] => (job, Some(source.as_str())),
@@ -75,25 +75,25 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     let failed = |error: nomadd_api::ApiError| Failure::new(format!("Failed to dispatch job: {}", chain(&error)));
     let request = Request::put(found.path("/dispatch")).query("idempotency_token", args.idempotency_token);
     let request = request.json(&body).map_err(failed)?;
-    let answer = context.client.call::<JobDispatchResponse>(request).await.map_err(failed)?.value;
-    let length = Length::of(args.verbose);
-    let mut block = Block::new().with("Dispatched Job ID", &answer.dispatched_job_id);
-    if answer.eval_id.is_some() {
-        block.put("Evaluation ID", length.id(answer.eval_id));
+    let response = context.client.call::<JobDispatchResponse>(request).await.map_err(failed)?.value;
+    let length = IdLength::of(args.verbose);
+    let mut block = Block::new().with("Dispatched Job ID", &response.dispatched_job_id);
+    if response.eval_id.is_some() {
+        block.put("Evaluation ID", length.id(response.eval_id));
     }
     println!("{}", block.text());
-    if args.detach || (answer.eval_id.is_none() && !args.wait) {
+    if args.detach || (response.eval_id.is_none() && !args.wait) {
         return Ok(0);
     }
     println!();
-    hint::web_ui(&context, "this job", &hint::job_page(&answer.dispatched_job_id, context.namespace())).await;
+    hint::web_ui(&context, "this job", &hint::job_page(&response.dispatched_job_id, context.namespace())).await;
     // A repeated idempotency token gives no evaluation, but the job of the first dispatch can still be awaited.
-    let code = match answer.eval_id.is_some() {
-        true => monitor::evaluation(&context, &answer.eval_id.to_string(), length).await?,
+    let code = match response.eval_id.is_some() {
+        true => monitor::evaluation(&context, &response.eval_id.to_string(), length).await?,
         false => 0,
     };
     if args.wait && code == 0 {
-        return fate::wait(&context, &answer.dispatched_job_id, answer.job_create_index).await;
+        return wait::wait(&context, &response.dispatched_job_id, response.job_create_index).await;
     }
     Ok(code)
 }

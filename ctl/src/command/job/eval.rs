@@ -1,4 +1,4 @@
-//! `job eval`: lets the scheduler look at a job again.
+//! `job eval`: forces a new evaluation of a job.
 
 use nomadd_api::Request;
 use nomadd_model::{EvalOptions, JobEvaluateRequest, JobRegisterResponse};
@@ -6,28 +6,28 @@ use nomadd_model::{EvalOptions, JobEvaluateRequest, JobRegisterResponse};
 use super::read;
 use crate::command::arguments;
 use crate::context::Context;
-use crate::failure::Outcome;
+use crate::failure::CommandResult;
 use crate::monitor;
-use crate::text::Length;
+use crate::text::IdLength;
 
-/// Which job.
+/// Arguments of `job eval`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The job's id or the beginning of it
+    /// Job ID or prefix
     job: Vec<String>,
-    /// Return at once, do not monitor
+    /// Return immediately instead of monitoring the evaluation
     #[arg(long)]
     detach: bool,
-    /// Place failed allocations again, whatever their reschedule policy says
+    /// Reschedule failed allocations regardless of their reschedule policy
     #[arg(long)]
     force_reschedule: bool,
-    /// Show whole ids
+    /// Show full IDs
     #[arg(long)]
     verbose: bool,
 }
 
-/// Makes an evaluation.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     let prefix = arguments::one(&args.job, "<job>", "job eval")?;
     let (found, context) = read::job(prefix, &context).await?;
     let body = JobEvaluateRequest {
@@ -35,12 +35,12 @@ pub async fn run(args: Args, context: Context) -> Outcome {
         job_id: found.id.clone(),
         ..JobEvaluateRequest::default()
     };
-    let answer: JobRegisterResponse =
+    let response: JobRegisterResponse =
         read::send(&context, Request::put(found.path("/evaluate")), &body, "evaluating job").await?;
-    let length = Length::of(args.verbose);
+    let length = IdLength::of(args.verbose);
     if args.detach {
-        println!("Created eval ID: {:?} ", length.id(answer.eval_id));
+        println!("Created eval ID: {:?} ", length.id(response.eval_id));
         return Ok(0);
     }
-    monitor::evaluation(&context, &answer.eval_id.to_string(), length).await
+    monitor::evaluation(&context, &response.eval_id.to_string(), length).await
 }

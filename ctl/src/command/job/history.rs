@@ -1,4 +1,4 @@
-//! `job history`: the versions of a job that are kept, and what differs between them.
+//! `job history`: shows the retained versions of a job and the differences between them.
 
 use nomadd_api::Request;
 use nomadd_model::{Job, JobDiff, JobVersionsResponse, Time};
@@ -7,24 +7,24 @@ use serde_json::Value;
 use super::read;
 use crate::command::arguments;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::output::Output;
 use crate::show::diff;
 use crate::table::Block;
 use crate::text;
 
-/// What to show.
+/// Arguments of `job history`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The job's id or the beginning of it
+    /// Job ID or prefix
     job: Vec<String>,
-    /// Show what differs from the version before
+    /// Show the diff from the previous version
     #[arg(short = 'p')]
     differences: bool,
-    /// Show the whole job of each version
+    /// Show the full job definition of each version
     #[arg(long)]
     full: bool,
-    /// Only this version
+    /// Show only this version
     #[arg(long, value_name = "VERSION")]
     version: Option<u64>,
     /// Compare with the version of this tag (with -p)
@@ -37,8 +37,8 @@ pub struct Args {
     output: Output,
 }
 
-/// Shows it.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     let prefix = arguments::one(&args.job, "<job>", "job history")?;
     if (args.diff_tag.is_some() || args.diff_version.is_some()) && !args.differences {
         return Err(Failure::usage("-diff-tag and -diff-version can only be used along with -p", "job history"));
@@ -48,15 +48,15 @@ pub async fn run(args: Args, context: Context) -> Outcome {
         .query("diffs", if args.differences { "true" } else { "" })
         .query("diff_tag", args.diff_tag.clone().unwrap_or_default())
         .query("diff_version", args.diff_version.map(|version| version.to_string()).unwrap_or_default());
-    let mut answer: Value = read::get(&context, request, "retrieving job versions").await?;
+    let mut response: Value = read::get(&context, request, "retrieving job versions").await?;
     let unreadable = |error| Failure::request("retrieving job versions", &nomadd_api::ApiError::Decode(error));
-    let read: JobVersionsResponse = serde_json::from_value(answer.clone()).map_err(unreadable)?;
+    let read: JobVersionsResponse = serde_json::from_value(response.clone()).map_err(unreadable)?;
     let wanted = |job: &Job| args.version.is_none_or(|version| version == job.version);
     if !read.versions.iter().any(|job| wanted(job)) {
         let which = args.version.map(|version| format!(" {version}")).unwrap_or_default();
         return Err(Failure::new(format!("Error retrieving job versions: job {:?} has no version{which}", found.id)));
     }
-    let whole = answer["Versions"].as_array_mut().map(std::mem::take).unwrap_or_default();
+    let whole = response["Versions"].as_array_mut().map(std::mem::take).unwrap_or_default();
     if args.output.is_raw() {
         let versions = read.versions.iter().zip(whole).filter(|(job, _)| wanted(job)).map(|(_, value)| value);
         let versions: Vec<Value> = versions.collect();
@@ -92,7 +92,7 @@ fn version(job: &Job, difference: Option<&JobDiff>, context: &Context) -> String
         }
     }
     let Some(difference) = difference else { return block.text() };
-    // The diff has lines and colours of its own, which a value of the block would escape.
+    // The diff is appended separately, because a block value would escape its newlines and colours.
     let head = block.with("Diff", " ").text();
     format!("{} \n{}", head.trim_end(), diff::job(difference, false, context))
 }

@@ -1,6 +1,6 @@
-//! `job init`: writes an example job that the nodes here can run.
+//! `job init`: writes an example job that the cluster's nodes can run.
 //!
-//! The driver is one that a ready node has; without an agent to ask it is raw_exec, which needs nothing.
+//! It uses a driver that a ready node has. Without an agent it uses raw_exec, which needs no setup.
 
 use std::collections::BTreeSet;
 use std::io::Write as _;
@@ -10,22 +10,22 @@ use nomadd_api::Request;
 use nomadd_model::{NodeListStub, NodeStatus};
 
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 
 mod example;
 
-/// What to write.
+/// Arguments of `job init`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The file [default: example.nomad.hcl]
     path: Vec<String>,
-    /// Without the comments that explain it
+    /// Omit the explanatory comments
     #[arg(long)]
     short: bool,
 }
 
-/// Writes it.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     let path = match args.path.as_slice() {
         [] => "example.nomad.hcl",
         [path] => path,
@@ -34,7 +34,7 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     if Path::new(path).exists() {
         return Err(Failure::new(format!("Job '{path}' already exists")));
     }
-    let text = example::job(example::Work::of(&drivers(&context).await), args.short);
+    let text = example::job(example::Workload::of(&drivers(&context).await), args.short);
     let failed = |error: std::io::Error| match error.kind() {
         std::io::ErrorKind::AlreadyExists => Failure::new(format!("Job '{path}' already exists")),
         _ => Failure::new(format!("Failed to write '{path}': {error}")),
@@ -45,10 +45,10 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     Ok(0)
 }
 
-/// The drivers that ready nodes have; none when no agent can be asked.
+/// Returns the healthy drivers of ready nodes, or none if no agent responds.
 async fn drivers(context: &Context) -> BTreeSet<String> {
-    let asked = context.client.call::<Option<Vec<NodeListStub>>>(Request::get("/v1/nodes")).await;
-    let nodes = asked.ok().and_then(|answer| answer.value).unwrap_or_default();
+    let result = context.client.call::<Option<Vec<NodeListStub>>>(Request::get("/v1/nodes")).await;
+    let nodes = result.ok().and_then(|response| response.value).unwrap_or_default();
     let ready = nodes.into_iter().filter(|node| node.status == NodeStatus::Ready);
     ready.flat_map(|node| node.drivers).filter(|(_, driver)| driver.healthy).map(|(name, _)| name).collect()
 }

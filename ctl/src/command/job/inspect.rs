@@ -1,4 +1,4 @@
-//! `job inspect`: a job as the servers keep it, or the file that it came from.
+//! `job inspect`: prints a job as stored, or the source file it was submitted with.
 
 use nomadd_api::Request;
 use nomadd_model::JobSubmission;
@@ -7,18 +7,18 @@ use serde_json::{Value, json};
 use super::resolve;
 use crate::command::arguments;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome, command};
+use crate::failure::{CommandResult, Failure, command};
 use crate::output::Output;
 
-/// What to show.
+/// Arguments of `job inspect`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The job's id or the beginning of it
+    /// Job ID or prefix
     job: Vec<String>,
     /// Show the file that the job was submitted with
     #[arg(long)]
     hcl: bool,
-    /// Show the variables that came with the file, too (with -hcl)
+    /// With -hcl, also show the submitted variables
     #[arg(long, requires = "hcl")]
     with_vars: bool,
     /// Show this version of the job
@@ -28,8 +28,8 @@ pub struct Args {
     output: Output,
 }
 
-/// Shows it.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     let prefix = arguments::one(&args.job, "<job>", "job inspect")?;
     let found = resolve::job(&context.client, prefix).await?;
     let read = |error: &nomadd_api::ApiError| Failure::request("inspecting job", error);
@@ -53,20 +53,21 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     let job = match args.version {
         None => found.client.call::<Value>(Request::get(found.path(""))).await.map_err(|error| read(&error))?.value,
         Some(version) => {
-            let mut answer: Value =
+            let mut response: Value =
                 found.client.call(Request::get(found.path("/versions"))).await.map_err(|error| read(&error))?.value;
-            let versions = answer["Versions"].as_array_mut().map(std::mem::take).unwrap_or_default();
+            let versions = response["Versions"].as_array_mut().map(std::mem::take).unwrap_or_default();
             let wanted = versions.into_iter().find(|job| job["Version"] == version);
             wanted.ok_or_else(|| {
                 let history = command("job history", &found.client.namespace, &crate::text::shell_word(&found.id));
                 Failure::new(format!(
-                    "Error inspecting job: job {:?} has no version {version}: '{history}' lists those that are kept",
+                    "Error inspecting job: job {:?} has no version {version}: '{history}' lists the retained versions",
                     found.id
                 ))
             })?
         }
     };
-    // Without a flag it is what can be registered again; with one the job itself.
+    // The default output is wrapped in "Job", so that it can be registered again. With a format flag it is the bare
+    // job.
     let shown = match args.output.is_raw() {
         true => args.output.render(&job)?,
         false => Output { json: true, ..Output::default() }.render(&json!({ "Job": job }))?,
@@ -75,7 +76,7 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     Ok(0)
 }
 
-/// The variables of a submission, as a variable file.
+/// Formats the variables of a submission as a variable file.
 fn variables(submission: &JobSubmission) -> String {
     let mut text = submission.variables.clone();
     for (name, value) in &submission.variable_flags {

@@ -1,7 +1,8 @@
-//! `job logs`: the logs of all allocations of a job, merged, each line after where it comes from.
+//! `job logs`: merges the logs of all allocations of a job, and prefixes each line with its source.
 //!
-//! Without `-f` one allocation after the other; with it as lines come, new allocations included, until all have ended.
-//! Log files have no times: who asks for some reads the hosts' journals (`journal`).
+//! Without `-f`, allocations are printed one after another. With it, lines are printed as they arrive, from new
+//! allocations too, until the job is dead. Log files have no timestamps, so time filters read the nodes' journals
+//! (`journal`).
 
 mod journal;
 mod reader;
@@ -18,57 +19,57 @@ use tokio::task::JoinSet;
 
 use self::reader::Reader;
 use super::read;
-use super::resolve::{self, Found};
+use super::resolve::{self, ResolvedJob};
 use crate::command::arguments;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
-use crate::moment;
-use crate::text::Length;
+use crate::failure::{CommandResult, Failure};
+use crate::text::IdLength;
+use crate::time_arg;
 
-/// Whose logs.
+/// Arguments of `job logs`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The job's id or the beginning of it
+    /// Job ID or prefix
     job: Vec<String>,
-    /// Go on as lines come
+    /// Follow the logs, including those of new allocations
     #[arg(short = 'f')]
     follow: bool,
-    /// Only the last lines (10, or as many as -n says)
+    /// Show only the last lines: 10, or as set by -n
     #[arg(long)]
     tail: bool,
-    /// How many lines (with -tail)
+    /// Show the last LINES lines of each log
     #[arg(short = 'n', value_name = "LINES")]
     lines: Option<usize>,
-    /// Only standard error
+    /// Show only standard error
     #[arg(long)]
     stderr: bool,
-    /// Only standard output
+    /// Show only standard output
     #[arg(long)]
     stdout: bool,
-    /// Only this group
+    /// Show only the logs of this group
     #[arg(long, value_name = "GROUP")]
     group: Option<String>,
-    /// Only this task
+    /// Show only the logs of this task
     #[arg(long, value_name = "TASK")]
     task: Option<String>,
-    /// Only lines that match a regular expression; (?i) before it ignores case
+    /// Show only lines that match this regular expression; start it with (?i) to ignore case
     #[arg(long, value_name = "PATTERN", value_parser = pattern, allow_hyphen_values = true)]
     grep: Option<Regex>,
-    /// Only what was written since then: 10m, 14:30, yesterday, "2026-12-18 14:30" (reads the journal)
-    #[arg(long, value_name = "TIME", value_parser = moment::parse, allow_hyphen_values = true)]
+    /// Show only lines since this time: 10m, 14:30, yesterday, "2026-12-18 14:30" (reads the journal)
+    #[arg(long, value_name = "TIME", value_parser = time_arg::parse, allow_hyphen_values = true)]
     since: Option<Time>,
-    /// Only what was written before then (reads the journal)
-    #[arg(long, value_name = "TIME", value_parser = moment::parse, allow_hyphen_values = true, conflicts_with = "follow")]
+    /// Show only lines before this time (reads the journal)
+    #[arg(long, value_name = "TIME", value_parser = time_arg::parse, allow_hyphen_values = true, conflicts_with = "follow")]
     until: Option<Time>,
-    /// Read the copy in the journals of the hosts, whose lines have times, and not the log files
+    /// Read the nodes' journals, which have timestamps, instead of the log files
     #[arg(long)]
     journal: bool,
-    /// Show whole ids
+    /// Show full IDs
     #[arg(long)]
     verbose: bool,
 }
 
-/// A pattern; those that would take much memory are refused.
+/// Compiles the `-grep` pattern, with a limit on its memory use.
 fn pattern(text: &str) -> Result<Regex, String> {
     RegexBuilder::new(text).size_limit(1 << 20).build().map_err(|error| error.to_string())
 }
@@ -89,15 +90,16 @@ impl Log {
     }
 }
 
-/// Lines that wait to be printed.
-const WAITING: usize = 1024;
-/// How long nothing may come of log files once every allocation has ended: a pattern may match nowhere for a while.
-const READING: Duration = Duration::from_secs(30);
-/// The first and the longest pause before a log that broke off is opened again.
-const PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
+/// The number of lines that may be queued for printing.
+const LINE_QUEUE_LEN: usize = 1024;
+/// The idle timeout for draining log files once all allocations are terminal. It is long because `-grep` may match
+/// nothing for a while.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
+/// The minimum and maximum backoff before an interrupted log is reopened.
+const BACKOFF_RANGE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
 
-/// Prints them.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     let prefix = arguments::one(&args.job, "<job>", "job logs")?;
     let (found, context) = read::job(prefix, &context).await?;
     let last = (args.tail || args.lines.is_some()).then(|| args.lines.unwrap_or(10));
@@ -112,19 +114,19 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     if args.follow {
         let mut open: BTreeSet<(AllocationId, String, &'static str)> = BTreeSet::new();
         let mut last = last;
-        let whole = follow(&found, &context, READING, |allocations, copies| {
-            // What began after us is shown from its start.
+        let whole = follow(&found, &context, DRAIN_TIMEOUT, |allocations, log_streams| {
+            // Only logs that exist at the start are tailed. Later ones are shown in full.
             let last = last.take();
             for log in allocations.iter().rev().flat_map(|allocation| logs(allocation, &args, &context)) {
                 if open.insert((log.allocation, log.task.clone(), log.kind)) {
                     let reader = Reader::new(context.client.clone(), log, last, true);
-                    copies.streams.spawn(copy(reader, copies.printer.clone()));
+                    log_streams.streams.spawn(copy(reader, log_streams.printer.clone()));
                 }
             }
         });
         return match whole.await? {
             true => Ok(0),
-            false => Err(Failure::new("Some logs could not be read to their end")),
+            false => Err(Failure::new("Some logs could not be read completely")),
         };
     }
     let mut allocations = read::allocations(&found, &context, false).await?;
@@ -149,56 +151,56 @@ pub async fn run(args: Args, context: Context) -> Outcome {
         return Err(Failure::new(format!("No allocation of job {:?} has logs yet; -f waits for them", found.id)));
     }
     if broken > 0 {
-        return Err(Failure::new(format!("{broken} of {count} logs could not be read to their end")));
+        return Err(Failure::new(format!("{broken} of {count} logs could not be read completely")));
     }
     Ok(0)
 }
 
-/// Lines that come until they are over. After an error the next one is the one that would have come.
-trait Feed: Send {
-    /// The next line, or why it cannot be had now.
+/// A resumable source of lines. After an error, reading continues with the line that was due next.
+trait LineSource: Send {
+    /// Returns the next line, `None` at the end, or an error that may be retried.
     fn next(&mut self) -> impl Future<Output = Result<Option<String>, String>> + Send;
 }
 
-/// Logs that are copied to the terminal.
-struct Copies {
+/// The tasks that copy logs, and the channel they print to.
+struct LogStreams {
     streams: JoinSet<()>,
     printer: mpsc::Sender<String>,
 }
 
-/// Prints what comes of a job's allocations until all have ended and no more will come; `open` sees to those that are not copied
-/// yet. Whether all was read to its end: that is waited for as long as something comes within `quiet`.
+/// Prints logs until the job is dead and all its allocations are terminal. `open` starts the streams that are not
+/// running yet. Returns whether all streams reached their end without being idle for longer than `quiet`.
 async fn follow(
-    found: &Found,
+    found: &ResolvedJob,
     context: &Context,
     quiet: Duration,
-    mut open: impl FnMut(&[AllocationListStub], &mut Copies),
+    mut open: impl FnMut(&[AllocationListStub], &mut LogStreams),
 ) -> Result<bool, Failure> {
-    let (printer, mut printed) = mpsc::channel::<String>(WAITING);
-    let mut copies = Copies { streams: JoinSet::new(), printer };
+    let (printer, mut printed) = mpsc::channel::<String>(LINE_QUEUE_LEN);
+    let mut log_streams = LogStreams { streams: JoinSet::new(), printer };
     let mut index = 0;
     loop {
-        let asking = look(found, context, index);
+        let asking = watch_allocations(found, context, index);
         let mut asking = std::pin::pin!(asking);
-        let answer = loop {
+        let response = loop {
             tokio::select! {
-                answer = &mut asking => break answer,
+                response = &mut asking => break response,
                 Some(line) = printed.recv() => println!("{line}"),
             }
         };
-        let (allocations, newest) = match answer {
-            // The agent that is asked may be restarted, too: the copies say why they wait.
-            Err(_) if !copies.streams.is_empty() => (Vec::new(), 0),
-            answer => answer?,
+        let (allocations, newest) = match response {
+            // The agent may be restarting. The streams report their own errors.
+            Err(_) if !log_streams.streams.is_empty() => (Vec::new(), 0),
+            response => response?,
         };
-        open(&allocations, &mut copies);
+        open(&allocations, &mut log_streams);
         let ended = allocations.iter().all(|allocation| allocation.client_status.is_terminal());
         if newest > 0 && ended && is_dead(found).await {
-            if copies.streams.is_empty() {
+            if log_streams.streams.is_empty() {
                 return Err(Failure::new(format!("No allocation of job {:?} has logs", found.id)));
             }
-            // Who has read a log to its end lets go of the printer.
-            drop(copies.printer);
+            // Each stream drops its sender at its end, so the channel closes when all are done.
+            drop(log_streams.printer);
             loop {
                 match tokio::time::timeout(quiet, printed.recv()).await {
                     Ok(Some(line)) => println!("{line}"),
@@ -207,7 +209,7 @@ async fn follow(
                 }
             }
         }
-        // A job ends a moment after its allocations, and that changes none of them.
+        // A job becomes dead shortly after its allocations end, which does not wake a blocking query on them, so poll.
         index = if ended && !allocations.is_empty() { 0 } else { newest };
         if index == 0 {
             tokio::time::sleep(Duration::from_millis(500)).await;
@@ -215,51 +217,55 @@ async fn follow(
     }
 }
 
-/// Whether a job gets no allocations any more.
-async fn is_dead(found: &Found) -> bool {
+/// Whether the job is dead or purged, so that it gets no more allocations.
+async fn is_dead(found: &ResolvedJob) -> bool {
     let jobs = resolve::matches(&found.client, &found.id).await;
     jobs.is_ok_and(|jobs| jobs.iter().find(|job| *job.id == *found.id).is_none_or(|job| job.status == JobStatus::Dead))
 }
 
-/// The allocations, once they have changed.
-async fn look(found: &Found, context: &Context, index: u64) -> Result<(Vec<AllocationListStub>, u64), Failure> {
+/// Runs a blocking query for the job's allocations.
+async fn watch_allocations(
+    found: &ResolvedJob,
+    context: &Context,
+    index: u64,
+) -> Result<(Vec<AllocationListStub>, u64), Failure> {
     let request = Request::get(found.path("/allocations")).query("index", index).query("wait", "30s");
-    let answer = context.client.call::<Option<Vec<AllocationListStub>>>(request).await;
-    let answer = answer.map_err(|error| Failure::request("retrieving allocations", &error))?;
+    let response = context.client.call::<Option<Vec<AllocationListStub>>>(request).await;
+    let response = response.map_err(|error| Failure::request("retrieving allocations", &error))?;
     // The index is 0 until the first allocation exists, and a query with index 0 would not block.
-    Ok((answer.value.unwrap_or_default(), answer.meta.index.max(1)))
+    Ok((response.value.unwrap_or_default(), response.meta.index.max(1)))
 }
 
-/// Copies lines to the printer until they are over. Agents are restarted while tasks run on: what broke off is tried again, less
-/// and less often, and each reason is said once.
-async fn copy(mut source: impl Feed, printer: mpsc::Sender<String>) {
-    let (mut pause, mut told) = (PAUSES.0, String::new());
+/// Copies lines to the printer until the source ends. Agents can restart while tasks keep running, so errors are
+/// retried with backoff, and each distinct error is printed once.
+async fn copy(mut source: impl LineSource, printer: mpsc::Sender<String>) {
+    let (mut backoff, mut message) = (BACKOFF_RANGE.0, String::new());
     loop {
         match source.next().await {
             Ok(None) => return,
             Ok(Some(line)) => {
-                (pause, told) = (PAUSES.0, String::new());
+                (backoff, message) = (BACKOFF_RANGE.0, String::new());
                 if printer.send(line).await.is_err() {
                     return;
                 }
             }
             Err(reason) => {
-                // Beside the lines: who reads them from a pipe wants nothing else there.
+                // Errors go to standard error, so that piped output contains only log lines.
                 if printer.is_closed() {
                     return;
                 }
-                if reason != told {
+                if reason != message {
                     eprintln!("{reason}");
                 }
-                told = reason;
-                tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(PAUSES.1);
+                message = reason;
+                tokio::time::sleep(backoff).await;
+                backoff = (backoff * 2).min(BACKOFF_RANGE.1);
             }
         }
     }
 }
 
-/// The logs of an allocation that are wanted, of tasks that began.
+/// Returns the selected logs of an allocation's tasks that have started.
 fn logs(allocation: &AllocationListStub, args: &Args, context: &Context) -> Vec<Log> {
     if args.group.as_deref().is_some_and(|group| group != &*allocation.task_group) {
         return Vec::new();
@@ -272,7 +278,7 @@ fn logs(allocation: &AllocationListStub, args: &Args, context: &Context) -> Vec<
     let began = allocation.task_states.iter().filter(|(task, state)| {
         state.started_at.0 != 0 && args.task.as_deref().is_none_or(|wanted| wanted == &***task)
     });
-    let id = Length::of(args.verbose).id(allocation.id);
+    let id = IdLength::of(args.verbose).id(allocation.id);
     began
         .flat_map(|(task, _)| {
             let id = &id;
@@ -284,7 +290,7 @@ fn logs(allocation: &AllocationListStub, args: &Args, context: &Context) -> Vec<
         .collect()
 }
 
-/// What stands before a line: whose it is, with a mark for its stream.
+/// Formats a line prefix: the source and a marker for the stream.
 fn prefix(context: &Context, whose: &str, kind: &str) -> String {
     let (style, mark) = if kind == "stderr" { ("31", "!") } else { ("36", "|") };
     context.paint(style, &format!("{} {mark}", crate::text::printable(whose)))

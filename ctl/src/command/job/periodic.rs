@@ -1,13 +1,13 @@
-//! The group `job periodic`.
+//! The `job periodic` command group.
 
 pub mod force;
 
 use clap::Subcommand;
 
 use crate::context::Context;
-use crate::failure::Outcome;
+use crate::failure::CommandResult;
 
-/// A command about jobs that the clock launches.
+/// The `job periodic` subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Periodic {
     /// Launch a periodic job now
@@ -15,8 +15,8 @@ pub enum Periodic {
 }
 
 impl Periodic {
-    /// Does it.
-    pub async fn run(self, context: Context) -> Outcome {
+    /// Runs the selected subcommand.
+    pub async fn run(self, context: Context) -> CommandResult {
         match self {
             Self::Force(args) => force::run(args, context).await,
         }

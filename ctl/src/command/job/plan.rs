@@ -1,45 +1,45 @@
-//! `job plan`: what a job would change, without changing anything.
+//! `job plan`: previews the changes that running a job would make.
 
 use nomadd_api::Request;
 use nomadd_model::{DependencyState, JobPlanRequest, JobPlanResponse, Time};
 use serde_json::Value;
 
-use super::run::{say, warnings};
+use super::run::{print_file_warnings, warnings};
 use crate::command::arguments;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome, program};
+use crate::failure::{CommandResult, Failure, program};
 use crate::jobfile::{self, JobFile};
 use crate::output::{Format, Output};
 use crate::show::{dependencies, diff, placement};
 use crate::table::Table;
 use crate::text;
 
-/// How to plan.
+/// Arguments of `job plan`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The job file, its http:// or https:// address, or - for standard input
+    /// Job file, its http:// or https:// URL, or - for standard input
     path: Vec<String>,
     #[command(flatten)]
     file: jobfile::Flags,
-    /// Show what differs from the job that runs
+    /// Show the diff from the registered job
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "true", action = clap::ArgAction::Set)]
     diff: bool,
     /// Override soft mandatory policies
     #[arg(long, hide = true)]
     policy_override: bool,
-    /// Keep the counts of groups that run already
+    /// Keep the current counts of existing groups
     #[arg(long)]
     preserve_counts: bool,
-    /// Keep the resources of tasks that run already
+    /// Keep the current resources of existing tasks
     #[arg(long)]
     preserve_resources: bool,
-    /// Show what is inside of new and deleted parts, too
+    /// Also show the contents of added and deleted blocks
     #[arg(long)]
     verbose: bool,
     /// Print the plan as JSON
     #[arg(long)]
     json_output: bool,
-    /// Format the plan with a Go-like template
+    /// Format the plan with a Go template
     #[arg(short = 't', value_name = "TEMPLATE")]
     template: Option<String>,
     /// Print the plan as json, yaml, table or name
@@ -47,29 +47,29 @@ pub struct Args {
     format: Option<Format>,
 }
 
-/// The exit code of a plan that could not be made.
+/// The exit code for an error.
 const FAILED: u8 = 255;
 
-/// Plans.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     plan(args, context).await.map_err(|failure| Failure { code: FAILED, ..failure })
 }
 
-async fn plan(args: Args, context: Context) -> Outcome {
+async fn plan(args: Args, context: Context) -> CommandResult {
     let path = arguments::one(&args.path, "<path>", "job plan")?;
     let file = jobfile::read(path, &args.file).await?;
-    let mut again = same_arguments(&args.file, &context, &jobfile::shown(path));
+    let mut run_arguments = same_arguments(&args.file, &context, &jobfile::redact_url(path));
     for (is_set, flag) in
         [(args.preserve_resources, "-preserve-resources "), (args.preserve_counts, "-preserve-counts ")]
     {
         if is_set {
-            again.insert_str(0, flag);
+            run_arguments.insert_str(0, flag);
         }
     }
     let context = file.context(&context);
-    say(&file.warnings);
+    print_file_warnings(&file.warnings);
     let body = JobPlanRequest {
-        // The exit code depends on it, also where it is not shown.
+        // The exit code depends on the diff, even if it is not shown.
         diff: true,
         job: Some(file.job.clone()),
         policy_override: args.policy_override,
@@ -77,22 +77,22 @@ async fn plan(args: Args, context: Context) -> Outcome {
         preserve_resources: args.preserve_resources,
         ..JobPlanRequest::default()
     };
-    let failed = |error: &nomadd_api::ApiError| file.refused("during plan", error);
+    let failed = |error: &nomadd_api::ApiError| file.submit_failure("during plan", error);
     let request = Request::put(format!("/v1/job/{}/plan", nomadd_api::segment(&file.id())));
     let request = request.json(&body).map_err(|error| failed(&error))?;
     let answer = context.client.call::<Value>(request).await.map_err(|error| failed(&error))?.value;
     let response: JobPlanResponse =
         serde_json::from_value(answer.clone()).map_err(|error| failed(&nomadd_api::ApiError::Decode(error)))?;
     let output = Output { json: args.json_output, template: args.template.clone(), format: args.format };
-    if let Some(shown) = output.render(&answer)? {
-        print!("{shown}");
+    if let Some(rendered) = output.render(&answer)? {
+        print!("{rendered}");
         return Ok(code(&response));
     }
-    show(&args, &file, &response, &again, &context);
+    show(&args, &file, &response, &run_arguments, &context);
     Ok(code(&response))
 }
 
-fn show(args: &Args, file: &JobFile, response: &JobPlanResponse, again: &str, context: &Context) {
+fn show(args: &Args, file: &JobFile, response: &JobPlanResponse, run_arguments: &str, context: &Context) {
     if let (true, Some(difference)) = (args.diff, &response.diff) {
         println!("{}\n", diff::job(difference, args.verbose, context));
     }
@@ -101,10 +101,10 @@ fn show(args: &Args, file: &JobFile, response: &JobPlanResponse, again: &str, co
     warnings(&response.warnings, context);
     preemptions(response, context);
     println!("{}", context.bold(&format!("Job Modify Index: {}", response.job_modify_index)));
-    println!("{}", how_to_submit(response.job_modify_index, again));
+    println!("{}", how_to_submit(response.job_modify_index, run_arguments));
 }
 
-/// What the scheduler would do.
+/// Formats the result of the scheduler's dry run.
 fn dry_run(file: &JobFile, response: &JobPlanResponse, context: &Context, now: Time) -> String {
     let mut lines = Vec::new();
     let unmet = dependencies::unmet(&response.dependencies);
@@ -149,8 +149,8 @@ fn preemptions(response: &JobPlanResponse, context: &Context) {
     println!("{}\n", table.text());
 }
 
-/// What makes `job run` read the same job and ask the same servers. `given` is the context without what the job file
-/// names, which needs no flag.
+/// Returns the arguments that make `job run` read the same job and use the same region and namespace. `given` excludes
+/// what the job file sets, which needs no flag.
 fn same_arguments(file: &jobfile::Flags, given: &Context, path: &str) -> String {
     let mut flags = String::new();
     if file.json {
@@ -189,12 +189,13 @@ fn how_to_submit(index: u64, arguments: &str) -> String {
     )
 }
 
-/// 1 when the job differs and allocations would come or go for it, also those that find no room yet; 0 otherwise.
+/// Returns 1 if the job differs and allocations would be created or stopped, including unplaceable ones, and 0
+/// otherwise.
 fn code(response: &JobPlanResponse) -> u8 {
     let differs = response.diff.as_ref().is_none_or(|difference| difference.kind != "None");
     let mut updates = response.annotations.iter().flat_map(|annotations| annotations.desired_tg_updates.values());
     let changes = updates.any(|one| one.place + one.stop + one.migrate + one.destructive_update + one.canary > 0);
-    // What waits for a dependency will be placed later.
+    // Groups that wait for a dependency will be placed later.
     let waits = response.dependencies.iter().any(|dependency| dependency.state == DependencyState::Waiting);
     u8::from(differs && (changes || waits))
 }

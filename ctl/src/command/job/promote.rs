@@ -1,4 +1,4 @@
-//! `job promote`: makes the canaries of a job's deployment its new version.
+//! `job promote`: promotes the canaries of a job's latest deployment.
 
 use nomadd_api::Request;
 use nomadd_model::{Deployment, DeploymentPromoteRequest, DeploymentUpdateResponse};
@@ -6,28 +6,28 @@ use nomadd_model::{Deployment, DeploymentPromoteRequest, DeploymentUpdateRespons
 use super::read;
 use crate::command::arguments;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::monitor;
-use crate::text::Length;
+use crate::text::IdLength;
 
-/// What to promote.
+/// Arguments of `job promote`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The job's id or the beginning of it
+    /// Job ID or prefix
     job: Vec<String>,
-    /// Return at once, do not monitor
+    /// Return immediately instead of monitoring the evaluation
     #[arg(long)]
     detach: bool,
-    /// Only this group; can be repeated
+    /// Promote only this group; can be repeated
     #[arg(long = "group", value_name = "GROUP")]
     groups: Vec<String>,
-    /// Show whole ids
+    /// Show full IDs
     #[arg(long)]
     verbose: bool,
 }
 
-/// Promotes.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     let prefix = arguments::one(&args.job, "<job id>", "job promote")?;
     let (found, context) = read::job(prefix, &context).await?;
     let request = Request::get(found.path("/deployment"));
@@ -39,11 +39,11 @@ pub async fn run(args: Args, context: Context) -> Outcome {
         groups: args.groups.clone(),
     };
     let request = Request::put(format!("/v1/deployment/promote/{}", newest.id));
-    let doing = format!("promoting deployment \"{}\" for job {:?}", newest.id, found.id);
-    let answer: DeploymentUpdateResponse = read::send(&context, request, &body, &doing).await?;
+    let action = format!("promoting deployment \"{}\" for job {:?}", newest.id, found.id);
+    let response: DeploymentUpdateResponse = read::send(&context, request, &body, &action).await?;
     if args.detach {
-        println!("Evaluation ID: {}", answer.eval_id);
+        println!("Evaluation ID: {}", response.eval_id);
         return Ok(0);
     }
-    monitor::evaluation(&context, &answer.eval_id.to_string(), Length::of(args.verbose)).await
+    monitor::evaluation(&context, &response.eval_id.to_string(), IdLength::of(args.verbose)).await
 }

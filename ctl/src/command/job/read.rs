@@ -1,34 +1,34 @@
-//! Shared by commands of one job: a context of the job's namespace, and questions with good errors.
+//! Request helpers for commands that act on one job.
 
 use nomadd_api::{Client, Request};
 use nomadd_model::{AllocationListStub, DependencyStatus, Job};
 use serde::de::DeserializeOwned;
 
-use super::resolve::{self, Found};
+use super::resolve::{self, ResolvedJob};
 use crate::context::Context;
 use crate::failure::Failure;
 
-/// Finds the job that a prefix means, and a context that asks its namespace.
-pub async fn job(prefix: &str, context: &Context) -> Result<(Found, Context), Failure> {
+/// Resolves a job ID prefix, and returns a context for the job's namespace.
+pub async fn job(prefix: &str, context: &Context) -> Result<(ResolvedJob, Context), Failure> {
     let found = resolve::job(&context.client, prefix.trim()).await?;
     let context = Context { client: found.client.clone(), ..context.clone() };
     Ok((found, context))
 }
 
-/// Reads something; `doing` is the middle of "Error … : why".
-pub async fn get<T: DeserializeOwned>(context: &Context, request: Request, doing: &str) -> Result<T, Failure> {
-    context.client.call(request).await.map(|answer| answer.value).map_err(|error| Failure::request(doing, &error))
+/// Sends a request and decodes the response. A failure reads `Error <action>: <cause>`.
+pub async fn get<T: DeserializeOwned>(context: &Context, request: Request, action: &str) -> Result<T, Failure> {
+    context.client.call(request).await.map(|response| response.value).map_err(|error| Failure::request(action, &error))
 }
 
-/// Sends a body and reads the answer.
+/// Like [`get`], with a JSON body.
 pub async fn send<B: serde::Serialize, T: DeserializeOwned>(
     context: &Context,
     request: Request,
     body: &B,
-    doing: &str,
+    action: &str,
 ) -> Result<T, Failure> {
-    let request = request.json(body).map_err(|error| Failure::request(doing, &error))?;
-    get(context, request, doing).await
+    let request = request.json(body).map_err(|error| Failure::request(action, &error))?;
+    get(context, request, action).await
 }
 
 /// Whether the job or one of its groups has a `depends_on` block.
@@ -39,12 +39,16 @@ pub fn has_dependencies(job: &Job) -> bool {
 /// The state of a job's dependencies.
 pub async fn dependencies(client: &Client, job: &str) -> Result<Vec<DependencyStatus>, Failure> {
     let request = Request::get(format!("/v1/job/{}/dependencies", nomadd_api::segment(job)));
-    let answer = client.call::<Option<Vec<DependencyStatus>>>(request).await;
-    Ok(answer.map_err(|error| Failure::request("querying job dependencies", &error))?.value.unwrap_or_default())
+    let response = client.call::<Option<Vec<DependencyStatus>>>(request).await;
+    Ok(response.map_err(|error| Failure::request("querying job dependencies", &error))?.value.unwrap_or_default())
 }
 
 /// The allocations of a job, the newest first.
-pub async fn allocations(found: &Found, context: &Context, all: bool) -> Result<Vec<AllocationListStub>, Failure> {
+pub async fn allocations(
+    found: &ResolvedJob,
+    context: &Context,
+    all: bool,
+) -> Result<Vec<AllocationListStub>, Failure> {
     let request = Request::get(found.path("/allocations")).query("all", if all { "true" } else { "" });
     let list = get::<Option<Vec<AllocationListStub>>>(context, request, "retrieving allocations").await?;
     let mut list = list.unwrap_or_default();

@@ -1,4 +1,4 @@
-//! From what somebody types to one job: an id, or the beginning of one.
+//! Resolves a job ID or prefix to one job.
 
 use nomadd_api::{Client, Request};
 use nomadd_model::JobListStub;
@@ -7,35 +7,35 @@ use crate::failure::{Failure, program};
 use crate::table::Table;
 use crate::text;
 
-/// A job that was found, and a client of its namespace.
+/// A job, with a client for its namespace.
 #[derive(Debug)]
-pub struct Found {
+pub struct ResolvedJob {
     /// The job's id.
     pub id: String,
-    /// Asks the job's namespace.
+    /// A client for the job's namespace.
     pub client: Client,
 }
 
-impl Found {
-    /// The path of the job, or of something below it: `path("")`, `path("/versions")`.
+impl ResolvedJob {
+    /// Returns the API path of the job or of a subresource: `path("")`, `path("/versions")`.
     pub fn path(&self, below: &str) -> String {
         format!("/v1/job/{}{below}", nomadd_api::segment(&self.id))
     }
 }
 
-/// Finds the one job that a prefix means; an exact id wins.
-pub async fn job(client: &Client, prefix: &str) -> Result<Found, Failure> {
+/// Resolves a prefix to one job. An exact ID takes precedence.
+pub async fn job(client: &Client, prefix: &str) -> Result<ResolvedJob, Failure> {
     let Some(jobs) = listed(client, Request::get("/v1/jobs"), prefix).await? else { return Ok(exact(client, prefix)) };
     choose(&jobs, prefix, client.namespace == "*").map(|job| found(client, job))
 }
 
-/// The same among the periodic or parameterized jobs, which `kind` names and `is_kind` recognises.
+/// Like [`job`], but only among periodic or parameterized jobs. `kind` names them in errors and `is_kind` selects them.
 pub async fn parent(
     client: &Client,
     prefix: &str,
     kind: &str,
     is_kind: fn(&JobListStub) -> bool,
-) -> Result<Found, Failure> {
+) -> Result<ResolvedJob, Failure> {
     // The exact ID sorts first, so the usual case does not list thousands of children.
     let Some(first) = listed(client, Request::get("/v1/jobs").query("per_page", 1), prefix).await? else {
         return Ok(exact(client, prefix));
@@ -52,39 +52,39 @@ pub async fn parent(
 /// The jobs with a prefix; `None` if the token may not list jobs, though it may be allowed to use one by its exact ID.
 async fn listed(client: &Client, request: Request, prefix: &str) -> Result<Option<Vec<JobListStub>>, Failure> {
     match client.call::<Option<Vec<JobListStub>>>(request.query("prefix", prefix)).await {
-        Ok(answer) => Ok(Some(answer.value.unwrap_or_default())),
+        Ok(response) => Ok(Some(response.value.unwrap_or_default())),
         Err(error) if error.status() == Some(403) && !prefix.is_empty() => Ok(None),
         Err(error) => Err(Failure::request("querying job prefix", &error)),
     }
 }
 
-fn exact(client: &Client, id: &str) -> Found {
-    Found { id: id.to_owned(), client: client.clone() }
+fn exact(client: &Client, id: &str) -> ResolvedJob {
+    ResolvedJob { id: id.to_owned(), client: client.clone() }
 }
 
-/// All jobs whose ids begin with a text.
+/// Lists the jobs whose IDs start with a prefix.
 pub async fn matches(client: &Client, prefix: &str) -> Result<Vec<JobListStub>, Failure> {
     let request = Request::get("/v1/jobs").query("prefix", prefix);
-    let answer = client.call::<Option<Vec<JobListStub>>>(request).await;
-    answer
-        .map(|answer| answer.value.unwrap_or_default())
+    let response = client.call::<Option<Vec<JobListStub>>>(request).await;
+    response
+        .map(|response| response.value.unwrap_or_default())
         .map_err(|error| Failure::request("querying job prefix", &error))
 }
 
-/// A job of a list.
-pub fn found(client: &Client, job: &JobListStub) -> Found {
+/// Converts a list entry into a resolved job.
+pub fn found(client: &Client, job: &JobListStub) -> ResolvedJob {
     let mut client = client.clone();
     if !job.namespace.is_empty() {
         client.namespace = job.namespace.to_string();
     }
-    Found { id: job.id.to_string(), client }
+    ResolvedJob { id: job.id.to_string(), client }
 }
 
-/// The one job of a list that a prefix means.
+/// Selects the one job of a list that a prefix identifies.
 pub fn choose<'a>(jobs: &'a [JobListStub], prefix: &str, all_namespaces: bool) -> Result<&'a JobListStub, Failure> {
     let exact = jobs.iter().filter(|job| &*job.id == prefix).count();
     match jobs {
-        // It would mean the only job there is, which `job stop -yes "$JOB"` then stops.
+        // An empty prefix would match the only job, which `job stop -yes "$JOB"` would then stop.
         _ if prefix.is_empty() => Err(Failure::new(format!(
             "The job's ID is empty: is a variable not set? '{} job status' lists the jobs",
             program()
@@ -96,7 +96,7 @@ pub fn choose<'a>(jobs: &'a [JobListStub], prefix: &str, all_namespaces: bool) -
     }
 }
 
-/// The table of jobs.
+/// Formats jobs as a table.
 pub fn list(jobs: &[JobListStub], all_namespaces: bool) -> String {
     let mut header = vec!["ID"];
     if all_namespaces {

@@ -1,5 +1,5 @@
-//! `job restart`: restarts the tasks of a job's allocations in batches, or moves the allocations. The next batch begins when the tasks
-//! of the one before run again.
+//! `job restart`: restarts or reschedules a job's allocations in batches. A batch starts when the tasks of the previous
+//! one are running again.
 
 use std::time::Duration;
 
@@ -13,64 +13,65 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::read;
-use super::resolve::Found;
+use super::resolve::ResolvedJob;
 use crate::command::{arguments, confirm};
 use crate::context::Context;
-use crate::failure::{Failure, Outcome, command};
+use crate::failure::{CommandResult, Failure, command};
 use crate::monitor;
-use crate::text::Length;
+use crate::text::IdLength;
 
-/// How often a restarted task may fail before nobody waits for it any more; a service that may not fail as often has failed by then.
-const TRIES: u64 = 3;
-/// How many allocations of a batch are restarted at a time: an agent takes 100 connections of one address.
-const AT_ONCE: usize = 50;
+/// The number of failed starts after which the command stops waiting for a task. A task with a stricter restart policy
+/// has already failed by then.
+const MAX_START_ATTEMPTS: u64 = 3;
+/// The number of concurrent restarts within a batch. An agent accepts 100 connections per address.
+const MAX_CONCURRENT_RESTARTS: usize = 50;
 
-/// What to restart, and how.
+/// Arguments of `job restart`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The job's id or the beginning of it
+    /// Job ID or prefix
     job: Vec<String>,
-    /// Tasks that have ended, too
+    /// Also restart tasks that have exited
     #[arg(long)]
     all_tasks: bool,
-    /// How many allocations at once: a number, or a share such as 25%
+    /// Allocations per batch: a number, or a percentage such as 25%
     #[arg(long, value_name = "NUMBER", default_value = "1")]
     batch_size: String,
-    /// How long to wait between batches, such as 30s; "ask" asks
+    /// Time to wait between batches, such as 30s, or "ask" to prompt
     #[arg(long, value_name = "TIME", default_value = "0s")]
     batch_wait: String,
-    /// Only this group; can be repeated
+    /// Restart only this group; can be repeated
     #[arg(long = "group", value_name = "GROUP")]
     groups: Vec<String>,
-    /// Do not wait for shutdown delays (with -reschedule)
+    /// With -reschedule, skip the shutdown_delay of groups and tasks
     #[arg(long)]
     no_shutdown_delay: bool,
     /// What to do when an allocation cannot be restarted: ask or fail
     #[arg(long, value_name = "WHAT", default_value = "ask", value_parser = ["ask", "fail"])]
     on_error: String,
-    /// Stop the allocations, so that others take their places
+    /// Stop the allocations so that they are rescheduled, instead of restarting them in place
     #[arg(long, conflicts_with_all = ["tasks", "all_tasks"])]
     reschedule: bool,
-    /// Only this task; can be repeated
+    /// Restart only this task; can be repeated
     #[arg(long = "task", value_name = "TASK", conflicts_with = "all_tasks")]
     tasks: Vec<String>,
-    /// Show whole ids
+    /// Show full IDs
     #[arg(long)]
     verbose: bool,
-    /// Do not ask
+    /// Skip the confirmation prompt
     #[arg(long, short = 'y')]
     yes: bool,
 }
 
-/// How long to wait between batches.
+/// The value of `-batch-wait`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Wait {
     Ask,
     For(Duration),
 }
 
-/// Restarts them.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     let prefix = arguments::one(&args.job, "<job>", "job restart")?;
     let wait = match args.batch_wait.as_str() {
         "ask" => Wait::Ask,
@@ -78,7 +79,7 @@ pub async fn run(args: Args, context: Context) -> Outcome {
             nomadd_model::Duration::parse(text)
                 .map_err(|_| {
                     Failure::new(format!(
-                        "Invalid -batch-wait value {text:?}: a time such as 30s or \"ask\" is expected"
+                        "Invalid -batch-wait value {text:?}: a duration such as 30s or \"ask\" is expected"
                     ))
                 })?
                 .to_std(),
@@ -92,14 +93,14 @@ pub async fn run(args: Args, context: Context) -> Outcome {
         super::names::check(&job, &allocations, &groups, &tasks)?;
     }
     for allocation in allocations.iter().filter(|allocation| is_skipped(allocation, &args)) {
-        let id = Length::of(args.verbose).id(allocation.id);
+        let id = IdLength::of(args.verbose).id(allocation.id);
         eprintln!("Skipping allocation {id:?}: it is {}, not running", allocation.client_status);
     }
     allocations.retain(|allocation| is_wanted(allocation, &args));
     allocations.reverse();
     let Some(size) = batch_size(&args.batch_size, allocations.len()) else {
         return Err(Failure::new(format!(
-            "Invalid -batch-size value {:?}: a number or a share such as 25% is expected",
+            "Invalid -batch-size value {:?}: a number or a percentage such as 25% is expected",
             args.batch_size
         )));
     };
@@ -113,17 +114,17 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     let batches = allocations.chunks(size).count();
     for (number, batch) in allocations.chunks(size).enumerate() {
         let mut restarted = Vec::new();
-        // At the same time: each answers when what ran has ended.
-        let under_way = batch.iter().map(|allocation| one(allocation, &args, &found, &context));
-        for outcome in stream::iter(under_way).buffered(AT_ONCE).collect::<Vec<_>>().await {
+        // Restart concurrently, because each request returns only after the old processes have exited.
+        let in_flight = batch.iter().map(|allocation| restart_allocation(allocation, &args, &found, &context));
+        for outcome in stream::iter(in_flight).buffered(MAX_CONCURRENT_RESTARTS).collect::<Vec<_>>().await {
             match outcome {
                 Ok(before) => restarted.extend(before),
-                Err(failure) => failures += failed(&failure, &args)?,
+                Err(failure) => failures += handle_error(&failure, &args)?,
             }
         }
         for before in restarted {
-            if let Err(failure) = until_back(&before, &args, &context).await {
-                failures += failed(&failure, &args)?;
+            if let Err(failure) = wait_until_restarted(&before, &args, &context).await {
+                failures += handle_error(&failure, &args)?;
             }
         }
         if number + 1 < batches {
@@ -149,9 +150,8 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     Ok(0)
 }
 
-/// Tells of an allocation that could not be restarted, and counts it when the others shall be all the same. With `-yes` nobody is there
-/// to say so.
-fn failed(failure: &Failure, args: &Args) -> Result<usize, Failure> {
+/// Reports a failed restart. Returns 1 if the user chooses to continue. With `-yes` there is no prompt, so it aborts.
+fn handle_error(failure: &Failure, args: &Args) -> Result<usize, Failure> {
     eprintln!("{}", failure.message);
     if args.on_error == "fail" || args.yes || !confirm::ask("Proceed with the next allocations?")? {
         return Err(Failure::new("Job restart stopped after an error"));
@@ -166,7 +166,7 @@ fn is_skipped(allocation: &AllocationListStub, args: &Args) -> bool {
         && (args.groups.is_empty() || args.groups.iter().any(|group| **group == *allocation.task_group))
 }
 
-/// Whether an allocation runs, and is of the groups and has the tasks that were named.
+/// Whether an allocation is running and matches `-group` and `-task`.
 fn is_wanted(allocation: &AllocationListStub, args: &Args) -> bool {
     allocation.desired_status == DesiredStatus::Run
         && allocation.client_status == ClientStatus::Running
@@ -174,7 +174,7 @@ fn is_wanted(allocation: &AllocationListStub, args: &Args) -> bool {
         && (args.tasks.is_empty() || args.tasks.iter().any(|task| allocation.task_states.contains_key(task.as_str())))
 }
 
-/// A number, or a share of all, at least one.
+/// Parses a number or a percentage of `count`. The result is at least 1.
 fn batch_size(text: &str, count: usize) -> Option<usize> {
     let size = match text.strip_suffix('%') {
         Some(share) => {
@@ -186,36 +186,37 @@ fn batch_size(text: &str, count: usize) -> Option<usize> {
     Some(size.max(1))
 }
 
-/// Restarts an allocation, and answers how it was before. One that moves has been waited for, and needs no answer.
-async fn one(
+/// Restarts an allocation and returns its previous state. With `-reschedule` it waits for the replacement and returns
+/// `None`.
+async fn restart_allocation(
     allocation: &AllocationListStub,
     args: &Args,
-    found: &Found,
+    found: &ResolvedJob,
     context: &Context,
 ) -> Result<Option<AllocationListStub>, Failure> {
-    let length = Length::of(args.verbose);
+    let length = IdLength::of(args.verbose);
     let what = format!("allocation {:?} for group {:?}", length.id(allocation.id), &*allocation.task_group);
     if args.reschedule {
         monitor::detail(&format!("Rescheduling {what}"));
         return reschedule(allocation, args, found, context, length).await.map(|()| None);
     }
-    // Its tasks may have restarted by themselves since all were listed.
-    let before = news(&path(allocation), context, &mut 0).await?;
+    // Read it again, because its tasks may have restarted since the list was fetched.
+    let before = blocking_query(&path(allocation), context, &mut 0).await?;
     let request = || Request::put(format!("/v1/client/allocation/{}/restart", allocation.id));
-    let doing = format!("restarting {what}");
+    let action = format!("restarting {what}");
     if args.tasks.is_empty() {
         monitor::detail(&format!(
             "Restarting {} in {what}",
             if args.all_tasks { "all tasks" } else { "running tasks" }
         ));
         let body = AllocationRestartRequest { all_tasks: args.all_tasks, ..AllocationRestartRequest::default() };
-        let _: Value = read::send(context, request(), &body, &doing).await?;
+        let _: Value = read::send(context, request(), &body, &action).await?;
         return Ok(Some(before));
     }
     for task in args.tasks.iter().filter(|task| allocation.task_states.contains_key(task.as_str())) {
         monitor::detail(&format!("Restarting task {task:?} in {what}"));
         let body = AllocationRestartRequest { task_name: task.clone(), ..AllocationRestartRequest::default() };
-        let _: Value = read::send(context, request(), &body, &doing).await?;
+        let _: Value = read::send(context, request(), &body, &action).await?;
     }
     Ok(Some(before))
 }
@@ -224,30 +225,30 @@ fn path(allocation: &AllocationListStub) -> String {
     format!("/v1/allocation/{}", allocation.id)
 }
 
-/// What a path answers once that has changed since `index`, which becomes that of the answer.
-async fn news<T: DeserializeOwned>(path: &str, context: &Context, index: &mut u64) -> Result<T, Failure> {
+/// Runs a blocking query and advances `index`.
+async fn blocking_query<T: DeserializeOwned>(path: &str, context: &Context, index: &mut u64) -> Result<T, Failure> {
     let request = Request::get(path).query("index", *index).query("wait", "10s");
-    let answer = context.client.call::<T>(request).await;
-    let answer = answer.map_err(|error| Failure::request("retrieving allocations", &error))?;
-    *index = answer.meta.index;
+    let response = context.client.call::<T>(request).await;
+    let response = response.map_err(|error| Failure::request("retrieving allocations", &error))?;
+    *index = response.meta.index;
     if *index == 0 {
-        // An answer without an index cannot be waited for.
+        // A blocking query needs an index, so poll instead.
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
-    Ok(answer.value)
+    Ok(response.value)
 }
 
 /// Waits until the tasks of a restarted allocation run again.
-async fn until_back(before: &AllocationListStub, args: &Args, context: &Context) -> Result<(), Failure> {
+async fn wait_until_restarted(before: &AllocationListStub, args: &Args, context: &Context) -> Result<(), Failure> {
     let mut index = before.modify_index;
     loop {
-        let now: AllocationListStub = news(&path(before), context, &mut index).await?;
-        match is_back(before, &now, &args.tasks) {
+        let now: AllocationListStub = blocking_query(&path(before), context, &mut index).await?;
+        match has_restarted(before, &now, &args.tasks) {
             Some(true) => return Ok(()),
             Some(false) => {
                 return Err(Failure::new(format!(
-                    "Error restarting allocation: {:?} is {}, and its tasks do not run again",
-                    Length::of(args.verbose).id(now.id),
+                    "Error restarting allocation: {:?} is {}, and its tasks did not start again",
+                    IdLength::of(args.verbose).id(now.id),
                     now.client_status
                 )));
             }
@@ -256,17 +257,18 @@ async fn until_back(before: &AllocationListStub, args: &Args, context: &Context)
     }
 }
 
-/// Whether the tasks of an allocation that ran before, or those of them that are named, have begun anew; `None` while they may.
-fn is_back(before: &AllocationListStub, now: &AllocationListStub, named: &[String]) -> Option<bool> {
+/// Whether the previously running tasks, or the named ones among them, have started again. Returns `None` while that is
+/// undecided.
+fn has_restarted(before: &AllocationListStub, now: &AllocationListStub, named: &[String]) -> Option<bool> {
     match now.client_status {
         ClientStatus::Failed | ClientStatus::Unknown => return Some(false),
-        // Its work is done, or it was stopped meanwhile.
+        // It has completed, or was stopped in the meantime.
         ClientStatus::Complete | ClientStatus::Lost => return Some(true),
         ClientStatus::Pending | ClientStatus::Running => {}
     }
     let ran = before.task_states.iter().filter(|(_, then)| then.state == TaskStatus::Running);
-    let meant = ran.filter(|(task, _)| named.is_empty() || named.iter().any(|name| **name == ***task));
-    let tries = meant.filter_map(|(task, then)| {
+    let selected = ran.filter(|(task, _)| named.is_empty() || named.iter().any(|name| **name == ***task));
+    let tries = selected.filter_map(|(task, then)| {
         let state = now.task_states.get(task)?;
         let waits = match state.state {
             TaskStatus::Pending => true,
@@ -277,18 +279,18 @@ fn is_back(before: &AllocationListStub, now: &AllocationListStub, named: &[Strin
     });
     match tries.max() {
         None => Some(true),
-        // The restart that was asked for counts, too.
-        Some(tries) => (tries > TRIES).then_some(false),
+        // The requested restart is included in the count.
+        Some(tries) => (tries > MAX_START_ATTEMPTS).then_some(false),
     }
 }
 
-/// Stops an allocation and waits until another one runs in its stead.
+/// Stops an allocation and waits until its replacement runs.
 async fn reschedule(
     allocation: &AllocationListStub,
     args: &Args,
-    found: &Found,
+    found: &ResolvedJob,
     context: &Context,
-    length: Length,
+    length: IdLength,
 ) -> Result<(), Failure> {
     let request = Request::put(format!("/v1/allocation/{}/stop", allocation.id))
         .query("no_shutdown_delay", if args.no_shutdown_delay { "true" } else { "" });
@@ -296,12 +298,13 @@ async fn reschedule(
     let evaluation = format!("/v1/evaluation/{}", stopped.eval_id);
     let mut index = 0;
     loop {
-        // Before the allocations: what it has placed is among them.
-        let looked = context.client.call::<Evaluation>(Request::get(&evaluation)).await;
-        let is_decided = looked.is_ok_and(|answer| answer.value.status == EvaluationStatus::Complete);
-        let others: Option<Vec<AllocationListStub>> = news(&found.path("/allocations"), context, &mut index).await?;
+        // Read the evaluation first, so that the list below includes whatever it placed.
+        let current = context.client.call::<Evaluation>(Request::get(&evaluation)).await;
+        let is_decided = current.is_ok_and(|response| response.value.status == EvaluationStatus::Complete);
+        let others: Option<Vec<AllocationListStub>> =
+            blocking_query(&found.path("/allocations"), context, &mut index).await?;
         match replacement(allocation, &others.unwrap_or_default()) {
-            // Short work may be done already.
+            // A short task may already have completed.
             Some(other) if matches!(other.client_status, ClientStatus::Running | ClientStatus::Complete) => {
                 monitor::detail(&format!(
                     "Allocation {:?} replaced by {:?}",
@@ -319,7 +322,7 @@ async fn reschedule(
             }
             None if is_decided => {
                 return Err(Failure::new(format!(
-                    "Error restarting allocation: {:?} is stopped, and none could take its place: see '{}'",
+                    "Error restarting allocation: {:?} is stopped, and no replacement could be placed: see '{}'",
                     length.id(allocation.id),
                     command("job why", &found.client.namespace, &crate::text::shell_word(&found.id))
                 )));
@@ -329,7 +332,8 @@ async fn reschedule(
     }
 }
 
-/// What runs in the stead of an allocation: a newer one of its name. Those of a system job share one name, and each node has its own.
+/// Finds an allocation's replacement: a newer one with the same name. The allocations of a system job share one name,
+/// so the node must match too.
 fn replacement<'a>(stopped: &AllocationListStub, others: &'a [AllocationListStub]) -> Option<&'a AllocationListStub> {
     others.iter().find(|other| {
         other.name == stopped.name
@@ -363,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_is_over_when_tasks_have_begun_anew_or_ended_or_failed_too_often() {
+    fn a_restart_finishes_when_tasks_start_exit_or_fail_too_often() {
         let task =
             |state, restarts, started| TaskState { state, restarts, started_at: Time(started), ..TaskState::default() };
         let of = |client_status, web| AllocationListStub {
@@ -376,9 +380,9 @@ mod tests {
             (ClientStatus::Running, TaskStatus::Running, 5, 2, None),
             (ClientStatus::Pending, TaskStatus::Pending, 6, 2, None),
             (ClientStatus::Running, TaskStatus::Running, 6, 3, Some(true)),
-            // It had ended by itself before, and ran anew with all tasks.
+            // The task had already exited, and -all-tasks started it again.
             (ClientStatus::Running, TaskStatus::Running, 5, 3, Some(true)),
-            // It had ended by itself before, and others go on.
+            // The task had already exited, and other tasks keep running.
             (ClientStatus::Running, TaskStatus::Dead, 5, 2, Some(true)),
             (ClientStatus::Complete, TaskStatus::Dead, 6, 3, Some(true)),
             (ClientStatus::Pending, TaskStatus::Pending, 8, 3, None),
@@ -387,13 +391,13 @@ mod tests {
             (ClientStatus::Unknown, TaskStatus::Running, 5, 2, Some(false)),
         ] {
             let now = of(client_status, task(state, restarts, started));
-            assert_eq!(is_back(&before, &now, &[]), expected, "{now:?}");
-            assert_eq!(is_back(&before, &now, &["web".to_owned()]), expected, "{now:?}");
+            assert_eq!(has_restarted(&before, &now, &[]), expected, "{now:?}");
+            assert_eq!(has_restarted(&before, &now, &["web".to_owned()]), expected, "{now:?}");
         }
     }
 
     #[test]
-    fn batches_are_numbers_or_shares_of_at_least_one() {
+    fn batch_sizes_are_numbers_or_percentages_and_at_least_one() {
         for (text, count, size) in [
             ("1", 5, Some(1)),
             ("25%", 8, Some(2)),

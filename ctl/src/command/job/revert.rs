@@ -1,29 +1,29 @@
-//! `job revert`: returns to an earlier version of a job.
+//! `job revert`: reverts a job to an earlier version.
 
 use nomadd_api::Request;
 use nomadd_model::{JobRegisterResponse, JobRevertRequest, JobVersionsResponse};
 
 use super::{read, run};
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::monitor;
-use crate::text::Length;
+use crate::text::IdLength;
 
-/// Where to return to.
+/// Arguments of `job revert`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The job, and the version's number or tag
+    /// Job ID or prefix, followed by a version number or tag
     words: Vec<String>,
-    /// Return at once, do not monitor
+    /// Return immediately instead of monitoring the evaluation
     #[arg(long)]
     detach: bool,
-    /// Show whole ids
+    /// Show full IDs
     #[arg(long)]
     verbose: bool,
 }
 
-/// Returns to it.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     let [prefix, version] = args.words.as_slice() else {
         return Err(Failure::usage("This command takes two arguments: <job> <version|tag>", "job revert"));
     };
@@ -46,14 +46,14 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     };
     let body = JobRevertRequest { job_id: found.id.clone(), job_version, ..JobRevertRequest::default() };
     let request = Request::put(found.path("/revert"));
-    let answer: JobRegisterResponse = read::send(&context, request, &body, "reverting job").await?;
-    run::warnings(&answer.warnings, &context);
-    if answer.eval_id.is_none() {
+    let response: JobRegisterResponse = read::send(&context, request, &body, "reverting job").await?;
+    run::warnings(&response.warnings, &context);
+    if response.eval_id.is_none() {
         return Ok(0);
     }
     if args.detach {
-        println!("Evaluation ID: {}", answer.eval_id);
+        println!("Evaluation ID: {}", response.eval_id);
         return Ok(0);
     }
-    monitor::evaluation(&context, &answer.eval_id.to_string(), Length::of(args.verbose)).await
+    monitor::evaluation(&context, &response.eval_id.to_string(), IdLength::of(args.verbose)).await
 }

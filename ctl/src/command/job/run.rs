@@ -1,68 +1,68 @@
-//! `job run`: registers a job and watches what becomes of it.
+//! `job run`: registers a job and monitors its evaluation.
 
 use nomadd_api::Request;
 use nomadd_model::{DeploymentStatus, JobRegisterRequest, JobRegisterResponse};
 use serde_json::json;
 
-use super::fate;
+use super::wait;
 use crate::command::arguments;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome, program};
+use crate::failure::{CommandResult, Failure, program};
 use crate::hint;
 use crate::jobfile::{self, JobFile};
 use crate::monitor;
 use crate::output::Output;
 use crate::show::periodic;
-use crate::text::{self, Length};
+use crate::text::{self, IdLength};
 
-/// How to run it.
+/// Arguments of `job run`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The job file, its http:// or https:// address, or - for standard input
+    /// Job file, its http:// or https:// URL, or - for standard input
     path: Vec<String>,
     #[command(flatten)]
     file: jobfile::Flags,
-    /// Register only when the job's modify index is this one; 0: only when there is no such job
+    /// Register only if the job's modify index matches; 0 means that the job must not exist
     #[arg(long, value_name = "INDEX")]
     check_index: Option<String>,
-    /// Return at once, do not monitor
+    /// Return immediately instead of monitoring the evaluation
     #[arg(long)]
     detach: bool,
-    /// Show whole ids
+    /// Show full IDs
     #[arg(long)]
     verbose: bool,
     /// Print the JSON that would be sent, and send nothing
     #[arg(long)]
     output: bool,
-    /// Priority of the evaluations instead of the job's
+    /// Override the priority of the evaluations
     #[arg(long, value_name = "PRIORITY", default_value_t = 0, hide_default_value = true)]
     eval_priority: i64,
     /// Override soft mandatory policies
     #[arg(long, hide = true)]
     policy_override: bool,
-    /// Keep the counts of groups that run already
+    /// Keep the current counts of existing groups
     #[arg(long)]
     preserve_counts: bool,
-    /// Keep the resources of tasks that run already
+    /// Keep the current resources of existing tasks
     #[arg(long)]
     preserve_resources: bool,
-    /// Namespace of Consul that goes into the job
+    /// Consul namespace to set in the job
     #[arg(long, value_name = "NAMESPACE", hide = true)]
     consul_namespace: Option<String>,
-    /// Stay until the job has succeeded or failed; its fate is the exit code, 124 if max_run_duration ended it,
-    /// 125 if it was over before and nothing ran, 255 if the agent does not answer any more and the fate is unknown
+    /// Wait for the job to succeed or fail, and exit with the failed task's code: 124 if it exceeded max_run_duration,
+    /// 125 if it had already finished and nothing ran, 255 if the agent stopped responding and the outcome is unknown
     #[arg(long, conflicts_with = "detach")]
     wait: bool,
 }
 
-/// Runs it.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     let path = arguments::one(&args.path, "<path>", "job run")?;
     let mut file = jobfile::read(path, &args.file).await?;
     if let Some(namespace) = &args.consul_namespace {
         file.job.consul_namespace = Some(namespace.as_str().into());
     }
-    say(&file.warnings);
+    print_file_warnings(&file.warnings);
     if args.output {
         let shown = Output { json: true, ..Output::default() }.render(&json!({ "Job": file.job }))?;
         print!("{}", shown.unwrap_or_default());
@@ -70,14 +70,14 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     }
     let context = file.context(&context);
     let check_index = args.check_index.as_deref().map(index).transpose()?;
-    let answer = register(&args, &file, check_index, &context).await?;
-    warnings(&answer.warnings, &context);
-    let length = Length::of(args.verbose);
+    let response = register(&args, &file, check_index, &context).await?;
+    warnings(&response.warnings, &context);
+    let length = IdLength::of(args.verbose);
     let page = hint::job_page(&file.id(), context.namespace());
-    if args.detach || answer.eval_id.is_none() {
+    if args.detach || response.eval_id.is_none() {
         println!("Job registration successful");
-        if answer.eval_id.is_some() {
-            println!("Evaluation ID: {}", answer.eval_id);
+        if response.eval_id.is_some() {
+            println!("Evaluation ID: {}", response.eval_id);
         } else if let Some(periodic) = file.schedule() {
             println!("Approximate next launch time: {}", periodic::next_launch(&periodic, text::now()));
         }
@@ -88,13 +88,13 @@ pub async fn run(args: Args, context: Context) -> Outcome {
         return Ok(0);
     }
     hint::web_ui(&context, "this job", &page).await;
-    let ended = monitor::watch(&context, &answer.eval_id.to_string(), length).await?;
+    let ended = monitor::watch(&context, &response.eval_id.to_string(), length).await?;
     match (args.wait, ended.deployment) {
         (false, _) => Ok(ended.code()),
         (true, Some(rollout)) if rollout.own != DeploymentStatus::Successful => Ok(1),
         (true, Some(_)) => Ok(0),
         (true, None) if ended.unplaced => Ok(2),
-        (true, None) => fate::wait(&context, &file.id(), answer.eval_create_index).await,
+        (true, None) => wait::wait(&context, &file.id(), response.eval_create_index).await,
     }
 }
 
@@ -122,29 +122,29 @@ async fn register(
     };
     let request = Request::put("/v1/jobs").json(&body).map_err(|error| Failure::request("submitting job", &error))?;
     match context.client.call(request).await {
-        Ok(answer) => Ok(answer.value),
+        Ok(response) => Ok(response.value),
         Err(error) => {
             // The API has no status code for a failed index check.
             let text = error.reason();
             match text.find("Enforcing job modify index") {
                 Some(start) => {
-                    let next = format!("Run '{} job plan' again: it prints the index to pass on", program());
+                    let next = format!("Run '{} job plan' again to get the current index", program());
                     Err(Failure::new(format!("{}\nJob not updated\n{next}", &text[start..])))
                 }
-                None => Err(file.refused("submitting job", &error)),
+                None => Err(file.submit_failure("submitting job", &error)),
             }
         }
     }
 }
 
-/// What the reader of the file found odd: standard error, so that output stays what the servers said.
-pub fn say(warnings: &[String]) {
+/// Prints the parser's warnings to standard error, so that standard output has only the servers' response.
+pub fn print_file_warnings(warnings: &[String]) {
     for warning in warnings {
         eprintln!("Warning: {}", text::printable_lines(warning));
     }
 }
 
-/// What the servers found odd.
+/// Prints the servers' warnings.
 pub fn warnings(warnings: &str, context: &Context) {
     if !warnings.is_empty() {
         println!(

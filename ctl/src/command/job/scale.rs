@@ -7,34 +7,34 @@ use nomadd_model::{JobRegisterResponse, JobScaleStatusResponse, ScalingRequest};
 
 use super::{read, run};
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::monitor;
-use crate::text::Length;
+use crate::text::IdLength;
 
-/// What to change.
+/// Arguments of `job scale`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The job, the group (a job of one group needs none) and the count
+    /// Job ID or prefix, the group (optional if there is only one) and the count
     words: Vec<String>,
-    /// Only when the job's modify index is this one
+    /// Scale only if the job's modify index matches
     #[arg(long, value_name = "INDEX")]
     check_index: Option<u64>,
-    /// Return at once, do not monitor
+    /// Return immediately instead of monitoring the evaluation
     #[arg(long)]
     detach: bool,
-    /// Show whole ids
+    /// Show full IDs
     #[arg(long)]
     verbose: bool,
 }
 
-/// Changes it.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     let (prefix, group, count) = match args.words.as_slice() {
         [job, count] => (job, None, count),
         [job, group, count] => (job, Some(group.as_str()), count),
         _ => return Err(Failure::new("Command requires at least two arguments and no more than three")),
     };
-    let not_a_number = |_| Failure::new(format!("Failed to convert count string to int: {count:?} is no whole number"));
+    let not_a_number = |_| Failure::new(format!("Failed to convert count string to int: {count:?} is not an integer"));
     let count: i64 = count.parse().map_err(not_a_number)?;
     let (found, context) = read::job(prefix, &context).await?;
     let status: JobScaleStatusResponse =
@@ -57,14 +57,14 @@ pub async fn run(args: Args, context: Context) -> Outcome {
         ..ScalingRequest::default()
     };
     let request = Request::put(found.path("/scale"));
-    let answer: JobRegisterResponse = read::send(&context, request, &body, "submitting scaling request").await?;
-    run::warnings(&answer.warnings, &context);
-    if answer.eval_id.is_none() {
+    let response: JobRegisterResponse = read::send(&context, request, &body, "submitting scaling request").await?;
+    run::warnings(&response.warnings, &context);
+    if response.eval_id.is_none() {
         return Ok(0);
     }
     if args.detach {
-        println!("Evaluation ID: {}", answer.eval_id);
+        println!("Evaluation ID: {}", response.eval_id);
         return Ok(0);
     }
-    monitor::evaluation(&context, &answer.eval_id.to_string(), Length::of(args.verbose)).await
+    monitor::evaluation(&context, &response.eval_id.to_string(), IdLength::of(args.verbose)).await
 }

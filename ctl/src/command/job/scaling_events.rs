@@ -1,4 +1,4 @@
-//! `job scaling-events`: who changed the counts of a job's groups, and when.
+//! `job scaling-events`: lists the scaling events of a job's groups.
 
 use nomadd_api::Request;
 use nomadd_model::{JobScaleStatusResponse, Time};
@@ -7,25 +7,25 @@ use serde_json::Value;
 use super::read;
 use crate::command::arguments;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::output::Output;
 use crate::table::Table;
-use crate::text::{self, Length};
+use crate::text::{self, IdLength};
 
-/// Which job.
+/// Arguments of `job scaling-events`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The job's id or the beginning of it
+    /// Job ID or prefix
     job: Vec<String>,
-    /// Errors, messages and evaluations, too
+    /// Also show errors, messages and evaluation IDs
     #[arg(long)]
     verbose: bool,
     #[command(flatten)]
     output: Output,
 }
 
-/// Lists them, the newest first.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Lists the events, newest first.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     let prefix = arguments::one(&args.job, "<job>", "job scaling-events")?;
     let (found, context) = read::job(prefix, &context).await?;
     let value: Value = read::get(&context, Request::get(found.path("/scale")), "listing scaling events").await?;
@@ -62,7 +62,7 @@ pub async fn run(args: Args, context: Context) -> Outcome {
         let count = event.count.map(|count| count.to_string()).unwrap_or_default();
         let mut row = vec![group.clone(), count, event.previous_count.to_string()];
         if args.verbose {
-            let evaluation = event.eval_id.map(|id| Length::Full.id(id)).unwrap_or_default();
+            let evaluation = event.eval_id.map(|id| IdLength::Full.id(id)).unwrap_or_default();
             row.extend([event.error.to_string(), event.message.clone(), evaluation]);
         }
         row.push(text::local(Time(event.time)));

@@ -1,13 +1,13 @@
-//! `job status`: all jobs, or everything about one.
+//! `job status`: lists jobs, or shows the status of one.
 
 use nomadd_api::Request;
 use nomadd_model::{AllocationListStub, DependencyStatus, Deployment, Evaluation, Job, JobListStub, JobSummary};
 use serde_json::{Value, json};
 
-use super::resolve::{self, Found};
+use super::resolve::{self, ResolvedJob};
 use crate::command::arguments;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::hint;
 use crate::output::{Format, Output};
 use crate::show::allocations;
@@ -18,30 +18,30 @@ pub mod details;
 #[cfg(test)]
 mod tests;
 
-/// What to show.
+/// Arguments of `job status`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The job's id or the beginning of it; none: all jobs
+    /// Job ID or prefix; without it, all jobs are listed
     job: Vec<String>,
-    /// Allocations of earlier jobs of this name, too
+    /// Include allocations of earlier jobs with the same ID
     #[arg(long)]
     all_allocs: bool,
-    /// Evaluations, too
+    /// Also show the evaluations
     #[arg(long)]
     evals: bool,
-    /// Only what the job is
+    /// Show only the job's header
     #[arg(long)]
     short: bool,
-    /// Whole ids and times
+    /// Show full IDs and timestamps
     #[arg(long)]
     verbose: bool,
     #[command(flatten)]
     output: Output,
 }
 
-/// Everything about one job.
+/// A job with the related data that its status shows.
 #[derive(Debug)]
-pub struct Whole {
+pub struct JobView {
     /// The job.
     pub job: Job,
     /// Counts of its allocations.
@@ -52,44 +52,44 @@ pub struct Whole {
     pub evaluations: Vec<Evaluation>,
     /// Its newest deployment.
     pub deployment: Option<Deployment>,
-    /// What was launched or dispatched from it.
+    /// The jobs that were launched or dispatched from it.
     pub children: Vec<JobListStub>,
     /// The state of its `depends_on` blocks.
     pub dependencies: Vec<DependencyStatus>,
 }
 
-/// Shows it.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     match arguments::optional(&args.job, "<job>", "job status")? {
-        None => all(&args, &context).await,
-        Some(prefix) => one(&args, prefix, &context).await,
+        None => show_all(&args, &context).await,
+        Some(prefix) => show_one(&args, prefix, &context).await,
     }
 }
 
-/// The same for `status`, which knows only an id or nothing.
-pub async fn of(prefix: Option<&str>, verbose: bool, output: Output, context: &Context) -> Outcome {
+/// Shows the object for the top-level `status` command, which passes only an ID.
+pub async fn of(prefix: Option<&str>, verbose: bool, output: Output, context: &Context) -> CommandResult {
     let args = Args { job: Vec::new(), all_allocs: false, evals: false, short: false, verbose, output };
     match prefix {
-        None => all(&args, context).await,
-        Some(prefix) => one(&args, prefix, context).await,
+        None => show_all(&args, context).await,
+        Some(prefix) => show_one(&args, prefix, context).await,
     }
 }
 
-async fn all(args: &Args, context: &Context) -> Outcome {
+async fn show_all(args: &Args, context: &Context) -> CommandResult {
     let failed = |error: &nomadd_api::ApiError| Failure::request("querying jobs", error);
-    let answer = context.client.call::<Value>(Request::get("/v1/jobs")).await.map_err(|error| failed(&error))?;
+    let response = context.client.call::<Value>(Request::get("/v1/jobs")).await.map_err(|error| failed(&error))?;
     let read = |value: Value| serde_json::from_value::<Option<Vec<JobListStub>>>(value);
     if args.output.format == Some(Format::Name) {
-        print!("{}", args.output.render(&answer.value)?.unwrap_or_default());
+        print!("{}", args.output.render(&response.value)?.unwrap_or_default());
         return Ok(0);
     }
-    let jobs = read(answer.value).map_err(|error| failed(&nomadd_api::ApiError::Decode(error)))?.unwrap_or_default();
+    let jobs = read(response.value).map_err(|error| failed(&nomadd_api::ApiError::Decode(error)))?.unwrap_or_default();
     if args.output.is_raw() {
         let mut all = Vec::new();
         for job in &jobs {
             all.push(raw(&resolve::found(&context.client, job), args.all_allocs).await?);
         }
-        print!("{}", args.output.render_noun(&Value::from(all), |_| {})?.unwrap_or_default());
+        print!("{}", args.output.render_complete(&Value::from(all), |_| {})?.unwrap_or_default());
         return Ok(0);
     }
     if jobs.is_empty() {
@@ -101,12 +101,12 @@ async fn all(args: &Args, context: &Context) -> Outcome {
     Ok(0)
 }
 
-async fn one(args: &Args, prefix: &str, context: &Context) -> Outcome {
+async fn show_one(args: &Args, prefix: &str, context: &Context) -> CommandResult {
     let found = resolve::job(&context.client, prefix).await?;
     if args.output.is_raw() {
-        let whole = raw(&found, args.all_allocs).await?;
-        let value = if args.output.format == Some(Format::Name) { json!([{ "ID": found.id }]) } else { json!([whole]) };
-        print!("{}", args.output.render_noun(&value, |_| {})?.unwrap_or_default());
+        let view = raw(&found, args.all_allocs).await?;
+        let value = if args.output.format == Some(Format::Name) { json!([{ "ID": found.id }]) } else { json!([view]) };
+        print!("{}", args.output.render_complete(&value, |_| {})?.unwrap_or_default());
         return Ok(0);
     }
     let failed = |error: nomadd_api::ApiError| Failure::request("querying job", &error);
@@ -114,16 +114,16 @@ async fn one(args: &Args, prefix: &str, context: &Context) -> Outcome {
     let page = hint::job_page(&found.id, &job.namespace);
     println!("{}", block::job(&job, text::now()));
     if !args.short {
-        let whole = read(&found, job, args.all_allocs).await?;
+        let view = read(&found, job, args.all_allocs).await?;
         let options = details::Options { verbose: args.verbose, evaluations: args.evals || args.verbose };
-        println!("\n{}", details::text(&whole, options, context, text::now()));
+        println!("\n{}", details::text(&view, options, context, text::now()));
     }
     hint::web_ui(context, "job details and metrics", &page).await;
     Ok(0)
 }
 
-/// Reads what belongs to a job.
-async fn read(found: &Found, job: Job, all_allocations: bool) -> Result<Whole, Failure> {
+/// Fetches the data related to a job.
+async fn read(found: &ResolvedJob, job: Job, all_allocations: bool) -> Result<JobView, Failure> {
     let failed = |what: &'static str| {
         move |error: nomadd_api::ApiError| Failure::request(&format!("querying job {what}"), &error)
     };
@@ -134,7 +134,7 @@ async fn read(found: &Found, job: Job, all_allocations: bool) -> Result<Whole, F
         let prefix = format!("{}/", found.id);
         children = resolve::matches(&found.client, &prefix).await?;
         children.retain(|child| *child.parent_id == *found.id);
-        return Ok(Whole {
+        return Ok(JobView {
             job,
             summary,
             allocations: Vec::new(),
@@ -161,17 +161,17 @@ async fn read(found: &Found, job: Job, all_allocations: bool) -> Result<Whole, F
         true => super::read::dependencies(&found.client, &found.id).await?,
         false => Vec::new(),
     };
-    Ok(Whole { job, summary, allocations, evaluations, deployment, children, dependencies })
+    Ok(JobView { job, summary, allocations, evaluations, deployment, children, dependencies })
 }
 
-/// The same as the servers say it, for JSON and templates.
-async fn raw(found: &Found, all_allocations: bool) -> Result<Value, Failure> {
+/// Fetches the same data as raw JSON, for `-json` and `-t`.
+async fn raw(found: &ResolvedJob, all_allocations: bool) -> Result<Value, Failure> {
     let failed = |error: nomadd_api::ApiError| Failure::request("querying job", &error);
     let get = |below: &str| Request::get(found.path(below));
     let all = if all_allocations { "true" } else { "" };
     let summary = found.client.call::<Value>(get("/summary")).await.map_err(failed)?.value;
-    let asked = found.client.call::<Value>(get("/allocations").query("all", all)).await;
-    let mut allocations = asked.map_err(failed)?.value;
+    let result = found.client.call::<Value>(get("/allocations").query("all", all)).await;
+    let mut allocations = result.map_err(failed)?.value;
     allocations::newest_first_of(&mut allocations);
     let evaluations = found.client.call::<Value>(get("/evaluations")).await.map_err(failed)?.value;
     let deployment = found.client.call::<Value>(get("/deployment")).await.map_err(failed)?.value;

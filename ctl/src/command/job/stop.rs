@@ -1,45 +1,45 @@
-//! `job stop`: stops jobs, and watches what becomes of them.
+//! `job stop`: stops jobs and monitors their evaluations.
 
 use nomadd_api::Request;
 use nomadd_model::JobDeregisterResponse;
 
-use super::resolve::{self, Found};
+use super::resolve::{self, ResolvedJob};
 use crate::command::confirm;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::monitor;
-use crate::text::Length;
+use crate::text::IdLength;
 
-/// How to stop.
+/// Arguments of `job stop`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Ids of jobs, or their beginnings
+    /// Job IDs or prefixes
     jobs: Vec<String>,
-    /// Return at once, do not monitor
+    /// Return immediately instead of monitoring the evaluation
     #[arg(long)]
     detach: bool,
-    /// Priority of the evaluation instead of the job's
+    /// Override the priority of the evaluation
     #[arg(long, value_name = "PRIORITY", default_value_t = 0, hide_default_value = true)]
     eval_priority: i64,
     /// Stop the job in all its regions
     #[arg(long)]
     global: bool,
-    /// Do not wait for shutdown delays
+    /// Skip the shutdown_delay of groups and tasks
     #[arg(long)]
     no_shutdown_delay: bool,
-    /// Forget the job, too
+    /// Also purge the job from the cluster's state
     #[arg(long)]
     purge: bool,
-    /// Show whole ids
+    /// Show full IDs
     #[arg(long)]
     verbose: bool,
-    /// Do not ask
+    /// Skip the confirmation prompt
     #[arg(long, short = 'y')]
     yes: bool,
 }
 
-/// Stops them, one after the other; the last failure is the exit code.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Stops the jobs one after another. The last failure determines the exit code.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     if args.jobs.is_empty() {
         return Err(Failure::usage("This command takes at least one argument: <job>", "job stop"));
     }
@@ -62,7 +62,7 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     Ok(code)
 }
 
-async fn stop(args: &Args, prefix: &str, found: &Found, context: &Context) -> Outcome {
+async fn stop(args: &Args, prefix: &str, found: &ResolvedJob, context: &Context) -> CommandResult {
     let context = Context { client: found.client.clone(), ..context.clone() };
     if found.id != prefix && !args.yes {
         let question = format!("Are you sure you want to stop job {:?}?", found.id);
@@ -78,16 +78,16 @@ async fn stop(args: &Args, prefix: &str, found: &Found, context: &Context) -> Ou
         .query("global", flag(args.global))
         .query("no_shutdown_delay", flag(args.no_shutdown_delay))
         .query("eval_priority", priority);
-    let answer = context.client.call::<JobDeregisterResponse>(request).await;
-    let answer = answer.map_err(|error| Failure::request("deregistering job", &error))?.value;
-    if answer.eval_id.is_none() {
+    let response = context.client.call::<JobDeregisterResponse>(request).await;
+    let response = response.map_err(|error| Failure::request("deregistering job", &error))?.value;
+    if response.eval_id.is_none() {
         // Periodic and parameterized jobs have nothing to evaluate.
         return Ok(0);
     }
     if args.detach {
-        println!("{}", answer.eval_id);
+        println!("{}", response.eval_id);
         return Ok(0);
     }
-    // A deployment that was under way is cancelled by this, which is no failure.
-    monitor::watch(&context, &answer.eval_id.to_string(), Length::of(args.verbose)).await.map(|_| 0)
+    // Stopping cancels a running deployment, which is not a failure of this command.
+    monitor::watch(&context, &response.eval_id.to_string(), IdLength::of(args.verbose)).await.map(|_| 0)
 }

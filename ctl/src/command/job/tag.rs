@@ -1,4 +1,4 @@
-//! The group `job tag`: names for versions, which keep them from being forgotten.
+//! The `job tag` command group. A tag names a job version and protects it from garbage collection.
 
 pub mod apply;
 pub mod unset;
@@ -6,20 +6,20 @@ pub mod unset;
 use clap::Subcommand;
 
 use crate::context::Context;
-use crate::failure::Outcome;
+use crate::failure::CommandResult;
 
-/// A command about tags.
+/// The `job tag` subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Tag {
-    /// Name a version of a job
+    /// Tag a version of a job
     Apply(apply::Args),
-    /// Take the name of a version away
+    /// Remove a tag from a job version
     Unset(unset::Args),
 }
 
 impl Tag {
-    /// Does it.
-    pub async fn run(self, context: Context) -> Outcome {
+    /// Runs the selected subcommand.
+    pub async fn run(self, context: Context) -> CommandResult {
         match self {
             Self::Apply(args) => apply::run(args, context).await,
             Self::Unset(args) => unset::run(args, context).await,

@@ -1,64 +1,64 @@
-//! `job validate`: what is wrong with a job file, as the servers see it. Where none answers their rules are applied here.
+//! `job validate`: validates a job file on the servers, or locally with the same rules if none responds.
 
 use nomadd_admission::{AdmissionContext, BuiltinDrivers, Limits, Places, admit, error_text, warning_text};
 use nomadd_api::{ApiError, Request};
 use nomadd_model::{JobValidateRequest, JobValidateResponse, Namespace, NodePool, SchedulerConfiguration, spec};
 
-use super::run::{say, warnings};
+use super::run::{print_file_warnings, warnings};
 use crate::command::arguments;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::{jobfile, text};
 
 /// The highest priority that a cluster can allow (`job_max_priority`).
 const HIGHEST_PRIORITY: i64 = 32_766;
 
-/// Which file.
+/// Arguments of `job validate`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The job file, its http:// or https:// address, or - for standard input
+    /// Job file, its http:// or https:// URL, or - for standard input
     path: Vec<String>,
     #[command(flatten)]
     file: jobfile::Flags,
 }
 
-/// Validates.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     let path = arguments::one(&args.path, "<path>", "job validate")?;
     let file = jobfile::read(path, &args.file).await?;
     let context = file.context(&context);
-    say(&file.warnings);
+    print_file_warnings(&file.warnings);
     let failed = |error: &ApiError| Failure::request("validating job", error);
     let body = JobValidateRequest { job: Some(file.job.clone()), ..JobValidateRequest::default() };
     let request = Request::put("/v1/validate/job").json(&body).map_err(|error| failed(&error))?;
-    let answer = match context.client.call::<JobValidateResponse>(request).await {
-        Ok(answer) => answer.value,
+    let response = match context.client.call::<JobValidateResponse>(request).await {
+        Ok(response) => response.value,
         Err(error) if error.status().is_some_and(|status| status < 500) => return Err(failed(&error)),
         Err(_) => {
             let note =
-                "No agent answers: the job was checked here, without what depends on the cluster and its settings.";
+                "No agent is available: the job was validated locally, without the checks that depend on the cluster.";
             println!("{}\n", context.paint("1;33", note));
-            alone(file.job.clone(), &context)
+            validate_locally(file.job.clone(), &context)
         }
     };
-    if !answer.error.is_empty() {
-        let places = file.places(&answer.error);
-        let text = format!("Job validation errors:\n{}\n{places}", answer.error.trim_end());
+    if !response.error.is_empty() {
+        let places = file.locations(&response.error);
+        let text = format!("Job validation errors:\n{}\n{places}", response.error.trim_end());
         return Err(Failure::new(text));
     }
-    warnings(&answer.warnings, &context);
+    warnings(&response.warnings, &context);
     println!("{}", context.paint("1;32", "Job validation successful"));
     Ok(0)
 }
 
-/// A cluster of which nothing is known: whatever namespace and node pool a job names may be there.
+/// A stand-in cluster in which every namespace and node pool exists.
 #[derive(Default)]
-struct Anywhere {
+struct PermissiveCluster {
     namespace: Namespace,
     node_pool: NodePool,
 }
 
-impl Places for Anywhere {
+impl Places for PermissiveCluster {
     fn namespace(&self, _: &str) -> Option<&Namespace> {
         Some(&self.namespace)
     }
@@ -67,8 +67,8 @@ impl Places for Anywhere {
     }
 }
 
-/// Checks a job without a server: all but what depends on the cluster.
-fn alone(written: spec::Job, context: &Context) -> JobValidateResponse {
+/// Validates a job without a server, skipping the checks that depend on the cluster.
+fn validate_locally(written: spec::Job, context: &Context) -> JobValidateResponse {
     let region = Some(context.client.region.as_str()).filter(|region| !region.is_empty()).unwrap_or("global");
     let scheduler = SchedulerConfiguration { memory_oversubscription_enabled: true, ..Default::default() };
     let admission = AdmissionContext {
@@ -76,7 +76,7 @@ fn alone(written: spec::Job, context: &Context) -> JobValidateResponse {
         namespace: context.namespace(),
         limits: Limits { max_priority: HIGHEST_PRIORITY, ..Limits::default() },
         scheduler: &scheduler,
-        places: &Anywhere::default(),
+        places: &PermissiveCluster::default(),
         drivers: &BuiltinDrivers,
         existing: None,
         now: text::now(),

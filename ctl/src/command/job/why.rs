@@ -1,4 +1,4 @@
-//! `job why`: why something of a job is not placed or not running, and what would help.
+//! `job why`: explains why allocations of a job are not placed or not running, and suggests remedies.
 
 use nomadd_api::Request;
 use serde::{Deserialize, Serialize};
@@ -7,28 +7,28 @@ use serde_json::Value;
 use super::read;
 use crate::command::arguments;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::output::Output;
 use crate::text::printable;
 
-/// Which job.
+/// Arguments of `job why`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The job's id or the beginning of it
+    /// Job ID or prefix
     job: Vec<String>,
     #[command(flatten)]
     output: Output,
 }
 
-/// What the servers say about it.
+/// The response of `/v1/why/job/ID`.
 #[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase", default)]
-struct Answer {
+struct WhyResponse {
     explanations: Vec<Explanation>,
     status: String,
 }
 
-/// One thing that is not as it shall be.
+/// One deviation from the desired state.
 #[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase", default)]
 struct Explanation {
@@ -38,33 +38,33 @@ struct Explanation {
     suggestions: Vec<String>,
 }
 
-/// Asks and tells.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     let prefix = arguments::one(&args.job, "<job>", "job why")?;
     let (found, context) = read::job(prefix, &context).await?;
     let request = Request::get(format!("/v1/why/job/{}", nomadd_api::segment(&found.id)));
     let value: Value = match context.client.call(request).await {
-        Ok(answer) => answer.value,
+        Ok(response) => response.value,
         Err(error) if error.is_not_found() => {
-            return Err(Failure::new("Error explaining job: these servers cannot explain jobs: they are not nomadd's"));
+            return Err(Failure::new("Error explaining job: the servers do not support 'job why'; it requires nomadd"));
         }
         Err(error) => return Err(Failure::request("explaining job", &error)),
     };
-    if let Some(shown) = args.output.render(&value)? {
-        print!("{shown}");
+    if let Some(rendered) = args.output.render(&value)? {
+        print!("{rendered}");
         return Ok(0);
     }
-    let answer: Answer = serde_json::from_value(value)
+    let response: WhyResponse = serde_json::from_value(value)
         .map_err(|error| Failure::request("explaining job", &nomadd_api::ApiError::Decode(error)))?;
-    println!("{}", text(&found.id, &answer, &context));
+    println!("{}", text(&found.id, &response, &context));
     Ok(0)
 }
 
-fn text(id: &str, answer: &Answer, context: &Context) -> String {
-    if answer.explanations.is_empty() {
-        return format!("Nothing is missing: job {id:?} is as it shall be ({}).", answer.status);
+fn text(id: &str, response: &WhyResponse, context: &Context) -> String {
+    if response.explanations.is_empty() {
+        return format!("Nothing is missing: job {id:?} is in its desired state ({}).", response.status);
     }
-    let parts = answer.explanations.iter().map(|explanation| {
+    let parts = response.explanations.iter().map(|explanation| {
         let title = match explanation.group.as_str() {
             "" => explanation.summary.clone(),
             group => format!("Group {group:?}: {}", explanation.summary),
@@ -85,13 +85,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reasons_stand_below_their_group_and_nothing_wrong_is_said_so() {
+    fn reasons_are_listed_per_group_and_a_healthy_job_is_reported() {
         let context = Context::new(
             &crate::context::Global { no_color: true, ..Default::default() },
             crate::context::Needs::Agent,
         )
         .unwrap();
-        let answer: Answer = serde_json::from_value(serde_json::json!({
+        let response: WhyResponse = serde_json::from_value(serde_json::json!({
             "Status": "pending",
             "Explanations": [{
                 "Group": "g", "Summary": "1 of 1 allocations has no place",
@@ -100,7 +100,7 @@ mod tests {
         }))
         .unwrap();
         let expected = "Group \"g\": 1 of 1 allocations has no place\n  * no node has 9000 MB of memory free\n  What would help:\n  - ask for less memory";
-        assert_eq!(text("web", &answer, &context), expected);
-        assert!(text("web", &Answer::default(), &context).contains("as it shall be"));
+        assert_eq!(text("web", &response, &context), expected);
+        assert!(text("web", &WhyResponse::default(), &context).contains("in its desired state"));
     }
 }

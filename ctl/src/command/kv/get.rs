@@ -6,10 +6,10 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use nomadd_model::KvEntry;
 
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::text::printable;
 
-/// What to print.
+/// Arguments of `kv get`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The key, or with -recurse and -keys a prefix
@@ -24,7 +24,7 @@ pub struct Args {
     /// With -keys: list down to this separator; empty for all keys [default: /, with -recurse empty]
     #[arg(long, value_name = "TEXT", requires = "keys")]
     separator: Option<String>,
-    /// Print flags and indexes, too
+    /// Also print flags and indexes
     #[arg(long, conflicts_with = "keys")]
     detailed: bool,
     /// Print values in base64
@@ -32,7 +32,7 @@ pub struct Args {
     base64: bool,
 }
 
-pub async fn run(args: Args, context: &Context) -> Outcome {
+pub async fn run(args: Args, context: &Context) -> CommandResult {
     let (key, client) = (super::key(&args.key), &context.client);
     let failed = |error| Failure::request("reading the key-value store", &error);
     if args.keys {
@@ -50,7 +50,7 @@ pub async fn run(args: Args, context: &Context) -> Outcome {
     };
     let texts: Vec<_> = entries.iter().map(|entry| text(entry, &args)).collect();
     let separator: &[u8] = if args.detailed { b"\n" } else { b"" };
-    std::io::stdout().write_all(&texts.join(separator)).map(|()| 0).map_err(|error| Failure::unwritten(&error))
+    std::io::stdout().write_all(&texts.join(separator)).map(|()| 0).map_err(|error| Failure::from_write_error(&error))
 }
 
 /// The lines of one entry. The value is written as it is.

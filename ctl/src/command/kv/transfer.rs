@@ -5,13 +5,13 @@ use nomadd_model::{Bytes, KvOperation, KvWrite, MAX_KV_KEY_BYTES, MAX_KV_VALUE_B
 use serde::{Deserialize, Serialize};
 
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::input;
 use crate::text::printable;
 
 const MAX_IMPORT_BYTES: usize = 256 << 20;
 
-/// What to export.
+/// Arguments of `kv export`.
 #[derive(Debug, clap::Args)]
 pub struct Export {
     /// Only the keys with this prefix
@@ -19,7 +19,7 @@ pub struct Export {
     prefix: String,
 }
 
-/// What to import.
+/// Arguments of `kv import`.
 #[derive(Debug, clap::Args)]
 pub struct Import {
     /// @FILE, - for standard input, or the JSON itself
@@ -29,7 +29,7 @@ pub struct Import {
     prefix: String,
 }
 
-/// The aliases accept the answer of `/v1/kv/?recurse`, which people also use as a backup.
+/// One exported key. The aliases also accept the response of `/v1/kv/?recurse`, which is often used as a backup.
 #[derive(Deserialize, Serialize)]
 struct Entry {
     #[serde(alias = "Key")]
@@ -41,7 +41,7 @@ struct Entry {
     value: Option<String>,
 }
 
-pub async fn export(args: Export, context: &Context) -> Outcome {
+pub async fn export(args: Export, context: &Context) -> CommandResult {
     let tree = context.client.kv_tree(super::key(&args.prefix)).await;
     let entries: Vec<Entry> = tree
         .map_err(|error| Failure::request("reading the key-value store", &error))?
@@ -62,14 +62,14 @@ pub async fn export(args: Export, context: &Context) -> Outcome {
 }
 
 /// Checks all entries before the first is written.
-pub async fn import(args: Import, context: &Context) -> Outcome {
+pub async fn import(args: Import, context: &Context) -> CommandResult {
     let (name, json) = match input::path_of(&args.data) {
         Some(path) => {
             let text = input::text(path, MAX_IMPORT_BYTES);
             (path, text.map_err(|error| Failure::new(format!("Error reading {path}: {error}")))?)
         }
         None if args.data.trim_start().starts_with('[') => ("the argument", args.data.clone()),
-        None => return Err(Failure::usage("The argument is no JSON list; a file is named as @FILE", "kv import")),
+        None => return Err(Failure::usage("The argument is not a JSON list; use @FILE to read a file", "kv import")),
     };
     let writes = parse(&json, &args.prefix)
         .map_err(|error| Failure::new(format!("Error parsing {name}: {error}. Nothing was imported")))?;
@@ -86,7 +86,7 @@ pub async fn import(args: Import, context: &Context) -> Outcome {
     Ok(0)
 }
 
-/// What is wrong with an export. No variant quotes a value.
+/// An error in an export file. No variant quotes a value.
 #[derive(Debug, thiserror::Error)]
 enum ExportError {
     #[error("line {line}, column {column}: {expected}")]

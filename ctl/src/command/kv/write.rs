@@ -4,7 +4,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use nomadd_model::{Bytes, KvOperation, KvWrite, MAX_KV_VALUE_BYTES, Redacted};
 
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::input;
 use crate::text::printable;
 
@@ -25,7 +25,7 @@ impl Check {
     }
 }
 
-/// What to write.
+/// Arguments of `kv put`.
 #[derive(Debug, clap::Args)]
 pub struct Put {
     /// The key
@@ -43,7 +43,7 @@ pub struct Put {
     check: Check,
 }
 
-/// What to delete.
+/// Arguments of `kv delete`.
 #[derive(Debug, clap::Args)]
 pub struct Delete {
     /// The key, or with -recurse a prefix; / is everything
@@ -55,7 +55,7 @@ pub struct Delete {
     check: Check,
 }
 
-pub async fn put(args: Put, context: &Context) -> Outcome {
+pub async fn put(args: Put, context: &Context) -> CommandResult {
     let key = super::key(&args.key);
     if key.is_empty() {
         return Err(Failure::usage("The key is empty", "kv put"));
@@ -77,7 +77,7 @@ pub async fn put(args: Put, context: &Context) -> Outcome {
     Ok(0)
 }
 
-pub async fn delete(args: Delete, context: &Context) -> Outcome {
+pub async fn delete(args: Delete, context: &Context) -> CommandResult {
     let key = super::key(&args.key);
     // An unset shell variable must not delete the whole store.
     if args.key.is_empty() || (key.is_empty() && !args.recurse) {

@@ -1,4 +1,4 @@
-//! The local HTTP listener that an OIDC provider sends the browser back to.
+//! The local HTTP listener for the OIDC redirect.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -64,7 +64,7 @@ impl Listener {
         if listeners.is_empty() { Err(failed(last_error)) } else { Ok(Self(listeners)) }
     }
 
-    /// Waits for the request that carries this login's `state`. Others are turned away and do not end the wait.
+    /// Waits for the request that carries this login's `state`. Other requests are rejected and do not end the wait.
     pub async fn wait(&self, state: &str) -> Result<Redirect, Failure> {
         // Browsers open connections ahead of time and leave them idle, so several are read at once.
         let mut requests = FuturesUnordered::new();
@@ -87,7 +87,9 @@ impl Listener {
             Ok(result) => {
                 result.map_err(|error| Failure::new(format!("Error performing login: {}", input::reason(&error))))
             }
-            Err(_) => Err(Failure::new("Error performing login: the browser did not come back within 10 minutes")),
+            Err(_) => {
+                Err(Failure::new("Error performing login: the browser was not redirected back within 10 minutes"))
+            }
         }
     }
 }
@@ -113,7 +115,7 @@ async fn receive(mut stream: TcpStream, state: &str) -> Option<Redirect> {
     if target.split('?').next() == Some(PATH) && parameters.get("state").is_some_and(|given| given == state) {
         return Some(Redirect { parameters, stream });
     }
-    respond(stream, "404 Not Found", "This is not the sign-in that the terminal waits for.").await;
+    respond(stream, "404 Not Found", "This request does not belong to the sign-in in progress.").await;
     None
 }
 

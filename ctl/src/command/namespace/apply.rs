@@ -7,27 +7,27 @@ use nomadd_model::{Namespace, NamespaceCapabilities, NamespaceNodePoolConfigurat
 
 use crate::command::arguments;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::specfile::{self, Fields};
 
-/// What to write.
+/// Arguments of `namespace apply`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// A file (HCL or JSON), - for standard input, or the name of a namespace
     input: Vec<String>,
-    /// What the namespace is for
+    /// Description of the namespace
     #[arg(long, value_name = "TEXT")]
     description: Option<String>,
     /// The quota of the namespace
     #[arg(long, value_name = "NAME")]
     quota: Option<String>,
-    /// Read the input as the API's JSON
+    /// Parse the input as API JSON (also detected without this flag)
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", value_name = "BOOL", action = clap::ArgAction::Set)]
     json: bool,
 }
 
-/// Writes it.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     let input = arguments::one(&args.input, "<input>", "namespace apply")?;
     // A namespace's name has no dot or slash, so with one the argument can only be a path.
     let may_be_name = input != "-" && !input.contains(['.', '/']);
@@ -53,11 +53,11 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     Ok(0)
 }
 
-/// The namespace of that name as it is, or a new one, with what the flags say.
+/// Reads the named namespace, or creates an empty one, and applies the flags.
 async fn named(name: &str, args: &Args, context: &Context) -> Result<Namespace, Failure> {
-    let asked = context.client.call::<Namespace>(Request::get(format!("/v1/namespace/{}", nomadd_api::segment(name))));
-    let mut namespace = match asked.await {
-        Ok(answer) => answer.value,
+    let result = context.client.call::<Namespace>(Request::get(format!("/v1/namespace/{}", nomadd_api::segment(name))));
+    let mut namespace = match result.await {
+        Ok(response) => response.value,
         Err(error) if error.is_not_found() => Namespace { name: name.to_owned(), ..Namespace::default() },
         Err(error) => return Err(Failure::request("looking up namespace", &error)),
     };
@@ -98,10 +98,10 @@ fn file(mut fields: Fields) -> Result<Namespace, Failure> {
         block.finish()?;
     }
     for (foreign, reason) in
-        [("vault", "each task names its Vault cluster itself"), ("consul", "an agent has at most one Consul cluster")]
+        [("vault", "each task selects its own Vault cluster"), ("consul", "an agent has at most one Consul cluster")]
     {
         if fields.block(foreign)?.is_some() {
-            return Err(Failure::new(format!("Error parsing input: a {foreign} block cannot be in force: {reason}")));
+            return Err(Failure::new(format!("Error parsing input: a {foreign} block is not supported: {reason}")));
         }
     }
     fields.finish()?;
@@ -141,11 +141,11 @@ mod tests {
         assert_eq!((pools.default.as_str(), pools.allowed), ("gpu", Some(vec!["arm*".into()])));
         let as_json = r#"{"name": "team-b", "capabilities": {"enabled_task_drivers": ["raw_exec"]}}"#;
         assert_eq!(read(as_json).map(|namespace| namespace.name).ok().as_deref(), Some("team-b"));
-        let wrong =
+        let invalid =
             read("name = \"a\"\ncapabilities {\n  enabled_drivers = []\n}").err().map(|failure| failure.message);
         assert!(
-            wrong.as_deref().is_some_and(|text| text.contains("team-b.hcl:3:3") && text.contains("enabled_drivers")),
-            "{wrong:?}"
+            invalid.as_deref().is_some_and(|text| text.contains("team-b.hcl:3:3") && text.contains("enabled_drivers")),
+            "{invalid:?}"
         );
     }
 }

@@ -1,12 +1,12 @@
-//! `namespace delete`: removes a namespace that nothing uses any more.
+//! `namespace delete`: deletes an unused namespace.
 
 use nomadd_api::Request;
 
 use crate::command::arguments;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 
-/// Which namespace.
+/// Arguments of `namespace delete`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The namespace's name
@@ -14,12 +14,12 @@ pub struct Args {
     name: Vec<String>,
 }
 
-/// Removes it.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     let name = arguments::one(&args.name, "<namespace>", "namespace delete")?;
     let request = Request::delete(format!("/v1/namespace/{}", nomadd_api::segment(name)));
-    let answer = context.client.bytes(request).await;
-    answer.map_err(|error| Failure::request("deleting namespace", &error))?;
+    let response = context.client.bytes(request).await;
+    response.map_err(|error| Failure::request("deleting namespace", &error))?;
     println!("Successfully deleted namespace {name:?}!");
     Ok(0)
 }

@@ -1,25 +1,25 @@
-//! `node config`: which servers this agent's client speaks with.
+//! `node config`: shows or updates the client's list of servers.
 
 use nomadd_api::Request;
 
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 
-/// Show or change.
+/// Arguments of `node config`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Show the servers
+    /// List the known servers
     #[arg(long)]
     servers: bool,
-    /// Replace the servers by those given
+    /// Replace the known servers with the given addresses
     #[arg(long)]
     update_servers: bool,
-    /// Addresses of servers
+    /// Server addresses
     addresses: Vec<String>,
 }
 
-/// Does it.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     if args.update_servers {
         if args.addresses.is_empty() {
             return Err(Failure::usage("One or more server addresses must be given", "node config"));
@@ -32,8 +32,8 @@ pub async fn run(args: Args, context: Context) -> Outcome {
         return Ok(0);
     }
     if args.servers {
-        let answer = context.client.call::<Option<Vec<String>>>(Request::get("/v1/agent/servers")).await;
-        let servers = answer.map_err(|error| Failure::request("querying server list", &error))?.value;
+        let response = context.client.call::<Option<Vec<String>>>(Request::get("/v1/agent/servers")).await;
+        let servers = response.map_err(|error| Failure::request("querying server list", &error))?.value;
         servers.unwrap_or_default().iter().for_each(|server| println!("{server}"));
         return Ok(0);
     }

@@ -1,4 +1,4 @@
-//! `node drain`: moves all work off a node, or ends that. `monitor` watches it.
+//! `node drain`: enables, disables or monitors the drain of a node.
 
 mod monitor;
 
@@ -10,65 +10,65 @@ use nomadd_model::{DrainSpec, Duration, Node, NodeUpdateDrainRequest};
 use super::eligibility;
 use crate::command::confirm;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use monitor::SystemJobs;
 
-/// Which node, and how.
+/// Arguments of `node drain`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The node's id or the beginning of it
+    /// Node ID or prefix
     node: Vec<String>,
-    /// Begin
+    /// Enable drain mode
     #[arg(long)]
     enable: bool,
-    /// End
+    /// Disable drain mode
     #[arg(long)]
     disable: bool,
-    /// After this span what is left is stopped
+    /// Time after which the remaining allocations are stopped [default: 1h]
     #[arg(long, value_name = "DURATION")]
     deadline: Option<String>,
-    /// Stop everything at once
+    /// Stop all allocations immediately
     #[arg(long)]
     force: bool,
-    /// Wait however long it takes
+    /// Drain without a deadline
     #[arg(long)]
     no_deadline: bool,
-    /// Leave system jobs alone
+    /// Keep the allocations of system jobs running
     #[arg(long)]
     ignore_system: bool,
-    /// Keep the node ineligible when the drain is ended
+    /// With -disable, keep the node ineligible for scheduling
     #[arg(long)]
     keep_ineligible: bool,
-    /// A note about why
+    /// Message to record with the drain
     #[arg(short = 'm', value_name = "MESSAGE", default_value = "", hide_default_value = true)]
     message: String,
-    /// More notes
+    /// Metadata to record with the drain; can be repeated
     #[arg(long, value_name = "KEY=VALUE")]
     meta: Vec<String>,
-    /// Return at once
+    /// Return immediately instead of monitoring the drain
     #[arg(long)]
     detach: bool,
-    /// Only watch
+    /// Monitor the current drain without changing it
     #[arg(long)]
     monitor: bool,
-    /// This agent's own node
+    /// Use the node of the local agent
     #[arg(long = "self")]
     own: bool,
-    /// Do not ask
+    /// Skip the confirmation prompt
     #[arg(long, short = 'y')]
     yes: bool,
 }
 
 /// Begins, changes or ends it, or only watches.
-pub async fn run(args: Args, context: Context) -> Outcome {
+pub async fn run(args: Args, context: Context) -> CommandResult {
     if args.monitor && (args.enable || args.disable) {
-        return refuse("The -monitor flag cannot be used with the '-enable' or '-disable' flags");
+        return usage_error("The -monitor flag cannot be used with the '-enable' or '-disable' flags");
     }
     if args.enable == args.disable && !args.monitor {
-        return refuse("Either the '-enable' or '-disable' flag must be set, unless using '-monitor'");
+        return usage_error("Either the '-enable' or '-disable' flag must be set, unless using '-monitor'");
     }
     let deadline = deadline(&args)?;
-    let id = eligibility::which(&args.node, args.own, "node drain", "toggling drain mode", &context).await?;
+    let id = eligibility::resolve_node(&args.node, args.own, "node drain", "toggling drain mode", &context).await?;
     let failed = |error: ApiError| Failure::request("toggling drain mode", &error);
     let found = context.client.call::<Node>(Request::get(format!("/v1/node/{id}"))).await.map_err(failed)?;
     let node = found.value;
@@ -81,7 +81,7 @@ pub async fn run(args: Args, context: Context) -> Outcome {
         monitor::line(&format!("Monitoring node {id:?}: Ctrl-C to detach monitoring"));
         return monitor::watch(&id, system, &context).await;
     }
-    // Who names a node by its whole id knows which one.
+    // A full node ID is unambiguous and needs no confirmation.
     let sure = args.yes || args.own || args.node.first().is_some_and(|given| given.eq_ignore_ascii_case(&id));
     if !sure {
         let verb = if args.enable { "enable" } else { "disable" };
@@ -91,11 +91,11 @@ pub async fn run(args: Args, context: Context) -> Outcome {
         }
     }
     let drain_spec = args.enable.then_some(DrainSpec { deadline, ignore_system_jobs: args.ignore_system });
-    let meta = notes(&args, &node);
+    let meta = drain_meta(&args, &node);
     let body = NodeUpdateDrainRequest { drain_spec, mark_eligible: !args.keep_ineligible, meta, node_id: id.clone() };
     let failed = |error: ApiError| Failure::request("updating drain specification", &error);
     let request = Request::put(format!("/v1/node/{id}/drain")).json(&body).map_err(failed)?;
-    let looked = monitor::look(&id, &context).await?;
+    let before = monitor::list_allocations(&id, &context).await?;
     context.client.bytes(request).await.map_err(failed)?;
     if args.disable || args.detach {
         println!("Node {id:?} drain strategy {}", if args.enable { "set" } else { "unset" });
@@ -103,15 +103,15 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     }
     monitor::line("Ctrl-C to stop monitoring: will not cancel the node drain");
     monitor::line(&format!("Node {id:?} drain strategy set"));
-    monitor::watch_from(looked, &id, system, &context).await
+    monitor::watch_from(before, &id, system, &context).await
 }
 
-fn refuse<T>(text: &str) -> Result<T, Failure> {
+fn usage_error<T>(text: &str) -> Result<T, Failure> {
     Err(Failure::usage(text, "node drain"))
 }
 
-/// What is noted about the drain. One that ends keeps what was noted when it began.
-fn notes(args: &Args, node: &Node) -> BTreeMap<String, String> {
+/// Builds the drain's metadata. Disabling a drain keeps the metadata from when it was enabled.
+fn drain_meta(args: &Args, node: &Node) -> BTreeMap<String, String> {
     let begun = node.last_drain.as_ref().filter(|_| args.disable);
     let mut meta = begun.map(|last| last.meta.clone()).unwrap_or_default();
     if !args.message.is_empty() {
@@ -125,17 +125,17 @@ fn notes(args: &Args, node: &Node) -> BTreeMap<String, String> {
     meta
 }
 
-/// The span that the flags mean: less than nothing is "at once", 0 "none".
+/// Converts the flags into a deadline. A negative one means immediately, and 0 means none.
 fn deadline(args: &Args) -> Result<Duration, Failure> {
     let given = args.deadline.is_some();
     if args.disable && (given || args.force || args.no_deadline || args.ignore_system) {
-        return refuse("-disable can't be combined with flags configuring drain strategy");
+        return usage_error("-disable can't be combined with flags configuring drain strategy");
     }
     if given && (args.force || args.no_deadline) {
-        return refuse("-deadline can't be combined with -force or -no-deadline");
+        return usage_error("-deadline can't be combined with -force or -no-deadline");
     }
     if args.force && args.no_deadline {
-        return refuse("-force and -no-deadline are mutually exclusive");
+        return usage_error("-force and -no-deadline are mutually exclusive");
     }
     match &args.deadline {
         Some(text) => match Duration::parse(text) {
@@ -187,11 +187,11 @@ mod tests {
     }
 
     #[test]
-    fn what_was_noted_at_the_beginning_is_kept_at_the_end() {
+    fn disabling_a_drain_keeps_its_metadata() {
         let begun = DrainMetadata { meta: [("message".to_owned(), "why".to_owned())].into(), ..Default::default() };
         let node = Node { last_drain: Some(begun), ..Node::default() };
-        let ended = notes(&args("--disable -m enough --meta who=me"), &node);
+        let ended = drain_meta(&args("--disable -m enough --meta who=me"), &node);
         assert_eq!(ended.keys().map(String::as_str).collect::<Vec<_>>(), ["cancel_message", "message", "who"]);
-        assert_eq!(notes(&args("--enable -m again"), &node)["message"], "again");
+        assert_eq!(drain_meta(&args("--enable -m again"), &node)["message"], "again");
     }
 }

@@ -1,35 +1,36 @@
-//! `node eligibility`: whether a node takes new allocations.
+//! `node eligibility`: sets whether a node accepts new allocations.
 
 use nomadd_api::{ApiError, Request};
 use nomadd_model::NodeUpdateEligibilityRequest;
 
 use crate::command::find;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
-use crate::text::Length;
+use crate::failure::{CommandResult, Failure};
+use crate::text::IdLength;
 
-/// Which node, and whether.
+/// Arguments of `node eligibility`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The node's id or the beginning of it
+    /// Node ID or prefix
     node: Vec<String>,
-    /// It takes no new allocations
+    /// Mark the node as ineligible for new allocations
     #[arg(long)]
     disable: bool,
-    /// It takes new allocations
+    /// Mark the node as eligible for new allocations
     #[arg(long)]
     enable: bool,
-    /// This agent's own node
+    /// Use the node of the local agent
     #[arg(long = "self")]
     own: bool,
 }
 
-/// Sets it.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     if args.enable == args.disable {
         return Err(Failure::usage("Either the '-enable' or '-disable' flag must be set", "node eligibility"));
     }
-    let id = which(&args.node, args.own, "node eligibility", "updating scheduling eligibility", &context).await?;
+    let id =
+        resolve_node(&args.node, args.own, "node eligibility", "updating scheduling eligibility", &context).await?;
     let (word, text) = match args.enable {
         true => ("eligible", "eligible for scheduling"),
         false => ("ineligible", "ineligible for scheduling"),
@@ -42,17 +43,19 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     Ok(0)
 }
 
-/// The id of the node that somebody means; `doing` names what failed.
-pub async fn which(
+/// Resolves the node argument or `-self` to a node ID. `action` words a failed request.
+pub async fn resolve_node(
     words: &[String],
     own: bool,
     command: &str,
-    doing: &str,
+    action: &str,
     context: &Context,
 ) -> Result<String, Failure> {
     match (words, own) {
-        ([], true) => find::own_node(context).await,
-        ([prefix], false) => Ok(find::node(context, prefix, Length::Full, doing, "prefix or id").await?.id.to_string()),
+        ([], true) => find::local_node_id(context).await,
+        ([prefix], false) => {
+            Ok(find::node(context, prefix, IdLength::Full, action, "prefix or id").await?.id.to_string())
+        }
         _ => Err(Failure::usage("Node ID must be specified if -self isn't being used", command)),
     }
 }

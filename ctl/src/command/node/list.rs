@@ -1,26 +1,26 @@
-//! The table of nodes.
+//! Formats the table of nodes.
 
 use std::collections::BTreeMap;
 
 use nomadd_model::{NodeId, NodeListStub};
 
 use crate::table::Table;
-use crate::text::{Length, or_none};
+use crate::text::{IdLength, or_none};
 
-/// Columns that are shown only when they are asked for.
+/// The optional columns.
 #[derive(Debug, Default)]
 pub struct Columns {
-    /// Without the pool, which is known.
+    /// Omits the node pool column, because all nodes are in one pool.
     pub of_pool: bool,
-    /// The operating system.
+    /// Adds the operating system.
     pub os: bool,
-    /// How many allocations run there.
+    /// Adds the number of running allocations per node.
     pub running: Option<BTreeMap<NodeId, usize>>,
 }
 
-/// The nodes in the order given.
-pub fn table(nodes: &[NodeListStub], length: Length, columns: Columns) -> String {
-    let verbose = length == Length::Full;
+/// Formats nodes as a table, in the given order.
+pub fn table(nodes: &[NodeListStub], length: IdLength, columns: Columns) -> String {
+    let verbose = length == IdLength::Full;
     let mut header = vec!["ID"];
     header.extend((!columns.of_pool).then_some("Node Pool"));
     header.extend(["DC", "Name", "Class"]);

@@ -1,4 +1,4 @@
-//! `node meta`: a node's metadata, and changes of it while the agent runs.
+//! `node meta`: reads a node's metadata, and updates it while the agent runs.
 
 use std::collections::BTreeMap;
 
@@ -8,12 +8,12 @@ use serde_json::{Value, json};
 
 use crate::command::find;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::output::Output;
 use crate::table::Block;
-use crate::text::Length;
+use crate::text::IdLength;
 
-/// A command about metadata.
+/// The `node meta` subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Meta {
     /// Change metadata while the agent runs
@@ -22,23 +22,23 @@ pub enum Meta {
     Read(Read),
 }
 
-/// What to set and what to take away.
+/// Arguments of `node meta apply`.
 #[derive(Debug, clap::Args)]
 pub struct Apply {
-    /// KEY=VALUE
+    /// Metadata to set, as KEY=VALUE
     pairs: Vec<String>,
-    /// The node; none: the agent's own
+    /// Node ID or prefix [default: the local agent's node]
     #[arg(long, value_name = "ID")]
     node_id: Option<String>,
-    /// Keys to take away, with commas between them
+    /// Comma-separated keys to remove
     #[arg(long, value_name = "KEYS", value_delimiter = ',')]
     unset: Vec<String>,
 }
 
-/// Whose metadata.
+/// Arguments of `node meta read`.
 #[derive(Debug, clap::Args)]
 pub struct Read {
-    /// The node; none: the agent's own
+    /// Node ID or prefix [default: the local agent's node]
     #[arg(long, value_name = "ID")]
     node_id: Option<String>,
     #[command(flatten)]
@@ -46,8 +46,8 @@ pub struct Read {
 }
 
 impl Meta {
-    /// Does it.
-    pub async fn run(self, context: Context) -> Outcome {
+    /// Runs the selected subcommand.
+    pub async fn run(self, context: Context) -> CommandResult {
         match self {
             Self::Apply(args) => apply(args, &context).await,
             Self::Read(args) => read(args, &context).await,
@@ -59,13 +59,13 @@ async fn node(given: Option<&String>, context: &Context) -> Result<String, Failu
     match given {
         None => Ok(String::new()),
         Some(prefix) => {
-            let found = find::node(context, prefix, Length::Short, "querying node", "prefix or id").await?;
+            let found = find::node(context, prefix, IdLength::Short, "querying node", "prefix or id").await?;
             Ok(found.id.to_string())
         }
     }
 }
 
-async fn apply(args: Apply, context: &Context) -> Outcome {
+async fn apply(args: Apply, context: &Context) -> CommandResult {
     if args.pairs.is_empty() && args.unset.is_empty() {
         return Err(Failure::usage("Must specify meta key-value pairs or use -unset", "node meta apply"));
     }
@@ -83,11 +83,11 @@ async fn apply(args: Apply, context: &Context) -> Outcome {
     Ok(0)
 }
 
-async fn read(args: Read, context: &Context) -> Outcome {
+async fn read(args: Read, context: &Context) -> CommandResult {
     let id = node(args.node_id.as_ref(), context).await?;
     let request = Request::get("/v1/client/metadata").query("node_id", id);
-    let answer = context.client.call::<Value>(request).await;
-    let value = answer.map_err(|error| Failure::request("reading dynamic node metadata", &error))?.value;
+    let response = context.client.call::<Value>(request).await;
+    let value = response.map_err(|error| Failure::request("reading dynamic node metadata", &error))?.value;
     if let Some(text) = args.output.render(&value)? {
         print!("{text}");
         return Ok(0);

@@ -1,4 +1,4 @@
-//! `node pool`: pools, their nodes and jobs; writing and deleting them have their own files.
+//! The `node pool` command group, with its read-only commands.
 
 pub mod apply;
 pub mod delete;
@@ -14,39 +14,39 @@ use super::list::{self, Columns};
 use crate::command::page;
 use crate::command::{arguments, job};
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::output::Output;
 use crate::table::{Block, Table};
-use crate::text::{Length, or_none};
+use crate::text::{IdLength, or_none};
 
-/// A command about pools.
+/// The `node pool` subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Pool {
-    /// Create a node pool, or change it
+    /// Create or update a node pool
     Apply(apply::Args),
     /// Delete a node pool
     Delete(delete::Args),
     /// Show one pool
-    Info(One),
-    /// Write an example of a node pool's file
+    Info(ShowArgs),
+    /// Write an example node pool specification
     Init(init::Args),
     /// Show the jobs of a pool
-    Jobs(One),
-    /// Show all pools
+    Jobs(ShowArgs),
+    /// List node pools
     List(List),
     /// Show the nodes of a pool
-    Nodes(One),
+    Nodes(ShowArgs),
 }
 
-/// Which pool.
+/// Arguments of `node pool info`, `jobs` and `nodes`.
 #[derive(Debug, clap::Args)]
-pub struct One {
+pub struct ShowArgs {
     /// The pool's name
     pool: Vec<String>,
-    /// Show whole ids
+    /// Show full IDs
     #[arg(long)]
     verbose: bool,
-    /// Only what an expression is true for
+    /// Filter the results with an expression
     #[arg(long, value_name = "EXPRESSION", default_value = "", hide_default_value = true)]
     filter: String,
     #[command(flatten)]
@@ -55,13 +55,13 @@ pub struct One {
     output: Output,
 }
 
-/// Which part of a long list.
+/// The pagination flags.
 #[derive(Debug, Default, clap::Args)]
 pub struct Page {
-    /// At most so many
+    /// Maximum number of results per page
     #[arg(long, value_name = "COUNT")]
     per_page: Option<u64>,
-    /// Where the page begins
+    /// Token of the page to show, as printed with the previous page
     #[arg(long, value_name = "TOKEN", default_value = "", hide_default_value = true)]
     page_token: String,
 }
@@ -73,10 +73,10 @@ impl Page {
     }
 }
 
-/// Which pools.
+/// Arguments of `node pool list`.
 #[derive(Debug, clap::Args)]
 pub struct List {
-    /// Only pools that an expression is true for
+    /// Filter the results with an expression
     #[arg(long, value_name = "EXPRESSION", default_value = "", hide_default_value = true)]
     filter: String,
     #[command(flatten)]
@@ -86,24 +86,24 @@ pub struct List {
 }
 
 impl Pool {
-    /// Does it.
-    pub async fn run(self, context: Context) -> Outcome {
+    /// Runs the selected subcommand.
+    pub async fn run(self, context: Context) -> CommandResult {
         match self {
             Self::Apply(args) => apply::run(args, context).await,
             Self::Delete(args) => delete::run(args, context).await,
             Self::Init(args) => init::run(&args),
-            Self::Info(args) => one(args, &context, "", info).await,
-            Self::Jobs(args) => one(args, &context, "/jobs", jobs).await,
-            Self::Nodes(args) => one(args, &context, "/nodes", nodes).await,
-            Self::List(args) => all(args, &context).await,
+            Self::Info(args) => show_one(args, &context, "", info).await,
+            Self::Jobs(args) => show_one(args, &context, "/jobs", jobs).await,
+            Self::Nodes(args) => show_one(args, &context, "/nodes", nodes).await,
+            Self::List(args) => show_all(args, &context).await,
         }
     }
 }
 
-/// One pool for `status`, which knows only the name.
-pub async fn info_of(name: &str, output: Output, context: &Context) -> Outcome {
-    one(
-        One { pool: vec![name.to_owned()], verbose: false, filter: String::new(), page: Page::default(), output },
+/// Shows one pool, for the top-level `status` command.
+pub async fn info_of(name: &str, output: Output, context: &Context) -> CommandResult {
+    show_one(
+        ShowArgs { pool: vec![name.to_owned()], verbose: false, filter: String::new(), page: Page::default(), output },
         context,
         "",
         info,
@@ -111,12 +111,12 @@ pub async fn info_of(name: &str, output: Output, context: &Context) -> Outcome {
     .await
 }
 
-async fn all(args: List, context: &Context) -> Outcome {
+async fn show_all(args: List, context: &Context) -> CommandResult {
     let request = args.page.of(Request::get("/v1/node/pools").query("filter", &args.filter));
-    let answer = context.client.call::<Value>(request).await;
-    let answer = answer.map_err(|error| Failure::request("querying node pools", &error))?;
-    let (value, next_token) = (answer.value, answer.meta.next_token);
-    if let Some(text) = args.output.render_noun(&value, NodePool::complete)? {
+    let response = context.client.call::<Value>(request).await;
+    let response = response.map_err(|error| Failure::request("querying node pools", &error))?;
+    let (value, next_token) = (response.value, response.meta.next_token);
+    if let Some(text) = args.output.render_complete(&value, NodePool::complete)? {
         print!("{text}");
         return Ok(0);
     }
@@ -130,18 +130,18 @@ async fn all(args: List, context: &Context) -> Outcome {
     Ok(0)
 }
 
-async fn one(
-    args: One,
+async fn show_one(
+    args: ShowArgs,
     context: &Context,
     below: &str,
-    show: fn(Value, &One, &Context) -> Result<String, Failure>,
-) -> Outcome {
+    show: fn(Value, &ShowArgs, &Context) -> Result<String, Failure>,
+) -> CommandResult {
     let command = if below.is_empty() { "info" } else { below.trim_start_matches('/') };
     let name = arguments::one(&args.pool, "<node-pool>", &format!("node pool {command}"))?;
     let path = format!("/v1/node/pool/{}{below}", nomadd_api::segment(name));
     let request = args.page.of(Request::get(path).query("filter", &args.filter));
     let (value, next_token) = match context.client.call::<Value>(request).await {
-        Ok(answer) => (answer.value, answer.meta.next_token),
+        Ok(response) => (response.value, response.meta.next_token),
         Err(error) if error.is_not_found() => return Err(Failure::new(format!("Node pool {name:?} not found"))),
         Err(error) => return Err(Failure::request("querying node pool", &error)),
     };
@@ -160,7 +160,7 @@ fn read<T: DeserializeOwned>(value: Value) -> Result<T, Failure> {
     serde_json::from_value(value).map_err(|error| Failure::request("querying node pools", &ApiError::Decode(error)))
 }
 
-fn info(value: Value, _: &One, context: &Context) -> Result<String, Failure> {
+fn info(value: Value, _: &ShowArgs, context: &Context) -> Result<String, Failure> {
     let pool: NodePool = read(value)?;
     let mut block = Block::new().with("Name", &pool.name).with("Description", &pool.description);
     if pool.node_identity_ttl.0 != 0 {
@@ -187,15 +187,15 @@ fn info(value: Value, _: &One, context: &Context) -> Result<String, Failure> {
     Ok(parts.join("\n\n"))
 }
 
-fn nodes(value: Value, args: &One, _: &Context) -> Result<String, Failure> {
+fn nodes(value: Value, args: &ShowArgs, _: &Context) -> Result<String, Failure> {
     let nodes: Vec<NodeListStub> = read::<Option<_>>(value)?.unwrap_or_default();
     if nodes.is_empty() {
         return Ok("No nodes".to_owned());
     }
-    Ok(list::table(&nodes, Length::of(args.verbose), Columns { of_pool: true, ..Columns::default() }))
+    Ok(list::table(&nodes, IdLength::of(args.verbose), Columns { of_pool: true, ..Columns::default() }))
 }
 
-fn jobs(value: Value, _: &One, context: &Context) -> Result<String, Failure> {
+fn jobs(value: Value, _: &ShowArgs, context: &Context) -> Result<String, Failure> {
     let jobs: Vec<JobListStub> = read::<Option<_>>(value)?.unwrap_or_default();
     if jobs.is_empty() {
         return Ok("No jobs".to_owned());

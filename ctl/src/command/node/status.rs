@@ -1,4 +1,4 @@
-//! `node status`: all nodes, or everything about one.
+//! `node status`: lists nodes, or shows the status of one.
 
 use std::collections::BTreeMap;
 
@@ -10,81 +10,81 @@ use super::list::{self, Columns};
 use crate::command::find;
 use crate::command::page;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome, chain};
+use crate::failure::{CommandResult, Failure, chain};
 use crate::hint;
 use crate::output::Output;
 use crate::show::allocations::newest_first_of;
-use crate::text::{self, Length};
+use crate::text::{self, IdLength};
 
 pub mod block;
 pub mod details;
 
-/// What to show.
+/// Arguments of `node status`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The node's id or the beginning of it; none: all nodes
+    /// Node ID or prefix; without it, all nodes are listed
     node: Vec<String>,
-    /// This agent's own node
+    /// Use the node of the local agent
     #[arg(long = "self")]
     own: bool,
-    /// All that is known of the use of resources
+    /// Show detailed resource usage statistics
     #[arg(long)]
     stats: bool,
-    /// In the list: how many allocations run on each node
+    /// In the list, show the number of running allocations
     #[arg(long)]
     allocs: bool,
-    /// Only what the node is, and its allocations
+    /// Show only the node's header and allocations
     #[arg(long)]
     short: bool,
-    /// Whole ids, drivers, attributes and metadata
+    /// Show full IDs, drivers, attributes and metadata
     #[arg(long)]
     verbose: bool,
-    /// In the list: at most so many nodes
+    /// Maximum number of nodes per page
     #[arg(long, value_name = "COUNT")]
     per_page: Option<u64>,
-    /// In the list: where the page begins
+    /// Token of the page to show, as printed with the previous page
     #[arg(long, value_name = "TOKEN", default_value = "", hide_default_value = true)]
     page_token: String,
-    /// In the list: only nodes that an expression is true for
+    /// Filter the list with an expression
     #[arg(long, value_name = "EXPRESSION", default_value = "", hide_default_value = true)]
     filter: String,
-    /// In the list: the operating system
+    /// In the list, show the operating system
     #[arg(long)]
     os: bool,
-    /// Only the ids of the list, whole
+    /// List only the full node IDs
     #[arg(long)]
     quiet: bool,
     #[command(flatten)]
     output: Output,
 }
 
-/// A node and what is known around it.
+/// A node with the related data that its status shows.
 #[derive(Debug, Default)]
-pub struct Whole {
+pub struct NodeView {
     /// The node.
     pub node: Node,
-    /// What was ever placed on it and is still known, newest first.
+    /// The node's allocations, including terminal ones, newest first.
     pub allocations: Vec<AllocationListStub>,
-    /// What it uses; `None` when it does not answer.
+    /// Host statistics, or `None` if the node did not respond.
     pub stats: Option<HostStats>,
-    /// What its running allocations use.
+    /// The resource usage of its running allocations.
     pub usage: Vec<AllocResourceUsage>,
     /// The CSI volumes that are in use on it.
     pub csi_volumes: Vec<nomadd_model::CSIVolumeListStub>,
 }
 
-/// Shows it.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     match (args.node.as_slice(), args.own) {
-        ([], false) => all(&args, &context).await,
-        ([], true) => one(&args, &find::own_node(&context).await?, &context).await,
-        ([prefix], _) => one(&args, prefix, &context).await,
+        ([], false) => show_all(&args, &context).await,
+        ([], true) => show_one(&args, &find::local_node_id(&context).await?, &context).await,
+        ([prefix], _) => show_one(&args, prefix, &context).await,
         _ => Err(Failure::usage("This command takes either one or no arguments", "node status")),
     }
 }
 
-/// The same for `status`, which knows only the id.
-pub async fn of(prefix: &str, verbose: bool, output: Output, context: &Context) -> Outcome {
+/// Shows the object for the top-level `status` command, which passes only an ID.
+pub async fn of(prefix: &str, verbose: bool, output: Output, context: &Context) -> CommandResult {
     let args = Args {
         node: Vec::new(),
         own: false,
@@ -99,30 +99,30 @@ pub async fn of(prefix: &str, verbose: bool, output: Output, context: &Context) 
         quiet: false,
         output,
     };
-    one(&args, prefix, context).await
+    show_one(&args, prefix, context).await
 }
 
-async fn all(args: &Args, context: &Context) -> Outcome {
+async fn show_all(args: &Args, context: &Context) -> CommandResult {
     let request = Request::get("/v1/nodes")
         .query("os", if args.os { "true" } else { "" })
         .query("filter", &args.filter)
         .query("per_page", args.per_page.map(|count| count.to_string()).unwrap_or_default())
         .query("next_token", &args.page_token);
     let failed = |error: &ApiError| Failure::request("querying node status", error);
-    let mut answer = context.client.call::<Value>(request).await.map_err(|error| failed(&error))?;
-    newest_first_of(&mut answer.value);
-    if let Some(text) = args.output.render(&answer.value)? {
+    let mut response = context.client.call::<Value>(request).await.map_err(|error| failed(&error))?;
+    newest_first_of(&mut response.value);
+    if let Some(text) = args.output.render(&response.value)? {
         print!("{text}");
         return Ok(0);
     }
     let nodes: Option<Vec<NodeListStub>> =
-        serde_json::from_value(answer.value).map_err(|error| failed(&ApiError::Decode(error)))?;
+        serde_json::from_value(response.value).map_err(|error| failed(&ApiError::Decode(error)))?;
     let nodes = nodes.unwrap_or_default();
-    let length = Length::of(args.verbose);
+    let length = IdLength::of(args.verbose);
     if nodes.is_empty() {
         println!("{}", if args.filter.is_empty() { "No nodes registered" } else { "No nodes match the filter" });
     } else if args.quiet {
-        // For programs: nothing else may stand there.
+        // Scripts read this output, so print nothing else.
         nodes.iter().for_each(|node| println!("{}", node.id));
         return Ok(0);
     } else {
@@ -132,12 +132,12 @@ async fn all(args: &Args, context: &Context) -> Outcome {
         };
         println!("{}", list::table(&nodes, length, Columns { of_pool: false, os: args.os, running }));
     }
-    page::print_next("node status", &[("filter", &args.filter)], args.per_page, &answer.meta.next_token, context);
+    page::print_next("node status", &[("filter", &args.filter)], args.per_page, &response.meta.next_token, context);
     hint::web_ui(context, "and manage Nomad clients", "/clients").await;
     Ok(0)
 }
 
-/// How many allocations run on each node.
+/// Counts the running allocations of each node.
 async fn running(client: &Client, nodes: &[NodeListStub]) -> Result<BTreeMap<nomadd_model::NodeId, usize>, Failure> {
     let mut counts = BTreeMap::new();
     for node in nodes {
@@ -151,51 +151,51 @@ fn runs(allocation: &AllocationListStub) -> bool {
     allocation.client_status == ClientStatus::Running
 }
 
-async fn one(args: &Args, prefix: &str, context: &Context) -> Outcome {
-    let length = Length::of(args.verbose);
+async fn show_one(args: &Args, prefix: &str, context: &Context) -> CommandResult {
+    let length = IdLength::of(args.verbose);
     let found = find::node(context, prefix, length, "querying node info", "prefix").await?;
     let id = found.id.to_string();
     let failed = |error: ApiError| Failure::request("querying node info", &error);
     let value = context.client.call::<Value>(Request::get(format!("/v1/node/{id}"))).await.map_err(failed)?.value;
-    if let Some(text) = args.output.render_noun(&value, Node::complete)? {
+    if let Some(text) = args.output.render_complete(&value, Node::complete)? {
         print!("{text}");
         return Ok(0);
     }
     let node: Node = serde_json::from_value(value).map_err(|error| failed(ApiError::Decode(error)))?;
     let allocations = allocations(&context.client, &id).await?;
-    let mut whole = Whole { node, allocations, ..Whole::default() };
-    if !whole.node.csi_node_plugins.is_empty() {
+    let mut view = NodeView { node, allocations, ..NodeView::default() };
+    if !view.node.csi_node_plugins.is_empty() {
         match find::within(context, "*").client.csi_volumes("", &id).await {
-            Ok(volumes) => whole.csi_volumes = volumes,
+            Ok(volumes) => view.csi_volumes = volumes,
             Err(error) => eprintln!("error fetching the node's CSI volumes: {}", chain(&error)),
         }
     }
-    if !args.short && whole.node.status != NodeStatus::Down {
+    if !args.short && view.node.status != NodeStatus::Down {
         let request = Request::get("/v1/client/stats").query("node_id", &id);
         match context.client.call(request).await {
-            Ok(answer) => whole.stats = Some(answer.value),
+            Ok(response) => view.stats = Some(response.value),
             Err(error) => eprintln!("error fetching node stats: {}", chain(&error)),
         }
-        for allocation in whole.allocations.iter().filter(|found| runs(found)) {
+        for allocation in view.allocations.iter().filter(|found| runs(found)) {
             let request = Request::get(format!("/v1/client/allocation/{}/stats", allocation.id));
-            // One that ended in between has nothing to add.
-            if let Ok(answer) = context.client.call(request).await {
-                whole.usage.push(answer.value);
+            // An allocation that has ended in the meantime has no statistics.
+            if let Ok(response) = context.client.call(request).await {
+                view.usage.push(response.value);
             }
         }
     }
     let options = details::Options { short: args.short, stats: args.stats, verbose: args.verbose };
-    println!("{}", details::text(&whole, options, context, text::now()));
+    println!("{}", details::text(&view, options, context, text::now()));
     hint::web_ui(context, "client details and metrics", &format!("/clients/{id}")).await;
     Ok(0)
 }
 
 async fn allocations(client: &Client, id: &str) -> Result<Vec<AllocationListStub>, Failure> {
-    let answer = client.call::<Option<Vec<AllocationListStub>>>(
+    let response = client.call::<Option<Vec<AllocationListStub>>>(
         Request::get(format!("/v1/node/{id}/allocations")).query("namespace", "*"),
     );
-    let answer = answer.await.map_err(|error| Failure::request("querying node allocations", &error))?;
-    let mut found = answer.value.unwrap_or_default();
+    let response = response.await.map_err(|error| Failure::request("querying node allocations", &error))?;
+    let mut found = response.value.unwrap_or_default();
     found.sort_by_key(|found| std::cmp::Reverse((found.create_index, found.create_time)));
     Ok(found)
 }

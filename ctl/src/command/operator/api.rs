@@ -1,4 +1,4 @@
-//! `operator api`: any request to the agent's HTTP API, with the flags that curl users know.
+//! `operator api`: sends a raw request to the HTTP API, with curl-like flags.
 
 use std::fs::File;
 use std::io::Seek as _;
@@ -8,40 +8,40 @@ use std::os::unix::fs::FileTypeExt as _;
 use http_body_util::BodyExt as _;
 use nomadd_api::{Address, BasicAuth, Request, TlsSettings};
 
-use crate::command::alloc::stream::{self, To};
+use crate::command::alloc::stream::{self, Destination};
 use crate::command::arguments;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome, chain};
+use crate::failure::{CommandResult, Failure, chain};
 use crate::input::MAX_UPLOAD_BYTES;
 
-/// What to send.
+/// Arguments of `operator api`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The path, such as /v1/jobs?prefix=web, or a whole URL
+    /// Path, such as /v1/jobs?prefix=web, or a full URL
     path: Vec<String>,
-    /// The method [default: GET, or POST with a body]; POST, PUT and PATCH read standard input where there is no -d
+    /// HTTP method [default: GET, or POST with a body]; without -d, POST, PUT and PATCH read standard input
     #[arg(short = 'X', value_name = "METHOD")]
     method: Option<String>,
-    /// A header (may be given again)
+    /// Request header; can be repeated
     #[arg(short = 'H', value_name = "NAME: VALUE")]
     header: Vec<String>,
-    /// The body: a text, @FILE, or - for standard input, which is read by itself only if it is a file (< job.json)
+    /// Request body: text, @FILE, or - for standard input; a redirected file (< job.json) is read without this flag
     #[arg(short = 'd', visible_alias = "data", long, value_name = "BODY")]
     body: Option<String>,
-    /// An expression for lists
+    /// Filter a list with an expression
     #[arg(long, value_name = "EXPRESSION", default_value = "", hide_default_value = true)]
     filter: String,
-    /// Print the request that curl would send, do not send it
+    /// Print an equivalent curl command instead of sending the request
     #[arg(long)]
     dryrun: bool,
-    /// Print the heads of request and answer to standard error
+    /// Print the request line and response headers to standard error
     #[arg(long, short = 'v')]
     verbose: bool,
 }
 
-/// Sends it; the answer is printed as it is, whatever its status.
-pub async fn run(args: Args, context: Context) -> Outcome {
-    let (agent, path) = place(arguments::one(&args.path, "<path>", "operator api")?);
+/// Sends the request and prints the response body unchanged, whatever its status.
+pub async fn run(args: Args, context: Context) -> CommandResult {
+    let (agent, path) = split_url(arguments::one(&args.path, "<path>", "operator api")?);
     let context = match agent {
         Some(agent) => at(agent, context)?,
         None => context,
@@ -51,13 +51,13 @@ pub async fn run(args: Args, context: Context) -> Outcome {
         None => input(args.method.as_deref())?,
     };
     let method = args.method.clone().unwrap_or_else(|| if body.is_some() { "POST" } else { "GET" }.to_owned());
-    let wrong = || Failure::new(format!("Error parsing request: {method:?} is no HTTP method"));
+    let invalid = || Failure::new(format!("Error parsing request: {method:?} is not an HTTP method"));
     if args.dryrun {
         let body = args.body.as_deref().or(body.is_some().then_some("-"));
         println!("{}", curl(&method, &path, body, &args.header, &args.filter, &context));
         return Ok(0);
     }
-    let mut request = Request::with_method(&method, &path).ok_or_else(wrong)?.query("filter", &args.filter);
+    let mut request = Request::with_method(&method, &path).ok_or_else(invalid)?.query("filter", &args.filter);
     for header in &args.header {
         let Some((name, value)) = header.split_once(':') else {
             return Err(Failure::new(format!("Error parsing header {header:?}: expected NAME: VALUE")));
@@ -84,20 +84,20 @@ pub async fn run(args: Args, context: Context) -> Outcome {
         let frame = frame.map_err(|error| failed(chain(&error)))?;
         if let Ok(data) = frame.into_data() {
             is_empty &= data.is_empty();
-            stream::put(To::Stdout, &data)?;
+            stream::put(Destination::Stdout, &data)?;
         }
     }
     if is_empty && !status.is_success() && !args.verbose {
-        eprintln!("The agent says no more than {status}.");
+        eprintln!("The agent responded with {status} and an empty body.");
     }
-    if args.body.is_none() && args.method.is_none() && is_waiting() {
-        eprintln!("What is piped into this command was not read: add -d - to send it.");
+    if args.body.is_none() && args.method.is_none() && has_unread_input() {
+        eprintln!("The piped input was not read: add -d - to send it.");
     }
     Ok(0)
 }
 
-/// Takes a URL apart: the agent's address, where one is named, and the path. A bare word is a path below `/v1/`.
-fn place(text: &str) -> (Option<&str>, String) {
+/// Splits a URL into an optional agent address and a path. A bare word is a path below `/v1/`.
+fn split_url(text: &str) -> (Option<&str>, String) {
     if text.starts_with('/') {
         return (None, text.to_owned());
     }
@@ -110,7 +110,7 @@ fn place(text: &str) -> (Option<&str>, String) {
     (Some(agent), if path.starts_with('/') { path.to_owned() } else { format!("/{path}") })
 }
 
-/// Asks another agent; without a scheme one that is reached as the configured one is.
+/// Switches to another agent. Without a scheme, it uses HTTPS if TLS is configured.
 fn at(agent: &str, context: Context) -> Result<Context, Failure> {
     let encrypted = matches!(context.client.address, Address::Tls { .. }) || context.tls != TlsSettings::default();
     match (agent.contains("://"), encrypted) {
@@ -125,19 +125,19 @@ fn stdin() -> std::io::Result<File> {
     Ok(File::from(std::io::stdin().as_fd().try_clone_to_owned()?))
 }
 
-/// The body that nobody names: what standard input holds, if that is meant for this request; nothing is no body. Without a
-/// method only a file is that nobody has begun to read: a pipe may stay open for ever, or hold what a loop goes on with.
+/// Reads the body from standard input if it is meant for this request. Empty input means no body. Without `-X`, only an
+/// unread regular file counts: a pipe may never close, or may hold the input of an enclosing shell loop.
 fn input(method: Option<&str>) -> Result<Option<Vec<u8>>, Failure> {
     let failed = |error: std::io::Error| Failure::new(format!("Error reading stdin: {error}"));
     let mut input = stdin().map_err(failed)?;
     let kind = input.metadata().map_err(failed)?.file_type();
-    let is_meant = match method {
+    let is_body = match method {
         // A terminal and /dev/null are not read.
         Some("POST" | "PUT" | "PATCH") => !kind.is_char_device(),
         Some(_) => false,
         None => kind.is_file() && input.stream_position().map_err(failed)? == 0,
     };
-    if !is_meant {
+    if !is_body {
         return Ok(None);
     }
     let bytes = crate::input::stream(input, MAX_UPLOAD_BYTES)
@@ -145,8 +145,8 @@ fn input(method: Option<&str>) -> Result<Option<Vec<u8>>, Failure> {
     Ok(Some(bytes).filter(|bytes| !bytes.is_empty()))
 }
 
-/// Whether standard input is a pipe that holds something. Never waits for it.
-fn is_waiting() -> bool {
+/// Whether standard input is a pipe with unread data. Never blocks.
+fn has_unread_input() -> bool {
     let is_pipe = |input: &File| input.metadata().is_ok_and(|found| found.file_type().is_fifo());
     stdin().is_ok_and(|input| is_pipe(&input) && rustix::io::ioctl_fionread(&input).is_ok_and(|bytes| bytes > 0))
 }
@@ -158,7 +158,7 @@ fn read(body: &str) -> Result<Vec<u8>, Failure> {
         .map_err(|error| Failure::new(format!("Error reading body from {name}: {error}")))
 }
 
-/// The same request for a shell. Token and password stay in their variables; a password of the address is left out.
+/// Formats the request as a curl command. The token and password appear only as variable references or placeholders.
 fn curl(method: &str, path: &str, body: Option<&str>, headers: &[String], filter: &str, context: &Context) -> String {
     let quoted = |text: &str| format!("'{}'", text.replace('\'', "'\\''"));
     let mut words = vec!["curl".to_owned(), "-X".to_owned(), method.to_owned()];
@@ -202,7 +202,7 @@ fn curl(method: &str, path: &str, body: Option<&str>, headers: &[String], filter
     words.join(" ")
 }
 
-/// A header's name as it is sent: each word with a capital.
+/// Capitalises each word of a header name.
 fn canonical(name: &str) -> String {
     let word = |word: &str| {
         let mut letters = word.chars();
@@ -230,7 +230,7 @@ mod tests {
             ("localhost:4646/v1/jobs", Some("localhost:4646"), "/v1/jobs"),
             ("http://[::1]:4646", Some("http://[::1]:4646"), "/"),
         ] {
-            assert_eq!(place(text), (agent, path.to_owned()), "{text}");
+            assert_eq!(split_url(text), (agent, path.to_owned()), "{text}");
         }
     }
 }

@@ -1,46 +1,46 @@
-//! `operator autopilot`: how servers take care of each other.
+//! `operator autopilot`: shows server health, and reads and updates the Autopilot configuration.
 
 use clap::Subcommand;
 use nomadd_api::{ApiError, Request};
 use serde_json::Value;
 
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::output::Output;
 use crate::table::Table;
 
-/// A command about autopilot.
+/// The `operator autopilot` subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Autopilot {
     /// Show the configuration
     GetConfig(Get),
-    /// Show how each server is
+    /// Show the health of each server
     Health(Get),
     /// Change the configuration
     SetConfig(Set),
 }
 
-/// What to change; what is not given stays.
+/// Arguments of `operator autopilot set-config`. Omitted settings keep their values.
 #[derive(Debug, clap::Args)]
 pub struct Set {
     /// Whether dead servers are removed
     #[arg(long, value_name = "true|false", num_args = 0..=1, default_missing_value = "true", require_equals = true)]
     cleanup_dead_servers: Option<bool>,
-    /// How long a healthy server may be without contact with the leader
+    /// Maximum time without leader contact before a server is unhealthy
     #[arg(long, value_name = "DURATION")]
     last_contact_threshold: Option<String>,
-    /// How many entries a healthy server may be behind
+    /// Maximum number of log entries that a healthy server may lag behind
     #[arg(long, value_name = "COUNT")]
     max_trailing_logs: Option<u64>,
-    /// How many servers are kept, whatever happens
+    /// Minimum number of servers, below which dead servers are not removed
     #[arg(long, value_name = "COUNT")]
     min_quorum: Option<u64>,
-    /// How long a new server must be healthy before it votes
+    /// Time for which a new server must be healthy before it becomes a voter
     #[arg(long, value_name = "DURATION")]
     server_stabilization_time: Option<String>,
 }
 
-async fn set(args: Set, context: &Context) -> Outcome {
+async fn set(args: Set, context: &Context) -> CommandResult {
     let Set { cleanup_dead_servers, last_contact_threshold, max_trailing_logs, min_quorum, server_stabilization_time } =
         args;
     let path = "/v1/operator/autopilot/configuration";
@@ -69,7 +69,7 @@ async fn set(args: Set, context: &Context) -> Outcome {
     }
 }
 
-/// No more than how.
+/// Arguments of `operator autopilot get-config` and `health`.
 #[derive(Debug, clap::Args)]
 pub struct Get {
     #[command(flatten)]
@@ -89,16 +89,16 @@ const KEYS: &[&str] = &[
 ];
 
 impl Autopilot {
-    /// Does it.
-    pub async fn run(self, context: Context) -> Outcome {
+    /// Runs the selected subcommand.
+    pub async fn run(self, context: Context) -> CommandResult {
         let (args, path, show): (_, _, fn(&Value) -> String) = match self {
             Self::GetConfig(args) => (args, "configuration", configuration),
             Self::Health(args) => (args, "health", health),
             Self::SetConfig(args) => return set(args, &context).await,
         };
-        let answer = context.client.call::<Value>(Request::get(format!("/v1/operator/autopilot/{path}"))).await;
-        let (value, code) = match answer {
-            Ok(answer) => (answer.value, 0),
+        let response = context.client.call::<Value>(Request::get(format!("/v1/operator/autopilot/{path}"))).await;
+        let (value, code) = match response {
+            Ok(response) => (response.value, 0),
             Err(error) => match unhealthy(&error) {
                 Some(health) => (health, 1),
                 None => return Err(Failure::request("querying Autopilot configuration", &error)),
@@ -112,7 +112,7 @@ impl Autopilot {
     }
 }
 
-/// How the servers are when not all of them are well, which the API answers with a status of its own.
+/// Extracts the health report from an error. The API sends it with status 429 if a server is unhealthy.
 pub(super) fn unhealthy(error: &ApiError) -> Option<Value> {
     match error {
         ApiError::Status { status: 429, body } => serde_json::from_str(body).ok().filter(Value::is_object),
@@ -120,7 +120,7 @@ pub(super) fn unhealthy(error: &ApiError) -> Option<Value> {
     }
 }
 
-/// A value as Go prints it: texts without their quotes.
+/// Formats a value as Go does, with strings unquoted.
 fn plain(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
@@ -166,7 +166,7 @@ fn health(health: &Value) -> String {
     )
 }
 
-/// Go's own form of a time: `2026-11-21 02:51:44 +0000 UTC`.
+/// Formats a time as Go does: `2026-11-21 02:51:44 +0000 UTC`.
 fn since(text: &str) -> String {
     match text.split_once('T') {
         Some((day, time)) => {
@@ -182,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn servers_of_which_some_are_not_well_are_shown_all_the_same() {
+    fn health_is_shown_even_if_servers_are_unhealthy() {
         let error = |status, body: &str| ApiError::Status { status, body: body.to_owned() };
         assert_eq!(unhealthy(&error(429, r#"{"Healthy":false}"#)).unwrap()["Healthy"], false);
         assert!(unhealthy(&error(429, "too many requests")).is_none());
@@ -191,7 +191,7 @@ mod tests {
 
     #[test]
     fn health_is_shown_as_nomad_shows_it() {
-        let answer = serde_json::json!({
+        let response = serde_json::json!({
             "Healthy": true, "FailureTolerance": 0, "Leader": "d6af", "Voters": ["d6af"],
             "Servers": [{
                 "ID": "d6af", "Name": "dev.global", "Address": "127.0.0.1:14647", "SerfStatus": "alive", "Version": "2.0.5",
@@ -202,6 +202,6 @@ mod tests {
         let expected = "Healthy: true\nFailureTolerance: 0\nLeader: d6af\nVoters:  \n\td6af\nServers: \n\
             ID    Name        Address          SerfStatus  Version  Leader  Voter  Healthy  LastContact  LastTerm  LastIndex  StableSince\n\
             d6af  dev.global  127.0.0.1:14647  alive       2.0.5    true    true   true     0s           2         350        2026-11-21 02:51:44 +0000 UTC\n";
-        assert_eq!(health(&answer), expected);
+        assert_eq!(health(&response), expected);
     }
 }

@@ -1,11 +1,11 @@
-//! `operator debug`: one archive for whoever is called at night: state, metrics, logs and the views of all reachable agents.
+//! `operator debug`: captures state, metrics and logs of all reachable agents into one archive.
 //!
-//! Chooses the agents (`agents`), asks them (`capture`), leaves secrets out (`mask`) and packs what came (`folder`). What could
-//! not be had stands in `index.json` with the reason; one silent agent never spoils the archive.
+//! `agents` selects the agents, `capture` queries them, `mask` removes secrets and `directory` packs the result. Failed
+//! requests are listed in `index.json`, so an unresponsive agent never fails the capture.
 
 mod agents;
 mod capture;
-mod folder;
+mod directory;
 mod mask;
 mod progress;
 
@@ -18,56 +18,56 @@ use tokio::time::Instant;
 
 use crate::cli::VERSION;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::text;
-use agents::Chosen;
+use agents::Targets;
 use capture::Capture;
-use folder::Folder;
+use directory::CaptureDir;
 use progress::Progress;
 
-/// What is captured, and for how long.
+/// Arguments of `operator debug`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// How long logs, events and metrics are captured
+    /// Duration of the capture
     #[arg(long, value_name = "DURATION", default_value = "2m")]
     duration: String,
-    /// How long between two captures of lists and metrics
+    /// Interval between captures of lists and metrics
     #[arg(long, value_name = "DURATION", default_value = "30s")]
     interval: String,
     /// The level of the captured logs: trace, debug, info, warn or error
     #[arg(long, value_name = "LEVEL", default_value = "debug")]
     log_level: String,
-    /// Servers to ask: names or ids with commas, leader, all or none
+    /// Servers to capture: comma-separated names or IDs, leader, all or none
     #[arg(long, value_name = "SERVERS", default_value = "all")]
     server_id: String,
-    /// Nodes to ask: ids or beginnings of them with commas, all or none
+    /// Nodes to capture: comma-separated IDs or prefixes, all or none
     #[arg(long, value_name = "NODES", default_value = "all")]
     node_id: String,
-    /// With -node-id all: at most so many nodes; 0 is no limit
+    /// With -node-id all, the maximum number of nodes; 0 means no limit
     #[arg(long, value_name = "COUNT", default_value_t = 10)]
     max_nodes: usize,
-    /// With -node-id all: only nodes of this class
+    /// With -node-id all, capture only nodes of this class
     #[arg(long, value_name = "CLASS", default_value = "", hide_default_value = true)]
     node_class: String,
-    /// Write a folder into this one, and no archive
-    #[arg(long, value_name = "FOLDER")]
+    /// Write an unpacked capture below this directory instead of an archive
+    #[arg(long, value_name = "DIR")]
     output: Option<PathBuf>,
-    /// Capture events, too: TOPIC or TOPIC:KEY with commas, all or none
+    /// Event topics to capture: comma-separated TOPIC or TOPIC:KEY, all or none
     #[arg(long, value_name = "TOPICS", default_value = "none")]
     event_topic: String,
-    /// With -event-topic: what is kept from this index on comes first
+    /// With -event-topic, start with the buffered events from this Raft index
     #[arg(long, value_name = "INDEX", default_value_t = 0)]
     event_index: u64,
-    /// Any server may answer, even without a leader
+    /// Allow any server to respond, even without a leader
     #[arg(long)]
     stale: bool,
-    /// Name each file as it is captured
+    /// Print the name of each captured file
     #[arg(long)]
     verbose: bool,
 }
 
-/// What was asked for, understood.
-pub(crate) struct Wanted {
+/// The validated capture options.
+pub(crate) struct CaptureOptions {
     duration: Duration,
     interval: Duration,
     log_level: String,
@@ -80,77 +80,80 @@ async fn has_leader(client: &Client) -> bool {
     !leader.is_err_and(|error| crate::failure::is_no_leader(&error))
 }
 
-/// The exit code when agents answered, but what they said could not be kept; as in Nomad.
-const NOT_KEPT: u8 = 2;
+/// The exit code if the captured data cannot be written, as in Nomad.
+const WRITE_FAILED: u8 = 2;
 
-/// Captures, packs, and says where it is.
-pub async fn run(mut args: Args, context: Context) -> Outcome {
-    let wanted = understood(&args)?;
+/// Runs the capture, packs it and prints its path.
+pub async fn run(mut args: Args, context: Context) -> CommandResult {
+    let wanted = parse_options(&args)?;
     let mut client = context.client.clone();
     let namespace = if client.namespace.is_empty() { "*".to_owned() } else { std::mem::take(&mut client.namespace) };
     let about = client.call::<Value>(Request::get("/v1/agent/self")).await;
     let about = about.map_err(|error| Failure::request("querying agent", &error))?.value;
-    // Without one every question would wait for a leader in vain; what this server has answers most of them.
+    // Without a leader every consistent read would time out, while stale reads mostly succeed.
     if !args.stale && !has_leader(&client).await {
-        println!("There is no leader: what is captured may be old, as with -stale\n");
+        println!("There is no leader: the captured data may be outdated, as with -stale\n");
         args.stale = true;
     }
-    let chosen = agents::choose(&client, &args, &about).await?;
+    let targets = agents::choose(&client, &args, &about).await?;
 
     let progress = Progress::new(context.terminal, args.verbose);
     println!("Starting debugger...\n");
-    print!("{}", head(&args, &chosen, &about, &client, &namespace));
+    print!("{}", banner(&args, &targets, &about, &client, &namespace));
     println!("\nCapturing cluster data...");
     let stamp: String =
         text::utc(text::now()).chars().filter(|c| *c != ':').map(|c| if c == 'T' { '-' } else { c }).collect();
     let name = format!("nomad-debug-{stamp}");
-    let kept =
-        |error: &dyn std::fmt::Display| Failure { code: NOT_KEPT, message: format!("Error collecting data: {error}") };
-    let folder = Folder::create(args.output.as_deref(), &name).map_err(|error| kept(&error))?;
+    let kept = |error: &dyn std::fmt::Display| Failure {
+        code: WRITE_FAILED,
+        message: format!("Error collecting data: {error}"),
+    };
+    let directory = CaptureDir::create(args.output.as_deref(), &name).map_err(|error| kept(&error))?;
 
-    let capture = Capture::new(client, namespace, args.stale, folder, progress);
+    let capture = Capture::new(client, namespace, args.stale, directory, progress);
     let start = Instant::now();
     let early = tokio::select! {
-        // First: a Ctrl-C that comes with the first line that is printed must not end the program.
+        // Poll the signal first, so that its handler is installed before the first progress line is printed.
         biased;
         _ = tokio::signal::ctrl_c() => true,
-        () = capture.everything(&chosen, &wanted, start) => false,
+        () = capture.everything(&targets, &wanted, start) => false,
     };
     let took = start.elapsed();
     capture.progress.clear();
     if early {
-        println!("Interrupted: the archive holds what was captured until now");
+        println!("Interrupted: the archive contains the data captured so far");
     }
     let flags = flags(&args, &capture.namespace, &context);
-    let (folder, missing, files) = capture.finish(json!({
+    let (directory, missing, files) = capture.finish(json!({
         "Version": VERSION,
         "Agent": { "Version": about["config"]["Version"]["Version"], "Nomadd": about["config"]["Version"]["Nomadd"], "Name": about["member"]["Name"] },
         "CreatedAt": text::utc(text::now()),
         "CapturedSeconds": took.as_secs_f64(),
         "Interrupted": early,
         "Flags": flags,
-        "Servers": chosen.servers,
-        "Clients": chosen.nodes.iter().map(|node| &node.id).collect::<Vec<_>>(),
-        "NotAsked": chosen.not_asked,
+        "Servers": targets.servers,
+        "Clients": targets.nodes.iter().map(|node| &node.id).collect::<Vec<_>>(),
+        "NotAsked": targets.skipped,
     })).map_err(|error| kept(&error))?;
     let made = if args.output.is_some() {
-        folder.path().to_owned()
+        directory.path().to_owned()
     } else {
-        folder.pack(&name).map_err(|error| kept(&error))?
+        directory.pack(&name).map_err(|error| kept(&error))?
     };
     if missing > 0 {
-        println!("{missing} of {} questions have no answer: index.json says which and why", missing + files);
+        println!("{missing} of {} requests failed: index.json lists them with their errors", missing + files);
     }
     let what = if args.output.is_some() { "directory" } else { "archive" };
     println!("Created debug {what}: {}", made.display());
     Ok(0)
 }
 
-fn understood(args: &Args) -> Result<Wanted, Failure> {
+fn parse_options(args: &Args) -> Result<CaptureOptions, Failure> {
     let span = |name: &str, text: &str| {
         let parsed =
             nomadd_model::Duration::parse(text).ok().filter(|span| span.0 > 0).map(nomadd_model::Duration::to_std);
-        parsed.ok_or_else(|| Failure::new(format!("Error parsing {name}: {text:?} is no duration such as 30s or 2m")))
+        parsed
+            .ok_or_else(|| Failure::new(format!("Error parsing {name}: {text:?} is not a duration such as 30s or 2m")))
     };
     let (duration, interval) = (span("duration", &args.duration)?, span("interval", &args.interval)?);
     if interval > duration {
@@ -168,28 +171,28 @@ fn understood(args: &Args) -> Result<Wanted, Failure> {
         "all" | "*" => vec!["*".to_owned()],
         list => list.split(',').map(|topic| topic.trim().to_owned()).collect(),
     };
-    Ok(Wanted { duration, interval, log_level, topics, event_index: args.event_index })
+    Ok(CaptureOptions { duration, interval, log_level, topics, event_index: args.event_index })
 }
 
-/// What is going to be asked, as Nomad tells it.
-fn head(args: &Args, chosen: &Chosen, about: &Value, client: &Client, namespace: &str) -> String {
+/// Formats the summary of what will be captured, as Nomad does.
+fn banner(args: &Args, targets: &Targets, about: &Value, client: &Client, namespace: &str) -> String {
     let region =
         if client.region.is_empty() { about["config"]["Region"].as_str().unwrap_or_default() } else { &client.region };
-    let short = text::Length::of(args.verbose);
-    let nodes: Vec<String> = chosen.nodes.iter().map(|node| short.id(&node.id)).collect();
+    let short = text::IdLength::of(args.verbose);
+    let nodes: Vec<String> = targets.nodes.iter().map(|node| short.id(&node.id)).collect();
     let rows = [
         ("nomadctl Version", VERSION.to_owned()),
         ("Region", region.to_owned()),
         ("Namespace", namespace.to_owned()),
-        ("Servers", format!("({}/{}) [{}]", chosen.servers.len(), chosen.known_servers, chosen.servers.join(" "))),
-        ("Clients", format!("({}/{}) [{}]", nodes.len(), chosen.known_nodes, nodes.join(" "))),
+        ("Servers", format!("({}/{}) [{}]", targets.servers.len(), targets.known_servers, targets.servers.join(" "))),
+        ("Clients", format!("({}/{}) [{}]", nodes.len(), targets.known_nodes, nodes.join(" "))),
         ("Interval", args.interval.clone()),
         ("Duration", args.duration.clone()),
     ];
     rows.iter().map(|(name, value)| format!("{name:>17}: {}\n", text::printable(value))).collect()
 }
 
-/// The flags, for whoever reads the archive. Of a token only whether there was one.
+/// Returns the flags for the archive's index. The token is recorded only as present or absent.
 fn flags(args: &Args, namespace: &str, context: &Context) -> Value {
     json!({
         "address": context.client.address.to_string(), "region": context.client.region, "namespace": namespace,
@@ -211,13 +214,13 @@ mod tests {
         args: Args,
     }
 
-    fn check(words: &[&str]) -> Result<Wanted, String> {
+    fn check(words: &[&str]) -> Result<CaptureOptions, String> {
         let words = std::iter::once("debug").chain(words.iter().copied());
-        understood(&Words::try_parse_from(words).unwrap().args).map_err(|failure| failure.message)
+        parse_options(&Words::try_parse_from(words).unwrap().args).map_err(|failure| failure.message)
     }
 
     #[test]
-    fn spans_levels_and_topics_are_understood_or_refused() {
+    fn durations_levels_and_topics_are_parsed_or_rejected() {
         let usual = check(&[]).unwrap();
         assert_eq!((usual.duration.as_secs(), usual.interval.as_secs(), usual.topics.len()), (120, 30, 0));
         let some = check(&["--event-topic", "Job:web, Node", "--log-level", "TRACE"]).unwrap();

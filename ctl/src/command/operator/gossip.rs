@@ -1,4 +1,4 @@
-//! `operator gossip keyring`: the keys that gossip between servers is encrypted with.
+//! `operator gossip keyring`: manages the gossip encryption keys.
 
 use clap::Subcommand;
 use nomadd_api::Request;
@@ -6,43 +6,43 @@ use serde_json::{Value, json};
 
 use crate::command::arguments;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome, chain};
+use crate::failure::{CommandResult, Failure, chain};
 
-/// The group `operator gossip`.
+/// The `operator gossip` command group.
 #[derive(Debug, Subcommand)]
 pub enum Gossip {
-    /// Look at the keys of gossip and change them
+    /// Manage the gossip encryption keys
     #[command(subcommand)]
     Keyring(Keyring),
 }
 
-/// A command about the keys of gossip.
+/// The `operator gossip keyring` subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Keyring {
-    /// Make a new key and print it; nothing is changed
+    /// Generate a key and print it, without installing it
     Generate,
-    /// Give a key to every server, so that they can read what is encrypted with it
+    /// Install a key on all servers, so that they can decrypt with it
     Install(Key),
-    /// Show the keys
+    /// List the keys
     List,
-    /// Take a key from every server
+    /// Remove a key from all servers
     Remove(Key),
-    /// Have every server encrypt with a key
+    /// Make an installed key the primary key for encryption
     Use(Key),
 }
 
-/// Which key.
+/// The key argument of `install`, `use` and `remove`.
 #[derive(Debug, clap::Args)]
 pub struct Key {
-    /// The key, base64
+    /// Base64-encoded key
     key: Vec<String>,
 }
 
 impl Gossip {
-    /// Does it.
-    pub async fn run(self, context: Context) -> Outcome {
+    /// Runs the selected subcommand.
+    pub async fn run(self, context: Context) -> CommandResult {
         let Self::Keyring(command) = self;
-        let (operation, doing, key) = match &command {
+        let (operation, action, key) = match &command {
             Keyring::Generate => return generate(),
             Keyring::List => return list(&context).await,
             Keyring::Install(key) => ("install", "Installing new gossip encryption key...", key),
@@ -50,7 +50,7 @@ impl Gossip {
             Keyring::Remove(key) => ("remove", "Removing gossip encryption key...", key),
         };
         let key = arguments::one(&key.key, "<key>", &format!("operator gossip keyring {operation}"))?;
-        println!("{doing}");
+        println!("{action}");
         let request = Request::put(format!("/v1/agent/keyring/{operation}")).json(&json!({ "Key": key }));
         let done = context.client.bytes(request.map_err(|error| Failure::new(format!("error: {}", chain(&error))))?);
         done.await.map_err(|error| Failure::new(format!("error: {}", chain(&error))))?;
@@ -58,8 +58,8 @@ impl Gossip {
     }
 }
 
-/// `operator gossip keyring generate` and its old name `operator keygen`.
-pub fn generate() -> Outcome {
+/// Generates and prints a gossip key.
+pub fn generate() -> CommandResult {
     use base64::Engine as _;
     let mut key = [0_u8; 32];
     getrandom::fill(&mut key).map_err(|error| Failure::new(format!("Error reading random data: {error}")))?;
@@ -67,10 +67,10 @@ pub fn generate() -> Outcome {
     Ok(0)
 }
 
-async fn list(context: &Context) -> Outcome {
+async fn list(context: &Context) -> CommandResult {
     println!("Gathering installed encryption keys...");
-    let answer = context.client.call::<Value>(Request::get("/v1/agent/keyring/list")).await;
-    let value = answer.map_err(|error| Failure::new(format!("error: {}", chain(&error))))?.value;
+    let response = context.client.call::<Value>(Request::get("/v1/agent/keyring/list")).await;
+    let value = response.map_err(|error| Failure::new(format!("error: {}", chain(&error))))?.value;
     println!("Key");
     for key in value["Keys"].as_object().into_iter().flat_map(serde_json::Map::keys) {
         println!("{key}");

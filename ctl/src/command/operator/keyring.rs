@@ -1,4 +1,5 @@
-//! `operator root keyring`: the keys that the cluster signs and encrypts with. Only `export` reveals them.
+//! `operator root keyring`: manages the root keys, which sign identities and encrypt variables. Only `export` reveals
+//! them.
 
 use std::path::Path;
 
@@ -9,53 +10,53 @@ use serde_json::Value;
 
 use crate::command::arguments;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::output::Output;
 use crate::specfile;
 use crate::table::Table;
-use crate::text::{self, Length};
+use crate::text::{self, IdLength};
 
-/// The group `operator root`.
+/// The `operator root` command group.
 #[derive(Debug, Subcommand)]
 pub enum Root {
-    /// Look at the keyring
+    /// Manage the root keyring
     #[command(subcommand)]
     Keyring(Keyring),
 }
 
-/// A command about the keyring.
+/// The `operator root keyring` subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Keyring {
-    /// Write the keys, in the clear, to a new file that only you can read
+    /// Export the keys, unencrypted, to a new file that only you can read
     Export(KeyFile),
-    /// Give the servers exported keys, before restoring a snapshot of their cluster
+    /// Import exported keys, before restoring a snapshot of their cluster
     Import(KeyFile),
-    /// Show the keys
+    /// List the keys
     List(List),
     /// Remove a key that is no longer in use
     Remove(Remove),
-    /// Make a new key, which signs and encrypts from then on
+    /// Generate a new key and make it the active one
     Rotate(Rotate),
 }
 
-/// Which file.
+/// The file argument of `export` and `import`.
 #[derive(Debug, clap::Args)]
 pub struct KeyFile {
     /// The file, or - for standard output or input
     file: Vec<String>,
 }
 
-/// How.
+/// Arguments of `operator root keyring list`.
 #[derive(Debug, clap::Args)]
 pub struct List {
-    /// Show whole ids
+    /// Show full IDs
     #[arg(long)]
     verbose: bool,
     #[command(flatten)]
     output: Output,
 }
 
-/// Which key.
+/// Arguments of `operator root keyring remove`.
 #[derive(Debug, clap::Args)]
 pub struct Remove {
     /// The key's id
@@ -67,19 +68,19 @@ pub struct Remove {
     verbose: bool,
 }
 
-/// When, and what of.
+/// Arguments of `operator root keyring rotate`.
 #[derive(Debug, clap::Args)]
 pub struct Rotate {
-    /// Encrypt all variables anew
+    /// Re-encrypt all variables with the new key
     #[arg(long)]
     full: bool,
-    /// Use the new key at once
+    /// Activate the new key immediately
     #[arg(long)]
     now: bool,
-    /// Publish the new key so long before it is used, such as 1h
+    /// Publish the new key this long before activating it, such as 1h
     #[arg(long, value_name = "DURATION")]
     prepublish: Option<String>,
-    /// Show whole ids
+    /// Show full IDs
     #[arg(long)]
     verbose: bool,
 }
@@ -89,8 +90,8 @@ fn failed(error: ApiError) -> Failure {
 }
 
 impl Root {
-    /// Does it.
-    pub async fn run(self, context: Context) -> Outcome {
+    /// Runs the selected subcommand.
+    pub async fn run(self, context: Context) -> CommandResult {
         let Self::Keyring(command) = self;
         match command {
             Keyring::Export(args) => export(args, &context).await,
@@ -102,7 +103,7 @@ impl Root {
     }
 }
 
-async fn export(args: KeyFile, context: &Context) -> Outcome {
+async fn export(args: KeyFile, context: &Context) -> CommandResult {
     let file = arguments::one(&args.file, "<file>", "operator root keyring export")?;
     if file == "-" && context.terminal {
         return Err(Failure::new("Root keys are not printed on a terminal; name a file, or pipe them into a program"));
@@ -121,10 +122,10 @@ async fn export(args: KeyFile, context: &Context) -> Outcome {
     Ok(0)
 }
 
-async fn import(args: KeyFile, context: &Context) -> Outcome {
+async fn import(args: KeyFile, context: &Context) -> CommandResult {
     let (name, text) = specfile::read_spec(arguments::one(&args.file, "<file>", "operator root keyring import")?)?;
     let refused = |place: String| {
-        Failure::new(format!("Error parsing {place}: this is not what 'operator root keyring export' writes"))
+        Failure::new(format!("Error parsing {place}: the output of 'operator root keyring export' is expected"))
     };
     // The parser's own message may quote a key.
     let keys: Vec<ExportedRootKey> =
@@ -137,7 +138,7 @@ async fn import(args: KeyFile, context: &Context) -> Outcome {
     Ok(0)
 }
 
-async fn list(args: List, context: &Context) -> Outcome {
+async fn list(args: List, context: &Context) -> CommandResult {
     let request = Request::get("/v1/operator/keyring/keys");
     let value = context.client.call::<Value>(request).await.map_err(failed)?.value;
     if let Some(text) = args.output.render(&value)? {
@@ -146,11 +147,11 @@ async fn list(args: List, context: &Context) -> Outcome {
     }
     let keys: Option<Vec<RootKeyMeta>> =
         serde_json::from_value(value).map_err(|error| failed(ApiError::Decode(error)))?;
-    println!("{}", table(&keys.unwrap_or_default(), Length::of(args.verbose)));
+    println!("{}", table(&keys.unwrap_or_default(), IdLength::of(args.verbose)));
     Ok(0)
 }
 
-async fn remove(args: Remove, context: &Context) -> Outcome {
+async fn remove(args: Remove, context: &Context) -> CommandResult {
     let key = arguments::one(&args.key, "<key ID>", "operator root keyring remove")?;
     let request = Request::delete(format!("/v1/operator/keyring/key/{}", nomadd_api::segment(key)));
     context.client.call::<Value>(request.query("force", args.force)).await.map_err(failed)?;
@@ -158,30 +159,33 @@ async fn remove(args: Remove, context: &Context) -> Outcome {
     Ok(0)
 }
 
-async fn rotate(args: Rotate, context: &Context) -> Outcome {
+async fn rotate(args: Rotate, context: &Context) -> CommandResult {
     let publish = match (args.now, &args.prepublish) {
         (true, None) => String::new(),
         (false, Some(text)) => {
             let span = Duration::parse(text).map_err(|_| {
-                Failure::new(format!("invalid value {text:?} for flag -prepublish: 1h is expected, or 90m"))
+                Failure::new(format!(
+                    "invalid value {text:?} for flag -prepublish: a duration such as 1h or 90m is expected"
+                ))
             })?;
             text::now().0.saturating_add(span.0).to_string()
         }
         _ => {
             return Err(Failure::new(
-                "One of \"-now\" or \"-prepublish\" must be used: -now after a leak, else -prepublish DURATION, so that who checks signatures knows the new key before it is used",
+                "One of \"-now\" or \"-prepublish\" must be used: -now after a leak, otherwise -prepublish \
+                 DURATION, so that services that verify signatures learn the new key before it is used",
             ));
         }
     };
     let request = Request::put("/v1/operator/keyring/rotate").query("full", if args.full { "true" } else { "" });
-    let answer = context.client.call::<Value>(request.query("publish_time", publish)).await.map_err(failed)?;
+    let response = context.client.call::<Value>(request.query("publish_time", publish)).await.map_err(failed)?;
     let key: RootKeyMeta =
-        serde_json::from_value(answer.value["Key"].clone()).map_err(|error| failed(ApiError::Decode(error)))?;
-    println!("{}", table(&[key], Length::of(args.verbose)));
+        serde_json::from_value(response.value["Key"].clone()).map_err(|error| failed(ApiError::Decode(error)))?;
+    println!("{}", table(&[key], IdLength::of(args.verbose)));
     Ok(0)
 }
 
-fn table(keys: &[RootKeyMeta], length: Length) -> String {
+fn table(keys: &[RootKeyMeta], length: IdLength) -> String {
     let mut table = Table::new(&["Key", "State", "Create Time", "Publish Time"]);
     for key in keys {
         let publish = if key.publish_time == 0 { "<none>".to_owned() } else { text::local(Time(key.publish_time)) };

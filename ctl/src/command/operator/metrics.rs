@@ -1,31 +1,31 @@
-//! `operator metrics`: the agent's metrics as it says them.
+//! `operator metrics`: prints the agent's metrics.
 
 use nomadd_api::{ApiError, Request};
 use serde_json::Value;
 
-use crate::command::alloc::stream::{self, To};
+use crate::command::alloc::stream::{self, Destination};
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::output::Output;
 
-/// In which form.
+/// Arguments of `operator metrics`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Indent the JSON
     #[arg(long)]
     pretty: bool,
-    /// In the form that Prometheus reads
+    /// Use the Prometheus text format
     #[arg(long)]
     prometheus: bool,
-    /// The same: prometheus
+    /// Output format; "prometheus" is the same as -prometheus
     #[arg(long = "format", value_name = "FORMAT", default_value = "", hide_default_value = true)]
     form: String,
     #[command(flatten)]
     output: Output,
 }
 
-/// Shows them.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     let failed = |error: ApiError| Failure::request("querying metrics", &error);
     if args.output.is_raw() {
         let value = context.client.call::<Value>(Request::get("/v1/metrics")).await.map_err(failed)?.value;
@@ -35,10 +35,10 @@ pub async fn run(args: Args, context: Context) -> Outcome {
     let request = Request::get("/v1/metrics")
         .query("format", if args.prometheus { "prometheus" } else { &args.form })
         .query("pretty", if args.pretty { "true" } else { "" });
-    let answer = context.client.bytes(request).await.map_err(failed)?.value;
-    stream::put(To::Stdout, &answer)?;
-    if !answer.ends_with(b"\n") {
-        stream::put(To::Stdout, b"\n")?;
+    let response = context.client.bytes(request).await.map_err(failed)?.value;
+    stream::put(Destination::Stdout, &response)?;
+    if !response.ends_with(b"\n") {
+        stream::put(Destination::Stdout, b"\n")?;
     }
     Ok(0)
 }

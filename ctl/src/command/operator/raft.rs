@@ -1,49 +1,49 @@
-//! `operator raft`: the servers of the raft configuration.
+//! `operator raft`: lists and removes Raft peers, and transfers leadership.
 
 use clap::Subcommand;
 use nomadd_api::{ApiError, Request};
 use nomadd_model::{RaftConfiguration, RaftServer};
 
 use crate::context::Context;
-use crate::failure::{Failure, Outcome, chain};
+use crate::failure::{CommandResult, Failure, chain};
 use crate::output::Output;
 use crate::table::Table;
 
-/// A command about the raft servers.
+/// The `operator raft` subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Raft {
-    /// Show the servers
+    /// List the Raft peers
     ListPeers(List),
-    /// Remove a server that will not come back
+    /// Remove a permanently failed server from the Raft configuration
     RemovePeer(Peer),
-    /// Make another server the leader
+    /// Transfer leadership to another server
     TransferLeadership(Peer),
 }
 
-/// How the servers are asked.
+/// Arguments of `operator raft list-peers`.
 #[derive(Debug, clap::Args)]
 pub struct List {
-    /// Any server may answer, even without a leader
+    /// Allow any server to respond, even without a leader
     #[arg(long)]
     stale: bool,
     #[command(flatten)]
     output: Output,
 }
 
-/// Which server.
+/// The flags that select a peer.
 #[derive(Debug, clap::Args)]
 pub struct Peer {
-    /// Its raft address, such as 10.0.0.1:4647
+    /// Raft address of the server, such as 10.0.0.1:4647
     #[arg(long, value_name = "ADDRESS", default_value = "", hide_default_value = true)]
     peer_address: String,
-    /// Its id
+    /// Raft ID of the server
     #[arg(long, value_name = "ID", default_value = "", hide_default_value = true)]
     peer_id: String,
 }
 
 impl Raft {
-    /// Does it.
-    pub async fn run(self, context: Context) -> Outcome {
+    /// Runs the selected subcommand.
+    pub async fn run(self, context: Context) -> CommandResult {
         match self {
             Self::ListPeers(args) => list(args, &context).await,
             Self::RemovePeer(args) => remove(args, &context).await,
@@ -52,9 +52,9 @@ impl Raft {
     }
 }
 
-async fn list(args: List, context: &Context) -> Outcome {
+async fn list(args: List, context: &Context) -> CommandResult {
     let failed = |error: ApiError| {
-        let next = if crate::failure::is_no_leader(&error) { "\nWith -stale any server answers" } else { "" };
+        let next = if crate::failure::is_no_leader(&error) { "\nUse -stale to let any server respond" } else { "" };
         Failure::new(format!("Failed to retrieve raft configuration: {}{next}", chain(&error)))
     };
     let request = Request::get("/v1/operator/raft/configuration").query("stale", if args.stale { "true" } else { "" });
@@ -79,7 +79,7 @@ fn table(servers: &[RaftServer]) -> String {
     table.text()
 }
 
-/// The parameter that names a server, and how people are told.
+/// Returns the name and value of the query parameter that selects the peer.
 fn named<'a>(args: &'a Peer, command: &str) -> Result<(&'static str, &'a str), Failure> {
     match (args.peer_id.as_str(), args.peer_address.as_str()) {
         ("", "") => Err(Failure::usage("Either '-peer-address' or '-peer-id' must be given", command)),
@@ -89,7 +89,7 @@ fn named<'a>(args: &'a Peer, command: &str) -> Result<(&'static str, &'a str), F
     }
 }
 
-async fn remove(args: Peer, context: &Context) -> Outcome {
+async fn remove(args: Peer, context: &Context) -> CommandResult {
     let (name, value) = named(&args, "operator raft remove-peer")?;
     let request = Request::delete("/v1/operator/raft/peer").query(name, value);
     let removed = context.client.bytes(request).await;
@@ -98,7 +98,7 @@ async fn remove(args: Peer, context: &Context) -> Outcome {
     Ok(0)
 }
 
-async fn transfer(args: Peer, context: &Context) -> Outcome {
+async fn transfer(args: Peer, context: &Context) -> CommandResult {
     let (name, value) = named(&args, "operator raft transfer-leadership")?;
     let request = Request::put("/v1/operator/raft/transfer-leadership").query(name, value);
     let moved = context.client.bytes(request).await;

@@ -1,4 +1,4 @@
-//! `operator scheduler`: how the scheduler works, cluster-wide.
+//! `operator scheduler`: reads and updates the cluster's scheduler configuration.
 
 use clap::Subcommand;
 use nomadd_api::{ApiError, Request};
@@ -6,57 +6,57 @@ use nomadd_model::{SchedulerConfiguration, SchedulerConfigurationResponse, Sched
 use serde_json::Value;
 
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::output::Output;
 use crate::table::Block;
 
-/// A command about the scheduler's configuration.
+/// The `operator scheduler` subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Scheduler {
     /// Show the configuration
     GetConfig(Get),
-    /// Change the configuration; what is not named stays
+    /// Update the configuration; omitted settings keep their values
     SetConfig(Set),
 }
 
-/// No more than how.
+/// Arguments of `operator scheduler get-config`.
 #[derive(Debug, clap::Args)]
 pub struct Get {
     #[command(flatten)]
     output: Output,
 }
 
-/// What to change.
+/// Arguments of `operator scheduler set-config`.
 #[derive(Debug, clap::Args)]
 pub struct Set {
-    /// Only when the configuration has not changed since this index
+    /// Update only if the configuration's modify index matches
     #[arg(long, value_name = "INDEX")]
     check_index: Option<u64>,
-    /// binpack or spread
+    /// Placement algorithm: binpack or spread
     #[arg(long, value_name = "ALGORITHM")]
     scheduler_algorithm: Option<String>,
-    /// Tasks may use more memory than they reserve
+    /// Allow tasks to use more memory than they reserve, up to memory_max
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     memory_oversubscription: Option<bool>,
-    /// Only those who may manage may register jobs
+    /// Reject job registrations, except with a management token
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     reject_job_registration: Option<bool>,
-    /// Nothing is scheduled
+    /// Pause the evaluation broker, so that nothing is scheduled
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     pause_eval_broker: Option<bool>,
-    /// Batch jobs may push others aside
+    /// Allow batch jobs to preempt lower-priority allocations
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     preempt_batch_scheduler: Option<bool>,
-    /// Service jobs may push others aside
+    /// Allow service jobs to preempt lower-priority allocations
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     preempt_service_scheduler: Option<bool>,
-    /// Sysbatch jobs may push others aside
+    /// Allow sysbatch jobs to preempt lower-priority allocations
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     preempt_sysbatch_scheduler: Option<bool>,
-    /// System jobs may push others aside
+    /// Allow system jobs to preempt lower-priority allocations
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     preempt_system_scheduler: Option<bool>,
-    /// At most so many nodes are looked at for a placement; 0: as many as the scheduler thinks right
+    /// Maximum number of feasible nodes to consider per placement; 0 lets the scheduler decide
     #[arg(long, value_name = "COUNT")]
     node_limit_for_feasibility_checks: Option<u64>,
 }
@@ -64,8 +64,8 @@ pub struct Set {
 const PATH: &str = "/v1/operator/scheduler/configuration";
 
 impl Scheduler {
-    /// Does it.
-    pub async fn run(self, context: Context) -> Outcome {
+    /// Runs the selected subcommand.
+    pub async fn run(self, context: Context) -> CommandResult {
         match self {
             Self::GetConfig(args) => get(args, &context).await,
             Self::SetConfig(args) => set(args, &context).await,
@@ -73,10 +73,10 @@ impl Scheduler {
     }
 }
 
-async fn get(args: Get, context: &Context) -> Outcome {
+async fn get(args: Get, context: &Context) -> CommandResult {
     let failed = |error: ApiError| Failure::request("querying scheduler configuration", &error);
     let start = std::time::Instant::now();
-    let nomadd_api::Answer { mut value, meta } =
+    let nomadd_api::ApiResponse { mut value, meta } =
         context.client.call::<Value>(Request::get(PATH)).await.map_err(failed)?;
     // Nomad prints the query metadata under the names of its Go client. `Index` stays for scripts that read it.
     if let Some(fields) = value.as_object_mut() {
@@ -109,7 +109,7 @@ fn text(config: &SchedulerConfiguration) -> String {
         .text()
 }
 
-async fn set(args: Set, context: &Context) -> Outcome {
+async fn set(args: Set, context: &Context) -> CommandResult {
     if let Some(other) = args.scheduler_algorithm.as_deref().filter(|name| !matches!(*name, "binpack" | "spread")) {
         return Err(Failure::new(format!("Invalid scheduler algorithm {other:?}: binpack or spread is expected")));
     }
@@ -119,7 +119,7 @@ async fn set(args: Set, context: &Context) -> Outcome {
     let index = args.check_index.unwrap_or(config.modify_index);
     change(&mut config, &args);
     let failed = |error: ApiError| Failure::request("setting scheduler configuration", &error);
-    // The index keeps two people from undoing each other's changes.
+    // Check-and-set prevents concurrent updates from overwriting each other.
     let request = Request::put(PATH).query("cas", index).json(&config).map_err(failed)?;
     let done = context.client.call::<SchedulerSetConfigurationResponse>(request).await.map_err(failed)?.value;
     if !done.updated {

@@ -1,20 +1,20 @@
-//! `server join`: makes this agent's server join others.
+//! `server join`: joins this server to other servers.
 
 use nomadd_api::Request;
 use serde_json::Value;
 
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 
-/// Whom to join.
+/// Arguments of `server join`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Addresses of servers
+    /// Server addresses
     addresses: Vec<String>,
 }
 
-/// Joins them.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     if args.addresses.is_empty() {
         return Err(Failure::usage("One or more node addresses must be given as arguments", "server join"));
     }
@@ -22,13 +22,13 @@ pub async fn run(args: Args, context: Context) -> Outcome {
         .addresses
         .iter()
         .fold(Request::put("/v1/agent/join"), |request, address| request.query("address", address));
-    let answer = context.client.call::<Value>(request).await;
-    let answer = answer.map_err(|error| Failure::request("joining", &error))?.value;
-    if let Some(error) = answer["error"].as_str().filter(|error| !error.is_empty()) {
+    let response = context.client.call::<Value>(request).await;
+    let response = response.map_err(|error| Failure::request("joining", &error))?.value;
+    if let Some(error) = response["error"].as_str().filter(|error| !error.is_empty()) {
         return Err(Failure::new(format!("Error joining: {error}")));
     }
-    match answer["num_joined"].as_u64().unwrap_or_default() {
-        0 => Err(Failure::new("Error joining: only this agent itself is there: name another server")),
+    match response["num_joined"].as_u64().unwrap_or_default() {
+        0 => Err(Failure::new("Error joining: the address is this agent's own: specify another server")),
         joined => {
             println!("Joined {joined} servers successfully");
             Ok(0)

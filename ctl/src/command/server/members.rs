@@ -1,4 +1,4 @@
-//! `server members`: the servers that this agent knows, and who leads.
+//! `server members`: lists the servers that the agent knows, and marks the leaders.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,33 +6,33 @@ use nomadd_api::{ApiError, Request};
 use nomadd_model::{AgentMember, ServerMembers};
 
 use crate::context::Context;
-use crate::failure::{Failure, Outcome, chain};
+use crate::failure::{CommandResult, Failure, chain};
 use crate::hint;
 use crate::output::Output;
 use crate::table::Table;
 
-/// What to show.
+/// Arguments of `server members`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// All tags of each server
+    /// Show all gossip tags of each server
     #[arg(long)]
     verbose: bool,
-    /// The same
+    /// Same as -verbose
     #[arg(long)]
     detailed: bool,
     #[command(flatten)]
     output: Output,
 }
 
-/// Shows them.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     let failed = |error: ApiError| Failure::request("querying servers", &error);
-    let answer = context.client.call::<ServerMembers>(Request::get("/v1/agent/members")).await.map_err(failed)?;
-    let mut members = answer.value.members;
+    let response = context.client.call::<ServerMembers>(Request::get("/v1/agent/members")).await.map_err(failed)?;
+    let mut members = response.value.members;
     members.sort_by(|a, b| (tag(a, "region"), &a.name).cmp(&(tag(b, "region"), &b.name)));
     let (leaders, unknown) = leaders(&members, &context).await;
     if args.output.is_raw() {
-        // Who leads is no tag of gossip, but scripts look for it there.
+        // Leadership is not a gossip tag, but scripts expect it among the tags.
         for member in &mut members {
             let leads = leads(member, &leaders).to_string();
             member.tags.insert("Leader".to_owned(), leads);
@@ -80,7 +80,8 @@ fn tag<'a>(member: &'a AgentMember, name: &str) -> &'a str {
     member.tags.get(name).map(String::as_str).unwrap_or_default()
 }
 
-/// The leaders' RPC addresses by region, and what went wrong where none is known. A region that all have left has none to ask for.
+/// Returns the leader's RPC address per region, and an error for each region without one. Regions whose servers have
+/// all left are skipped.
 async fn leaders(members: &[AgentMember], context: &Context) -> (BTreeMap<String, String>, Vec<String>) {
     let there = members.iter().filter(|member| member.status != "left");
     let regions: BTreeSet<&str> = there.map(|member| tag(member, "region")).collect();
@@ -88,7 +89,7 @@ async fn leaders(members: &[AgentMember], context: &Context) -> (BTreeMap<String
     for region in regions {
         let request = Request::get("/v1/status/leader").query("region", region);
         match context.client.call::<String>(request).await {
-            Ok(answer) => _ = known.insert(region.to_owned(), answer.value),
+            Ok(response) => _ = known.insert(region.to_owned(), response.value),
             Err(error) => unknown.push(format!("Region {region:?}: {}", chain(&error))),
         }
     }
@@ -108,7 +109,7 @@ fn leads(member: &AgentMember, leaders: &BTreeMap<String, String>) -> bool {
     leaders.get(tag(member, "region")).is_some_and(|leader| *leader == rpc)
 }
 
-/// The members in the order given.
+/// Formats members as a table, in the given order.
 fn table(members: &[AgentMember], leaders: &BTreeMap<String, String>, detailed: bool) -> String {
     let mut header = vec!["Name", "Address", "Port", "Status", "Leader"];
     header.extend(detailed.then_some("Protocol"));

@@ -8,12 +8,12 @@ use nomadd_model::{CheckState, Provider, ServiceDetail};
 use crate::command::page::{self, Page};
 use crate::command::{arguments, find};
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::output::Output;
 use crate::table::{Block, Table};
-use crate::text::Length;
+use crate::text::IdLength;
 
-/// Which service.
+/// Arguments of `service info`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The service's name
@@ -21,12 +21,12 @@ pub struct Args {
     /// Only instances of this provider: nomad or consul
     #[arg(long, value_name = "PROVIDER")]
     provider: Option<Provider>,
-    /// Only those that an expression is true for
+    /// Filter the results with an expression
     #[arg(long, value_name = "EXPRESSION", default_value = "", hide_default_value = true)]
     filter: String,
     #[command(flatten)]
     page: Page,
-    /// Show everything about each instance
+    /// Show all fields of each instance
     #[arg(long)]
     verbose: bool,
     #[command(flatten)]
@@ -37,12 +37,12 @@ fn failed(error: ApiError) -> Failure {
     Failure::request("listing service registrations", &error)
 }
 
-pub async fn run(args: Args, context: &Context) -> Outcome {
+pub async fn run(args: Args, context: &Context) -> CommandResult {
     let name = arguments::one(&args.name, "<service_name>", "service info")?;
     let context = &namespace_of(name, args.provider, context).await?;
     let options = ListOptions { filter: args.filter.clone(), ..args.page.options() };
-    let answer = context.client.service(name, args.provider, &options).await.map_err(failed)?;
-    let mut instances = answer.value;
+    let response = context.client.service(name, args.provider, &options).await.map_err(failed)?;
+    let mut instances = response.value;
     instances.sort_by(|a, b| a.job_id.cmp(&b.job_id));
     if !args.output.print(&instances)? {
         if instances.is_empty() {
@@ -52,12 +52,12 @@ pub async fn run(args: Args, context: &Context) -> Outcome {
         } else {
             println!("{}", table(&instances));
         }
-        let failing = failing_checks(&instances, Length::of(args.verbose));
+        let failing = failing_checks(&instances, IdLength::of(args.verbose));
         if !failing.is_empty() {
             println!("\n{}\n{}", context.bold("Failing Checks"), failing.text());
         }
     }
-    page::announce_next("service info", &answer.meta.next_token);
+    page::announce_next("service info", &response.meta.next_token);
     Ok(0)
 }
 
@@ -98,8 +98,8 @@ fn table(instances: &[ServiceDetail]) -> String {
             instance.job_id.to_string(),
             address(instance),
             tags(instance),
-            Length::Short.id(instance.node_id),
-            Length::Short.id(instance.alloc_id),
+            IdLength::Short.id(instance.node_id),
+            IdLength::Short.id(instance.alloc_id),
             instance.provider.to_string(),
             instance.status.to_string(),
         ]);
@@ -126,7 +126,7 @@ fn block(instance: &ServiceDetail) -> String {
     block.text()
 }
 
-fn failing_checks(instances: &[ServiceDetail], length: Length) -> Table {
+fn failing_checks(instances: &[ServiceDetail], length: IdLength) -> Table {
     let mut table = Table::new(&["Alloc ID", "Check", "Status", "Output"]);
     for instance in instances {
         for check in instance.checks.iter().filter(|check| check.state != CheckState::Passing) {

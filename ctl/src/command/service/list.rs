@@ -8,14 +8,14 @@ use nomadd_model::{CheckState, Provider, ServiceDetail};
 
 use crate::command::find;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::output::Output;
 use crate::table::Table;
 
-/// How many services are asked for their instances at once.
+/// The number of services whose instances are fetched concurrently.
 const CONCURRENCY: usize = 8;
 
-/// Which services.
+/// Arguments of `service list`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Only those of this provider: nomad or consul
@@ -25,7 +25,7 @@ pub struct Args {
     output: Output,
 }
 
-pub async fn run(args: Args, context: &Context) -> Outcome {
+pub async fn run(args: Args, context: &Context) -> CommandResult {
     let failed = |error: ApiError| Failure::request("listing service registrations", &error);
     let namespaces = context.client.services(args.provider).await.map_err(failed)?;
     if args.output.print(&namespaces)? {
@@ -37,7 +37,7 @@ pub async fn run(args: Args, context: &Context) -> Outcome {
         .collect();
     let queries = stream::iter(names).map(|(name, namespace)| async move {
         let client = find::within(context, namespace).client;
-        client.service(name, args.provider, &ListOptions::default()).await.map(|answer| answer.value)
+        client.service(name, args.provider, &ListOptions::default()).await.map(|response| response.value)
     });
     let services: Vec<_> = queries.buffered(CONCURRENCY).try_collect().await.map_err(failed)?;
     let table = table(&services, context.namespace() == "*");

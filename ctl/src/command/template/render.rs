@@ -9,26 +9,26 @@ use nomadd_template::{Engine, Inputs, MAX_TEMPLATE_BYTES, Rendered, Request};
 
 use super::source::Source;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::input;
 
 /// Each level of nested lookups takes one pass.
 const MAX_PASSES: usize = 64;
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// The arguments.
+/// Arguments of `template render`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Print it again whenever its output changes
+    /// Render again whenever the output changes
     #[arg(long)]
     watch: bool,
-    /// The syntax; without it, tera for a file that ends in .tera and go for any other
+    /// Template syntax [default: tera for a .tera file, else go]
     #[arg(long, value_parser = ["go", "tera"])]
     engine: Option<String>,
-    /// What opens an action, in place of {{
+    /// Opening delimiter to use instead of {{
     #[arg(long, value_name = "TEXT")]
     left_delimiter: Option<String>,
-    /// What closes an action, in place of }}
+    /// Closing delimiter to use instead of }}
     #[arg(long, value_name = "TEXT")]
     right_delimiter: Option<String>,
     /// Fail when a map has no entry for a key
@@ -40,7 +40,7 @@ pub struct Args {
 }
 
 /// Runs the command.
-pub async fn run(args: Args, context: Context) -> Outcome {
+pub async fn run(args: Args, context: Context) -> CommandResult {
     let Args { watch, engine, left_delimiter, right_delimiter, error_on_missing_key, file } = args;
     let failed = |reason: &dyn std::fmt::Display| Failure::new(format!("Error rendering {file}: {reason}"));
     let content = input::bytes(&file, MAX_TEMPLATE_BYTES).map_err(|error| failed(&error))?;
@@ -84,7 +84,10 @@ pub async fn run(args: Args, context: Context) -> Outcome {
             _ if shown.as_ref() == Some(&result) => {}
             Ok(output) => {
                 let mut stdout = std::io::stdout().lock();
-                stdout.write_all(output).and_then(|()| stdout.flush()).map_err(|error| Failure::unwritten(&error))?;
+                stdout
+                    .write_all(output)
+                    .and_then(|()| stdout.flush())
+                    .map_err(|error| Failure::from_write_error(&error))?;
             }
             Err(reason) if follows => eprintln!("{}", failed(reason)),
             Err(reason) => return Err(failed(reason)),
@@ -102,7 +105,7 @@ pub async fn run(args: Args, context: Context) -> Outcome {
 
 /// Runs passes until the template asks for nothing that has not been fetched.
 async fn render(request: &Request, source: &mut Source<'_>) -> Result<Rendered, ApiError> {
-    source.forget();
+    source.reset();
     let mut inputs = Inputs::default();
     let mut passes = 0;
     loop {

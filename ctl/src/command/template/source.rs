@@ -18,7 +18,7 @@ const ALL_NAMESPACES: &str = "*";
 
 pub(super) struct Source<'a> {
     client: &'a Client,
-    /// The queries behind the data of this render, each with the index of its answer.
+    /// The queries of the current render, each with the index of its response.
     queries: Vec<Request>,
     nodes: Option<Vec<NodeListStub>>,
 }
@@ -28,7 +28,8 @@ impl<'a> Source<'a> {
         Self { client, queries: Vec::new(), nodes: None }
     }
 
-    /// The region that answers. A template that reads no data renders without an agent, so a failure is none here.
+    /// Returns the agent's region. Errors are ignored, because a template that reads no data must render without an
+    /// agent.
     pub async fn region(&self) -> String {
         if !self.client.region.is_empty() {
             return self.client.region.clone();
@@ -42,11 +43,11 @@ impl<'a> Source<'a> {
     }
 
     /// Starts a new render.
-    pub fn forget(&mut self) {
+    pub fn reset(&mut self) {
         *self = Self::new(self.client);
     }
 
-    /// Returns when the answer to one of the queries may have changed. There must be at least one.
+    /// Blocks until the result of a query may have changed. There must be at least one query.
     pub async fn changed(&self) -> Result<(), ApiError> {
         let blocking = self.queries.iter().map(|request| Box::pin(self.client.send(request.clone())));
         match select_all(blocking).await.0 {
@@ -163,7 +164,7 @@ impl<'a> Source<'a> {
         stream::iter(wanted).buffered(MAX_PARALLEL_REQUESTS).try_collect().await
     }
 
-    /// The list of nodes lacks their meta.
+    /// Fetches the full node, because the list entries lack the metadata.
     async fn node(&self, stub: &NodeListStub) -> Result<CatalogNode, ApiError> {
         let node = self.client.call::<Node>(Request::get(format!("/v1/node/{}", stub.id))).await?.value;
         Ok(CatalogNode {

@@ -1,13 +1,13 @@
-//! The group `tls ca`.
+//! The `tls ca` command group.
 
 pub mod create;
 pub mod info;
 
 use clap::Subcommand;
 
-use crate::failure::Outcome;
+use crate::failure::CommandResult;
 
-/// A command about a certificate authority.
+/// The `tls ca` subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Ca {
     /// Create a certificate authority
@@ -17,8 +17,8 @@ pub enum Ca {
 }
 
 impl Ca {
-    /// Does it.
-    pub fn run(self) -> Outcome {
+    /// Runs the selected subcommand.
+    pub fn run(self) -> CommandResult {
         match self {
             Self::Create(args) => create::run(*args),
             Self::Info(args) => info::run(&args),

@@ -1,4 +1,4 @@
-//! The group `tls cert`.
+//! The `tls cert` command group.
 
 pub mod create;
 pub mod info;
@@ -6,9 +6,9 @@ pub mod info;
 use clap::Subcommand;
 
 use crate::context::Context;
-use crate::failure::Outcome;
+use crate::failure::CommandResult;
 
-/// A command about a certificate.
+/// The `tls cert` subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Cert {
     /// Create a certificate
@@ -18,8 +18,8 @@ pub enum Cert {
 }
 
 impl Cert {
-    /// Does it.
-    pub fn run(self, context: &Context) -> Outcome {
+    /// Runs the selected subcommand.
+    pub fn run(self, context: &Context) -> CommandResult {
         match self {
             Self::Create(args) => create::run(args, context),
             Self::Info(args) => info::run(&args),

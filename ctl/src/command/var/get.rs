@@ -3,9 +3,9 @@
 use super::render::{self, Format};
 use crate::command::arguments;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 
-/// Which variable, and in which form.
+/// Arguments of `var get`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The variable's path
@@ -13,7 +13,7 @@ pub struct Args {
     /// Print only the value of this item, as it is
     #[arg(long, value_name = "KEY")]
     item: Option<String>,
-    /// The form [default: table on a terminal, else json]
+    /// Output format [default: table on a terminal, else json]
     #[arg(long, value_name = "FORMAT")]
     out: Option<Format>,
     /// The template for -out go-template
@@ -21,7 +21,7 @@ pub struct Args {
     template: Option<String>,
 }
 
-pub async fn run(args: Args, context: &Context) -> Outcome {
+pub async fn run(args: Args, context: &Context) -> CommandResult {
     let path = super::checked_path(arguments::one(&args.path, "<path>", "var get")?, context)?;
     let format = args.out.unwrap_or(if context.terminal { Format::Table } else { Format::Json });
     render::check_template(format == Format::GoTemplate, args.template.as_deref())?;

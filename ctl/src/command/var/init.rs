@@ -1,9 +1,9 @@
-//! `var init`: write an example of a variable's file.
+//! `var init`: writes an example variable specification.
 
 use std::path::Path;
 
 use crate::command::arguments;
-use crate::failure::Outcome;
+use crate::failure::CommandResult;
 use crate::specfile::{self, Syntax};
 
 const HCL: &str = r#"# Store this variable with: nomadctl var put @FILE
@@ -29,7 +29,7 @@ const JSON: &str = r#"{
 }
 "#;
 
-/// What to write.
+/// Arguments of `var init`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The file [default: spec.nv.hcl, spec.nv.json]
@@ -42,7 +42,7 @@ pub struct Args {
     quiet: bool,
 }
 
-pub fn run(args: &Args) -> Outcome {
+pub fn run(args: &Args) -> CommandResult {
     let named = arguments::optional(&args.file, "<filename>", "var init")?;
     let by_name = if named.is_some_and(|file| file.ends_with(".json")) { Syntax::Json } else { Syntax::Hcl };
     let (default, text) = match args.out.unwrap_or(by_name) {

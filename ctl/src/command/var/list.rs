@@ -9,22 +9,22 @@ use super::render;
 use crate::command::arguments;
 use crate::command::page::{self, Page};
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::output::Output;
 use crate::table::Table;
 use crate::text;
 
-/// Which variables, and in which form.
+/// Arguments of `var list`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Only paths that begin with this
+    /// List only paths with this prefix
     prefix: Vec<String>,
-    /// Only those that an expression is true for
+    /// Filter the results with an expression
     #[arg(long, value_name = "EXPRESSION", default_value = "", hide_default_value = true)]
     filter: String,
     #[command(flatten)]
     page: Page,
-    /// The form [default: table on a terminal, else json]
+    /// Output format [default: table on a terminal, else json]
     #[arg(long, value_name = "FORMAT")]
     out: Option<ListFormat>,
     /// The template for -out go-template
@@ -34,28 +34,28 @@ pub struct Args {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum ListFormat {
-    /// What -template makes of the list
+    /// The output of -template
     GoTemplate,
     /// JSON
     Json,
-    /// Text for people
+    /// Human-readable table
     Table,
-    /// One path a line
+    /// One path per line
     Terse,
 }
 
-pub async fn run(args: Args, context: &Context) -> Outcome {
+pub async fn run(args: Args, context: &Context) -> CommandResult {
     let prefix = arguments::optional(&args.prefix, "<prefix>", "var list")?.unwrap_or_default().to_owned();
     let format = args.out.unwrap_or(if context.terminal { ListFormat::Table } else { ListFormat::Json });
     render::check_template(format == ListFormat::GoTemplate, args.template.as_deref())?;
     let options = ListOptions { prefix, filter: args.filter, ..args.page.options() };
-    let answer =
+    let response =
         context.client.variables(&options).await.map_err(|error| Failure::request("retrieving vars", &error))?;
-    let (variables, next_token) = (answer.value, answer.meta.next_token);
+    let (variables, next_token) = (response.value, response.meta.next_token);
     let json = Output { json: true, ..Output::default() };
     match format {
         ListFormat::GoTemplate => drop(Output { template: args.template, ..Output::default() }.print(&variables)?),
-        // A program that asks for pages needs the token in the answer.
+        // A script that paginates needs the token in the output.
         ListFormat::Json if options.per_page.is_some() => {
             json.print(&json!({ "Data": variables, "QueryMeta": { "NextToken": next_token } }))?;
         }

@@ -12,15 +12,15 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use crate::context::Context;
-use crate::failure::{Failure, Outcome, chain};
+use crate::failure::{CommandResult, Failure, chain};
 
 /// How long a command has between SIGTERM and SIGKILL. Servers keep a lock for twice its TTL, and a TTL is at least 10 s.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause after a renewal that failed.
+/// The delay before a failed renewal is retried.
 const RENEW_RETRY: Duration = Duration::from_secs(1);
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Which lock and which command.
+/// Arguments of `var lock`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The variable's path, then the command and its arguments
@@ -32,19 +32,19 @@ pub struct Args {
     /// How long the lock cannot be acquired after it has expired
     #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = duration)]
     delay: Duration,
-    /// The pause between attempts to get the lock
+    /// Delay between attempts to acquire the lock
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = duration)]
     backoff: Duration,
-    /// How often a request for the lock is repeated after an error
+    /// Maximum number of retries after a failed request
     #[arg(long, value_name = "COUNT", default_value_t = 5)]
     max_retry: u32,
-    /// Exit with 0 and without running the command if the lock is held
+    /// If the lock is held, exit with 0 without running the command
     #[arg(long)]
     early_return: bool,
-    /// Join the words and run them with $SHELL -c
+    /// Join the arguments and run them with $SHELL -c
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = true, default_missing_value = "true", value_name = "BOOL", action = clap::ArgAction::Set)]
     shell: bool,
-    /// Say on standard error what happens to the lock
+    /// Report on standard error when the lock is acquired and released
     #[arg(long)]
     verbose: bool,
 }
@@ -63,7 +63,7 @@ struct Lease<'a> {
     since: Instant,
 }
 
-pub async fn run(args: Args, context: &Context) -> Outcome {
+pub async fn run(args: Args, context: &Context) -> CommandResult {
     let words: Vec<&str> = args.words.iter().map(String::as_str).collect();
     let ([path, "--", command @ ..] | [path, command @ ..]) = words.as_slice() else { return Err(usage()) };
     let [program, arguments @ ..] = command else { return Err(usage()) };
@@ -79,7 +79,7 @@ pub async fn run(args: Args, context: &Context) -> Outcome {
         direct
     };
     let Some(lease) = acquire(&args, path, context).await? else {
-        eprintln!("The lock on {path:?} is held by somebody else; the command was not run");
+        eprintln!("The lock on {path:?} is held by another process; the command was not run");
         return Ok(0);
     };
     if args.verbose {
@@ -90,7 +90,7 @@ pub async fn run(args: Args, context: &Context) -> Outcome {
         Ok(Ok(Checked::Applied(()))) if args.verbose => eprintln!("Released the lock on {path:?}"),
         Ok(Ok(_)) => {}
         Ok(Err(error)) => eprintln!("Warning: the lock was not released and will expire: {}", chain(&error)),
-        Err(_) => eprintln!("Warning: the lock was not released and will expire: the agent does not answer"),
+        Err(_) => eprintln!("Warning: the lock was not released and will expire: the agent did not respond"),
     }
     outcome
 }
@@ -127,8 +127,8 @@ fn is_transient(error: &ApiError) -> bool {
     error.status().is_none_or(|status| status >= 500 || status == 429)
 }
 
-/// Renews the lock for as long as that works, and returns why it no longer does.
-async fn keep(lease: &Lease<'_>, ttl: Duration) -> String {
+/// Renews the lock until that fails, and returns the reason.
+async fn renew_until_lost(lease: &Lease<'_>, ttl: Duration) -> String {
     let mut since = lease.since;
     let mut next = since + ttl / 3;
     loop {
@@ -139,13 +139,13 @@ async fn keep(lease: &Lease<'_>, ttl: Duration) -> String {
             Ok(Ok(Checked::Conflict(_))) => return "it has expired or was released".to_owned(),
             Ok(Err(error)) if is_transient(&error) && sent + RENEW_RETRY < since + ttl => next = sent + RENEW_RETRY,
             Ok(Err(error)) => return chain(&error),
-            Err(_) => return "the agent did not answer within the TTL".to_owned(),
+            Err(_) => return "the agent did not respond within the TTL".to_owned(),
         }
     }
 }
 
 /// Runs the command to its end, passes signals on to it, and returns its exit code.
-async fn supervise(command: &mut Command, lease: &Lease<'_>, ttl: Duration) -> Outcome {
+async fn supervise(command: &mut Command, lease: &Lease<'_>, ttl: Duration) -> CommandResult {
     let failed = |error: std::io::Error| Failure::new(format!("Error running the command: {error}"));
     let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
     let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
@@ -161,7 +161,7 @@ async fn supervise(command: &mut Command, lease: &Lease<'_>, ttl: Duration) -> O
         // This fails only if the command has already ended.
         let _ = pid.map(|pid| if own_group { kill_process_group(pid, signal) } else { kill_process(pid, signal) });
     };
-    let mut lost = std::pin::pin!(keep(lease, ttl));
+    let mut lost = std::pin::pin!(renew_until_lost(lease, ttl));
     let why = loop {
         tokio::select! {
             status = child.wait() => {

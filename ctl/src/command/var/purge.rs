@@ -4,19 +4,19 @@ use nomadd_api::Checked;
 
 use crate::command::arguments;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 
-/// Which variable.
+/// Arguments of `var purge`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The variable's path
     path: Vec<String>,
-    /// Only if its modify index is this one
+    /// Delete only if the modify index matches
     #[arg(long, value_name = "INDEX")]
     check_index: Option<u64>,
 }
 
-pub async fn run(args: Args, context: &Context) -> Outcome {
+pub async fn run(args: Args, context: &Context) -> CommandResult {
     let path = super::checked_path(arguments::one(&args.path, "<path>", "var purge")?, context)?;
     let deleted = context.client.delete_variable(path, args.check_index).await;
     if let Checked::Conflict(current) = deleted.map_err(|error| Failure::request("purging variable", &error))? {

@@ -7,20 +7,20 @@ use super::render::{self, Format};
 use super::spec;
 use crate::command::find;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::input::{self, InputError};
 use crate::specfile::{self, Syntax};
 
-/// What to store.
+/// Arguments of `var put`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// [PATH] [@SPEC | -] [KEY=VALUE | KEY=@FILE | KEY=-]...; later values win
     #[arg(value_name = "ARGUMENT")]
     words: Vec<String>,
-    /// Only if its modify index is this one [default: the file's, else it must not exist]
+    /// Write only if the modify index matches [default: the index in SPEC, else the variable must not exist]
     #[arg(long, value_name = "INDEX", conflicts_with = "force")]
     check_index: Option<u64>,
-    /// Replace it whatever its index
+    /// Overwrite the variable regardless of its modify index
     #[arg(long)]
     force: bool,
     /// The syntax of SPEC [default: by its content]
@@ -32,12 +32,12 @@ pub struct Args {
     /// The template for -out go-template
     #[arg(long)]
     template: Option<String>,
-    /// Say on standard error what is written where
+    /// Report the path and namespace on standard error
     #[arg(long)]
     verbose: bool,
 }
 
-pub async fn run(args: Args, context: &Context) -> Outcome {
+pub async fn run(args: Args, context: &Context) -> CommandResult {
     let format = args.out.unwrap_or(if context.terminal { Format::None } else { Format::Json });
     render::check_template(format == Format::GoTemplate, args.template.as_deref())?;
     let mut variable = assemble(&args.words, args.syntax)?;

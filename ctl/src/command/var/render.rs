@@ -1,4 +1,4 @@
-//! The forms in which one variable is printed.
+//! The output formats for one variable.
 
 use std::fmt::Write as _;
 
@@ -15,7 +15,7 @@ use crate::text;
 /// A value of `-out`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Format {
-    /// What -template makes of it
+    /// The output of -template
     GoTemplate,
     /// A file that `var put` reads
     Hcl,
@@ -23,11 +23,11 @@ pub enum Format {
     Json,
     /// Nothing
     None,
-    /// Text for people
+    /// Human-readable table
     Table,
 }
 
-/// Refuses `-out go-template` without `-template`, and `-template` with another format.
+/// Rejects `-out go-template` without `-template`, and `-template` with another format.
 pub fn check_template(wants_template: bool, template: Option<&str>) -> Result<(), Failure> {
     match (wants_template, template) {
         (true, None) => {

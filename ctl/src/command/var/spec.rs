@@ -1,4 +1,4 @@
-//! A variable's file, in HCL or in the API's JSON.
+//! Parses a variable specification, in HCL or API JSON.
 
 use nomadd_model::{Redacted, Variable};
 

@@ -5,12 +5,12 @@ use nomadd_model::TaskGroupHostVolumeClaim;
 
 use crate::command::{arguments, confirm, find};
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::output::Output;
 use crate::table::Table;
-use crate::text::Length;
+use crate::text::IdLength;
 
-/// A command about claims.
+/// The `volume claim` subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Claim {
     /// Delete a claim, so that its group may be placed on another volume
@@ -19,17 +19,17 @@ pub enum Claim {
     List(List),
 }
 
-/// Which claim.
+/// Arguments of `volume claim delete`.
 #[derive(Debug, clap::Args)]
 pub struct Delete {
-    /// The claim's ID or the beginning of it
+    /// Claim ID or prefix
     id: Vec<String>,
-    /// Do not ask
+    /// Skip the confirmation prompt
     #[arg(short = 'y')]
     yes: bool,
 }
 
-/// Which claims.
+/// Arguments of `volume claim list`.
 #[derive(Debug, clap::Args)]
 pub struct List {
     /// Only of this job
@@ -41,7 +41,7 @@ pub struct List {
     /// Only on volumes of this name
     #[arg(long, value_name = "NAME")]
     volume_name: Option<String>,
-    /// Show whole IDs
+    /// Show full IDs
     #[arg(long)]
     verbose: bool,
     #[command(flatten)]
@@ -49,7 +49,7 @@ pub struct List {
 }
 
 impl Claim {
-    pub async fn run(self, context: &Context) -> Outcome {
+    pub async fn run(self, context: &Context) -> CommandResult {
         match self {
             Self::Delete(args) => delete(args, context).await,
             Self::List(args) => list(args, context).await,
@@ -65,7 +65,7 @@ async fn all(context: &Context) -> Result<Vec<TaskGroupHostVolumeClaim>, Failure
         .map_err(|error| Failure::request("listing task group host volume claims", &error))
 }
 
-async fn list(args: List, context: &Context) -> Outcome {
+async fn list(args: List, context: &Context) -> CommandResult {
     let selects = |wanted: &Option<String>, value: &str| wanted.as_ref().is_none_or(|wanted| wanted == value);
     let mut claims = all(context).await?;
     claims.retain(|claim| {
@@ -76,13 +76,13 @@ async fn list(args: List, context: &Context) -> Outcome {
     if !args.output.print(&claims)? {
         match claims.is_empty() {
             true => println!("No task group host volume claims found"),
-            false => println!("{}", table(&claims, Length::of(args.verbose))),
+            false => println!("{}", table(&claims, IdLength::of(args.verbose))),
         }
     }
     Ok(0)
 }
 
-async fn delete(args: Delete, context: &Context) -> Outcome {
+async fn delete(args: Delete, context: &Context) -> CommandResult {
     let prefix = arguments::one(&args.id, "<claim_id>", "volume claim delete")?;
     if prefix.len() < 2 {
         return Err(Failure::new("Identifier must contain at least two characters."));
@@ -93,7 +93,7 @@ async fn delete(args: Delete, context: &Context) -> Outcome {
         found,
         |claim| claim.id == prefix,
         || format!("No claim(s) with prefix or ID {prefix:?} found"),
-        |many| format!("Prefix matched multiple claims\n\n{}", table(many, Length::Full)),
+        |many| format!("Prefix matched multiple claims\n\n{}", table(many, IdLength::Full)),
     )?;
     let question = format!(
         "Without this claim, group {:?} of job {:?} may be placed on a volume that does not have its data. Delete it?",
@@ -109,7 +109,7 @@ async fn delete(args: Delete, context: &Context) -> Outcome {
     Ok(0)
 }
 
-fn table(claims: &[TaskGroupHostVolumeClaim], length: Length) -> String {
+fn table(claims: &[TaskGroupHostVolumeClaim], length: IdLength) -> String {
     let mut table = Table::new(&["ID", "Namespace", "Job ID", "Volume ID", "Volume Name"]);
     for claim in claims {
         table.row([

@@ -1,4 +1,4 @@
-//! `volume create` and `volume register`: send a volume's file to the servers.
+//! `volume create` and `volume register`: submit a volume specification.
 
 use std::time::{Duration, Instant};
 
@@ -8,27 +8,27 @@ use nomadd_model::HostVolume;
 use super::spec::{self, Spec};
 use crate::command::{arguments, find};
 use crate::context::Context;
-use crate::failure::{Failure, Outcome, command};
-use crate::text::{Length, printable};
+use crate::failure::{CommandResult, Failure, command};
+use crate::text::{IdLength, printable};
 use crate::{monitor, specfile};
 
-/// How long a new host volume is watched until its node reports it.
+/// The timeout for a new host volume to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Which file.
+/// Arguments of `volume register`.
 #[derive(Debug, clap::Args)]
 pub struct Register {
-    /// The volume's file, or - for standard input
+    /// Volume specification file, or - for standard input
     file: Vec<String>,
     /// The ID of the host volume to update
     #[arg(long)]
     id: Option<String>,
-    /// Overrides Sentinel policies, of which there are none
+    /// Accepted for compatibility; there are no Sentinel policies
     #[arg(long = "policy-override", hide = true)]
     _policy_override: bool,
 }
 
-/// Which file, and whether to wait.
+/// Arguments of `volume create`.
 #[derive(Debug, clap::Args)]
 pub struct Create {
     #[command(flatten)]
@@ -36,7 +36,7 @@ pub struct Create {
     /// Do not wait until a host volume is ready
     #[arg(long)]
     detach: bool,
-    /// Show whole IDs
+    /// Show full IDs
     #[arg(long)]
     verbose: bool,
 }
@@ -51,7 +51,7 @@ fn load(args: &Register, command: &str, context: &Context) -> Result<Spec, Failu
         }
         Spec::Csi(volume) if volume.id.is_empty() => {
             return Err(Failure::new(format!(
-                "Error parsing {name}: id is missing: jobs ask for a CSI volume by its id"
+                "Error parsing {name}: id is missing: jobs refer to a CSI volume by its id"
             )));
         }
         Spec::Csi(volume) => (&mut volume.id, &mut volume.namespace),
@@ -59,7 +59,7 @@ fn load(args: &Register, command: &str, context: &Context) -> Result<Spec, Failu
     };
     match &args.id {
         Some(given) if !id.is_empty() && id != given => {
-            return Err(Failure::new(format!("-id {given:?} is not the id {id:?} that {name} has")));
+            return Err(Failure::new(format!("-id {given:?} differs from the id {id:?} in {name}")));
         }
         Some(given) => id.clone_from(given),
         None => {}
@@ -76,7 +76,7 @@ fn warn(warnings: &str) {
     }
 }
 
-pub async fn register(args: Register, context: &Context) -> Outcome {
+pub async fn register(args: Register, context: &Context) -> CommandResult {
     let failed = |error: ApiError| Failure::request("registering volume", &error);
     match load(&args, "volume register", context)? {
         Spec::Csi(volume) => {
@@ -85,22 +85,22 @@ pub async fn register(args: Register, context: &Context) -> Outcome {
             println!("Volume {id:?} registered");
         }
         Spec::Host(volume) => {
-            let answer = context.client.register_host_volume(*volume).await.map_err(failed)?;
-            warn(&answer.warnings);
-            let volume = answer.volume.unwrap_or_default();
+            let response = context.client.register_host_volume(*volume).await.map_err(failed)?;
+            warn(&response.warnings);
+            let volume = response.volume.unwrap_or_default();
             println!("Registered host volume {} with ID {}", printable(&volume.name), volume.id);
         }
     }
     Ok(0)
 }
 
-pub async fn create(args: Create, context: &Context) -> Outcome {
+pub async fn create(args: Create, context: &Context) -> CommandResult {
     let failed = |error: ApiError| Failure::request("creating volume", &error);
     match load(&args.source, "volume create", context)? {
         Spec::Csi(volume) => {
-            let answer = context.client.create_csi_volume(*volume).await.map_err(failed)?;
-            warn(&answer.warnings);
-            for volume in answer.volumes {
+            let response = context.client.create_csi_volume(*volume).await.map_err(failed)?;
+            warn(&response.warnings);
+            for volume in response.volumes {
                 println!(
                     "Created external volume {} with ID {}",
                     printable(&volume.external_id),
@@ -109,26 +109,27 @@ pub async fn create(args: Create, context: &Context) -> Outcome {
             }
         }
         Spec::Host(volume) => {
-            let answer = context.client.create_host_volume(*volume).await.map_err(failed)?;
-            warn(&answer.warnings);
-            let volume = answer.volume.unwrap_or_default();
+            let response = context.client.create_host_volume(*volume).await.map_err(failed)?;
+            warn(&response.warnings);
+            let volume = response.volume.unwrap_or_default();
             let arrow = if args.detach { "" } else { "==> " };
             println!("{arrow}Created host volume {} with ID {}", printable(&volume.name), volume.id);
             if !args.detach {
-                wait_until_ready(&volume, Length::of(args.verbose), &find::within(context, &volume.namespace)).await?;
+                wait_until_ready(&volume, IdLength::of(args.verbose), &find::within(context, &volume.namespace))
+                    .await?;
             }
         }
     }
     Ok(0)
 }
 
-async fn wait_until_ready(volume: &HostVolume, length: Length, context: &Context) -> Result<(), Failure> {
+async fn wait_until_ready(volume: &HostVolume, length: IdLength, context: &Context) -> Result<(), Failure> {
     monitor::head(context, &format!("Monitoring volume {:?}...", length.id(&volume.id)));
     let (deadline, mut index) = (Instant::now() + READY_TIMEOUT, 0);
     loop {
-        let answer = context.client.host_volume(&volume.id, index).await;
-        let answer = answer.map_err(|error| Failure::request("monitoring volume", &error))?;
-        let state = answer.value.state;
+        let response = context.client.host_volume(&volume.id, index).await;
+        let response = response.map_err(|error| Failure::request("monitoring volume", &error))?;
+        let state = response.value.state;
         if state == "ready" {
             monitor::head(context, &format!("Volume {:?} ready", volume.name));
             return Ok(());
@@ -140,6 +141,6 @@ async fn wait_until_ready(volume: &HostVolume, length: Length, context: &Context
                 volume.name
             )));
         }
-        index = answer.meta.index.max(1);
+        index = response.meta.index.max(1);
     }
 }

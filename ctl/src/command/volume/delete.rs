@@ -5,21 +5,21 @@ use nomadd_model::NodeId;
 use super::{Kind, lookup};
 use crate::command::{arguments, confirm, find};
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
-use crate::text::Length;
+use crate::failure::{CommandResult, Failure};
+use crate::text::IdLength;
 
-/// The shortest beginning of a host volume's ID that may delete it: what `volume status` shows.
+/// The shortest ID prefix that can delete a host volume. It is the length that `volume status` shows.
 const MIN_PREFIX: usize = 8;
 
-/// Which volume.
+/// Arguments of `volume delete`.
 #[derive(Debug, clap::Args)]
 pub struct Delete {
-    /// The volume's whole ID; of a host volume also its name or short ID
+    /// Full volume ID, or for a host volume also its name or short ID
     id: Vec<String>,
     /// The kind of volume
     #[arg(long = "type", value_name = "TYPE", default_value = "csi")]
     kind: Kind,
-    /// A secret for the CSI plugin (may be given again)
+    /// A secret for the CSI plugin; can be repeated
     #[arg(long, value_name = "KEY=VALUE")]
     secret: Vec<String>,
     /// Remove a host volume from the cluster although its node is gone
@@ -27,20 +27,20 @@ pub struct Delete {
     force: bool,
 }
 
-/// Which volume.
+/// Arguments of `volume deregister`.
 #[derive(Debug, clap::Args)]
 pub struct Deregister {
-    /// The volume's ID or the beginning of it
+    /// Volume ID or prefix
     id: Vec<String>,
-    /// Drop the claims of ended allocations without waiting for their release
+    /// Drop the claims of terminal allocations without waiting for their release
     #[arg(long)]
     force: bool,
 }
 
-/// Which volume and which node.
+/// Arguments of `volume detach`.
 #[derive(Debug, clap::Args)]
 pub struct Detach {
-    /// The volume's ID and the node's ID, or their beginnings
+    /// Volume ID and node ID, or their prefixes
     #[arg(value_name = "VOLUME NODE")]
     words: Vec<String>,
     /// Release them without the node's confirmation; if it still writes, a second writer can corrupt the volume
@@ -49,7 +49,7 @@ pub struct Detach {
 }
 
 /// Deleting destroys data, so a volume is never chosen by an arbitrary prefix.
-pub async fn delete(args: Delete, context: &Context) -> Outcome {
+pub async fn delete(args: Delete, context: &Context) -> CommandResult {
     let typed = arguments::one(&args.id, "<vol id>", "volume delete")?;
     let (id, deleted) = match args.kind {
         Kind::Csi if args.force => return Err(Failure::new("-force is for host volumes; add -type host")),
@@ -82,7 +82,7 @@ fn is_uuid(text: &str) -> bool {
     !text.is_empty() && text.parse::<NodeId>().is_ok()
 }
 
-pub async fn deregister(args: Deregister, context: &Context) -> Outcome {
+pub async fn deregister(args: Deregister, context: &Context) -> CommandResult {
     let prefix = arguments::one(&args.id, "<id>", "volume deregister")?;
     let volume = lookup::one_csi(lookup::csi_matches(prefix, context).await?, prefix)?;
     if args.force && !confirm::ask(&format!("Are you sure you want to force deregister volume {:?}?", volume.id))? {
@@ -95,7 +95,7 @@ pub async fn deregister(args: Deregister, context: &Context) -> Outcome {
     Ok(0)
 }
 
-pub async fn detach(args: Detach, context: &Context) -> Outcome {
+pub async fn detach(args: Detach, context: &Context) -> CommandResult {
     let [prefix, node] = args.words.as_slice() else {
         return Err(Failure::usage("This command takes two arguments: <vol id> <node id>", "volume detach"));
     };
@@ -103,7 +103,7 @@ pub async fn detach(args: Detach, context: &Context) -> Outcome {
     // A purged node can still hold a claim, so a whole ID is not looked up.
     let node_id = match is_uuid(node) {
         true => node.clone(),
-        false => find::node(context, node, Length::Short, "detaching volume", "prefix").await?.id.to_string(),
+        false => find::node(context, node, IdLength::Short, "detaching volume", "prefix").await?.id.to_string(),
     };
     let detached =
         find::within(context, &volume.namespace).client.detach_csi_volume(&volume.id, &node_id, args.force).await;

@@ -1,16 +1,16 @@
-//! `volume init`: write an example of a volume's file.
+//! `volume init`: writes an example volume specification.
 
 use std::path::Path;
 
 use super::Kind;
 use crate::command::arguments;
-use crate::failure::Outcome;
+use crate::failure::CommandResult;
 use crate::specfile;
 
-const CSI_HCL: &str = r#"# Make this volume with: nomadctl volume create FILE
+const CSI_HCL: &str = r#"# Create this volume with: nomadctl volume create FILE
 type = "csi"
 
-# Jobs ask for the volume by its id. The storage provider gets its name.
+# Jobs refer to the volume by its id. The storage provider gets its name.
 id        = "database"
 name      = "database"
 plugin_id = "example-plugin"
@@ -22,7 +22,7 @@ plugin_id = "example-plugin"
 capacity_min = "10GiB"
 capacity_max = "20GiB"
 
-# Repeat this block for each way in which jobs may use the volume.
+# Repeat this block for each combination of modes that jobs may request.
 capability {
   access_mode     = "single-node-writer"
   attachment_mode = "file-system"
@@ -52,19 +52,19 @@ const CSI_JSON: &str = r#"{
 }
 "#;
 
-const HOST_HCL: &str = r#"# Make this volume with: nomadctl volume create FILE
+const HOST_HCL: &str = r#"# Create this volume with: nomadctl volume create FILE
 type = "host"
 
-# Jobs ask for the volume by its name.
+# Jobs refer to the volume by its name.
 name = "database"
 
-# The built-in plugin makes a directory in the agent's data directory.
+# The built-in plugin creates a directory in the agent's data directory.
 plugin_id = "mkdir"
 
 # The servers choose a node, unless node_id names one. node_pool and constraint blocks narrow the choice.
 # For `volume register`, set node_id and host_path instead of plugin_id and parameters.
 
-# Repeat this block for each way in which jobs may use the volume.
+# Repeat this block for each combination of modes that jobs may request.
 capability {
   access_mode     = "single-node-writer"
   attachment_mode = "file-system"
@@ -85,7 +85,7 @@ const HOST_JSON: &str = r#"{
 }
 "#;
 
-/// What to write.
+/// Arguments of `volume init`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The file [default: volume.hcl, volume.json]
@@ -98,7 +98,7 @@ pub struct Args {
     kind: Kind,
 }
 
-pub fn run(args: &Args) -> Outcome {
+pub fn run(args: &Args) -> CommandResult {
     let default = if args.json { "volume.json" } else { "volume.hcl" };
     let file = arguments::optional(&args.file, "<filename>", "volume init")?.unwrap_or(default);
     let text = match (args.kind, args.json || file.ends_with(".json")) {

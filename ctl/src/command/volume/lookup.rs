@@ -1,4 +1,4 @@
-//! From what a user types to one volume.
+//! Resolves a volume ID, name or prefix to one volume.
 
 use nomadd_model::{CSIVolumeListStub, HostVolumeStub};
 
@@ -6,7 +6,7 @@ use crate::command::find;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::table::Table;
-use crate::text::{Length, or_none};
+use crate::text::{IdLength, or_none};
 
 /// The CSI volumes whose ID begins with a prefix.
 pub async fn csi_matches(prefix: &str, context: &Context) -> Result<Vec<CSIVolumeListStub>, Failure> {
@@ -37,7 +37,7 @@ pub fn one_host(found: Vec<HostVolumeStub>, prefix: &str) -> Result<HostVolumeSt
         found,
         |volume| volume.id == prefix || volume.name == prefix,
         || format!("Error listing host volumes: no volumes with prefix or ID {prefix:?} found"),
-        |many| format!("Prefix matched multiple volumes\n\n{}", host_table(many, Length::Short)),
+        |many| format!("Prefix matched multiple volumes\n\n{}", host_table(many, IdLength::Short)),
     )
 }
 
@@ -56,7 +56,7 @@ pub fn csi_table(volumes: &[CSIVolumeListStub]) -> String {
     table.text()
 }
 
-pub fn host_table(volumes: &[HostVolumeStub], length: Length) -> String {
+pub fn host_table(volumes: &[HostVolumeStub], length: IdLength) -> String {
     let mut table = Table::new(&["ID", "Name", "Namespace", "Plugin ID", "Node ID", "Node Pool", "State"]);
     for volume in volumes {
         table.row([

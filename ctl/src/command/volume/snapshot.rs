@@ -6,11 +6,11 @@ use nomadd_model::{CSISnapshot, Time};
 use crate::command::page::{self, Page};
 use crate::command::plugin;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::table::Table;
 use crate::text::{self, or_none};
 
-/// A command about snapshots.
+/// The `volume snapshot` subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Snapshot {
     /// Take a snapshot of a volume
@@ -21,52 +21,52 @@ pub enum Snapshot {
     List(List),
 }
 
-/// Of which volume.
+/// Arguments of `volume snapshot create`.
 #[derive(Debug, clap::Args)]
 pub struct Create {
     /// The volume's ID, and a name for the snapshot [default: the ID and the time]
     #[arg(value_name = "VOLUME NAME")]
     words: Vec<String>,
-    /// A parameter for the plugin (may be given again)
+    /// A parameter for the plugin; can be repeated
     #[arg(long, value_name = "KEY=VALUE")]
     parameter: Vec<String>,
-    /// A secret for the plugin (may be given again)
+    /// A secret for the plugin; can be repeated
     #[arg(long, value_name = "KEY=VALUE")]
     secret: Vec<String>,
-    /// IDs are always shown whole
+    /// Accepted for compatibility; full IDs are always shown
     #[arg(long = "verbose", hide = true)]
     _verbose: bool,
 }
 
-/// Which snapshot.
+/// Arguments of `volume snapshot delete`.
 #[derive(Debug, clap::Args)]
 pub struct Delete {
     /// The plugin's ID and the snapshot's ID
     #[arg(value_name = "PLUGIN SNAPSHOT")]
     words: Vec<String>,
-    /// A secret for the plugin (may be given again)
+    /// A secret for the plugin; can be repeated
     #[arg(long, value_name = "KEY=VALUE")]
     secret: Vec<String>,
 }
 
-/// Of which plugin.
+/// Arguments of `volume snapshot list`.
 #[derive(Debug, clap::Args)]
 pub struct List {
-    /// The plugin's ID or the beginning of it [default: the only one]
+    /// Plugin ID or prefix [default: the only one]
     #[arg(long, value_name = "PLUGIN", default_value = "", hide_default_value = true)]
     plugin: String,
-    /// A secret for the plugin (may be given again)
+    /// A secret for the plugin; can be repeated
     #[arg(long, value_name = "KEY=VALUE")]
     secret: Vec<String>,
     #[command(flatten)]
     page: Page,
-    /// IDs are always shown whole
+    /// Accepted for compatibility; full IDs are always shown
     #[arg(long = "verbose", hide = true)]
     _verbose: bool,
 }
 
 impl Snapshot {
-    pub async fn run(self, context: &Context) -> Outcome {
+    pub async fn run(self, context: &Context) -> CommandResult {
         match self {
             Self::Create(args) => create(args, context).await,
             Self::Delete(args) => delete(args, context).await,
@@ -75,7 +75,7 @@ impl Snapshot {
     }
 }
 
-async fn create(args: Create, context: &Context) -> Outcome {
+async fn create(args: Create, context: &Context) -> CommandResult {
     let (volume_id, name) = match args.words.as_slice() {
         // CSI requires a name, and takes a repeated one for the same snapshot.
         [volume_id] => (volume_id, format!("{volume_id}-{}", text::now().0 / 1_000_000)),
@@ -99,7 +99,7 @@ async fn create(args: Create, context: &Context) -> Outcome {
     Ok(0)
 }
 
-async fn delete(args: Delete, context: &Context) -> Outcome {
+async fn delete(args: Delete, context: &Context) -> CommandResult {
     let [plugin_id, id] = args.words.as_slice() else {
         return Err(Failure::usage(
             "This command takes two arguments: <plugin id> <snapshot id>",
@@ -111,7 +111,7 @@ async fn delete(args: Delete, context: &Context) -> Outcome {
     Ok(0)
 }
 
-async fn list(args: List, context: &Context) -> Outcome {
+async fn list(args: List, context: &Context) -> CommandResult {
     let secrets = super::header_secrets(&args.secret)?;
     let plugin = plugin::resolve(&args.plugin, context).await?;
     let listed = context.client.csi_snapshots(&plugin.id, &secrets, &args.page.options()).await;

@@ -1,4 +1,4 @@
-//! A volume's file, in HCL or JSON, for both kinds of volume.
+//! Parses the specification of a CSI or host volume, in HCL or JSON.
 
 #[cfg(test)]
 mod tests;
@@ -23,7 +23,7 @@ const CSI_ACCESS_MODES: &[&str] = &[
 const HOST_ACCESS_MODES: &[&str] =
     &["single-node-reader-only", "single-node-writer", "single-node-single-writer", "single-node-multi-writer"];
 
-/// What a file describes.
+/// A parsed volume specification.
 #[derive(Debug, PartialEq)]
 pub enum Spec {
     Csi(Box<CSIVolume>),
@@ -36,7 +36,7 @@ pub fn parse(name: &str, text: &str) -> Result<Spec, Failure> {
     let spec = match fields.choice("type", &["csi", "host"])?.as_deref() {
         Some("csi") => Spec::Csi(Box::new(csi(&mut fields)?)),
         Some(_) => Spec::Host(Box::new(host(&mut fields)?)),
-        None => return Err(fields.missing("type", "a volume's file has type = \"csi\" or type = \"host\"")),
+        None => return Err(fields.missing("type", "set type = \"csi\" or type = \"host\"")),
     };
     fields.finish()?;
     Ok(spec)
@@ -52,7 +52,7 @@ fn capacity(fields: &mut Fields, key: &'static str) -> Result<i64, Failure> {
 
 /// The access mode and the attachment mode of a block, which has both or neither.
 fn modes(fields: &mut Fields, access_modes: &[&str]) -> Result<Option<(String, String)>, Failure> {
-    const HINT: &str = "access_mode and attachment_mode belong together";
+    const HINT: &str = "access_mode and attachment_mode must be set together";
     match (fields.choice("access_mode", access_modes)?, fields.choice("attachment_mode", ATTACHMENT_MODES)?) {
         (Some(access), Some(attachment)) => Ok(Some((access, attachment))),
         (None, None) => Ok(None),
@@ -67,7 +67,7 @@ fn capabilities(fields: &mut Fields, access_modes: &[&str]) -> Result<Vec<(Strin
     for mut block in fields.blocks("capability")? {
         let pair = modes(&mut block, access_modes)?;
         let pair =
-            pair.ok_or_else(|| block.missing("access_mode", "a capability has access_mode and attachment_mode"))?;
+            pair.ok_or_else(|| block.missing("access_mode", "a capability needs access_mode and attachment_mode"))?;
         block.finish()?;
         if !all.contains(&pair) {
             all.push(pair);

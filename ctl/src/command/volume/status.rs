@@ -8,15 +8,15 @@ use nomadd_model::CSIVolumeListStub;
 use super::{Kind, lookup};
 use crate::command::{arguments, find};
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::output::Output;
 use crate::table::Table;
-use crate::text::{self, Length, or_none};
+use crate::text::{self, IdLength, or_none};
 
-/// Which volumes.
+/// Arguments of `volume status`.
 #[derive(Debug, Default, clap::Args)]
 pub struct Args {
-    /// The volume's ID, a host volume's name, or the beginning of either
+    /// Volume ID, host volume name, or a prefix of either
     id: Vec<String>,
     /// Only this kind of volume
     #[arg(long = "type", value_name = "TYPE")]
@@ -30,20 +30,20 @@ pub struct Args {
     /// Leave out capabilities, claims and allocations
     #[arg(long)]
     short: bool,
-    /// Show whole IDs, and list what the storage providers have
+    /// Show full IDs, and list the storage providers' external volumes
     #[arg(long)]
     verbose: bool,
     #[command(flatten)]
     output: Output,
 }
 
-/// The same for `status`, which knows only the kind and the ID.
-pub async fn of(kind: Kind, id: &str, verbose: bool, output: Output, context: &Context) -> Outcome {
+/// Shows the object for the top-level `status` command, which passes only an ID.
+pub async fn of(kind: Kind, id: &str, verbose: bool, output: Output, context: &Context) -> CommandResult {
     run(Args { id: vec![id.to_owned()], kind: Some(kind), verbose, output, ..Args::default() }, context).await
 }
 
 /// Runs the command.
-pub async fn run(args: Args, context: &Context) -> Outcome {
+pub async fn run(args: Args, context: &Context) -> CommandResult {
     match arguments::optional(&args.id, "<id>", "volume status")? {
         Some(prefix) => one(&args, prefix, context).await?,
         None => list(&args, context).await?,
@@ -79,8 +79,8 @@ async fn one(args: &Args, prefix: &str, context: &Context) -> Result<(), Failure
         }
         Kind::Host => {
             let found = lookup::one_host(host, prefix)?;
-            let answer = find::within(context, &found.namespace).client.host_volume(&found.id, 0).await;
-            let volume = answer.map_err(failed)?.value;
+            let response = find::within(context, &found.namespace).client.host_volume(&found.id, 0).await;
+            let volume = response.map_err(failed)?.value;
             if !args.output.print(&volume)? {
                 println!("{}", details::host(&volume, options, context));
             }
@@ -90,7 +90,7 @@ async fn one(args: &Args, prefix: &str, context: &Context) -> Result<(), Failure
 }
 
 async fn list(args: &Args, context: &Context) -> Result<(), Failure> {
-    let length = Length::of(args.verbose);
+    let length = IdLength::of(args.verbose);
     let node_id = match &args.node {
         Some(prefix) => find::node(context, prefix, length, "querying node", "prefix").await?.id.to_string(),
         None => String::new(),

@@ -1,12 +1,12 @@
-//! Leaving a session from the keyboard: the escape character and a dot at the beginning of a line. Pure.
+//! Detects the escape sequence that ends a session: the escape character and a dot at the start of a line. No I/O.
 
-/// The character that begins an escape.
+/// The escape character.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Escape(u8);
 
 impl Escape {
-    /// Reads `-e`: one ASCII character, or `none`; `None` when it is neither.
-    #[expect(clippy::option_option, reason = "the outer one is about the text, the inner one the user's choice")]
+    /// Parses `-e`: one ASCII character, or `none`. Returns `None` for anything else.
+    #[expect(clippy::option_option, reason = "the outer option reports invalid input, the inner one a disabled escape")]
     pub fn parse(text: &str) -> Option<Option<Self>> {
         match text.as_bytes() {
             b"none" | b"" => Some(None),
@@ -16,38 +16,38 @@ impl Escape {
     }
 }
 
-/// Where in a line the keyboard is.
+/// The position within the current input line.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum At {
+enum Position {
     #[default]
     LineStart,
     Escape,
-    Within,
+    MidLine,
 }
 
-/// What was typed so far.
+/// Scans keyboard input for the escape sequence.
 #[derive(Debug, Default)]
-pub struct Seen(At);
+pub struct EscapeScanner(Position);
 
-impl Seen {
-    /// The bytes that go on to the command, and whether the session is left.
+impl EscapeScanner {
+    /// Returns the bytes to forward, and whether the escape sequence was typed.
     pub fn pass(&mut self, escape: Escape, typed: Vec<u8>) -> (Vec<u8>, bool) {
         let mut on = Vec::with_capacity(typed.len() + 1);
         for byte in typed {
             match self.0 {
-                At::LineStart if byte == escape.0 => {
-                    // Held back until it is known what it means.
-                    self.0 = At::Escape;
+                Position::LineStart if byte == escape.0 => {
+                    // Hold the character back until the next byte decides its meaning.
+                    self.0 = Position::Escape;
                     continue;
                 }
-                At::Escape if byte == b'.' => return (on, true),
-                // Twice is the character itself.
-                At::Escape if byte == escape.0 => {}
-                At::Escape => on.push(escape.0),
+                Position::Escape if byte == b'.' => return (on, true),
+                // Typing the escape character twice sends it once.
+                Position::Escape if byte == escape.0 => {}
+                Position::Escape => on.push(escape.0),
                 _ => {}
             }
             on.push(byte);
-            self.0 = if matches!(byte, b'\r' | b'\n') { At::LineStart } else { At::Within };
+            self.0 = if matches!(byte, b'\r' | b'\n') { Position::LineStart } else { Position::MidLine };
         }
         (on, false)
     }
@@ -68,10 +68,10 @@ mod tests {
             (vec!["~x"], "~x", false),
             (vec!["cd ~\r"], "cd ~\r", false),
         ] {
-            let mut seen = Seen::default();
+            let mut seen = EscapeScanner::default();
             let (mut passed, mut ended) = (Vec::new(), false);
-            for piece in &typed {
-                let (bytes, left) = seen.pass(Escape(b'~'), piece.as_bytes().to_vec());
+            for chunk in &typed {
+                let (bytes, left) = seen.pass(Escape(b'~'), chunk.as_bytes().to_vec());
                 passed.extend(bytes);
                 ended |= left;
             }

@@ -1,15 +1,15 @@
-//! This program's terminal: raw while a session runs, as before afterwards.
+//! Switches the local terminal to raw mode for a session, and reads its size.
 
 use std::io::{stdin, stdout};
 
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 
-/// A raw terminal; dropping it restores what was before.
+/// A guard that restores the terminal settings when dropped.
 #[derive(Debug)]
-pub struct Raw(Termios);
+pub struct RawMode(Termios);
 
-impl Raw {
-    /// Makes the terminal of standard input raw; `None` when that cannot be.
+impl RawMode {
+    /// Puts standard input into raw mode. Returns `None` if that fails.
     pub fn enter() -> Option<Self> {
         let before = tcgetattr(stdin()).ok()?;
         let mut raw = before.clone();
@@ -19,14 +19,14 @@ impl Raw {
     }
 }
 
-impl Drop for Raw {
+impl Drop for RawMode {
     fn drop(&mut self) {
-        // There is nobody to tell when even that fails.
+        // A destructor cannot report a failure.
         let _failed = tcsetattr(stdin(), OptionalActions::Now, &self.0);
     }
 }
 
-/// Rows and columns of the terminal; 24 by 80 when there is none.
+/// Returns the terminal's rows and columns, or 24 by 80 without a terminal.
 pub fn size() -> (i64, i64) {
     match tcgetwinsize(stdout()).or_else(|_| tcgetwinsize(stdin())) {
         Ok(size) if size.ws_row > 0 && size.ws_col > 0 => (i64::from(size.ws_row), i64::from(size.ws_col)),

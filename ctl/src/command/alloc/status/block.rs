@@ -1,18 +1,18 @@
-//! What an allocation is: the first block of its status, and the short form.
+//! Formats the header block of `alloc status`, and the output of `-short`.
 
 use nomadd_model::{EvaluationStatus, Time};
 use serde_json::Value;
 
-use super::Whole;
+use super::AllocationView;
 use crate::context::Context;
 use crate::table::{Block, Table};
-use crate::text::{self, Length};
+use crate::text::{self, IdLength};
 
-/// Ids, names and statuses.
-pub fn whole(whole: &Whole, verbose: bool, now: Time) -> String {
-    let allocation = &whole.allocation;
-    let length = Length::of(verbose);
-    let moment = |nanoseconds: i64| match verbose {
+/// Formats the IDs, names and statuses.
+pub fn summary(view: &AllocationView, verbose: bool, now: Time) -> String {
+    let allocation = &view.allocation;
+    let length = IdLength::of(verbose);
+    let format_time = |nanoseconds: i64| match verbose {
         true => text::local(Time(nanoseconds)),
         false => text::ago(Time(nanoseconds), now),
     };
@@ -28,8 +28,8 @@ pub fn whole(whole: &Whole, verbose: bool, now: Time) -> String {
         .with("Client Description", &allocation.client_description)
         .with("Desired Status", allocation.desired_status)
         .with("Desired Description", &allocation.desired_description)
-        .with("Created", moment(allocation.create_time))
-        .with("Modified", moment(allocation.modify_time));
+        .with("Created", format_time(allocation.create_time))
+        .with("Modified", format_time(allocation.modify_time));
     if allocation.deployment_id.is_some() {
         let status = allocation.deployment_status.as_ref();
         let health = match status.and_then(|status| status.healthy) {
@@ -49,7 +49,7 @@ pub fn whole(whole: &Whole, verbose: bool, now: Time) -> String {
     if allocation.preempted_by_allocation.is_some() {
         block.put("Preempted By", length.id(allocation.preempted_by_allocation));
     }
-    let waiting = whole.followup.as_ref().filter(|evaluation| {
+    let waiting = view.followup.as_ref().filter(|evaluation| {
         evaluation.status == EvaluationStatus::Pending && evaluation.wait_until != Time::default()
     });
     if let Some(evaluation) = waiting.filter(|_| allocation.next_allocation.is_none()) {
@@ -65,40 +65,40 @@ pub fn whole(whole: &Whole, verbose: bool, now: Time) -> String {
     block.text()
 }
 
-/// The short form: what it is, and the last event of each task.
-pub fn short(whole: &Whole, verbose: bool, context: &Context, now: Time) -> String {
-    let allocation = &whole.allocation;
-    let moment = |nanoseconds: i64| match verbose {
+/// Formats the short form: a brief header and the last event of each task.
+pub fn short(view: &AllocationView, verbose: bool, context: &Context, now: Time) -> String {
+    let allocation = &view.allocation;
+    let format_time = |nanoseconds: i64| match verbose {
         true => text::local(Time(nanoseconds)),
         false => text::ago(Time(nanoseconds), now),
     };
     let block = Block::new()
         .with("ID", allocation.id)
         .with("Name", &allocation.name)
-        .with("Created", moment(allocation.create_time))
-        .with("Modified", moment(allocation.modify_time));
+        .with("Created", format_time(allocation.create_time))
+        .with("Modified", format_time(allocation.modify_time));
     let mut table = Table::new(&["Name", "State", "Last Event", "Time", "Lifecycle"]);
-    for name in order(whole) {
+    for name in ordered_tasks(view) {
         let Some(state) = allocation.task_states.get(name.as_str()) else { continue };
         let (kind, time) = match state.events.last() {
             Some(event) => (event.kind.to_string(), text::local(event.time)),
             None => ("<none>".to_owned(), "N/A".to_owned()),
         };
-        let lifecycle = lifecycle(whole, &name);
+        let lifecycle = lifecycle(view, &name);
         let lifecycle = if lifecycle.is_empty() { "main".to_owned() } else { lifecycle };
         table.row([name.clone(), state.state.to_string(), kind, time, lifecycle]);
     }
     format!("{}\n\n{}\n{}", block.text(), context.bold("Tasks"), table.text())
 }
 
-/// The tasks that have a state: by hook, the main ones last, then by name.
-pub fn order(whole: &Whole) -> Vec<String> {
-    let mut names: Vec<(bool, String, String)> = whole
+/// Returns the tasks that have a state, sorted by lifecycle hook and name, with main tasks last.
+pub fn ordered_tasks(view: &AllocationView) -> Vec<String> {
+    let mut names: Vec<(bool, String, String)> = view
         .allocation
         .task_states
         .keys()
         .map(|name| {
-            let hook = lifecycle(whole, name);
+            let hook = lifecycle(view, name);
             (hook.is_empty(), hook, name.to_string())
         })
         .collect();
@@ -106,10 +106,10 @@ pub fn order(whole: &Whole) -> Vec<String> {
     names.into_iter().map(|(_, _, name)| name).collect()
 }
 
-/// The hook of a task, such as `prestart sidecar`; "" for a main one.
-pub fn lifecycle(whole: &Whole, task: &str) -> String {
-    let groups = whole.job["TaskGroups"].as_array().map(Vec::as_slice).unwrap_or_default();
-    let group = groups.iter().find(|group| group["Name"] == whole.allocation.task_group.as_str());
+/// Returns a task's lifecycle hook, such as `prestart sidecar`, or "" for a main task.
+pub fn lifecycle(view: &AllocationView, task: &str) -> String {
+    let groups = view.job["TaskGroups"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let group = groups.iter().find(|group| group["Name"] == view.allocation.task_group.as_str());
     let tasks = group.and_then(|group| group["Tasks"].as_array()).map(Vec::as_slice).unwrap_or_default();
     let found = tasks.iter().find(|found| found["Name"] == task);
     let Some(Value::Object(lifecycle)) = found.map(|task| &task["Lifecycle"]) else { return String::new() };

@@ -1,4 +1,4 @@
-//! How an allocation is: addresses, checks, tasks with resources, use and events, scores of the placement.
+//! Formats the sections of `alloc status`: addresses, checks, tasks and placement scores.
 
 use std::collections::BTreeSet;
 
@@ -7,46 +7,46 @@ use nomadd_model::{AllocationMetric, MemoryStats, ResourceUsage, TaskState, Time
 use serde::Deserialize as _;
 use serde_json::Value;
 
-use super::{Whole, block};
+use super::{AllocationView, block};
 use crate::context::Context;
 use crate::show::placement;
 use crate::table::{Block, Table};
 use crate::text;
 
-/// What is shown.
+/// Display options.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// Whole ids, times and scores.
+    /// Whether to show full IDs, timestamps and scores.
     pub verbose: bool,
-    /// All figures about the use of resources.
+    /// Whether to show detailed resource usage.
     pub stats: bool,
 }
 
-/// Bytes in a megabyte of a job.
+/// Job specifications count a megabyte as 2^20 bytes.
 const MEGABYTE: i64 = 1 << 20;
 
-/// All parts, with an empty line between them.
-pub fn text(whole: &Whole, options: Options, context: &Context, now: Time) -> String {
-    let mut parts = vec![block::whole(whole, options.verbose, now)];
-    parts.extend(addresses(whole, context));
-    parts.extend(checks(whole, context));
-    for name in block::order(whole) {
-        if let Some(state) = whole.allocation.task_states.get(name.as_str()) {
-            parts.extend(task(whole, &name, state, options, context));
+/// Formats all sections, separated by empty lines.
+pub fn text(view: &AllocationView, options: Options, context: &Context, now: Time) -> String {
+    let mut parts = vec![block::summary(view, options.verbose, now)];
+    parts.extend(addresses(view, context));
+    parts.extend(checks(view, context));
+    for name in block::ordered_tasks(view) {
+        if let Some(state) = view.allocation.task_states.get(name.as_str()) {
+            parts.extend(task(view, &name, state, options, context));
         }
     }
-    if let Some(metrics) = whole.allocation.metrics.as_ref().filter(|_| options.verbose) {
+    if let Some(metrics) = view.allocation.metrics.as_ref().filter(|_| options.verbose) {
         parts.push(format!("{}\n{}", context.bold("Placement Metrics"), scores(metrics)));
     }
     parts.join("\n\n")
 }
 
-fn addresses(whole: &Whole, context: &Context) -> Option<String> {
-    let shared = &whole.allocation.allocated_resources.shared;
+fn addresses(view: &AllocationView, context: &Context) -> Option<String> {
+    let shared = &view.allocation.allocated_resources.shared;
     let network = shared.networks.first();
     let mut table = Table::new(&["Label", "Dynamic", "Address"]);
     let mut add = |label: &str, ip: &str, value: i64, to: i64| {
-        // A fixed port is one that the job names.
+        // A static port is one that the job reserves by number.
         let fixed = network.is_some_and(|network| network.reserved_ports.iter().any(|port| port.label == label));
         let to = if to > 0 { format!(" -> {to}") } else { String::new() };
         let dynamic = if fixed { "no" } else { "yes" };
@@ -68,27 +68,27 @@ fn addresses(whole: &Whole, context: &Context) -> Option<String> {
     (!table.is_empty()).then(|| format!("{}\n{}", context.bold(&title), table.text()))
 }
 
-fn checks(whole: &Whole, context: &Context) -> Option<String> {
+fn checks(view: &AllocationView, context: &Context) -> Option<String> {
     let mut table = Table::new(&["Service", "Task", "Name", "Mode", "Status"]);
-    for check in whole.checks.values() {
+    for check in view.checks.values() {
         let task = if check.task.is_empty() { "(group)" } else { &check.task };
         table.row([&check.service, task, &check.check, &check.mode, &check.status]);
     }
     (!table.is_empty()).then(|| format!("{}\n{}", context.bold("Nomad Service Checks:"), table.text()))
 }
 
-/// The parts about one task.
-fn task(whole: &Whole, name: &str, state: &TaskState, options: Options, context: &Context) -> Vec<String> {
-    let hook = block::lifecycle(whole, name);
+/// Formats the sections for one task.
+fn task(view: &AllocationView, name: &str, state: &TaskState, options: Options, context: &Context) -> Vec<String> {
+    let hook = block::lifecycle(view, name);
     let hook = if hook.is_empty() { hook } else { format!(" ({hook})") };
     let title = context.bold(&format!("Task {name:?}{hook} is \"{}\"", state.state));
-    let usage = whole.usage.as_ref().and_then(|usage| usage.tasks.get(name)?.resource_usage.as_ref());
-    let mut parts = vec![format!("{title}\nTask Resources:\n{}", resources(whole, name, usage))];
+    let usage = view.usage.as_ref().and_then(|usage| usage.tasks.get(name)?.resource_usage.as_ref());
+    let mut parts = vec![format!("{title}\nTask Resources:\n{}", resources(view, name, usage))];
     if let Some(usage) = usage.filter(|_| options.stats) {
         parts.extend(memory(usage).map(|table| format!("Memory Stats\n{table}")));
         parts.extend(cpu(usage).map(|table| format!("CPU Stats\n{table}")));
     }
-    parts.extend(volumes(whole, name));
+    parts.extend(volumes(view, name));
     let times = Block::new()
         .with("Started At", text::utc(state.started_at))
         .with("Finished At", text::utc(state.finished_at))
@@ -106,12 +106,12 @@ fn task(whole: &Whole, name: &str, state: &TaskState, options: Options, context:
 }
 
 /// The tables of the host volumes and the CSI volumes that a task mounts.
-fn volumes(whole: &Whole, task: &str) -> Vec<String> {
+fn volumes(view: &AllocationView, task: &str) -> Vec<String> {
     fn named<'a>(list: &'a Value, name: &str) -> &'a Value {
         list.as_array().and_then(|items| items.iter().find(|item| item["Name"] == name)).unwrap_or(&Value::Null)
     }
-    let group = named(&whole.job["TaskGroups"], &whole.allocation.task_group);
-    let index = whole.allocation.name.rsplit_once('[').and_then(|(_, rest)| rest.strip_suffix(']')?.parse().ok());
+    let group = named(&view.job["TaskGroups"], &view.allocation.task_group);
+    let index = view.allocation.name.rsplit_once('[').and_then(|(_, rest)| rest.strip_suffix(']')?.parse().ok());
     let (mut host, mut csi) = (Table::new(&["ID", "Read Only"]), Table::new(&["ID", "Read Only"]));
     for mount in named(&group["Tasks"], task)["VolumeMounts"].as_array().into_iter().flatten() {
         let name = mount["Volume"].as_str().unwrap_or_default();
@@ -126,9 +126,9 @@ fn volumes(whole: &Whole, task: &str) -> Vec<String> {
     tables.map(|(title, table)| format!("{title}:\n{}", table.text())).collect()
 }
 
-/// What a task may use, with what it does use before the slash.
-fn resources(whole: &Whole, name: &str, usage: Option<&ResourceUsage>) -> String {
-    let held = &whole.allocation.allocated_resources;
+/// Formats a task's resources as `usage/limit`.
+fn resources(view: &AllocationView, name: &str, usage: Option<&ResourceUsage>) -> String {
+    let held = &view.allocation.allocated_resources;
     let mut table = Table::new(&["CPU", "Memory", "Disk", "Addresses"]);
     let Some(task) = held.tasks.get(name) else { return table.text() };
     let size = |megabytes: i64| text::bytes(u64::try_from(megabytes.saturating_mul(MEGABYTE)).unwrap_or_default());
@@ -150,7 +150,7 @@ fn resources(whole: &Whole, name: &str, usage: Option<&ResourceUsage>) -> String
     table.text()
 }
 
-/// The addresses of a task's own (old) network.
+/// Formats the addresses of the deprecated task-level network.
 fn addresses_of(task: &nomadd_model::AllocatedTaskResources) -> Option<String> {
     let network = task.networks.first()?;
     let ports = network.dynamic_ports.iter().chain(&network.reserved_ports);
@@ -158,7 +158,7 @@ fn addresses_of(task: &nomadd_model::AllocatedTaskResources) -> Option<String> {
     (!texts.is_empty()).then(|| texts.join(", "))
 }
 
-/// The memory that counts: the resident set, or what the kernel counts at all where that is not measured.
+/// Returns the resident set size, or the total usage if RSS is not measured.
 pub fn resident(stats: &MemoryStats) -> u64 {
     match stats.rss {
         0 if !stats.measured.iter().any(|name| name == "RSS") => stats.usage,
@@ -212,7 +212,7 @@ fn row(cells: impl Iterator<Item = (String, String)>) -> Option<String> {
     (!header.is_empty()).then(|| table.text())
 }
 
-/// Why it is where it is: the nodes that were looked at, with their scores.
+/// Formats the placement metrics: the evaluated nodes and their scores.
 fn scores(metrics: &AllocationMetric) -> String {
     let mut parts = placement::reasons(metrics, "  ");
     parts.retain(|line| !line.contains("No nodes were eligible"));

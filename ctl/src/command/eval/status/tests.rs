@@ -1,4 +1,4 @@
-//! The status of evaluations, built from the API's JSON, against the text that the real program printed of such ones.
+//! Compares `eval status` output, built from API JSON, with output recorded from Nomad.
 
 use serde_json::json;
 
@@ -13,8 +13,8 @@ fn plain() -> Context {
 }
 
 #[test]
-fn a_blocked_evaluation_says_what_is_in_the_way() {
-    let whole = Whole {
+fn a_blocked_evaluation_shows_its_placement_failures() {
+    let view = EvaluationView {
         evaluation: serde_json::from_value(json!({
             "ID": "7bec652b-5833-acff-1c72-187cb97fb68a", "CreateTime": NOW - 12 * SECOND, "ModifyTime": NOW - 12 * SECOND,
             "Status": "blocked", "StatusDescription": "created to place remaining allocations", "Type": "service",
@@ -29,7 +29,7 @@ fn a_blocked_evaluation_says_what_is_in_the_way() {
                 "TriggeredBy": "job-register", "Status": "complete"}))
             .unwrap(),
         ],
-        ..Whole::default()
+        ..EvaluationView::default()
     };
     let expected = "\
 ID                 = 7bec652b
@@ -54,12 +54,12 @@ abba2f5c  50        job-register  <none>   complete  <none>
 Failed Placements
 Task Group \"g\" (failed to place 1 allocation):
   * Constraint \"${attr.kernel.name} = windows\": 1 nodes excluded by filter";
-    assert_eq!(text(&whole, false, &plain(), Time(NOW)), expected);
+    assert_eq!(text(&view, false, &plain(), Time(NOW)), expected);
 }
 
 #[test]
 fn a_complete_evaluation_shows_its_plan_and_what_it_placed() {
-    let whole = Whole {
+    let view = EvaluationView {
         evaluation: serde_json::from_value(json!({
             "ID": "07947b5b-d8a8-7d5e-c0e0-f04f828ad803", "Status": "complete",
             "PlanAnnotations": {"DesiredTGUpdates": {"app": {"Place": 2, "InPlaceUpdate": 1}}},
@@ -71,7 +71,7 @@ fn a_complete_evaluation_shows_its_plan_and_what_it_placed() {
                 "ClientStatus": "complete", "CreateTime": NOW - 55 * SECOND, "ModifyTime": NOW - 39 * SECOND}))
             .unwrap(),
         ],
-        ..Whole::default()
+        ..EvaluationView::default()
     };
     let expected = "
 Plan Annotations
@@ -81,9 +81,9 @@ app         0       2      0     1        0
 Placed Allocations
 ID        Node ID   Task Group  Version  Desired  Status    Created  Modified
 6c95ec2e  cffa1cd8  app         1        stop     complete  55s ago  39s ago";
-    let shown = text(&whole, false, &plain(), Time(NOW));
+    let shown = text(&view, false, &plain(), Time(NOW));
     assert!(shown.ends_with(expected), "{shown}");
-    let verbose = text(&whole, true, &plain(), Time(NOW));
+    let verbose = text(&view, true, &plain(), Time(NOW));
     assert!(
         verbose.contains("Migrate  Canary  Preemptions  Reschedule Now  Reschedule Later  Disconnect  Reconnect\n")
     );

@@ -1,15 +1,15 @@
-//! The text of the example job.
+//! Generates the example job file.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::path::Path;
 
-/// What the example runs.
+/// The workload of the example.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Work {
+pub enum Workload {
     /// Redis from an image.
     Image,
-    /// A program of this host, by a driver of this name.
+    /// A program on the host, run by the named driver.
     Program(&'static str, Program),
 }
 
@@ -20,19 +20,19 @@ pub enum Program {
     Redis,
     /// python3's small web server.
     Python,
-    /// A shell that tells the time.
+    /// A shell loop that prints the time.
     Shell,
 }
 
-impl Work {
-    /// What nodes with these drivers can run; prefers drivers that isolate.
+impl Workload {
+    /// Chooses a workload for the available drivers, preferring those that isolate tasks.
     pub fn of(drivers: &BTreeSet<String>) -> Self {
         let program = || match Path::new("/usr/bin/redis-server").exists() {
             true => Program::Redis,
             false if Path::new("/usr/bin/python3").exists() => Program::Python,
             false => Program::Shell,
         };
-        // A program of the host is there; an image has to be fetched from somewhere first.
+        // exec comes first, because a host program needs no image pull.
         match ["exec", "docker", "podman"].into_iter().find(|driver| drivers.contains(*driver)) {
             Some("docker") => Self::Image,
             Some("exec") => Self::Program("exec", program()),
@@ -46,7 +46,7 @@ impl Work {
             Self::Program(driver, _) => driver,
         }
     }
-    /// Group, task and port.
+    /// Returns the names of the group, the task and the port.
     fn names(self) -> (&'static str, &'static str, &'static str) {
         match self {
             Self::Image | Self::Program(_, Program::Redis) => ("cache", "redis", "db"),
@@ -61,7 +61,7 @@ impl Work {
                 "command = \"/usr/bin/redis-server\"\nargs    = [\"--port\", \"${NOMAD_PORT_db}\", \"--save\", \"\"]"
             }
             Self::Program(_, Program::Python) => {
-                // Not what stands at the task's root: with exec that is the host's /etc, for everybody.
+                // Serve the task directory. With exec, the task's root would expose the host's /etc to the network.
                 "command = \"/usr/bin/python3\"\nargs    = [\"-u\", \"-m\", \"http.server\", \"${NOMAD_PORT_http}\", \
                  \"--directory\", \"${NOMAD_TASK_DIR}\"]"
             }
@@ -72,7 +72,7 @@ impl Work {
     }
 }
 
-/// Collects lines; comments only when they are wanted.
+/// Builds the file, omitting comments in the short form.
 struct Text {
     out: String,
     short: bool,
@@ -94,7 +94,7 @@ impl Text {
     fn gap(&mut self) {
         self.out.push('\n');
     }
-    /// Lines that only the long form has, with an empty one after them.
+    /// Adds lines, followed by an empty one, to the long form only.
     fn long(&mut self, indent: usize, text: &str) {
         if !self.short {
             self.line(indent, text);
@@ -103,40 +103,53 @@ impl Text {
     }
 }
 
-/// The job file.
-pub fn job(work: Work, short: bool) -> String {
+/// Returns the text of the job file.
+pub fn job(work: Workload, short: bool) -> String {
     let mut text = Text { out: String::new(), short };
     let (group, task, port) = work.names();
-    text.comment(0, "A job says what shall run. Change this file, look at the effect with\n\"nomadctl job plan\" and apply it with \"nomadctl job run\".");
+    text.comment(
+        0,
+        "A job describes a workload. Edit this file, preview the change with\n\"nomadctl job plan\" and apply it \
+         with \"nomadctl job run\".",
+    );
     text.line(0, "job \"example\" {");
     text.comment(
         2,
-        "\"service\" runs until it is stopped, \"batch\" until its tasks end, \"system\"\nonce on every node.",
+        "\"service\" runs until it is stopped, \"batch\" until its tasks exit, \"system\"\nonce on every node.",
     );
     text.long(2, "type = \"service\"");
-    text.comment(2, "Nodes of these datacenters are used; \"*\" means all.");
+    text.comment(2, "The datacenters in which the job may run; \"*\" matches all.");
     text.long(2, "datacenters = [\"*\"]");
-    text.comment(2, "How a new version replaces the one that runs: this many at a time, each\nhealthy for a while before the next one follows.");
+    text.comment(
+        2,
+        "Rolling updates: replace max_parallel allocations at a time, and continue\nwhen they have been healthy for \
+         min_healthy_time.",
+    );
     text.long(2, "update {\n  max_parallel     = 1\n  min_healthy_time = \"5s\"\n}");
     text.comment(2, "A group is a set of tasks that run together on one node.");
     text.line(2, &format!("group \"{group}\" {{"));
-    text.comment(4, "How many of it. Set it to 3 and run \"nomadctl job plan\" again.");
+    text.comment(4, "The number of instances. Set it to 3 and run \"nomadctl job plan\" again.");
     text.line(4, "count = 1");
     if !port.is_empty() {
         text.gap();
-        text.comment(4, "A port that is chosen when the group is placed. Tasks see it as\nNOMAD_PORT_<name>; \"static = 8080\" inside the braces fixes its number.");
+        text.comment(
+            4,
+            "A dynamic port, chosen when the group is placed. Tasks read it from\nNOMAD_PORT_<name>. Add \"static = \
+             8080\" for a fixed port.",
+        );
         match work {
-            Work::Image => text.line(4, &format!("network {{\n  port \"{port}\" {{\n    to = 6379\n  }}\n}}")),
-            Work::Program(..) => text.line(4, &format!("network {{\n  port \"{port}\" {{}}\n}}")),
+            Workload::Image => text.line(4, &format!("network {{\n  port \"{port}\" {{\n    to = 6379\n  }}\n}}")),
+            Workload::Program(..) => text.line(4, &format!("network {{\n  port \"{port}\" {{}}\n}}")),
         }
     }
     text.gap();
     text.comment(
         4,
-        "What happens when a task fails: so many restarts in so long a time, then\nthe group is tried on another node.",
+        "Restart a failed task up to \"attempts\" times per \"interval\". After that\nthe group is rescheduled on \
+         another node.",
     );
     text.long(4, "restart {\n  attempts = 2\n  interval = \"30m\"\n  delay    = \"15s\"\n  mode     = \"fail\"\n}");
-    text.comment(4, "A task is one program. Its driver decides how it is run.");
+    text.comment(4, "A task is one process or container. Its driver determines how it is run.");
     text.line(4, &format!("task \"{task}\" {{"));
     text.line(6, &format!("driver = \"{}\"", work.driver()));
     text.gap();
@@ -144,7 +157,7 @@ pub fn job(work: Work, short: bool) -> String {
     text.line(8, work.config());
     text.line(6, "}");
     text.gap();
-    text.comment(6, "What it may use: MHz of CPU, and MB of memory.");
+    text.comment(6, "The resources to reserve: CPU in MHz, memory in MB.");
     text.line(6, "resources {\n  cpu    = 100\n  memory = 128\n}");
     text.line(4, "}");
     text.line(2, "}");
@@ -159,10 +172,10 @@ mod tests {
     #[test]
     fn every_example_is_a_job_that_can_be_read() {
         let works = [
-            Work::Image,
-            Work::Program("exec", Program::Redis),
-            Work::Program("raw_exec", Program::Python),
-            Work::Program("raw_exec", Program::Shell),
+            Workload::Image,
+            Workload::Program("exec", Program::Redis),
+            Workload::Program("raw_exec", Program::Python),
+            Workload::Program("raw_exec", Program::Shell),
         ];
         for work in works {
             for short in [true, false] {

@@ -1,5 +1,5 @@
-//! The lines of a job's tasks as the journals of their hosts have them: of all hosts in the order of time, each after its
-//! time. A host is asked by its agent, so this works from anywhere.
+//! Reads a job's log lines from the journals of its nodes, and merges them by timestamp. Each journal is read through
+//! its node's agent, so this works remotely.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,139 +11,141 @@ use nomadd_model::{AllocationListStub, Job, JournalLine, NodeId, NodeListStub, N
 use serde::Deserialize as _;
 use serde_json::Value;
 
-use super::{Args, Feed, Found, copy, follow, is_dead, prefix, tail};
+use super::{Args, LineSource, ResolvedJob, copy, follow, is_dead, prefix, tail};
 use crate::command::job::read;
 use crate::context::Context;
-use crate::failure::{self, Failure, Outcome};
-use crate::text::{self, Length};
+use crate::failure::{self, CommandResult, Failure};
+use crate::text::{self, IdLength};
 
-/// How long the last lines may take once every allocation has ended.
-const LAST_LINES: Duration = Duration::from_secs(1);
-/// How many hosts are asked at a time. An agent takes 100 connections of one address, and hosts with lines keep theirs.
-const AT_ONCE: usize = 20;
-/// The status with which an agent answers whose host has no journal, or none of tasks.
+/// The idle timeout for the last lines once all allocations are terminal.
+const JOURNAL_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// The number of nodes that are queried at once. An agent accepts 100 connections per address, and nodes that have
+/// lines keep theirs open.
+const MAX_CONCURRENT_NODES: usize = 20;
+/// The HTTP status of an agent whose host has no journal, or no task logs in it.
 const NO_JOURNAL: u16 = 501;
 
-/// A host's lines.
+/// The journal stream of one node.
 struct Source {
     node: NodeId,
-    /// The host's name.
+    /// The node's name.
     name: String,
     lines: Lines,
-    /// The line that comes next.
+    /// The next line, read ahead for merging.
     next: Option<JournalLine>,
 }
 
-/// Why a host's lines cannot be read.
-struct Refusal {
+/// An error from opening a node's journal.
+struct OpenError {
     has_journal: bool,
-    /// The host's name and the reason.
+    /// The node's name and the cause.
     text: String,
 }
 
-/// What the journals have, and what comes to them with `-f`.
-pub async fn run(args: &Args, last: Option<usize>, found: &Found, context: &Context) -> Outcome {
+/// Prints the existing journal lines, and with `-f` follows new ones.
+pub async fn run(args: &Args, last: Option<usize>, found: &ResolvedJob, context: &Context) -> CommandResult {
     let known = nodes(&read::allocations(found, context, true).await?);
-    let others = others(&known, found, context).await?;
-    let (mut sources, mut refusals) = (Vec::new(), Vec::new());
+    let others = other_nodes(&known, found, context).await?;
+    let (mut sources, mut open_errors) = (Vec::new(), Vec::new());
     for opened in open(&known, args, found, context).await {
         match opened {
             Ok(source) => sources.push(source),
-            Err(refusal) => refusals.push(refusal.text),
+            Err(open_error) => open_errors.push(open_error.text),
         }
     }
     for opened in open(&others, args, found, context).await {
         match opened {
             Ok(source) if source.next.is_some() => sources.push(source),
-            // Most likely nothing of the job was ever there.
-            Err(refusal) if refusal.has_journal => eprintln!("{}", refusal.text),
+            // The job most likely never ran on these nodes, so their errors do not fail the command.
+            Err(open_error) if open_error.has_journal => eprintln!("{}", open_error.text),
             _ => {}
         }
     }
-    if sources.is_empty() && refusals.is_empty() {
-        let text = "is known any more or yet, and no journal has such lines of it";
+    if sources.is_empty() && open_errors.is_empty() {
+        let text = "is known, and no journal has matching lines";
         return Err(Failure::new(format!("No allocation of job {:?} {text}", found.id)));
     }
     if sources.is_empty() {
         let files = failure::command("job logs", &found.client.namespace, &crate::text::shell_word(&found.id));
-        let text = "No journal could be read. Log files have no times, so --since, --until and --journal need one";
-        return Err(Failure::new(format!(
-            "{text}:\n{}\n'{files}' shows what the log files have.",
-            refusals.join("\n")
-        )));
+        let text =
+            "No journal could be read. Log files have no timestamps, so --since, --until and --journal need a journal";
+        return Err(Failure::new(format!("{text}:\n{}\n'{files}' shows the log files.", open_errors.join("\n"))));
     }
-    for refusal in &refusals {
-        eprintln!("{refusal}");
+    for open_error in &open_errors {
+        eprintln!("{open_error}");
     }
-    let count = sources.len() + refusals.len();
-    let Past { seen, missing, broken } = past(args, last, &mut sources, context).await;
+    let count = sources.len() + open_errors.len();
+    let Backlog { seen, missing, broken } = print_backlog(args, last, &mut sources, context).await;
     if missing > 0 {
-        eprintln!("{missing} more lines came too fast for the journal: they are only in the log files, without times");
+        eprintln!(
+            "{missing} more lines exceeded the journal's rate limit: they are only in the log files, without \
+             timestamps"
+        );
     }
-    // Nothing more comes where no allocation is left and none will be placed.
+    // There is nothing to follow if the job is dead and has no allocations left.
     if !args.follow || known.is_empty() && is_dead(found).await {
-        return match refusals.len() + broken {
+        return match open_errors.len() + broken {
             0 => Ok(0),
-            broken => Err(Failure::new(format!("{broken} of {count} journals could not be read to their end"))),
+            broken => Err(Failure::new(format!("{broken} of {count} journals could not be read completely"))),
         };
     }
     let mut open = BTreeSet::new();
-    let whole = follow(found, context, LAST_LINES, |allocations, copies| {
+    let whole = follow(found, context, JOURNAL_DRAIN_TIMEOUT, |allocations, log_streams| {
         for (node, name) in nodes(allocations) {
             if open.insert(node) {
-                // After the last line of that host by its own clock, which may differ from ours.
+                // Resume after the node's last line by its own clock, which may differ from the local one.
                 let since = seen.get(&node).map(|time| Time(time.0 + 1)).or(args.since);
                 let request = request(args, found, node, None, true);
-                let printed = Printed { context: context.clone(), length: Length::of(args.verbose) };
-                let coming = Coming { request, name, since, lines: None, printed };
-                copies.streams.spawn(copy(coming, copies.printer.clone()));
+                let line_format = LineFormat { context: context.clone(), length: IdLength::of(args.verbose) };
+                let follower = JournalFollower { request, name, since, lines: None, line_format };
+                log_streams.streams.spawn(copy(follower, log_streams.printer.clone()));
             }
         }
     });
-    // A journal has no end, so nobody can say whether that was all.
+    // A journal stream never ends, so reaching the idle timeout is not an error.
     whole.await.map(|_| 0)
 }
 
-/// The hosts of allocations, with their names.
+/// Returns the IDs and names of the allocations' nodes.
 fn nodes(allocations: &[AllocationListStub]) -> BTreeMap<NodeId, String> {
     allocations.iter().map(|allocation| (allocation.node_id, text::printable(&allocation.node_name))).collect()
 }
 
-/// The other hosts that the job may use. Servers forget allocations that ended a while ago, and clients then remove
-/// their log files: only a journal still has those lines, and nobody knows which.
-async fn others(
+/// Returns the other nodes that the job may run on. After an allocation is garbage collected, only the journal has its
+/// lines, and its node is no longer known.
+async fn other_nodes(
     known: &BTreeMap<NodeId, String>,
-    found: &Found,
+    found: &ResolvedJob,
     context: &Context,
 ) -> Result<BTreeMap<NodeId, String>, Failure> {
     let job: Job = read::get(context, Request::get(found.path("")), "querying job").await?;
     let nodes: Option<Vec<NodeListStub>> = read::get(context, Request::get("/v1/nodes"), "querying nodes").await?;
     let mut nodes = nodes.unwrap_or_default();
-    nodes.retain(|node| node.status == NodeStatus::Ready && is_in_reach(&job, node) && !known.contains_key(&node.id));
+    nodes.retain(|node| node.status == NodeStatus::Ready && may_run_on(&job, node) && !known.contains_key(&node.id));
     Ok(nodes.into_iter().map(|node| (node.id, text::printable(&node.name))).collect())
 }
 
 /// Whether a node is in the pool and the datacenters of a job.
-fn is_in_reach(job: &Job, node: &NodeListStub) -> bool {
+fn may_run_on(job: &Job, node: &NodeListStub) -> bool {
     (job.node_pool == "all" || job.node_pool == node.node_pool)
         && job.datacenters.iter().any(|pattern| glob(pattern, &node.datacenter))
 }
 
-/// Asks hosts for what they have, several at a time.
+/// Opens the journals of several nodes concurrently.
 async fn open(
     nodes: &BTreeMap<NodeId, String>,
     args: &Args,
-    found: &Found,
+    found: &ResolvedJob,
     context: &Context,
-) -> Vec<Result<Source, Refusal>> {
-    let asked = nodes.iter().map(|(node, name)| {
+) -> Vec<Result<Source, OpenError>> {
+    let result = nodes.iter().map(|(node, name)| {
         let request = request(args, found, *node, args.since, false);
         Source::open(*node, name, request, context)
     });
-    stream::iter(asked).buffered(AT_ONCE).collect::<Vec<_>>().await
+    stream::iter(result).buffered(MAX_CONCURRENT_NODES).collect::<Vec<_>>().await
 }
 
-fn request(args: &Args, found: &Found, node: NodeId, since: Option<Time>, follow: bool) -> Request {
+fn request(args: &Args, found: &ResolvedJob, node: NodeId, since: Option<Time>, follow: bool) -> Request {
     let mut request = Request::get("/v1/client/journal").query("node_id", node).query("job", &found.id);
     let kind = match (args.stdout, args.stderr) {
         (true, false) => Some("stdout".to_owned()),
@@ -167,40 +169,40 @@ fn request(args: &Args, found: &Found, node: NodeId, since: Option<Time>, follow
     request
 }
 
-/// What was read of lines that were there.
+/// The result of printing the existing lines.
 #[derive(Default)]
-struct Past {
-    /// The time of each host's last line.
+struct Backlog {
+    /// The time of each node's last line.
     seen: BTreeMap<NodeId, Time>,
-    /// How many lines are only in files.
+    /// The number of lines that the journal dropped, which are only in the log files.
     missing: u64,
-    /// How many journals broke off.
+    /// The number of journal streams that were interrupted.
     broken: usize,
 }
 
-/// Prints what is there.
-async fn past(args: &Args, last: Option<usize>, sources: &mut [Source], context: &Context) -> Past {
-    let printed = Printed { context: context.clone(), length: Length::of(args.verbose) };
-    let mut past = Past::default();
-    let mut kept = tail::Tail::new(last);
+/// Prints the existing lines in time order.
+async fn print_backlog(args: &Args, last: Option<usize>, sources: &mut [Source], context: &Context) -> Backlog {
+    let line_format = LineFormat { context: context.clone(), length: IdLength::of(args.verbose) };
+    let mut backlog = Backlog::default();
+    let mut buffered_lines = tail::Tail::new(last);
     while let Some((source, line)) = earliest(sources) {
-        past.seen.insert(source.node, line.time);
-        past.missing += line.missing;
-        if let Some(line) = kept.push(printed.line(&line)) {
+        backlog.seen.insert(source.node, line.time);
+        backlog.missing += line.missing;
+        if let Some(line) = buffered_lines.push(line_format.line(&line)) {
             println!("{line}");
         }
         if let Err(reason) = source.advance().await {
             eprintln!("{}: {reason}", source.name);
-            past.broken += 1;
+            backlog.broken += 1;
         }
     }
-    for line in kept.rest() {
+    for line in buffered_lines.rest() {
         println!("{line}");
     }
-    past
+    backlog
 }
 
-/// The host whose next line is the oldest of all, and that line.
+/// Takes the oldest pending line, and returns it with its source.
 fn earliest(sources: &mut [Source]) -> Option<(&mut Source, JournalLine)> {
     let waiting = sources.iter_mut().filter(|source| source.next.is_some());
     let source = waiting.min_by_key(|source| source.next.as_ref().map(|line| line.time))?;
@@ -209,9 +211,9 @@ fn earliest(sources: &mut [Source]) -> Option<(&mut Source, JournalLine)> {
 }
 
 impl Source {
-    /// Asks a host, and reads its first line.
-    async fn open(node: NodeId, name: &str, request: Request, context: &Context) -> Result<Self, Refusal> {
-        let refused = |has_journal, reason: String| Refusal { has_journal, text: format!("{name}: {reason}") };
+    /// Opens a node's journal and reads the first line.
+    async fn open(node: NodeId, name: &str, request: Request, context: &Context) -> Result<Self, OpenError> {
+        let refused = |has_journal, reason: String| OpenError { has_journal, text: format!("{name}: {reason}") };
         let opened = context.client.lines(request).await;
         let lines = opened.map_err(|error| refused(error.status() != Some(NO_JOURNAL), failure::chain(&error)))?;
         let mut source = Self { node, name: name.to_owned(), lines, next: None };
@@ -225,10 +227,10 @@ impl Source {
     }
 }
 
-/// The next line of a host; signs of life are passed over.
+/// Reads the next line, skipping heartbeats.
 async fn next(lines: &mut Lines) -> Result<Option<JournalLine>, String> {
-    let told = |error: ApiError| failure::chain(&error);
-    while let Some(text) = lines.next().await.map_err(told)? {
+    let message = |error: ApiError| failure::chain(&error);
+    while let Some(text) = lines.next().await.map_err(message)? {
         let value: Value = serde_json::from_str(&text).map_err(|error| format!("{text:?} is not JSON: {error}"))?;
         if let Some(error) = value["Error"].as_str() {
             return Err(text::printable(error));
@@ -240,13 +242,13 @@ async fn next(lines: &mut Lines) -> Result<Option<JournalLine>, String> {
     Ok(None)
 }
 
-/// How lines look.
-struct Printed {
+/// Formats journal lines.
+struct LineFormat {
     context: Context,
-    length: Length,
+    length: IdLength,
 }
 
-impl Printed {
+impl LineFormat {
     fn line(&self, line: &JournalLine) -> String {
         let JournalLine { time, alloc_id, task, kind, text, missing: _ } = line;
         let whose = format!("{} {} {task}", text::precise(*time), self.length.id(alloc_id));
@@ -254,36 +256,36 @@ impl Printed {
     }
 }
 
-/// What comes to a host's journal.
-struct Coming {
-    /// Without the time from which on lines are wanted.
+/// Follows a node's journal and reconnects after errors.
+struct JournalFollower {
+    /// The request without its `since` parameter.
     request: Request,
     name: String,
     since: Option<Time>,
     lines: Option<Lines>,
-    printed: Printed,
+    line_format: LineFormat,
 }
 
-impl Feed for Coming {
+impl LineSource for JournalFollower {
     async fn next(&mut self) -> Result<Option<String>, String> {
         let line = self.line().await.map_err(|reason| format!("{} ({reason})", self.name))?;
         self.since = Some(Time(line.time.0 + 1));
-        Ok(Some(self.printed.line(&line)))
+        Ok(Some(self.line_format.line(&line)))
     }
 }
 
-impl Coming {
+impl JournalFollower {
     async fn line(&mut self) -> Result<JournalLine, String> {
         let mut lines = match self.lines.take() {
             Some(lines) => lines,
             None => {
                 let since = self.since.map(|time| time.0.to_string()).unwrap_or_default();
-                let opened = self.printed.context.client.lines(self.request.clone().query("since", since)).await;
+                let opened = self.line_format.context.client.lines(self.request.clone().query("since", since)).await;
                 opened.map_err(|error| failure::chain(&error))?
             }
         };
-        // A journal goes on for ever: only who reads it ends.
-        let line = next(&mut lines).await?.ok_or("its journal is no longer read")?;
+        // A followed journal has no end, so a closed stream is an error.
+        let line = next(&mut lines).await?.ok_or("the journal stream was closed")?;
         self.lines = Some(lines);
         Ok(line)
     }

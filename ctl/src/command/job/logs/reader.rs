@@ -1,5 +1,5 @@
-//! The lines of one log of a task, over its rotated files. After an error the next line is the one that would have come: the
-//! log is opened again where it was read to.
+//! Reads one log of a task line by line, across its rotated files. After an error, the log is reopened at the position
+//! that was reached.
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
@@ -8,32 +8,32 @@ use nomadd_api::{ApiError, Client, Frames, Request};
 use nomadd_model::{AllocFileInfo, StreamFrame};
 
 use super::tail::Tail;
-use super::{Feed, Log};
+use super::{LineSource, Log};
 use crate::command::alloc::stream;
 use crate::failure::chain;
 
-/// A line that is longer is shown in pieces, in bytes.
-const LONGEST: usize = 1 << 20;
+/// Longer lines are split.
+const MAX_LINE_BYTES: usize = 1 << 20;
 
-/// Reads them.
+/// A resumable reader of one log.
 #[derive(Debug)]
 pub struct Reader {
     client: Client,
     log: Log,
     follow: bool,
-    /// How many of the lines that are there already; all of them without a number.
+    /// The number of existing lines to show, or `None` for all.
     last: Option<usize>,
     frames: Option<Frames>,
-    /// The newest file that was read, and up to where.
+    /// The last file that was read. `offset` is the position in it.
     file: String,
     offset: i64,
     lines: VecDeque<String>,
-    /// The beginning of a line whose end has not come yet.
-    begun: Vec<u8>,
-    is_over: bool,
+    /// The start of a line whose newline has not arrived yet.
+    partial_line: Vec<u8>,
+    is_eof: bool,
 }
 
-impl Feed for Reader {
+impl LineSource for Reader {
     async fn next(&mut self) -> Result<Option<String>, String> {
         let line = self.line().await;
         let prefix = &self.log.prefix;
@@ -45,12 +45,12 @@ impl Feed for Reader {
 impl Reader {
     pub fn new(client: Client, log: Log, last: Option<usize>, follow: bool) -> Self {
         let (frames, file, offset) = (None, String::new(), 0);
-        let (lines, begun, is_over) = (VecDeque::new(), Vec::new(), false);
-        Self { client, log, follow, last, frames, file, offset, lines, begun, is_over }
+        let (lines, partial_line, is_eof) = (VecDeque::new(), Vec::new(), false);
+        Self { client, log, follow, last, frames, file, offset, lines, partial_line, is_eof }
     }
 
     async fn line(&mut self) -> Result<Option<String>, ApiError> {
-        while self.lines.is_empty() && !self.is_over {
+        while self.lines.is_empty() && !self.is_eof {
             self.read().await?;
         }
         Ok(self.lines.pop_front())
@@ -60,10 +60,10 @@ impl Reader {
         if let Some(count) = self.last {
             self.lines = self.end(count).await?;
             self.last = None;
-            self.is_over = !self.follow;
+            self.is_eof = !self.follow;
             return Ok(());
         }
-        // Let go of by an error, so that they are opened again.
+        // An error drops the stream, so that the next call reopens it.
         let mut frames = match self.frames.take() {
             Some(frames) => frames,
             None => self.open().await?,
@@ -77,39 +77,39 @@ impl Reader {
             None => {
                 let rest = self.rest();
                 self.lines.extend(rest);
-                self.is_over = true;
+                self.is_eof = true;
             }
         }
         Ok(())
     }
 
-    /// The last lines that are there now.
+    /// Reads the last `count` existing lines.
     async fn end(&mut self, count: usize) -> Result<VecDeque<String>, ApiError> {
-        let mut kept = Tail::new(Some(count));
-        self.begun.clear();
+        let mut buffered_lines = Tail::new(Some(count));
+        self.partial_line.clear();
         if self.log.pattern.is_none() {
             let (end, _) = stream::end(&self.client, &self.request(), count).await?;
-            kept.extend(self.take(end));
+            buffered_lines.extend(self.take(end));
         } else {
-            // Which lines match is seen here, so the last ones that do may be anywhere.
+            // The pattern is applied locally, so the last matching lines may be anywhere in the log.
             let mut frames = self.client.frames(stream::from(self.request(), false, "start", 0)).await?;
             while let Some(frame) = frames.next().await? {
-                kept.extend(self.take(frame));
+                buffered_lines.extend(self.take(frame));
             }
         }
         if !self.follow {
-            kept.extend(self.rest());
+            buffered_lines.extend(self.rest());
         }
-        Ok(kept.rest().into())
+        Ok(buffered_lines.rest().into())
     }
 
     async fn open(&self) -> Result<Frames, ApiError> {
         let offset = match self.file.rsplit_once('/') {
             None => 0,
-            Some((folder, file)) => {
-                let listed = Request::get(format!("/v1/client/fs/ls/{}", self.log.allocation)).query("path", folder);
+            Some((directory, file)) => {
+                let listed = Request::get(format!("/v1/client/fs/ls/{}", self.log.allocation)).query("path", directory);
                 let files = self.client.call::<Option<Vec<AllocFileInfo>>>(listed).await?.value.unwrap_or_default();
-                read_of(&files, file, self.offset)
+                resume_offset(&files, file, self.offset)
             }
         };
         self.client.frames(stream::from(self.request(), self.follow, "start", offset)).await
@@ -121,17 +121,17 @@ impl Reader {
             .query("type", self.log.kind)
     }
 
-    /// The wanted lines that end in a frame.
+    /// Consumes a frame and returns the matching lines that it completes.
     fn take(&mut self, frame: StreamFrame) -> Vec<String> {
         (self.file, self.offset) = (frame.file, frame.offset);
-        let before = self.begun.len();
-        self.begun.extend_from_slice(&frame.data.0);
+        let before = self.partial_line.len();
+        self.partial_line.extend_from_slice(&frame.data.0);
         match frame.data.0.iter().rposition(|byte| *byte == b'\n') {
-            None if self.begun.len() < LONGEST => Vec::new(),
+            None if self.partial_line.len() < MAX_LINE_BYTES => Vec::new(),
             None => self.rest().into_iter().collect(),
             Some(end) => {
-                let rest = self.begun.split_off(before + end + 1);
-                let mut whole = std::mem::replace(&mut self.begun, rest);
+                let rest = self.partial_line.split_off(before + end + 1);
+                let mut whole = std::mem::replace(&mut self.partial_line, rest);
                 whole.pop();
                 let lines = whole.split(|byte| *byte == b'\n').map(|line| String::from_utf8_lossy(line).into_owned());
                 lines.filter(|line| self.log.wants(line)).collect()
@@ -139,18 +139,18 @@ impl Reader {
         }
     }
 
-    /// What was begun, as a line.
+    /// Takes the partial line.
     fn rest(&mut self) -> Option<String> {
-        let begun = std::mem::take(&mut self.begun);
-        let line = (!begun.is_empty()).then(|| String::from_utf8_lossy(&begun).into_owned());
+        let partial_line = std::mem::take(&mut self.partial_line);
+        let line = (!partial_line.is_empty()).then(|| String::from_utf8_lossy(&partial_line).into_owned());
         line.filter(|line| self.log.wants(line))
     }
 }
 
-/// How many bytes of the files that are there now were read when one was read up to an offset: new files come, and old ones go.
-fn read_of(files: &[AllocFileInfo], file: &str, offset: i64) -> i64 {
-    let Some((log, newest)) = numbered(file) else { return 0 };
-    let of_log = files.iter().filter_map(|found| Some((numbered(&found.name)?, found.size)));
+/// Converts a position in one rotated file into an offset in the whole log, given the files that exist now.
+fn resume_offset(files: &[AllocFileInfo], file: &str, offset: i64) -> i64 {
+    let Some((log, newest)) = split_rotation_index(file) else { return 0 };
+    let of_log = files.iter().filter_map(|found| Some((split_rotation_index(&found.name)?, found.size)));
     let read = of_log.filter(|((of, _), _)| *of == log).map(|((_, number), size)| match number.cmp(&newest) {
         Ordering::Less => size,
         Ordering::Equal => offset,
@@ -159,8 +159,8 @@ fn read_of(files: &[AllocFileInfo], file: &str, offset: i64) -> i64 {
     read.sum()
 }
 
-/// The log that a file is of, and its number in it.
-fn numbered(file: &str) -> Option<(&str, u64)> {
+/// Splits a file name into the log's name and its rotation index.
+fn split_rotation_index(file: &str) -> Option<(&str, u64)> {
     let (log, number) = file.rsplit_once('.')?;
     Some((log, number.parse().ok()?))
 }
@@ -170,11 +170,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_log_goes_on_behind_what_was_read_though_its_old_files_are_gone() {
+    fn a_log_resumes_at_the_right_offset_after_rotation() {
         let file = |name: &str| AllocFileInfo { name: name.into(), size: 100, ..AllocFileInfo::default() };
         let files = ["t.stderr.1", "t.stdout.3", "t.stdout.4", "t.stdout.10"].map(file);
         for (read, expected) in [("t.stdout.10", 207), ("t.stdout.4", 107), ("t.stdout.3", 7), ("t.stdout.2", 0)] {
-            assert_eq!(read_of(&files, read, 7), expected, "{read}");
+            assert_eq!(resume_offset(&files, read, 7), expected, "{read}");
         }
     }
 }

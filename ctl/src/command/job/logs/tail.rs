@@ -1,38 +1,38 @@
-//! The last of the lines that are there.
+//! Buffers the last lines of a log.
 
 use std::collections::VecDeque;
 
-/// Keeps the last lines until the end is reached; passes everything on after that, or from the start when all is wanted.
+/// Buffers the last lines until the end of the backlog, and passes lines through after that or without a limit.
 #[derive(Debug)]
 pub struct Tail {
     limit: Option<usize>,
-    kept: VecDeque<String>,
+    buffered_lines: VecDeque<String>,
 }
 
 impl Tail {
-    /// The last so many lines, or all.
+    /// Creates a buffer for the last `limit` lines. `None` passes all lines through.
     pub fn new(limit: Option<usize>) -> Self {
-        Self { limit, kept: VecDeque::new() }
+        Self { limit, buffered_lines: VecDeque::new() }
     }
-    /// Takes a line; returns it when it can be shown at once.
+    /// Adds a line. Returns it if it can be printed immediately.
     pub fn push(&mut self, line: String) -> Option<String> {
         let Some(limit) = self.limit else { return Some(line) };
-        self.kept.push_back(line);
-        if self.kept.len() > limit {
-            self.kept.pop_front();
+        self.buffered_lines.push_back(line);
+        if self.buffered_lines.len() > limit {
+            self.buffered_lines.pop_front();
         }
         None
     }
-    /// Takes several, while lines are held back.
+    /// Adds several lines while buffering.
     pub fn extend(&mut self, lines: impl IntoIterator<Item = String>) {
         for line in lines {
             self.push(line);
         }
     }
-    /// The end is reached: the lines held back; what follows is passed on.
+    /// Returns the buffered lines, and passes later ones through.
     pub fn rest(&mut self) -> Vec<String> {
         self.limit = None;
-        self.kept.drain(..).collect()
+        self.buffered_lines.drain(..).collect()
     }
 }
 

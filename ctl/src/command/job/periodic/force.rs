@@ -6,34 +6,34 @@ use nomadd_model::PeriodicForceResponse;
 use super::super::{read, resolve};
 use crate::command::arguments;
 use crate::context::Context;
-use crate::failure::Outcome;
+use crate::failure::CommandResult;
 use crate::monitor;
-use crate::text::Length;
+use crate::text::IdLength;
 
-/// Which job.
+/// Arguments of `job periodic force`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The job's id or the beginning of it
+    /// Job ID or prefix
     job: Vec<String>,
-    /// Return at once, do not monitor
+    /// Return immediately instead of monitoring the evaluation
     #[arg(long)]
     detach: bool,
-    /// Show whole ids
+    /// Show full IDs
     #[arg(long)]
     verbose: bool,
 }
 
-/// Launches it.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     let prefix = arguments::one(&args.job, "<job id>", "job periodic force")?;
     let found = resolve::parent(&context.client, prefix, "periodic", |job| job.periodic).await?;
     let context = Context { client: found.client.clone(), ..context };
     let request = Request::put(found.path("/periodic/force"));
-    let answer: PeriodicForceResponse =
+    let response: PeriodicForceResponse =
         read::get(&context, request, &format!("forcing periodic job {:?}", found.id)).await?;
     if args.detach {
-        println!("Force periodic successful\nEvaluation ID: {}", answer.eval_id);
+        println!("Force periodic successful\nEvaluation ID: {}", response.eval_id);
         return Ok(0);
     }
-    monitor::evaluation(&context, &answer.eval_id.to_string(), Length::of(args.verbose)).await
+    monitor::evaluation(&context, &response.eval_id.to_string(), IdLength::of(args.verbose)).await
 }

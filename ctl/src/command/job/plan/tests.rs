@@ -1,16 +1,16 @@
-//! Plans as the real program answered and printed them: the recorded answer must give the recorded text.
+//! Checks that plan responses recorded from Nomad produce the recorded output.
 
 use super::*;
 
-/// The folder of transcripts, where it is there; with CI=true it must be.
+/// Returns the directory of recordings, if it exists. With CI=true it is required.
 fn transcripts() -> Option<std::path::PathBuf> {
-    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/peer");
+    let directory = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/peer");
     assert!(
-        folder.is_dir() || std::env::var("CI").as_deref() != Ok("true"),
+        directory.is_dir() || std::env::var("CI").as_deref() != Ok("true"),
         "{} is required with CI=true",
-        folder.display()
+        directory.display()
     );
-    folder.is_dir().then_some(folder)
+    directory.is_dir().then_some(directory)
 }
 
 fn plain() -> Context {
@@ -18,7 +18,7 @@ fn plain() -> Context {
         .unwrap()
 }
 
-/// The JSON after the second empty line of an exchange.
+/// Parses the JSON body, which follows the second empty line of a recording.
 fn answer(exchange: &str) -> Option<JobPlanResponse> {
     let (_, rest) = exchange.split_once("\n\n")?;
     let (_, body) = rest.split_once("\n\n")?;
@@ -27,13 +27,13 @@ fn answer(exchange: &str) -> Option<JobPlanResponse> {
 
 #[test]
 fn recorded_plans_are_printed_as_recorded() {
-    let Some(folder) = transcripts() else { return };
+    let Some(directory) = transcripts() else { return };
     let mut compared = 0;
-    for entry in std::fs::read_dir(folder.join("http/plan")).unwrap() {
+    for entry in std::fs::read_dir(directory.join("http/plan")).unwrap() {
         let path = entry.unwrap().path();
         let Some(name) = path.file_stem().and_then(|name| name.to_str()?.strip_prefix("plan-")) else { continue };
         let Some(response) = answer(&std::fs::read_to_string(&path).unwrap()) else { continue };
-        let printed = std::fs::read_dir(folder.join("cli/08-plan-diffs")).unwrap().find_map(|entry| {
+        let printed = std::fs::read_dir(directory.join("cli/08-plan-diffs")).unwrap().find_map(|entry| {
             let path = entry.ok()?.path();
             path.to_str()?.ends_with(&format!("-plan-{name}.txt")).then(|| std::fs::read_to_string(path).ok())?
         });
@@ -49,7 +49,7 @@ fn recorded_plans_are_printed_as_recorded() {
 }
 
 #[test]
-fn the_command_to_submit_goes_where_the_plan_went() {
+fn the_suggested_run_command_keeps_region_and_namespace() {
     let file = jobfile::Flags {
         json: false,
         hcl1: false,
@@ -70,12 +70,12 @@ fn the_command_to_submit_goes_where_the_plan_went() {
 }
 
 #[test]
-fn what_finds_no_room_yet_is_to_be_run_all_the_same() {
+fn unplaceable_allocations_count_as_a_change() {
     for (difference, would, expected) in [
         ("Added", "Place", 1),
         ("Edited", "Place", 1),
         ("Edited", "InPlaceUpdate", 0),
-        // The job waits already: to run it again would change nothing.
+        // The job is already waiting, so running it again changes nothing.
         ("None", "Place", 0),
     ] {
         let response: JobPlanResponse = serde_json::from_value(serde_json::json!({

@@ -1,4 +1,4 @@
-//! What a job is: the first block of its status.
+//! Formats the header block of `job status`.
 
 use nomadd_model::{Job, Time};
 
@@ -11,7 +11,7 @@ pub fn is_parameterized(job: &Job) -> bool {
     job.parameterized_job.is_some() && !job.dispatched
 }
 
-/// The block.
+/// Formats the header block.
 pub fn job(job: &Job, now: Time) -> String {
     let status = if job.stop { format!("{} (stopped)", job.status) } else { job.status.to_string() };
     let mut block = Block::new()

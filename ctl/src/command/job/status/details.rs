@@ -1,67 +1,68 @@
-//! How a job is: counts, evaluations, failed placements, deployment, allocations; or its children.
+//! Formats the sections of `job status`: summary, evaluations, placement failures, deployment, allocations and child
+//! jobs.
 
 use std::collections::BTreeMap;
 
 use nomadd_model::{AllocationListStub, Evaluation, EvaluationStatus, Time};
 
-use super::Whole;
+use super::JobView;
 use crate::context::Context;
 use crate::failure::command;
 use crate::show::{allocations, dependencies, deployment, evaluations, placement};
 use crate::table::{Block, Table};
-use crate::text::{self, Length};
+use crate::text::{self, IdLength};
 
-/// At most so many groups' failed placements are shown.
+/// The maximum number of groups whose placement failures are shown.
 const MAX_FAILED_GROUPS: usize = 5;
 
-/// What is shown.
+/// Display options.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// Whole ids and times.
+    /// Whether to show full IDs and timestamps.
     pub verbose: bool,
-    /// Evaluations, too.
+    /// Whether to show the evaluations.
     pub evaluations: bool,
 }
 
-/// All parts, with an empty line between them.
-pub fn text(whole: &Whole, options: Options, context: &Context, now: Time) -> String {
+/// Formats all sections, separated by empty lines.
+pub fn text(view: &JobView, options: Options, context: &Context, now: Time) -> String {
     let titled = |title: &str, text: String| format!("{}\n{text}", context.bold(title));
-    if super::block::is_parameterized(&whole.job) {
-        return dispatched(whole, context).join("\n\n");
+    if super::block::is_parameterized(&view.job) {
+        return dispatched(view, context).join("\n\n");
     }
-    if whole.job.periodic.is_some() {
-        return launched(whole, context).join("\n\n");
+    if view.job.periodic.is_some() {
+        return launched(view, context).join("\n\n");
     }
-    let length = Length::of(options.verbose);
-    let mut parts = vec![titled("Summary", summary(whole))];
-    if !whole.dependencies.is_empty() {
-        parts.push(titled("Dependencies", dependencies::table(&whole.dependencies)));
+    let length = IdLength::of(options.verbose);
+    let mut parts = vec![titled("Summary", summary(view))];
+    if !view.dependencies.is_empty() {
+        parts.push(titled("Dependencies", dependencies::table(&view.dependencies)));
     }
     if options.evaluations {
-        parts.push(titled("Evaluations", evaluations::of_job(&whole.evaluations, length)));
+        parts.push(titled("Evaluations", evaluations::of_job(&view.evaluations, length)));
     }
-    let blocked = whole.evaluations.iter().any(|evaluation| {
+    let blocked = view.evaluations.iter().any(|evaluation| {
         evaluation.status == EvaluationStatus::Blocked
             && (evaluation.waiting_groups.is_empty() || !evaluation.failed_tg_allocs.is_empty())
     });
-    let failed = whole.evaluations.iter().filter(|evaluation| !evaluation.failed_tg_allocs.is_empty());
+    let failed = view.evaluations.iter().filter(|evaluation| !evaluation.failed_tg_allocs.is_empty());
     if let (true, Some(failed)) = (blocked, failed.max_by_key(|evaluation| evaluation.create_index)) {
         parts.push(titled("Placement Failure", failures(failed)));
     }
-    if let Some(table) = rescheduling(whole, length, now) {
+    if let Some(table) = rescheduling(view, length, now) {
         parts.push(titled("Future Rescheduling Attempts", table));
     }
-    if let Some(newest) = &whole.deployment {
+    if let Some(newest) = &view.deployment {
         parts.push(titled("Latest Deployment", deployment::of_job(newest, length, context)));
     }
-    parts.push(titled("Allocations", allocations::table(&whole.allocations, options.verbose, now)));
+    parts.push(titled("Allocations", allocations::table(&view.allocations, options.verbose, now)));
     parts.join("\n\n")
 }
 
-fn summary(whole: &Whole) -> String {
+fn summary(view: &JobView) -> String {
     let mut table =
         Table::new(&["Task Group", "Queued", "Starting", "Running", "Failed", "Complete", "Lost", "Unknown"]);
-    for (group, counts) in &whole.summary.summary {
+    for (group, counts) in &view.summary.summary {
         let mut row = vec![group.to_string()];
         let counts = [
             counts.queued,
@@ -93,10 +94,10 @@ fn failures(failed: &Evaluation) -> String {
     text
 }
 
-/// When failed allocations are tried again, by group.
-fn rescheduling(whole: &Whole, length: Length, now: Time) -> Option<String> {
+/// Formats the next rescheduling attempt of each group.
+fn rescheduling(view: &JobView, length: IdLength, now: Time) -> Option<String> {
     let mut newest: BTreeMap<&str, &AllocationListStub> = BTreeMap::new();
-    for allocation in &whole.allocations {
+    for allocation in &view.allocations {
         let known = newest.entry(&allocation.task_group).or_insert(allocation);
         if allocation.modify_time > known.modify_time {
             *known = allocation;
@@ -104,7 +105,7 @@ fn rescheduling(whole: &Whole, length: Length, now: Time) -> Option<String> {
     }
     let mut table = Table::new(&["Task Group", "Eval ID", "Eval Time"]);
     for (group, allocation) in newest {
-        let followed = whole.evaluations.iter().find(|evaluation| {
+        let followed = view.evaluations.iter().find(|evaluation| {
             evaluation.id == allocation.followup_eval_id
                 && evaluation.status == EvaluationStatus::Pending
                 && evaluation.wait_until.0 != 0
@@ -116,33 +117,33 @@ fn rescheduling(whole: &Whole, length: Length, now: Time) -> Option<String> {
     (!table.is_empty()).then(|| table.text())
 }
 
-fn children(whole: &Whole) -> String {
-    let children = whole.summary.children.clone().unwrap_or_default();
+fn children(view: &JobView) -> String {
+    let children = view.summary.children.clone().unwrap_or_default();
     let mut table = Table::new(&["Pending", "Running", "Dead"]);
     table.row([children.pending, children.running, children.dead]);
     table.text()
 }
 
-fn list(whole: &Whole) -> String {
+fn list(view: &JobView) -> String {
     let mut table = Table::new(&["ID", "Status"]);
-    for child in &whole.children {
+    for child in &view.children {
         table.row([child.id.to_string(), child.status.to_string()]);
     }
     table.text()
 }
 
-fn launched(whole: &Whole, context: &Context) -> Vec<String> {
-    let mut parts = vec![format!("{}\n{}", context.bold("Children Job Summary"), children(whole))];
-    parts.push(match whole.children.is_empty() {
+fn launched(view: &JobView, context: &Context) -> Vec<String> {
+    let mut parts = vec![format!("{}\n{}", context.bold("Children Job Summary"), children(view))];
+    parts.push(match view.children.is_empty() {
         true => "No instances of periodic job found".to_owned(),
-        false => format!("{}\n{}", context.bold("Previously Launched Jobs"), list(whole)),
+        false => format!("{}\n{}", context.bold("Previously Launched Jobs"), list(view)),
     });
     parts
 }
 
-fn dispatched(whole: &Whole, context: &Context) -> Vec<String> {
+fn dispatched(view: &JobView, context: &Context) -> Vec<String> {
     let mut parts = Vec::new();
-    if let Some(parameters) = &whole.job.parameterized_job {
+    if let Some(parameters) = &view.job.parameterized_job {
         let list = |names: &Option<Vec<String>>| names.clone().unwrap_or_default().join(", ");
         let payload = parameters.payload.clone();
         let block = Block::new()
@@ -151,10 +152,10 @@ fn dispatched(whole: &Whole, context: &Context) -> Vec<String> {
             .with("Optional Metadata", list(&parameters.meta_optional));
         parts.push(format!("{}\n{}", context.bold("Parameterized Job"), block.text()));
     }
-    parts.push(format!("{}\n{}", context.bold("Parameterized Job Summary"), children(whole)));
-    parts.push(match whole.children.is_empty() {
+    parts.push(format!("{}\n{}", context.bold("Parameterized Job Summary"), children(view)));
+    parts.push(match view.children.is_empty() {
         true => "No dispatched instances of parameterized job found".to_owned(),
-        false => format!("{}\n{}", context.bold("Dispatched Jobs"), list(whole)),
+        false => format!("{}\n{}", context.bold("Dispatched Jobs"), list(view)),
     });
     parts
 }

@@ -1,4 +1,4 @@
-//! The status of a job, built from the API's JSON, against the text that the real program printed of such a job.
+//! Compares `job status` output, built from API JSON, with output recorded from Nomad.
 
 use serde_json::json;
 
@@ -13,13 +13,13 @@ fn plain() -> Context {
 /// 2026-11-21T03:25:22Z.
 const NOW: i64 = 1_795_231_522_000_000_000;
 
-fn resched() -> Whole {
+fn resched() -> JobView {
     let evaluation = |id: &str, index: u64, trigger: &str, status: &str| {
         json!({"ID": format!("{id}-0000-0000-0000-000000000000"), "Priority": 50, "TriggeredBy": trigger, "Status": status,
             "CreateIndex": index, "WaitUntil": if status == "pending" { json!("2026-11-21T03:25:49Z") } else { json!(null) }})
     };
     let read = |value| serde_json::from_value(value).unwrap();
-    Whole {
+    JobView {
         job: serde_json::from_value(json!({"ID": "resched", "Name": "resched", "Type": "service", "Priority": 50,
             "Datacenters": ["*"], "Namespace": "default", "NodePool": "default", "Status": "running",
             "SubmitTime": 1_795_231_519_000_000_000_i64}))
@@ -50,7 +50,7 @@ fn resched() -> Whole {
 }
 
 #[test]
-fn a_job_that_is_rescheduled_is_shown_as_the_real_program_shows_it() {
+fn a_rescheduled_job_is_shown_as_in_nomad() {
     let expected = "\
 Summary
 Task Group  Queued  Starting  Running  Failed  Complete  Lost  Unknown
@@ -85,20 +85,20 @@ ID        Node ID   Task Group  Version  Desired  Status  Created  Modified
 
 #[test]
 fn failed_placements_are_shown_while_an_evaluation_is_blocked() {
-    let mut whole = resched();
+    let mut view = resched();
     let failed = json!({"CoalescedFailures": 0, "NodesEvaluated": 1, "NodesExhausted": 1,
         "DimensionExhausted": {"memory": 1}, "ConstraintFiltered": {"${attr.kernel.name} = windows": 1}});
-    whole.evaluations[1].failed_tg_allocs.insert("g".into(), serde_json::from_value(failed).unwrap());
+    view.evaluations[1].failed_tg_allocs.insert("g".into(), serde_json::from_value(failed).unwrap());
     let options = details::Options { verbose: false, evaluations: false };
-    let text = |whole: &Whole| details::text(whole, options, &plain(), Time(NOW));
-    assert!(!text(&whole).contains("Placement Failure"));
-    whole.evaluations[0].status = nomadd_model::EvaluationStatus::Blocked;
+    let text = |view: &JobView| details::text(view, options, &plain(), Time(NOW));
+    assert!(!text(&view).contains("Placement Failure"));
+    view.evaluations[0].status = nomadd_model::EvaluationStatus::Blocked;
     let expected = "\n\nPlacement Failure\nTask Group \"g\":\n  * Constraint \"${attr.kernel.name} = windows\": 1 nodes excluded by filter\n  * Resources exhausted on 1 nodes\n  * Dimension \"memory\" exhausted on 1 nodes\n\n";
-    assert!(text(&whole).contains(expected), "{}", text(&whole));
+    assert!(text(&view).contains(expected), "{}", text(&view));
 }
 
 #[test]
-fn what_a_job_is_stands_in_one_block() {
+fn the_job_header_is_one_block() {
     let expected = "\
 ID            = resched
 Name          = resched

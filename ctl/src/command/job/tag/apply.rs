@@ -1,4 +1,4 @@
-//! `job tag apply`: names a version of a job.
+//! `job tag apply`: tags a version of a job.
 
 use nomadd_api::Request;
 use nomadd_model::{Job, TagVersionRequest};
@@ -7,17 +7,17 @@ use serde_json::Value;
 use super::super::read;
 use crate::command::arguments;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 
-/// Which name for which version.
+/// Arguments of `job tag apply`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The job's id or the beginning of it
+    /// Job ID or prefix
     job: Vec<String>,
-    /// The name
+    /// Tag name
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
-    /// What is special about this version
+    /// Description of the tagged version
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     description: String,
     /// The version [default: the newest]
@@ -25,8 +25,8 @@ pub struct Args {
     version: Option<u64>,
 }
 
-/// Names it.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     let prefix = arguments::one(&args.job, "<job>", "job tag apply")?;
     let Some(name) = args.name.as_deref().filter(|name| !name.is_empty()) else {
         return Err(Failure::usage("A version tag name must be specified using the -name flag", "job tag apply"));

@@ -1,4 +1,4 @@
-//! `job tag unset`: takes the name of a version away.
+//! `job tag unset`: removes a tag from a job version.
 
 use nomadd_api::Request;
 use serde_json::Value;
@@ -6,20 +6,20 @@ use serde_json::Value;
 use super::super::read;
 use crate::command::arguments;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 
-/// Which name.
+/// Arguments of `job tag unset`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The job's id or the beginning of it
+    /// Job ID or prefix
     job: Vec<String>,
-    /// The name
+    /// Tag name
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
 }
 
-/// Takes it away.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     let prefix = arguments::one(&args.job, "<job>", "job tag unset")?;
     let Some(name) = args.name.as_deref().filter(|name| !name.is_empty()) else {
         return Err(Failure::usage("A version tag name must be specified using the -name flag", "job tag unset"));

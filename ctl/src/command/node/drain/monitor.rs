@@ -1,4 +1,4 @@
-//! Watches a drain: tells what becomes of the node and of each allocation on it, in Nomad's words, until both are done.
+//! Monitors a drain: prints changes of the node and its allocations, in Nomad's words, until both are done.
 
 use std::collections::BTreeMap;
 
@@ -7,28 +7,28 @@ use nomadd_model::{ClientStatus, DesiredStatus, DesiredTransition, DrainStrategy
 use serde::Deserialize;
 
 use crate::context::Context;
-use crate::failure::{Failure, Outcome, program};
+use crate::failure::{CommandResult, Failure, program};
 use crate::text;
 
-/// How long one question to the server waits for news.
+/// The wait time of blocking queries.
 const WAIT: &str = "60s";
 
-/// What matters of an allocation here.
+/// The fields of an allocation that the monitor needs.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub struct Seen {
+pub struct AllocationState {
     #[serde(rename = "ID")]
     id: String,
     client_status: ClientStatus,
     desired_status: DesiredStatus,
     desired_transition: DesiredTransition,
-    job: Option<Kind>,
+    job: Option<JobKind>,
 }
 
-/// What matters of its job.
+/// The field of the job that the monitor needs.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-struct Kind {
+struct JobKind {
     #[serde(rename = "Type")]
     kind: JobType,
 }
@@ -36,17 +36,17 @@ struct Kind {
 /// Whether the monitor waits for system jobs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SystemJobs {
-    /// They have to go, too.
+    /// The monitor waits for them to stop.
     Count,
-    /// They stay.
+    /// They keep running.
     Ignore,
 }
 
 /// The allocations of a node at an index.
 #[derive(Clone, Debug, Default)]
-pub struct Look {
+pub struct AllocationList {
     index: u64,
-    found: Vec<Seen>,
+    found: Vec<AllocationState>,
 }
 
 /// Prints a line with the time.
@@ -54,28 +54,28 @@ pub fn line(text: &str) {
     println!("{}: {text}", text::local(text::now()));
 }
 
-/// How the allocations of a node are now.
-pub async fn look(id: &str, context: &Context) -> Result<Look, Failure> {
+/// Lists the current allocations of a node.
+pub async fn list_allocations(id: &str, context: &Context) -> Result<AllocationList, Failure> {
     next(id, 0, context).await
 }
 
-async fn next(id: &str, index: u64, context: &Context) -> Result<Look, Failure> {
+async fn next(id: &str, index: u64, context: &Context) -> Result<AllocationList, Failure> {
     let mut request = Request::get(format!("/v1/node/{id}/allocations")).query("namespace", "*");
     if index > 0 {
         request = request.query("index", index).query("wait", WAIT);
     }
     let failed = |error: ApiError| Failure::request("monitoring allocations", &error);
-    let answer = context.client.call::<Option<Vec<Seen>>>(request).await.map_err(failed)?;
-    Ok(Look { index: answer.meta.index, found: answer.value.unwrap_or_default() })
+    let response = context.client.call::<Option<Vec<AllocationState>>>(request).await.map_err(failed)?;
+    Ok(AllocationList { index: response.meta.index, found: response.value.unwrap_or_default() })
 }
 
-/// Tells what happens from now on; Ctrl-C leaves the drain alone.
-pub async fn watch(id: &str, system: SystemJobs, context: &Context) -> Outcome {
-    watch_from(look(id, context).await?, id, system, context).await
+/// Monitors the drain from now on. Ctrl-C stops monitoring but not the drain.
+pub async fn watch(id: &str, system: SystemJobs, context: &Context) -> CommandResult {
+    watch_from(list_allocations(id, context).await?, id, system, context).await
 }
 
-/// Tells what happens since a first look.
-pub async fn watch_from(first: Look, id: &str, system: SystemJobs, context: &Context) -> Outcome {
+/// Monitors the drain, and reports changes relative to `first`.
+pub async fn watch_from(first: AllocationList, id: &str, system: SystemJobs, context: &Context) -> CommandResult {
     let both = async { tokio::try_join!(follow_node(id, context), follow_allocations(first, id, system, context)) };
     tokio::select! {
         done = both => done.map(|_| 0),
@@ -83,15 +83,15 @@ pub async fn watch_from(first: Look, id: &str, system: SystemJobs, context: &Con
     }
 }
 
-/// The node at the first index after one, with that; as it is for index 0.
+/// Runs a blocking query for the node, and returns the new index with it. Index 0 does not block.
 async fn next_node(id: &str, index: u64, context: &Context) -> Result<(u64, Node), Failure> {
     let mut request = Request::get(format!("/v1/node/{id}"));
     if index > 0 {
         request = request.query("index", index).query("wait", WAIT);
     }
     let failed = |error: ApiError| Failure::request("monitoring node", &error);
-    let answer = context.client.call::<Node>(request).await.map_err(failed)?;
-    Ok((answer.meta.index, answer.value))
+    let response = context.client.call::<Node>(request).await.map_err(failed)?;
+    Ok((response.meta.index, response.value))
 }
 
 async fn follow_node(id: &str, context: &Context) -> Result<(), Failure> {
@@ -108,13 +108,13 @@ async fn follow_node(id: &str, context: &Context) -> Result<(), Failure> {
         }
         status = node.status;
         if last.as_ref().is_some_and(|last| *last != strategy) {
-            line(&format!("Node {id:?} drain updated: {}", said(&strategy)));
+            line(&format!("Node {id:?} drain updated: {}", describe_deadline(&strategy)));
         }
         last = Some(strategy);
     }
 }
 
-fn said(strategy: &DrainStrategy) -> String {
+fn describe_deadline(strategy: &DrainStrategy) -> String {
     match strategy.deadline.0 {
         0 => "no deadline".to_owned(),
         deadline if deadline < 0 => "force drain".to_owned(),
@@ -122,50 +122,56 @@ fn said(strategy: &DrainStrategy) -> String {
     }
 }
 
-async fn follow_allocations(first: Look, id: &str, system: SystemJobs, context: &Context) -> Result<(), Failure> {
-    let mut known: BTreeMap<String, Seen> =
+async fn follow_allocations(
+    first: AllocationList,
+    id: &str,
+    system: SystemJobs,
+    context: &Context,
+) -> Result<(), Failure> {
+    let mut known: BTreeMap<String, AllocationState> =
         first.found.into_iter().map(|allocation| (allocation.id.clone(), allocation)).collect();
     let mut index = 0;
     loop {
-        let look = next(id, index, context).await?;
-        index = look.index;
-        // Asked after its allocations: servers give them up when it is out of contact already.
+        let listed = next(id, index, context).await?;
+        index = listed.index;
+        // Read the node after its allocations: by the time servers mark them lost, the node is already down or
+        // disconnected.
         let (_, node) = next_node(id, 0, context).await?;
-        let standing = standing(&look.found, system, node.status);
-        for allocation in look.found {
-            news(known.get(&allocation.id), &allocation).iter().for_each(|text| line(text));
+        let progress = drain_progress(&listed.found, system, node.status);
+        for allocation in listed.found {
+            describe_changes(known.get(&allocation.id), &allocation).iter().for_each(|text| line(text));
             known.insert(allocation.id.clone(), allocation);
         }
-        match standing {
-            Standing::Busy => {}
-            Standing::Empty => {
+        match progress {
+            DrainProgress::Busy => {}
+            DrainProgress::Empty => {
                 line(&format!("All allocations on node {id:?} have stopped"));
                 return Ok(());
             }
-            Standing::Unheard => return Err(unheard(id, node.status)),
+            DrainProgress::Unreachable => return Err(node_unreachable(id, node.status)),
         }
     }
 }
 
-/// What is known of a node's tasks.
+/// The state of a node's allocations during a drain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Standing {
-    /// Some run, or may.
+enum DrainProgress {
+    /// Some are running, or may be.
     Busy,
     /// All have stopped.
     Empty,
-    /// Nothing: the node is out of contact, and what servers have given up may go on there.
-    Unheard,
+    /// The node is down or disconnected, so allocations that are lost or unknown may still be running.
+    Unreachable,
 }
 
-fn standing(found: &[Seen], system: SystemJobs, node: NodeStatus) -> Standing {
-    let is_over = |allocation: &Seen| has_ended(allocation) || is_ignored(allocation, system);
+fn drain_progress(found: &[AllocationState], system: SystemJobs, node: NodeStatus) -> DrainProgress {
+    let is_over = |allocation: &AllocationState| has_ended(allocation) || is_ignored(allocation, system);
     if is_out_of_contact(node) && !found.iter().all(is_over) {
-        Standing::Unheard
-    } else if found.iter().any(|allocation| holds_up(allocation, system)) {
-        Standing::Busy
+        DrainProgress::Unreachable
+    } else if found.iter().any(|allocation| blocks_drain(allocation, system)) {
+        DrainProgress::Busy
     } else {
-        Standing::Empty
+        DrainProgress::Empty
     }
 }
 
@@ -173,35 +179,35 @@ fn is_out_of_contact(node: NodeStatus) -> bool {
     matches!(node, NodeStatus::Down | NodeStatus::Disconnected)
 }
 
-fn unheard(id: &str, status: NodeStatus) -> Failure {
+fn node_unreachable(id: &str, status: NodeStatus) -> Failure {
     Failure::new(format!(
-        "Node {id:?} is {status}: its tasks may still run. Make sure that its host is off, or wait until it is back: \
-         '{} node status {id}' shows it",
+        "Node {id:?} is {status}: its tasks may still run. Make sure that its host is off, or wait until it \
+         reconnects: see '{} node status {id}'",
         program()
     ))
 }
 
-/// Whether it is over by its client's word: what servers give up is lost or unknown.
-fn has_ended(allocation: &Seen) -> bool {
+/// Whether the client reported the allocation as ended. The statuses lost and unknown are set by servers.
+fn has_ended(allocation: &AllocationState) -> bool {
     matches!(allocation.client_status, ClientStatus::Complete | ClientStatus::Failed)
 }
 
-fn is_ignored(allocation: &Seen, system: SystemJobs) -> bool {
+fn is_ignored(allocation: &AllocationState, system: SystemJobs) -> bool {
     system == SystemJobs::Ignore && allocation.job.as_ref().is_some_and(|job| job.kind == JobType::System)
 }
 
-/// Whether the node is not empty as long as it is there. What is unknown on a node that is back may run: its client has
-/// yet to say so.
-fn holds_up(allocation: &Seen, system: SystemJobs) -> bool {
+/// Whether the allocation keeps the drain from completing. An unknown allocation on a reconnected node may be running
+/// until its client reports.
+fn blocks_drain(allocation: &AllocationState, system: SystemJobs) -> bool {
     let may_run =
         matches!(allocation.client_status, ClientStatus::Pending | ClientStatus::Running | ClientStatus::Unknown);
     may_run && !is_ignored(allocation, system)
 }
 
-/// What is new of an allocation since the last look; several things may have happened between two.
-fn news(before: Option<&Seen>, now: &Seen) -> Vec<String> {
+/// Describes an allocation's changes since the previous query. There may be several.
+fn describe_changes(before: Option<&AllocationState>, now: &AllocationState) -> Vec<String> {
     let Some(before) = before else { return Vec::new() };
-    let migrates = |seen: &Seen| seen.desired_transition.migrate == Some(true);
+    let migrates = |seen: &AllocationState| seen.desired_transition.migrate == Some(true);
     let id = &now.id;
     let mut lines = Vec::new();
     if migrates(now) && !migrates(before) {
@@ -220,48 +226,55 @@ fn news(before: Option<&Seen>, now: &Seen) -> Vec<String> {
 mod tests {
     use super::*;
 
-    fn seen(text: &str) -> Seen {
+    fn seen(text: &str) -> AllocationState {
         serde_json::from_str(text).unwrap()
     }
 
     #[test]
-    fn each_change_of_an_allocation_is_told_once_and_in_its_order() {
+    fn each_allocation_change_is_reported_once_and_in_order() {
         let runs = seen(r#"{"ID":"a","ClientStatus":"running","DesiredStatus":"run","Job":{"Type":"service"}}"#);
         let marked = seen(r#"{"ID":"a","ClientStatus":"running","DesiredTransition":{"Migrate":true}}"#);
         let over =
             seen(r#"{"ID":"a","ClientStatus":"complete","DesiredStatus":"stop","DesiredTransition":{"Migrate":true}}"#);
-        assert!(news(None, &over).is_empty(), "it came and went before the first look");
-        assert_eq!(news(Some(&runs), &marked), ["Alloc \"a\" marked for migration"]);
-        assert_eq!(news(Some(&marked), &over), ["Alloc \"a\" draining", "Alloc \"a\" status running -> complete"]);
-        assert_eq!(news(Some(&runs), &over).len(), 3);
-        assert!(news(Some(&over), &over).is_empty());
+        assert!(describe_changes(None, &over).is_empty(), "it came and went before the first look");
+        assert_eq!(describe_changes(Some(&runs), &marked), ["Alloc \"a\" marked for migration"]);
+        assert_eq!(
+            describe_changes(Some(&marked), &over),
+            ["Alloc \"a\" draining", "Alloc \"a\" status running -> complete"]
+        );
+        assert_eq!(describe_changes(Some(&runs), &over).len(), 3);
+        assert!(describe_changes(Some(&over), &over).is_empty());
     }
 
     #[test]
     fn ignored_system_jobs_do_not_hold_up_the_monitor() {
         let system = seen(r#"{"ID":"a","ClientStatus":"running","Job":{"Type":"system"}}"#);
-        assert!(holds_up(&system, SystemJobs::Count) && !holds_up(&system, SystemJobs::Ignore));
-        assert!(!holds_up(&seen(r#"{"ID":"a","ClientStatus":"lost"}"#), SystemJobs::Count));
+        assert!(blocks_drain(&system, SystemJobs::Count) && !blocks_drain(&system, SystemJobs::Ignore));
+        assert!(!blocks_drain(&seen(r#"{"ID":"a","ClientStatus":"lost"}"#), SystemJobs::Count));
         let lost = [seen(r#"{"ID":"a","ClientStatus":"lost","Job":{"Type":"system"}}"#)];
-        assert_eq!(standing(&lost, SystemJobs::Ignore, NodeStatus::Down), Standing::Empty);
-        assert_eq!(standing(&lost, SystemJobs::Count, NodeStatus::Down), Standing::Unheard);
+        assert_eq!(drain_progress(&lost, SystemJobs::Ignore, NodeStatus::Down), DrainProgress::Empty);
+        assert_eq!(drain_progress(&lost, SystemJobs::Count, NodeStatus::Down), DrainProgress::Unreachable);
     }
 
     #[test]
-    fn a_node_out_of_contact_does_not_pass_for_an_empty_one() {
+    fn an_unreachable_node_is_not_reported_as_drained() {
         for (allocation, node, expected) in [
-            ("running", NodeStatus::Ready, Standing::Busy),
-            ("complete", NodeStatus::Ready, Standing::Empty),
-            ("lost", NodeStatus::Down, Standing::Unheard),
-            ("running", NodeStatus::Down, Standing::Unheard),
-            // Nothing was left to run when it went.
-            ("complete", NodeStatus::Down, Standing::Empty),
-            ("failed", NodeStatus::Disconnected, Standing::Empty),
-            ("unknown", NodeStatus::Disconnected, Standing::Unheard),
-            ("unknown", NodeStatus::Ready, Standing::Busy),
+            ("running", NodeStatus::Ready, DrainProgress::Busy),
+            ("complete", NodeStatus::Ready, DrainProgress::Empty),
+            ("lost", NodeStatus::Down, DrainProgress::Unreachable),
+            ("running", NodeStatus::Down, DrainProgress::Unreachable),
+            // Nothing was running when the node went down.
+            ("complete", NodeStatus::Down, DrainProgress::Empty),
+            ("failed", NodeStatus::Disconnected, DrainProgress::Empty),
+            ("unknown", NodeStatus::Disconnected, DrainProgress::Unreachable),
+            ("unknown", NodeStatus::Ready, DrainProgress::Busy),
         ] {
             let found = seen(&format!(r#"{{"ID":"a","ClientStatus":"{allocation}"}}"#));
-            assert_eq!(standing(&[found], SystemJobs::Count, node), expected, "{allocation} on a node that is {node}");
+            assert_eq!(
+                drain_progress(&[found], SystemJobs::Count, node),
+                expected,
+                "{allocation} on a node that is {node}"
+            );
         }
     }
 }

@@ -5,21 +5,21 @@ use nomadd_model::{NodePool, NodePoolSchedulerConfiguration};
 
 use crate::command::arguments;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::specfile::{self, Fields};
 
-/// What to write.
+/// Arguments of `node pool apply`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// A file (HCL or JSON), or - for standard input
     input: Vec<String>,
-    /// Read the input as the API's JSON
+    /// Parse the input as API JSON (also detected without this flag)
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", value_name = "BOOL", action = clap::ArgAction::Set)]
     json: bool,
 }
 
-/// Writes it.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     let input = arguments::one(&args.input, "<input>", "node pool apply")?;
     let (name, text) =
         specfile::read(input).map_err(|error| Failure::new(format!("Failed to read input {input}: {error}")))?;
@@ -38,7 +38,7 @@ pub async fn run(args: Args, context: Context) -> Outcome {
 
 fn file(mut fields: Fields) -> Result<NodePool, Failure> {
     let Some((name, mut block)) = fields.labelled("node_pool")? else {
-        return Err(Failure::new("Failed to parse input: no node_pool \"NAME\" { … } stands in it"));
+        return Err(Failure::new("Failed to parse input: it has no node_pool \"NAME\" { … } block"));
     };
     fields.finish()?;
     let mut pool = NodePool {
@@ -78,13 +78,13 @@ mod tests {
             ("spread", Some(true))
         );
         assert_eq!(pool.node_identity_ttl, nomadd_model::Duration::from_secs(3600));
-        for (wrong, word) in [
+        for (invalid, word) in [
             ("node_pool {\n}\n", "needs a name"),
             ("node_pool \"a\" {\n}\nnode_pool \"b\" {\n}\n", "only one node_pool"),
             ("pool \"a\" {\n}\n", "no node_pool"),
             ("node_pool \"a\" {\n  descripton = \"x\"\n}\n", "pool.hcl:2:3"),
         ] {
-            let message = read(wrong).err().map(|failure| failure.message).unwrap_or_default();
+            let message = read(invalid).err().map(|failure| failure.message).unwrap_or_default();
             assert!(message.contains(word), "{message} / {word}");
         }
     }

@@ -4,9 +4,9 @@ use nomadd_api::Request;
 
 use crate::command::arguments;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 
-/// Which pool.
+/// Arguments of `node pool delete`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The pool's name
@@ -14,12 +14,12 @@ pub struct Args {
     name: Vec<String>,
 }
 
-/// Removes it.
-pub async fn run(args: Args, context: Context) -> Outcome {
+/// Runs the command.
+pub async fn run(args: Args, context: Context) -> CommandResult {
     let name = arguments::one(&args.name, "<node-pool>", "node pool delete")?;
     let request = Request::delete(format!("/v1/node/pool/{}", nomadd_api::segment(name)));
-    let answer = context.client.bytes(request).await;
-    answer.map_err(|error| Failure::request("deleting node pool", &error))?;
+    let response = context.client.bytes(request).await;
+    response.map_err(|error| Failure::request("deleting node pool", &error))?;
     println!("Successfully deleted node pool {name:?}!");
     Ok(0)
 }

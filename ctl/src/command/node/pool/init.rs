@@ -1,28 +1,28 @@
-//! `node pool init`: writes an example of a node pool's file.
+//! `node pool init`: writes an example node pool specification.
 
 use std::io::Write as _;
 
 use clap::ValueEnum;
 
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 
 /// The example with comments.
-pub const HCL: &str = r#"# A node pool is a set of nodes that jobs ask for by name. A node joins it with client { node_pool = "example" }.
+pub const HCL: &str = r#"# A node pool is a set of nodes that jobs select by name. A node joins it with client { node_pool = "example" }.
 node_pool "example" {
   description = "Example node pool"
 
-  # Whatever people should know of the pool.
+  # Arbitrary metadata about the pool.
   meta {
     environment = "prod"
     owner       = "sre"
   }
 
-  # What is set here counts for jobs of this pool instead of the cluster's scheduler configuration.
+  # Overrides the cluster's scheduler configuration for the jobs of this pool.
   scheduler_config {
-    # "binpack" fills node after node, "spread" uses all alike.
+    # "binpack" fills one node after another; "spread" distributes allocations evenly.
     scheduler_algorithm = "spread"
 
-    # Whether memory_max of tasks counts.
+    # Whether tasks may use memory up to their memory_max.
     memory_oversubscription_enabled = false
   }
 }
@@ -58,40 +58,40 @@ const JSON: &str = r#"{
 }
 "#;
 
-/// The form of the file.
+/// The format of the file.
 #[derive(Clone, Copy, Debug, ValueEnum)]
-pub enum Form {
+pub enum FileFormat {
     /// HCL.
     Hcl,
     /// The API's JSON.
     Json,
 }
 
-/// What to write.
+/// Arguments of `node pool init`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The file [default: pool.nomad.hcl, pool.nomad.json]
     path: Vec<String>,
-    /// hcl or json
+    /// File format
     #[arg(long, value_name = "FORM", default_value = "hcl")]
-    out: Form,
-    /// Without comments, and without saying so
+    out: FileFormat,
+    /// Omit the comments and the confirmation message
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", value_name = "BOOL", action = clap::ArgAction::Set)]
     quiet: bool,
 }
 
-/// Writes it; an existing file is left as it is.
-pub fn run(args: &Args) -> Outcome {
+/// Writes the example. An existing file is never overwritten.
+pub fn run(args: &Args) -> CommandResult {
     let path = match (args.path.as_slice(), args.out) {
-        ([], Form::Hcl) => "pool.nomad.hcl",
-        ([], Form::Json) => "pool.nomad.json",
+        ([], FileFormat::Hcl) => "pool.nomad.hcl",
+        ([], FileFormat::Json) => "pool.nomad.json",
         ([path], _) => path,
         _ => return Err(Failure::usage("This command takes no arguments or one: <filename>", "node pool init")),
     };
     let text = match args.out {
-        Form::Json => JSON,
-        Form::Hcl if args.quiet => HCL_SHORT,
-        Form::Hcl => HCL,
+        FileFormat::Json => JSON,
+        FileFormat::Hcl if args.quiet => HCL_SHORT,
+        FileFormat::Hcl => HCL,
     };
     let failed = |error: std::io::Error| match error.kind() {
         std::io::ErrorKind::AlreadyExists => Failure::new(format!("File {path:?} already exists")),

@@ -1,13 +1,13 @@
-//! What a node is: the first block of its status.
+//! Formats the header block of `node status`.
 
 use nomadd_model::{Duration, Node};
 
-use super::Whole;
+use super::NodeView;
 use crate::table::Block;
 
-/// The block; a short one has no uptime, a verbose one leaves out what gets a table of its own.
-pub fn node(whole: &Whole, short: bool, verbose: bool) -> String {
-    let node = &whole.node;
+/// Formats the header block. `short` omits the uptime, and `verbose` omits the fields that get their own tables.
+pub fn node(view: &NodeView, short: bool, verbose: bool) -> String {
+    let node = &view.node;
     let mut block = Block::new()
         .with("ID", node.id)
         .with("Name", &node.name)
@@ -19,19 +19,19 @@ pub fn node(whole: &Whole, short: bool, verbose: bool) -> String {
         .with("Status", node.status)
         .with("CSI Controllers", names(node.csi_controller_plugins.keys()))
         .with("CSI Drivers", names(node.csi_node_plugins.keys()));
-    if let Some(stats) = whole.stats.as_ref().filter(|_| !short) {
+    if let Some(stats) = view.stats.as_ref().filter(|_| !short) {
         block.put("Uptime", Duration::from_secs(i64::try_from(stats.uptime).unwrap_or_default()));
     }
     if short || !verbose {
         block.put("Host Volumes", names(node.host_volumes.keys()));
         block.put("Host Networks", names(node.host_networks.keys()));
-        block.put("CSI Volumes", names(whole.csi_volumes.iter().map(|volume| &volume.id)));
+        block.put("CSI Volumes", names(view.csi_volumes.iter().map(|volume| &volume.id)));
         block.put(if short { "Drivers" } else { "Driver Status" }, drivers(node));
     }
     block.text()
 }
 
-/// Whether it is being drained, until when, and whether system jobs stay.
+/// Formats the drain state, its deadline, and whether it ignores system jobs.
 fn drain(node: &Node) -> String {
     let Some(drain) = &node.drain_strategy else { return node.drain.to_string() };
     let until = match drain.deadline.0 {
@@ -46,7 +46,7 @@ fn names<'a>(names: impl Iterator<Item = &'a String>) -> String {
     names.map(String::as_str).collect::<Vec<_>>().join(",")
 }
 
-/// The drivers that were found; those that do not work say so.
+/// Lists the detected drivers and marks unhealthy ones.
 fn drivers(node: &Node) -> String {
     let found = node.drivers.iter().filter(|(_, driver)| driver.detected);
     let named = found.map(|(name, driver)| if driver.healthy { name.clone() } else { format!("{name} (unhealthy)") });

@@ -1,45 +1,45 @@
-//! How a node is: drivers, events, what is given out and used, allocations, attributes.
+//! Formats the sections of `node status`: drivers, events, resources, allocations and attributes.
 
 use std::collections::BTreeMap;
 
 use nomadd_model::{AllocationListStub, ClientStatus, HostDiskStats, HostStats, Text, Time};
 
-use super::{Whole, block};
+use super::{NodeView, block};
 use crate::command::alloc::status::details::resident;
 use crate::context::Context;
 use crate::show::allocations;
 use crate::table::{Block, Table};
-use crate::text::{self, Length, or_none};
+use crate::text::{self, IdLength, or_none};
 
-/// What is shown.
+/// Display options.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// Only what it is, and its allocations.
+    /// Whether to show only the header and the allocations.
     pub short: bool,
-    /// All figures about the use of resources.
+    /// Whether to show detailed resource usage.
     pub stats: bool,
-    /// Whole ids, drivers, attributes and metadata.
+    /// Whether to show full IDs, drivers, attributes and metadata.
     pub verbose: bool,
 }
 
-/// Bytes in a megabyte of a node.
+/// Node resources count a megabyte as 2^20 bytes.
 const MEGABYTE: u64 = 1 << 20;
 
-/// All parts, with an empty line between them.
-pub fn text(whole: &Whole, options: Options, context: &Context, now: Time) -> String {
+/// Formats all sections, separated by empty lines.
+pub fn text(view: &NodeView, options: Options, context: &Context, now: Time) -> String {
     let titled = |title: &str, text: String| format!("{}\n{text}", context.bold(title));
-    let mut parts = vec![block::node(whole, options.short, options.verbose)];
+    let mut parts = vec![block::node(view, options.short, options.verbose)];
     if !options.short {
         if options.verbose {
-            parts.extend(volumes(whole).map(|table| titled("Host Volumes", table)));
-            parts.extend(csi_volumes(whole).map(|table| titled("CSI Volumes", table)));
-            parts.push(titled("Drivers", drivers(whole)));
+            parts.extend(volumes(view).map(|table| titled("Host Volumes", table)));
+            parts.extend(csi_volumes(view).map(|table| titled("CSI Volumes", table)));
+            parts.push(titled("Drivers", drivers(view)));
         }
-        parts.push(titled("Node Events", events(whole, options.verbose)));
-        parts.push(titled("Allocated Resources", given_out(whole)));
-        parts.push(titled("Allocation Resource Utilization", used(whole)));
-        if let Some(stats) = &whole.stats {
-            parts.push(titled("Host Resource Utilization", host(whole, stats)));
+        parts.push(titled("Node Events", events(view, options.verbose)));
+        parts.push(titled("Allocated Resources", allocated(view)));
+        parts.push(titled("Allocation Resource Utilization", used(view)));
+        if let Some(stats) = &view.stats {
+            parts.push(titled("Host Resource Utilization", host(view, stats)));
             if options.stats {
                 parts.push(titled("CPU Stats", cpu(stats)));
                 parts.push(titled("Memory Stats", memory(stats)));
@@ -47,10 +47,10 @@ pub fn text(whole: &Whole, options: Options, context: &Context, now: Time) -> St
             }
         }
     }
-    parts.push(titled("Allocations", placed(&whole.allocations, options.verbose, now)));
+    parts.push(titled("Allocations", placed(&view.allocations, options.verbose, now)));
     if options.verbose && !options.short {
-        parts.push(titled("Attributes", pairs(&whole.node.attributes)));
-        parts.push(titled("Meta", pairs(&whole.node.meta)));
+        parts.push(titled("Attributes", pairs(&view.node.attributes)));
+        parts.push(titled("Meta", pairs(&view.node.meta)));
     }
     parts.join("\n\n")
 }
@@ -63,17 +63,17 @@ fn pairs(pairs: &BTreeMap<Text, Text>) -> String {
     block.text()
 }
 
-fn volumes(whole: &Whole) -> Option<String> {
+fn volumes(view: &NodeView) -> Option<String> {
     let mut table = Table::new(&["Name", "ReadOnly", "Source"]);
-    for (name, volume) in &whole.node.host_volumes {
+    for (name, volume) in &view.node.host_volumes {
         table.row([name.clone(), volume.read_only.to_string(), volume.path.clone()]);
     }
     (!table.is_empty()).then(|| table.text())
 }
 
-fn csi_volumes(whole: &Whole) -> Option<String> {
+fn csi_volumes(view: &NodeView) -> Option<String> {
     let mut table = Table::new(&["ID", "Name", "Namespace", "Plugin ID", "Schedulable", "Provider", "Access Mode"]);
-    for volume in &whole.csi_volumes {
+    for volume in &view.csi_volumes {
         let schedulable = volume.schedulable.to_string();
         let cells = [
             &volume.id,
@@ -89,9 +89,9 @@ fn csi_volumes(whole: &Whole) -> Option<String> {
     (!table.is_empty()).then(|| table.text())
 }
 
-fn drivers(whole: &Whole) -> String {
+fn drivers(view: &NodeView) -> String {
     let mut table = Table::new(&["Driver", "Detected", "Healthy", "Message", "Time"]);
-    for (name, driver) in &whole.node.drivers {
+    for (name, driver) in &view.node.drivers {
         table.row([
             name.clone(),
             driver.detected.to_string(),
@@ -103,12 +103,12 @@ fn drivers(whole: &Whole) -> String {
     table.text()
 }
 
-fn events(whole: &Whole, verbose: bool) -> String {
+fn events(view: &NodeView, verbose: bool) -> String {
     let mut table = match verbose {
         true => Table::new(&["Time", "Subsystem", "Message", "Details"]),
         false => Table::new(&["Time", "Subsystem", "Message"]),
     };
-    for event in whole.node.events.iter().rev() {
+    for event in view.node.events.iter().rev() {
         let subsystem = match event.details.get("driver") {
             Some(driver) => format!("Driver: {driver}"),
             None => event.subsystem.clone(),
@@ -123,9 +123,9 @@ fn events(whole: &Whole, verbose: bool) -> String {
     table.text()
 }
 
-/// What the node has for allocations: CPU in MHz, memory and disk in bytes.
-fn capacity(whole: &Whole) -> (i64, u64, u64) {
-    let (has, keeps) = (&whole.node.node_resources, &whole.node.reserved_resources);
+/// Returns the resources available to allocations: CPU in MHz, and memory and disk in bytes.
+fn capacity(view: &NodeView) -> (i64, u64, u64) {
+    let (has, keeps) = (&view.node.node_resources, &view.node.reserved_resources);
     let megabytes = |has: i64, keeps: u64| u64::try_from(has).unwrap_or_default().saturating_sub(keeps) * MEGABYTE;
     (
         has.cpu.cpu_shares.saturating_sub(i64::try_from(keeps.cpu.cpu_shares).unwrap_or_default()),
@@ -134,9 +134,9 @@ fn capacity(whole: &Whole) -> (i64, u64, u64) {
     )
 }
 
-fn given_out(whole: &Whole) -> String {
+fn allocated(view: &NodeView) -> String {
     let (mut cpu, mut memory, mut disk, mut count) = (0, 0, 0, 0);
-    for allocation in whole.allocations.iter().filter(|found| found.client_status == ClientStatus::Running) {
+    for allocation in view.allocations.iter().filter(|found| found.client_status == ClientStatus::Running) {
         count += 1;
         let Some(held) = &allocation.allocated_resources else { continue };
         disk += held.shared.disk_mb;
@@ -146,7 +146,7 @@ fn given_out(whole: &Whole) -> String {
         }
     }
     let size = |megabytes: i64| text::bytes(u64::try_from(megabytes).unwrap_or_default() * MEGABYTE);
-    let (cpu_total, memory_total, disk_total) = capacity(whole);
+    let (cpu_total, memory_total, disk_total) = capacity(view);
     let mut table = Table::new(&["CPU", "Memory", "Disk", "Alloc Count"]);
     table.row([
         format!("{cpu}/{cpu_total} MHz"),
@@ -157,13 +157,13 @@ fn given_out(whole: &Whole) -> String {
     table.text()
 }
 
-fn used(whole: &Whole) -> String {
+fn used(view: &NodeView) -> String {
     let (mut cpu, mut memory) = (0.0, 0);
-    for usage in whole.usage.iter().filter_map(|usage| usage.resource_usage.as_ref()) {
+    for usage in view.usage.iter().filter_map(|usage| usage.resource_usage.as_ref()) {
         cpu += usage.cpu_stats.as_ref().map(|stats| stats.total_ticks).unwrap_or_default();
         memory += usage.memory_stats.as_ref().map(resident).unwrap_or_default();
     }
-    let (cpu_total, memory_total, _) = capacity(whole);
+    let (cpu_total, memory_total, _) = capacity(view);
     let mut table = Table::new(&["CPU", "Memory"]);
     table.row([
         format!("{}/{cpu_total} MHz", cpu.floor()),
@@ -172,14 +172,14 @@ fn used(whole: &Whole) -> String {
     table.text()
 }
 
-fn host(whole: &Whole, stats: &HostStats) -> String {
-    let volume = whole.node.attributes.get("unique.storage.volume").map(|name| name.as_str()).unwrap_or_default();
+fn host(view: &NodeView, stats: &HostStats) -> String {
+    let volume = view.node.attributes.get("unique.storage.volume").map(|name| name.as_str()).unwrap_or_default();
     let disk = stats.disk_stats.iter().find(|disk| disk.device == volume).or(stats.alloc_dir_stats.as_ref());
     let size = |disk: &HostDiskStats| format!("{}/{}", text::bytes(disk.used), text::bytes(disk.size));
     let memory = stats.memory.clone().unwrap_or_default();
     let mut table = Table::new(&["CPU", "Memory", "Disk"]);
     table.row([
-        format!("{}/{} MHz", stats.cpu_ticks_consumed.floor(), whole.node.node_resources.cpu.cpu_shares),
+        format!("{}/{} MHz", stats.cpu_ticks_consumed.floor(), view.node.node_resources.cpu.cpu_shares),
         format!("{}/{}", text::bytes(memory.used), text::bytes(memory.total)),
         disk.map(size).unwrap_or_else(|| "<none>".to_owned()),
     ]);
@@ -223,7 +223,7 @@ fn disks(stats: &HostStats) -> String {
     blocks.collect::<Vec<_>>().join("\n\n")
 }
 
-/// The allocations; with whole ids the evaluation is shown, too, but not the node's name, which is known.
+/// Formats the node's allocations. The verbose table has the evaluation ID but omits the node name.
 fn placed(found: &[AllocationListStub], verbose: bool, now: Time) -> String {
     if !verbose || found.is_empty() {
         return allocations::table(found, false, now);
@@ -232,9 +232,9 @@ fn placed(found: &[AllocationListStub], verbose: bool, now: Time) -> String {
         Table::new(&["ID", "Eval ID", "Node ID", "Task Group", "Version", "Desired", "Status", "Created", "Modified"]);
     for allocation in found {
         table.row([
-            Length::Full.id(allocation.id),
-            Length::Full.id(allocation.eval_id),
-            Length::Full.id(allocation.node_id),
+            IdLength::Full.id(allocation.id),
+            IdLength::Full.id(allocation.eval_id),
+            IdLength::Full.id(allocation.node_id),
             allocation.task_group.to_string(),
             allocation.job_version.to_string(),
             allocation.desired_status.to_string(),

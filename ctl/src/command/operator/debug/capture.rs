@@ -1,4 +1,4 @@
-//! Asks, masks and keeps; and remembers what could not be had.
+//! Queries the agents, masks and saves the responses, and records the requests that failed.
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;
@@ -11,27 +11,27 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::super::autopilot::unhealthy;
-use super::Wanted;
-use super::agents::Chosen;
-use super::folder::{Folder, Unwritten, part};
+use super::CaptureOptions;
+use super::agents::Targets;
+use super::directory::{CaptureDir, WriteError, path_component};
 use super::mask;
 use super::progress::Progress;
 use crate::cli::VERSION;
 use crate::failure::chain;
 
-/// How long an agent has for one answer.
-const PATIENCE: Duration = Duration::from_secs(20);
-/// How many questions are on their way at once.
-const AT_ONCE: usize = 16;
-/// How much of a list is asked for at once, and how many such pages are kept.
-const PAGE: usize = 5_000;
-const MOST_PAGES: usize = 20;
-/// How many jobs are kept whole.
-const MOST_JOBS: usize = 500;
-/// How much of one agent's log, or of the events, is kept, in bytes.
-const MOST_LOG: usize = 64 << 20;
+/// The timeout for one request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+/// The maximum number of requests in flight.
+const MAX_CONCURRENT_REQUESTS: usize = 16;
+/// The page size for lists. At most `MAX_PAGES` pages are saved.
+const PAGE_SIZE: usize = 5_000;
+const MAX_PAGES: usize = 20;
+/// The maximum number of jobs that are saved in full.
+const MAX_JOBS: usize = 500;
+/// The size limit for one agent's log, and for the events.
+const MAX_LOG_BYTES: usize = 64 << 20;
 
-/// The lists that are captured again and again: file and path.
+/// The lists that are captured at each interval, as file name and API path.
 const LISTS: &[(&str, &str)] = &[
     ("allocations", "/v1/allocations"),
     ("deployments", "/v1/deployments"),
@@ -39,7 +39,7 @@ const LISTS: &[(&str, &str)] = &[
     ("jobs", "/v1/jobs"),
     ("nodes", "/v1/nodes"),
 ];
-/// What is captured once of the cluster: file and path.
+/// The cluster data that is captured once, as file name and API path.
 const CLUSTER: &[(&str, &str)] = &[
     ("agent-self", "/v1/agent/self"),
     ("autopilot-configuration", "/v1/operator/autopilot/configuration"),
@@ -54,65 +54,72 @@ const CLUSTER: &[(&str, &str)] = &[
     ("scheduler-configuration", "/v1/operator/scheduler/configuration"),
 ];
 
-/// An agent: how it is named in requests, and where its files go.
+/// An agent: the query parameter that selects it, and its directory in the archive.
 struct Agent<'a> {
     parameter: &'static str,
     name: &'a str,
-    folder: String,
+    directory: String,
 }
 
-/// What a capture works with.
+/// The state of a running capture.
 pub(super) struct Capture {
     client: Client,
     pub(super) namespace: String,
     stale: bool,
-    folder: Folder,
+    directory: CaptureDir,
     pub(super) progress: Progress,
     missing: RefCell<Vec<Value>>,
     files: Cell<usize>,
     masked: Cell<usize>,
-    /// The first failure to keep something.
-    broken: RefCell<Option<Unwritten>>,
+    /// The first write error.
+    write_error: RefCell<Option<WriteError>>,
 }
 
 impl Capture {
-    pub(super) fn new(client: Client, namespace: String, stale: bool, folder: Folder, progress: Progress) -> Self {
+    pub(super) fn new(
+        client: Client,
+        namespace: String,
+        stale: bool,
+        directory: CaptureDir,
+        progress: Progress,
+    ) -> Self {
         Self {
             client,
             namespace,
             stale,
-            folder,
+            directory,
             progress,
             missing: RefCell::default(),
             files: Cell::new(0),
             masked: Cell::new(0),
-            broken: RefCell::default(),
+            write_error: RefCell::default(),
         }
     }
 
-    /// Captures all there is until the time is over.
-    pub(super) async fn everything(&self, chosen: &Chosen, wanted: &Wanted, start: Instant) {
+    /// Captures everything until the duration has elapsed.
+    pub(super) async fn everything(&self, targets: &Targets, wanted: &CaptureOptions, start: Instant) {
         let until = start + wanted.duration;
-        let servers = chosen.servers.iter().map(|name| Agent {
+        let servers = targets.servers.iter().map(|name| Agent {
             parameter: "server_id",
             name,
-            folder: format!("server/{}", part(name)),
+            directory: format!("server/{}", path_component(name)),
         });
-        let nodes = chosen.nodes.iter().map(|node| Agent {
+        let nodes = targets.nodes.iter().map(|node| Agent {
             parameter: "node_id",
             name: &node.id,
-            folder: format!("client/{}", part(&node.id)),
+            directory: format!("client/{}", path_component(&node.id)),
         });
         let agents: Vec<Agent<'_>> = servers.chain(nodes).collect();
         let once = async {
             self.cluster().await;
-            each(&agents, |agent| self.once(agent)).await;
+            each(&agents, |agent| self.agent_info(agent)).await;
             self.jobs().await;
         };
         // Every agent's log is followed at the same time, however many there are.
         let logs = futures_util::future::join_all(agents.iter().map(|agent| self.log(agent, &wanted.log_level, until)));
-        let work = async { tokio::join!(once, logs, self.events(wanted, until), self.rounds(&agents, wanted, start)) };
-        let tell = async {
+        let work =
+            async { tokio::join!(once, logs, self.events(wanted, until), self.intervals(&agents, wanted, start)) };
+        let report_progress = async {
             loop {
                 self.progress.status(start.elapsed(), wanted.duration, self.files.get());
                 tokio::time::sleep(Duration::from_secs(1)).await;
@@ -120,46 +127,47 @@ impl Capture {
         };
         tokio::select! {
             _ = work => {}
-            () = tell => {}
+            () = report_progress => {}
         }
     }
 
-    /// Writes the index and gives the folder back, with how many questions have no answer and how many files there are.
-    pub(super) fn finish(self, mut index: Value) -> Result<(Folder, usize, usize), Unwritten> {
-        if let Some(broken) = self.broken.into_inner() {
-            return Err(broken);
+    /// Writes the index. Returns the directory, the number of failed requests and the number of files.
+    pub(super) fn finish(self, mut index: Value) -> Result<(CaptureDir, usize, usize), WriteError> {
+        if let Some(write_error) = self.write_error.into_inner() {
+            return Err(write_error);
         }
         let missing = self.missing.into_inner();
         let (unanswered, files) = (missing.len(), self.files.get());
         index["Files"] = files.into();
         index["Masked"] = self.masked.get().into();
         index["Missing"] = missing.into();
-        self.folder.write("index.json", pretty(&index).as_bytes())?;
-        Ok((self.folder, unanswered, files))
+        self.directory.write("index.json", pretty(&index).as_bytes())?;
+        Ok((self.directory, unanswered, files))
     }
 
     async fn cluster(&self) {
-        self.keep_value("cluster/version.json", json!({ "nomadctl": VERSION }));
+        self.save_json("cluster/version.json", json!({ "nomadctl": VERSION }));
         for (file, path) in CLUSTER {
-            self.ask(&format!("cluster/{file}.json"), path, &[]).await;
+            self.fetch(&format!("cluster/{file}.json"), path, &[]).await;
         }
     }
 
-    /// What does not change within minutes.
-    async fn once(&self, agent: &Agent<'_>) {
-        let Agent { parameter, name, folder } = agent;
+    /// Captures the agent data that rarely changes.
+    async fn agent_info(&self, agent: &Agent<'_>) {
+        let Agent { parameter, name, directory } = agent;
         let of = [(*parameter, *name)];
         for what in ["self", "host", "health"] {
-            self.ask(&format!("{folder}/agent-{what}.json"), &format!("/v1/agent/{what}"), &of).await;
+            self.fetch(&format!("{directory}/agent-{what}.json"), &format!("/v1/agent/{what}"), &of).await;
         }
         if *parameter == "server_id" {
             for what in ["members", "schedulers"] {
-                self.ask(&format!("{folder}/agent-{what}.json"), &format!("/v1/agent/{what}"), &of).await;
+                self.fetch(&format!("{directory}/agent-{what}.json"), &format!("/v1/agent/{what}"), &of).await;
             }
         } else {
-            self.ask(&format!("{folder}/node.json"), &format!("/v1/node/{}", nomadd_api::segment(name)), &[]).await;
+            self.fetch(&format!("{directory}/node.json"), &format!("/v1/node/{}", nomadd_api::segment(name)), &[])
+                .await;
             self.list(
-                &format!("{folder}/allocations.json"),
+                &format!("{directory}/allocations.json"),
                 &format!("/v1/node/{}/allocations", nomadd_api::segment(name)),
                 "",
             )
@@ -167,53 +175,59 @@ impl Capture {
         }
     }
 
-    /// Jobs as they stand, without their secrets.
+    /// Captures the job specifications, with secrets masked.
     async fn jobs(&self) {
         let request = Request::get("/v1/jobs")
             .query("namespace", &self.namespace)
-            .query("per_page", MOST_JOBS + 1)
+            .query("per_page", MAX_JOBS + 1)
             .query("stale", self.stale());
-        // That the list cannot be had is known from the first round.
-        let Ok(Ok(answer)) = tokio::time::timeout(PATIENCE, self.client.call::<Value>(request)).await else { return };
+        // The first interval already records a failure to list the jobs.
+        let Ok(Ok(response)) = tokio::time::timeout(REQUEST_TIMEOUT, self.client.call::<Value>(request)).await else {
+            return;
+        };
         let word = |stub: &Value, name: &str| stub[name].as_str().unwrap_or_default().to_owned();
-        let stubs: Vec<(String, String)> = answer
+        let stubs: Vec<(String, String)> = response
             .value
             .as_array()
             .into_iter()
             .flatten()
             .map(|stub| (word(stub, "Namespace"), word(stub, "ID")))
             .collect();
-        if stubs.len() > MOST_JOBS {
-            self.lacks("cluster/jobs", "GET /v1/jobs", &format!("only the first {MOST_JOBS} jobs are kept whole"));
+        if stubs.len() > MAX_JOBS {
+            self.record_missing(
+                "cluster/jobs",
+                "GET /v1/jobs",
+                &format!("only the first {MAX_JOBS} jobs are captured in full"),
+            );
         }
-        each(&stubs[..stubs.len().min(MOST_JOBS)], async |(namespace, id): &(String, String)| {
-            let file = format!("cluster/jobs/{}/{}.json", part(namespace), part(id));
-            self.ask(&file, &format!("/v1/job/{}", nomadd_api::segment(id)), &[("namespace", namespace)]).await;
+        each(&stubs[..stubs.len().min(MAX_JOBS)], async |(namespace, id): &(String, String)| {
+            let file = format!("cluster/jobs/{}/{}.json", path_component(namespace), path_component(id));
+            self.fetch(&file, &format!("/v1/job/{}", nomadd_api::segment(id)), &[("namespace", namespace)]).await;
         })
         .await;
     }
 
-    /// Lists, metrics and tasks, at each interval.
-    async fn rounds(&self, agents: &[Agent<'_>], wanted: &Wanted, start: Instant) {
+    /// Captures lists, metrics and tasks at each interval.
+    async fn intervals(&self, agents: &[Agent<'_>], wanted: &CaptureOptions, start: Instant) {
         let count = (wanted.duration.as_nanos() / wanted.interval.as_nanos().max(1)).max(1);
         for round in 0..u32::try_from(count).unwrap_or(u32::MAX) {
             tokio::time::sleep_until(start + wanted.interval * round).await;
-            let folder = format!("interval/{round:04}");
+            let directory = format!("interval/{round:04}");
             self.progress.line(&format!("Capture interval {round:04}"));
             for (file, path) in LISTS {
-                self.list(&format!("{folder}/{file}.json"), path, &self.namespace).await;
+                self.list(&format!("{directory}/{file}.json"), path, &self.namespace).await;
             }
-            self.ask(&format!("{folder}/autopilot-health.json"), "/v1/operator/autopilot/health", &[]).await;
-            self.ask(&format!("{folder}/raft-configuration.json"), "/v1/operator/raft/configuration", &[]).await;
+            self.fetch(&format!("{directory}/autopilot-health.json"), "/v1/operator/autopilot/health", &[]).await;
+            self.fetch(&format!("{directory}/raft-configuration.json"), "/v1/operator/raft/configuration", &[]).await;
             each(agents, async |agent: &Agent<'_>| {
                 let of = [(agent.parameter, agent.name)];
-                let at = format!("{folder}/{}", agent.folder);
-                self.ask(&format!("{at}/metrics.json"), "/v1/metrics", &of).await;
-                self.ask(&format!("{at}/tasks.json"), "/v1/agent/tasks", &of).await;
-                // Counters of raft, gossip and the client stand here.
-                self.ask(&format!("{at}/agent-self.json"), "/v1/agent/self", &of).await;
+                let at = format!("{directory}/{}", agent.directory);
+                self.fetch(&format!("{at}/metrics.json"), "/v1/metrics", &of).await;
+                self.fetch(&format!("{at}/tasks.json"), "/v1/agent/tasks", &of).await;
+                // This response has the Raft, gossip and client counters.
+                self.fetch(&format!("{at}/agent-self.json"), "/v1/agent/self", &of).await;
                 if agent.parameter == "node_id" {
-                    self.ask(&format!("{at}/stats.json"), "/v1/client/stats", &of).await;
+                    self.fetch(&format!("{at}/stats.json"), "/v1/client/stats", &of).await;
                 }
             })
             .await;
@@ -227,14 +241,14 @@ impl Capture {
             .query("log_level", level)
             .query(agent.parameter, agent.name);
         let asked = format!("GET /v1/agent/monitor?{}={}", agent.parameter, agent.name);
-        self.follow(&format!("{}/monitor.log", agent.folder), &asked, request, until, |line| {
+        self.follow(&format!("{}/monitor.log", agent.directory), &asked, request, until, |line| {
             let (clean, count) = mask::text(&line).unwrap_or((line, 0));
             Some((clean, count))
         })
         .await;
     }
 
-    async fn events(&self, wanted: &Wanted, until: Instant) {
+    async fn events(&self, wanted: &CaptureOptions, until: Instant) {
         if wanted.topics.is_empty() {
             return;
         }
@@ -245,14 +259,14 @@ impl Capture {
         }
         self.follow("cluster/eventstream.json", "GET /v1/event/stream", request, until, |line| {
             let mut event: Value = serde_json::from_str(&line).ok()?;
-            let sign_of_life = event.as_object().is_some_and(serde_json::Map::is_empty);
+            let is_heartbeat = event.as_object().is_some_and(serde_json::Map::is_empty);
             let count = mask::value(&mut event);
-            (!sign_of_life).then(|| (event.to_string(), count))
+            (!is_heartbeat).then(|| (event.to_string(), count))
         })
         .await;
     }
 
-    /// Keeps the lines of a stream until the time is over.
+    /// Saves the lines of a stream until the deadline.
     async fn follow(
         &self,
         file: &str,
@@ -261,9 +275,9 @@ impl Capture {
         until: Instant,
         clean: impl Fn(String) -> Option<(String, usize)>,
     ) {
-        let mut out = match self.folder.file(file) {
+        let mut out = match self.directory.file(file) {
             Ok(out) => out,
-            Err(error) => return self.breaks(error),
+            Err(error) => return self.record_write_error(error),
         };
         self.files.set(self.files.get() + 1);
         let (mut kept, mut masked) = (0, 0);
@@ -274,14 +288,14 @@ impl Capture {
                 let line = format!("{}\n", self.without_token(line));
                 (kept, masked) = (kept + line.len(), masked + count);
                 out.write_all(line.as_bytes()).map_err(|error| chain(&error))?;
-                if kept > MOST_LOG {
-                    return Err(format!("only the first {} MiB are kept", MOST_LOG >> 20));
+                if kept > MAX_LOG_BYTES {
+                    return Err(format!("only the first {} MiB are captured", MAX_LOG_BYTES >> 20));
                 }
             }
-            Err::<(), _>("it ended before the time was over".to_owned())
+            Err::<(), _>("the stream ended before the capture did".to_owned())
         };
         if let Ok(Err(why)) = tokio::time::timeout_at(until, following).await {
-            self.lacks(file, asked, &why);
+            self.record_missing(file, asked, &why);
         }
         self.masked.set(self.masked.get() + masked);
     }
@@ -290,41 +304,45 @@ impl Capture {
         if self.stale { "true" } else { "" }
     }
 
-    /// Asks one thing and keeps it.
-    async fn ask(&self, file: &str, path: &str, parameters: &[(&str, &str)]) {
+    /// Sends one request and saves the response.
+    async fn fetch(&self, file: &str, path: &str, parameters: &[(&str, &str)]) {
         let mut request = Request::get(path).query("stale", self.stale());
         for (name, value) in parameters {
             request = request.query(name, value);
         }
-        match tokio::time::timeout(PATIENCE, self.client.call::<Value>(request)).await {
-            Ok(Ok(answer)) => self.keep_value(file, answer.value),
-            Ok(Err(error)) if let Some(health) = unhealthy(&error) => self.keep_value(file, health),
+        match tokio::time::timeout(REQUEST_TIMEOUT, self.client.call::<Value>(request)).await {
+            Ok(Ok(response)) => self.save_json(file, response.value),
+            Ok(Err(error)) if let Some(health) = unhealthy(&error) => self.save_json(file, health),
             failed => {
                 let asked: Vec<String> = parameters.iter().map(|(name, value)| format!("{name}={value}")).collect();
                 let asked = format!("GET {path}{}{}", if asked.is_empty() { "" } else { "?" }, asked.join("&"));
-                self.lacks(file, &asked, &why(failed.map(|answer| answer.map(drop)), path));
+                self.record_missing(file, &asked, &describe_error(failed.map(|response| response.map(drop)), path));
             }
         }
     }
 
-    /// Asks for a list page by page and keeps it.
+    /// Fetches a list page by page and saves it.
     async fn list(&self, file: &str, path: &str, namespace: &str) {
         let (mut all, mut token) = (Vec::new(), String::new());
-        for _ in 0..MOST_PAGES {
+        for _ in 0..MAX_PAGES {
             let request = Request::get(path)
                 .query("namespace", namespace)
                 .query("stale", self.stale())
-                .query("per_page", PAGE)
+                .query("per_page", PAGE_SIZE)
                 .query("next_token", &token);
-            match tokio::time::timeout(PATIENCE, self.client.call::<Value>(request)).await {
-                Ok(Ok(mut answer)) => {
-                    if let Some(items) = answer.value.as_array_mut() {
+            match tokio::time::timeout(REQUEST_TIMEOUT, self.client.call::<Value>(request)).await {
+                Ok(Ok(mut response)) => {
+                    if let Some(items) = response.value.as_array_mut() {
                         all.append(items);
                     }
-                    token = answer.meta.next_token;
+                    token = response.meta.next_token;
                 }
                 failed => {
-                    return self.lacks(file, &format!("GET {path}"), &why(failed.map(|answer| answer.map(drop)), path));
+                    return self.record_missing(
+                        file,
+                        &format!("GET {path}"),
+                        &describe_error(failed.map(|response| response.map(drop)), path),
+                    );
                 }
             }
             if token.is_empty() {
@@ -332,23 +350,23 @@ impl Capture {
             }
         }
         if !token.is_empty() {
-            self.lacks(file, &format!("GET {path}"), &format!("only the first {} are kept", all.len()));
+            self.record_missing(file, &format!("GET {path}"), &format!("only the first {} are captured", all.len()));
         }
-        self.keep_value(file, Value::Array(all));
+        self.save_json(file, Value::Array(all));
     }
 
-    fn keep_value(&self, file: &str, mut value: Value) {
+    fn save_json(&self, file: &str, mut value: Value) {
         self.masked.set(self.masked.get() + mask::value(&mut value));
-        match self.folder.write(file, self.without_token(pretty(&value)).as_bytes()) {
+        match self.directory.write(file, self.without_token(pretty(&value)).as_bytes()) {
             Ok(()) => {
                 self.files.set(self.files.get() + 1);
                 self.progress.detail(file);
             }
-            Err(error) => self.breaks(error),
+            Err(error) => self.record_write_error(error),
         }
     }
 
-    /// The token of this very request never comes back from an agent; should it do so all the same, it is not kept.
+    /// Masks the caller's own token. Agents should never return it, so this is a safeguard.
     fn without_token(&self, text: String) -> String {
         match self.client.token.as_str() {
             token if token.len() >= 8 && text.contains(token) => text.replace(token, mask::MASKED),
@@ -356,33 +374,33 @@ impl Capture {
         }
     }
 
-    fn lacks(&self, file: &str, asked: &str, why: &str) {
+    fn record_missing(&self, file: &str, asked: &str, why: &str) {
         self.progress.detail(&format!("{file}: {why}"));
         self.missing
             .borrow_mut()
             .push(json!({ "File": file, "Request": asked, "Error": self.without_token(why.to_owned()) }));
     }
 
-    fn breaks(&self, error: Unwritten) {
-        self.broken.borrow_mut().get_or_insert(error);
+    fn record_write_error(&self, error: WriteError) {
+        self.write_error.borrow_mut().get_or_insert(error);
     }
 }
 
-/// Does something for each of many, some at a time.
+/// Runs `task` for each item, with bounded concurrency.
 async fn each<'a, T, F: Future<Output = ()>>(items: &'a [T], task: impl Fn(&'a T) -> F) {
-    stream::iter(items).map(task).buffer_unordered(AT_ONCE).for_each(|()| async {}).await;
+    stream::iter(items).map(task).buffer_unordered(MAX_CONCURRENT_REQUESTS).for_each(|()| async {}).await;
 }
 
 fn pretty(value: &Value) -> String {
-    // A value of JSON can always be written.
+    // Formatting a JSON value cannot fail.
     format!("{value:#}\n")
 }
 
-/// Why there is no answer, and what would help.
-fn why(failed: Result<Result<(), nomadd_api::ApiError>, tokio::time::error::Elapsed>, path: &str) -> String {
+/// Describes a failed request, with advice if there is any.
+fn describe_error(failed: Result<Result<(), nomadd_api::ApiError>, tokio::time::error::Elapsed>, path: &str) -> String {
     match failed {
         Ok(Ok(())) => String::new(),
-        Err(_) => format!("no answer within {} s", PATIENCE.as_secs()),
+        Err(_) => format!("no response within {} s", REQUEST_TIMEOUT.as_secs()),
         Ok(Err(error)) if error.status() == Some(403) && path == "/v1/agent/host" => {
             format!("{}: set enable_debug = true for the agent", chain(&error))
         }

@@ -1,15 +1,15 @@
-//! What must not leave the cluster: values of environments, templates, tokens, keys and passwords, wherever they stand.
+//! Masks secrets in captured data: environment values, templates, tokens, keys and passwords.
 //!
-//! By name where there is one, and by form (`user:password@host`, `TOKEN=…`, `-password …`) inside texts and logs. Empty values
-//! stay empty, so that one still sees what is set.
+//! Secrets are found by field name, and by pattern (`user:password@host`, `TOKEN=…`, `-password …`) inside strings and
+//! logs. Empty values stay empty, so that the capture still shows which are set.
 
 use serde_json::Value;
 
-/// What stands in a secret's place.
+/// The replacement for a secret.
 pub(super) const MASKED: &str = "<masked>";
 
-/// Names whose whole value is left out.
-const WHOLE: &[&str] = &[
+/// Fields whose whole value is masked.
+const MASKED_FIELDS: &[&str] = &[
     "auth",
     "body",
     "embeddedtmpl",
@@ -23,8 +23,8 @@ const WHOLE: &[&str] = &[
     "jwt",
     "signedidentities",
 ];
-/// Parts of names that stand for secrets.
-const SECRET: &[&str] = &[
+/// Substrings that mark a name as secret.
+const SECRET_NAME_PARTS: &[&str] = &[
     "accesskey",
     "access_key",
     "access-key",
@@ -48,17 +48,17 @@ const SECRET: &[&str] = &[
     "token",
 ];
 
-/// How JWTs and Vault's tokens begin.
+/// The prefixes of JWTs and Vault tokens.
 const TOKEN_PREFIXES: [&str; 3] = ["eyJ", "hvs.", "hvb."];
-/// A shorter word with such a prefix is no token.
+/// A shorter word with such a prefix is not a token.
 const MIN_TOKEN_BYTES: usize = 24;
 
 fn is_secret(name: &str) -> bool {
     let name = name.to_lowercase();
-    SECRET.iter().any(|word| name.contains(word))
+    SECRET_NAME_PARTS.iter().any(|word| name.contains(word))
 }
 
-/// Masks everything inside; returns how much was masked.
+/// Masks the secrets in a JSON value, and returns their number.
 pub(super) fn value(value: &mut Value) -> usize {
     match value {
         Value::String(text) => masked(text),
@@ -81,7 +81,7 @@ pub(super) fn value(value: &mut Value) -> usize {
                 let payload = lower == "payload" && field.is_string();
                 count += match field {
                     Value::String(text) if lower == "gettersource" => masked(text) + without_query(text),
-                    field if payload || WHOLE.contains(&lower.as_str()) || is_secret(name) => hide(field),
+                    field if payload || MASKED_FIELDS.contains(&lower.as_str()) || is_secret(name) => hide(field),
                     field => self::value(field),
                 };
             }
@@ -91,7 +91,7 @@ pub(super) fn value(value: &mut Value) -> usize {
     }
 }
 
-/// Masks every text below.
+/// Masks every string in a value.
 fn hide(value: &mut Value) -> usize {
     match value {
         Value::String(text) if !text.is_empty() => {
@@ -104,7 +104,7 @@ fn hide(value: &mut Value) -> usize {
     }
 }
 
-/// Sources of artifacts carry keys as parameters.
+/// Masks the query of an artifact source, which may contain credentials.
 fn without_query(source: &mut String) -> usize {
     let Some(at) = source.find('?') else { return 0 };
     source.truncate(at + 1);
@@ -122,7 +122,7 @@ fn masked(text: &mut String) -> usize {
     }
 }
 
-/// A text without the secrets that its form shows, and how many there were; `None` when there are none.
+/// Masks the secrets that patterns find in a text. Returns the new text and their number, or `None` if there are none.
 pub(super) fn text(text: &str) -> Option<(String, usize)> {
     if !text.contains('=')
         && !text.contains('@')
@@ -149,13 +149,13 @@ pub(super) fn text(text: &str) -> Option<(String, usize)> {
     (count > 0).then_some((clean, count))
 }
 
-/// A word without the JWT or Vault token that it ends in.
+/// Masks the JWT or Vault token at the end of a word.
 fn without_token(word: &str) -> Option<String> {
     let at = TOKEN_PREFIXES.iter().filter_map(|prefix| word.find(prefix)).min()?;
     (word.len() - at >= MIN_TOKEN_BYTES && word[at..].contains('.')).then(|| format!("{}{MASKED}", &word[..at]))
 }
 
-/// `scheme://user:password@host` without what stands before the host.
+/// Masks the credentials in `scheme://user:password@host`.
 fn without_user(word: &str) -> Option<String> {
     let (scheme, rest) = word.split_once("://")?;
     let host = rest.split('/').next().unwrap_or_default();

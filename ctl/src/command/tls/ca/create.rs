@@ -1,14 +1,14 @@
-//! `tls ca create`: a certificate authority for the agents of a cluster, in two files of the current folder.
+//! `tls ca create`: writes a CA certificate and its key to the current directory.
 
 use std::path::Path;
 
 use crate::certificate::{self, Access, Subject};
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 
-/// How the authority is to be.
+/// Arguments of `tls ca create`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Further DNS zones that the CA may sign for; with -name-constraint and -domain
+    /// Additional DNS zone that the CA may sign for; requires -name-constraint and -domain
     #[arg(long, value_name = "ZONE")]
     additional_domain: Vec<String>,
     /// Common name of the CA [default: Nomad Agent CA and its serial number]
@@ -17,7 +17,7 @@ pub struct Args {
     /// Country of the CA
     #[arg(long, value_name = "TEXT")]
     country: Option<String>,
-    /// Days that the CA is valid from now on
+    /// Validity of the CA in days
     #[arg(long, default_value_t = 1825, value_name = "DAYS")]
     days: u32,
     /// Domain of the cluster; with -name-constraint
@@ -46,8 +46,8 @@ pub struct Args {
     street_address: Option<String>,
 }
 
-/// Makes the files; never overwrites one.
-pub fn run(args: Args) -> Outcome {
+/// Creates the certificate and key files. Existing files are never overwritten.
+pub fn run(args: Args) -> CommandResult {
     if args.domain != "nomad" && !args.name_constraint {
         return Err(Failure::new("Please provide the -name-constraint flag to use a custom domain constraint"));
     }

@@ -1,20 +1,20 @@
-//! `tls ca info`: what the certificate of an authority says.
+//! `tls ca info`: shows the fields of a CA certificate.
 
 use crate::certificate;
 use crate::command::arguments;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 use crate::table::Table;
 
-/// Which.
+/// Arguments of `tls ca info`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The certificate's file, PEM
+    /// PEM file of the certificate
     #[arg(value_name = "FILE")]
     file: Vec<String>,
 }
 
-/// Prints it.
-pub fn run(args: &Args) -> Outcome {
+/// Runs the command.
+pub fn run(args: &Args) -> CommandResult {
     let file = arguments::one(&args.file, "<CA file>", "tls ca info")?;
     let text = certificate::read(file).map_err(|error| Failure::new(format!("Error reading CA file: {error}")))?;
     let info = certificate::info(&text)?;

@@ -1,44 +1,43 @@
-//! `tls cert create`: a certificate of the cluster's CA for a server, a client or the command line, in two files of the
-//! current folder.
+//! `tls cert create`: writes a server, client or CLI certificate and its key to the current directory.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 
-use crate::certificate::{self, Access, Wanted};
+use crate::certificate::{self, Access, CertificateRequest};
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CommandResult, Failure};
 
-/// For whom, and by whom.
+/// Arguments of `tls cert create`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Further DNS name; localhost is always there
+    /// Additional DNS name; localhost is always included
     #[arg(long, value_name = "NAME")]
     additional_dnsname: Vec<String>,
-    /// Further IP address; 127.0.0.1 is always there for servers and clients
+    /// Additional IP address; 127.0.0.1 is always included for servers and clients
     #[arg(long, value_name = "ADDRESS")]
     additional_ipaddress: Vec<String>,
     /// Certificate of the CA
     #[arg(long, default_value = "#DOMAIN#-agent-ca.pem", value_name = "FILE")]
     ca: String,
-    /// For the command line
+    /// Create a CLI certificate
     #[arg(long)]
     cli: bool,
-    /// For a client
+    /// Create a client certificate
     #[arg(long)]
     client: bool,
-    /// The region; say -region instead
+    /// Deprecated; use -region
     #[arg(long, hide = true)]
     cluster_region: Option<String>,
-    /// Days that the certificate is valid from now on
+    /// Validity of the certificate in days
     #[arg(long, default_value_t = 365, value_name = "DAYS")]
     days: u32,
-    /// Domain of the CA's files, and of a further name
+    /// Cluster domain, used in the CA's file names and in the certificate's name
     #[arg(long, default_value = "nomad", value_name = "DOMAIN")]
     domain: String,
     /// Key of the CA
     #[arg(long, default_value = "#DOMAIN#-agent-ca-key.pem", value_name = "FILE")]
     key: String,
-    /// For a server
+    /// Create a server certificate
     #[arg(long)]
     server: bool,
 }
@@ -48,8 +47,8 @@ const WARNING: &str = "==> WARNING: Server Certificates grants authority to beco
     and all ACL tokens. Do not distribute them to production hosts
     that are not server nodes. Store them as securely as CA keys.";
 
-/// Makes the files; never overwrites one.
-pub fn run(args: Args, context: &Context) -> Outcome {
+/// Creates the certificate and key files. Existing files are never overwritten.
+pub fn run(args: Args, context: &Context) -> CommandResult {
     for (value, what) in [(&args.ca, "ca"), (&args.key, "key")] {
         if value.is_empty() {
             return Err(Failure::new(format!("Please provide the {what}")));
@@ -61,8 +60,8 @@ pub fn run(args: Args, context: &Context) -> Outcome {
         (false, false, true) => ("cli", "Cli", "CLI"),
         _ => return Err(Failure::new("Please provide either -server, -client, or -cli")),
     };
-    let asked = args.cluster_region.unwrap_or_else(|| context.client.region.clone());
-    let region = if asked.is_empty() { "global".to_owned() } else { asked };
+    let result = args.cluster_region.unwrap_or_else(|| context.client.region.clone());
+    let region = if result.is_empty() { "global".to_owned() } else { result };
     let domain = &args.domain;
     let prefix = format!("{region}-{role}-{domain}");
     let (certificate_file, key_file) = (format!("{prefix}.pem"), format!("{prefix}-key.pem"));
@@ -76,7 +75,8 @@ pub fn run(args: Args, context: &Context) -> Outcome {
     let key =
         certificate::read(&ca_key_file).map_err(|error| Failure::new(format!("Error reading CA key: {error}")))?;
 
-    // What agents look for is always under "nomad"; only regions of their own, so that no certificate is good for two.
+    // Agents always verify a name under "nomad". It has only the certificate's own region, so it is not valid in
+    // another.
     let agent = format!("{role}.{region}.nomad");
     let mut names: Vec<String> = args.additional_dnsname.iter().map(|name| name.trim().to_owned()).collect();
     names.retain(|name| !name.is_empty());
@@ -101,7 +101,7 @@ pub fn run(args: Args, context: &Context) -> Outcome {
         eprintln!("{WARNING}");
     }
     println!("==> Using CA file {ca_file} and CA key {ca_key_file}");
-    let made = certificate::sign(&ca, &key, &Wanted { name, names, addresses, days: args.days })?;
+    let made = certificate::sign(&ca, &key, &CertificateRequest { name, names, addresses, days: args.days })?;
     certificate::write(Path::new(&certificate_file), &made.certificate, Access::All)?;
     println!("==> {certificate_title} Certificate saved to {certificate_file}");
     certificate::write(Path::new(&key_file), &made.key, Access::Owner)?;

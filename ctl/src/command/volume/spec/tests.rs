@@ -1,4 +1,4 @@
-//! Volume files in their old and new forms, and their errors.
+//! Tests of volume specifications: the current and legacy forms, and their errors.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! The text about one volume.
+//! Formats the status of one volume.
 
 use nomadd_model::{CSIClaimStatus, CSIVolume, HostVolume};
 
@@ -6,9 +6,9 @@ use crate::context::Context;
 use crate::failure::command;
 use crate::show::allocations;
 use crate::table::{Block, Table};
-use crate::text::{self, Length, or_none, shell_word};
+use crate::text::{self, IdLength, or_none, shell_word};
 
-/// What is shown.
+/// Display options.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     pub short: bool,
@@ -74,7 +74,7 @@ pub fn csi(volume: &CSIVolume, options: Options, context: &Context) -> String {
     let modes = volume.requested_capabilities.iter().map(|one| [&one.access_mode, &one.attachment_mode]);
     parts.push(("Capabilities", capabilities(modes)));
     if !volume.claims.is_empty() {
-        parts.push(("Claims", claims(volume, Length::of(options.verbose))));
+        parts.push(("Claims", claims(volume, IdLength::of(options.verbose))));
     }
     parts.push(("Allocations", allocations::table_or_none(&volume.allocations, options.verbose, text::now())));
     sections(head, parts, options, context)
@@ -96,8 +96,8 @@ fn topologies(volume: &CSIVolume) -> String {
     table.text()
 }
 
-/// Each claim with its holder, and below them how each is freed.
-fn claims(volume: &CSIVolume, length: Length) -> String {
+/// Formats the claims, followed by the command that frees each.
+fn claims(volume: &CSIVolume, length: IdLength) -> String {
     let mut table = Table::new(&["Alloc ID", "Job ID", "Node ID", "Mode", "Step", "Last Error"]);
     let mut advice = String::new();
     for claim in &volume.claims {
@@ -136,7 +136,7 @@ mod tests {
         };
         let volume =
             CSIVolume { id: "data[0]".into(), namespace: "logs".into(), claims: vec![claim], ..CSIVolume::default() };
-        let text = claims(&volume, Length::Short);
+        let text = claims(&volume, IdLength::Short);
         assert!(text.contains("aaaaaaaa  es      bbbbbbbb  write  unpublishing  target is busy\\n\n"), "{text}");
         assert!(text.ends_with("nomadctl volume detach -force -namespace logs 'data[0]' bbbbbbbb-2"), "{text}");
     }

@@ -1,4 +1,4 @@
-//! The status of allocations, built from the API's JSON, against the text that the real program printed of such ones.
+//! Compares `alloc status` output, built from API JSON, with output recorded from Nomad.
 
 use serde_json::json;
 
@@ -21,9 +21,9 @@ fn in_utc(text: String, times: &[&str]) -> String {
     })
 }
 
-fn web() -> Whole {
+fn web() -> AllocationView {
     let event = |kind: &str, time: i64, details| json!({"Type": kind, "Time": NOW - time * SECOND, "Details": details});
-    let mut whole = Whole {
+    let mut view = AllocationView {
         allocation: serde_json::from_value(json!({
             "ID": "de10d033-0dbc-5395-bfa9-6f2251e35b93", "EvalID": "435e6386-ac4d-e51b-724b-52b1046e1c23",
             "Name": "web.app[0]", "NodeID": "cffa1cd8-5716-5634-cb04-73349f2bbd0b", "NodeName": "dev-node",
@@ -42,17 +42,17 @@ fn web() -> Whole {
                 event("Started", 34, json!({}))]}},
         }))
         .unwrap(),
-        ..Whole::default()
+        ..AllocationView::default()
     };
-    whole.usage = serde_json::from_value(json!({"Tasks": {"server": {"ResourceUsage": {
+    view.usage = serde_json::from_value(json!({"Tasks": {"server": {"ResourceUsage": {
         "CpuStats": {"TotalTicks": 0.4, "Measured": ["System Mode", "User Mode", "Percent"]},
         "MemoryStats": {"RSS": 18 << 20, "Measured": ["RSS", "Swap"]}}}}}))
     .unwrap();
-    whole
+    view
 }
 
 #[test]
-fn a_running_allocation_is_shown_as_the_real_program_shows_it() {
+fn a_running_allocation_is_shown_as_in_nomad() {
     let expected = "\
 ID                  = de10d033-0dbc-5395-bfa9-6f2251e35b93
 Eval ID             = 435e6386
@@ -118,15 +118,15 @@ cffa1cd8-5716-5634-cb04-73349f2bbd0b  0.0793   -1                 0             
 }
 
 #[test]
-fn tasks_stand_by_hook_with_the_main_ones_last() {
-    let mut whole = web();
+fn tasks_are_sorted_by_hook_with_main_tasks_last() {
+    let mut view = web();
     let states = ["after-start", "cleanup", "init", "main", "side"].map(|name| (name.into(), TaskState::default()));
-    whole.allocation.task_states = states.into_iter().collect();
+    view.allocation.task_states = states.into_iter().collect();
     let task = |name: &str, hook: &str, sidecar| json!({"Name": name, "Lifecycle": {"Hook": hook, "Sidecar": sidecar}});
-    whole.job = json!({"TaskGroups": [{"Name": "app", "Tasks": [
+    view.job = json!({"TaskGroups": [{"Name": "app", "Tasks": [
         task("init", "prestart", false), task("side", "prestart", true), task("after-start", "poststart", false),
         task("cleanup", "poststop", false), {"Name": "main", "Lifecycle": null}]}]});
-    let shown = text(&whole, Options { verbose: false, stats: false }, &plain(), Time(NOW));
+    let shown = text(&view, Options { verbose: false, stats: false }, &plain(), Time(NOW));
     let titles: Vec<&str> = shown.lines().filter(|line| line.starts_with("Task \"")).collect();
     let expected = [
         "Task \"after-start\" (poststart) is \"pending\"",
@@ -156,12 +156,12 @@ server  running  Started     2026-11-21T02:54:18Z  main";
 
 #[test]
 fn fixed_ports_are_not_called_dynamic() {
-    let mut whole = web();
-    let mut resources = (*whole.allocation.allocated_resources).clone();
+    let mut view = web();
+    let mut resources = (*view.allocation.allocated_resources).clone();
     resources.shared.networks =
         serde_json::from_value(json!([{"ReservedPorts": [{"Label": "http", "Value": 27418}]}])).unwrap();
-    whole.allocation.allocated_resources = resources.into();
-    assert!(addresses(&whole, &plain()).unwrap().ends_with("*http  no       127.0.0.1:27418"));
+    view.allocation.allocated_resources = resources.into();
+    assert!(addresses(&view, &plain()).unwrap().ends_with("*http  no       127.0.0.1:27418"));
 }
 
 #[test]

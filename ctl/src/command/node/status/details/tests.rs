@@ -1,4 +1,4 @@
-//! The status of a node, built from the API's JSON, against the text that the real program printed of such a one.
+//! Compares `node status` output, built from API JSON, with output recorded from Nomad.
 
 use serde_json::json;
 
@@ -9,9 +9,9 @@ fn plain() -> Context {
         .unwrap()
 }
 
-fn dev() -> Whole {
+fn dev() -> NodeView {
     let driver = |detected| json!({"Detected": detected, "Healthy": detected});
-    Whole {
+    NodeView {
         node: serde_json::from_value(json!({
             "ID": "cffa1cd8-5716-5634-cb04-73349f2bbd0b", "Name": "dev-node", "NodePool": "default", "Datacenter": "dc1",
             "SchedulingEligibility": "eligible", "Status": "ready",
@@ -29,12 +29,12 @@ fn dev() -> Whole {
             }))
             .unwrap(),
         ),
-        ..Whole::default()
+        ..NodeView::default()
     }
 }
 
 #[test]
-fn a_node_is_shown_as_the_real_program_shows_it() {
+fn a_node_is_shown_as_in_nomad() {
     let expected = "\
 ID              = cffa1cd8-5716-5634-cb04-73349f2bbd0b
 Name            = dev-node
@@ -97,17 +97,17 @@ fn a_short_status_has_no_figures_and_a_verbose_one_has_attributes() {
 }
 
 #[test]
-fn what_runs_is_counted_and_what_has_ended_is_not() {
-    let mut whole = dev();
+fn only_running_allocations_are_counted() {
+    let mut view = dev();
     let allocation = |status: &str| {
         serde_json::from_value(json!({"ClientStatus": status, "AllocatedResources": {"Shared": {"DiskMB": 300},
             "Tasks": {"t": {"Cpu": {"CpuShares": 30}, "Memory": {"MemoryMB": 20}}}}}))
         .unwrap()
     };
-    whole.allocations =
+    view.allocations =
         vec![allocation("running"), allocation("running"), allocation("running"), allocation("complete")];
     let expected = "\
 CPU          Memory         Disk             Alloc Count
 90/5192 MHz  60 MiB/24 GiB  900 MiB/252 GiB  3";
-    assert_eq!(given_out(&whole), expected);
+    assert_eq!(allocated(&view), expected);
 }

@@ -1,52 +1,52 @@
-//! Old names at the top that are still typed: `logs`, `exec`, `alloc-status`, `node-status`, `server-members` and the like.
+//! Top-level aliases that Nomad keeps for older commands, such as `logs`, `exec`, `alloc-status` and `server-members`.
 
 use clap::Subcommand;
 
 use super::{alloc, eval, node, operator, server};
 use crate::context::Context;
-use crate::failure::Outcome;
+use crate::failure::CommandResult;
 
-/// Commands under their old names.
+/// Top-level aliases of subcommands.
 #[derive(Debug, Subcommand)]
-pub enum Old {
-    /// Run a command beside a task
+pub enum Alias {
+    /// Run a command inside a task
     Exec(alloc::exec::Args),
-    /// Show files of an allocation
+    /// List and read the files of an allocation
     Fs(alloc::fs::Args),
-    /// Show the output of a task
+    /// Show the logs of a task
     Logs(alloc::logs::Args),
-    /// Show everything about an allocation
+    /// Show the status of an allocation
     #[command(hide = true)]
     AllocStatus(alloc::status::Args),
-    /// Show or change which servers this agent's client speaks with
+    /// Show or update the client's list of servers
     #[command(hide = true)]
     ClientConfig(node::config::Args),
     /// Capture the state, metrics and logs of the cluster into one archive
     #[command(hide = true)]
     Debug(operator::debug::Args),
-    /// Show everything about an evaluation
+    /// Show the status of an evaluation
     #[command(hide = true)]
     EvalStatus(eval::status::Args),
-    /// Move all work off a node
+    /// Enable or disable drain mode on a node
     #[command(hide = true)]
     NodeDrain(node::drain::Args),
-    /// Show nodes, or everything about one
+    /// List nodes, or show the status of one
     #[command(hide = true)]
     NodeStatus(node::status::Args),
-    /// Count a server as gone
+    /// Force a failed server into the left state
     #[command(hide = true)]
     ServerForceLeave(server::force_leave::Args),
-    /// Make this agent's server join others
+    /// Join this server to other servers
     #[command(hide = true)]
     ServerJoin(server::join::Args),
-    /// Show the servers
+    /// List the servers
     #[command(hide = true)]
     ServerMembers(server::members::Args),
 }
 
-impl Old {
-    /// Does it.
-    pub async fn run(self, context: Context) -> Outcome {
+impl Alias {
+    /// Runs the selected subcommand.
+    pub async fn run(self, context: Context) -> CommandResult {
         match self {
             Self::Exec(args) => alloc::exec::run(args, context).await,
             Self::Fs(args) => alloc::fs::run(args, context).await,

@@ -1,4 +1,4 @@
-//! From what somebody types for a point in time to that point: `10m`, `14:30`, `yesterday`, `2026-12-18 14:30`, RFC 3339.
+//! Parses time arguments: `10m`, `14:30`, `yesterday`, `2026-12-18 14:30` or RFC 3339.
 
 use jiff::civil::{self, DateTime};
 use jiff::{Span, Timestamp, ZonedDateTime};
@@ -6,12 +6,15 @@ use nomadd_model::Time;
 
 use crate::text;
 
-/// Reads a time; what has no zone is in the user's, a span is before now.
+/// Parses a time. One without a zone is local, and a duration means that long ago.
 pub fn parse(text: &str) -> Result<Time, String> {
-    let read = read(text.trim(), &Timestamp::now().to_zoned_datetime(text::own_zone().clone()));
+    let read = read(text.trim(), &Timestamp::now().to_zoned_datetime(text::local_zone().clone()));
     let nanoseconds = read.and_then(|moment| i64::try_from(moment.as_nanosecond()).ok());
     nanoseconds.map(Time).ok_or_else(|| {
-        format!("{text:?} is no time: say how long ago (10m, 2h30m, 3d), or when (14:30, yesterday, 2026-12-18 14:30, 2026-12-18T14:30:00Z)")
+        format!(
+            "{text:?} is not a time: use a duration (10m, 2h30m, 3d) or a point in time (14:30, yesterday, \
+             2026-12-18 14:30, 2026-12-18T14:30:00Z)"
+        )
     })
 }
 
@@ -26,11 +29,11 @@ fn read(text: &str, now: &ZonedDateTime) -> Option<Timestamp> {
     if let Ok(moment) = text.parse::<Timestamp>() {
         return Some(moment);
     }
-    // Before spans, of which 14:30:00 is one, too.
+    // Try dates and times before durations, because 14:30:00 also parses as a duration.
     if let Ok(local) = text.parse::<DateTime>() {
         return of(local);
     }
-    // A bare number could be anything.
+    // A bare number is ambiguous, so require a colon.
     if text.contains(':')
         && let Ok(time) = text.parse::<civil::Time>()
     {
@@ -47,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn people_say_when_in_many_ways() {
+    fn durations_dates_and_times_are_parsed() {
         let now: Timestamp = "2026-12-18T14:30:05Z".parse().unwrap();
         let now = now.to_zoned_datetime(TimeZone::posix("CST-8").unwrap());
         for (text, expected) in [
@@ -69,6 +72,6 @@ mod tests {
         for bad in ["", "soon", "10", "2026-13-01", "25:00", "1h1h"] {
             assert_eq!(read(bad, &now), None, "{bad}");
         }
-        assert!(parse("soon").unwrap_err().starts_with("\"soon\" is no time: say how long ago"));
+        assert!(parse("soon").unwrap_err().starts_with("\"soon\" is not a time: use a duration"));
     }
 }
