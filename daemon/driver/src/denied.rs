@@ -53,7 +53,7 @@ fn ranges(driver: &str, key: &str, text: &str) -> Result<Vec<(u32, u32)>, Config
                 _ => Err(ConfigError {
                     driver: driver.to_owned(),
                     key: key.to_owned(),
-                    reason: format!("holds {part:?}, which is neither an id nor a range like 10-20"),
+                    reason: format!("contains {part:?}, which is neither an ID nor a range like 10-20"),
                     suggestion: None,
                 }),
             }

@@ -6,10 +6,10 @@
 
 mod binds;
 mod capability;
-mod care;
 mod devices;
 mod files;
 mod health;
+mod lifecycle;
 mod mounts;
 mod remote;
 mod seccomp;
@@ -25,7 +25,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use nomadd_oci::wire::{Again, Request};
+use nomadd_oci::wire::{Recoverability, Request};
 use nomadd_oci::{Credentials, Digest, Image, Limits, Platform, Progress, Puller, Secret, Store, root};
 use nomadd_supervisor::{Handle, ProcessSpec, TaskHandleId};
 pub use nomadd_taskconfig::docker::NAMES;
@@ -41,8 +41,8 @@ use crate::registry::PrepareError;
 use crate::schema::Reader;
 use crate::task::TaskContext;
 
-use care::Care;
-pub use care::wrap;
+use lifecycle::ImageLifecycle;
+pub use lifecycle::wrap;
 pub use settings::DockerConfig;
 
 /// The driver's name.
@@ -72,7 +72,7 @@ impl Docker {
         let helper =
             nomadd_oci::locate::find().map_err(|places| nomadd_runtime::program::missing("nomadd-image", &places));
         if let (Err(message), Some(_)) = (&helper, images) {
-            tracing::warn!("containers and artifacts do not work: {message}");
+            tracing::warn!("containers and artifacts are unavailable: {message}");
         }
         let open = || -> Result<Arc<Puller>, String> {
             if !config.enabled {
@@ -89,14 +89,14 @@ impl Docker {
     }
 
     /// Takes it away for a reason of the host.
-    pub fn withhold(&mut self, reason: &str) {
+    pub fn disable(&mut self, reason: &str) {
         if self.puller.is_ok() {
             self.puller = Err(reason.to_owned());
         }
     }
 
     /// Why tasks cannot use it; none if they can.
-    pub fn absent(&self) -> Option<&str> {
+    pub fn unavailable_reason(&self) -> Option<&str> {
         self.puller.as_ref().err().map(String::as_str)
     }
 
@@ -125,53 +125,58 @@ impl Docker {
         driver: &str,
         config: &Value,
         task_directory: &Path,
-        mut tell: impl FnMut(Notice),
+        mut emit: impl FnMut(Notice),
     ) -> Result<Digest, PrepareError> {
         let puller = self.puller(driver)?;
         let read = Reader::of(driver, &keys::KEYS, config)?;
-        keys::refuse_absent(&read)?;
-        let wish = ImageSource::read(&read)?;
-        let platform = Platform::here();
-        let image = wish.reference.familiar();
-        if !wish.fresh
-            && let Some(manifest) = puller.find(&wish.reference, &platform).await
+        keys::reject_unsupported(&read)?;
+        let source = ImageSource::read(&read)?;
+        let platform = Platform::host();
+        let image = source.reference.familiar();
+        if !source.force_pull
+            && let Some(manifest) = puller.find(&source.reference, &platform).await
         {
             return Ok(manifest);
         }
-        let (store, reference) = (puller.store().root().to_owned(), wish.reference.to_string());
+        let (store, reference) = (puller.store().root().to_owned(), source.reference.to_string());
         let limits = Limits::default();
-        let (request, archive, what) = match &wish.load {
+        let (request, archive, what) = match &source.load {
             Some(path) => {
-                tell(Notice { message: "Loading image".to_owned(), image: image.clone() });
-                let archive = open_file(task_directory, path)
-                    .map_err(|error| image_error("load", &image, format!("{path:?}: {error}"), Again::Pointless))?;
+                emit(Notice { message: "Loading image".to_owned(), image: image.clone() });
+                let archive = open_file(task_directory, path).map_err(|error| {
+                    image_error("load", &image, format!("{path:?}: {error}"), Recoverability::Unrecoverable)
+                })?;
                 (Request::Load { store, reference, platform, limits }, Some(archive), "load")
             }
             None => {
-                tell(Notice { message: "Downloading image".to_owned(), image: image.clone() });
+                emit(Notice { message: "Downloading image".to_owned(), image: image.clone() });
                 let credentials = Credentials {
-                    own: wish.own.map(|(user, password)| (user, Secret(password))),
+                    task_auth: source.task_auth.map(|(user, password)| (user, Secret(password))),
                     file: self.config.auth_file.clone(),
                     helper: self.config.auth_helper.clone(),
-                    soft_fail: wish.soft_fail,
+                    soft_fail: source.soft_fail,
                 };
-                let mut access = self.config.registry_access(wish.reference.registry());
-                if wish.insecure {
-                    access.insecure.push(wish.reference.registry().to_owned());
+                let mut access = self.config.registry_access(source.reference.registry());
+                if source.insecure {
+                    access.insecure.push(source.reference.registry().to_owned());
                 }
-                let patience = self.config.pull_activity_timeout.as_millis();
-                let patience_ms = u64::try_from(patience).unwrap_or(u64::MAX);
-                (Request::Pull { store, reference, platform, credentials, access, patience_ms, limits }, None, "pull")
+                let idle_timeout = self.config.pull_activity_timeout.as_millis();
+                let idle_timeout_ms = u64::try_from(idle_timeout).unwrap_or(u64::MAX);
+                (
+                    Request::Pull { store, reference, platform, credentials, access, idle_timeout_ms, limits },
+                    None,
+                    "pull",
+                )
             }
         };
-        let mut progress = Teller::new(image.clone());
-        let longest = wish.timeout.unwrap_or(self.config.image_pull_timeout);
-        let brought = puller.bring(&request, archive, wish.fresh, longest, |so_far| {
+        let mut progress = ProgressReporter::new(image.clone());
+        let max_duration = source.timeout.unwrap_or(self.config.image_pull_timeout);
+        let pulled = puller.pull(&request, archive, source.force_pull, max_duration, |so_far| {
             if let Some(notice) = progress.next(so_far) {
-                tell(notice);
+                emit(notice);
             }
         });
-        brought.await.map_err(|error| image_error(what, &image, error_chain(&error), error.again()))
+        pulled.await.map_err(|error| image_error(what, &image, error_chain(&error), error.recoverability()))
     }
 
     /// The process of a task whose image is here, with a root made anew in the folder that is the second. Blocks.
@@ -180,33 +185,35 @@ impl Docker {
         let store = puller.store();
         let config = std::mem::take(&mut task.config);
         let config = Reader::of(driver, &keys::KEYS, &config)?;
-        keys::refuse_absent(&config)?;
+        keys::reject_unsupported(&config)?;
         let name = config.text("image");
-        let gone = || image_error("find", &name, "it has just been removed".to_owned(), Again::Worthwhile);
-        let host = |error: &dyn std::error::Error| image_error("use", &name, error_chain(error), Again::Worthwhile);
-        let hold = store.hold().map_err(|error| host(&error))?;
+        let gone =
+            || image_error("find", &name, "it was just garbage collected".to_owned(), Recoverability::Recoverable);
+        let host =
+            |error: &dyn std::error::Error| image_error("use", &name, error_chain(error), Recoverability::Recoverable);
+        let hold = store.lock_shared().map_err(|error| host(&error))?;
         let digest = task.image.take().ok_or_else(gone)?;
-        let image: Image = store.image(&digest, &Platform::here()).map_err(|error| host(&error))?.ok_or_else(gone)?;
+        let image: Image = store.image(&digest, &Platform::host()).map_err(|error| host(&error))?.ok_or_else(gone)?;
         let id = task.id.cgroup_name();
         remote::unmount_all(store, &id).map_err(|error| host(&error))?;
         let made = root::make(store, &id, &image, puller.helper(), root::Layering::Overlay);
         let made = made.map_err(|error| host(&error))?;
         drop(hold);
         let (settings, helper, root) = (&self.config, puller.helper(), made.path.as_path());
-        let spec = spec::Making { settings, store, helper, config: &config, image: &image.config, root };
+        let spec = spec::SpecInputs { settings, store, helper, config: &config, image: &image.config, root };
         let process = spec.process(task).inspect_err(|_| self.release(&id))?;
         Ok((process, made.path.parent().unwrap_or(&made.path).to_owned()))
     }
 
     /// The folder of a task's root.
-    fn place(&self, id: &TaskHandleId) -> Option<PathBuf> {
+    fn container_directory(&self, id: &TaskHandleId) -> Option<PathBuf> {
         let puller = self.puller.as_ref().ok()?;
-        root::place(puller.store(), &id.cgroup_name()).ok()
+        root::container_directory(puller.store(), &id.cgroup_name()).ok()
     }
 
     /// The handle on a container that was found again.
     pub fn again(&self, id: &TaskHandleId, handle: Handle) -> Handle {
-        match self.place(id) {
+        match self.container_directory(id) {
             Some(place) => wrap(handle, place),
             None => handle,
         }
@@ -218,11 +225,11 @@ impl Docker {
         id: &TaskHandleId,
         handle: &Handle,
         env: impl FnOnce() -> BTreeMap<String, String>,
-        tell: impl FnMut(Notice),
+        emit: impl FnMut(Notice),
     ) {
-        let Some(place) = self.place(id) else { return std::future::pending().await };
-        let care = Care::read(&place).await;
-        health::watch(handle, &care, env, tell).await;
+        let Some(place) = self.container_directory(id) else { return std::future::pending().await };
+        let lifecycle = ImageLifecycle::read(&place).await;
+        health::watch(handle, &lifecycle, env, emit).await;
     }
 
     /// A task has ended: its root goes. Blocks.
@@ -234,9 +241,9 @@ impl Docker {
         let Ok(puller) = &self.puller else { return };
         if let Err(error) = remote::unmount_all(puller.store(), id) {
             // The root stays too, so that the next sweep tries again.
-            tracing::warn!(%error, id, "cannot unmount a volume of a container");
+            tracing::warn!(%error, id, "cannot unmount a container's volume");
         } else if let Err(error) = root::release(puller.store(), id) {
-            tracing::warn!(error = error_chain(&error), id, "cannot remove the root of a container");
+            tracing::warn!(error = error_chain(&error), id, "cannot remove a container's root file system");
         }
     }
 
@@ -251,7 +258,7 @@ impl Docker {
     }
 
     /// Removes images that no task has used for long, and those for which there is no room. Blocks.
-    pub fn collect_old(&self) {
+    pub fn collect_expired(&self) {
         self.collect(self.config.image_delay);
     }
 
@@ -263,18 +270,14 @@ impl Docker {
     fn collect(&self, delay: Duration) {
         let Ok(puller) = &self.puller else { return };
         let delay = self.config.remove_images.then_some(delay);
-        let policy = nomadd_oci::store::Policy { delay, most_bytes: self.config.image_disk_limit };
+        let policy = nomadd_oci::store::Policy { delay, max_bytes: self.config.image_disk_limit };
         match puller.store().collect(&policy, SystemTime::now()) {
             Ok(Some(collected)) if collected.images + collected.layers > 0 => {
-                tracing::info!(
-                    images = collected.images,
-                    layers = collected.layers,
-                    "removed images that nothing uses"
-                );
+                tracing::info!(images = collected.images, layers = collected.layers, "removed unused images");
             }
             // Somebody has the store just now: the next time will do.
             Ok(_) => {}
-            Err(error) => tracing::warn!(error = error_chain(&error), "cannot remove images"),
+            Err(error) => tracing::warn!(error = error_chain(&error), "image garbage collection failed"),
         }
     }
 
@@ -293,15 +296,15 @@ fn open_file(task_directory: &Path, path: &str) -> std::io::Result<File> {
     for (root, path) in own.into_iter().chain(shared) {
         found = found.or_else(|_| find_beneath(&root, &path));
     }
-    open_found(found?)
+    reopen_regular_file(found?)
 }
 
 /// Opens a file for reading that was found (`O_PATH`), and nothing else: images and tasks bring devices, and jobs name the host's. One
 /// that is only opened may do what it is for, as a watchdog, which then resets the host.
-fn open_found(found: File) -> std::io::Result<File> {
+fn reopen_regular_file(found: File) -> std::io::Result<File> {
     match found.metadata()?.is_file() {
         true => File::open(format!("/proc/self/fd/{}", found.as_raw_fd())),
-        false => Err(std::io::Error::other("it is no file")),
+        false => Err(std::io::Error::other("it is not a regular file")),
     }
 }
 
@@ -324,34 +327,39 @@ fn locate(root: &OwnedFd, path: &Path, flags: OFlags, within: ResolveFlags) -> r
     found
 }
 
-fn image_error(what: &'static str, image: &str, reason: String, again: Again) -> PrepareError {
+fn image_error(what: &'static str, image: &str, reason: String, recoverability: Recoverability) -> PrepareError {
     let reason = nomadd_text::without_errno(&reason).into_owned();
-    PrepareError::Image { what, image: image.to_owned(), reason, again: again == Again::Worthwhile }
+    PrepareError::Image {
+        what,
+        image: image.to_owned(),
+        reason,
+        recoverable: recoverability == Recoverability::Recoverable,
+    }
 }
 
 /// Says now and then how far a pull is: only long ones are told of, each time a good part has come.
-struct Teller {
+struct ProgressReporter {
     image: String,
-    begun: std::time::Instant,
-    told: std::time::Instant,
+    started_at: std::time::Instant,
+    reported_at: std::time::Instant,
 }
 
 /// How long a pull takes before it is told of, and again.
-const TELL_AFTER: Duration = Duration::from_secs(10);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
-impl Teller {
+impl ProgressReporter {
     fn new(image: String) -> Self {
         let now = std::time::Instant::now();
-        Self { image, begun: now, told: now }
+        Self { image, started_at: now, reported_at: now }
     }
 
     fn next(&mut self, so_far: Progress) -> Option<Notice> {
         // As long as it took so far, so that a long pull does not push all other events out.
-        let due = self.told.elapsed() >= TELL_AFTER.max((self.told - self.begun) / 2);
+        let due = self.reported_at.elapsed() >= PROGRESS_INTERVAL.max((self.reported_at - self.started_at) / 2);
         if !due {
             return None;
         }
-        self.told = std::time::Instant::now();
+        self.reported_at = std::time::Instant::now();
         let Progress { layers, layers_done, bytes, bytes_done } = so_far;
         let (done, all) = (bytes_done >> 20, bytes >> 20);
         let message = format!("Image pull progress: {layers_done} of {layers} layers ({done} of {all} MiB)");
@@ -366,7 +374,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_found_in_the_tasks_folder_or_in_the_shared_one_and_nowhere_else() {
+    fn a_file_is_found_only_in_the_task_directory_or_the_shared_one() {
         let allocation = std::env::temp_dir().join(format!("nomadd-files-{}", std::process::id()));
         let task = allocation.join("web");
         for (path, text) in [("web/local/a", "own"), ("web/b", "beside"), ("alloc/data/c", "shared"), ("db/d", "other")]
@@ -389,7 +397,7 @@ mod tests {
         }
         // The kernel has other words for who opens a socket.
         let _socket = std::os::unix::net::UnixListener::bind(allocation.join("alloc/socket")).unwrap();
-        assert_eq!(open_file(&task, "alloc/socket").unwrap_err().to_string(), "it is no file");
+        assert_eq!(open_file(&task, "alloc/socket").unwrap_err().to_string(), "it is not a regular file");
         std::fs::remove_dir_all(allocation).unwrap();
     }
 }

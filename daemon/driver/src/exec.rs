@@ -89,37 +89,40 @@ mod tests {
         assert_eq!(container.ambient, ["CAP_NET_BIND_SERVICE".to_owned()].into());
         let error =
             prepare(&IsolationConfig::default(), json!({"command": "sh", "cap_add": ["SYS_ADMIN"]})).unwrap_err();
-        assert!(error.contains("asks for CAP_SYS_ADMIN, which the agent's allow_caps of driver \"exec\""), "{error}");
+        assert!(error.contains("requests CAP_SYS_ADMIN, which the agent's allow_caps of driver \"exec\""), "{error}");
         let agent = IsolationConfig { allow_caps: Some(vec!["all".into()]), ..Default::default() };
         let config = json!({"command": "sh", "cap_add": ["sys_admin"]});
         assert!(prepare(&agent, config).unwrap().container.unwrap().capabilities.contains("CAP_SYS_ADMIN"));
         let agent = IsolationConfig { allow_caps: Some(vec!["kill".into(), "nope".into()]), ..Default::default() };
         let error = prepare(&agent, json!({})).unwrap_err();
-        assert!(error.contains("\"allow_caps\" of driver \"exec\" holds \"nope\", which is no capability"), "{error}");
+        assert!(
+            error.contains("\"allow_caps\" of driver \"exec\" contains \"nope\", which is not a capability"),
+            "{error}"
+        );
     }
 
     #[test]
-    fn who_is_not_root_cannot_read_what_only_root_may_unless_the_operator_says_so() {
+    fn non_root_users_get_root_equivalent_capabilities_only_through_allow_caps() {
         let of = |agent: &IsolationConfig, user: Option<&str>, capability: &str| {
             let mut task = context(json!({"command": "sh", "cap_add": [capability]}));
             task.user = user.map(str::to_owned);
             Exec::new(agent).unwrap().prepare(task).map(drop).map_err(|error| error.to_string())
         };
-        let usual = IsolationConfig::default();
+        let default_value = IsolationConfig::default();
         for capability in ["dac_override", "setuid", "setgid", "setfcap", "chown", "kill", "mknod"] {
-            let error = of(&usual, None, capability).unwrap_err();
-            assert!(error.contains("which the agent's allow_caps of driver \"exec\" does not hold"), "{error}");
+            let error = of(&default_value, None, capability).unwrap_err();
+            assert!(error.contains("which the agent's allow_caps of driver \"exec\" does not include"), "{error}");
             let named = IsolationConfig { allow_caps: Some(vec![capability.into()]), ..Default::default() };
-            assert_eq!((of(&usual, Some("root"), capability), of(&named, None, capability)), (Ok(()), Ok(())));
+            assert_eq!((of(&default_value, Some("root"), capability), of(&named, None, capability)), (Ok(()), Ok(())));
         }
         for user in ["nobody:root", "4711:0"] {
-            let error = of(&usual, Some(user), "kill").unwrap_err();
-            assert!(error.ends_with("its groups are always its own"), "{error}");
+            let error = of(&default_value, Some(user), "kill").unwrap_err();
+            assert!(error.ends_with("the user's own groups"), "{error}");
         }
     }
 
     #[test]
-    fn only_root_can_gain_rights() {
+    fn only_root_can_gain_privileges() {
         let of = |user: &str| {
             let mut task = context(json!({"command": "sh"}));
             task.user = Some(user.to_owned());
@@ -130,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn the_operator_says_what_of_the_host_is_seen_and_who_may_not_run() {
+    fn chroot_env_and_denied_host_uids_are_applied() {
         let chroot_env = [("/bin".to_owned(), "/usr/bin".to_owned())].into();
         let agent = IsolationConfig { chroot_env, denied_host_uids: "1".into(), ..Default::default() };
         let container = prepare(&agent, json!({"command": "sh"})).unwrap().container.unwrap();
@@ -164,10 +167,10 @@ mod tests {
     }
 
     #[test]
-    fn what_no_node_could_start_is_refused_at_registration() {
+    fn a_configuration_that_no_node_could_start_is_rejected_at_registration() {
         for (config, reason) in [
             (json!({"pid_mode": "hots"}), "must be \"private\" or \"host\", not \"hots\""),
-            (json!({"cap_add": ["nett"]}), "holds \"nett\", which is no capability"),
+            (json!({"cap_add": ["nett"]}), "contains \"nett\", which is not a capability"),
             (json!({"work_dir": "srv"}), "must be an absolute path"),
         ] {
             let mut config = config;

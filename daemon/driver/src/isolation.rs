@@ -12,8 +12,8 @@ use nomadd_supervisor::container::{
 };
 use nomadd_supervisor::{ProcessSpec, users};
 use nomadd_taskconfig::capability;
-use nomadd_taskconfig::isolation::{Mode, check, is_plain, mode, named_capabilities, work_dir};
-use nomadd_taskconfig::resources::Wanted;
+use nomadd_taskconfig::isolation::{Mode, check, is_normal_absolute, mode, named_capabilities, work_dir};
+use nomadd_taskconfig::resources::ResourceOptions;
 use nomadd_text::error_chain;
 
 use crate::denied::Denied;
@@ -35,7 +35,7 @@ const DEFAULT_USER: &str = "nobody";
 
 /// By these another user reads or ends what only root may: the host's `/etc` is in every task's root, and with `pid_mode = "host"` all
 /// of the host is below `/proc`. Who is not root gets them only where the agent's `allow_caps` names them.
-const LIKE_ROOT: &[&str] = &[
+const ROOT_EQUIVALENT: &[&str] = &[
     "CAP_CHOWN",
     "CAP_DAC_OVERRIDE",
     "CAP_FOWNER",
@@ -75,7 +75,7 @@ pub(crate) struct Isolation {
     ipc: Mode,
     allowed: BTreeSet<&'static str>,
     /// What of that is root's alone.
-    withheld: &'static [&'static str],
+    root_only: &'static [&'static str],
     denied: Denied,
     root: Vec<(PathBuf, PathBuf)>,
 }
@@ -120,8 +120,8 @@ impl Isolation {
             chroot_env.iter().map(|(from, to)| (from.into(), to.into())).collect()
         };
         for (from, to) in &entries {
-            if let Some(path) = [from, to].into_iter().find(|path| !is_plain(path)) {
-                return Err(error("chroot_env", format!("holds {path:?}, which is no absolute path below /")));
+            if let Some(path) = [from, to].into_iter().find(|path| !is_normal_absolute(path)) {
+                return Err(error("chroot_env", format!("contains {path:?}, which is not an absolute path below /")));
             }
         }
         Ok(Self {
@@ -130,7 +130,7 @@ impl Isolation {
             pid: mode("default_pid_mode", default_pid_mode)?,
             ipc: mode("default_ipc_mode", default_ipc_mode)?,
             allowed,
-            withheld: if allow_caps.is_none() { LIKE_ROOT } else { &[] },
+            root_only: if allow_caps.is_none() { ROOT_EQUIVALENT } else { &[] },
             denied: Denied::new(driver, denied_host_uids, denied_host_gids)?,
             root: entries,
         })
@@ -164,14 +164,15 @@ impl Isolation {
         let rlimits = resources::apply(self.check(config)?, config, &mut limits)?;
         let user = match (user.filter(|user| !user.is_empty()), config.is_true("dynamic_user")) {
             (Some(user), true) => {
-                let reason = format!("must not be set beside user = {user:?} of the task");
+                let reason = format!("cannot be combined with the task's user = {user:?}");
                 return Err(config.error("dynamic_user", &reason).into());
             }
             (None, true) => users::dynamic(&id)
                 .map_err(|error| PrepareError::User { user: "(dynamic_user)".into(), reason: error_chain(&error) })?,
             // By another group, such as `shadow`, any user would read files of the host that are not for him.
             (Some(user), false) if user.contains(':') => {
-                let reason = "name no group after it, its groups are always its own".to_owned();
+                let reason =
+                    "USER:GROUP is not supported, because the task always gets the user's own groups".to_owned();
                 return Err(PrepareError::User { user, reason });
             }
             (user, false) => self.denied.look_up(user.as_deref().unwrap_or(DEFAULT_USER))?,
@@ -248,13 +249,14 @@ impl Isolation {
     }
 
     /// Checks what nothing of the host is needed for, but what the agent allows.
-    fn check(&self, config: &Reader<'_>) -> Result<Wanted, ConfigError> {
+    fn check(&self, config: &Reader<'_>) -> Result<ResourceOptions, ConfigError> {
         let wanted = check(config)?;
-        if let Some((key, what)) = wanted.greed()
+        if let Some((key, what)) = wanted.cpu_priority_key()
             && !self.allowed.contains("CAP_SYS_NICE")
         {
             let driver = self.driver;
-            let reason = format!("{what}, and the agent's allow_caps of driver {driver:?} does not hold CAP_SYS_NICE");
+            let reason =
+                format!("{what}, but the agent's allow_caps of driver {driver:?} does not include CAP_SYS_NICE");
             return Err(config.error(key, &reason));
         }
         Ok(wanted)
@@ -268,18 +270,19 @@ impl Isolation {
     ) -> Result<(BTreeSet<String>, BTreeSet<String>), PrepareError> {
         let (mut added, dropped) = (named_capabilities(config, "cap_add")?, named_capabilities(config, "cap_drop")?);
         let mut allowed = self.allowed.clone();
-        allowed.retain(|name| uid == 0 || !self.withheld.contains(name));
+        allowed.retain(|name| uid == 0 || !self.root_only.contains(name));
         if config.texts("cap_add").iter().any(|name| is_all(name)) {
             added = allowed.clone();
         }
         let missing: Vec<_> = added.difference(&allowed).copied().collect();
         if !missing.is_empty() {
             let (names, driver) = (missing.join(", "), self.driver);
-            let reason = format!("asks for {names}, which the agent's allow_caps of driver {driver:?} does not hold");
+            let reason =
+                format!("requests {names}, which the agent's allow_caps of driver {driver:?} does not include");
             return Err(config.error("cap_add", &reason).into());
         }
-        let usual = DEFAULT_CAPABILITIES.into_iter().filter(|name| self.allowed.contains(name));
-        let mut all: BTreeSet<&str> = usual.filter(|name| !dropped.contains(name)).collect();
+        let default_value = DEFAULT_CAPABILITIES.into_iter().filter(|name| self.allowed.contains(name));
+        let mut all: BTreeSet<&str> = default_value.filter(|name| !dropped.contains(name)).collect();
         all.extend(&added);
         let from_start = |name: &&str| *name == "CAP_NET_BIND_SERVICE" || added.contains(name);
         let ambient = all.iter().copied().filter(from_start).map(str::to_owned).collect();
@@ -299,8 +302,8 @@ pub(crate) fn volume_mounts(volumes: Vec<TaskVolume>) -> Result<Vec<Mount>, Prep
         let TaskVolume { name, source, destination, access, propagation } = volume;
         // As Nomad: a relative one is below the root.
         let target = Path::new("/").join(&destination);
-        if !is_plain(&target) {
-            let reason = "is no path below the task's root".to_owned();
+        if !is_normal_absolute(&target) {
+            let reason = "is not a path below the task's root".to_owned();
             return Err(PrepareError::Volume { name, destination, reason });
         }
         Ok(Mount { propagation, ..Mount::bind(source, target, access) })
@@ -335,7 +338,7 @@ mod tests {
     fn a_plain_path_is_a_place_below_the_root_and_nothing_else() {
         let injected = "/x\0rw\0private\0\0bind\0/etc\0below";
         for (path, expected) in [("/a/b", true), ("/", false), ("a", false), ("/a/../b", false), (injected, false)] {
-            assert_eq!(is_plain(Path::new(path)), expected, "{path:?}");
+            assert_eq!(is_normal_absolute(Path::new(path)), expected, "{path:?}");
         }
     }
 

@@ -61,7 +61,7 @@ impl Java {
 fn arguments(config: &Reader<'_>) -> Result<Vec<String>, ConfigError> {
     let (class, class_path, jar) = (config.text("class"), config.text("class_path"), config.text("jar_path"));
     if class.is_empty() && jar.is_empty() {
-        return Err(config.error("jar_path", "must be set, or class must be"));
+        return Err(config.error("jar_path", "must be set unless class is"));
     }
     let mut arguments = config.texts("jvm_options");
     for (flag, value) in [(Some("-cp"), class_path), (Some("-jar"), jar), (None, class)] {
@@ -78,19 +78,19 @@ fn arguments(config: &Reader<'_>) -> Result<Vec<String>, ConfigError> {
 fn detect() -> Option<Version> {
     let path = std::env::var("PATH").ok();
     let java = program::find(JAVA, Path::new("/"), &[], path.as_deref()).ok()?;
-    released(&java).or_else(|| {
-        let text = told(&java)?;
-        spoken(&text)
+    read_release_file(&java).or_else(|| {
+        let text = run_version_command(&java)?;
+        parse_version_output(&text)
     })
 }
 
 /// What it says when it is asked for its version, if it does so in time.
-fn told(java: &Path) -> Option<String> {
-    const PATIENCE: Duration = Duration::from_secs(5);
+fn run_version_command(java: &Path) -> Option<String> {
+    const TIMEOUT: Duration = Duration::from_secs(5);
     let mut child = Command::new(java).arg("-version").stdin(Stdio::null()).stderr(Stdio::piped()).spawn().ok()?;
-    let begun = Instant::now();
+    let started_at = Instant::now();
     while child.try_wait().ok()?.is_none() {
-        if begun.elapsed() > PATIENCE {
+        if started_at.elapsed() > TIMEOUT {
             drop(child.kill());
             drop(child.wait());
             return None;
@@ -103,7 +103,7 @@ fn told(java: &Path) -> Option<String> {
 }
 
 /// From `release` in the folder that the program is in.
-fn released(java: &Path) -> Option<Version> {
+fn read_release_file(java: &Path) -> Option<Version> {
     let home: PathBuf = fs::canonicalize(java).ok()?.parent()?.parent()?.to_owned();
     let text = fs::read_to_string(home.join("release")).ok()?;
     let value = |key: &str| {
@@ -117,7 +117,7 @@ fn released(java: &Path) -> Option<Version> {
 }
 
 /// From the three lines of `java -version`.
-fn spoken(text: &str) -> Option<Version> {
+fn parse_version_output(text: &str) -> Option<Version> {
     let mut lines = text.lines().filter(|line| !line.starts_with("Picked up"));
     let version = lines.next()?.split('"').nth(1)?.to_owned();
     let mut line = || lines.next().unwrap_or_default().trim().to_owned();
@@ -144,17 +144,17 @@ mod tests {
         let config = json!({"class": "Main", "class_path": "/local/c", "args": "x"});
         assert_eq!(argv(config).unwrap(), ["java", "-cp", "/local/c", "Main", "x"]);
         let error = argv(json!({"args": ["x"]})).unwrap_err();
-        assert!(error.ends_with("config key \"jar_path\" of driver \"java\" must be set, or class must be"), "{error}");
+        assert!(error.ends_with("config key \"jar_path\" of driver \"java\" must be set unless class is"), "{error}");
     }
 
     #[test]
-    fn what_java_says_of_itself_is_read() {
+    fn the_output_of_java_version_is_parsed() {
         let text = "Picked up JAVA_TOOL_OPTIONS: -Dx\nopenjdk version \"17.0.9\" 2023-10-17\nOpenJDK Runtime Environment \
             (build 17.0.9+9)\nOpenJDK 64-Bit Server VM (build 17.0.9+9, mixed mode)\n";
-        let found = spoken(text).unwrap();
+        let found = parse_version_output(text).unwrap();
         assert_eq!(found.version, "17.0.9");
         assert_eq!(found.runtime, "OpenJDK Runtime Environment (build 17.0.9+9)");
         assert!(found.vm.ends_with("mixed mode)"));
-        assert_eq!(spoken("nothing"), None);
+        assert_eq!(parse_version_output("nothing"), None);
     }
 }

@@ -7,7 +7,6 @@ use async_trait::async_trait;
 use nomadd_model::Time;
 use nomadd_runtime::{Runtime, TaskKind};
 use nomadd_supervisor::logs::{Rotation, Stream, Writer};
-use nomadd_supervisor::start::Again;
 use nomadd_supervisor::{
     ExecError, ExecRequest, ExecSession, ExitStatus, Handle, LogSpec, Process, SignalError, StartError, StatsError,
     TaskHandleId, Trouble, Usage,
@@ -27,7 +26,7 @@ pub const NAME: &str = "mock_driver";
 pub struct MockSpec {
     id: TaskHandleId,
     log: LogSpec,
-    start_error: Option<(String, Again)>,
+    start_error: Option<(String, bool)>,
     start_block_for: Duration,
     kill_after: Duration,
     plugin_exit_after: Option<Duration>,
@@ -65,11 +64,11 @@ impl MockSpec {
                 output.push(Output { stream, text, repeat, every: time(&format!("{stream}_repeat_duration")) });
             }
         }
-        let again = if config.is_true("start_error_recoverable") { Again::Worthwhile } else { Again::Pointless };
+        let recoverable = config.is_true("start_error_recoverable");
         Ok(Self {
             id,
             log,
-            start_error: words("start_error").map(|message| (message, again)),
+            start_error: words("start_error").map(|message| (message, recoverable)),
             start_block_for: time("start_block_for"),
             kill_after: time("kill_after"),
             plugin_exit_after: config.time("plugin_exit_after"),
@@ -87,8 +86,8 @@ impl MockSpec {
         if !self.start_block_for.is_zero() {
             sleep(self.start_block_for).await;
         }
-        if let Some((message, again)) = &self.start_error {
-            return Err(StartError::Driver { message: message.clone(), again: *again });
+        if let Some((message, recoverable)) = &self.start_error {
+            return Err(StartError::Driver { message: message.clone(), recoverable: *recoverable });
         }
         let started_at = runtime.clock.now();
         let run_for = self.run_for;
@@ -117,7 +116,7 @@ impl MockSpec {
         let clock = runtime.clock.clone();
         let writing = runtime.clone();
         let future = async move {
-            let mut status = self.play(run_for, inbox, &writing).await;
+            let mut status = self.simulate(run_for, inbox, &writing).await;
             status.finished_at = clock.now();
             exit.send_replace(Some(status));
         };
@@ -125,11 +124,11 @@ impl MockSpec {
         Handle::new(mock)
     }
 
-    async fn play(&self, run_for: Duration, mut stops: mpsc::Receiver<Stop>, runtime: &Runtime) -> ExitStatus {
+    async fn simulate(&self, run_for: Duration, mut stops: mpsc::Receiver<Stop>, runtime: &Runtime) -> ExitStatus {
         let start = Instant::now();
         let end = start + run_for;
         let plugin_end = self.plugin_exit_after.map(|after| start + after);
-        let mut killed_at: Option<(Instant, How)> = None;
+        let mut killed_at: Option<(Instant, StopOutcome)> = None;
         let mut stopped = false;
         let mut writing = Box::pin(self.write(runtime));
         let mut wrote = self.output.is_empty();
@@ -149,7 +148,7 @@ impl MockSpec {
                 },
                 () = sleep_until(killed_at.map_or(end, |(at, _)| at)), if killed_at.is_some() => {
                     return match killed_at {
-                        Some((_, How::Killed)) => ExitStatus { exit_code: 137, signal: 9, ..ExitStatus::default() },
+                        Some((_, StopOutcome::Killed)) => ExitStatus { exit_code: 137, signal: 9, ..ExitStatus::default() },
                         _ => self.end(),
                     };
                 }
@@ -208,13 +207,13 @@ impl MockSpec {
 #[derive(Debug, Clone, Copy)]
 struct Stop {
     after: Duration,
-    how: How,
+    how: StopOutcome,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum How {
+enum StopOutcome {
     /// It ends by itself, as configured.
-    Obeyed,
+    Graceful,
     /// It did not end in time.
     Killed,
 }
@@ -255,15 +254,15 @@ impl Process for Mock {
 
     async fn stop(&self, _signal: i32, timeout: Duration) -> Result<(), SignalError> {
         let stop = if self.kill_after <= timeout {
-            Stop { after: self.kill_after, how: How::Obeyed }
+            Stop { after: self.kill_after, how: StopOutcome::Graceful }
         } else {
-            Stop { after: timeout, how: How::Killed }
+            Stop { after: timeout, how: StopOutcome::Killed }
         };
         self.end(stop).await
     }
 
     async fn kill(&self) -> Result<(), SignalError> {
-        self.end(Stop { after: Duration::ZERO, how: How::Killed }).await
+        self.end(Stop { after: Duration::ZERO, how: StopOutcome::Killed }).await
     }
 
     async fn stats(&self) -> Result<Usage, StatsError> {

@@ -32,12 +32,12 @@ const MONITOR: &str = "qemu-monitor.sock";
 /// The guest agent's line, in the task's folder.
 const AGENT: &str = "qa.sock";
 /// How long the tag of a shared folder may be.
-const LONGEST_TAG: usize = 31;
+const MAX_TAG_BYTES: usize = 31;
 /// What the emulator itself may need beside the guest's memory, in bytes.
 const OVERHEAD: u64 = 256 << 20;
 /// What it keeps besides of the guest's programs as it has translated them, unless the host's processors run them. The boot of a usual
 /// distribution fills that.
-const TRANSLATED: u64 = 1 << 30;
+const TCG_CACHE_BYTES: u64 = 1 << 30;
 
 /// `plugin "qemu" { config { … } }` of the agent.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -54,18 +54,18 @@ pub struct QemuConfig {
 #[derive(Debug)]
 pub struct Qemu {
     config: QemuConfig,
-    here: bool,
+    is_installed: bool,
 }
 
 impl Qemu {
     /// Looks for the emulator.
     pub fn new(config: &QemuConfig) -> Self {
-        Self { config: config.clone(), here: find(EMULATOR).is_some() }
+        Self { config: config.clone(), is_installed: find(EMULATOR).is_some() }
     }
 
     /// Whether the host has the emulator.
-    pub fn is_here(&self) -> bool {
-        self.here
+    pub fn is_installed(&self) -> bool {
+        self.is_installed
     }
 
     /// The process of a task.
@@ -99,7 +99,7 @@ impl Qemu {
             arguments(&config, &image, format, &format!("{id}"), &limits, port)?
         };
         for volume in volumes {
-            arguments.extend(["-virtfs".into(), shared_folder(volume)?]);
+            arguments.extend(["-virtfs".into(), virtfs_argument(volume)?]);
         }
         self.check_arguments(&config)?;
         arguments.extend(config.texts("args").into_iter().map(OsString::from));
@@ -107,7 +107,7 @@ impl Qemu {
         env.retain(|name, _| name == "PATH" || name.starts_with("NOMAD_"));
         // A monitor of an earlier run would be taken for this one's.
         drop(fs::remove_file(task_directory.join(MONITOR)));
-        let most = most_memory(&config, &limits);
+        let max = memory_limit(&config, &limits);
         Ok(ProcessSpec {
             id,
             labels,
@@ -119,7 +119,7 @@ impl Qemu {
             container: None,
             mounts: Vec::new(),
             log,
-            limits: Limits { memory_max_bytes: Some(most), ..limits },
+            limits: Limits { memory_max_bytes: Some(max), ..limits },
             network: None,
             cgroup_override: None,
             oom_score_adj: 0,
@@ -141,7 +141,8 @@ impl Qemu {
         if !known || name.contains('/') {
             return Err(config.error("emulator", &format!("is {name:?}, which the agent does not allow")));
         }
-        find(&name).ok_or_else(|| config.error("emulator", &format!("is {name:?}, which is not on this host")))
+        find(&name)
+            .ok_or_else(|| config.error("emulator", &format!("is {name:?}, which is not installed on this host")))
     }
 
     /// The image's file with every link resolved, if it is in the task's folder, in the one that its group shares, or in one of
@@ -156,17 +157,20 @@ impl Qemu {
         let closed =
             |error: io::Error| config.error("image_path", &format!("is {written:?}, which cannot be opened: {error}"));
         let found = fs::canonicalize(task_directory.join(&written)).map_err(closed)?;
-        let is_in = |folder: &Path| fs::canonicalize(folder).is_ok_and(|folder| found.starts_with(folder));
-        if self.config.image_paths.iter().any(|folder| is_in(Path::new(folder))) {
+        let is_in = |directory: &Path| fs::canonicalize(directory).is_ok_and(|directory| found.starts_with(directory));
+        if self.config.image_paths.iter().any(|directory| is_in(Path::new(directory))) {
             return Ok((found, ""));
         }
         if is_in(task_directory) || is_in(shared) {
-            let reason = format!("is {written:?}, which names other files; only images in the agent's image_paths may");
+            let reason = format!(
+                "is {written:?}, which refers to other files; only images in the agent's image_paths may do that"
+            );
             let format = format_of(&found).map_err(closed)?;
             return format.map(|format| (found, format)).ok_or_else(|| config.error("image_path", &reason));
         }
         let reason = format!(
-            "is {written:?}, neither in the task's folder nor in the agent's image_paths nor in alloc, which its group shares"
+            "is {written:?}, which is outside the task directory, the shared alloc directory and the agent's \
+             image_paths"
         );
         Err(config.error("image_path", &reason))
     }
@@ -187,7 +191,7 @@ impl Qemu {
                 false => is_value,
             };
             if !is_allowed {
-                let reason = format!("has {argument:?}, which the agent's args_allowlist does not hold");
+                let reason = format!("contains {argument:?}, which the agent's args_allowlist does not include");
                 return Err(config.error("args", &reason));
             }
             is_value = !is_value && WITHOUT_VALUE.split(' ').all(|flag| flag != name);
@@ -201,7 +205,7 @@ impl Qemu {
 fn format_of(image: &Path) -> io::Result<Option<&'static str>> {
     // A device that a container of the group has made would be the host's disk.
     if !fs::metadata(image)?.is_file() {
-        return Err(io::Error::other("it is no file"));
+        return Err(io::Error::other("it is not a regular file"));
     }
     let mut header = Vec::new();
     let file = fs::File::options().read(true).custom_flags(libc::O_NONBLOCK).open(image)?;
@@ -216,8 +220,8 @@ fn format_of(image: &Path) -> io::Result<Option<&'static str>> {
 }
 
 /// The most that a machine may take of the host's memory, in bytes; 0 is all.
-fn most_memory(config: &Reader<'_>, limits: &Limits) -> u64 {
-    let translated = if config.text("accelerator") == "kvm" { 0 } else { TRANSLATED };
+fn memory_limit(config: &Reader<'_>, limits: &Limits) -> u64 {
+    let translated = if config.text("accelerator") == "kvm" { 0 } else { TCG_CACHE_BYTES };
     limits.hard_memory().map_or(0, |guest| guest + OVERHEAD + translated)
 }
 
@@ -262,8 +266,9 @@ fn arguments(
     if !ports.is_empty() {
         let mut network = "user,id=user.0".to_owned();
         for (label, guest) in &ports {
-            let host = port(label)
-                .ok_or_else(|| config.error("port_map", &format!("names {label:?}, which is no port of the group")))?;
+            let host = port(label).ok_or_else(|| {
+                config.error("port_map", &format!("names {label:?}, which is not a port of the group"))
+            })?;
             let guest = guest_port(config, label, guest)?;
             for protocol in ["udp", "tcp"] {
                 network.push_str(&format!(",hostfwd={protocol}::{host}-:{guest}"));
@@ -278,12 +283,12 @@ fn arguments(
 }
 
 /// A volume, in the emulator's words: a folder that the guest mounts (9p) by the tag that is the volume's destination.
-fn shared_folder(volume: TaskVolume) -> Result<OsString, PrepareError> {
+fn virtfs_argument(volume: TaskVolume) -> Result<OsString, PrepareError> {
     // How the host's later mounts pass cannot be chosen: the emulator sees them all, and the host none of the guest's.
     let TaskVolume { name, source, destination, access, propagation: _ } = volume;
     let tag = destination.to_string_lossy().replace(',', ",,");
-    if destination.as_os_str().len() > LONGEST_TAG {
-        let reason = format!("is longer than the {LONGEST_TAG} bytes that a guest can mount it by");
+    if destination.as_os_str().len() > MAX_TAG_BYTES {
+        let reason = format!("is longer than the {MAX_TAG_BYTES} bytes that a 9p mount tag allows");
         return Err(PrepareError::Volume { name, destination, reason });
     }
     let readonly = if access == Access::ReadOnly { ",readonly=on" } else { "" };
@@ -322,7 +327,7 @@ mod tests {
         task.env.insert("NOMAD_HOST_ADDR_ssh-in".into(), "10.0.0.1:22000".into());
         task.env.insert("NOMAD_ALLOC_PORT_ssh-in".into(), "2200".into());
         task.network.namespace = namespace.map(Into::into);
-        let driver = Qemu { config: agent, here: true };
+        let driver = Qemu { config: agent, is_installed: true };
         let spec = driver.prepare(task).map_err(|error| error.to_string())?;
         Ok(spec.argv.iter().skip(1).map(|argument| argument.to_string_lossy().into_owned()).collect())
     }
@@ -353,11 +358,11 @@ mod tests {
             unix:qemu-monitor.sock,server,nowait -netdev user,id=user.0,hostfwd=udp::22000-:22,hostfwd=tcp::22000-:22 \
             -device virtio-net,netdev=user.0 -nodefaults";
         assert_eq!(line, expected);
-        let read_only = shared_folder(volume("/srv/a,b", "data", Access::ReadOnly)).unwrap();
+        let read_only = virtfs_argument(volume("/srv/a,b", "data", Access::ReadOnly)).unwrap();
         let expected = "local,path=/srv/a,,b,mount_tag=data,security_model=none,multidevs=remap,readonly=on";
         assert_eq!(read_only.to_string_lossy(), expected);
-        let error = shared_folder(volume("/srv", &"d".repeat(32), Access::ReadWrite)).unwrap_err().to_string();
-        assert!(error.contains("is longer than the 31 bytes that a guest can mount it by"), "{error}");
+        let error = virtfs_argument(volume("/srv", &"d".repeat(32), Access::ReadWrite)).unwrap_err().to_string();
+        assert!(error.contains("is longer than the 31 bytes that a 9p mount tag allows"), "{error}");
         let inside = prepare_in(Some("/run/netns/x"), QemuConfig::default(), json!({"port_map": {"ssh-in": 22}}));
         assert!(inside.unwrap().join(" ").contains("hostfwd=tcp::2200-:22"));
         let config =
@@ -369,22 +374,22 @@ mod tests {
     }
 
     #[test]
-    fn an_emulator_without_kvm_has_room_for_what_it_translates() {
+    fn the_memory_limit_without_kvm_includes_the_translation_cache() {
         let guest = Limits { memory_bytes: Some(512 << 20), ..Limits::default() };
-        let most = |accelerator: &str, limits: &Limits| {
+        let max = |accelerator: &str, limits: &Limits| {
             let config = json!({"image_path": "x", "accelerator": accelerator});
-            most_memory(&Reader::of(NAME, &KEYS, &config).unwrap(), limits) >> 20
+            memory_limit(&Reader::of(NAME, &KEYS, &config).unwrap(), limits) >> 20
         };
-        assert_eq!((most("", &guest), most("kvm", &guest)), (512 + 256 + 1024, 512 + 256));
-        assert_eq!(most("", &Limits { memory_max_bytes: Some(0), ..guest }), 0, "the job wants no limit");
+        assert_eq!((max("", &guest), max("kvm", &guest)), (512 + 256 + 1024, 512 + 256));
+        assert_eq!(max("", &Limits { memory_max_bytes: Some(0), ..guest }), 0, "the job wants no limit");
     }
 
     #[test]
-    fn what_is_no_file_is_no_image() {
+    fn an_image_must_be_a_regular_file() {
         use rustix::fs::{CWD, FileType, Mode, mknodat};
         let path = std::env::temp_dir().join(format!("nomadd-qemu-{}.pipe", std::process::id()));
         mknodat(CWD, &path, FileType::Fifo, Mode::from(0o600), 0).unwrap();
-        assert_eq!(format_of(&path).unwrap_err().to_string(), "it is no file");
+        assert_eq!(format_of(&path).unwrap_err().to_string(), "it is not a regular file");
         fs::remove_file(path).unwrap();
     }
 
@@ -395,13 +400,13 @@ mod tests {
         }
         let mut task = context(json!({"image_path": "bin/env"}));
         task.env.extend(["LD_PRELOAD", "NOMAD_ALLOC_ID"].map(|name| (name.to_owned(), "x".to_owned())));
-        let driver = Qemu { config: QemuConfig::default(), here: true };
+        let driver = Qemu { config: QemuConfig::default(), is_installed: true };
         let names: Vec<String> = driver.prepare(task).unwrap().env.into_keys().collect();
         assert_eq!(names, ["NOMAD_ALLOC_ID", "PATH"]);
     }
 
     #[test]
-    fn what_the_agent_does_not_allow_is_refused() {
+    fn images_emulators_and_arguments_outside_the_allowlists_are_rejected() {
         if skip() {
             return;
         }
@@ -409,43 +414,47 @@ mod tests {
             let error = prepare(agent, config).unwrap_err();
             assert!(error.contains(expected), "{error}");
         };
-        let usual = QemuConfig::default;
+        let default_value = QemuConfig::default;
         check(
-            usual(),
+            default_value(),
             json!({"image_path": "/etc/passwd"}),
-            "neither in the task's folder nor in the agent's image_paths",
+            "outside the task directory, the shared alloc directory and the agent's image_paths",
         );
-        check(usual(), json!({"image_path": "../etc/passwd"}), "neither in the task's folder");
-        check(usual(), json!({"image_path": "no/such"}), "which cannot be opened");
-        check(usual(), json!({"emulator": "sh"}), "\"emulator\" of driver \"qemu\" is \"sh\"");
-        let others = QemuConfig { emulators_allowlist: vec!["qemu-system-arm".into()], ..usual() };
+        check(default_value(), json!({"image_path": "../etc/passwd"}), "outside the task directory");
+        check(default_value(), json!({"image_path": "no/such"}), "which cannot be opened");
+        check(default_value(), json!({"emulator": "sh"}), "\"emulator\" of driver \"qemu\" is \"sh\"");
+        let others = QemuConfig { emulators_allowlist: vec!["qemu-system-arm".into()], ..default_value() };
         check(others, json!({}), "is \"qemu-system-x86_64\", which the agent does not allow");
-        check(usual(), json!({"accelerator": "tcg,x=y"}), "must be one word");
-        check(usual(), json!({"drive_interface": "usb"}), "must be one of");
-        check(usual(), json!({"port_map": {"web": 80}}), "names \"web\", which is no port of the group");
-        let agent = QemuConfig { args_allowlist: vec!["-smp".into(), "-usb".into()], ..usual() };
+        check(default_value(), json!({"accelerator": "tcg,x=y"}), "must be one word");
+        check(default_value(), json!({"drive_interface": "usb"}), "must be one of");
+        check(default_value(), json!({"port_map": {"web": 80}}), "names \"web\", which is not a port of the group");
+        let agent = QemuConfig { args_allowlist: vec!["-smp".into(), "-usb".into()], ..default_value() };
         assert!(prepare(agent.clone(), json!({"args": ["--smp", "2"]})).is_ok());
         for before in ["", "-smp 2", "-usb", "-smp -smp"] {
             let args: Vec<&str> = before.split_whitespace().chain(["/dev/sda"]).collect();
             check(agent.clone(), json!({"args": args}), "has \"/dev/sda\", which the agent's args_allowlist");
         }
-        check(agent, json!({"args": ["-drive=x"]}), "has \"-drive=x\", which the agent's args_allowlist does not hold");
-        let agent = QemuConfig { image_paths: vec!["/etc".into()], ..usual() };
+        check(
+            agent,
+            json!({"args": ["-drive=x"]}),
+            "contains \"-drive=x\", which the agent's args_allowlist does not include",
+        );
+        let agent = QemuConfig { image_paths: vec!["/etc".into()], ..default_value() };
         assert!(prepare(agent, json!({"image_path": "/etc/passwd"})).is_ok());
         // The context's shared directory is /tmp.
         let shared = format!("/tmp/nomadd-qemu-{}.img", std::process::id());
         fs::write(&shared, "").unwrap();
-        assert!(prepare(usual(), json!({"image_path": format!("..{shared}")})).is_ok());
+        assert!(prepare(default_value(), json!({"image_path": format!("..{shared}")})).is_ok());
         // A backing file, and data in a file of its own.
         for (at, byte) in [(15, 104), (79, 4)] {
             let mut disk = b"QFI\xfb\0\0\0\x03".to_vec();
             disk.resize(104, 0);
             disk[at] = byte;
             fs::write(&shared, disk).unwrap();
-            check(usual(), json!({"image_path": format!("..{shared}")}), "which names other files");
+            check(default_value(), json!({"image_path": format!("..{shared}")}), "which refers to other files");
         }
         std::os::unix::fs::symlink("/etc/passwd", format!("{shared}.link")).unwrap();
-        check(usual(), json!({"image_path": format!("{shared}.link")}), "neither in the task's folder");
+        check(default_value(), json!({"image_path": format!("{shared}.link")}), "outside the task directory");
         fs::remove_file(format!("{shared}.link")).unwrap();
         fs::remove_file(shared).unwrap();
     }

@@ -7,7 +7,7 @@ use std::path::Path;
 use nomadd_supervisor::container::Mount;
 use nomadd_supervisor::users::User;
 use nomadd_supervisor::{CgroupOverride, ProcessSpec, program};
-use nomadd_taskconfig::isolation::is_plain;
+use nomadd_taskconfig::isolation::is_normal_absolute;
 use nomadd_taskconfig::raw_exec::{KEYS, check, oom_score_adj, work_dir};
 
 use crate::denied::Denied;
@@ -135,12 +135,12 @@ fn volume_mounts(volumes: Vec<TaskVolume>, task_directory: &Path) -> Result<Vec<
         let TaskVolume { name, source, destination, access, propagation } = volume;
         let target = task_directory.join(&destination);
         let refused = |reason: String| PrepareError::Volume { name: name.clone(), destination, reason };
-        if !is_plain(&target) {
-            return Err(refused("is no path below /".to_owned()));
+        if !is_normal_absolute(&target) {
+            return Err(refused("is not a path below /".to_owned()));
         }
         if !target.starts_with(task_directory) && !target.is_dir() {
-            let words = "is no directory of this host, whose root raw_exec tasks see; make it, or name a relative one, \
-                which is then below the task's directory";
+            let words = "is not a directory on this host, whose file system raw_exec tasks share; create it, or use a path \
+                 relative to the task directory";
             return Err(refused(words.to_owned()));
         }
         Ok(Mount { propagation, ..Mount::bind(source, target, access) })
@@ -162,7 +162,7 @@ fn cgroup_override(config: &Reader<'_>) -> Result<Option<CgroupOverride>, Config
         (true, true) => Ok(None),
         (false, true) => Ok(Some(CgroupOverride::V2(v2))),
         (true, false) => Ok(Some(CgroupOverride::V1(v1))),
-        (false, false) => Err(config.error("cgroup_v2_override", "must not be set beside cgroup_v1_override")),
+        (false, false) => Err(config.error("cgroup_v2_override", "cannot be combined with cgroup_v1_override")),
     }
 }
 
@@ -212,25 +212,25 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_run_is_refused_with_its_reason() {
+    fn an_invalid_command_or_configuration_is_rejected_with_the_reason() {
         let check = |config: Value, expected: &str| assert_eq!(prepare(config).unwrap_err(), expected);
-        check(json!({"command": "nosuch"}), "failed to start task: command \"nosuch\" not found: in none of PATH=/bin");
+        check(json!({"command": "nosuch"}), "failed to start task: command \"nosuch\" not found; searched PATH=/bin");
         check(
             json!({"command": "sh", "work_dir": "x"}),
             "failed driver config validation: config key \"work_dir\" of driver \"raw_exec\" must be an absolute path, not \"x\"",
         );
         check(
             json!({"command": "sh", "oom_score_adj": -1}),
-            "failed driver config validation: config key \"oom_score_adj\" of driver \"raw_exec\" must be in 0 … 1000, not -1",
+            "failed driver config validation: config key \"oom_score_adj\" of driver \"raw_exec\" must be between 0 and 1000, not -1",
         );
         check(
             json!({"command": "sh", "cgroup_v2_override": "a", "cgroup_v1_override": [{"pids": "b"}]}),
-            "failed driver config validation: config key \"cgroup_v2_override\" of driver \"raw_exec\" must not be set beside cgroup_v1_override",
+            "failed driver config validation: config key \"cgroup_v2_override\" of driver \"raw_exec\" cannot be combined with cgroup_v1_override",
         );
     }
 
     #[test]
-    fn volumes_are_mounted_where_there_is_a_place_for_them() {
+    fn volumes_need_an_existing_host_directory_or_a_relative_destination() {
         let mount = |destination: &str| {
             let mut task = context(json!({"command": "sh"}));
             task.volumes = vec![TaskVolume {
@@ -244,8 +244,8 @@ mod tests {
         };
         assert_eq!(mount("/tmp"), Ok("/tmp".into()));
         assert_eq!(mount("data"), Ok("/usr/data".into()));
-        assert!(mount("/no/such").unwrap_err().contains("/no/such is no directory of this host"));
-        assert!(mount("../x").unwrap_err().contains("is no path below /"));
+        assert!(mount("/no/such").unwrap_err().contains("/no/such is not a directory on this host"));
+        assert!(mount("../x").unwrap_err().contains("is not a path below /"));
     }
 
     #[test]
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn denied_users_and_unknown_ones_are_refused_also_when_they_are_the_agents_own() {
+    fn denied_users_and_unknown_ones_are_rejected_also_when_they_are_the_agents_own() {
         let deny = |uids: &str, gids: &str, user: Option<&str>| {
             let driver =
                 driver(|config| (config.denied_host_uids, config.denied_host_gids) = (uids.into(), gids.into()));

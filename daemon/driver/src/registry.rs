@@ -123,8 +123,8 @@ impl Launch {
         match self {
             Self::Process(spec) => supervisor.start(*spec).await,
             Self::Machine(spec) => {
-                let folder = spec.working_directory.clone();
-                Ok(qemu::wrap(supervisor.start(*spec).await?, &folder))
+                let directory = spec.working_directory.clone();
+                Ok(qemu::wrap(supervisor.start(*spec).await?, &directory))
             }
             Self::Container(spec, root) => Ok(docker::wrap(supervisor.start(*spec).await?, root)),
             Self::Mock(spec) => spec.start(runtime).await,
@@ -182,7 +182,7 @@ pub enum PrepareError {
         reason: String,
     },
     /// The disk is not there that a folder of the host belongs on: a sentence says which.
-    #[error("a folder of the host cannot be mounted: {0}")]
+    #[error("a host directory cannot be mounted: {0}")]
     NotMounted(String),
     /// The image of a container, or its root.
     #[error("Failed to {what} `{image}`: {reason}")]
@@ -194,7 +194,7 @@ pub enum PrepareError {
         /// A clause: what went wrong, and what to do.
         reason: String,
         /// Whether trying again can help.
-        again: bool,
+        recoverable: bool,
     },
     /// The command names no program.
     #[error("failed to start task: {0}")]
@@ -204,7 +204,7 @@ pub enum PrepareError {
 impl PrepareError {
     /// Whether trying again can help.
     pub fn is_passing(&self) -> bool {
-        matches!(self, Self::Image { again: true, .. } | Self::NotMounted(_))
+        matches!(self, Self::Image { recoverable: true, .. } | Self::NotMounted(_))
     }
 }
 
@@ -219,15 +219,15 @@ pub struct Registry {
     mock_driver: Switch,
     selection: Selection,
     /// Why tasks cannot be isolated here.
-    no_isolation: Option<&'static str>,
+    isolation_error: Option<&'static str>,
 }
 
 impl Registry {
     /// Checks the drivers' own configuration.
     pub fn new(config: &DriverConfig) -> Result<Self, ConfigError> {
         let mut docker = Docker::new(&config.docker, config.images.as_deref());
-        if let Some(reason) = no_isolation() {
-            docker.withhold(reason);
+        if let Some(reason) = isolation_error() {
+            docker.disable(reason);
         }
         Ok(Self {
             docker,
@@ -237,14 +237,14 @@ impl Registry {
             java: Java::new(&config.java)?,
             mock_driver: config.mock_driver,
             selection: config.selection.clone(),
-            no_isolation: no_isolation(),
+            isolation_error: isolation_error(),
         })
     }
 
     /// The names of the drivers that tasks may use here, sorted.
     pub fn available(&self) -> Vec<&'static str> {
         let on = |is: bool| if is { Switch::On } else { Switch::Off };
-        let isolation = self.no_isolation.is_none();
+        let isolation = self.isolation_error.is_none();
         let switches = [
             (docker::NAME, on(self.docker.absent().is_none())),
             (exec::NAME, on(isolation)),
@@ -253,7 +253,7 @@ impl Registry {
             (docker::NAMES[1], on(self.docker.absent().is_none())),
             (docker::NAMES[2], on(self.docker.absent().is_none())),
             (raw_exec::NAME, self.raw_exec.switch()),
-            (qemu::NAME, on(self.qemu.is_here())),
+            (qemu::NAME, on(self.qemu.is_installed())),
         ];
         let is_offered = |(name, switch): &(&str, Switch)| *switch == Switch::On && self.selection.has(name);
         switches.into_iter().filter(is_offered).map(|(name, _)| name).collect()
@@ -265,12 +265,12 @@ impl Registry {
         for driver in ABSENT {
             drivers.insert(driver.to_owned(), Fingerprint::absent(""));
         }
-        if self.qemu.is_here() {
+        if self.qemu.is_installed() {
             drivers.insert(qemu::NAME.to_owned(), Fingerprint::healthy(qemu::NAME));
         }
         for driver in [exec::NAME, java::NAME, mock::NAME, raw_exec::NAME] {
             let isolated = [exec::NAME, java::NAME].contains(&driver);
-            let report = match self.no_isolation.filter(|_| isolated) {
+            let report = match self.isolation_error.filter(|_| isolated) {
                 _ if self.available().contains(&driver) => Fingerprint::healthy(driver),
                 Some(reason) => Fingerprint::absent(reason),
                 // No Java is on this host.
@@ -319,11 +319,11 @@ impl Registry {
         id: &TaskHandleId,
         handle: &Handle,
         env: impl FnOnce() -> BTreeMap<String, String>,
-        tell: impl FnMut(Notice),
+        emit: impl FnMut(Notice),
     ) {
         match docker::NAMES.contains(&driver) {
             // In a box: every task of every driver has room for what stands here.
-            true => Box::pin(self.docker.attend(id, handle, env, tell)).await,
+            true => Box::pin(self.docker.attend(id, handle, env, emit)).await,
             false => std::future::pending().await,
         }
     }
@@ -355,10 +355,10 @@ impl Registry {
         driver: &str,
         config: &Value,
         task_directory: &Path,
-        tell: impl FnMut(Notice),
+        emit: impl FnMut(Notice),
     ) -> Result<Option<nomadd_oci::Digest>, PrepareError> {
         match docker::NAMES.contains(&driver) && self.docker.absent().is_none() {
-            true => self.docker.image(driver, config, task_directory, tell).await.map(Some),
+            true => self.docker.image(driver, config, task_directory, emit).await.map(Some),
             false => Ok(None),
         }
     }
@@ -390,7 +390,7 @@ impl Registry {
 
     /// Removes images that nothing has used for long, which may take minutes. Blocks.
     pub fn collect_old_images(&self) {
-        self.docker.collect_old();
+        self.docker.collect_expired();
     }
 
     /// Removes all images that nothing uses. Blocks.
@@ -440,7 +440,7 @@ impl Fingerprint {
 }
 
 /// Why tasks cannot be isolated on this host, if so.
-fn no_isolation() -> Option<&'static str> {
+fn isolation_error() -> Option<&'static str> {
     if user_id() != 0 {
         return Some("Driver must run as root");
     }
@@ -477,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn who_denies_docker_denies_its_other_names() {
+    fn denying_docker_also_denies_oci_and_podman() {
         let has = |allowed: &[&str], denied: &str| {
             let allowed = allowed.iter().map(ToString::to_string).collect();
             let selection = Selection { allowed, denied: BTreeSet::from([denied.to_owned()]) };

@@ -1,29 +1,34 @@
 //! Turns the resource keys of a task's `config` into the supervisor's limits; paths become disks here.
 
 use nomadd_supervisor::{DiskLimit, DiskUse, Limits, Rlimit, disk_of};
-use nomadd_taskconfig::resources::{DiskOperation, Ulimit, Wanted};
+use nomadd_taskconfig::resources::{DiskOperation, ResourceOptions, Ulimit};
 
 use crate::schema::{ConfigError, Reader};
 
 /// Adds what a configuration asks for to a task's limits, and returns the limits of single processes.
-pub(crate) fn apply(wanted: Wanted, config: &Reader<'_>, limits: &mut Limits) -> Result<Vec<Rlimit>, ConfigError> {
-    let Wanted { share_is_most, pids, nice, io_weight, disks, ulimit } = wanted;
-    if share_is_most {
+pub(crate) fn apply(
+    wanted: ResourceOptions,
+    config: &Reader<'_>,
+    limits: &mut Limits,
+) -> Result<Vec<Rlimit>, ConfigError> {
+    let ResourceOptions { cpu_hard_limit, pids, nice, io_weight, disks, ulimit } = wanted;
+    if cpu_hard_limit {
         let quota = limits.quota_of_share();
-        let reason = "needs cpu in the task's resources, and a host whose processors' speed is known";
+        let reason = "needs cpu in the task's resources, and a host with a known CPU frequency";
         limits.cpu_quota = Some(quota.ok_or_else(|| config.error("cpu_hard_limit", reason))?);
     }
     (limits.pids, limits.nice, limits.io_weight) = (pids, nice, io_weight);
-    for (key, path, kind, most) in disks {
-        let disk = disk_of(&path)
-            .map_err(|error| config.error(key, &format!("names {}, which is on no disk: {error}", path.display())))?;
+    for (key, path, kind, max) in disks {
+        let disk = disk_of(&path).map_err(|error| {
+            config.error(key, &format!("names {}, which is not on a block device: {error}", path.display()))
+        })?;
         let kind = match kind {
             DiskOperation::ReadBytes => DiskUse::ReadBytes,
             DiskOperation::WriteBytes => DiskUse::WriteBytes,
             DiskOperation::Reads => DiskUse::Reads,
             DiskOperation::Writes => DiskUse::Writes,
         };
-        limits.io.push(DiskLimit { path, disk, kind, most });
+        limits.io.push(DiskLimit { path, disk, kind, max });
     }
     Ok(rlimits(ulimit))
 }
@@ -35,7 +40,7 @@ pub(crate) fn rlimits(ulimit: Vec<Ulimit>) -> Vec<Rlimit> {
 
 #[cfg(test)]
 mod tests {
-    use nomadd_taskconfig::resources::{OUTRANKS, beside};
+    use nomadd_taskconfig::resources::{RAISES_PRIORITY, beside};
     use serde_json::{Value, json};
 
     use super::*;
@@ -46,7 +51,7 @@ mod tests {
     fn limits(config: &Value) -> Result<(Limits, Vec<Rlimit>), String> {
         let reader = Reader::of("d", &KEYS, config).map_err(|error| error.to_string())?;
         let mut limits = Limits { cpu_shares: 500, core_mhz: 2000, ..Limits::default() };
-        let wanted = Wanted::read(&reader).and_then(|wanted| apply(wanted, &reader, &mut limits));
+        let wanted = ResourceOptions::read(&reader).and_then(|wanted| apply(wanted, &reader, &mut limits));
         wanted.map(|ulimit| (limits, ulimit)).map_err(|error| error.to_string())
     }
 
@@ -78,27 +83,33 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_that_puts_a_task_before_all_others_counts_as_greed() {
-        let greed = |config: Value| Wanted::read(&Reader::of("d", &KEYS, &config).unwrap()).unwrap().greed();
+    fn limits_that_raise_cpu_priority_are_detected() {
+        let cpu_priority_key = |config: Value| {
+            ResourceOptions::read(&Reader::of("d", &KEYS, &config).unwrap()).unwrap().cpu_priority_key()
+        };
         for limit in ["rtprio", "nice"] {
-            assert_eq!(greed(json!({"ulimit": {limit: "0:99"}})), Some(("ulimit", OUTRANKS)), "{limit}");
+            assert_eq!(
+                cpu_priority_key(json!({"ulimit": {limit: "0:99"}})),
+                Some(("ulimit", RAISES_PRIORITY)),
+                "{limit}"
+            );
         }
-        assert_eq!(greed(json!({"nice": -1})).map(|(key, _)| key), Some("nice"));
-        assert_eq!(greed(json!({"nice": 1, "ulimit": {"rtprio": "0", "nice": "20", "nofile": "99"}})), None);
+        assert_eq!(cpu_priority_key(json!({"nice": -1})).map(|(key, _)| key), Some("nice"));
+        assert_eq!(cpu_priority_key(json!({"nice": 1, "ulimit": {"rtprio": "0", "nice": "20", "nofile": "99"}})), None);
     }
 
     #[test]
-    fn what_cannot_be_is_refused_with_the_key_and_the_value() {
+    fn an_invalid_limit_is_rejected_with_its_key_and_value() {
         for (config, expected) in [
-            (json!({"nice": 20}), "\"nice\" of driver \"d\" must be in -20 … 19, not 20"),
-            (json!({"io_weight": 0}), "must be in 1 … 10000, not 0"),
-            (json!({"pids_limit": -1}), "must be in 0 … 4194304, not -1"),
+            (json!({"nice": 20}), "\"nice\" of driver \"d\" must be between -20 and 19, not 20"),
+            (json!({"io_weight": 0}), "must be between 1 and 10000, not 0"),
+            (json!({"pids_limit": -1}), "must be between 0 and 4194304, not -1"),
             (json!({"ulimit": {"files": "1"}}), "there is no such limit"),
             (json!({"ulimit": {"nofile": "2:1"}}), "the soft limit is above the hard one"),
-            (json!({"io_read_iops_max": {"sda": "1"}}), "names \"sda\", which is no absolute path"),
-            (json!({"io_read_iops_max": {"/": "many"}}), "which is no number like 5000000 or 5M"),
-            (json!({"io_write_bandwidth_max": {"/no/such": "5M"}}), "names /no/such, which is on no disk: "),
-            (json!({"io_write_bandwidth_max": {"/proc": "5M"}}), "names /proc, which is on no disk: "),
+            (json!({"io_read_iops_max": {"sda": "1"}}), "names \"sda\", which is not an absolute path"),
+            (json!({"io_read_iops_max": {"/": "many"}}), "which is not a number like 5000000 or 5M"),
+            (json!({"io_write_bandwidth_max": {"/no/such": "5M"}}), "names /no/such, which is not on a block device: "),
+            (json!({"io_write_bandwidth_max": {"/proc": "5M"}}), "names /proc, which is not on a block device: "),
         ] {
             let error = limits(&config).unwrap_err();
             assert!(error.contains(expected), "{error}");
@@ -107,7 +118,7 @@ mod tests {
 
     #[test]
     fn at_registration_texts_that_are_to_be_interpolated_pass_and_others_do_not() {
-        let check = |config: &Value| Wanted::read(&Reader::as_written("d", &KEYS, config).unwrap()).map(drop);
+        let check = |config: &Value| ResourceOptions::read(&Reader::as_written("d", &KEYS, config).unwrap()).map(drop);
         let open = json!({"nice": "${meta.nice}", "ulimit": {"nofile": "${meta.files}"},
             "io_read_iops_max": {"${meta.disk}": "5", "/srv": "${meta.most}"}});
         assert_eq!(check(&open), Ok(()));

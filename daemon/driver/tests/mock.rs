@@ -10,7 +10,6 @@ use nomadd_driver::registry::{Support, Switch};
 use nomadd_driver::{DriverConfig, Launch, MockSpec, RawExecConfig, Registry, SignalOf, TaskContext, TaskNetwork};
 use nomadd_runtime::Runtime;
 use nomadd_supervisor::logs::{Stream, list};
-use nomadd_supervisor::start::Again;
 use nomadd_supervisor::{ExitStatus, Handle, Labels, Limits, LogSpec, SignalError, StartError, TaskHandleId};
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -50,9 +49,9 @@ async fn a_start_waits_and_fails_as_it_says() {
     let config = json!({"start_block_for": "5s", "start_error": "no luck", "start_error_recoverable": true});
     let error = spec(config).start(&Runtime::simulated(1)).await.unwrap_err();
     assert_eq!(start_time.elapsed().as_secs(), 5);
-    assert_eq!((error.to_string().as_str(), error.again()), ("no luck", Again::Worthwhile));
+    assert_eq!((error.to_string().as_str(), error.is_recoverable()), ("no luck", true));
     let error = spec(json!({"start_error": "never"})).start(&Runtime::simulated(1)).await.unwrap_err();
-    assert!(matches!(error, StartError::Driver { again: Again::Pointless, .. }));
+    assert!(matches!(error, StartError::Driver { recoverable: false, .. }));
 }
 
 #[tokio::test(start_paused = true)]
@@ -82,7 +81,7 @@ async fn signals_are_taken_or_refused_as_it_says_and_a_kill_kills() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_task_taken_up_again_runs_for_what_is_left() {
+async fn a_resumed_task_runs_for_the_remaining_time() {
     let runtime = Runtime::simulated(1);
     let started_at = runtime.clock.now();
     runtime.clock.advance(nomadd_model::Duration::from_secs(50));
@@ -109,7 +108,7 @@ async fn output_is_written_and_repeated_into_the_log_files() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn ten_thousand_tasks_are_nothing() {
+async fn ten_thousand_mock_tasks_run_at_once() {
     let runtime = Runtime::simulated(1);
     let mut handles = Vec::new();
     for number in 0..10_000 {

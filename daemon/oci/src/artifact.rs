@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::Command;
 
-use crate::wire::{Again, LONGEST};
+use crate::wire::{MAX_MESSAGE_BYTES, Recoverability};
 
 /// The variables of the agent that the helper always gets.
 const INHERITED: [&str; 4] = ["PATH", "HOME", "SSL_CERT_FILE", "SSL_CERT_DIR"];
@@ -138,7 +138,8 @@ pub enum ArtifactEvent {
         /// The cause, without credentials.
         reason: String,
         /// Whether another attempt can succeed.
-        again: Again,
+        #[serde(rename = "again")]
+        recoverability: Recoverability,
     },
 }
 
@@ -178,14 +179,19 @@ pub async fn fetch_with(
     progress: impl FnMut(ArtifactProgress),
 ) -> Result<(), ArtifactError> {
     let request = ArtifactRequest { artifact: artifact.clone(), config: config.clone() };
-    let (reason, again) = match run(helper, &request, progress).await {
+    let (reason, recoverability) = match run(helper, &request, progress).await {
         Ok(None) => return Ok(()),
         Ok(Some(failure)) => failure,
-        Err(error) => {
-            (format!("the helper {} failed: {}", helper.display(), nomadd_text::error_chain(&error)), Again::Worthwhile)
-        }
+        Err(error) => (
+            format!("the helper {} failed: {}", helper.display(), nomadd_text::error_chain(&error)),
+            Recoverability::Recoverable,
+        ),
     };
-    Err(ArtifactError { artifact: artifact.display_source(), reason, recoverable: again == Again::Worthwhile })
+    Err(ArtifactError {
+        artifact: artifact.display_source(),
+        reason,
+        recoverable: recoverability == Recoverability::Recoverable,
+    })
 }
 
 /// Returns the failure that the helper reports, if any.
@@ -193,11 +199,14 @@ async fn run(
     helper: &Path,
     request: &ArtifactRequest,
     mut progress: impl FnMut(ArtifactProgress),
-) -> io::Result<Option<(String, Again)>> {
+) -> io::Result<Option<(String, Recoverability)>> {
     let mut line = serde_json::to_vec(request)?;
     line.push(b'\n');
-    if line.len() > LONGEST {
-        return Ok(Some(("its source, options and headers are longer than 256 KiB".to_owned(), Again::Pointless)));
+    if line.len() > MAX_MESSAGE_BYTES {
+        return Ok(Some((
+            "its source, options and headers are longer than 256 KiB".to_owned(),
+            Recoverability::Unrecoverable,
+        )));
     }
     let names = INHERITED.into_iter().chain(request.config.set_environment_variables.iter().map(String::as_str));
     let mut child = Command::from(crate::locate::command(helper))
@@ -215,8 +224,8 @@ async fn run(
     let mut stdout = BufReader::new(stdout);
     loop {
         line.clear();
-        if (&mut stdout).take(LONGEST as u64).read_until(b'\n', &mut line).await? == 0 {
-            return Err(io::Error::other(format!("it ended without an answer ({})", child.wait().await?)));
+        if (&mut stdout).take(MAX_MESSAGE_BYTES as u64).read_until(b'\n', &mut line).await? == 0 {
+            return Err(io::Error::other(format!("it exited without a result ({})", child.wait().await?)));
         }
         let failure = match serde_json::from_slice(&line)? {
             ArtifactEvent::Progress(so_far) => {
@@ -224,7 +233,7 @@ async fn run(
                 continue;
             }
             ArtifactEvent::Done => None,
-            ArtifactEvent::Failed { reason, again } => Some((reason, again)),
+            ArtifactEvent::Failed { reason, recoverability } => Some((reason, recoverability)),
         };
         child.wait().await?;
         return Ok(failure);

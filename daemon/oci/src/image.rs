@@ -11,7 +11,7 @@ use crate::wire::Platform;
 
 /// The largest manifest or configuration, in bytes. Usual ones have some ten thousand; the agent reads them, and in memory
 /// they are many times as large.
-pub const MOST_BYTES: u64 = 1 << 20;
+pub const MAX_DOCUMENT_BYTES: u64 = 1 << 20;
 
 /// An image that is in the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -147,7 +147,7 @@ pub enum ImageError {
         reason: String,
     },
     /// It is for another kind of host.
-    #[error("it is made for {has}, and this host needs {needs}; build or name one for {needs}")]
+    #[error("it is built for {has}, but this host needs {needs}; build or choose an image for {needs}")]
     OtherPlatform {
         /// What there is.
         has: String,
@@ -155,15 +155,15 @@ pub enum ImageError {
         needs: Platform,
     },
     /// It has too many layers.
-    #[error("it has {has} layers; at most {most} can be used")]
+    #[error("it has {has} layers; the limit is {max}")]
     TooManyLayers {
         /// How many.
         has: usize,
         /// How many there may be.
-        most: usize,
+        max: usize,
     },
     /// A layer is of a kind that cannot be unpacked.
-    #[error("its layer {digest} is of the kind {kind:?}, which is not known; tar, tar+gzip and tar+zstd are")]
+    #[error("its layer {digest} has the unsupported media type {kind:?}; tar, tar+gzip and tar+zstd are supported")]
     LayerKind {
         /// Which.
         digest: Digest,
@@ -178,7 +178,7 @@ impl Manifest {
         let malformed = |reason: String| ImageError::Malformed { what: "manifest", reason };
         let manifest: Self = serde_json::from_slice(bytes).map_err(|error| malformed(error.to_string()))?;
         if manifest.schema_version != 2 {
-            let reason = format!("it is of schema version {}, and only 2 can be used", manifest.schema_version);
+            let reason = format!("it has schema version {}, but only version 2 is supported", manifest.schema_version);
             return Err(malformed(reason));
         }
         if manifest.config.is_none() == manifest.manifests.is_empty() {
@@ -211,14 +211,14 @@ impl Manifest {
             .map(Platform::to_string)
             .collect();
         has.dedup();
-        let has = if has.is_empty() { "nothing in particular".to_owned() } else { has.join(", ") };
+        let has = if has.is_empty() { "an unspecified platform".to_owned() } else { has.join(", ") };
         Err(ImageError::OtherPlatform { has, needs: platform.clone() })
     }
 
     /// Checks that the layers can be unpacked.
-    pub fn check_layers(&self, most: usize) -> Result<(), ImageError> {
-        if self.layers.len() > most {
-            return Err(ImageError::TooManyLayers { has: self.layers.len(), most });
+    pub fn check_layers(&self, max: usize) -> Result<(), ImageError> {
+        if self.layers.len() > max {
+            return Err(ImageError::TooManyLayers { has: self.layers.len(), max });
         }
         for Descriptor { media_type, digest, .. } in &self.layers {
             let known = media_type.ends_with(".tar")
@@ -284,12 +284,12 @@ mod tests {
         let of_two = index(&["linux/arm64", "linux/amd64"]);
         assert_eq!(of_two.choose(&amd64()).unwrap().digest, Digest::of(b"linux/amd64"));
         let error = index(&["windows/amd64", "linux/arm64"]).choose(&amd64()).unwrap_err().to_string();
-        let expected = "it is made for windows/amd64, linux/arm64, and this host needs linux/amd64; build or name one for linux/amd64";
+        let expected = "it is built for windows/amd64, linux/arm64, but this host needs linux/amd64; build or choose an image for linux/amd64";
         assert_eq!(error, expected);
     }
 
     #[test]
-    fn a_configuration_with_nulls_is_read_and_one_for_another_host_is_refused() {
+    fn a_configuration_with_nulls_is_read_and_one_for_another_host_is_rejected() {
         let text = r#"{"architecture":"amd64","os":"linux","config":{"Env":["A=b"],"Cmd":null,"Entrypoint":["/x"],
             "Labels":null,"Volumes":{"/data":{},"/odd":[{"":0}]},"ExposedPorts":7},
             "rootfs":{"type":"layers","diff_ids":[]}}"#;
@@ -297,11 +297,11 @@ mod tests {
         assert_eq!((config.env.as_slice(), config.cmd.len(), layers.len()), (&["A=b".to_owned()][..], 0, 0));
         assert_eq!(config.volumes.iter().collect::<Vec<_>>(), ["/data", "/odd"]);
         let error = read_config(br#"{"architecture":"arm64","os":"linux"}"#, &amd64()).unwrap_err();
-        assert!(error.to_string().starts_with("it is made for linux/arm64"), "{error}");
+        assert!(error.to_string().starts_with("it is built for linux/arm64"), "{error}");
     }
 
     #[test]
-    fn manifests_that_cannot_be_used_are_refused() {
+    fn manifests_that_cannot_be_used_are_rejected() {
         for (text, reason) in [
             ("{", "cannot be read"),
             (r#"{"schemaVersion":1}"#, "schema version 1"),

@@ -20,12 +20,12 @@ use tokio::time::timeout;
 use crate::digest::Digest;
 use crate::reference::Reference;
 use crate::store::Store;
-use crate::wire::{Again, Event, LONGEST, Platform, Progress, Request};
+use crate::wire::{Event, MAX_MESSAGE_BYTES, Platform, Progress, Recoverability, Request};
 
 /// How many pulls run at a time.
-const AT_A_TIME: usize = 6;
+const MAX_CONCURRENT_PULLS: usize = 6;
 /// How much of a helper's last words is kept.
-const MOST_WORDS: u64 = 4096;
+const MAX_STDERR_BYTES: u64 = 4096;
 
 /// Pulls images.
 #[derive(Debug)]
@@ -34,20 +34,20 @@ pub struct Puller {
     store: Store,
     slots: Semaphore,
     /// By the full names of images that somebody wants just now.
-    turns: Mutex<BTreeMap<String, Weak<Turn>>>,
+    image_locks: Mutex<BTreeMap<String, Weak<ImageLock>>>,
     /// Numbers what happens, to know what was first.
-    order: AtomicU64,
+    sequence: AtomicU64,
 }
 
 /// Held by who brings an image of some name; has what came of the last pull.
-type Turn = tokio::sync::Mutex<Option<Outcome>>;
+type ImageLock = tokio::sync::Mutex<Option<Outcome>>;
 
 /// What came of a pull, for those that wanted the same before it began.
 #[derive(Debug)]
 struct Outcome {
-    began: u64,
+    started_at: u64,
     request: Request,
-    longest: Duration,
+    max_duration: Duration,
     result: Result<Digest, PullError>,
 }
 
@@ -60,11 +60,11 @@ pub enum PullError {
         /// A clause for people.
         reason: String,
         /// Whether trying again can help.
-        again: Again,
+        recoverability: Recoverability,
     },
     /// It took too long.
-    #[error("it did not end within {} s (image_pull_timeout)", .0.as_secs())]
-    TooLong(Duration),
+    #[error("it did not finish within {} s (image_pull_timeout)", .0.as_secs())]
+    TimedOut(Duration),
     /// The helper does not run.
     #[error("cannot run {}", helper.display())]
     Helper {
@@ -75,21 +75,21 @@ pub enum PullError {
         source: Arc<std::io::Error>,
     },
     /// The helper ended without an answer.
-    #[error("the helper that unpacks images ended without an answer ({status}){words}")]
-    Silent {
+    #[error("the image helper exited without a result ({status}){stderr_text}")]
+    NoResponse {
         /// How.
         status: String,
         /// What it wrote to its standard error.
-        words: String,
+        stderr_text: String,
     },
 }
 
 impl PullError {
     /// Whether trying again can help.
-    pub fn again(&self) -> Again {
+    pub fn recoverability(&self) -> Recoverability {
         match self {
-            Self::Failed { again, .. } => *again,
-            _ => Again::Worthwhile,
+            Self::Failed { recoverability, .. } => *recoverability,
+            _ => Recoverability::Recoverable,
         }
     }
 }
@@ -97,8 +97,8 @@ impl PullError {
 impl Puller {
     /// With the helper's program.
     pub fn new(helper: PathBuf, store: Store) -> Self {
-        let slots = Semaphore::new(AT_A_TIME);
-        Self { helper, store, slots, turns: Mutex::default(), order: AtomicU64::new(0) }
+        let slots = Semaphore::new(MAX_CONCURRENT_PULLS);
+        Self { helper, store, slots, image_locks: Mutex::default(), sequence: AtomicU64::new(0) }
     }
 
     /// The helper's program.
@@ -123,58 +123,61 @@ impl Puller {
     ///
     /// # Errors
     /// What the registry, the image or the disk did not do.
-    pub async fn bring(
+    pub async fn pull(
         &self,
         request: &Request,
         archive: Option<File>,
-        fresh: bool,
-        longest: Duration,
+        force_pull: bool,
+        max_duration: Duration,
         progress: impl FnMut(Progress),
     ) -> Result<Digest, PullError> {
-        let came = self.order.fetch_add(1, Ordering::Relaxed);
+        let requested_at = self.sequence.fetch_add(1, Ordering::Relaxed);
         let (Request::Pull { reference, platform, .. } | Request::Load { reference, platform, .. }) = request;
-        let turn = self.turn(reference);
-        let mut last = turn.lock().await;
-        if !fresh
+        let image_lock = self.image_lock(reference);
+        let mut last = image_lock.lock().await;
+        if !force_pull
             && let Ok(reference) = Reference::parse(reference)
             && let Some(manifest) = self.find(&reference, platform).await
         {
             return Ok(manifest);
         }
         // What began later has seen all that this one would see. With other credentials the answer may be another one.
-        let is_same = |last: &&Outcome| last.began > came && last.request == *request && last.longest == longest;
+        let is_same = |last: &&Outcome| {
+            last.started_at > requested_at && last.request == *request && last.max_duration == max_duration
+        };
         if let Some(same) = last.as_ref().filter(is_same) {
             return same.result.clone();
         }
-        let (began, result) = {
+        let (started_at, result) = {
             // Never closed. Its own time begins when it is its turn.
             let _slot = self.slots.acquire().await.ok();
-            let began = self.order.fetch_add(1, Ordering::Relaxed);
+            let started_at = self.sequence.fetch_add(1, Ordering::Relaxed);
             let pull = self.run(request, archive, progress);
-            (began, timeout(longest, pull).await.unwrap_or(Err(PullError::TooLong(longest))))
+            (started_at, timeout(max_duration, pull).await.unwrap_or(Err(PullError::TimedOut(max_duration))))
         };
         // Archives of different tasks may hold different images by one name.
         let is_shared = matches!(request, Request::Pull { .. });
-        *last = is_shared.then(|| Outcome { began, request: request.clone(), longest, result: result.clone() });
+        *last =
+            is_shared.then(|| Outcome { started_at, request: request.clone(), max_duration, result: result.clone() });
         drop(last);
         if result.is_err() {
             let store = self.store.clone();
             // It only saves room: what is left now goes with the next removal.
-            drop(tokio::task::spawn_blocking(move || store.tidy()).await);
+            drop(tokio::task::spawn_blocking(move || store.remove_partial_layers()).await);
         }
         result
     }
 
     /// The turn of a name, the same one for all that want it now.
-    fn turn(&self, name: &str) -> Arc<Turn> {
-        let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
-        turns.retain(|_, turn| turn.strong_count() > 0);
-        if let Some(turn) = turns.get(name).and_then(Weak::upgrade) {
-            return turn;
+    fn image_lock(&self, name: &str) -> Arc<ImageLock> {
+        let mut image_locks = self.image_locks.lock().unwrap_or_else(PoisonError::into_inner);
+        image_locks.retain(|_, image_lock| image_lock.strong_count() > 0);
+        if let Some(image_lock) = image_locks.get(name).and_then(Weak::upgrade) {
+            return image_lock;
         }
-        let turn = Arc::<Turn>::default();
-        turns.insert(name.to_owned(), Arc::downgrade(&turn));
-        turn
+        let image_lock = Arc::<ImageLock>::default();
+        image_locks.insert(name.to_owned(), Arc::downgrade(&image_lock));
+        image_lock
     }
 
     async fn run(
@@ -192,7 +195,7 @@ impl Puller {
             Some(archive) => command.arg("load").arg(&text).stdin(archive),
             None => command.arg("pull").stdin(Stdio::piped()),
         };
-        let mut child = Guard(Some(command.spawn().map_err(fail)?));
+        let mut child = KillOnDrop(Some(command.spawn().map_err(fail)?));
         let Some(of_child) = &mut child.0 else { return Err(fail(std::io::ErrorKind::BrokenPipe.into())) };
         // Kept open as long as somebody waits.
         let mut waiting = of_child.stdin.take();
@@ -203,10 +206,10 @@ impl Puller {
         let mut lines = BufReader::new(stdout);
         loop {
             let mut line = Vec::new();
-            let read = (&mut lines).take(LONGEST as u64).read_until(b'\n', &mut line).await.map_err(fail)?;
+            let read = (&mut lines).take(MAX_MESSAGE_BYTES as u64).read_until(b'\n', &mut line).await.map_err(fail)?;
             if read == 0 {
                 return Err(match child.0.take() {
-                    Some(child) => silent(child).await,
+                    Some(child) => unexpected_exit(child).await,
                     None => fail(std::io::ErrorKind::BrokenPipe.into()),
                 });
             }
@@ -217,7 +220,9 @@ impl Puller {
                     drop(child.0.take());
                     return Ok(manifest);
                 }
-                Ok(Event::Failed { reason, again }) => return Err(PullError::Failed { reason, again }),
+                Ok(Event::Failed { reason, recoverability }) => {
+                    return Err(PullError::Failed { reason, recoverability });
+                }
                 Err(error) => return Err(fail(error.into())),
             }
         }
@@ -225,9 +230,9 @@ impl Puller {
 }
 
 /// Ends a helper that nobody waits for any more.
-struct Guard(Option<Child>);
+struct KillOnDrop(Option<Child>);
 
-impl Drop for Guard {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         if let Some(child) = &mut self.0 {
             // One that has ended needs no telling.
@@ -237,20 +242,20 @@ impl Drop for Guard {
 }
 
 /// What to say of a helper that ended without an answer.
-async fn silent(mut child: Child) -> PullError {
-    let mut words = Vec::new();
+async fn unexpected_exit(mut child: Child) -> PullError {
+    let mut stderr_text = Vec::new();
     if let Some(stderr) = child.stderr.take() {
         // What cannot be read is not said.
-        drop(stderr.take(MOST_WORDS).read_to_end(&mut words).await);
+        drop(stderr.take(MAX_STDERR_BYTES).read_to_end(&mut stderr_text).await);
     }
     let status = child.wait().await.map_or_else(|error| error.to_string(), |status| status.to_string());
-    let words = String::from_utf8_lossy(&words);
-    if words.contains("memory allocation of") {
-        let reason = "what was sent does not fit into the memory that a pull may use (512 MB)".to_owned();
-        return PullError::Failed { reason, again: Again::Pointless };
+    let stderr_text = String::from_utf8_lossy(&stderr_text);
+    if stderr_text.contains("memory allocation of") {
+        let reason = "the registry's response exceeds the memory limit of a pull (512 MB)".to_owned();
+        return PullError::Failed { reason, recoverability: Recoverability::Unrecoverable };
     }
-    let words = words.trim().lines().last().map(|line| format!(": {line}")).unwrap_or_default();
-    PullError::Silent { status, words }
+    let stderr_text = stderr_text.trim().lines().last().map(|line| format!(": {line}")).unwrap_or_default();
+    PullError::NoResponse { status, stderr_text }
 }
 
 #[cfg(test)]
@@ -259,13 +264,13 @@ mod tests {
     use crate::wire::Limits;
 
     #[tokio::test(start_paused = true)]
-    async fn the_time_of_a_pull_begins_when_it_is_its_turn() {
+    async fn the_pull_timeout_excludes_time_in_the_queue() {
         let puller = Puller::new("/no/helper".into(), Store::at("/no/store"));
-        let _others = puller.slots.acquire_many(AT_A_TIME as u32).await.unwrap();
-        let (store, reference, platform) = (PathBuf::new(), String::new(), Platform::here());
+        let _others = puller.slots.acquire_many(MAX_CONCURRENT_PULLS as u32).await.unwrap();
+        let (store, reference, platform) = (PathBuf::new(), String::new(), Platform::host());
         let request = Request::Load { store, reference, platform, limits: Limits::default() };
-        let longest = Duration::from_secs(1);
-        let pull = puller.bring(&request, None, true, longest, |_| ());
-        assert!(timeout(longest * 2, pull).await.is_err(), "it still waits for the others");
+        let max_duration = Duration::from_secs(1);
+        let pull = puller.pull(&request, None, true, max_duration, |_| ());
+        assert!(timeout(max_duration * 2, pull).await.is_err(), "it still waits for the others");
     }
 }

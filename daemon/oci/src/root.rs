@@ -22,7 +22,7 @@ use crate::store::{Store, StoreError, remove_tree, system};
 use crate::wire;
 
 /// The longest name of a root.
-const LONGEST_ID: usize = 240;
+const MAX_ID_BYTES: usize = 240;
 
 /// The root of a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,13 +46,13 @@ pub enum Layering {
 #[derive(Debug, thiserror::Error)]
 pub enum RootError {
     /// Its name cannot be one of a file.
-    #[error("{0:?} cannot be the name of a container's root")]
+    #[error("{0:?} is not a valid name for a container's root file system")]
     Id(String),
     /// The system refuses.
     #[error(transparent)]
     Store(#[from] StoreError),
     /// Neither overlay nor copy.
-    #[error("this host cannot lay the image's layers over each other ({overlay}), and copying them failed: {copy}")]
+    #[error("this host cannot mount the image's layers with overlayfs ({overlay}), and copying them failed: {copy}")]
     Layers {
         /// What the kernel said of the overlay.
         overlay: io::Error,
@@ -115,13 +115,13 @@ impl Record {
 pub fn make(store: &Store, id: &str, image: &Image, helper: &Path, wanted: Layering) -> Result<Root, RootError> {
     release(store, id)?;
     // Half of one would keep the image, too. What cannot go now goes when the next agent starts.
-    lay(&directory(store, id)?, image, helper, wanted).inspect_err(|_| drop(release(store, id)))
+    assemble(&directory(store, id)?, image, helper, wanted).inspect_err(|_| drop(release(store, id)))
 }
 
-fn lay(directory: &Path, image: &Image, helper: &Path, wanted: Layering) -> Result<Root, RootError> {
+fn assemble(directory: &Path, image: &Image, helper: &Path, wanted: Layering) -> Result<Root, RootError> {
     let make = |path: &Path, mode| {
         let made = fs::DirBuilder::new().recursive(true).mode(mode).create(path);
-        made.map_err(system("make", path))
+        made.map_err(system("create", path))
     };
     let at = |name: &str| directory.join(name);
     make(directory, 0o700)?;
@@ -140,7 +140,7 @@ fn lay(directory: &Path, image: &Image, helper: &Path, wanted: Layering) -> Resu
         Layering::Copy => io::Error::other("it was not tried"),
     };
     if wanted == Layering::Overlay {
-        tracing::warn!(error = %refused, "no overlay of an image's layers; copying them");
+        tracing::warn!(error = %refused, "cannot mount an image's layers with overlayfs; copying them instead");
     }
     let to = at("root");
     match copy(image, helper, &to) {
@@ -156,13 +156,13 @@ pub fn release(store: &Store, id: &str) -> Result<(), RootError> {
     unmount(&root)?;
     // Before the record goes: a removal of images that comes in between finds one or the other.
     if let Ok(Some(record)) = Record::read(&directory) {
-        store.ends_use(&record.manifest);
+        store.mark_used(&record.manifest);
     }
     Ok(remove_tree(&directory).map_err(system("remove", &directory))?)
 }
 
 /// The folder that a root is in, with what else is kept of its container.
-pub fn place(store: &Store, id: &str) -> Result<PathBuf, RootError> {
+pub fn container_directory(store: &Store, id: &str) -> Result<PathBuf, RootError> {
     directory(store, id)
 }
 
@@ -173,7 +173,7 @@ pub fn list(store: &Store) -> Vec<String> {
 }
 
 fn directory(store: &Store, id: &str) -> Result<PathBuf, RootError> {
-    if matches!(id, "" | "." | "..") || id.len() > LONGEST_ID || id.contains(['/', '\0']) {
+    if matches!(id, "" | "." | "..") || id.len() > MAX_ID_BYTES || id.contains(['/', '\0']) {
         return Err(RootError::Id(id.chars().take(100).collect()));
     }
     Ok(store.root().join("roots").join(id))
@@ -254,8 +254,8 @@ mod tests {
 
     #[test]
     fn nothing_stays_of_a_root_that_cannot_be_made() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut path = folder.path().to_owned();
+        let temp_dir = tempfile::tempdir().unwrap();
+        let mut path = temp_dir.path().to_owned();
         while path.as_os_str().len() < 3850 {
             path.push("d".repeat(100));
         }

@@ -7,8 +7,8 @@
 //! synced, and of an earlier boot) is removed when the store is opened.
 
 mod collect;
-mod coming;
 mod files;
+mod lease;
 
 use std::fs::{self, File};
 use std::io;
@@ -25,11 +25,11 @@ use crate::reference::Reference;
 use crate::wire::Platform;
 
 pub use collect::{Collected, Policy};
-pub use coming::Coming;
 pub use files::remove_tree;
+pub use lease::PullLease;
 
 /// The folders from which everything goes that the store does not know.
-const SWEPT: [&str; 6] = ["layers", "blobs", "names", "locks", "tmp", "roots"];
+const MANAGED_DIRECTORIES: [&str; 6] = ["layers", "blobs", "names", "locks", "tmp", "roots"];
 
 /// A store; a clone is the same one.
 #[derive(Debug, Clone)]
@@ -54,7 +54,8 @@ pub enum StoreError {
     },
     /// Files of somebody else are where the store would remove them.
     #[error(
-        "{} has files of another program, where images would be kept: move them, or set another client.alloc_dir",
+        "{} is needed for the image store, but contains files of another program: move them, or change \
+         client.alloc_dir",
         .0.display()
     )]
     Foreign(PathBuf),
@@ -62,13 +63,13 @@ pub enum StoreError {
 
 /// While one is there, nothing is removed of what it is for: the store, an image, a layer or a volume.
 #[derive(Debug)]
-pub struct Hold {
+pub struct StoreLock {
     lock: File,
 }
 
 /// What is noted beside a layer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct About {
+pub struct LayerMetadata {
     /// Bytes of its files.
     pub bytes: u64,
     /// Files, folders and links.
@@ -89,7 +90,7 @@ pub struct Name {
     pub remote: Option<Digest>,
 }
 
-impl Hold {
+impl StoreLock {
     /// From now on others use the store as well; none of them removes anything.
     fn share(&self) -> io::Result<()> {
         Ok(rustix::fs::flock(&self.lock, FlockOperation::LockShared)?)
@@ -102,15 +103,15 @@ pub(crate) fn system(what: &'static str, path: &Path) -> impl FnOnce(io::Error) 
 }
 
 /// The lock of a layer, or of the image of a manifest.
-fn lock_of(digest: &Digest) -> String {
+fn lock_name(digest: &Digest) -> String {
     format!("locks/{}", digest.hex())
 }
 
 /// Notes that an image was used now, at its name's file.
-fn note_use(name: &Path) {
+fn touch(name: &Path) {
     let noted = File::options().write(true).open(name).and_then(|file| file.set_modified(SystemTime::now()));
     if let Err(error) = noted {
-        tracing::debug!(%error, "cannot note the use of an image");
+        tracing::debug!(%error, "cannot update an image's last-used time");
     }
 }
 
@@ -119,20 +120,20 @@ impl Store {
     /// and removed on a thread: that may take minutes.
     pub fn open(root: impl Into<PathBuf>) -> Result<Self, StoreError> {
         let store = Self::at(root);
-        if let Some(path) = store.foreign() {
+        if let Some(path) = store.foreign_directory() {
             return Err(StoreError::Foreign(path));
         }
-        for name in ["", "volumes"].into_iter().chain(SWEPT) {
+        for name in ["", "volumes"].into_iter().chain(MANAGED_DIRECTORIES) {
             let path = store.root.join(name);
             let mut builder = fs::DirBuilder::new();
-            builder.recursive(true).mode(0o700).create(&path).map_err(system("make", &path))?;
+            builder.recursive(true).mode(0o700).create(&path).map_err(system("create", &path))?;
         }
-        if let Some(hold) = store.alone()? {
-            store.put_torn_away();
-            let gone = store.put_unfinished_away();
-            if !gone.is_empty() {
+        if let Some(hold) = store.try_lock_exclusive()? {
+            store.trash_torn_layers();
+            let trash = store.trash_partial_layers();
+            if !trash.is_empty() {
                 hold.share().map_err(system("lock", &store.root))?;
-                let remove = move || collect::remove_gone(&gone, hold);
+                let remove = move || collect::empty_trash(&trash, hold);
                 // Without a thread it goes with the next removal of images.
                 drop(std::thread::Builder::new().name("images".into()).spawn(remove));
             }
@@ -141,12 +142,12 @@ impl Store {
     }
 
     /// A folder that has files though no store was opened here: a store has its lock before anything else is in it.
-    fn foreign(&self) -> Option<PathBuf> {
+    fn foreign_directory(&self) -> Option<PathBuf> {
         if self.root.join("lock").exists() {
             return None;
         }
         let has_files = |path: &PathBuf| fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_some());
-        SWEPT.iter().map(|name| self.root.join(name)).find(has_files)
+        MANAGED_DIRECTORIES.iter().map(|name| self.root.join(name)).find(has_files)
     }
 
     /// The store in a directory that `open` has made.
@@ -161,45 +162,45 @@ impl Store {
     }
 
     /// Keeps everything where it is until the hold is dropped; waits while something is taken out.
-    pub fn hold(&self) -> Result<Hold, StoreError> {
+    pub fn lock_shared(&self) -> Result<StoreLock, StoreError> {
         self.take("lock", FlockOperation::LockShared)
     }
 
     /// Keeps one image until the hold is dropped: its manifest, which is here, and the layers that it names, as they come.
     /// To be called with a hold on the store, which is not needed afterwards.
-    pub fn keep(&self, manifest: &Digest) -> Result<Hold, StoreError> {
-        self.take(&lock_of(manifest), FlockOperation::LockShared)
+    pub fn pin_image(&self, manifest: &Digest) -> Result<StoreLock, StoreError> {
+        self.take(&lock_name(manifest), FlockOperation::LockShared)
     }
 
     /// The store for oneself, if nobody else has it.
-    fn alone(&self) -> Result<Option<Hold>, StoreError> {
-        self.take_free("lock")
+    fn try_lock_exclusive(&self) -> Result<Option<StoreLock>, StoreError> {
+        self.try_lock("lock")
     }
 
     /// One layer for oneself: blocks while another process unpacks it. To be called with a hold on the store or on an image
     /// that has the layer.
-    pub fn lock_layer(&self, digest: &Digest) -> Result<Hold, StoreError> {
-        self.take(&lock_of(digest), FlockOperation::LockExclusive)
+    pub fn lock_layer(&self, digest: &Digest) -> Result<StoreLock, StoreError> {
+        self.take(&lock_name(digest), FlockOperation::LockExclusive)
     }
 
     /// One named volume for oneself: blocks while another task makes it. The lock lies beside the volume, since those of
     /// layers go with the layers.
-    pub fn lock_volume(&self, name: &str) -> Result<Hold, StoreError> {
+    pub fn lock_volume(&self, name: &str) -> Result<StoreLock, StoreError> {
         self.take(&format!("volumes/.{name}.lock"), FlockOperation::LockExclusive)
     }
 
-    fn take(&self, name: &str, operation: FlockOperation) -> Result<Hold, StoreError> {
+    fn take(&self, name: &str, operation: FlockOperation) -> Result<StoreLock, StoreError> {
         let lock = self.lock(name)?;
         let locked = rustix::fs::flock(&lock, operation);
         locked.map_err(|error| system("lock", &self.root.join(name))(error.into()))?;
-        Ok(Hold { lock })
+        Ok(StoreLock { lock })
     }
 
     /// A lock for oneself; none while somebody has it.
-    fn take_free(&self, name: &str) -> Result<Option<Hold>, StoreError> {
+    fn try_lock(&self, name: &str) -> Result<Option<StoreLock>, StoreError> {
         let lock = self.lock(name)?;
         match rustix::fs::flock(&lock, FlockOperation::NonBlockingLockExclusive) {
-            Ok(()) => Ok(Some(Hold { lock })),
+            Ok(()) => Ok(Some(StoreLock { lock })),
             Err(rustix::io::Errno::WOULDBLOCK) => Ok(None),
             Err(error) => Err(system("lock", &self.root.join(name))(error.into())),
         }
@@ -221,7 +222,7 @@ impl Store {
 
     /// A manifest or a configuration; none if it is not there or is not what its name says.
     pub fn blob(&self, digest: &Digest) -> Option<Vec<u8>> {
-        let bytes = files::read(&self.blob_path(digest), image::MOST_BYTES).ok()?;
+        let bytes = files::read(&self.blob_path(digest), image::MAX_DOCUMENT_BYTES).ok()?;
         (Digest::of(&bytes) == *digest).then_some(bytes)
     }
 
@@ -239,7 +240,7 @@ impl Store {
     }
 
     /// What is noted of a layer; none if it is not there.
-    pub fn about(&self, digest: &Digest) -> Option<About> {
+    pub fn layer_metadata(&self, digest: &Digest) -> Option<LayerMetadata> {
         let bytes = files::read(&self.layer_path(digest).join("about.json"), 4096).ok()?;
         serde_json::from_slice(&bytes).ok()
     }
@@ -249,7 +250,7 @@ impl Store {
         let path = self.unfinished(digest);
         remove_tree(&path).map_err(system("remove", &path))?;
         for path in [&path, &path.join("fs")] {
-            fs::DirBuilder::new().mode(0o755).create(path).map_err(system("make", path))?;
+            fs::DirBuilder::new().mode(0o755).create(path).map_err(system("create", path))?;
         }
         Ok(path.join("fs"))
     }
@@ -257,7 +258,7 @@ impl Store {
     /// Makes a layer that was unpacked one of the store. To be called with the layer's lock.
     pub fn finish_layer(&self, digest: &Digest, bytes: u64, entries: u64) -> Result<(), StoreError> {
         let (from, to) = (self.unfinished(digest), self.layer_path(digest));
-        let about = About { bytes, entries, boot: self.boot.clone() };
+        let about = LayerMetadata { bytes, entries, boot: self.boot.clone() };
         let path = from.join("about.json");
         let text = serde_json::to_vec(&about).map_err(|error| system("write", &path)(error.into()))?;
         fs::write(&path, text).map_err(system("write", &path))?;
@@ -268,7 +269,7 @@ impl Store {
     /// Removes what was unpacked of a layer that came to nothing.
     pub fn abandon_layer(&self, digest: &Digest) {
         if let Err(error) = remove_tree(&self.unfinished(digest)) {
-            tracing::warn!(%error, %digest, "cannot remove what was unpacked of a layer");
+            tracing::warn!(%error, %digest, "cannot remove a partially unpacked layer");
         }
     }
 
@@ -287,7 +288,7 @@ impl Store {
         rustix::fs::syncfs(&root).map_err(|error| system("sync", &self.root)(error.into()))?;
         for path in missing {
             match File::create(&path) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(system("make", &path)(error)),
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(system("create", &path)(error)),
                 _ => {}
             }
         }
@@ -317,7 +318,7 @@ impl Store {
         let Some(name) = self.name(reference) else { return Ok(None) };
         let found = self.image(&name.manifest, platform)?;
         if found.is_some() {
-            note_use(&self.name_path(reference));
+            touch(&self.name_path(reference));
         }
         Ok(found)
     }
@@ -329,7 +330,7 @@ impl Store {
         let Some(config) = read.config.as_ref().and_then(|config| self.blob(&config.digest)) else { return Ok(None) };
         let (config, _) = image::read_config(&config, platform)?;
         let layers: Vec<Digest> = read.layers.iter().map(|layer| layer.digest).collect();
-        if layers.iter().any(|layer| self.about(layer).is_none()) {
+        if layers.iter().any(|layer| self.layer_metadata(layer).is_none()) {
             return Ok(None);
         }
         let directories = layers.iter().map(|layer| self.layer(layer)).collect();
@@ -378,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_that_is_somebody_elses_is_left_alone() {
+    fn a_directory_with_foreign_files_is_left_alone() {
         let directory = tempfile::tempdir().unwrap();
         let (theirs, beside) = (directory.path().join("tmp"), directory.path().join("lost+found"));
         fs::create_dir(&theirs).unwrap();
@@ -393,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_power_cut_or_a_killed_helper_may_have_torn_is_gone_at_the_next_start() {
+    fn torn_and_partial_layers_are_removed_at_the_next_start() {
         let directory = tempfile::tempdir().unwrap();
         let root = directory.path().join("images");
         let mut store = Store::open(&root).unwrap();
@@ -403,7 +404,7 @@ mod tests {
         store.sync(&[whole_layer]).unwrap();
         store.begin_layer(&Digest::of(b"unfinished")).unwrap();
         // While a helper works, nothing is touched.
-        let hold = store.hold().unwrap();
+        let hold = store.lock_shared().unwrap();
         let store = Store::open(&root).unwrap();
         assert!(store.find(&torn, &amd64()).unwrap().is_some());
         drop(hold);
@@ -417,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn images_that_nothing_uses_go_after_their_delay_or_the_oldest_first_when_there_are_too_many() {
+    fn unused_images_are_removed_after_the_delay_or_oldest_first_above_the_size_limit() {
         let directory = tempfile::tempdir().unwrap();
         let store = Store::open(directory.path().join("images")).unwrap();
         let now = SystemTime::now();
@@ -427,55 +428,55 @@ mod tests {
             let file = File::options().write(true).open(store.name_path(reference)).unwrap();
             file.set_modified(now - Duration::from_secs(age)).unwrap();
         }
-        let collect = |delay: Option<u64>, most: Option<u64>| {
-            let policy = Policy { delay: delay.map(Duration::from_secs), most_bytes: most };
+        let collect = |delay: Option<u64>, max: Option<u64>| {
+            let policy = Policy { delay: delay.map(Duration::from_secs), max_bytes: max };
             store.collect(&policy, now).unwrap().map(|collected| collected.images)
         };
-        let here = || names.each_ref().map(|(_, layer)| store.layer(layer).exists());
+        let present = || names.each_ref().map(|(_, layer)| store.layer(layer).exists());
         assert_eq!(collect(None, None), Some(0));
         assert_eq!(collect(Some(250), None), Some(0), "what a task uses stays");
         assert_eq!(collect(None, Some(250)), Some(1));
-        assert_eq!(here(), [true, false, true]);
-        let hold = store.hold().unwrap();
+        assert_eq!(present(), [true, false, true]);
+        let hold = store.lock_shared().unwrap();
         assert_eq!(collect(Some(0), None), None, "somebody uses the store");
         drop(hold);
         fs::remove_file(used).unwrap();
         assert_eq!(collect(Some(50), None), Some(2));
-        assert_eq!(here(), [false; 3]);
+        assert_eq!(present(), [false; 3]);
         assert_eq!(fs::read_dir(store.root.join("blobs")).unwrap().count(), 0);
     }
 
     #[test]
-    fn who_uses_the_store_does_not_wait_until_layers_are_removed() {
+    fn store_users_do_not_wait_for_layer_removal() {
         let directory = tempfile::tempdir().unwrap();
         let store = Store::open(directory.path().join("images")).unwrap();
         let (_, layer) = put(&store, "a", 1);
-        let policy = Policy { delay: Some(Duration::ZERO), most_bytes: None };
-        let (_, gone, _hold) = store.take_out(&policy, SystemTime::now()).unwrap().unwrap();
+        let policy = Policy { delay: Some(Duration::ZERO), max_bytes: None };
+        let (_, trash, _hold) = store.unlink_garbage(&policy, SystemTime::now()).unwrap().unwrap();
         assert!(!store.layer(&layer).exists());
         rustix::fs::flock(store.lock("lock").unwrap(), FlockOperation::NonBlockingLockShared).unwrap();
         // It may even come again.
         store.begin_layer(&layer).unwrap();
-        assert!(gone[0].join("fs/file").exists());
+        assert!(trash[0].join("fs/file").exists());
         assert_eq!(store.collect(&policy, SystemTime::now()).unwrap(), None, "one removes at a time");
     }
 
     #[test]
-    fn what_is_left_unfinished_is_in_nobodys_way_until_it_is_removed() {
+    fn partial_layers_block_nothing_while_they_await_removal() {
         let directory = tempfile::tempdir().unwrap();
         let store = Store::open(directory.path().join("images")).unwrap();
         let layer = Digest::of(b"unfinished");
         fs::write(store.begin_layer(&layer).unwrap().join("file"), "x").unwrap();
-        let left = store.put_unfinished_away();
+        let left = store.trash_partial_layers();
         store.begin_layer(&layer).unwrap();
         assert!(left[0].join("fs/file").exists());
         // An agent that is killed meanwhile leaves it to the next one.
-        let both = store.put_unfinished_away();
+        let both = store.trash_partial_layers();
         assert!(both.len() == 2 && both.contains(&left[0]), "{both:?}");
     }
 
     #[test]
-    fn nothing_is_removed_while_the_system_does_not_say_what_is_in_use() {
+    fn nothing_is_removed_while_root_records_are_unreadable() {
         let directory = tempfile::tempdir().unwrap();
         let root = directory.path().join("images");
         let store = Store::open(&root).unwrap();
@@ -483,7 +484,7 @@ mod tests {
         let record = crate::root::Record::test(&store, "task", &reference, &amd64());
         let manifest = store.blob_path(&store.name(&reference).unwrap().manifest);
         let (about, aside) = (store.layer_path(&layer).join("about.json"), directory.path().join("aside"));
-        let policy = Policy { delay: Some(Duration::ZERO), most_bytes: None };
+        let policy = Policy { delay: Some(Duration::ZERO), max_bytes: None };
         for path in [record, store.name_path(&reference), manifest, about.clone()] {
             fs::rename(&path, &aside).unwrap();
             // A link to itself is there, and cannot be opened.
@@ -507,7 +508,7 @@ mod tests {
         let name = File::options().write(true).open(store.name_path(&reference)).unwrap();
         name.set_modified(SystemTime::now() - Duration::from_secs(300)).unwrap();
         crate::root::release(&store, "task").unwrap();
-        let policy = Policy { delay: Some(Duration::from_secs(200)), most_bytes: None };
+        let policy = Policy { delay: Some(Duration::from_secs(200)), max_bytes: None };
         assert_eq!(store.collect(&policy, SystemTime::now()).unwrap().unwrap().images, 0);
         assert!(store.layer(&layer).exists());
     }

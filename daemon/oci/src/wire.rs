@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::digest::Digest;
 
 /// The longest request or event, in bytes.
-pub const LONGEST: usize = 256 << 10;
+pub const MAX_MESSAGE_BYTES: usize = 256 << 10;
 
 /// Which of an image's variants is meant.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,7 +26,7 @@ pub struct Platform {
 
 impl Platform {
     /// Of this host.
-    pub fn here() -> Self {
+    pub fn host() -> Self {
         let architecture = match std::env::consts::ARCH {
             "x86_64" => "amd64",
             "aarch64" => "arm64",
@@ -65,7 +65,8 @@ impl fmt::Debug for Secret {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Credentials {
     /// The job's own: user and password.
-    pub own: Option<(String, Secret)>,
+    #[serde(rename = "own")]
+    pub task_auth: Option<(String, Secret)>,
     /// A file in the format of Docker's `config.json`.
     pub file: Option<PathBuf>,
     /// `NAME` of a program `docker-credential-NAME`.
@@ -95,12 +96,13 @@ pub struct Limits {
     /// Layers.
     pub layers: usize,
     /// Bytes that stay free on the disk of the store.
-    pub keep_free: u64,
+    #[serde(rename = "keep_free")]
+    pub min_free_bytes: u64,
 }
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { layer_bytes: 32 << 30, layer_entries: 500_000, layers: 128, keep_free: 256 << 20 }
+        Self { layer_bytes: 32 << 30, layer_entries: 500_000, layers: 128, min_free_bytes: 256 << 20 }
     }
 }
 
@@ -120,7 +122,8 @@ pub enum Request {
         /// How its registry is reached.
         access: RegistryAccess,
         /// After how many milliseconds without a byte a registry is given up.
-        patience_ms: u64,
+        #[serde(rename = "patience_ms")]
+        idle_timeout_ms: u64,
         /// What it may hold.
         limits: Limits,
     },
@@ -153,11 +156,13 @@ pub struct Progress {
 
 /// Whether trying again can help.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Again {
+pub enum Recoverability {
     /// It may.
-    Worthwhile,
+    #[serde(rename = "Worthwhile")]
+    Recoverable,
     /// It cannot.
-    Pointless,
+    #[serde(rename = "Pointless")]
+    Unrecoverable,
 }
 
 /// What the helper says.
@@ -175,7 +180,8 @@ pub enum Event {
         /// A clause for people: what, where, which value, what next.
         reason: String,
         /// Whether trying again can help.
-        again: Again,
+        #[serde(rename = "again")]
+        recoverability: Recoverability,
     },
 }
 
@@ -203,7 +209,8 @@ pub enum Unpacked {
         /// A clause for people.
         reason: String,
         /// Whether trying again can help.
-        again: Again,
+        #[serde(rename = "again")]
+        recoverability: Recoverability,
     },
 }
 

@@ -75,9 +75,9 @@ pub struct Enforcement {
 pub enum Disks {
     /// By weight, on one of them at least.
     #[default]
-    ByWeight,
+    Weighted,
     /// First come, first served: no scheduler of this host's looks at weights.
-    InTurn,
+    Unweighted,
 }
 
 impl Enforcement {
@@ -106,8 +106,8 @@ impl Enforcement {
             Controller::Io => limits.io_weight.is_some() || !limits.io.is_empty(),
         };
         let mut words: Vec<_> = self.missing.keys().filter(|it| asked(**it)).map(|it| it.as_str()).collect();
-        if limits.io_weight.is_some() && self.enforces(Controller::Io) && self.disks == Disks::InTurn {
-            words.push("io_weight (no disk of this host has a scheduler that knows weights, such as bfq)");
+        if limits.io_weight.is_some() && self.enforces(Controller::Io) && self.disks == Disks::Unweighted {
+            words.push("io_weight (no disk of this host has an I/O scheduler that supports weights, such as bfq)");
         }
         if words.is_empty() { None } else { Some(format!("not enforced: {}", words.join(", "))) }
     }
@@ -125,7 +125,7 @@ pub struct Cgroups {
 #[derive(Debug, thiserror::Error)]
 pub enum CgroupError {
     /// A parent directory could not be made again.
-    #[error("cannot make the parent cgroup {}", directory.display())]
+    #[error("cannot create the parent cgroup {}", directory.display())]
     Parent {
         /// The directory.
         directory: PathBuf,
@@ -159,13 +159,13 @@ impl Cgroups {
             hierarchies.unified = None;
             hierarchies.unified_reason = Some(reason);
         }
-        if let Some(root) = hierarchies.counting()
+        if let Some(root) = hierarchies.cpu_accounting()
             && make_parent(root, &parent).is_err()
         {
             hierarchies.accounting = None;
         }
         for controller in Controller::ALL {
-            if let Err(reason) = hierarchies.ready(controller, &parent) {
+            if let Err(reason) = hierarchies.prepare_controller(controller, &parent) {
                 hierarchies.drop_controller(controller);
                 missing.insert(controller, nomadd_text::without_errno(&reason).into_owned());
             }
@@ -207,16 +207,16 @@ impl Cgroups {
             let directory = root.join(&self.parent);
             if !directory.is_dir() {
                 make_parent(root, &self.parent)
-                    .and_then(|()| self.enable_again())
+                    .and_then(|()| self.reenable_controllers())
                     .map_err(|reason| CgroupError::Parent { directory, source: io::Error::other(reason) })?;
             }
         }
         plan::own(&self.hierarchies, &self.parent.join(id.cgroup_name()), limits)
     }
 
-    fn enable_again(&self) -> Result<(), String> {
+    fn reenable_controllers(&self) -> Result<(), String> {
         let mut used = Controller::ALL.into_iter().filter(|controller| self.enforcement.enforces(*controller));
-        used.try_for_each(|controller| self.hierarchies.ready(controller, &self.parent))
+        used.try_for_each(|controller| self.hierarchies.prepare_controller(controller, &self.parent))
     }
 
     /// Every directory that a task's cgroups may be in, whether they exist or not.
@@ -234,7 +234,7 @@ fn make_parent(root: &Path, parent: &Path) -> Result<(), String> {
         directory.push(part);
         match fs::create_dir(&directory) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
-                return Err(format!("cannot make {}: {error}", directory.display()));
+                return Err(format!("cannot create {}: {error}", directory.display()));
             }
             _ => {}
         }
@@ -286,7 +286,7 @@ mod tests {
     #[test]
     fn only_limits_that_a_task_has_are_noted_as_not_enforced() {
         let missing = [(Controller::Memory, "x".to_owned()), (Controller::Cpuset, "x".to_owned())];
-        let enforcement = Enforcement::without(BTreeMap::from(missing), Disks::InTurn);
+        let enforcement = Enforcement::without(BTreeMap::from(missing), Disks::Unweighted);
         assert_eq!(enforcement.note(&Limits::default()), None);
         let limits = Limits { memory_bytes: Some(1), cores: Some("0".into()), cpu_shares: 5, ..Limits::default() };
         assert_eq!(enforcement.note(&limits).as_deref(), Some("not enforced: memory, cpuset"));

@@ -28,30 +28,30 @@ pub enum ChooseError {
     #[error(transparent)]
     Setup(#[from] SetupError),
     /// The operator wants systemd's, and it cannot be.
-    #[error("the configuration says supervisor = \"systemd\"")]
+    #[error("the configuration requires supervisor = \"systemd\"")]
     Systemd(#[source] SystemdError),
     /// Tasks would lack what the agent mounts for them.
     #[error(
-        "{0} has mounts of its own, so that tasks would lack their images, networks and secrets: take PrivateTmp, \
-         ProtectSystem, ProtectHome and the like out of its settings (systemctl edit {0})"
+        "{0} has a private mount namespace, so tasks would not see their images, networks and secrets: remove \
+         PrivateTmp, ProtectSystem, ProtectHome and similar settings (systemctl edit {0})"
     )]
-    Apart(String),
+    PrivateMounts(String),
 }
 
 /// Sets a supervisor up.
 pub async fn choose(choice: Choice, config: &Config, runtime: Runtime) -> Result<Arc<dyn Supervisor>, ChooseError> {
-    if let Some(service) = systemd::service_apart() {
-        return Err(ChooseError::Apart(service));
+    if let Some(service) = systemd::service_with_private_mounts() {
+        return Err(ChooseError::PrivateMounts(service));
     }
     if choice != Choice::Direct {
         match Systemd::connect(config, runtime.clone()).await {
             Ok(systemd) => return Ok(Arc::new(systemd)),
             Err(error) if choice == Choice::Systemd => return Err(ChooseError::Systemd(error)),
-            Err(reason @ SystemdError::NotBooted) => tracing::debug!(%reason, "tasks are not units of systemd"),
-            Err(reason @ SystemdError::NoManager(_)) => tracing::warn!(%reason, "tasks are not units of systemd"),
+            Err(reason @ SystemdError::NotBooted) => tracing::debug!(%reason, "tasks do not run as systemd units"),
+            Err(reason @ SystemdError::NoManager(_)) => tracing::warn!(%reason, "tasks do not run as systemd units"),
             Err(error) => {
                 let reason = std::error::Error::source(&error).map(ToString::to_string).unwrap_or_default();
-                tracing::warn!(%error, reason, "tasks are not units of systemd, though this host has it");
+                tracing::warn!(%error, reason, "tasks do not run as systemd units, although this host has systemd");
             }
         }
     }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use nomadd_executor::EXIT_FILE;
 use nomadd_executor::cgroup::Found;
 use nomadd_executor::record::{Record, RecordError};
-use nomadd_executor::report::{CROWDED, Exited, REMAINS, Started, loss_of};
+use nomadd_executor::report::{Exited, PIDS_EXHAUSTED, STUCK_PROCESSES, Started, loss_of};
 use nomadd_executor::{cgroup, process};
 use nomadd_model::Time;
 use nomadd_runtime::{Backoff, Clock, Pool};
@@ -29,9 +29,9 @@ use crate::process::{ExitStatus, SignalError, Trouble};
 use crate::sys;
 
 /// How long an executor may take to answer: it does so at once, unless the disk of the log files hangs.
-pub const ANSWER_LIMIT: Duration = Duration::from_secs(10);
+pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often it is said that an executor still does not answer, or that what was killed does not end.
-pub const REMINDER: Duration = Duration::from_secs(60);
+pub const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A request and where its answer goes. The record lacks only its id.
 pub struct Request {
@@ -41,7 +41,7 @@ pub struct Request {
 
 /// Whether the executor is this process's child.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kinship {
+pub enum Parentage {
     /// It is, and is reaped here.
     Child,
     /// An earlier daemon started it.
@@ -79,7 +79,7 @@ pub struct Connection {
     pub writer: OwnedWriteHalf,
     pub started: Started,
     pub state_directory: PathBuf,
-    pub kinship: Kinship,
+    pub parentage: Parentage,
     pub clock: Clock,
     pub pool: Pool,
 }
@@ -104,13 +104,13 @@ impl Connection {
                             trouble.send_modify(|trouble| trouble.log_loss = lost);
                         }
                     }
-                    Ok(Some(record)) if record.kind() == REMAINS => {
+                    Ok(Some(record)) if record.kind() == STUCK_PROCESSES => {
                         trouble.send_if_modified(|trouble| !std::mem::replace(&mut trouble.remains, true));
                     }
-                    Ok(Some(record)) if record.kind() == CROWDED => {
+                    Ok(Some(record)) if record.kind() == PIDS_EXHAUSTED => {
                         trouble.send_modify(|trouble| trouble.is_crowded = true);
                     }
-                    Ok(Some(record)) => answer(&record, &mut waiting),
+                    Ok(Some(record)) => dispatch_response(&record, &mut waiting),
                     Ok(None) | Err(_) => break None,
                 },
                 request = requests.recv(), if open => match request {
@@ -133,24 +133,24 @@ impl Connection {
                 requests.close();
                 while requests.try_recv().is_ok() {}
                 waiting.clear();
-                self.silent_end().await
+                self.exit_after_disconnect().await
             }
         };
         exit.send_replace(Some(status));
         // Whoever still waits for an answer, or asks from now on, learns that the task has ended.
         drop(waiting);
         drop(requests);
-        if self.kinship == Kinship::Child {
+        if self.parentage == Parentage::Child {
             reap(self.started.executor_pid).await;
         }
     }
 
     /// The socket ended without a word: the exit file says why, or the executor died.
-    async fn silent_end(&self) -> ExitStatus {
+    async fn exit_after_disconnect(&self) -> ExitStatus {
         let directory = self.state_directory.clone();
         let noted = self.pool.run(move || read_exit(&directory).ok().flatten()).await;
         let Some(exited) = noted.ok().flatten() else {
-            return end_without_executor(&self.pool, &self.clock, &self.started).await;
+            return kill_without_executor(&self.pool, &self.clock, &self.started).await;
         };
         let mut status = exit_status(exited);
         if status.finished_at == Time::default() {
@@ -160,7 +160,7 @@ impl Connection {
     }
 }
 
-fn answer(record: &Record, waiting: &mut BTreeMap<u64, oneshot::Sender<Result<(), SignalError>>>) {
+fn dispatch_response(record: &Record, waiting: &mut BTreeMap<u64, oneshot::Sender<Result<(), SignalError>>>) {
     let Ok(Some(id)) = record.get("id") else { return };
     let Some(answer) = waiting.remove(&id) else { return };
     let result = match record.kind().as_str() {
@@ -229,8 +229,8 @@ pub fn read_record<T>(path: &Path, parse: impl Fn(&Record) -> Result<T, RecordEr
 }
 
 /// How a task ended whose executor died: kills what that left, and waits until nothing of it runs.
-pub async fn end_without_executor(pool: &Pool, clock: &Clock, started: &Started) -> ExitStatus {
-    end_orphans(pool, started).await;
+pub async fn kill_without_executor(pool: &Pool, clock: &Clock, started: &Started) -> ExitStatus {
+    kill_orphans(pool, started).await;
     ExitStatus {
         exit_code: 128 + libc::SIGKILL,
         signal: libc::SIGKILL,
@@ -242,23 +242,23 @@ pub async fn end_without_executor(pool: &Pool, clock: &Clock, started: &Started)
 
 /// Kills what a dead executor left, and waits until nothing of it runs. What hangs in the kernel goes on writing when
 /// its disk answers: no other run of the task may begin before.
-pub async fn end_orphans(pool: &Pool, started: &Started) {
+pub async fn kill_orphans(pool: &Pool, started: &Started) {
     let mut backoff = Backoff::new(Duration::from_millis(5), Duration::from_secs(1));
-    let mut patience = Instant::now() + REMINDER;
+    let mut next_warning = Instant::now() + WARNING_INTERVAL;
     loop {
         let orphans = started.clone();
         let found = pool.run(move || kill_task(&orphans)).await.unwrap_or(Found::Some);
         if found == Found::None {
             break;
         }
-        if Instant::now() >= patience {
+        if Instant::now() >= next_warning {
             let pid = started.pid;
             if found == Found::Others {
-                tracing::warn!(pid, "what is left of a task is another user's, whom this agent may not end");
+                tracing::warn!(pid, "a task left processes of another user, which the agent is not permitted to kill");
                 break;
             }
-            tracing::warn!(pid, "what was killed of a task does not end, as when its disk hangs; waiting for it");
-            patience = Instant::now() + REMINDER;
+            tracing::warn!(pid, "a killed task has not exited, possibly because its disk hangs; still waiting");
+            next_warning = Instant::now() + WARNING_INTERVAL;
         }
         backoff.sleep().await;
     }

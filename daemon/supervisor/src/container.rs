@@ -29,7 +29,7 @@ pub fn is_apparmor_profile_loaded(name: &str) -> bool {
 }
 
 /// Says which namespaces a task has; nothing for one that has the host's.
-pub(crate) fn note(spec: &ProcessSpec) -> io::Result<()> {
+pub(crate) fn persist(spec: &ProcessSpec) -> io::Result<()> {
     let path = spec.state_directory.join(CONTAINER_FILE);
     if spec.container.is_none() && spec.mounts.is_empty() {
         return match fs::remove_file(path) {

@@ -15,8 +15,8 @@ use nomadd_executor::spec::{Cgroup, Owner};
 use nomadd_runtime::{Runtime, TaskKind};
 
 use crate::cgroup::{Cgroups, Controller, Enforcement, Hierarchies, Plan};
-use crate::connection::{self, Kinship};
-use crate::keeper::{self, Keeper};
+use crate::connection::{self, Parentage};
+use crate::executor_manager::{self, ExecutorManager};
 use crate::process::{AdoptError, Adopted, Handle, LossReason, Supervisor};
 use crate::spec::{ProcessSpec, Rlimit, TaskHandleId};
 use crate::start::StartError;
@@ -60,7 +60,7 @@ impl Default for Config {
 #[derive(Debug, thiserror::Error)]
 pub enum SetupError {
     /// The executor's binary is missing.
-    #[error("{}; NOMADD_EXECUTOR may name another place", nomadd_runtime::program::missing("nomadd-executor", .0))]
+    #[error("{}; set NOMADD_EXECUTOR to use another path", nomadd_runtime::program::missing("nomadd-executor", .0))]
     NoExecutor(Vec<PathBuf>),
     /// The kernel does not say which boot this is.
     #[error("cannot read /proc/sys/kernel/random/boot_id")]
@@ -69,14 +69,14 @@ pub enum SetupError {
 
 /// The supervisor; a clone is not needed, share it by `Arc`.
 pub struct Direct {
-    keeper: Keeper,
+    executors: ExecutorManager,
     cgroups: Cgroups,
     /// How many processes and threads a task may have that does not say.
-    most_processes: Option<u64>,
+    default_pids_limit: Option<u64>,
 }
 
 /// A share of what the kernel has, as systemd gives its units: a task that forks for ever leaves the others theirs.
-fn most_processes() -> Option<u64> {
+fn default_pids_limit() -> Option<u64> {
     const PERCENT: u64 = 15;
     let read = |name: &str| std::fs::read_to_string(format!("/proc/sys/kernel/{name}")).ok()?.trim().parse().ok();
     let all: Option<u64> = ["pid_max", "threads-max"].into_iter().filter_map(read).min();
@@ -86,12 +86,12 @@ fn most_processes() -> Option<u64> {
 impl Direct {
     /// Finds the executor and prepares the parent cgroups.
     pub fn new(config: &Config, runtime: Runtime) -> Result<Self, SetupError> {
-        let keeper = Keeper::new(config, runtime)?;
+        let executors = ExecutorManager::new(config, runtime)?;
         let cgroups = Cgroups::prepare(Hierarchies::detect(), &parent(config));
         for (controller, reason) in cgroups.enforcement().missing() {
-            tracing::warn!(%controller, reason, "limits of this kind are not enforced on this host");
+            tracing::warn!(%controller, reason, "limits of this cgroup controller are not enforced on this host");
         }
-        Ok(Self { keeper, cgroups, most_processes: most_processes() })
+        Ok(Self { executors, cgroups, default_pids_limit: default_pids_limit() })
     }
 
     /// The cgroup version that limits memory: 1, 2, or 0 for none.
@@ -105,18 +105,18 @@ impl Direct {
     }
 
     async fn start_in(&self, own: Plan, spec: ProcessSpec) -> Result<Handle, StartError> {
-        let (executor, about) = (self.keeper.executor.clone(), self.keeper.about());
-        let blocking = self.keeper.pool.run(move || {
-            let frame = Keeper::frame(about, keeper::Cgroups { own, unit: None }, &spec)?;
+        let (executor, host_info) = (self.executors.executor.clone(), self.executors.host_info());
+        let blocking = self.executors.pool.run(move || {
+            let frame = ExecutorManager::frame(host_info, executor_manager::Cgroups { own, unit: None }, &spec)?;
             spawn(&executor, &spec).map(|(pid, socket)| (pid, socket, frame, spec))
         });
         let (executor_pid, socket, frame, spec) = blocking.await.map_err(|_| StartError::ShuttingDown)??;
-        match self.keeper.talk(socket, &frame, &spec, Kinship::Child).await {
+        match self.executors.send_spec(socket, &frame, &spec, Parentage::Child).await {
             Ok(Some(handle)) => Ok(handle),
             failed => {
-                let tasks = &self.keeper.runtime.tasks;
+                let tasks = &self.executors.runtime.tasks;
                 tasks.spawn(TaskKind::Supervision, async move { connection::reap(executor_pid).await });
-                Err(failed.err().unwrap_or_else(|| self.keeper.silent()))
+                Err(failed.err().unwrap_or_else(|| self.executors.unexpected_exit()))
             }
         }
     }
@@ -125,20 +125,20 @@ impl Direct {
 #[async_trait]
 impl Supervisor for Direct {
     async fn start(&self, mut spec: ProcessSpec) -> Result<Handle, StartError> {
-        self.keeper.complete(&mut spec);
+        self.executors.add_default_rlimits(&mut spec);
         if spec.cgroup_override.is_none() && self.cgroups.enforcement().enforces(Controller::Pids) {
-            spec.limits.pids = spec.limits.pids.or(self.most_processes);
+            spec.limits.pids = spec.limits.pids.or(self.default_pids_limit);
         }
         let own = self.cgroups.plan(&spec.id, &spec.limits, spec.cgroup_override.as_ref())?;
         let started = self.start_in(own.clone(), spec).await;
         if started.is_err() {
-            self.keeper.discard(own).await;
+            self.executors.discard(own).await;
         }
         started
     }
 
     async fn adopt(&self, id: &TaskHandleId, state_directory: &Path) -> Result<Adopted, AdoptError> {
-        let adopted = self.keeper.adopt(state_directory).await?;
+        let adopted = self.executors.adopt(state_directory).await?;
         if matches!(adopted, Adopted::Lost(LossReason::NeverStarted)) {
             self.remove_leftovers(id, state_directory).await;
         }
@@ -146,14 +146,14 @@ impl Supervisor for Direct {
     }
 
     async fn end_in_order(&self, state_directory: &Path, signal: Option<i32>, timeout: Duration) {
-        self.keeper.end_in_order(state_directory, signal, timeout).await;
+        self.executors.end_in_order(state_directory, signal, timeout).await;
     }
 
     async fn remove_leftovers(&self, id: &TaskHandleId, state_directory: &Path) {
-        self.keeper.end(state_directory).await;
+        self.executors.end(state_directory).await;
         let own = |directory| Cgroup { directory, owner: Owner::Task, settings: Vec::new() };
         let cgroups: Vec<_> = self.cgroups.directories(id).into_iter().map(own).collect();
-        self.keeper.remove(id, cgroups, state_directory).await;
+        self.executors.remove(id, cgroups, state_directory).await;
     }
 
     fn enforcement(&self) -> &Enforcement {
@@ -173,8 +173,8 @@ fn parent(config: &Config) -> String {
 /// The blocking part of a start: the process, a child of this one.
 fn spawn(executor: &Path, spec: &ProcessSpec) -> Result<(i32, StdStream), StartError> {
     let failed = |source| StartError::Executor { executor: executor.to_owned(), source };
-    let (ours, theirs) = keeper::control_sockets().map_err(failed)?;
-    let arguments = [keeper::executor_name(spec), &spec.id.to_string()];
+    let (ours, theirs) = executor_manager::control_sockets().map_err(failed)?;
+    let arguments = [executor_manager::executor_name(spec), &spec.id.to_string()];
     let pid = sys::spawn(executor, &arguments, &[None, None, None, Some(&theirs)]).map_err(failed)?;
     Ok((pid, ours))
 }

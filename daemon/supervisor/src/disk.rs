@@ -21,7 +21,7 @@ pub fn disk_of(path: &Path) -> io::Result<(u32, u32)> {
     let text = fs::read_to_string(whole)?;
     let numbers =
         text.trim().split_once(':').and_then(|(major, minor)| Some((major.parse().ok()?, minor.parse().ok()?)));
-    numbers.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("{text:?} is no number of a disk")))
+    numbers.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("{text:?} is not a device number")))
 }
 
 #[cfg(test)]
@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_in_memory_is_on_no_disk() {
+    fn an_in_memory_file_system_has_no_disk() {
         assert!(disk_of(Path::new("/proc")).is_err());
         assert!(disk_of(Path::new("/no/such")).is_err());
     }

@@ -63,7 +63,7 @@ pub enum ExecError {
     #[error("the task has ended")]
     Ended,
     /// The driver has no processes.
-    #[error("the task's driver does not run commands beside a task")]
+    #[error("the task's driver does not support exec")]
     Unsupported,
     /// The command names no program.
     #[error(transparent)]
@@ -90,7 +90,7 @@ fn failed(what: &str) -> impl Fn(io::Error) -> ExecError + '_ {
 }
 
 /// The side of the streams that the caller keeps.
-enum Ours {
+enum Streams {
     Pipes { stdin: OwnedFd, stdout: OwnedFd, stderr: OwnedFd },
     Terminal(OwnedFd),
 }
@@ -110,7 +110,7 @@ struct Spawned {
     pid: i32,
     /// What leads the command's process group.
     command: i32,
-    ours: Ours,
+    ours: Streams,
 }
 
 /// Starts the command; resolves when it runs.
@@ -141,16 +141,16 @@ pub(crate) async fn start(
 }
 
 /// The caller's side of a command that runs.
-fn session_of(pid: i32, ours: Ours, ended: watch::Receiver<Option<ExecExit>>) -> Result<ExecSession, ExecError> {
+fn session_of(pid: i32, ours: Streams, ended: watch::Receiver<Option<ExecExit>>) -> Result<ExecSession, ExecError> {
     match ours {
-        Ours::Pipes { stdin, stdout, stderr } => {
+        Streams::Pipes { stdin, stdout, stderr } => {
             let pipe = failed("pipe");
             let stdin = pipe::Sender::from_owned_fd(stdin).map_err(&pipe)?;
             let stdout = pipe::Receiver::from_owned_fd(stdout).map_err(&pipe)?;
             let stderr = pipe::Receiver::from_owned_fd(stderr).map_err(&pipe)?;
             Ok(ExecSession::piped(pid, ended, stdin, stdout, stderr))
         }
-        Ours::Terminal(master) => ExecSession::with_terminal(pid, ended, master).map_err(failed("terminal")),
+        Streams::Terminal(master) => ExecSession::with_terminal(pid, ended, master).map_err(failed("terminal")),
     }
 }
 
@@ -178,7 +178,7 @@ fn spawn(helper: &Path, task: Task, request: &ExecRequest) -> Result<Spawned, Ex
     let user = user.filter(|user| sys::user_id() == 0 || user.uid != sys::user_id()).map(|user| user.credentials());
     let container = inside.as_ref().and_then(|inside| inside.container.as_ref());
     let uid = container.map(|container| container.user.uid).or(user.as_ref().map(|user| user.uid));
-    let files = sys::open_files_beside(started.pid);
+    let files = sys::exec_nofile_limit(started.pid);
     let spec = ExecSpec {
         command: Command {
             program,
@@ -199,18 +199,18 @@ fn spawn(helper: &Path, task: Task, request: &ExecRequest) -> Result<Spawned, Ex
     };
     let (ours_control, theirs_control) = StdStream::pair().map_err(failed("control socket"))?;
     // A task can stop what appears among its processes before that has become the command.
-    ours_control.set_read_timeout(Some(connection::ANSWER_LIMIT)).map_err(failed("control socket"))?;
+    ours_control.set_read_timeout(Some(connection::RESPONSE_TIMEOUT)).map_err(failed("control socket"))?;
     let theirs_control = OwnedFd::from(theirs_control);
     let arguments = [if contained { SEALED_NAME } else { "nomadd-executor" }, "exec"];
     let (pid, ours) = match terminal {
         Some(TerminalSize { rows, columns }) => {
             let (master, slave) = sys::open_terminal(*rows, *columns, started.pid).map_err(failed("terminal"))?;
             if let Some(uid) = uid {
-                sys::give_to(&slave, uid).map_err(failed("terminal's owner"))?;
+                sys::chown_terminal(&slave, uid).map_err(failed("terminal's owner"))?;
             }
             let descriptors = [Some(&slave), Some(&slave), Some(&slave), Some(&theirs_control)];
             let pid = sys::spawn(helper, &arguments, &descriptors).map_err(failed("helper"))?;
-            (pid, Ours::Terminal(master))
+            (pid, Streams::Terminal(master))
         }
         None => {
             let pipe = || io::pipe().map_err(failed("pipe"));
@@ -218,22 +218,22 @@ fn spawn(helper: &Path, task: Task, request: &ExecRequest) -> Result<Spawned, Ex
             let (stdin, stdout, stderr) = (in_read.into(), out_write.into(), err_write.into());
             let descriptors = [Some(&stdin), Some(&stdout), Some(&stderr), Some(&theirs_control)];
             let pid = sys::spawn(helper, &arguments, &descriptors).map_err(failed("helper"))?;
-            (pid, Ours::Pipes { stdin: in_write.into(), stdout: out_read.into(), stderr: err_read.into() })
+            (pid, Streams::Pipes { stdin: in_write.into(), stdout: out_read.into(), stderr: err_read.into() })
         }
     };
     drop(theirs_control);
-    let told = spec.to_record().send(&ours_control);
+    let reported = spec.to_record().send(&ours_control);
     let word = Record::receive(&ours_control);
-    match (told, word) {
+    match (reported, word) {
         // The helper's end closed by its exec: the command runs.
         (Ok(()), Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
             // Where the task has namespaces of its own it is the helper's child, and what it has started outlives the helper.
-            let child = spec.inside.as_ref().and_then(|_| usage::family(pid).get(1).copied());
+            let child = spec.inside.as_ref().and_then(|_| usage::process_tree(pid).get(1).copied());
             Ok(Spawned { pid, command: child.unwrap_or(pid), ours })
         }
         (_, Ok(record)) => {
             drop(sys::wait(pid));
-            Err(refused(&record, spec.command.program))
+            Err(from_report(&record, spec.command.program))
         }
         (Err(error), _) | (_, Err(error)) => {
             drop(nomadd_executor::process::kill(pid, libc::SIGKILL));
@@ -259,7 +259,7 @@ fn network_of(pid: i32) -> Option<PathBuf> {
     (its != ours).then_some(path)
 }
 
-fn refused(record: &Record, program: PathBuf) -> ExecError {
+fn from_report(record: &Record, program: PathBuf) -> ExecError {
     let Ok(Failed { stage, errno, what }) = Failed::from_record(record) else {
         return failed("helper")(io::ErrorKind::InvalidData.into());
     };
@@ -271,7 +271,7 @@ fn refused(record: &Record, program: PathBuf) -> ExecError {
         Stage::Container => format!("cannot {what}"),
         Stage::Rlimit => format!("cannot set {what}"),
         Stage::WorkingDirectory => format!("cannot enter {what}"),
-        Stage::Cgroup => format!("cannot join the task's cgroup by {what}"),
+        Stage::Cgroup => format!("cannot join the task's cgroup through {what}"),
         Stage::Network => format!("cannot join the task's network {what}"),
         _ => what,
     };

@@ -14,7 +14,7 @@ use nomadd_runtime::{Pool, Runtime};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
-use crate::connection::{ANSWER_LIMIT, Request, kill_task, signal_task};
+use crate::connection::{RESPONSE_TIMEOUT, Request, kill_task, signal_task};
 use crate::exec::{self, ExecError, ExecRequest, ExecSession};
 use crate::process::{ExitStatus, Process, SignalError, Trouble};
 use crate::usage::{self, StatsError, Usage};
@@ -48,10 +48,10 @@ impl Running {
         self.exit.borrow().is_some()
     }
 
-    async fn ask(&self, record: Record) -> Result<(), SignalError> {
+    async fn request(&self, record: Record) -> Result<(), SignalError> {
         let (answer, reply) = oneshot::channel();
         self.requests.send(Request { record, answer }).await.map_err(|_| SignalError::Ended)?;
-        match timeout(ANSWER_LIMIT, reply).await {
+        match timeout(RESPONSE_TIMEOUT, reply).await {
             Ok(Ok(result)) => result.map_err(|error| if self.ended() { SignalError::Ended } else { error }),
             Ok(Err(_)) => Err(SignalError::Ended),
             Err(_) => Err(SignalError::NoAnswer),
@@ -72,7 +72,7 @@ impl Process for Running {
     async fn signal(&self, signal: i32) -> Result<(), SignalError> {
         let mut record = Record::new("signal");
         record.push("signal", signal);
-        self.ask(record).await
+        self.request(record).await
     }
 
     async fn stop(&self, signal: i32, timeout: Duration) -> Result<(), SignalError> {
@@ -86,7 +86,7 @@ impl Process for Running {
         let mut record = Record::new("stop");
         record.push("signal", signal);
         record.push("timeout_ms", u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX));
-        match self.ask(record).await {
+        match self.request(record).await {
             // It has just listened: it takes the stop, and keeps the time, as soon as it goes on.
             Err(SignalError::NoAnswer) => Ok(()),
             answer => answer,
@@ -94,7 +94,7 @@ impl Process for Running {
     }
 
     async fn kill(&self) -> Result<(), SignalError> {
-        let answer = self.ask(Record::new("kill")).await;
+        let answer = self.request(Record::new("kill")).await;
         if answer == Err(SignalError::NoAnswer) {
             // The executor waits for the disk of the log files, and tells the end when that is back; the task need not wait.
             let started = self.started.clone();

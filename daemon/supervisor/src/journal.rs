@@ -13,7 +13,7 @@ use serde_json::{Map, Value};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::process::{Child, ChildStdout, Command};
 
-use crate::keeper::JOURNAL_SOCKET;
+use crate::executor_manager::JOURNAL_SOCKET;
 use crate::logs::{self, Stream};
 use crate::spec;
 
@@ -24,9 +24,9 @@ const SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sb
 /// What is read of each line.
 const FIELDS: &str = "--output-fields=MESSAGE,PRIORITY,NOMAD_ALLOC_ID,NOMAD_TASK,_COMM";
 /// The longest entry that is read, in bytes of JSON; the executor's are at most 48 KiB of text.
-const LONGEST: usize = 1 << 20;
+const MAX_ENTRY_BYTES: usize = 1 << 20;
 /// How much of the program's complaint is told.
-const COMPLAINT: u64 = 400;
+const MAX_STDERR_BYTES: u64 = 400;
 /// The priority that the executor gives to lines of standard error; what is graver counts as such, too.
 const ERROR: u8 = 3;
 
@@ -65,10 +65,10 @@ pub enum End {
 #[derive(Debug, thiserror::Error)]
 pub enum JournalError {
     /// Another init, or a container.
-    #[error("this host has no journal ({JOURNAL_SOCKET} is not there)")]
+    #[error("this host has no journal ({JOURNAL_SOCKET} does not exist)")]
     None,
     /// The operator does not want it.
-    #[error("the agent copies no output of tasks to the journal (client.journal is false)")]
+    #[error("the agent does not copy task output to the journal (client.journal is false)")]
     Off,
     /// The program is not there, or the host has no room for it.
     #[error("cannot start {PROGRAM}")]
@@ -77,7 +77,7 @@ pub enum JournalError {
     #[error("{PROGRAM} failed: {0}")]
     Failed(String),
     /// Its output broke off.
-    #[error("cannot read what {PROGRAM} says")]
+    #[error("cannot read the output of {PROGRAM}")]
     Read(#[source] io::Error),
 }
 
@@ -154,8 +154,8 @@ impl Lines {
     pub async fn next(&mut self) -> Result<Option<JournalLine>, JournalError> {
         while self.read_entry().await.map_err(JournalError::Read)? {
             let (entry, length) = (std::mem::take(&mut self.entry), std::mem::take(&mut self.length));
-            if length > LONGEST {
-                let text = format!("nomadd: an entry of {length} bytes is not shown; journalctl does");
+            if length > MAX_ENTRY_BYTES {
+                let text = format!("nomadd: an entry of {length} bytes is too long to show; read it with journalctl");
                 return Ok(Some(JournalLine { time: self.last, text, ..JournalLine::default() }));
             }
             if let Some(line) = line(&entry).filter(|line| self.query.wants(line)) {
@@ -165,7 +165,7 @@ impl Lines {
         }
         match self.program.wait().await {
             Ok(status) if status.success() => Ok(None),
-            Ok(status) => Err(JournalError::Failed(self.complaint().await.unwrap_or_else(|| status.to_string()))),
+            Ok(status) => Err(JournalError::Failed(self.read_stderr().await.unwrap_or_else(|| status.to_string()))),
             Err(error) => Err(JournalError::Read(error)),
         }
     }
@@ -178,12 +178,12 @@ impl Lines {
                 return Ok(false);
             }
             let end = available.iter().position(|byte| *byte == b'\n');
-            let piece = &available[..end.unwrap_or(available.len())];
-            self.length += piece.len();
-            if self.length <= LONGEST {
-                self.entry.extend_from_slice(piece);
+            let chunk = &available[..end.unwrap_or(available.len())];
+            self.length += chunk.len();
+            if self.length <= MAX_ENTRY_BYTES {
+                self.entry.extend_from_slice(chunk);
             }
-            let read = piece.len() + usize::from(end.is_some());
+            let read = chunk.len() + usize::from(end.is_some());
             self.output.consume(read);
             if end.is_some() {
                 return Ok(true);
@@ -192,9 +192,9 @@ impl Lines {
     }
 
     /// What the program said before it ended. It says a line or two, which a pipe holds until now.
-    async fn complaint(&mut self) -> Option<String> {
+    async fn read_stderr(&mut self) -> Option<String> {
         let mut text = Vec::new();
-        self.program.stderr.take()?.take(COMPLAINT).read_to_end(&mut text).await.ok()?;
+        self.program.stderr.take()?.take(MAX_STDERR_BYTES).read_to_end(&mut text).await.ok()?;
         let text = String::from_utf8_lossy(&text).trim().replace('\n', "; ");
         (!text.is_empty()).then_some(text)
     }

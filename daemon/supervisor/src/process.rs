@@ -159,7 +159,7 @@ pub enum SignalError {
     #[error("{0}")]
     Refused(String),
     /// The executor does not answer.
-    #[error("the task's executor does not answer")]
+    #[error("the task's executor does not respond")]
     NoAnswer,
 }
 

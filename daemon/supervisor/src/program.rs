@@ -26,7 +26,7 @@ pub enum ProgramError {
         path: PathBuf,
     },
     /// In none of the directories of `PATH`.
-    #[error("command {command:?} not found: in none of PATH={searched}")]
+    #[error("command {command:?} not found; searched PATH={searched}")]
     NotInPath {
         /// What was asked for.
         command: String,
@@ -121,7 +121,7 @@ fn problem(path: &Path) -> Option<Problem> {
     match fs::metadata(path) {
         Err(_) => Some(Problem::Missing),
         Ok(metadata) if metadata.is_dir() => Some(Problem::Is("it is a directory")),
-        Ok(metadata) if metadata.permissions().mode() & 0o111 == 0 => Some(Problem::Is("its mode has no x bit")),
+        Ok(metadata) if metadata.permissions().mode() & 0o111 == 0 => Some(Problem::Is("it has no execute permission")),
         Ok(_) => None,
     }
 }
@@ -165,12 +165,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_or_no_program_is_said_with_its_path() {
+    fn a_missing_or_non_executable_command_is_reported_with_its_path() {
         let text = |command| find(command, Path::new("/"), &[], Some("/nowhere")).unwrap_err().to_string();
         assert_eq!(text("/no/such"), "command \"/no/such\" not found: no file /no/such");
-        assert_eq!(text("nosuch"), "command \"nosuch\" not found: in none of PATH=/nowhere");
+        assert_eq!(text("nosuch"), "command \"nosuch\" not found; searched PATH=/nowhere");
         assert_eq!(text("/etc"), "/etc is not executable: it is a directory");
-        assert_eq!(text("/etc/passwd"), "/etc/passwd is not executable: its mode has no x bit");
+        assert_eq!(text("/etc/passwd"), "/etc/passwd is not executable: it has no execute permission");
         assert_eq!(text(""), "the command is empty");
     }
 }

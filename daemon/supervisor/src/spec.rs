@@ -26,7 +26,7 @@ impl TaskHandleId {
     /// The name of its cgroup: `<allocation>.<task>`, where a byte that a directory name cannot hold or that would be
     /// long is escaped; two ids never share a name.
     pub fn cgroup_name(&self) -> String {
-        const LONGEST: usize = 200;
+        const MAX_BYTES: usize = 200;
         let mut name = String::with_capacity(self.allocation.len() + self.task.len() + 1);
         for (part, between) in [(&self.allocation, "."), (&self.task, "")] {
             for byte in part.bytes() {
@@ -37,14 +37,14 @@ impl TaskHandleId {
             }
             name.push_str(between);
         }
-        if name.len() <= LONGEST {
+        if name.len() <= MAX_BYTES {
             return name;
         }
         // FNV-1a: equal names on every release, unlike the standard library's hasher.
         let hash = name
             .bytes()
             .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3));
-        format!("{}%{hash:016x}", &name[..LONGEST - 17])
+        format!("{}%{hash:016x}", &name[..MAX_BYTES - 17])
     }
 }
 
@@ -201,7 +201,7 @@ pub struct DiskLimit {
     /// What is limited.
     pub kind: DiskUse,
     /// Bytes or operations a second.
-    pub most: u64,
+    pub max: u64,
 }
 
 /// What is counted of a task's use of a disk.
@@ -228,7 +228,7 @@ impl Limits {
     pub fn hard_memory(&self) -> Option<u64> {
         match self.memory_max_bytes {
             Some(0) => None,
-            Some(most) => Some(most.max(self.memory_bytes.unwrap_or(0))),
+            Some(max) => Some(max.max(self.memory_bytes.unwrap_or(0))),
             None => self.memory_bytes,
         }
     }

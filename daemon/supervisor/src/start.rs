@@ -23,10 +23,10 @@ pub enum StartError {
     #[error("{} is not executable by the task's user", .0.display())]
     NotExecutable(PathBuf),
     /// The file is no program for this machine.
-    #[error("{} is not a program that this machine runs", .0.display())]
+    #[error("{} is not an executable for this platform", .0.display())]
     NotAProgram(PathBuf),
     /// Arguments and environment are longer than the kernel takes.
-    #[error("the arguments and environment of {} are longer than the kernel takes", .0.display())]
+    #[error("the arguments and environment of {} exceed the kernel's limit", .0.display())]
     TooLong(PathBuf),
     /// The program could not be executed for another reason.
     #[error("cannot execute {}", program.display())]
@@ -41,7 +41,7 @@ pub enum StartError {
     #[error("cannot run as the task's user")]
     User(#[from] UserError),
     /// A user id that was free a moment ago.
-    #[error("cannot run as {user}: another process has taken that user id")]
+    #[error("cannot run as {user}: another process has taken that user ID")]
     UserTaken {
         /// The id.
         user: String,
@@ -62,10 +62,10 @@ pub enum StartError {
         source: io::Error,
     },
     /// The cgroups cannot be planned.
-    #[error("cannot limit the task")]
+    #[error("cannot apply the task's resource limits")]
     Plan(#[from] CgroupError),
     /// A cgroup cannot be made, set or joined.
-    #[error("cannot limit the task by cgroup {what}")]
+    #[error("cannot set up the task's cgroup {what}")]
     Cgroup {
         /// The file and value.
         what: String,
@@ -119,13 +119,13 @@ pub enum StartError {
         source: BusError,
     },
     /// systemd took the unit, and it ended before the task ran.
-    #[error("systemd unit {unit} ended before the task started; `journalctl -u {unit}` says why")]
+    #[error("systemd unit {unit} exited before the task started; see `journalctl -u {unit}`")]
     Unit {
         /// The unit.
         unit: String,
     },
     /// There is such a unit, and it is not this task's.
-    #[error("systemd has a unit {unit} that is not this task's; stop that one, or give the task another name")]
+    #[error("systemd unit {unit} exists and belongs to another task; stop it, or rename this task")]
     UnitTaken {
         /// The unit.
         unit: String,
@@ -152,7 +152,7 @@ pub enum StartError {
     #[error("{0}")]
     NoProgram(String),
     /// The host has no room for another process.
-    #[error("the host cannot make another process ({what})")]
+    #[error("the host cannot create another process ({what})")]
     Fork {
         /// The step.
         what: String,
@@ -173,7 +173,7 @@ pub enum StartError {
         source: io::Error,
     },
     /// A name or value holds what no process can be given.
-    #[error("the executor refuses: {0}")]
+    #[error("the executor rejected the task: {0}")]
     Refused(String),
     /// A driver's own reason (the mock driver's `start_error`).
     #[error("{message}")]
@@ -181,25 +181,16 @@ pub enum StartError {
         /// The words.
         message: String,
         /// Whether to try again.
-        again: Again,
+        recoverable: bool,
     },
     /// The agent is shutting down.
     #[error("the agent is shutting down")]
     ShuttingDown,
 }
 
-/// Whether a failed start is worth another try.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Again {
-    /// It may pass: the restart policy decides.
-    Worthwhile,
-    /// It fails until the job or the host is changed.
-    Pointless,
-}
-
 impl StartError {
-    /// Whether a restart may help.
-    pub fn again(&self) -> Again {
+    /// Whether a restart may succeed.
+    pub fn is_recoverable(&self) -> bool {
         match self {
             Self::Fork { .. }
             | Self::Executor { .. }
@@ -210,9 +201,9 @@ impl StartError {
             | Self::UserTaken { .. }
             | Self::State { .. }
             | Self::Log { .. }
-            | Self::ShuttingDown => Again::Worthwhile,
-            Self::Driver { again, .. } => *again,
-            _ => Again::Pointless,
+            | Self::ShuttingDown => true,
+            Self::Driver { recoverable, .. } => *recoverable,
+            _ => false,
         }
     }
 

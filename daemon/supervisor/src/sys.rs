@@ -196,13 +196,13 @@ pub fn open_more_files() -> Option<Rlimit> {
 }
 
 /// How many files a command beside a task may open, where this process may open more than the task.
-pub fn open_files_beside(task: i32) -> Option<Rlimit> {
+pub fn exec_nofile_limit(task: i32) -> Option<Rlimit> {
     let (its, own) = (open_files(task)?, open_files(0)?);
     (its.soft < own.soft).then_some(Rlimit { soft: its.soft, ..own })
 }
 
 /// Gives a terminal to the user that will work in it.
-pub fn give_to(fd: impl AsFd, uid: u32) -> io::Result<()> {
+pub fn chown_terminal(fd: impl AsFd, uid: u32) -> io::Result<()> {
     std::os::unix::fs::fchown(fd, Some(uid), None)
 }
 
@@ -227,13 +227,13 @@ pub fn user_by_id(uid: u32) -> io::Result<Option<UserEntry>> {
     user(|entry, buffer, length, result| unsafe { libc::getpwuid_r(uid, entry, buffer, length, result) })
 }
 
-type Ask<'a, T> = dyn Fn(*mut T, *mut libc::c_char, usize, *mut *mut T) -> libc::c_int + 'a;
+type Lookup<'a, T> = dyn Fn(*mut T, *mut libc::c_char, usize, *mut *mut T) -> libc::c_int + 'a;
 
 fn user(
-    ask: impl Fn(*mut libc::passwd, *mut libc::c_char, usize, *mut *mut libc::passwd) -> libc::c_int,
+    lookup: impl Fn(*mut libc::passwd, *mut libc::c_char, usize, *mut *mut libc::passwd) -> libc::c_int,
 ) -> io::Result<Option<UserEntry>> {
     // SAFETY: the entry was filled in by the call, and its strings are in the buffer that lives until they are copied.
-    with_buffer(&ask, |entry| unsafe {
+    with_buffer(&lookup, |entry| unsafe {
         UserEntry {
             name: OsString::from_vec(CStr::from_ptr(entry.pw_name).to_bytes().to_vec()),
             uid: entry.pw_uid,
@@ -247,14 +247,14 @@ fn user(
 pub fn group_by_name(name: &str) -> io::Result<Option<u32>> {
     let Ok(name) = CString::new(name) else { return Ok(None) };
     // SAFETY: the arguments are those that `with_buffer` passes through, valid for the call.
-    let ask = |entry: *mut libc::group, buffer: *mut libc::c_char, length: usize, result: *mut *mut libc::group| unsafe {
+    let lookup = |entry: *mut libc::group, buffer: *mut libc::c_char, length: usize, result: *mut *mut libc::group| unsafe {
         libc::getgrnam_r(name.as_ptr(), entry, buffer, length, result)
     };
-    with_buffer(&ask, |entry| entry.gr_gid)
+    with_buffer(&lookup, |entry| entry.gr_gid)
 }
 
 /// Asks the user database with a buffer that grows until the answer fits.
-fn with_buffer<T, R>(ask: &Ask<'_, T>, take: impl Fn(&T) -> R) -> io::Result<Option<R>> {
+fn with_buffer<T, R>(lookup: &Lookup<'_, T>, take: impl Fn(&T) -> R) -> io::Result<Option<R>> {
     let mut buffer: Vec<libc::c_char> = vec![0; 1024];
     loop {
         // SAFETY: passwd and group are plain data for which zero is valid; `ask` gets pointers to live memory and its
@@ -262,7 +262,7 @@ fn with_buffer<T, R>(ask: &Ask<'_, T>, take: impl Fn(&T) -> R) -> io::Result<Opt
         unsafe {
             let mut entry: T = std::mem::zeroed();
             let mut result = std::ptr::null_mut();
-            match ask(&mut entry, buffer.as_mut_ptr(), buffer.len(), &mut result) {
+            match lookup(&mut entry, buffer.as_mut_ptr(), buffer.len(), &mut result) {
                 libc::ERANGE if buffer.len() < 1 << 20 => buffer.resize(buffer.len() * 4, 0),
                 libc::EINTR => {}
                 // The C library's words for "no such user".
@@ -319,13 +319,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_that_opens_more_files_says_what_held_before() {
+    fn raising_the_nofile_limit_returns_the_previous_one() {
         open_more_files();
-        let most = open_files(0).unwrap();
-        let lower = libc::rlimit { rlim_cur: most.hard - 1, rlim_max: most.hard };
+        let max = open_files(0).unwrap();
+        let lower = libc::rlimit { rlim_cur: max.hard - 1, rlim_max: max.hard };
         // SAFETY: the pointer is to a live local.
         check(unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &lower) }).unwrap();
-        assert_eq!(open_more_files(), Some(Rlimit { soft: most.hard - 1, ..most }));
-        assert_eq!((open_files(0), open_more_files()), (Some(most), None));
+        assert_eq!(open_more_files(), Some(Rlimit { soft: max.hard - 1, ..max }));
+        assert_eq!((open_files(0), open_more_files()), (Some(max), None));
     }
 }

@@ -24,44 +24,50 @@ use tokio::time::{Instant, sleep, timeout};
 use zbus::{OwnedObjectPath, Variant};
 
 use crate::cgroup::{self, Cgroups, Controller, Enforcement, Hierarchies, Place, Plan};
-use crate::connection::Kinship;
+use crate::connection::Parentage;
 use crate::direct::{Config, SetupError};
-use crate::keeper::{self, Keeper};
+use crate::executor_manager::{self, ExecutorManager};
 use crate::process::{AdoptError, Adopted, Handle, LossReason, Supervisor};
 use crate::spec::{Limits, ProcessSpec, Rlimit, TaskHandleId};
 use crate::start::StartError;
 use crate::sys;
-use bus::{Bus, Tries, unreadable};
+use bus::{Attempts, Bus, unreadable};
 use manager::Manager;
 use name::ParentSlice;
-use properties::{Host, Position, Version};
+use properties::{Host, Placement, Version};
 
 pub use bus::BusError;
 
 /// The file in the state directory that names the task's unit.
 const UNIT_FILE: &str = "executor.unit";
 /// How long a unit may take until its executor speaks: the host may be starting hundreds.
-const START_LIMIT: Duration = Duration::from_secs(90);
+const START_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long a unit that was killed may take to go.
-const GONE_LIMIT: Duration = Duration::from_secs(15);
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Why tasks cannot be systemd's units here.
 #[derive(Debug, thiserror::Error)]
 pub enum SystemdError {
     /// Another init.
-    #[error("this host was not booted with systemd (/run/systemd/system is not there)")]
+    #[error("this host was not booted with systemd (/run/systemd/system does not exist)")]
     NotBooted,
     /// Units of the host are root's, and those of a user need that user's manager.
-    #[error("the agent is not root, and no service manager of user {0} runs (`loginctl enable-linger` starts it)")]
+    #[error("the agent is not root, and user {0} has no running service manager (`loginctl enable-linger` starts it)")]
     NoManager(u32),
     /// The parent is not a slice.
     #[error("the cgroup parent {0:?} is not a slice: a name like nomad.slice, or a.slice/a-b.slice, is expected")]
     Parent(String),
     /// No bus.
-    #[error("systemd cannot be reached over the bus (package dbus; for an agent that is not root dbus-user-session)")]
+    #[error(
+        "systemd cannot be reached over D-Bus (install the package dbus, or dbus-user-session if the agent is not \
+         root)"
+    )]
     Bus(#[from] BusError),
     /// The bus does not pass on what each start of a task sends.
-    #[error("the bus passes no socket on to systemd, which older rules of SELinux forbid (package selinux-policy)")]
+    #[error(
+        "D-Bus cannot pass a socket to systemd; older SELinux policies forbid that (update the package \
+         selinux-policy)"
+    )]
     Sockets(#[source] BusError),
     /// The settings of slices.
     #[error("cannot write {}", path.display())]
@@ -79,7 +85,7 @@ pub enum SystemdError {
 
 /// The supervisor; share it by `Arc`.
 pub struct Systemd {
-    keeper: Keeper,
+    executors: ExecutorManager,
     manager: Manager,
     bus: Bus,
     slice: ParentSlice,
@@ -87,7 +93,7 @@ pub struct Systemd {
     version: Version,
     enforcement: Enforcement,
     /// Whether slices of allocations can be made with their share of the processors.
-    weighs_slices: bool,
+    supports_slice_weights: bool,
     /// The version 1 hierarchy of processors, which systemd leaves alone.
     cores: Option<Cgroups>,
     /// What tasks may use as they would if the agent started them.
@@ -104,10 +110,10 @@ impl Systemd {
         let manager = Manager::own()?;
         let parent = &config.cgroup_parent;
         let slice = ParentSlice::from_cgroup(parent).ok_or_else(|| SystemdError::Parent(parent.clone()))?;
-        let keeper = Keeper::new(config, runtime.clone())?;
+        let executors = ExecutorManager::new(config, runtime.clone())?;
         let (bus, release) = Bus::connect(&manager, runtime).await?;
-        if let Ok((_ours, theirs)) = keeper::control_sockets() {
-            bus.pass(&theirs).await.map_err(SystemdError::Sockets)?;
+        if let Ok((_ours, theirs)) = executor_manager::control_sockets() {
+            bus.probe_fd_passing(&theirs).await.map_err(SystemdError::Sockets)?;
         }
         if write_settings(&manager, &slice)? && bus.unit(&slice.unit()).await.is_ok() {
             // The slice is loaded, by tasks that an earlier release started, and does not know of its settings.
@@ -122,21 +128,21 @@ impl Systemd {
         let cores = hierarchies.processors().map(|processors| Cgroups::prepare(processors, parent));
         let enforcement = enforcement(&hierarchies, cores.as_ref());
         for (controller, reason) in enforcement.missing() {
-            tracing::warn!(%controller, reason, "limits of this kind are not enforced on this host");
+            tracing::warn!(%controller, reason, "limits of this cgroup controller are not enforced on this host");
         }
-        tracing::info!(release, ?version, slice = parent, "tasks are units of systemd");
+        tracing::info!(release, ?version, slice = parent, "tasks run as systemd units");
         let cgroups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
         let (agent, rlimits) = (name::own_service(&cgroups, &manager).map(str::to_owned), sys::resource_limits());
-        let (weighs_slices, agent_ends) = (weighs_slices(&release), AtomicBool::new(false));
+        let (supports_slice_weights, agent_ends) = (supports_slice_weights(&release), AtomicBool::new(false));
         Ok(Self {
-            keeper,
+            executors,
             manager,
             bus,
             slice,
             hierarchies,
             version,
             enforcement,
-            weighs_slices,
+            supports_slice_weights,
             cores,
             rlimits,
             agent,
@@ -145,9 +151,9 @@ impl Systemd {
     }
 
     /// What the executor is told of its cgroups.
-    fn cgroups(&self, spec: &ProcessSpec, unit: &str) -> Result<keeper::Cgroups, StartError> {
+    fn cgroups(&self, spec: &ProcessSpec, unit: &str) -> Result<executor_manager::Cgroups, StartError> {
         if let Some(instead) = &spec.cgroup_override {
-            return Ok(keeper::Cgroups { own: cgroup::named(&self.hierarchies, instead)?, unit: None });
+            return Ok(executor_manager::Cgroups { own: cgroup::named(&self.hierarchies, instead)?, unit: None });
         }
         let cores = Limits { cores: spec.limits.cores.clone(), ..Limits::default() };
         let own = match &self.cores {
@@ -161,7 +167,7 @@ impl Systemd {
         let hierarchies =
             roots.into_iter().map(|(controller, root, settings)| UnitHierarchy { controller, root, settings });
         let unit = UnitSpec { name: unit.to_owned(), hierarchies: hierarchies.collect() };
-        Ok(keeper::Cgroups { own, unit: Some(unit) })
+        Ok(executor_manager::Cgroups { own, unit: Some(unit) })
     }
 
     /// Starts the task under this name; `None` if that is another's.
@@ -170,7 +176,7 @@ impl Systemd {
         let own = cgroups.own.clone();
         let started = self.start_unit(unit, cgroups, spec).await;
         if !matches!(started, Ok(Some(_))) {
-            self.keeper.discard(own).await;
+            self.executors.discard(own).await;
         }
         started
     }
@@ -178,42 +184,42 @@ impl Systemd {
     async fn start_unit(
         &self,
         unit: &str,
-        cgroups: keeper::Cgroups,
+        cgroups: executor_manager::Cgroups,
         spec: &ProcessSpec,
     ) -> Result<Option<Handle>, StartError> {
-        let (about, task, name) = (self.keeper.about(), spec.clone(), unit.to_owned());
-        let prepared = self.keeper.pool.run(move || {
-            let frame = Keeper::frame(about, cgroups, &task)?;
+        let (host_info, task, name) = (self.executors.host_info(), spec.clone(), unit.to_owned());
+        let prepared = self.executors.pool.run(move || {
+            let frame = ExecutorManager::frame(host_info, cgroups, &task)?;
             let state = |source| StartError::State { directory: task.state_directory.clone(), source };
             fs::write(task.state_directory.join(UNIT_FILE), name).map_err(state)?;
-            keeper::control_sockets().map(|(ours, theirs)| (frame, ours, theirs)).map_err(state)
+            executor_manager::control_sockets().map(|(ours, theirs)| (frame, ours, theirs)).map_err(state)
         });
         let (frame, ours, theirs) = prepared.await.map_err(|_| StartError::ShuttingDown)??;
         let slice = self.slice.of_allocation(&spec.id.allocation);
-        let deadline = Instant::now() + GONE_LIMIT;
+        let deadline = Instant::now() + REMOVAL_TIMEOUT;
         let agent = self.agent.as_deref().filter(|_| !self.agent_ends.load(Ordering::Acquire));
-        let mut position = Position { slice: &slice, agent, host: Host::Up };
-        let weighed = self.weighs_slices.then(|| (slice.as_str(), properties::of_slice(&spec.limits)));
+        let mut placement = Placement { slice: &slice, agent, host: Host::Up };
+        let weighed = self.supports_slice_weights.then(|| (slice.as_str(), properties::of_slice(&spec.limits)));
         let mut auxiliary: Vec<_> = weighed.into_iter().collect();
         loop {
             let properties =
-                properties::of(spec, &self.manager, &self.keeper.executor, position, self.version, &theirs);
+                properties::of(spec, &self.manager, &self.executors.executor, placement, self.version, &theirs);
             // Replace: the slice may be on its way out, because its last task has just ended.
             let body = (unit, "replace", properties, &auxiliary);
-            let (result, tries) = self.bus.manager("StartTransientUnit", &body).await;
+            let (result, attempts) = self.bus.manager("StartTransientUnit", &body).await;
             match result {
                 Ok(_) => break,
                 // Another task of the allocation runs, or has just ended.
                 Err(error) if error.is("UnitExists") && error.to_string().contains(&slice) => auxiliary.clear(),
-                Err(error) if error.is("UnitExists") => match (self.is_ours(unit, &spec.id).await, tries) {
+                Err(error) if error.is("UnitExists") => match (self.is_ours(unit, &spec.id).await, attempts) {
                     // The answer to an earlier try was lost, and it speaks on our connection.
-                    (Some(true), Tries::Several) => break,
+                    (Some(true), Attempts::Several) => break,
                     (Some(true) | None, _) if Instant::now() < deadline => sleep(Duration::from_millis(50)).await,
                     _ => return Ok(None),
                 },
                 // It would undo the shutdown of the host if it were as other units.
-                Err(error) if error.is("TransactionIsDestructive") && position.host == Host::Up => {
-                    position.host = Host::GoesDown;
+                Err(error) if error.is("TransactionIsDestructive") && placement.host == Host::Up => {
+                    placement.host = Host::ShuttingDown;
                 }
                 Err(source) => return Err(StartError::Systemd { unit: unit.to_owned(), source }),
             }
@@ -224,11 +230,11 @@ impl Systemd {
             // The slice was there before, or was made without its share. It stays meanwhile: the executor waits for our word.
             let share = (slice.as_str(), true, properties::of_slice(&spec.limits));
             if let Err(error) = self.bus.manager("SetUnitProperties", &share).await.0 {
-                tracing::warn!(%slice, %error, "an allocation has no share of busy processors of its own");
+                tracing::warn!(%slice, %error, "cannot set the CPU weight of an allocation's slice");
             }
         }
         let ended = || StartError::Unit { unit: unit.to_owned() };
-        match timeout(START_LIMIT, self.keeper.talk(ours, &frame, spec, Kinship::Foreign)).await {
+        match timeout(START_TIMEOUT, self.executors.send_spec(ours, &frame, spec, Parentage::Foreign)).await {
             Ok(result) => result?.ok_or_else(ended).map(Some),
             Err(_) => {
                 self.kill(unit).await;
@@ -267,7 +273,7 @@ impl Systemd {
             Ok(_) => {}
         }
         let (stopped, _) = self.bus.manager("StopUnit", &(unit, "replace")).await;
-        let deadline = Instant::now() + GONE_LIMIT;
+        let deadline = Instant::now() + REMOVAL_TIMEOUT;
         while Instant::now() < deadline {
             match self.bus.unit(unit).await {
                 Err(error) if error.is("NoSuchUnit") => return,
@@ -279,7 +285,7 @@ impl Systemd {
             }
         }
         let error = stopped.err().map(|error| error.to_string()).unwrap_or_default();
-        tracing::warn!(unit, error, "a unit that was killed does not go");
+        tracing::warn!(unit, error, "a killed unit is still loaded");
     }
 
     /// The loaded units whose names match.
@@ -292,11 +298,11 @@ impl Systemd {
     }
 
     /// Whether another task of the same allocation has a unit; also where nobody can say.
-    async fn has_neighbours(&self, id: &TaskHandleId) -> bool {
+    async fn has_sibling_units(&self, id: &TaskHandleId) -> bool {
         let Ok(units) = self.units(&name::pattern(&id.allocation)).await else { return true };
         for unit in units {
             match self.fields(&unit).await {
-                Ok(fields) if !is_neighbour(&fields, id) => {}
+                Ok(fields) if !is_sibling(&fields, id) => {}
                 // It is gone by now.
                 Err(BusError::Refused { .. }) => {}
                 _ => return true,
@@ -306,7 +312,7 @@ impl Systemd {
     }
 
     /// Units of tasks whose allocation is none of these: those of this node, and those of others.
-    async fn strangers(&self, node: &str, known: &BTreeSet<String>) -> Result<[Vec<String>; 2], BusError> {
+    async fn orphaned_units(&self, node: &str, known: &BTreeSet<String>) -> Result<[Vec<String>; 2], BusError> {
         let (mut own, mut others) = (Vec::new(), Vec::new());
         // Asking for the fields of each of hundreds would be a good part of the time that the agent takes to start.
         let named: BTreeSet<String> = known.iter().map(|id| name::short(id)).collect();
@@ -328,7 +334,7 @@ impl Systemd {
 #[async_trait]
 impl Supervisor for Systemd {
     async fn start(&self, mut spec: ProcessSpec) -> Result<Handle, StartError> {
-        self.keeper.complete(&mut spec);
+        self.executors.add_default_rlimits(&mut spec);
         let set: BTreeSet<u32> = spec.rlimits.iter().map(|limit| limit.number).collect();
         spec.rlimits.extend(self.rlimits.iter().filter(|limit| !set.contains(&limit.number)));
         let names = name::services(&spec.id, &spec.labels);
@@ -342,7 +348,7 @@ impl Supervisor for Systemd {
     }
 
     async fn adopt(&self, id: &TaskHandleId, state_directory: &Path) -> Result<Adopted, AdoptError> {
-        let adopted = self.keeper.adopt(state_directory).await?;
+        let adopted = self.executors.adopt(state_directory).await?;
         if matches!(adopted, Adopted::Lost(LossReason::NeverStarted | LossReason::ExecutorDied)) {
             self.remove_leftovers(id, state_directory).await;
         }
@@ -350,45 +356,45 @@ impl Supervisor for Systemd {
     }
 
     async fn end_in_order(&self, state_directory: &Path, signal: Option<i32>, timeout: Duration) {
-        self.keeper.end_in_order(state_directory, signal, timeout).await;
+        self.executors.end_in_order(state_directory, signal, timeout).await;
     }
 
     async fn remove_leftovers(&self, id: &TaskHandleId, state_directory: &Path) {
-        self.keeper.end(state_directory).await;
+        self.executors.end(state_directory).await;
         let file = state_directory.join(UNIT_FILE);
-        let unit = self.keeper.pool.run(move || fs::read_to_string(file)).await;
+        let unit = self.executors.pool.run(move || fs::read_to_string(file)).await;
         if let Ok(Ok(unit)) = unit
             && self.is_ours(&unit, id).await == Some(true)
         {
             self.kill(&unit).await;
         }
-        let kept = self.manager.kept_properties(&self.slice.of_allocation(&id.allocation));
+        let kept = self.manager.control_directory(&self.slice.of_allocation(&id.allocation));
         // Mostly there is nothing. systemd takes the slice's share of the processors from there when it is reloaded.
-        if kept.exists() && !self.has_neighbours(id).await {
-            drop(self.keeper.pool.run(move || fs::remove_dir_all(kept)).await);
+        if kept.exists() && !self.has_sibling_units(id).await {
+            drop(self.executors.pool.run(move || fs::remove_dir_all(kept)).await);
         }
         let own = |directory| Cgroup { directory, owner: Owner::Task, settings: Vec::new() };
         let cgroups = self.cores.iter().flat_map(|cores| cores.directories(id)).map(own).collect();
-        self.keeper.remove(id, cgroups, state_directory).await;
+        self.executors.remove(id, cgroups, state_directory).await;
     }
 
     async fn remove_strangers(&self, node: &str, known: &BTreeSet<String>) {
-        match self.strangers(node, known).await {
+        match self.orphaned_units(node, known).await {
             Ok([own, others]) => {
                 // A node without allocations may be a new one in the place of another.
                 if known.is_empty() && !others.is_empty() {
                     let units = others.join(" ");
                     tracing::warn!(
-                        "tasks of another node run on this host; if that was this agent with another state_dir, \
-                         end them: systemctl stop {units}"
+                        "tasks of another node are running on this host; if this agent started them with another \
+                         state_dir, stop them: systemctl stop {units}"
                     );
                 }
                 for unit in own {
-                    tracing::warn!(unit, "removing a unit of an allocation that this node does not know");
+                    tracing::warn!(unit, "removing the unit of an unknown allocation");
                     self.kill(&unit).await;
                 }
             }
-            Err(error) => tracing::warn!(%error, "cannot look for units of allocations that are gone"),
+            Err(error) => tracing::warn!(%error, "cannot list orphaned units"),
         }
     }
 
@@ -403,23 +409,23 @@ impl Supervisor for Systemd {
 
 /// The agent's own service, if that has mounts of its own: its tasks' units see nothing of what it mounts for them, and the next agent
 /// does not find it.
-pub(crate) fn service_apart() -> Option<String> {
+pub(crate) fn service_with_private_mounts() -> Option<String> {
     let manager = Manager::own().ok().filter(|manager| *manager == Manager::System)?;
     let mounts = |process: &str| fs::read_link(format!("/proc/{process}/ns/mnt")).ok();
     // Who may not look at process 1 is taken to have the same.
-    let is_apart = mounts("self")? != mounts("1")?;
+    let has_private_mounts = mounts("self")? != mounts("1")?;
     let cgroups = fs::read_to_string("/proc/self/cgroup").ok()?;
-    name::own_service(&cgroups, &manager).filter(|_| is_apart).map(str::to_owned)
+    name::own_service(&cgroups, &manager).filter(|_| has_private_mounts).map(str::to_owned)
 }
 
 /// Whether this release of systemd makes a slice with properties that has settings in files, as ours have: 252 is the first.
-fn weighs_slices(release: &str) -> bool {
+fn supports_slice_weights(release: &str) -> bool {
     let number = release.trim_start_matches('v').split(|letter: char| !letter.is_ascii_digit()).next();
     number.and_then(|number| number.parse::<u32>().ok()).is_some_and(|number| number >= 252)
 }
 
 /// Whether a unit with these fields for the journal is another task's of the same allocation.
-fn is_neighbour(fields: &BTreeMap<String, String>, id: &TaskHandleId) -> bool {
+fn is_sibling(fields: &BTreeMap<String, String>, id: &TaskHandleId) -> bool {
     let has = |name: &str, value: &str| fields.get(name).is_some_and(|found| found == value);
     has("NOMAD_ALLOC_ID", &id.allocation) && !has("NOMAD_TASK", &id.task)
 }
@@ -445,13 +451,13 @@ fn write_settings(manager: &Manager, slice: &ParentSlice) -> Result<bool, System
     const BEGIN: &str = "# Written by nomadd at each start.\n[Unit]\nDefaultDependencies=no\n";
     const ALLOCATION: &str = "Description=nomadd: tasks of allocation %j\nStopWhenUnneeded=yes\n";
     let (units, mut is_new) = (manager.runtime_units(), false);
-    for (folder, text) in [(slice.settings_folder(), ALLOCATION), (slice.own_settings_folder(), "")] {
-        let folder = units.join(folder);
-        let (path, text) = (folder.join("50-nomadd.conf"), format!("{BEGIN}{text}"));
+    for (drop_in, text) in [(slice.drop_in_directory(), ALLOCATION), (slice.parent_drop_in_directory(), "")] {
+        let drop_in = units.join(drop_in);
+        let (path, text) = (drop_in.join("50-nomadd.conf"), format!("{BEGIN}{text}"));
         if fs::read_to_string(&path).is_ok_and(|found| found == text) {
             continue;
         }
-        fs::create_dir_all(&folder)
+        fs::create_dir_all(&drop_in)
             .and_then(|()| fs::write(&path, text))
             .map_err(|source| SystemdError::Settings { path, source })?;
         is_new = true;
@@ -464,23 +470,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_neighbour_is_another_task_of_the_same_allocation() {
+    fn a_sibling_is_another_task_of_the_same_allocation() {
         let id = TaskHandleId::new("a", "web");
         for (allocation, task, expected) in [("a", "log", true), ("a", "web", false), ("b", "log", false)] {
             let fields = [("NOMAD_ALLOC_ID", allocation), ("NOMAD_TASK", task)];
             let fields = BTreeMap::from(fields.map(|(name, value)| (name.to_owned(), value.to_owned())));
-            assert_eq!(is_neighbour(&fields, &id), expected, "{allocation} {task}");
+            assert_eq!(is_sibling(&fields, &id), expected, "{allocation} {task}");
         }
-        assert!(!is_neighbour(&BTreeMap::new(), &id), "a unit of somebody else");
+        assert!(!is_sibling(&BTreeMap::new(), &id), "a unit of somebody else");
     }
 
     #[test]
     fn slices_are_made_with_their_share_from_release_252_on() {
         for release in ["252.38-1~deb12u1", "v255.4-1.fc40", "257"] {
-            assert!(weighs_slices(release), "{release}");
+            assert!(supports_slice_weights(release), "{release}");
         }
         for release in ["249.11-0ubuntu3.12", "v243.4-1.fc31", "239 (239-58.el8)", ""] {
-            assert!(!weighs_slices(release), "{release}");
+            assert!(!supports_slice_weights(release), "{release}");
         }
     }
 }

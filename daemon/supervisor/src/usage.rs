@@ -104,7 +104,7 @@ pub fn read(cgroups: &[PathBuf], pid: i32, at: Instant) -> Usage {
         }
     }
     if usage.pids.is_empty() {
-        usage.pids = family(pid);
+        usage.pids = process_tree(pid);
     }
     let missing = |controller| !usage.measured.contains(&controller);
     let (no_cpu, no_memory) = (missing(Controller::Cpu), missing(Controller::Memory));
@@ -171,7 +171,7 @@ fn read_memory(usage: &mut Usage, cgroup: &Path) {
 }
 
 /// A process and its descendants, as far as they are still its children's children.
-pub(crate) fn family(pid: i32) -> Vec<i32> {
+pub(crate) fn process_tree(pid: i32) -> Vec<i32> {
     let mut pids = vec![pid];
     let mut next = 0;
     while let Some(parent) = pids.get(next).copied() {
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_unit_has_beside_the_task_is_not_the_tasks() {
+    fn the_executors_usage_is_not_counted_for_the_task() {
         let unit = std::env::temp_dir().join(format!("nomadd-usage-{}", std::process::id()));
         let (own, one, two) = (unit.join("task"), unit.join("one"), unit.join("two"));
         let files = [

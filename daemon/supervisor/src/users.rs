@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::io;
 use std::path::PathBuf;
 
-use nomadd_executor::reserve;
+use nomadd_executor::dynamic_user;
 use nomadd_executor::spec::Credentials;
 
 use crate::spec::TaskHandleId;
@@ -49,10 +49,10 @@ pub enum UserError {
     #[error("group {0:?} does not exist on this host")]
     UnknownGroup(String),
     /// All of them run something.
-    #[error("every one of the user ids that are kept for tasks is in use")]
+    #[error("all user IDs of the dynamic range are in use")]
     NoneFree,
     /// Reserving one needs root.
-    #[error("cannot reserve a user id")]
+    #[error("cannot reserve a user ID")]
     Reserve(#[source] io::Error),
     /// The user database could not be asked.
     #[error("cannot look up {name:?} in the user database")]
@@ -68,7 +68,7 @@ pub enum UserError {
 /// A user that no other process of this host runs as, without name, home or files; the same for the same task as long as
 /// nobody else has taken it meanwhile. The executor reserves it for the time that the task runs.
 pub fn dynamic(task: &TaskHandleId) -> Result<User, UserError> {
-    let (first, count) = (*reserve::IDS.start(), reserve::IDS.count() as u32);
+    let (first, count) = (*dynamic_user::IDS.start(), dynamic_user::IDS.count() as u32);
     // FNV-1a: equal on every release, so that a task that is restarted finds its files to be its own.
     let hash =
         task.to_string().bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
@@ -78,7 +78,7 @@ pub fn dynamic(task: &TaskHandleId) -> Result<User, UserError> {
         if sys::user_by_id(uid).map_err(failed)?.is_some() {
             continue;
         }
-        match reserve::reserve(uid) {
+        match dynamic_user::reserve(uid) {
             Ok(_free) => return Ok(User { name: None, uid, gid: uid, groups: Vec::new(), home: None }),
             Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {}
             Err(error) => return Err(UserError::Reserve(error)),

@@ -15,7 +15,7 @@ pub use self::checksum::{Algorithm, Checksum, Sum};
 pub use self::format::{Compression, Format};
 use self::location::Location;
 pub use self::location::{Getter, redact};
-use crate::schema::is_open;
+use crate::schema::is_unresolved;
 
 /// Everything but the unreserved characters of RFC 3986.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
@@ -65,7 +65,8 @@ pub enum SourceError {
     Missing,
     /// The source is no URL.
     #[error(
-        "the source is no URL; write it like https://HOST/FILE, git::https://HOST/REPOSITORY or s3::https://HOST/BUCKET/KEY"
+        "the source is not a URL; write it like https://HOST/FILE, git::https://HOST/REPOSITORY or \
+         s3::https://HOST/BUCKET/KEY"
     )]
     Malformed,
     /// There is no getter for it.
@@ -99,16 +100,16 @@ fn option_error(name: &str, reason: impl Into<String>) -> SourceError {
 /// Checks a block at registration. What is still to be interpolated is checked when the task starts.
 pub fn validate(artifact: &TaskArtifact) -> Result<(), SourceError> {
     let TaskArtifact { getter_source: source, getter_options: options, getter_mode: mode, .. } = artifact;
-    if !is_open(source) && !options.values().any(|value| is_open(value)) {
+    if !is_unresolved(source) && !options.values().any(|value| is_unresolved(value)) {
         return Source::parse(source, options, mode).map(drop);
     }
     read_mode(mode)?;
-    if !is_open(source) {
+    if !is_unresolved(source) {
         Location::parse(source)?;
     }
     options
         .get("checksum")
-        .filter(|text| !is_open(text) && !text.is_empty())
+        .filter(|text| !is_unresolved(text) && !text.is_empty())
         .map(|text| Checksum::parse(text))
         .transpose()
         .map(drop)
@@ -193,7 +194,7 @@ impl Source {
             Getter::Git if self.checksum.is_some() => {
                 "a git repository has no checksum; set the option ref to a commit instead"
             }
-            Getter::Git if self.format.is_some() => "a git repository is no archive; remove the option archive",
+            Getter::Git if self.format.is_some() => "a git repository is not an archive; remove the option archive",
             Getter::Git if self.mode == Mode::File && self.subdirectory.is_empty() => {
                 "mode \"file\" needs one file of the repository; write REPOSITORY//PATH"
             }
@@ -204,10 +205,11 @@ impl Source {
                 "mode \"dir\" needs an archive; name its format with the option archive, or use mode \"any\""
             }
             Getter::Http if is_one_file && !self.subdirectory.is_empty() => {
-                "'//' in the source selects a part of an archive, and this is none; remove one slash or set the option archive"
+                "'//' in the source selects a part of an archive, but this is not one; remove one slash or set the \
+                 option archive"
             }
             Getter::Http if is_one_file && self.mode == Mode::Any && !is_name(self.file_name()) => {
-                "the URL does not end in the name of a file; set the option filename, or mode = \"file\""
+                "the URL does not end in a file name; set the option filename, or mode = \"file\""
             }
             _ => return Ok(()),
         };
@@ -286,27 +288,27 @@ mod tests {
 
     #[test]
     fn mistakes_are_named_without_secrets() {
-        let refuse = |source: &str, options: &[(&str, &str)], mode: &str, expected: &str| {
+        let reject = |source: &str, options: &[(&str, &str)], mode: &str, expected: &str| {
             let error = parse(source, options, mode).err().unwrap().to_string();
             assert!(error.contains(expected) && !error.contains("hunter2"), "{source}: {error}");
         };
-        refuse("", &[], "", "must be specified");
-        refuse("file:///etc/passwd", &[], "", "not supported for scheme 'file'");
-        refuse("git::file:///srv/repo", &[], "", "scheme 'file'");
-        refuse("/etc/passwd", &[], "", "scheme 'file'");
-        refuse("hg::https://me:hunter2@h.test/r", &[], "", "scheme 'hg'");
-        refuse("me:hunter2@h.test/x", &[], "", "is no URL");
-        refuse("git::ssh://-oProxyCommand=x/r", &[], "", "is no URL");
-        refuse("https://h.test/", &[], "", "set the option filename");
-        refuse("https://h.test/..%2fx", &[], "", "set the option filename");
-        refuse("https://h.test/a.zip//../x", &[], "", "'..'");
-        refuse("https://h.test/a", &[], "dir", "needs an archive");
-        refuse("https://h.test/a", &[], "folder", "invalid artifact mode");
-        refuse("https://h.test/a", &[("archive", "rar")], "", "tar.gz");
-        refuse("https://h.test/a", &[("checksum", "sha256:abcd")], "", "64 hexadecimal digits");
-        refuse("https://h.test/a", &[("checksum", "crc:abcd")], "", "md5, sha1, sha256");
-        refuse("git::https://h.test/r", &[("ref", "--upload-pack=x")], "", "must be a branch");
-        refuse("s3::https://h.test/b/k", &[("aws_secret", "hunter2")], "", "aws_access_key_secret");
+        reject("", &[], "", "must be specified");
+        reject("file:///etc/passwd", &[], "", "not supported for scheme 'file'");
+        reject("git::file:///srv/repo", &[], "", "scheme 'file'");
+        reject("/etc/passwd", &[], "", "scheme 'file'");
+        reject("hg::https://me:hunter2@h.test/r", &[], "", "scheme 'hg'");
+        reject("me:hunter2@h.test/x", &[], "", "is not a URL");
+        reject("git::ssh://-oProxyCommand=x/r", &[], "", "is not a URL");
+        reject("https://h.test/", &[], "", "set the option filename");
+        reject("https://h.test/..%2fx", &[], "", "set the option filename");
+        reject("https://h.test/a.zip//../x", &[], "", "'..'");
+        reject("https://h.test/a", &[], "dir", "needs an archive");
+        reject("https://h.test/a", &[], "folder", "invalid artifact mode");
+        reject("https://h.test/a", &[("archive", "rar")], "", "tar.gz");
+        reject("https://h.test/a", &[("checksum", "sha256:abcd")], "", "64 hexadecimal digits");
+        reject("https://h.test/a", &[("checksum", "crc:abcd")], "", "md5, sha1, sha256");
+        reject("git::https://h.test/r", &[("ref", "--upload-pack=x")], "", "must be a branch");
+        reject("s3::https://h.test/b/k", &[("aws_secret", "hunter2")], "", "aws_access_key_secret");
     }
 
     #[test]

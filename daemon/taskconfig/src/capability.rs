@@ -61,7 +61,7 @@ pub fn read(names: &[String]) -> Result<BTreeSet<&'static str>, String> {
         let upper = name.trim().to_ascii_uppercase();
         let bare = upper.strip_prefix("CAP_").unwrap_or(&upper);
         let known = ALL.into_iter().find(|known| known.strip_prefix("CAP_") == Some(bare));
-        found.insert(known.ok_or_else(|| format!("holds {name:?}, which is no capability"))?);
+        found.insert(known.ok_or_else(|| format!("contains {name:?}, which is not a capability"))?);
     }
     Ok(found)
 }

@@ -4,15 +4,17 @@ use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
 
 use crate::capability;
-use crate::resources::{self, Wanted};
-use crate::schema::{ConfigError, Key, Kind, Need, Reader, key};
+use crate::resources::{self, ResourceOptions};
+use crate::schema::{ConfigError, Key, Kind, Presence, Reader, key};
 
 /// What the `config` of an exec task may hold.
-pub const EXEC_KEYS: [Key; 19] =
-    beside::<2, 10, 19>([Key { name: "command", kind: Kind::Text, need: Need::Required }, key("args", Kind::Texts)]);
+pub const EXEC_KEYS: [Key; 19] = concat_keys::<2, 10, 19>([
+    Key { name: "command", kind: Kind::Text, need: Presence::Required },
+    key("args", Kind::Texts),
+]);
 
 /// What the `config` of a java task may hold.
-pub const JAVA_KEYS: [Key; 22] = beside::<5, 13, 22>([
+pub const JAVA_KEYS: [Key; 22] = concat_keys::<5, 13, 22>([
     key("class", Kind::Text),
     key("class_path", Kind::Text),
     key("jar_path", Kind::Text),
@@ -41,31 +43,31 @@ impl Mode {
 }
 
 /// The keys that isolated tasks have beside their program's.
-const OWN: [Key; 8] = [
+const COMMON_KEYS: [Key; 8] = [
     key("pid_mode", Kind::Text),
     key("ipc_mode", Kind::Text),
     key("cap_add", Kind::Texts),
     key("cap_drop", Kind::Texts),
     key("work_dir", Kind::Text),
-    key("dynamic_user", Kind::Truth),
-    key("no_new_privileges", Kind::Truth),
+    key("dynamic_user", Kind::Bool),
+    key("no_new_privileges", Kind::Bool),
     key("seccomp", Kind::Text),
 ];
 
 /// A program's keys with those of every isolated task.
-const fn beside<const PROGRAM: usize, const HERE: usize, const ALL: usize>(program: [Key; PROGRAM]) -> [Key; ALL] {
-    assert!(HERE == PROGRAM + OWN.len(), "the length is that of both");
-    let mut all = [OWN[0]; HERE];
+const fn concat_keys<const PROGRAM: usize, const HERE: usize, const ALL: usize>(program: [Key; PROGRAM]) -> [Key; ALL] {
+    assert!(HERE == PROGRAM + COMMON_KEYS.len(), "the result must have room for both key lists");
+    let mut all = [COMMON_KEYS[0]; HERE];
     let mut at = 0;
     while at < HERE {
-        all[at] = if at < PROGRAM { program[at] } else { OWN[at - PROGRAM] };
+        all[at] = if at < PROGRAM { program[at] } else { COMMON_KEYS[at - PROGRAM] };
         at += 1;
     }
-    resources::beside(all)
+    resources::concat_keys(all)
 }
 
 /// Checks what nothing of the host and the agent is needed for.
-pub fn check(config: &Reader<'_>) -> Result<Wanted, ConfigError> {
+pub fn check(config: &Reader<'_>) -> Result<ResourceOptions, ConfigError> {
     let seccomp = config.text("seccomp");
     if !matches!(seccomp.as_str(), "" | "default" | "unconfined") {
         return Err(config.error("seccomp", &format!("must be \"default\" or \"unconfined\", not {seccomp:?}")));
@@ -77,7 +79,7 @@ pub fn check(config: &Reader<'_>) -> Result<Wanted, ConfigError> {
         named_capabilities(config, key)?;
     }
     work_dir(config)?;
-    Wanted::read(config)
+    ResourceOptions::read(config)
 }
 
 /// Warns about a combination of java keys that the JVM ignores, or that names nothing to run.
@@ -118,7 +120,7 @@ pub fn work_dir(config: &Reader<'_>) -> Result<PathBuf, ConfigError> {
 
 /// Whether a path is absolute, below `/`, without `..` and without a zero byte: the executor is told mounts as fields with one in
 /// between, so that such a path would say where the mount comes from as well.
-pub fn is_plain(path: &Path) -> bool {
+pub fn is_normal_absolute(path: &Path) -> bool {
     let mut parts = path.components();
     parts.next() == Some(Component::RootDir)
         && parts.clone().next().is_some()

@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn a_misspelt_driver_is_refused_and_a_foreign_one_is_not() {
+    fn a_misspelt_driver_is_rejected_and_a_foreign_one_is_not() {
         for (driver, hint) in [("dokcer", "docker"), ("rawexec", "raw_exec"), ("Java", "java")] {
             let error = check(driver, &json!({"x": 1})).unwrap_err().to_string();
             assert_eq!(error, format!("driver {driver:?} is not known; did you mean {hint:?}?"));

@@ -5,7 +5,7 @@ use crate::schema::{Key, Kind, key};
 /// What a task's `config` may hold.
 pub const KEYS: [Key; 16] = [
     key("start_error", Kind::Text),
-    key("start_error_recoverable", Kind::Truth),
+    key("start_error_recoverable", Kind::Bool),
     key("start_block_for", Kind::Time),
     key("kill_after", Kind::Time),
     key("plugin_exit_after", Kind::Time),

@@ -1,16 +1,16 @@
 //! The keys of the `qemu` driver.
 
-use crate::schema::{ConfigError, Key, Kind, Need, Reader, key};
+use crate::schema::{ConfigError, Key, Kind, Presence, Reader, key};
 
 /// What a task's `config` may hold.
 pub const KEYS: [Key; 9] = [
-    Key { name: "image_path", kind: Kind::Text, need: Need::Required },
+    Key { name: "image_path", kind: Kind::Text, need: Presence::Required },
     key("emulator", Kind::Text),
     key("machine_type", Kind::Text),
     key("drive_interface", Kind::Text),
     key("accelerator", Kind::Text),
-    key("graceful_shutdown", Kind::Truth),
-    key("guest_agent", Kind::Truth),
+    key("graceful_shutdown", Kind::Bool),
+    key("guest_agent", Kind::Bool),
     key("args", Kind::Texts),
     key("port_map", Kind::Map),
 ];
@@ -30,8 +30,8 @@ pub struct Hardware {
 
 /// Checks what nothing of the host and the agent is needed for.
 pub fn check(config: &Reader<'_>) -> Result<Hardware, ConfigError> {
-    let or = |key: &str, usual: &str| match config.text(key) {
-        text if text.is_empty() => usual.to_owned(),
+    let or = |key: &str, default_value: &str| match config.text(key) {
+        text if text.is_empty() => default_value.to_owned(),
         text => text,
     };
     let plain = |key: &'static str, value: String| {
@@ -52,5 +52,6 @@ pub fn check(config: &Reader<'_>) -> Result<Hardware, ConfigError> {
 
 /// The port in the guest that `port_map` names for a label.
 pub fn guest_port(config: &Reader<'_>, label: &str, port: &str) -> Result<u16, ConfigError> {
-    port.parse().map_err(|_| config.error("port_map", &format!("leads {label:?} to {port:?}, which is no port")))
+    port.parse()
+        .map_err(|_| config.error("port_map", &format!("maps {label:?} to {port:?}, which is not a port number")))
 }

@@ -2,33 +2,33 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::resources::{self, Wanted};
-use crate::schema::{ConfigError, Key, Kind, Need, Reader};
+use crate::resources::{self, ResourceOptions};
+use crate::schema::{ConfigError, Key, Kind, Presence, Reader};
 
 /// What a task's `config` may hold.
-pub const KEYS: [Key; 17] = resources::beside([
-    Key { name: "command", kind: Kind::Text, need: Need::Required },
-    Key { name: "args", kind: Kind::Texts, need: Need::Optional },
-    Key { name: "cgroup_v2_override", kind: Kind::Text, need: Need::Optional },
-    Key { name: "cgroup_v1_override", kind: Kind::Map, need: Need::Optional },
-    Key { name: "oom_score_adj", kind: Kind::Number, need: Need::Optional },
-    Key { name: "work_dir", kind: Kind::Text, need: Need::Optional },
-    Key { name: "denied_envvars", kind: Kind::Texts, need: Need::Optional },
+pub const KEYS: [Key; 17] = resources::concat_keys([
+    Key { name: "command", kind: Kind::Text, need: Presence::Required },
+    Key { name: "args", kind: Kind::Texts, need: Presence::Optional },
+    Key { name: "cgroup_v2_override", kind: Kind::Text, need: Presence::Optional },
+    Key { name: "cgroup_v1_override", kind: Kind::Map, need: Presence::Optional },
+    Key { name: "oom_score_adj", kind: Kind::Number, need: Presence::Optional },
+    Key { name: "work_dir", kind: Kind::Text, need: Presence::Optional },
+    Key { name: "denied_envvars", kind: Kind::Texts, need: Presence::Optional },
     // Known, so that it can be said where it belongs.
-    Key { name: "dynamic_user", kind: Kind::Truth, need: Need::Optional },
+    Key { name: "dynamic_user", kind: Kind::Bool, need: Presence::Optional },
 ]);
 
 /// Checks what nothing of the host is needed for.
-pub fn check(config: &Reader<'_>) -> Result<Wanted, ConfigError> {
+pub fn check(config: &Reader<'_>) -> Result<ResourceOptions, ConfigError> {
     if config.is_true("dynamic_user") {
-        let reason = "is for tasks with a root of their own, which leave nothing on the host that their user's next \
-            owner would get: use the driver exec, or name a user";
+        let reason = "is not supported by raw_exec, whose files on the host would pass to the user ID's next owner: use the \
+             driver exec, or set user";
         return Err(config.error("dynamic_user", reason));
     }
-    let wanted = Wanted::read(config)?;
+    let wanted = ResourceOptions::read(config)?;
     let named = ["cgroup_v2_override", "cgroup_v1_override"].into_iter().find(|key| config.has(key));
-    if let (Some(key), Some(named)) = (wanted.of_cgroup(), named) {
-        let reason = format!("must not be set beside {named}: that cgroup's limits are its owner's");
+    if let (Some(key), Some(named)) = (wanted.cgroup_key(), named) {
+        let reason = format!("cannot be combined with {named}: the owner of that cgroup sets its limits");
         return Err(config.error(key, &reason));
     }
     work_dir(config)?;
@@ -49,5 +49,5 @@ pub fn work_dir(config: &Reader<'_>) -> Result<Option<PathBuf>, ConfigError> {
 pub fn oom_score_adj(config: &Reader<'_>) -> Result<i32, ConfigError> {
     let score = config.number("oom_score_adj").unwrap_or(0);
     let fits = i32::try_from(score).ok().filter(|score| (0..=1000).contains(score));
-    fits.ok_or_else(|| config.error("oom_score_adj", &format!("must be in 0 … 1000, not {score}")))
+    fits.ok_or_else(|| config.error("oom_score_adj", &format!("must be between 0 and 1000, not {score}")))
 }

@@ -10,11 +10,11 @@ use crate::digest::Digest;
 /// The registry of names without one.
 const DEFAULT_REGISTRY: &str = "docker.io";
 /// The folder of its official images.
-const OFFICIAL: &str = "library/";
+const OFFICIAL_PREFIX: &str = "library/";
 /// The tag of names without one.
 pub const LATEST: &str = "latest";
 /// The longest name, in bytes.
-const LONGEST: usize = 1024;
+const MAX_BYTES: usize = 1024;
 
 /// The full name of an image.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -27,7 +27,7 @@ pub struct Reference {
 
 /// Why a text is not the name of an image.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not the name of an image: {reason}")]
+#[error("{text:?} is not a valid image reference: {reason}")]
 pub struct ReferenceError {
     /// As it was written, cut off when it is long.
     pub text: String,
@@ -45,7 +45,7 @@ impl Reference {
         if rest.is_empty() {
             return Err(fail("it is empty"));
         }
-        if rest.len() > LONGEST {
+        if rest.len() > MAX_BYTES {
             return Err(fail("it is longer than 1024 bytes"));
         }
         let (rest, digest) = match rest.split_once('@') {
@@ -72,7 +72,7 @@ impl Reference {
             return Err(fail("its repository must be in lower case"));
         }
         if !path.split('/').all(is_component) {
-            return Err(fail("a repository is words of a-z, 0-9, '.', '_' and '-', with '/' between them"));
+            return Err(fail("a repository consists of a-z, 0-9, '.', '_' and '-', with '/' between its components"));
         }
         let registry = match registry.as_str() {
             "index.docker.io" | "registry-1.docker.io" => DEFAULT_REGISTRY.to_owned(),
@@ -80,7 +80,7 @@ impl Reference {
         };
         let repository = match path.contains('/') || registry != DEFAULT_REGISTRY {
             true => path.to_owned(),
-            false => format!("{OFFICIAL}{path}"),
+            false => format!("{OFFICIAL_PREFIX}{path}"),
         };
         // With a digest the tag says nothing more; without either it is the newest.
         let tag = if digest.is_some() { tag } else { Some(tag.unwrap_or_else(|| LATEST.to_owned())) };
@@ -108,7 +108,7 @@ impl Reference {
     }
 
     /// Whether the name may mean another image tomorrow as a matter of course: its tag is `latest`.
-    pub fn is_moving(&self) -> bool {
+    pub fn is_latest(&self) -> bool {
         self.digest.is_none() && self.tag.as_deref() == Some(LATEST)
     }
 
@@ -120,7 +120,7 @@ impl Reference {
     /// As people write it: without what is understood.
     pub fn familiar(&self) -> String {
         let repository = match self.registry == DEFAULT_REGISTRY {
-            true => self.repository.strip_prefix(OFFICIAL).unwrap_or(&self.repository).to_owned(),
+            true => self.repository.strip_prefix(OFFICIAL_PREFIX).unwrap_or(&self.repository).to_owned(),
             false => format!("{}/{}", self.registry, self.repository),
         };
         format!("{repository}{}", self.end())
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn what_people_leave_out_is_understood() {
+    fn omitted_parts_of_a_reference_get_their_defaults() {
         check("redis", "docker.io/library/redis:latest", "redis:latest");
         check("redis:7", "docker.io/library/redis:7", "redis:7");
         check("hashicorp/http-echo", "docker.io/hashicorp/http-echo:latest", "hashicorp/http-echo:latest");
@@ -208,28 +208,28 @@ mod tests {
         let digest = format!("sha256:{}", "0a".repeat(32));
         let (full, familiar) = (format!("docker.io/library/redis@{digest}"), format!("redis@{digest}"));
         check(&format!("redis@{digest}"), &full, &familiar);
-        assert!(!Reference::parse(&full).unwrap().is_moving());
-        assert!(Reference::parse("redis").unwrap().is_moving() && !Reference::parse("redis:7").unwrap().is_moving());
+        assert!(!Reference::parse(&full).unwrap().is_latest());
+        assert!(Reference::parse("redis").unwrap().is_latest() && !Reference::parse("redis:7").unwrap().is_latest());
     }
 
     #[test]
-    fn what_is_no_name_is_refused_with_its_reason() {
+    fn an_invalid_reference_is_rejected_with_the_reason() {
         let check = |text: &str, reason: &str| {
             let error = Reference::parse(text).unwrap_err().to_string();
             assert!(error.contains(reason), "{text}: {error}");
         };
         check("", "it is empty");
         check("Redis", "must be in lower case");
-        check("a b", "a repository is words");
+        check("a b", "a repository consists of");
         check("redis:", "a tag is up to");
         check("redis:a b", "a tag is up to");
         check("redis@sha256:12", "a digest is sha256:");
         check("a.b:x/y", "its registry is not HOST");
         check("-a.b/y", "its registry is not HOST");
         check("[::1/y", "its registry is not HOST");
-        check("a/../b", "a repository is words");
-        check("a//b", "a repository is words");
-        check("${image}", "a repository is words");
+        check("a/../b", "a repository consists of");
+        check("a//b", "a repository consists of");
+        check("${image}", "a repository consists of");
         check(&"a".repeat(2000), "longer than 1024");
     }
 }

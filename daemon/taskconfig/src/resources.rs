@@ -5,12 +5,12 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::isolation::is_plain;
+use crate::isolation::is_normal_absolute;
 use crate::schema::{ConfigError, Key, Kind, Reader, key};
 
 /// The keys.
-const OWN: [Key; 9] = [
-    key("cpu_hard_limit", Kind::Truth),
+const COMMON_KEYS: [Key; 9] = [
+    key("cpu_hard_limit", Kind::Bool),
     key("pids_limit", Kind::Number),
     key("ulimit", Kind::Map),
     key("nice", Kind::Number),
@@ -50,12 +50,12 @@ const RLIMITS: [&str; 16] = [
 ];
 
 /// A driver's keys and these.
-pub const fn beside<const OTHERS: usize, const ALL: usize>(others: [Key; OTHERS]) -> [Key; ALL] {
-    assert!(ALL == OTHERS + OWN.len(), "the length is that of both");
-    let mut all = [OWN[0]; ALL];
+pub const fn concat_keys<const OTHERS: usize, const ALL: usize>(others: [Key; OTHERS]) -> [Key; ALL] {
+    assert!(ALL == OTHERS + COMMON_KEYS.len(), "the result must have room for both key lists");
+    let mut all = [COMMON_KEYS[0]; ALL];
     let mut at = 0;
     while at < ALL {
-        all[at] = if at < OTHERS { others[at] } else { OWN[at - OTHERS] };
+        all[at] = if at < OTHERS { others[at] } else { COMMON_KEYS[at - OTHERS] };
         at += 1;
     }
     all
@@ -63,9 +63,9 @@ pub const fn beside<const OTHERS: usize, const ALL: usize>(others: [Key; OTHERS]
 
 /// What a configuration says, with nothing of the host looked at.
 #[derive(Debug, Default)]
-pub struct Wanted {
+pub struct ResourceOptions {
     /// Whether the task never gets more CPU than it asks for.
-    pub share_is_most: bool,
+    pub cpu_hard_limit: bool,
     /// The most processes.
     pub pids: Option<u64>,
     /// The niceness of its processes.
@@ -102,26 +102,26 @@ pub struct Ulimit {
     pub hard: u64,
 }
 
-impl Wanted {
+impl ResourceOptions {
     /// Reads and checks it.
     pub fn read(config: &Reader<'_>) -> Result<Self, ConfigError> {
         let mut disks = Vec::new();
         for (key, kind) in DISKS {
-            for (path, most) in config.map(key) {
-                if !is_plain(Path::new(&path)) && path != "/" {
-                    return Err(config.error(key, &format!("names {path:?}, which is no absolute path")));
+            for (path, max) in config.map(key) {
+                if !is_normal_absolute(Path::new(&path)) && path != "/" {
+                    return Err(config.error(key, &format!("names {path:?}, which is not an absolute path")));
                 }
-                let Some(most) = amount(&most).filter(|most| *most > 0) else {
-                    let reason = format!("has {path} = {most:?}, which is no number like 5000000 or 5M");
+                let Some(max) = amount(&max).filter(|max| *max > 0) else {
+                    let reason = format!("has {path} = {max:?}, which is not a number like 5000000 or 5M");
                     return Err(config.error(key, &reason));
                 };
-                disks.push((key, path.into(), kind, most));
+                disks.push((key, path.into(), kind, max));
             }
         }
         Ok(Self {
-            share_is_most: config.is_true("cpu_hard_limit"),
+            cpu_hard_limit: config.is_true("cpu_hard_limit"),
             // As Docker has it, 0 is none.
-            pids: within(config, "pids_limit", 0, 4_194_304)?.filter(|most| *most > 0).map(i64::unsigned_abs),
+            pids: within(config, "pids_limit", 0, 4_194_304)?.filter(|max| *max > 0).map(i64::unsigned_abs),
             nice: within(config, "nice", -20, 19)?.and_then(|nice| i32::try_from(nice).ok()).unwrap_or(0),
             io_weight: within(config, "io_weight", 1, 10_000)?.map(i64::unsigned_abs),
             disks,
@@ -130,25 +130,25 @@ impl Wanted {
     }
 
     /// Whether it says anything that a cgroup does; the key.
-    pub fn of_cgroup(&self) -> Option<&'static str> {
-        let Self { share_is_most, pids, nice: _, io_weight, disks, ulimit: _ } = self;
+    pub fn cgroup_key(&self) -> Option<&'static str> {
+        let Self { cpu_hard_limit, pids, nice: _, io_weight, disks, ulimit: _ } = self;
         let all =
-            [(*share_is_most, "cpu_hard_limit"), (pids.is_some(), "pids_limit"), (io_weight.is_some(), "io_weight")];
+            [(*cpu_hard_limit, "cpu_hard_limit"), (pids.is_some(), "pids_limit"), (io_weight.is_some(), "io_weight")];
         let disk = disks.first().map(|(key, ..)| *key);
         all.into_iter().find_map(|(is, key)| is.then_some(key)).or(disk)
     }
 
     /// The key by which the task wants more of the processors than others, and a clause that says so.
-    pub fn greed(&self) -> Option<(&'static str, &'static str)> {
-        let by_limit = self.ulimit.iter().any(outranks).then_some(("ulimit", OUTRANKS));
+    pub fn cpu_priority_key(&self) -> Option<(&'static str, &'static str)> {
+        let by_limit = self.ulimit.iter().any(outranks).then_some(("ulimit", RAISES_PRIORITY));
         if self.nice < 0 { Some(("nice", "is below 0")) } else { by_limit }
     }
 }
 
-fn within(config: &Reader<'_>, key: &str, least: i64, most: i64) -> Result<Option<i64>, ConfigError> {
+fn within(config: &Reader<'_>, key: &str, least: i64, max: i64) -> Result<Option<i64>, ConfigError> {
     match config.number(key) {
-        Some(number) if !(least..=most).contains(&number) => {
-            Err(config.error(key, &format!("must be in {least} … {most}, not {number}")))
+        Some(number) if !(least..=max).contains(&number) => {
+            Err(config.error(key, &format!("must be between {least} and {max}, not {number}")))
         }
         number => Ok(number),
     }
@@ -172,7 +172,7 @@ pub fn ulimit(config: &Reader<'_>) -> Result<Vec<Ulimit>, ConfigError> {
     let mut limits = Vec::new();
     for (name, text) in config.map("ulimit") {
         let wrong = |reason: &str| config.error("ulimit", &format!("has {name} = {text:?}, {reason}"));
-        let number = rlimit(&name).ok_or_else(|| wrong("and there is no such limit"))?;
+        let number = rlimit(&name).ok_or_else(|| wrong("but there is no such limit"))?;
         let (soft, hard) = text.split_once(':').unwrap_or((&text, &text));
         let value = |text: &str| match text.trim() {
             "-1" | "unlimited" => Some(u64::MAX),
@@ -182,7 +182,7 @@ pub fn ulimit(config: &Reader<'_>) -> Result<Vec<Ulimit>, ConfigError> {
             return Err(wrong("which is neither a number nor SOFT:HARD"));
         };
         if soft > hard {
-            return Err(wrong("and the soft limit is above the hard one"));
+            return Err(wrong("but the soft limit is above the hard one"));
         }
         limits.push(Ulimit { number, soft, hard });
     }
@@ -190,10 +190,10 @@ pub fn ulimit(config: &Reader<'_>) -> Result<Vec<Ulimit>, ConfigError> {
 }
 
 /// The clause about a limit that `outranks`.
-pub const OUTRANKS: &str = "lets the task take the processors from all others";
+pub const RAISES_PRIORITY: &str = "lets the task preempt all other processes";
 
 /// Whether by a limit a process may go before all others of the host, whatever its cgroup's share is.
-pub fn outranks(limit: &Ulimit) -> bool {
+pub fn raises_priority(limit: &Ulimit) -> bool {
     match RLIMITS.get(limit.number as usize) {
         Some(&"rtprio") => limit.hard > 0,
         // The kernel counts from 20, which is the usual niceness of 0, upwards.

@@ -18,17 +18,17 @@ pub struct Key {
     /// What it holds.
     pub kind: Kind,
     /// Whether it must be there.
-    pub need: Need,
+    pub need: Presence,
 }
 
 /// An optional key.
 pub const fn key(name: &'static str, kind: Kind) -> Key {
-    Key { name, kind, need: Need::Optional }
+    Key { name, kind, need: Presence::Optional }
 }
 
 /// Whether a key must be there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Need {
+pub enum Presence {
     /// Without it the configuration is refused.
     Required,
     /// It may be left out.
@@ -43,7 +43,7 @@ pub enum Kind {
     /// A whole number.
     Number,
     /// `true` or `false`.
-    Truth,
+    Bool,
     /// A time such as `10s`.
     Time,
     /// A list of texts.
@@ -59,16 +59,16 @@ pub enum Kind {
 }
 
 impl Kind {
-    const fn words(self) -> &'static str {
+    const fn description(self) -> &'static str {
         match self {
-            Self::Text => "text",
+            Self::Text => "a string",
             Self::Number => "a whole number",
-            Self::Truth => "true or false",
-            Self::Time => "a time like \"10s\"",
-            Self::Texts => "a list of texts",
-            Self::Map => "a map of texts",
+            Self::Bool => "true or false",
+            Self::Time => "a duration like \"10s\"",
+            Self::Texts => "a list of strings",
+            Self::Map => "a map of strings",
             Self::Blocks(_) => "a block",
-            Self::BlocksOrTexts(_) => "blocks or a list of texts",
+            Self::BlocksOrTexts(_) => "blocks or a list of strings",
             Self::Size => "a number of bytes or a size like \"64m\"",
         }
     }
@@ -134,7 +134,7 @@ impl<'a> Reader<'a> {
                 _ => return Err(empty.error("config", "must be one block")),
             },
             // What stands for a block that is still to be made of it.
-            Value::String(text) if phase == Phase::AsWritten && is_open(text) => None,
+            Value::String(text) if phase == Phase::AsWritten && is_unresolved(text) => None,
             _ => return Err(empty.error("config", "must be a block")),
         };
         let mut values = BTreeMap::new();
@@ -150,7 +150,10 @@ impl<'a> Reader<'a> {
             if let Kind::Blocks(keys) | Kind::BlocksOrTexts(keys) = key.kind {
                 let takes_texts = matches!(key.kind, Kind::BlocksOrTexts(_));
                 for block in items(value) {
-                    if block.as_str().is_some_and(|text| takes_texts || phase == Phase::AsWritten && is_open(text)) {
+                    if block
+                        .as_str()
+                        .is_some_and(|text| takes_texts || phase == Phase::AsWritten && is_unresolved(text))
+                    {
                         continue;
                     }
                     // Its errors name the key within the block, and this key before it.
@@ -160,15 +163,15 @@ impl<'a> Reader<'a> {
                     })?;
                 }
             }
-            if !fits(key.kind, value, phase) {
+            if !matches_kind(key.kind, value, phase) {
                 let given = serde_json::to_string(value).unwrap_or_default();
                 let given: String = given.chars().take(60).collect();
-                return Err(empty.error(name, &format!("must be {}, not {given}", key.kind.words())));
+                return Err(empty.error(name, &format!("must be {}, not {given}", key.kind.description())));
             }
             values.insert(name.as_str(), value);
         }
         let reader = reader(values);
-        for key in keys.iter().filter(|key| key.need == Need::Required) {
+        for key in keys.iter().filter(|key| key.need == Presence::Required) {
             let empty = |value: &Value| value.as_str().is_some_and(|text| text.trim().is_empty());
             if reader.values.get(key.name).is_none_or(|value| empty(value)) {
                 return Err(reader.error(key.name, "must be set"));
@@ -184,13 +187,13 @@ impl<'a> Reader<'a> {
     }
 
     /// Whether something is still to be interpolated, so that nothing can be said of it yet.
-    fn is_open(&self, value: &Value) -> bool {
-        self.phase == Phase::AsWritten && holds_open(value)
+    fn is_unresolved(&self, value: &Value) -> bool {
+        self.phase == Phase::AsWritten && contains_unresolved(value)
     }
 
     /// Text; empty if absent.
     pub fn text(&self, key: &str) -> String {
-        let value = self.values.get(key).filter(|value| !self.is_open(value));
+        let value = self.values.get(key).filter(|value| !self.is_unresolved(value));
         value.map(|value| text(value)).unwrap_or_default()
     }
 
@@ -206,12 +209,12 @@ impl<'a> Reader<'a> {
 
     /// Whether it is written and false.
     pub fn is_false(&self, key: &str) -> bool {
-        self.values.get(key).and_then(|value| truth(value)) == Some(false)
+        self.values.get(key).and_then(|value| boolean(value)) == Some(false)
     }
 
     /// Whether it is true; false if absent.
     pub fn is_true(&self, key: &str) -> bool {
-        self.values.get(key).and_then(|value| truth(value)).unwrap_or(false)
+        self.values.get(key).and_then(|value| boolean(value)).unwrap_or(false)
     }
 
     /// A time, if it is there and not empty.
@@ -222,14 +225,14 @@ impl<'a> Reader<'a> {
     /// A list of texts.
     pub fn texts(&self, key: &str) -> Vec<String> {
         let all = self.values.get(key).into_iter().flat_map(|value| items(value));
-        all.filter(|item| !item.is_object() && !self.is_open(item)).map(text).collect()
+        all.filter(|item| !item.is_object() && !self.is_unresolved(item)).map(text).collect()
     }
 
     /// Blocks with keys of their own, which must be those that the schema names.
     pub fn blocks(&self, key: &str, keys: &[Key]) -> Result<Vec<Reader<'a>>, ConfigError> {
         let all = self.values.get(key).into_iter().flat_map(|value| items(value));
         // What a block means hangs on all of its keys.
-        let known = all.filter(|block| block.is_object() && !self.is_open(block));
+        let known = all.filter(|block| block.is_object() && !self.is_unresolved(block));
         known.map(|block| Reader::new(&self.driver, keys, block, self.phase)).collect()
     }
 
@@ -242,28 +245,29 @@ impl<'a> Reader<'a> {
     pub fn map(&self, key: &str) -> BTreeMap<String, String> {
         let objects = self.values.get(key).into_iter().flat_map(|value| items(value));
         let pairs = objects.filter_map(Value::as_object).flatten();
-        let is_known = |name: &str, value| self.phase == Phase::Final || !(is_open(name) || holds_open(value));
+        let is_known =
+            |name: &str, value| self.phase == Phase::Final || !(is_unresolved(name) || contains_unresolved(value));
         let known = pairs.filter(|(name, value)| is_known(name, value));
         known.map(|(name, value)| (name.clone(), text(value))).collect()
     }
 }
 
 /// Whether a text is still to be interpolated.
-pub(crate) fn is_open(text: &str) -> bool {
+pub(crate) fn is_unresolved(text: &str) -> bool {
     text.contains("${")
 }
 
 /// Whether any text of a value is.
-fn holds_open(value: &Value) -> bool {
+fn contains_unresolved(value: &Value) -> bool {
     match value {
-        Value::String(text) => is_open(text),
+        Value::String(text) => is_unresolved(text),
         Value::Array(items) => items.iter().any(holds_open),
-        Value::Object(object) => object.iter().any(|(name, value)| is_open(name) || holds_open(value)),
+        Value::Object(object) => object.iter().any(|(name, value)| is_unresolved(name) || contains_unresolved(value)),
         _ => false,
     }
 }
 
-fn fits(kind: Kind, value: &Value, phase: Phase) -> bool {
+fn matches_kind(kind: Kind, value: &Value, phase: Phase) -> bool {
     if phase == Phase::AsWritten && value.as_str().is_some_and(is_open) {
         return true;
     }
@@ -272,7 +276,7 @@ fn fits(kind: Kind, value: &Value, phase: Phase) -> bool {
     match kind {
         Kind::Text => plain(value),
         Kind::Number => number(value).is_some(),
-        Kind::Truth => truth(value).is_some(),
+        Kind::Bool => boolean(value).is_some(),
         Kind::Time => value.as_str() == Some("") || time(value).is_some(),
         Kind::Texts => plain(value) || value.as_array().is_some_and(|list| list.iter().all(plain)),
         Kind::Map => flat(value) || value.as_array().is_some_and(|list| list.iter().all(flat)),
@@ -327,7 +331,7 @@ pub fn parse_size(text: &str) -> Option<i64> {
     digits.trim_end().parse::<i64>().ok()?.checked_mul(1 << shift)
 }
 
-fn truth(value: &Value) -> Option<bool> {
+fn boolean(value: &Value) -> Option<bool> {
     match value {
         Value::Bool(truth) => Some(*truth),
         Value::String(text) => match text.trim() {
@@ -349,54 +353,54 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    const INNER: [Key; 1] = [Key { name: "size", kind: Kind::Number, need: Need::Required }];
+    const INNER: [Key; 1] = [Key { name: "size", kind: Kind::Number, need: Presence::Required }];
     const KEYS: [Key; 7] = [
-        Key { name: "mount", kind: Kind::Blocks(&INNER), need: Need::Optional },
-        Key { name: "command", kind: Kind::Text, need: Need::Required },
-        Key { name: "args", kind: Kind::Texts, need: Need::Optional },
-        Key { name: "count", kind: Kind::Number, need: Need::Optional },
-        Key { name: "flag", kind: Kind::Truth, need: Need::Optional },
-        Key { name: "after", kind: Kind::Time, need: Need::Optional },
-        Key { name: "labels", kind: Kind::Map, need: Need::Optional },
+        Key { name: "mount", kind: Kind::Blocks(&INNER), need: Presence::Optional },
+        Key { name: "command", kind: Kind::Text, need: Presence::Required },
+        Key { name: "args", kind: Kind::Texts, need: Presence::Optional },
+        Key { name: "count", kind: Kind::Number, need: Presence::Optional },
+        Key { name: "flag", kind: Kind::Bool, need: Presence::Optional },
+        Key { name: "after", kind: Kind::Time, need: Presence::Optional },
+        Key { name: "labels", kind: Kind::Map, need: Presence::Optional },
     ];
 
-    fn refuse(config: Value, expected: &str) {
+    fn reject(config: Value, expected: &str) {
         let error = check("d", &KEYS, &config).unwrap_err().to_string();
         assert_eq!(error.strip_prefix("config key ").unwrap(), expected);
     }
 
     #[test]
-    fn what_does_not_fit_is_named_with_what_was_meant() {
-        refuse(json!({"comand": "x"}), "\"comand\" of driver \"d\" is not known; did you mean \"command\"?");
-        refuse(json!({"command": "x", "zzz": 1}), "\"zzz\" of driver \"d\" is not known");
-        refuse(json!({}), "\"command\" of driver \"d\" must be set");
-        refuse(json!({"command": " "}), "\"command\" of driver \"d\" must be set");
-        refuse(json!(null), "\"command\" of driver \"d\" must be set");
-        refuse(json!({"command": ["x"]}), "\"command\" of driver \"d\" must be text, not [\"x\"]");
-        refuse(
+    fn unknown_keys_and_wrong_types_are_rejected_with_a_suggestion() {
+        reject(json!({"comand": "x"}), "\"comand\" of driver \"d\" is not known; did you mean \"command\"?");
+        reject(json!({"command": "x", "zzz": 1}), "\"zzz\" of driver \"d\" is not known");
+        reject(json!({}), "\"command\" of driver \"d\" must be set");
+        reject(json!({"command": " "}), "\"command\" of driver \"d\" must be set");
+        reject(json!(null), "\"command\" of driver \"d\" must be set");
+        reject(json!({"command": ["x"]}), "\"command\" of driver \"d\" must be a string, not [\"x\"]");
+        reject(
             json!({"command": "x", "args": {"a": 1}}),
-            "\"args\" of driver \"d\" must be a list of texts, not {\"a\":1}",
+            "\"args\" of driver \"d\" must be a list of strings, not {\"a\":1}",
         );
-        refuse(
+        reject(
             json!({"command": "x", "count": "many"}),
             "\"count\" of driver \"d\" must be a whole number, not \"many\"",
         );
-        refuse(json!({"command": "x", "count": 1.5}), "\"count\" of driver \"d\" must be a whole number, not 1.5");
-        refuse(
+        reject(json!({"command": "x", "count": 1.5}), "\"count\" of driver \"d\" must be a whole number, not 1.5");
+        reject(
             json!({"command": "x", "after": "soon"}),
-            "\"after\" of driver \"d\" must be a time like \"10s\", not \"soon\"",
+            "\"after\" of driver \"d\" must be a duration like \"10s\", not \"soon\"",
         );
-        refuse(
+        reject(
             json!({"command": "x", "after": "-1s"}),
-            "\"after\" of driver \"d\" must be a time like \"10s\", not \"-1s\"",
+            "\"after\" of driver \"d\" must be a duration like \"10s\", not \"-1s\"",
         );
-        refuse(
+        reject(
             json!({"command": "x", "mount": [{"size": 1}, {"syze": 1}]}),
             "\"mount.syze\" of driver \"d\" is not known; did you mean \"size\"?",
         );
-        refuse(json!({"command": "x", "mount": {}}), "\"mount.size\" of driver \"d\" must be set");
-        refuse(json!([{}, {}]), "\"config\" of driver \"d\" must be one block");
-        refuse(json!("x"), "\"config\" of driver \"d\" must be a block");
+        reject(json!({"command": "x", "mount": {}}), "\"mount.size\" of driver \"d\" must be set");
+        reject(json!([{}, {}]), "\"config\" of driver \"d\" must be one block");
+        reject(json!("x"), "\"config\" of driver \"d\" must be a block");
     }
 
     #[test]
@@ -418,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_still_to_be_interpolated_passes_as_written_but_not_at_the_start() {
+    fn unresolved_variables_pass_at_registration_but_not_at_start() {
         let config = json!({"command": "${x}/y", "count": "${NOMAD_META_n}", "args": ["a", "${x}"],
             "labels": {"a": "${x}", "b": "c"}, "mount": [{"size": "${x}"}, {"size": 2}]});
         let reader = Reader::as_written("d", &KEYS, &config).unwrap();

@@ -9,7 +9,7 @@ pub use nomadd_taskconfig::capability::read;
 const EVERY: &str = "all";
 
 /// What operators allow where they say nothing: what containers usually have.
-pub fn usually_allowed() -> BTreeSet<&'static str> {
+pub fn default_allowed() -> BTreeSet<&'static str> {
     DEFAULT_CAPABILITIES.into()
 }
 
@@ -24,12 +24,12 @@ pub fn choose(allow: &BTreeSet<&'static str>, add: &[String], drop: &[String]) -
     let everything = drop.iter().any(|name| name.eq_ignore_ascii_case(EVERY));
     // Without `all` a capability that is both added and dropped is dropped, as Docker has it.
     let is_dropped = |name: &&'static str| !everything && dropped.contains(name);
-    let usual = DEFAULT_CAPABILITIES.into_iter().filter(|name| allow.contains(name) && !dropped.contains(name));
-    let mut chosen: BTreeSet<&str> = usual.collect();
+    let default_value = DEFAULT_CAPABILITIES.into_iter().filter(|name| allow.contains(name) && !dropped.contains(name));
+    let mut chosen: BTreeSet<&str> = default_value.collect();
     let wanted: BTreeSet<&str> = add.into_iter().filter(|name| !is_dropped(name)).collect();
     let refused: Vec<&str> = wanted.iter().copied().filter(|name| !allow.contains(name)).collect();
     if !refused.is_empty() {
-        return Err(format!("asks for {}, which the agent's allow_caps does not hold", refused.join(", ")));
+        return Err(format!("requests {}, which the agent's allow_caps does not include", refused.join(", ")));
     }
     chosen.extend(wanted);
     Ok(chosen.into_iter().map(str::to_owned).collect())
@@ -45,20 +45,22 @@ mod tests {
     }
 
     #[test]
-    fn a_job_gets_what_it_wants_within_what_is_allowed() {
+    fn requested_capabilities_are_granted_within_allow_caps() {
         let texts = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
         let choose =
             |allow: &BTreeSet<&'static str>, add: &[&str], drop: &[&str]| choose(allow, &texts(add), &texts(drop));
-        let allow = usually_allowed();
-        let usual = choose(&allow, &[], &[]).unwrap();
-        assert!(usual.contains("CAP_CHOWN") && !usual.contains("CAP_NET_RAW") && usual.len() == 13);
+        let allow = default_allowed();
+        let default_value = choose(&allow, &[], &[]).unwrap();
+        assert!(
+            default_value.contains("CAP_CHOWN") && !default_value.contains("CAP_NET_RAW") && default_value.len() == 13
+        );
         assert_eq!(choose(&allow, &["kill"], &["all"]).unwrap(), BTreeSet::from(["CAP_KILL".to_owned()]));
         assert!(!choose(&allow, &[], &["CAP_MKNOD"]).unwrap().contains("CAP_MKNOD"));
         let all = read(&texts(&["ALL"])).unwrap();
-        let most = choose(&all, &["all"], &["sys_admin"]).unwrap();
-        assert!(!most.contains("CAP_SYS_ADMIN") && most.contains("CAP_NET_RAW"));
+        let max = choose(&all, &["all"], &["sys_admin"]).unwrap();
+        assert!(!max.contains("CAP_SYS_ADMIN") && max.contains("CAP_NET_RAW"));
         let refused = choose(&allow, &["sys_admin", "net_raw"], &[]).unwrap_err();
-        assert_eq!(refused, "asks for CAP_NET_RAW, CAP_SYS_ADMIN, which the agent's allow_caps does not hold");
-        assert_eq!(choose(&allow, &["nett"], &[]).unwrap_err(), "holds \"nett\", which is no capability");
+        assert_eq!(refused, "requests CAP_NET_RAW, CAP_SYS_ADMIN, which the agent's allow_caps does not include");
+        assert_eq!(choose(&allow, &["nett"], &[]).unwrap_err(), "contains \"nett\", which is not a capability");
     }
 }

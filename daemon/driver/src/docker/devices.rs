@@ -18,7 +18,7 @@ const SHARED: [&str; 5] = ["console", "fd", "mqueue", "pts", "shm"];
 
 /// Whether who may write to a device has the whole host: its disks, its memory, its ports. With a folder a task has all that is
 /// in it, and a link may lead to anything.
-pub fn gives_the_host(path: &Path) -> bool {
+pub fn exposes_host(path: &Path) -> bool {
     let real = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     is_host(&real) || real.is_dir() && all().iter().any(|one| one.host.starts_with(&real) && is_host(&one.host))
 }
@@ -41,17 +41,17 @@ fn is_host(device: &Path) -> bool {
 /// All others, at their own paths. Links to them are left out, as in Docker.
 pub fn all() -> Vec<Device> {
     let mut devices = Vec::new();
-    let mut folders = vec![PathBuf::from("/dev")];
-    while let Some(folder) = folders.pop() {
+    let mut directories = vec![PathBuf::from("/dev")];
+    while let Some(directory) = directories.pop() {
         // One that has just gone has no devices.
-        for entry in fs::read_dir(&folder).into_iter().flatten().flatten() {
+        for entry in fs::read_dir(&directory).into_iter().flatten().flatten() {
             let (path, Ok(kind)) = (entry.path(), entry.file_type()) else { continue };
-            let is_own = folder.as_os_str() == "/dev" && OWN.iter().any(|name| entry.file_name() == *name);
+            let is_own = directory.as_os_str() == "/dev" && OWN.iter().any(|name| entry.file_name() == *name);
             if is_own {
                 continue;
             }
             if kind.is_dir() {
-                folders.push(path);
+                directories.push(path);
             } else if kind.is_char_device() || kind.is_block_device() {
                 devices.push(Device { host: path.clone(), target: path });
             }
@@ -66,19 +66,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn disks_memory_and_terminals_are_the_host_and_others_are_not() {
+    fn disks_memory_and_terminals_expose_the_host() {
         for device in all() {
             let is_disk = fs::metadata(&device.host).is_ok_and(|found| found.file_type().is_block_device());
-            assert!(!is_disk || gives_the_host(&device.host), "{device:?}");
+            assert!(!is_disk || exposes_host(&device.host), "{device:?}");
         }
         for path in ["mem", "sg0", "bsg/0:0:0:0", "nvme0", "ng0n1", "mtd0", "mtd0ro", "pts/0", "shm", "fd/999", "."] {
-            assert!(gives_the_host(&Path::new("/dev").join(path)), "{path}");
+            assert!(exposes_host(&Path::new("/dev").join(path)), "{path}");
         }
         for path in ["tty0", "tty63", "vcs", "vcsa1"] {
-            assert!(gives_the_host(&Path::new("/dev").join(path)), "{path}");
+            assert!(exposes_host(&Path::new("/dev").join(path)), "{path}");
         }
         for path in ["zero", "net/tun", "sgx_enclave", "fuse", "tty", "ttyUSB0"] {
-            assert!(!gives_the_host(&Path::new("/dev").join(path)), "{path}");
+            assert!(!exposes_host(&Path::new("/dev").join(path)), "{path}");
         }
     }
 }

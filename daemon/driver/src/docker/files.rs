@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_task_says_is_added_or_takes_the_place_of_the_hosts() {
+    fn extra_hosts_are_added_and_dns_keys_replace_the_hosts_settings() {
         let config = json!({"extra_hosts": ["db:10.0.0.1", "six:[fd00::1]", "host.docker.internal:host-gateway"],
             "dns_servers": ["10.0.0.2"], "dns_options": ["ndots:1"]});
         let names = names(config, gateway(&[], true)).unwrap();
@@ -172,13 +172,13 @@ mod tests {
     }
 
     #[test]
-    fn what_would_write_other_lines_is_refused() {
+    fn values_that_would_inject_lines_are_rejected() {
         for (config, reason) in [
             (json!({"extra_hosts": ["db"]}), "which is not NAME:ADDRESS"),
-            (json!({"extra_hosts": ["db:x"]}), "is no address"),
-            (json!({"extra_hosts": ["a b:1.1.1.1"]}), "no name of a host"),
+            (json!({"extra_hosts": ["db:x"]}), "is not an IP address"),
+            (json!({"extra_hosts": ["a b:1.1.1.1"]}), "not a hostname"),
             (json!({"extra_hosts": ["a:host-gateway"]}), "has no gateway to the host"),
-            (json!({"dns_servers": ["1.1.1.1\nsearch evil"]}), "more than one word"),
+            (json!({"dns_servers": ["1.1.1.1\nsearch evil"]}), "has whitespace"),
         ] {
             let error = names(config, None).unwrap_err();
             assert!(error.contains(reason), "{error}");
@@ -187,16 +187,16 @@ mod tests {
 
     #[test]
     fn names_of_the_network_and_of_the_host_are_known_in_the_container() {
-        let folder = std::env::temp_dir().join(format!("nomadd-hosts-{}", std::process::id()));
-        fs::create_dir_all(&folder).unwrap();
-        let given = [(folder.join("given"), PathBuf::from(HOSTS_FILE))];
+        let temp_dir = std::env::temp_dir().join(format!("nomadd-hosts-{}", std::process::id()));
+        fs::create_dir_all(&temp_dir).unwrap();
+        let given = [(temp_dir.join("given"), PathBuf::from(HOSTS_FILE))];
         // An address of this host, as that of a bridge is.
         fs::write(&given[0].0, "127.0.0.1 _gateway\n172.26.64.2 web\n").unwrap();
         let written = |given: &[(PathBuf, PathBuf)], host_network| {
             let config = json!({"extra_hosts": ["host.docker.internal:host-gateway"]});
             let names = names(config, gateway(given, host_network)).unwrap();
-            names.write(&folder, given, "web", (!host_network).then_some("172.26.64.2")).unwrap();
-            fs::read_to_string(folder.join("hosts")).unwrap()
+            names.write(&temp_dir, given, "web", (!host_network).then_some("172.26.64.2")).unwrap();
+            fs::read_to_string(temp_dir.join("hosts")).unwrap()
         };
         let expected = "127.0.0.1 _gateway\n172.26.64.2 web\n127.0.0.1 host.docker.internal\n";
         assert_eq!(written(&given, false), expected);
@@ -207,6 +207,6 @@ mod tests {
         assert_eq!(gateway(&given, false), None, "another machine is not the host");
         let of_host = fs::read_to_string(HOSTS_FILE).unwrap_or_default();
         assert!(written(&[], true).starts_with(&of_host));
-        fs::remove_dir_all(folder).unwrap();
+        fs::remove_dir_all(temp_dir).unwrap();
     }
 }

@@ -14,28 +14,28 @@ use tokio::io::AsyncReadExt as _;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Notice;
-use super::care::Care;
+use super::lifecycle::ImageLifecycle;
 
 /// What Docker takes where an image says nothing.
-const USUAL_PAUSE: Duration = Duration::from_secs(30);
+const DEFAULT_INTERVAL: Duration = Duration::from_secs(30);
 /// The same while a container begins.
-const FIRST_PAUSE: Duration = Duration::from_secs(5);
+const DEFAULT_START_INTERVAL: Duration = Duration::from_secs(5);
 /// How many failures in a row make a container unhealthy, where an image says nothing.
-const USUAL_RETRIES: u32 = 3;
+const DEFAULT_RETRIES: u32 = 3;
 /// No image has its command run more often.
-const SHORTEST: Duration = Duration::from_secs(1);
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
 /// Changes are told this far apart, so that a container that changes its mind does not push all other events out.
-const QUIET: Duration = Duration::from_secs(300);
+const MIN_EVENT_INTERVAL: Duration = Duration::from_secs(300);
 /// How much of a command's output is told, in bytes.
-const MOST_OUTPUT: usize = 300;
+const MAX_OUTPUT_BYTES: usize = 300;
 /// The polite way to end a command.
 const SIGTERM: i32 = 15;
 /// How long output may come after a command's end.
-const LATE_OUTPUT: Duration = Duration::from_millis(200);
+const OUTPUT_GRACE: Duration = Duration::from_millis(200);
 
 /// How a container is to be asked.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Rules {
+pub struct CheckConfig {
     command: Vec<String>,
     pause: Duration,
     first_pause: Duration,
@@ -44,7 +44,7 @@ pub struct Rules {
     retries: u32,
 }
 
-impl Rules {
+impl CheckConfig {
     /// What an image says; `None` when it says that nobody is to ask.
     pub fn of(check: &Healthcheck) -> Option<Self> {
         let Healthcheck { test, interval, timeout, start_period, start_interval, retries } = check;
@@ -54,14 +54,14 @@ impl Rules {
             _ => return None,
         };
         let span = |nanos: &i64| u64::try_from(*nanos).ok().filter(|nanos| *nanos > 0).map(Duration::from_nanos);
-        let pause = span(interval).unwrap_or(USUAL_PAUSE).max(SHORTEST);
+        let pause = span(interval).unwrap_or(DEFAULT_INTERVAL).max(MIN_INTERVAL);
         Some(Self {
             command,
             pause,
-            first_pause: span(start_interval).unwrap_or(FIRST_PAUSE).max(SHORTEST),
-            limit: span(timeout).unwrap_or(USUAL_PAUSE),
+            first_pause: span(start_interval).unwrap_or(DEFAULT_START_INTERVAL).max(MIN_INTERVAL),
+            limit: span(timeout).unwrap_or(DEFAULT_INTERVAL),
             start_period: span(start_period).unwrap_or_default(),
-            retries: u32::try_from(*retries).ok().filter(|retries| *retries > 0).unwrap_or(USUAL_RETRIES),
+            retries: u32::try_from(*retries).ok().filter(|retries| *retries > 0).unwrap_or(DEFAULT_RETRIES),
         })
     }
 }
@@ -76,27 +76,27 @@ enum Health {
 
 /// Decides from answers how a container is. Ages are counted from its start.
 #[derive(Debug)]
-struct Judge {
+struct HealthTracker {
     health: Health,
     failures: u32,
     /// What people were told last, and when.
-    told: (Health, Option<Duration>),
+    reported: (Health, Option<Duration>),
 }
 
-impl Judge {
+impl HealthTracker {
     fn new() -> Self {
-        Self { health: Health::Starting, failures: 0, told: (Health::Healthy, None) }
+        Self { health: Health::Starting, failures: 0, reported: (Health::Healthy, None) }
     }
 
     /// How long to wait before the next question.
-    fn pause(&self, rules: &Rules, age: Duration) -> Duration {
+    fn pause(&self, rules: &CheckConfig, age: Duration) -> Duration {
         let begins = self.health == Health::Starting && age < rules.start_period;
         if begins { rules.first_pause } else { rules.pause }
     }
 
     /// Takes an answer, an error being why it was not the right one; says what people are to be told.
-    fn take(&mut self, rules: &Rules, age: Duration, answer: Result<(), String>) -> Option<String> {
-        let reason = match answer {
+    fn take(&mut self, rules: &CheckConfig, age: Duration, result: Result<(), String>) -> Option<String> {
+        let reason = match result {
             Ok(()) => {
                 (self.health, self.failures) = (Health::Healthy, 0);
                 String::new()
@@ -111,12 +111,12 @@ impl Judge {
                 reason
             }
         };
-        let (last, at) = self.told;
-        let is_quiet = at.is_some_and(|at| age.saturating_sub(at) < QUIET);
+        let (last, at) = self.reported;
+        let is_quiet = at.is_some_and(|at| age.saturating_sub(at) < MIN_EVENT_INTERVAL);
         if self.health == last || self.health == Health::Starting || is_quiet {
             return None;
         }
-        self.told = (self.health, Some(age));
+        self.reported = (self.health, Some(age));
         Some(match self.health {
             Health::Unhealthy => {
                 format!(
@@ -132,11 +132,11 @@ impl Judge {
 /// Asks a container as long as it runs; `env` answers the task's variables.
 pub async fn watch(
     handle: &Handle,
-    care: &Care,
+    lifecycle: &ImageLifecycle,
     env: impl FnOnce() -> BTreeMap<String, String>,
-    mut tell: impl FnMut(Notice),
+    mut emit: impl FnMut(Notice),
 ) {
-    let Some(rules) = care.healthcheck.as_ref().and_then(Rules::of) else { return pending().await };
+    let Some(rules) = lifecycle.healthcheck.as_ref().and_then(CheckConfig::of) else { return pending().await };
     let request = ExecRequest {
         argv: rules.command.clone(),
         terminal: None,
@@ -145,25 +145,26 @@ pub async fn watch(
         user: None,
     };
     // A container that is found again has begun long ago; its first answer is as good as any.
-    let begun = Instant::now();
-    let mut judge = Judge::new();
+    let started_at = Instant::now();
+    let mut tracker = HealthTracker::new();
     loop {
-        sleep(judge.pause(&rules, begun.elapsed())).await;
-        let answer = ask(handle, &request, rules.limit).await;
-        if let Some(message) = judge.take(&rules, begun.elapsed(), answer) {
-            tell(Notice { message, image: care.image.clone() });
+        sleep(tracker.pause(&rules, started_at.elapsed())).await;
+        let result = run_check(handle, &request, rules.limit).await;
+        if let Some(message) = tracker.take(&rules, started_at.elapsed(), result) {
+            emit(Notice { message, image: lifecycle.image.clone() });
         }
     }
 }
 
 /// Runs the command once; in a clause why it did not answer that all is well.
-async fn ask(handle: &Handle, request: &ExecRequest, limit: Duration) -> Result<(), String> {
+async fn run_check(handle: &Handle, request: &ExecRequest, limit: Duration) -> Result<(), String> {
     let session = handle.exec(request.clone()).await.map_err(|error| error_chain(&error))?;
     let ExecSession { stdin, stdout, stderr, control } = session;
     drop(stdin);
     let (mut out, mut err) = (Vec::new(), Vec::new());
     let ended = {
-        let mut reading = std::pin::pin!(async { tokio::join!(keep(stdout, &mut out), keep(stderr, &mut err)) });
+        let mut reading =
+            std::pin::pin!(async { tokio::join!(read_capped(stdout, &mut out), read_capped(stderr, &mut err)) });
         let waiting = async {
             let mut is_read = false;
             let ended = loop {
@@ -173,7 +174,7 @@ async fn ask(handle: &Handle, request: &ExecRequest, limit: Duration) -> Result<
                 }
             };
             if !is_read {
-                drop(timeout(LATE_OUTPUT, &mut reading).await);
+                drop(timeout(OUTPUT_GRACE, &mut reading).await);
             }
             ended
         };
@@ -187,17 +188,17 @@ async fn ask(handle: &Handle, request: &ExecRequest, limit: Duration) -> Result<
         Err(_) => {
             // All that the command has started hears this; what is left of the session dies when it is dropped.
             drop(control.signal(SIGTERM));
-            drop(timeout(LATE_OUTPUT, control.wait()).await);
-            Err(format!("no answer within {limit:?}"))
+            drop(timeout(OUTPUT_GRACE, control.wait()).await);
+            Err(format!("timed out after {limit:?}"))
         }
     }
 }
 
 /// Reads to the end and keeps the beginning.
-async fn keep(mut from: Output, kept: &mut Vec<u8>) {
+async fn read_capped(mut from: Output, kept: &mut Vec<u8>) {
     let mut buffer = [0; 1024];
     while let Ok(count @ 1..) = from.read(&mut buffer).await {
-        kept.extend_from_slice(&buffer[..count.min(MOST_OUTPUT - kept.len())]);
+        kept.extend_from_slice(&buffer[..count.min(MAX_OUTPUT_BYTES - kept.len())]);
     }
 }
 
@@ -207,34 +208,38 @@ mod tests {
 
     const SECOND: i64 = 1_000_000_000;
 
-    fn rules(test: &[&str], start_period: i64) -> Option<Rules> {
+    fn rules(test: &[&str], start_period: i64) -> Option<CheckConfig> {
         let test = test.iter().map(|word| (*word).to_owned()).collect();
-        Rules::of(&Healthcheck { test, interval: SECOND, start_period, retries: 2, ..Healthcheck::default() })
+        CheckConfig::of(&Healthcheck { test, interval: SECOND, start_period, retries: 2, ..Healthcheck::default() })
     }
 
     #[test]
-    fn an_image_says_how_it_is_asked_and_docker_what_it_leaves_out() {
+    fn unset_healthcheck_fields_get_dockers_defaults() {
         let rules = |test: &[&str]| rules(test, 0).map(|rules| rules.command.join(" "));
         assert_eq!(rules(&["CMD", "curl", "-f"]).as_deref(), Some("curl -f"));
         assert_eq!(rules(&["CMD-SHELL", "a || b"]).as_deref(), Some("/bin/sh -c a || b"));
         assert_eq!((rules(&["NONE"]), rules(&[]), rules(&["CMD"])), (None, None, None));
-        let usual = Rules::of(&Healthcheck { test: vec!["CMD".into(), "x".into()], ..Healthcheck::default() }).unwrap();
-        assert_eq!((usual.pause, usual.limit, usual.retries), (USUAL_PAUSE, USUAL_PAUSE, 3));
+        let default_value =
+            CheckConfig::of(&Healthcheck { test: vec!["CMD".into(), "x".into()], ..Healthcheck::default() }).unwrap();
+        assert_eq!(
+            (default_value.pause, default_value.limit, default_value.retries),
+            (DEFAULT_INTERVAL, DEFAULT_INTERVAL, 3)
+        );
         let hasty = Healthcheck { test: vec!["CMD".into(), "x".into()], interval: 1, ..Healthcheck::default() };
-        assert_eq!(Rules::of(&hasty).unwrap().pause, SHORTEST);
+        assert_eq!(CheckConfig::of(&hasty).unwrap().pause, MIN_INTERVAL);
     }
 
     #[test]
-    fn failures_in_a_row_are_told_once_and_recovery_after_them() {
+    fn consecutive_failures_and_the_recovery_are_each_reported_once() {
         let rules = rules(&["CMD", "x"], 10 * SECOND).unwrap();
-        let mut judge = Judge::new();
+        let mut tracker = HealthTracker::new();
         let mut take = |age, well: bool| {
-            judge.take(&rules, Duration::from_secs(age), if well { Ok(()) } else { Err("exit code 1".to_owned()) })
+            tracker.take(&rules, Duration::from_secs(age), if well { Ok(()) } else { Err("exit code 1".to_owned()) })
         };
         // It begins, and then one failure is none yet.
         assert_eq!([take(1, false), take(5, false), take(9, false), take(11, false)], [None, None, None, None]);
-        let told = take(12, false).unwrap();
-        assert!(told.ends_with("failed 2 times in a row: exit code 1"), "{told}");
+        let reported = take(12, false).unwrap();
+        assert!(reported.ends_with("failed 2 times in a row: exit code 1"), "{reported}");
         assert_eq!([take(13, false), take(14, true), take(15, false), take(16, false)], [None, None, None, None]);
         // It changed twice within the quiet time; what holds afterwards is what was told.
         assert_eq!(take(400, false), None);
@@ -243,12 +248,12 @@ mod tests {
     }
 
     #[test]
-    fn a_container_that_begins_is_asked_more_often() {
+    fn checks_run_more_often_during_the_start_period() {
         let rules = rules(&["CMD", "x"], 60 * SECOND).unwrap();
-        let mut judge = Judge::new();
-        assert_eq!(judge.pause(&rules, Duration::ZERO), FIRST_PAUSE);
-        assert_eq!(judge.pause(&rules, Duration::from_secs(61)), rules.pause);
-        assert_eq!(judge.take(&rules, Duration::from_secs(5), Ok(())), None);
-        assert_eq!(judge.pause(&rules, Duration::from_secs(6)), rules.pause);
+        let mut tracker = HealthTracker::new();
+        assert_eq!(tracker.pause(&rules, Duration::ZERO), DEFAULT_START_INTERVAL);
+        assert_eq!(tracker.pause(&rules, Duration::from_secs(61)), rules.pause);
+        assert_eq!(tracker.take(&rules, Duration::from_secs(5), Ok(())), None);
+        assert_eq!(tracker.pause(&rules, Duration::from_secs(6)), rules.pause);
     }
 }

@@ -11,7 +11,7 @@ use nomadd_taskconfig::docker::mounts::{HostPath, MountConfig, MountSource, Shar
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags};
 
 /// Where host paths come from, and whether they are allowed.
-pub struct Places<'a> {
+pub struct MountSources<'a> {
     /// The allocation's directory.
     pub allocation: &'a Path,
     /// The task's, in that.
@@ -45,7 +45,7 @@ pub fn tmpfs(Tmpfs { size, mode, uid, gid }: Tmpfs) -> Source {
     Source::Tmpfs { size, mode: mode.unwrap_or(0o1777), uid, gid }
 }
 
-impl Places<'_> {
+impl MountSources<'_> {
     /// Where a path is; a clause when it may not be mounted or is not there.
     pub fn find(&self, path: &HostPath) -> Result<Source, String> {
         let HostPath { text, create, recursive, sharing: _ } = path;
@@ -55,21 +55,21 @@ impl Places<'_> {
         let plain = super::binds::normalize(&path);
         // What is within its directories is found there, whatever links its tasks have put in the way.
         if self.is_own(&plain) {
-            let refuse =
+            let reject =
                 |error| format!("has the source {text:?}, which cannot be used below the task's directory: {error}");
             let inner = plain.strip_prefix(self.allocation).unwrap_or(&plain);
-            let found = find_within(self.allocation, inner, make).map_err(refuse)?;
+            let found = find_within(self.allocation, inner, make).map_err(reject)?;
             return match self.is_own(&self.allocation.join(&found)) {
                 true => Ok(Source::BindBeneath { directory: self.allocation.to_owned(), path: found }),
-                false => Err(format!("has the source {text:?}, a link to what is not the task's")),
+                false => Err(format!("has the source {text:?}, a symbolic link that leaves the task's directories")),
             };
         }
-        self.allow(&format!("the host's {text:?}"))?;
+        self.allow(&format!("the host path {text:?}"))?;
         if make && !path.exists() {
             let made = std::fs::DirBuilder::new().recursive(true).mode(0o755).create(&path);
-            made.map_err(|error| format!("names {text:?}, which cannot be made: {error}"))?;
+            made.map_err(|error| format!("names {text:?}, which cannot be created: {error}"))?;
         }
-        std::fs::metadata(&path).map_err(|error| format!("names {text:?} of the host: {error}"))?;
+        std::fs::metadata(&path).map_err(|error| format!("names the host path {text:?}: {error}"))?;
         Ok(Source::Bind { path, recursion: if *recursive { Recursion::Below } else { Recursion::Only } })
     }
 
@@ -86,7 +86,8 @@ impl Places<'_> {
         match self.volumes {
             true => Ok(()),
             false => Err(format!(
-                "names {what}, and the agent does not allow that; set volumes {{ enabled = true }} in its plugin \"docker\" block"
+                "names {what}, which the agent does not allow; set volumes {{ enabled = true }} in its plugin \
+                 \"docker\" block"
             )),
         }
     }
@@ -133,7 +134,7 @@ mod tests {
 
     /// A mount whose source is found, or a volume that the agent would still have to make.
     #[derive(Debug, PartialEq)]
-    enum Wanted {
+    enum ResourceOptions {
         Found(Mount),
         Volume { name: String, target: PathBuf, access: Access, copy: bool },
     }
@@ -142,7 +143,7 @@ mod tests {
         std::env::temp_dir().join(format!("nomadd-mounts-{}", std::process::id()))
     }
 
-    fn all(config: Value, volumes: bool) -> Result<Vec<Wanted>, String> {
+    fn all(config: Value, volumes: bool) -> Result<Vec<ResourceOptions>, String> {
         let directory = allocation();
         let (task, shared) = (directory.join("web"), directory.join("alloc"));
         std::fs::create_dir_all(task.join("local")).unwrap();
@@ -153,20 +154,20 @@ mod tests {
         }
         let mut config = config;
         config["image"] = json!("x");
-        let places = Places { allocation: &directory, task_directory: &task, alloc_directory: &shared, volumes };
+        let places = MountSources { allocation: &directory, task_directory: &task, alloc_directory: &shared, volumes };
         let read = Reader::of("docker", &keys::KEYS, &config).unwrap();
         let read = mounts::read(&read).map_err(|error| error.to_string())?;
         read.into_iter().map(|(_, wanted)| find(wanted, &places)).collect()
     }
 
     /// A path of the host in the form of a mount.
-    fn find(wanted: MountConfig, places: &Places<'_>) -> Result<Wanted, String> {
+    fn find(wanted: MountConfig, places: &MountSources<'_>) -> Result<ResourceOptions, String> {
         Ok(match &wanted.source {
-            MountSource::Path(path) => Wanted::Found(mount(&wanted, places.find(path)?)),
-            MountSource::Tmpfs(options) => Wanted::Found(mount(&wanted, tmpfs(*options))),
+            MountSource::Path(path) => ResourceOptions::Found(mount(&wanted, places.find(path)?)),
+            MountSource::Tmpfs(options) => ResourceOptions::Found(mount(&wanted, tmpfs(*options))),
             MountSource::Volume { name, copy } => {
                 let Mount { target, access, .. } = mount(&wanted, Source::Proc);
-                Wanted::Volume { name: name.clone().unwrap(), target, access, copy: *copy }
+                ResourceOptions::Volume { name: name.clone().unwrap(), target, access, copy: *copy }
             }
             other => panic!("{other:?}"),
         })
@@ -174,13 +175,13 @@ mod tests {
 
     fn only(config: Value, volumes: bool) -> Mount {
         match all(config, volumes).unwrap().pop().unwrap() {
-            Wanted::Found(mount) => mount,
+            ResourceOptions::Found(mount) => mount,
             other => panic!("{other:?}"),
         }
     }
 
     #[test]
-    fn paths_of_the_task_are_always_allowed_and_those_of_the_host_where_the_agent_says_so() {
+    fn task_paths_are_always_allowed_and_host_paths_only_with_volumes_enabled() {
         let mount = only(json!({"volumes": ["local/data:/data:ro"]}), false);
         let Source::BindBeneath { directory, path } = &mount.source else { panic!("{mount:?}") };
         assert!(path == Path::new("web/local/data") && directory.join(path).is_dir());
@@ -195,7 +196,7 @@ mod tests {
     fn with_a_driver_for_volumes_a_source_without_a_slash_is_a_volume_that_stays() {
         let config = json!({"volumes": ["db:/db", "fresh:/x:ro,nocopy", "/etc:/etc/host"], "volume_driver": "local"});
         let found = all(config, true).unwrap();
-        let volume = |name: &str, target: &str, access, copy| Wanted::Volume {
+        let volume = |name: &str, target: &str, access, copy| ResourceOptions::Volume {
             name: name.into(),
             target: target.into(),
             access,
@@ -203,7 +204,7 @@ mod tests {
         };
         let expected = [volume("db", "/db", Access::ReadWrite, true), volume("fresh", "/x", Access::ReadOnly, false)];
         assert_eq!(found[..2], expected);
-        assert!(matches!(&found[2], Wanted::Found(Mount { source: Source::Bind { .. }, .. })));
+        assert!(matches!(&found[2], ResourceOptions::Found(Mount { source: Source::Bind { .. }, .. })));
         assert!(matches!(only(json!({"volumes": ["db:/db"]}), true).source, Source::BindBeneath { .. }));
     }
 
@@ -217,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_around_the_tasks_own_directories_is_not_the_tasks() {
+    fn parents_of_the_task_directories_count_as_host_paths() {
         let directory = allocation().display().to_string();
         let others = format!("{directory}/db/local");
         for source in [".", "..", "../db/local", "local/..", "local/up", "local/up/web", &directory, &others] {
@@ -237,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn blocks_of_all_kinds_are_read_and_what_cannot_be_is_refused() {
+    fn mount_blocks_of_all_types_are_parsed_and_invalid_ones_rejected() {
         let mount = only(
             json!({"mounts": [{"type": "tmpfs", "target": "/t", "tmpfs_options": {"size": 100, "mode": 448}}]}),
             false,
@@ -248,16 +249,17 @@ mod tests {
         assert!(mount.flags.noexec && mount.target == Path::new("/scratch"));
         let volume =
             all(json!({"mount": [{"type": "volume", "source": "db", "target": "/db", "readonly": true}]}), false);
-        let expected = Wanted::Volume { name: "db".into(), target: "/db".into(), access: Access::ReadOnly, copy: true };
+        let expected =
+            ResourceOptions::Volume { name: "db".into(), target: "/db".into(), access: Access::ReadOnly, copy: true };
         assert_eq!(volume.unwrap(), [expected]);
         for (config, reason) in [
             (json!({"volumes": ["/a"]}), "not HOST:CONTAINER"),
-            (json!({"volumes": ["a:b"]}), "no absolute path"),
+            (json!({"volumes": ["a:b"]}), "not an absolute path"),
             (json!({"volumes": ["a:/b:exotic"]}), "the option \"exotic\""),
             (json!({"mount": {"type": "npipe", "target": "/x"}}), "the type \"npipe\""),
             (json!({"mount": {"type": "volume", "source": "../x", "target": "/x"}}), "a volume's name"),
             (json!({"mount": {"type": "bind", "source": "nothing", "target": "/x"}}), "cannot be used below"),
-            (json!({"mount": {"type": "tmpfs", "target": "/"}}), "no absolute path below /"),
+            (json!({"mount": {"type": "tmpfs", "target": "/"}}), "not an absolute path below /"),
         ] {
             let error = all(config, false).unwrap_err();
             assert!(error.contains(reason), "{error}");

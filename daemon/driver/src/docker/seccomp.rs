@@ -16,7 +16,7 @@ use serde::Deserialize;
 use program::{Comparison, Condition, Filter, Rule};
 
 /// The largest profile, in bytes; Docker's own has 15 KB.
-const MOST_BYTES: u64 = 1 << 20;
+const MAX_PROFILE_BYTES: u64 = 1 << 20;
 
 #[cfg(target_arch = "x86_64")]
 const ARCHITECTURE: &str = "amd64";
@@ -33,12 +33,12 @@ struct Profile {
     #[serde(default)]
     listener_path: String,
     #[serde(default)]
-    syscalls: Option<Vec<Calls>>,
+    syscalls: Option<Vec<SyscallRule>>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Calls {
+struct SyscallRule {
     #[serde(default)]
     names: Option<Vec<String>>,
     /// Older profiles have one rule for each call.
@@ -79,7 +79,7 @@ struct Scope {
 
 /// What a profile is made for.
 #[derive(Debug, Clone, Copy)]
-pub struct Given<'a> {
+pub struct ProfileTarget<'a> {
     /// The container's capabilities, `CAP_CHOWN` each.
     pub capabilities: &'a BTreeSet<String>,
     /// The host's kernel, such as `6.1.0-13-amd64`.
@@ -88,34 +88,34 @@ pub struct Given<'a> {
 
 /// Reads a profile: a path of the host, or a relative one below the task's directory or the allocation's shared one. A
 /// clause when it cannot be used; no word of the file is in it, since a job may name any.
-pub fn load(path: &str, task_directory: &Path, given: Given<'_>) -> Result<Seccomp, String> {
+pub fn load(path: &str, task_directory: &Path, given: ProfileTarget<'_>) -> Result<Seccomp, String> {
     let open = || match Path::new(path).is_absolute() {
-        true => File::options().read(true).custom_flags(libc::O_PATH).open(path).and_then(super::open_found),
+        true => File::options().read(true).custom_flags(libc::O_PATH).open(path).and_then(super::reopen_regular_file),
         false => super::open_file(task_directory, path),
     };
-    let refuse = |reason: &dyn std::fmt::Display| format!("names the profile {path:?}, which cannot be used: {reason}");
-    let file = open().map_err(|error| refuse(&error))?;
+    let reject = |reason: &dyn std::fmt::Display| format!("names the profile {path:?}, which cannot be used: {reason}");
+    let file = open().map_err(|error| reject(&error))?;
     // The kernel's own files have no length, and some no end: a job that names /proc/kmsg would hold up all starts of the node.
-    if file.metadata().map_err(|error| refuse(&error))?.len() == 0 {
-        return Err(refuse(&"it is empty"));
+    if file.metadata().map_err(|error| reject(&error))?.len() == 0 {
+        return Err(reject(&"it is empty"));
     }
-    let text = nomadd_fs::read_text_from(file, path, MOST_BYTES).map_err(|error| refuse(&error.kind))?;
-    read(text.as_bytes(), given).map_err(|reason| refuse(&reason))
+    let text = nomadd_fs::read_text_from(file, path, MAX_PROFILE_BYTES).map_err(|error| reject(&error.kind))?;
+    read(text.as_bytes(), given).map_err(|reason| reject(&reason))
 }
 
-fn read(text: &[u8], given: Given<'_>) -> Result<Seccomp, String> {
+fn read(text: &[u8], given: ProfileTarget<'_>) -> Result<Seccomp, String> {
     let profile: Profile = serde_json::from_slice(text).map_err(|error| {
         let place = format!("line {}, column {}", error.line(), error.column());
-        format!("it is no seccomp profile in Docker's format ({place})")
+        format!("it is not a seccomp profile in Docker's format ({place})")
     })?;
     let Profile { default_action, default_errno_ret, listener_path, syscalls } = profile;
     if !listener_path.is_empty() {
-        return Err("it has a listenerPath, and nobody is asked about calls here".to_owned());
+        return Err("it has a listenerPath, but seccomp notification is not supported".to_owned());
     }
     let default = action(&default_action, default_errno_ret)?;
     let mut rules = Vec::new();
     for calls in syscalls.unwrap_or_default() {
-        let Calls { names, name, action: word, errno_ret, args, includes, excludes } = calls;
+        let SyscallRule { names, name, action: word, errno_ret, args, includes, excludes } = calls;
         let result = action(&word, errno_ret)?;
         let (includes, excludes) = (includes.unwrap_or_default(), excludes.unwrap_or_default());
         // As Docker, which passes over what says the same as the default.
@@ -133,7 +133,7 @@ fn read(text: &[u8], given: Given<'_>) -> Result<Seccomp, String> {
                 if is_known(&name) || result == libc::SECCOMP_RET_ALLOW {
                     continue;
                 }
-                return Err(format!("it forbids the system call {:?}, which is not known", short(&name)));
+                return Err(format!("it denies the unknown system call {:?}", short(&name)));
             };
             match repeats {
                 // Two conditions on one argument: each is a rule of its own, as for Docker.
@@ -151,7 +151,7 @@ fn short(text: &str) -> String {
 
 /// What the kernel is to do with a call, as its filters answer.
 fn action(word: &str, errno: Option<u16>) -> Result<u32, String> {
-    let data = |usual: i32| u32::from(errno.unwrap_or(usual as u16));
+    let data = |default_value: i32| u32::from(errno.unwrap_or(default_value as u16));
     Ok(match word {
         "SCMP_ACT_ALLOW" => libc::SECCOMP_RET_ALLOW,
         "SCMP_ACT_ERRNO" => libc::SECCOMP_RET_ERRNO | data(libc::EPERM),
@@ -160,7 +160,7 @@ fn action(word: &str, errno: Option<u16>) -> Result<u32, String> {
         "SCMP_ACT_TRAP" => libc::SECCOMP_RET_TRAP,
         "SCMP_ACT_TRACE" => libc::SECCOMP_RET_TRACE | data(libc::EPERM),
         "SCMP_ACT_LOG" => libc::SECCOMP_RET_LOG,
-        other => return Err(format!("it has the action {:?}, which is not known here", short(other))),
+        other => return Err(format!("it has the unsupported action {:?}", short(other))),
     })
 }
 
@@ -180,7 +180,7 @@ impl Argument {
     fn condition(&self) -> Result<Condition, String> {
         let Self { index, value, value_two, op } = self;
         if *index > 5 {
-            return Err(format!("it compares argument {index}, and system calls have those from 0 to 5"));
+            return Err(format!("it compares argument {index}, but the index must be between 0 and 5"));
         }
         let (comparison, mask, value) = match op.as_str() {
             "SCMP_CMP_NE" => (Comparison::Not, u64::MAX, *value),
@@ -190,21 +190,21 @@ impl Argument {
             "SCMP_CMP_GE" => (Comparison::AtLeast, u64::MAX, *value),
             "SCMP_CMP_GT" => (Comparison::Above, u64::MAX, *value),
             "SCMP_CMP_MASKED_EQ" => (Comparison::Is, *value, *value_two),
-            other => return Err(format!("it has the comparison {:?}, which is not known", short(other))),
+            other => return Err(format!("it has the unknown operator {:?}", short(other))),
         };
         Ok(Condition { argument: *index, comparison, mask, value })
     }
 }
 
 impl Scope {
-    fn includes(&self, given: Given<'_>) -> bool {
+    fn includes(&self, given: ProfileTarget<'_>) -> bool {
         let Self { caps, arches, min_kernel } = self;
         caps.iter().flatten().all(|name| given.capabilities.contains(name))
             && arches.as_ref().is_none_or(|names| names.is_empty() || names.iter().any(|name| name == ARCHITECTURE))
             && min_kernel.as_ref().is_none_or(|least| version(given.kernel) >= version(least))
     }
 
-    fn excludes(&self, given: Given<'_>) -> bool {
+    fn excludes(&self, given: ProfileTarget<'_>) -> bool {
         let Self { caps, arches, min_kernel } = self;
         caps.iter().flatten().any(|name| given.capabilities.contains(name))
             || arches.iter().flatten().any(|name| name == ARCHITECTURE)
@@ -226,7 +226,7 @@ mod tests {
 
     fn program(profile: &Value, capabilities: &[&str]) -> Result<Seccomp, String> {
         let capabilities = capabilities.iter().map(|name| (*name).to_owned()).collect();
-        read(profile.to_string().as_bytes(), Given { capabilities: &capabilities, kernel: "6.1.0-13-amd64" })
+        read(profile.to_string().as_bytes(), ProfileTarget { capabilities: &capabilities, kernel: "6.1.0-13-amd64" })
     }
 
     /// What becomes of a call.
@@ -262,13 +262,16 @@ mod tests {
     }
 
     #[test]
-    fn a_profile_that_cannot_be_kept_is_refused_and_tells_nothing_of_the_file() {
+    fn an_invalid_profile_is_rejected_without_quoting_the_file() {
         let calls = |calls: Value| json!({"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [calls]});
         for (profile, reason) in [
-            (json!({"secret": "word"}), "it is no seccomp profile in Docker's format (line 1"),
-            (json!("word"), "it is no seccomp profile"),
-            (json!({"defaultAction": "SCMP_ACT_NOTIFY"}), "the action \"SCMP_ACT_NOTIFY\""),
-            (calls(json!({"names": ["mkdri"], "action": "SCMP_ACT_ERRNO"})), "forbids the system call \"mkdri\""),
+            (json!({"secret": "word"}), "it is not a seccomp profile in Docker's format (line 1"),
+            (json!("word"), "it is not a seccomp profile"),
+            (json!({"defaultAction": "SCMP_ACT_NOTIFY"}), "unsupported action \"SCMP_ACT_NOTIFY\""),
+            (
+                calls(json!({"names": ["mkdri"], "action": "SCMP_ACT_ERRNO"})),
+                "denies the unknown system call \"mkdri\"",
+            ),
             (
                 calls(
                     json!({"names": ["read"], "action": "SCMP_ACT_KILL", "args": [{"index": 6, "value": 0, "op": "SCMP_CMP_EQ"}]}),
@@ -280,9 +283,9 @@ mod tests {
             assert!(error.contains(reason) && !error.contains("word"), "{error}");
         }
         let capabilities = BTreeSet::new();
-        let given = Given { capabilities: &capabilities, kernel: "6.1" };
+        let given = ProfileTarget { capabilities: &capabilities, kernel: "6.1" };
         for (path, reason) in [
-            ("/dev/zero", "it is no file"),
+            ("/dev/zero", "it is not a regular file"),
             ("/proc/version", "it is empty"),
             ("/no/such", "No such file"),
             ("../../etc/x", "cannot be used"),

@@ -70,7 +70,7 @@ impl Default for DockerConfig {
             image_disk_limit: None,
             volumes: false,
             allow_privileged: false,
-            allow_caps: capability::usually_allowed(),
+            allow_caps: capability::default_allowed(),
             image_pull_timeout: Duration::from_secs(300),
             pull_activity_timeout: Duration::from_secs(120),
             disable_log_collection: false,
@@ -94,30 +94,30 @@ const LOGGING: [Key; 4] =
     [key("type", Kind::Text), key("config", Kind::Map), key("driver", Kind::Text), key("options", Kind::Map)];
 const SOCKET: [Key; 2] = [key("name", Kind::Text), key("socket_path", Kind::Text)];
 const DANGLING: [Key; 4] = [
-    key("enabled", Kind::Truth),
-    key("dry_run", Kind::Truth),
+    key("enabled", Kind::Bool),
+    key("dry_run", Kind::Bool),
     key("period", Kind::Time),
     key("creation_grace", Kind::Time),
 ];
 const GC: [Key; 5] = [
-    key("image", Kind::Truth),
+    key("image", Kind::Bool),
     key("image_delay", Kind::Time),
     key("image_disk_limit_mb", Kind::Number),
-    key("container", Kind::Truth),
+    key("container", Kind::Bool),
     key("dangling_containers", Kind::Blocks(&DANGLING)),
 ];
-const VOLUMES: [Key; 2] = [key("enabled", Kind::Truth), key("selinuxlabel", Kind::Text)];
+const VOLUMES: [Key; 2] = [key("enabled", Kind::Bool), key("selinuxlabel", Kind::Text)];
 const MODES: [Key; 4] =
     [key("pid", Kind::Texts), key("ipc", Kind::Texts), key("userns", Kind::Texts), key("uts", Kind::Texts)];
 const KEYS: [Key; 30] = [
-    key("enabled", Kind::Truth),
+    key("enabled", Kind::Bool),
     key("allow_caps", Kind::Texts),
-    key("allow_privileged", Kind::Truth),
+    key("allow_privileged", Kind::Bool),
     key("allow_runtimes", Kind::Texts),
     key("allowed_modes", Kind::Blocks(&MODES)),
     key("auth", Kind::Blocks(&AUTH)),
     key("container_exists_attempts", Kind::Number),
-    key("disable_log_collection", Kind::Truth),
+    key("disable_log_collection", Kind::Bool),
     key("endpoint", Kind::Text),
     key("extra_labels", Kind::Texts),
     key("gc", Kind::Blocks(&GC)),
@@ -137,13 +137,13 @@ const KEYS: [Key; 30] = [
     key("socket_path", Kind::Text),
     key("tls", Kind::Blocks(&TLS)),
     key("volumes", Kind::Blocks(&VOLUMES)),
-    key("windows_allow_insecure_container_admin", Kind::Truth),
-    key("recover_stopped", Kind::Truth),
+    key("windows_allow_insecure_container_admin", Kind::Bool),
+    key("recover_stopped", Kind::Bool),
     key("client_http_timeout", Kind::Time),
 ];
 /// Keys that mean something to podman's driver or to a Docker daemon, and nothing here: they ask for nothing that people
 /// could miss.
-const NEEDLESS: [&str; 7] = [
+const IGNORED_KEYS: [&str; 7] = [
     "container_exists_attempts",
     "infra_image",
     "infra_image_pull_timeout",
@@ -159,17 +159,17 @@ impl DockerConfig {
         let read = Reader::of(driver, &KEYS, settings)?;
         let mut config = Self::default();
         let mut warnings = Vec::new();
-        for key in NEEDLESS.iter().filter(|key| read.has(key)) {
+        for key in IGNORED_KEYS.iter().filter(|key| read.has(key)) {
             warnings
                 .push(format!("plugin {driver:?}: config key {key:?} has no effect: there is no Docker daemon here"));
         }
         if let Some(key) = ["endpoint", "socket", "socket_path", "tls"].into_iter().find(|key| read.has(key)) {
-            let reason = "names a daemon for containers, and this agent runs them itself: remove it to start";
+            let reason = "names a container daemon, but this agent runs containers itself: remove the key";
             return Err(read.error(key, reason));
         }
         let runtimes = read.texts("allow_runtimes");
         if let Some(other) = runtimes.iter().find(|name| !matches!(name.as_str(), "runc" | "nvidia")) {
-            let reason = format!("holds {other:?}, and there are no other runtimes here: remove it to start");
+            let reason = format!("contains {other:?}, but other runtimes are not supported: remove it");
             return Err(read.error("allow_runtimes", &reason));
         }
         if read.has("enabled") {
@@ -186,13 +186,12 @@ impl DockerConfig {
             config.image_delay = gc.time("image_delay").unwrap_or(config.image_delay);
             config.image_disk_limit = positive(&gc, "image_disk_limit_mb")?.map(|limit| limit << 20);
             if gc.has("container") && !gc.is_true("container") {
-                let reason = "is false, and containers that have ended are always removed: remove it to start";
+                let reason = "is false, but exited containers are always removed: remove the key";
                 return Err(read.error("gc.container", reason));
             }
             for dangling in gc.blocks("dangling_containers", &DANGLING)? {
                 if dangling.is_true("dry_run") || (dangling.has("enabled") && !dangling.is_true("enabled")) {
-                    let reason =
-                        "asks to keep containers that no task has, and they are always removed: remove it to start";
+                    let reason = "would keep orphaned containers, but they are always removed: remove the block";
                     return Err(read.error("gc.dangling_containers", reason));
                 }
             }
@@ -210,14 +209,12 @@ impl DockerConfig {
                 "" | "json-file" | "journald" | "local" | "nomad" => {}
                 "none" => config.disable_log_collection = true,
                 _ => {
-                    let reason = format!("is {kind:?}; json-file, journald and none are known");
+                    let reason = format!("is {kind:?}; use json-file, journald or none");
                     return Err(read.error("logging.type", &reason));
                 }
             }
             for key in ["config", "options"].into_iter().filter(|key| !logging.map(key).is_empty()) {
-                let text = format!(
-                    "config key \"logging.{key}\" has no effect: the logs block of a task says how its files rotate"
-                );
+                let text = format!("config key \"logging.{key}\" has no effect: a task's logs block sets the rotation");
                 warnings.push(format!("plugin {driver:?}: {text}"));
             }
         }
@@ -234,8 +231,8 @@ impl DockerConfig {
         config.extra_labels = read.texts("extra_labels");
         config.insecure_registries = read.texts("insecure_registries");
         if read.has("registry_mirrors") {
-            let wrong =
-                "must hold URLs like \"https://mirror.example\" for Docker Hub, or \"ghcr.io=https://mirror.example\"";
+            let wrong = "must contain URLs like \"https://mirror.example\" for Docker Hub, or \
+                 \"ghcr.io=https://mirror.example\"";
             let all: Option<Vec<_>> = read.texts("registry_mirrors").iter().map(|text| mirror(text)).collect();
             config.registry_mirrors = Some(all.ok_or_else(|| read.error("registry_mirrors", wrong))?);
         }
@@ -244,7 +241,7 @@ impl DockerConfig {
         }
         config.dns_servers = read.texts("dns_servers");
         if let Some(other) = config.dns_servers.iter().find(|server| server.parse::<std::net::IpAddr>().is_err()) {
-            return Err(read.error("dns_servers", &format!("holds {other:?}, which is no IP address")));
+            return Err(read.error("dns_servers", &format!("contains {other:?}, which is not an IP address")));
         }
         for modes in read.blocks("allowed_modes", &MODES)? {
             for kind in ["pid", "ipc", "userns", "uts"].into_iter().filter(|kind| modes.has(kind)) {
@@ -311,7 +308,7 @@ impl DockerConfig {
         let all = self
             .registry_mirrors
             .clone()
-            .unwrap_or_else(|| dockers_mirrors(&read_docker_file(Path::new(DOCKER_SETTINGS))));
+            .unwrap_or_else(|| docker_mirrors(&read_docker_file(Path::new(DOCKER_SETTINGS))));
         let mirrors = all.into_iter().filter(|(of, _)| of == registry).map(|(_, url)| url).collect();
         RegistryAccess { insecure: self.insecure_registries.clone(), certs_dirs: self.certs_dirs.clone(), mirrors }
     }
@@ -335,7 +332,7 @@ pub(super) fn read_docker_file(path: &Path) -> String {
     })
 }
 
-fn dockers_mirrors(settings: &str) -> Vec<(String, String)> {
+fn docker_mirrors(settings: &str) -> Vec<(String, String)> {
     let settings: Value = serde_json::from_str(settings).unwrap_or_default();
     settings["registry-mirrors"].as_array().into_iter().flatten().filter_map(|url| mirror(url.as_str()?)).collect()
 }
@@ -354,7 +351,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_operators_write_is_understood() {
+    fn plugin_settings_are_parsed() {
         let settings = json!({
             "auth": [{"config": "/etc/docker/config.json"}], "volumes": [{"enabled": true}], "allow_privileged": true,
             "allow_caps": ["CAP_NET_RAW", "kill"], "gc": [{"image": true, "image_delay": "10m", "image_disk_limit_mb": 100}],
@@ -377,24 +374,24 @@ mod tests {
         assert_eq!(config.registry_access("ghcr.io").mirrors, ["http://cache.example:5000"]);
         assert!(config.registry_access("quay.io").mirrors.is_empty());
         assert!(matches!(&warnings[..], [only] if only.contains("selinuxlabel")), "{warnings:?}");
-        let dockers = dockers_mirrors(r#"{"registry-mirrors": ["https://hub.example"]}"#);
+        let dockers = docker_mirrors(r#"{"registry-mirrors": ["https://hub.example"]}"#);
         assert_eq!(dockers, [("docker.io".to_owned(), "https://hub.example".to_owned())]);
     }
 
     #[test]
-    fn what_is_not_in_force_stops_the_agent() {
+    fn unsupported_plugin_settings_are_rejected() {
         for (settings, reason) in [
             (
                 json!({"endpoint": "unix:///var/run/docker.sock"}),
-                "\"endpoint\" of driver \"docker\" names a daemon for containers",
+                "\"endpoint\" of driver \"docker\" names a container daemon",
             ),
             (json!({"gc": {"container": false}}), "\"gc.container\" of driver \"docker\" is false"),
             (json!({"gc": {"dangling_containers": {"dry_run": true}}}), "\"gc.dangling_containers\""),
-            (json!({"allow_runtimes": ["kata"]}), "holds \"kata\""),
-            (json!({"allow_caps": ["net_rwa"]}), "holds \"net_rwa\", which is no capability"),
+            (json!({"allow_runtimes": ["kata"]}), "contains \"kata\""),
+            (json!({"allow_caps": ["net_rwa"]}), "contains \"net_rwa\", which is not a capability"),
             (json!({"logging": {"type": "syslog"}}), "is \"syslog\"; json-file"),
             (json!({"allow_priviliged": true}), "did you mean \"allow_privileged\""),
-            (json!({"registry_mirrors": ["mirror.example"]}), "must hold URLs like"),
+            (json!({"registry_mirrors": ["mirror.example"]}), "must contain URLs like"),
         ] {
             let error = DockerConfig::read("docker", &settings).unwrap_err().to_string();
             assert!(error.contains(reason), "{error}");

@@ -11,14 +11,14 @@ use nomadd_supervisor::container::{
 };
 use nomadd_supervisor::{Limits, ProcessSpec, Rlimit, signals};
 use nomadd_taskconfig::docker::mounts::{MountConfig, MountSource, read as read_mounts};
-use nomadd_taskconfig::docker::options::{self, NetworkMode, ParameterOf};
+use nomadd_taskconfig::docker::options::{self, NetworkMode, SysctlNamespace};
 use nomadd_taskconfig::docker::{keys, podman};
-use nomadd_taskconfig::isolation::is_plain;
+use nomadd_taskconfig::isolation::is_normal_absolute;
 use nomadd_taskconfig::resources;
 
-use super::care::{self, Care};
 use super::files::{self, Names};
-use super::mounts::{self, Places};
+use super::lifecycle::{self, ImageLifecycle};
+use super::mounts::{self, MountSources};
 use super::settings::DockerConfig;
 use super::{capability, devices, remote, seccomp, user, volume};
 use crate::isolation::{self, outermost_first, volume_mounts};
@@ -29,12 +29,12 @@ use crate::task::{SignalOf, TaskContext};
 /// Where programs are looked for when neither image nor task says so.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// The capability to listen on ports below 1024.
-const ALL_PORTS: &str = "CAP_NET_BIND_SERVICE";
+const NET_BIND_SERVICE: &str = "CAP_NET_BIND_SERVICE";
 /// The device of VPNs. Their images create it with mknod, and such a node cannot be opened here.
 const TUN: &str = "/dev/net/tun";
 
 /// What a process is made of.
-pub struct Making<'a> {
+pub struct SpecInputs<'a> {
     pub settings: &'a DockerConfig,
     pub store: &'a Store,
     pub helper: &'a Path,
@@ -43,7 +43,7 @@ pub struct Making<'a> {
     pub root: &'a Path,
 }
 
-impl Making<'_> {
+impl SpecInputs<'_> {
     /// The process of a task. What its image asks for while it runs is noted beside the root.
     pub fn process(&self, task: TaskContext) -> Result<ProcessSpec, PrepareError> {
         let TaskContext {
@@ -67,7 +67,7 @@ impl Making<'_> {
         let config = self.config;
         let wanted = user
             .filter(|user| !user.is_empty())
-            .or(podman::kept_user(config)?)
+            .or(podman::keep_id_user(config)?)
             .unwrap_or_else(|| self.image.user.clone());
         let found = user::find(self.root, &wanted, &config.texts("group_add"))
             .map_err(|reason| PrepareError::User { user: wanted.clone(), reason })?;
@@ -80,7 +80,7 @@ impl Making<'_> {
         if container.namespaces.uts == Share::Own {
             container.hostname = Some(hostname.clone());
         }
-        self.rights(&mut container, &task_directory)?;
+        self.privileges(&mut container, &task_directory)?;
         container.streams = match (config.is_true("tty"), config.is_true("interactive")) {
             (true, _) => Streams::Terminal,
             (false, true) => Streams::Open,
@@ -98,13 +98,13 @@ impl Making<'_> {
 
         let allocation = alloc_directory.parent().unwrap_or(&alloc_directory);
         let mut own = task_mounts(allocation, &task_directory, &alloc_directory);
-        let beside = self.root.parent().unwrap_or(self.root);
+        let container_directory = self.root.parent().unwrap_or(self.root);
         let names =
             Names::read(config, files::gateway(&network.files, host_network))?.or_servers(&self.settings.dns_servers);
         let address = (!host_network).then_some(network.address.as_str());
-        let files = names.write(beside, &network.files, &hostname, address);
-        let files = files.map_err(|error| self.host_error("write its /etc/hosts", &error))?;
-        let places = Places {
+        let files = names.write(container_directory, &network.files, &hostname, address);
+        let files = files.map_err(|error| self.host_error("write /etc/hosts for", &error))?;
+        let places = MountSources {
             allocation,
             task_directory: &task_directory,
             alloc_directory: &alloc_directory,
@@ -120,21 +120,21 @@ impl Making<'_> {
             own.extend(files);
         }
         own.extend(asked);
-        self.own_volumes(&container, &mut own, beside)?;
+        self.image_volumes(&container, &mut own, container_directory)?;
         outermost_first(&mut own);
         container.mounts.extend(own);
 
         let below = self.variables(found.home.as_deref(), &hostname);
-        care::fill(&mut env, &below);
+        lifecycle::fill(&mut env, &below);
         let argv = self.command()?;
         let working_directory = self.working_directory();
         let program = program(&argv, &working_directory);
         self.limits(&mut limits)?;
-        self.processors(&mut limits)?;
+        self.cpu_limit(&mut limits)?;
         self.log(&mut log)?;
-        self.note_labels(beside, &labels)?;
-        let care = self.care(signal_of, below)?;
-        care.write(beside).map_err(|error| self.host_error("note its health check", &error))?;
+        self.write_labels(container_directory, &labels)?;
+        let lifecycle = self.lifecycle(signal_of, below)?;
+        lifecycle.write(container_directory).map_err(|error| self.host_error("save the health check of", &error))?;
         Ok(ProcessSpec {
             id,
             labels,
@@ -153,28 +153,28 @@ impl Making<'_> {
             cgroup_override: None,
             umask: 0o022,
             state_directory,
-            kill_signal: care.stop_signal.unwrap_or(kill_signal),
+            kill_signal: lifecycle.stop_signal.unwrap_or(kill_signal),
             kill_timeout,
         })
     }
 
     /// What the image asks for while its container runs.
-    fn care(&self, signal_of: SignalOf, env: Vec<String>) -> Result<Care, PrepareError> {
+    fn lifecycle(&self, signal_of: SignalOf, env: Vec<String>) -> Result<ImageLifecycle, PrepareError> {
         let (config, image) = (self.config, self.image);
         let own = Some(image.stop_signal.as_str()).filter(|name| !name.is_empty() && signal_of == SignalOf::Driver);
         let number = |name: &str| {
             signals::number(name).ok_or_else(|| PrepareError::Image {
                 what: "use",
                 image: config.text("image"),
-                reason: format!("its STOPSIGNAL {name:?} is no signal; name one with the task's kill_signal"),
-                again: false,
+                reason: format!("its STOPSIGNAL {name:?} is not a valid signal; set the task's kill_signal"),
+                recoverable: false,
             })
         };
         let mut disabled = false;
         for block in config.blocks("healthchecks", &keys::HEALTHCHECKS)? {
             disabled |= block.is_true("disable");
         }
-        Ok(Care {
+        Ok(ImageLifecycle {
             image: config.text("image"),
             stop_signal: own.map(number).transpose()?,
             healthcheck: image.healthcheck.clone().filter(|_| !disabled),
@@ -183,11 +183,11 @@ impl Making<'_> {
     }
 
     /// With `cpu_hard_limit` a task never gets more of the processors than it asks for.
-    fn processors(&self, limits: &mut Limits) -> Result<(), PrepareError> {
+    fn cpu_limit(&self, limits: &mut Limits) -> Result<(), PrepareError> {
         let config = self.config;
         let period = options::cpu_period(config)?;
         if config.is_true("cpu_hard_limit") {
-            let reason = "needs cpu in the task's resources, and a host whose processors' speed is known";
+            let reason = "needs cpu in the task's resources, and a host with a known CPU frequency";
             let quota = limits.quota_of_share().ok_or_else(|| config.error("cpu_hard_limit", reason))?;
             (limits.cpu_quota, limits.cpu_period) = (Some(quota), period);
         }
@@ -209,7 +209,7 @@ impl Making<'_> {
             _ => [entrypoint, own].concat(),
         };
         if argv.first().is_none_or(String::is_empty) {
-            return Err(config.error("command", "must be set: the image names no program").into());
+            return Err(config.error("command", "must be set: the image has no ENTRYPOINT or CMD").into());
         }
         Ok(argv.into_iter().map(OsString::from).collect())
     }
@@ -222,9 +222,9 @@ impl Making<'_> {
 
     /// What is below the task's variables: the image's, and below those what a shell expects.
     fn variables(&self, home: Option<&str>, hostname: &str) -> Vec<String> {
-        let usual = [("PATH", PATH), ("HOME", home.unwrap_or("/")), ("HOSTNAME", hostname)];
-        let usual = usual.map(|(name, value)| format!("{name}={value}"));
-        care::distinct(self.image.env.iter().cloned().chain(usual))
+        let default_value = [("PATH", PATH), ("HOME", home.unwrap_or("/")), ("HOSTNAME", hostname)];
+        let default_value = default_value.map(|(name, value)| format!("{name}={value}"));
+        lifecycle::distinct(self.image.env.iter().cloned().chain(default_value))
     }
 
     fn namespaces(&self, container: &mut ContainerSpec, prepared: Option<PathBuf>) -> Result<(), PrepareError> {
@@ -244,12 +244,12 @@ impl Making<'_> {
         share("userns_mode", "userns")?;
         container.namespaces.cgroup = share("cgroupns", "cgroup")?;
         container.namespaces.network = match (options::network_mode(config)?, prepared) {
-            (NetworkMode::Usual | NetworkMode::Host, None) => Network::Host,
+            (NetworkMode::Default | NetworkMode::Host, None) => Network::Host,
             (NetworkMode::None, None) => Network::None,
-            (NetworkMode::Usual, Some(path)) => Network::Path(path),
+            (NetworkMode::Default, Some(path)) => Network::Path(path),
             (_, Some(_)) => {
                 let mode = config.text("network_mode");
-                let reason = format!("is {mode:?}, and the group has a network of its own: remove one of them");
+                let reason = format!("is {mode:?}, but the group has its own network: remove one of them");
                 return Err(config.error("network_mode", &reason).into());
             }
         };
@@ -265,25 +265,27 @@ impl Making<'_> {
         };
         for label in config.texts("ports") {
             if port("NOMAD_HOST_PORT", &label).is_none() {
-                let reason = format!("names {label:?}, and the group's network has no such port");
+                let reason = format!("names {label:?}, but the group's network has no such port");
                 return Err(config.error("ports", &reason).into());
             }
         }
         for (label, inside) in config.map("port_map") {
             let Some(outside) = port("NOMAD_HOST_PORT", &label) else {
-                let reason = format!("names {label:?}, and neither the task's nor the group's network has such a port");
+                let reason = format!("names {label:?}, but neither the task's nor the group's network has such a port");
                 return Err(config.error("port_map", &reason).into());
             };
             if host_network && outside != inside {
                 let reason = format!(
-                    "maps {label:?} to {inside}, and in the host's network it is {outside}: use network {{ mode = \"bridge\" }} with to = {inside} in the group"
+                    "maps {label:?} to {inside}, but in the host's network the port is {outside}: use network {{ \
+                     mode = \"bridge\" }} with to = {inside} in the group"
                 );
                 return Err(config.error("port_map", &reason).into());
             }
-            let led = port("NOMAD_PORT", &label).filter(|led| *led != inside);
-            if let Some(led) = led.filter(|_| !host_network) {
+            let mapped = port("NOMAD_PORT", &label).filter(|mapped| *mapped != inside);
+            if let Some(mapped) = mapped.filter(|_| !host_network) {
                 let reason = format!(
-                    "maps {label:?} to {inside}, and the group's network leads it to {led}: write to = {inside} there, into port {label:?}"
+                    "maps {label:?} to {inside}, but the group's network maps it to {mapped}: set to = {inside} in the \
+                     group's port {label:?}"
                 );
                 return Err(config.error("port_map", &reason).into());
             }
@@ -294,7 +296,7 @@ impl Making<'_> {
     fn hostname(&self, given: Option<String>, host_network: bool, job: &str) -> Result<String, PrepareError> {
         let wanted = options::hostname(self.config)?;
         let of_host = || rustix::system::uname().nodename().to_string_lossy().into_owned();
-        let plain = |letter| if options::is_of_hostname(letter) { letter } else { '-' };
+        let plain = |letter| if options::is_hostname_char(letter) { letter } else { '-' };
         let of_job = || job.chars().map(plain).take(63).collect::<String>();
         Ok(match (wanted.is_empty(), given) {
             (false, _) => wanted,
@@ -305,7 +307,7 @@ impl Making<'_> {
     }
 
     /// Capabilities, the filter of calls, and what else keeps a container in.
-    fn rights(&self, container: &mut ContainerSpec, task_directory: &Path) -> Result<(), PrepareError> {
+    fn privileges(&self, container: &mut ContainerSpec, task_directory: &Path) -> Result<(), PrepareError> {
         let config = self.config;
         let options: Vec<_> = config.texts("security_opt").iter().map(|option| option.replacen(':', "=", 1)).collect();
         let has = |word: &str| options.iter().any(|option| option == word);
@@ -315,14 +317,15 @@ impl Making<'_> {
         container.capabilities = chosen.map_err(|reason| config.error("cap_add", &reason))?;
         // In Docker's network every user may listen on every port, and images count on it: haproxy is not root, and serves 80.
         let is_in_place_of_dockers =
-            container.namespaces.network == Network::Host && options::network_mode(config)? == NetworkMode::Usual;
-        if is_in_place_of_dockers && container.capabilities.contains(ALL_PORTS) {
-            container.ambient.insert(ALL_PORTS.to_owned());
+            container.namespaces.network == Network::Host && options::network_mode(config)? == NetworkMode::Default;
+        if is_in_place_of_dockers && container.capabilities.contains(NET_BIND_SERVICE) {
+            container.ambient.insert(NET_BIND_SERVICE.to_owned());
         }
         let mut filter = Seccomp::Default;
         if config.is_true("privileged") {
             if !self.settings.allow_privileged {
-                let reason = "is true, and the agent does not allow that: set allow_privileged = true in its plugin \"docker\" block";
+                let reason = "is true, which the agent does not allow: set allow_privileged = true in its plugin \"docker\" \
+                     block";
                 return Err(config.error("privileged", reason).into());
             }
             container.privileged = Privileged::Yes;
@@ -341,7 +344,7 @@ impl Making<'_> {
             Some("unconfined") => Seccomp::Off,
             Some(path) => {
                 let kernel = rustix::system::uname().release().to_string_lossy().into_owned();
-                let given = seccomp::Given { capabilities: &container.capabilities, kernel: &kernel };
+                let given = seccomp::ProfileTarget { capabilities: &container.capabilities, kernel: &kernel };
                 let read = seccomp::load(path, task_directory, given);
                 read.map_err(|reason| config.error("security_opt", &reason))?
             }
@@ -352,8 +355,8 @@ impl Making<'_> {
     /// Parameters that belong to the container's own namespaces; others are the host's.
     fn sysctl(&self, container: &ContainerSpec) -> Result<BTreeMap<String, String>, PrepareError> {
         let is_own = |of| match of {
-            ParameterOf::Network => container.namespaces.network != Network::Host,
-            ParameterOf::Ipc => container.namespaces.ipc == Share::Own,
+            SysctlNamespace::Network => container.namespaces.network != Network::Host,
+            SysctlNamespace::Ipc => container.namespaces.ipc == Share::Own,
         };
         let wanted = options::sysctl(self.config)?.into_iter().map(|(name, (value, of))| match is_own(of) {
             true => Ok((name, value)),
@@ -397,11 +400,12 @@ impl Making<'_> {
                 self.config.error("devices", &reason)
             })?;
         }
-        if let Some(whole) = devices.iter().find(|device| devices::gives_the_host(&device.host))
+        if let Some(whole) = devices.iter().find(|device| devices::exposes_host(&device.host))
             && !self.settings.allow_privileged
         {
             let reason = format!(
-                "names {:?}, through which a task has files, memory or terminals of the host, and the agent does not allow that: set allow_privileged = true in its plugin \"docker\" block",
+                "names {:?}, which exposes the host's files, memory or terminals; to allow that, set \
+                 allow_privileged = true in the agent's plugin \"docker\" block",
                 whole.host
             );
             return Err(self.config.error("devices", &reason).into());
@@ -419,20 +423,20 @@ impl Making<'_> {
         &self,
         key: &str,
         wanted: &MountConfig,
-        places: &Places<'_>,
+        places: &MountSources<'_>,
         (id, number): (&str, usize),
     ) -> Result<Mount, PrepareError> {
-        let refuse = |reason: String| self.config.error(key, &reason);
+        let reject = |reason: String| self.config.error(key, &reason);
         let from = |copy: bool| copy.then_some(wanted.target.as_path());
         let bind = |path: std::io::Result<PathBuf>| match path {
             Ok(path) => Ok(Source::Bind { path, recursion: Recursion::Below }),
-            Err(error) => Err(self.host_error("make its volume", &error)),
+            Err(error) => Err(self.host_error("create a volume for", &error)),
         };
         let source = match &wanted.source {
             MountSource::Tmpfs(options) => mounts::tmpfs(*options),
-            MountSource::Path(path) => places.find(path).map_err(refuse)?,
+            MountSource::Path(path) => places.find(path).map_err(reject)?,
             MountSource::Volume { name: Some(name), copy } => {
-                places.allow(&format!("the volume {name:?}")).map_err(refuse)?;
+                places.allow(&format!("the volume {name:?}")).map_err(reject)?;
                 bind(volume::open(self.store, name, self.root, from(*copy), self.helper))?
             }
             MountSource::Volume { name: None, copy } => {
@@ -440,7 +444,7 @@ impl Making<'_> {
                 bind(volume::anonymous(&path, self.root, from(*copy), self.helper).map(|()| path))?
             }
             MountSource::Filesystem { filesystem, copy } => {
-                places.allow(&format!("the file system {:?}", filesystem.device)).map_err(refuse)?;
+                places.allow(&format!("the file system {:?}", filesystem.device)).map_err(reject)?;
                 let from = from(*copy && !wanted.readonly);
                 let mounted = remote::mount(self.store, id, number, filesystem);
                 bind(
@@ -460,19 +464,24 @@ impl Making<'_> {
 
     /// The image's own volumes, where its root will not do: they can be written also under one that may only be read, and a
     /// privileged container, as with Docker in it, can put overlays there, which the kernel refuses on another overlay.
-    fn own_volumes(&self, container: &ContainerSpec, more: &mut Vec<Mount>, beside: &Path) -> Result<(), PrepareError> {
+    fn image_volumes(
+        &self,
+        container: &ContainerSpec,
+        more: &mut Vec<Mount>,
+        container_directory: &Path,
+    ) -> Result<(), PrepareError> {
         if container.root_access == Access::ReadWrite && container.privileged == Privileged::No {
             return Ok(());
         }
         for (number, target) in self.image.volumes.iter().enumerate().take(64) {
             let target = Path::new("/").join(target);
             let taken = container.mounts.iter().chain(more.iter()).any(|mount| mount.target == target);
-            if taken || !is_plain(&target) {
+            if taken || !is_normal_absolute(&target) {
                 continue;
             }
-            let path = beside.join(format!("volume.{number}"));
+            let path = container_directory.join(format!("volume.{number}"));
             let made = volume::anonymous(&path, self.root, Some(&target), self.helper);
-            made.map_err(|error| self.host_error("make a volume of its image", &error))?;
+            made.map_err(|error| self.host_error("create a VOLUME of", &error))?;
             let source = Source::Bind { path, recursion: Recursion::Only };
             let propagation = Propagation::Private;
             more.push(Mount { target, source, access: Access::ReadWrite, propagation, flags: Default::default() });
@@ -483,8 +492,9 @@ impl Making<'_> {
     fn ulimit(&self) -> Result<Vec<Rlimit>, PrepareError> {
         let limits = resources::ulimit(self.config)?;
         let may = self.settings.allow_caps.contains("CAP_SYS_NICE") || self.config.is_true("privileged");
-        if !may && limits.iter().any(resources::outranks) {
-            let reason = format!("{}, and the agent's allow_caps does not hold CAP_SYS_NICE", resources::OUTRANKS);
+        if !may && limits.iter().any(resources::raises_priority) {
+            let reason =
+                format!("{}, but the agent's allow_caps does not include CAP_SYS_NICE", resources::RAISES_PRIORITY);
             return Err(self.config.error("ulimit", &reason).into());
         }
         Ok(crate::resources::rlimits(limits))
@@ -502,15 +512,15 @@ impl Making<'_> {
         }
         if let Some(cores) = options::cores(config)? {
             if limits.cores.is_some() {
-                let reason = "must not be set beside cores in the task's resources";
+                let reason = "cannot be combined with cores in the task's resources";
                 return Err(config.error("cpuset_cpus", reason).into());
             }
             limits.cores = Some(cores);
         }
-        let most = Some(self.settings.pids_limit).filter(|most| *most > 0);
-        limits.pids = options::pids_limit(config)?.or(most);
-        if let (Some(most), Some(wanted)) = (most, limits.pids.filter(|wanted| Some(*wanted) > most)) {
-            let reason = format!("is {wanted}, and the agent's pids_limit is {most}");
+        let max = Some(self.settings.pids_limit).filter(|max| *max > 0);
+        limits.pids = options::pids_limit(config)?.or(max);
+        if let (Some(max), Some(wanted)) = (max, limits.pids.filter(|wanted| Some(*wanted) > max)) {
+            let reason = format!("is {wanted}, but the agent's pids_limit is {max}");
             return Err(config.error("pids_limit", &reason).into());
         }
         Ok(())
@@ -527,12 +537,12 @@ impl Making<'_> {
     fn oom_score_adj(&self) -> Result<i32, PrepareError> {
         let wanted = options::oom_score_adj(self.config)?.unwrap_or(self.settings.oom_score_adj);
         let fits = i32::try_from(wanted).ok().filter(|score| (0..=1000).contains(score));
-        let reason = || format!("must be in 0 … 1000, and the agent's plugin block says {wanted}");
+        let reason = || format!("must be between 0 and 1000, but the agent's plugin block sets {wanted}");
         Ok(fits.ok_or_else(|| self.config.error("oom_score_adj", &reason()))?)
     }
 
     /// Nothing here looks at labels; they are kept beside the root for those who look at containers.
-    fn note_labels(&self, beside: &Path, labels: &nomadd_supervisor::Labels) -> Result<(), PrepareError> {
+    fn write_labels(&self, container_directory: &Path, labels: &nomadd_supervisor::Labels) -> Result<(), PrepareError> {
         let mut all = self.image.labels.clone();
         all.extend(self.config.map("labels"));
         let extra = [
@@ -548,8 +558,8 @@ impl Making<'_> {
             }
         }
         let text = serde_json::to_vec(&all).unwrap_or_default();
-        let written = std::fs::write(beside.join("labels.json"), text);
-        written.map_err(|error| self.host_error("note its labels", &error))
+        let written = std::fs::write(container_directory.join("labels.json"), text);
+        written.map_err(|error| self.host_error("save the labels of", &error))
     }
 
     fn host_error(&self, what: &'static str, error: &std::io::Error) -> PrepareError {
@@ -557,7 +567,7 @@ impl Making<'_> {
             what,
             image: self.config.text("image"),
             reason: nomadd_text::error_chain(error),
-            again: true,
+            recoverable: true,
         }
     }
 }

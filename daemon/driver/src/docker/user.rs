@@ -8,7 +8,7 @@ use std::path::Path;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags};
 
 /// The largest file of users that is read, in bytes.
-const MOST: u64 = 4 << 20;
+const MAX_FILE_BYTES: u64 = 4 << 20;
 
 /// A user in numbers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -27,14 +27,14 @@ pub struct User {
 pub fn open_in(root: &Path, path: &str) -> io::Result<File> {
     let flags = OFlags::PATH | OFlags::CLOEXEC;
     let root = rustix::fs::openat(CWD, root, flags | OFlags::DIRECTORY, Mode::empty())?;
-    super::open_found(File::from(super::locate(&root, Path::new(path), flags, ResolveFlags::IN_ROOT)?))
+    super::reopen_regular_file(File::from(super::locate(&root, Path::new(path), flags, ResolveFlags::IN_ROOT)?))
 }
 
 /// Finds `USER`, `USER:GROUP` (names or numbers; empty is root) and more groups; a clause when there is none such.
 pub fn find(root: &Path, wanted: &str, more: &[String]) -> Result<User, String> {
     let read = |path: &str| {
         let mut bytes = Vec::new();
-        match open_in(root, path).and_then(|file| file.take(MOST).read_to_end(&mut bytes)) {
+        match open_in(root, path).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes)) {
             // Full names in these files are often Latin-1.
             Ok(_) => String::from_utf8_lossy(&bytes).into_owned(),
             // An image without users has root and numbers.
@@ -56,7 +56,9 @@ fn resolve(passwd: &str, group: &str, wanted: &str, more: &[String]) -> Result<U
     let entry = users().find(|fields| fields[0] == user).or_else(|| users().find(|fields| fields[2] == user));
     let mut found = match (&entry, number(user)) {
         (Some(fields), _) => {
-            let id = |text: &str| number(text).ok_or_else(|| format!("user {user:?} has the id {text:?} in the image"));
+            let id = |text: &str| {
+                number(text).ok_or_else(|| format!("user {user:?} has the invalid ID {text:?} in the image"))
+            };
             let home = Some(fields[5].to_owned()).filter(|home| home.starts_with('/'));
             User { uid: id(fields[2])?, gid: id(fields[3])?, groups: Vec::new(), home }
         }
@@ -117,11 +119,11 @@ mod tests {
     }
 
     #[test]
-    fn who_is_not_there_is_named() {
+    fn unknown_users_and_groups_are_named() {
         for (wanted, reason) in [
             ("nobody", "the image has no user \"nobody\""),
             ("web:nogroup", "the image has no group \"nogroup\""),
-            ("bad", "has the id \"y\""),
+            ("bad", "has the invalid ID \"y\""),
             ("4294967295", "the image has no user"),
         ] {
             let error = resolve(PASSWD, GROUP, wanted, &[]).unwrap_err();

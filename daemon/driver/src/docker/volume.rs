@@ -26,9 +26,10 @@ pub fn open(store: &Store, name: &str, root: &Path, copy: Option<&Path>, helper:
     if path.is_dir() {
         return Ok(path);
     }
-    if let Some(before) = left_behind(&dockers(&json(Path::new(DOCKER_SETTINGS))), name) {
+    if let Some(before) = docker_volume_data(&docker_volumes_directory(&json(Path::new(DOCKER_SETTINGS))), name) {
         return Err(io::Error::other(format!(
-            "the files of the volume {name:?} are in {}, where Docker had them, and belong in {}: move or mount that folder there while nothing uses it, or make an empty one to begin without them",
+            "the data of volume {name:?} is still in Docker's directory {} and belongs in {}: move or mount it \
+             there while nothing uses it, or create an empty directory there to start without it",
             before.display(),
             path.display()
         )));
@@ -49,7 +50,7 @@ pub fn open(store: &Store, name: &str, root: &Path, copy: Option<&Path>, helper:
 }
 
 /// Where Docker has its volumes.
-fn dockers(settings: &Value) -> PathBuf {
+fn docker_volumes_directory(settings: &Value) -> PathBuf {
     Path::new(settings["data-root"].as_str().unwrap_or("/var/lib/docker")).join("volumes")
 }
 
@@ -59,7 +60,7 @@ fn json(path: &Path) -> Value {
 }
 
 /// Where Docker has files in a volume of that name: a database that found a new one in its place would begin anew.
-fn left_behind(volumes: &Path, name: &str) -> Option<PathBuf> {
+fn docker_volume_data(volumes: &Path, name: &str) -> Option<PathBuf> {
     let volume = volumes.join(name);
     // One that is mounted from elsewhere is empty while no container uses it. What is in memory alone has no path.
     let options = json(&volume.join("opts.json"));
@@ -106,8 +107,8 @@ mod tests {
 
     #[test]
     fn tasks_that_start_together_share_a_new_volume() {
-        let folder = std::env::temp_dir().join(format!("nomadd-volume-{}", std::process::id()));
-        let store = Store::open(&folder).unwrap();
+        let directory = std::env::temp_dir().join(format!("nomadd-volume-{}", std::process::id()));
+        let store = Store::open(&directory).unwrap();
         let start = std::sync::Barrier::new(6);
         let open = || {
             start.wait();
@@ -118,29 +119,32 @@ mod tests {
             let tasks: Vec<_> = (0..6).map(|_| scope.spawn(open)).collect();
             assert!(tasks.into_iter().all(|task| task.join().unwrap() == store.volume("db")));
         });
-        fs::remove_dir_all(folder).unwrap();
+        fs::remove_dir_all(directory).unwrap();
     }
 
     #[test]
-    fn files_in_a_volume_of_dockers_are_not_left_behind() {
+    fn data_in_a_docker_volume_of_the_same_name_is_detected() {
         let volumes = std::env::temp_dir().join(format!("nomadd-dockers-{}", std::process::id()));
         let files = volumes.join("db/_data");
         fs::create_dir_all(&files).unwrap();
-        assert_eq!(left_behind(&volumes, "db"), None, "there is nothing in it");
+        assert_eq!(docker_volume_data(&volumes, "db"), None, "there is nothing in it");
         fs::write(files.join("PG_VERSION"), "16").unwrap();
-        assert_eq!([left_behind(&volumes, "db"), left_behind(&volumes, "web")], [Some(files), None]);
+        assert_eq!([docker_volume_data(&volumes, "db"), docker_volume_data(&volumes, "web")], [Some(files), None]);
         fs::create_dir_all(volumes.join("mounted/_data")).unwrap();
         for (device, expected) in [("/srv/db", Some(PathBuf::from("/srv/db"))), ("tmpfs", None)] {
             let options = serde_json::json!({"MountType": "none", "MountOpts": "bind", "MountDevice": device});
             fs::write(volumes.join("mounted/opts.json"), options.to_string()).unwrap();
-            assert_eq!(left_behind(&volumes, "mounted"), expected);
+            assert_eq!(docker_volume_data(&volumes, "mounted"), expected);
         }
         fs::remove_dir_all(volumes).unwrap();
     }
 
     #[test]
     fn dockers_volumes_are_where_its_settings_say() {
-        assert_eq!(dockers(&Value::Null), Path::new("/var/lib/docker/volumes"));
-        assert_eq!(dockers(&serde_json::json!({"data-root": "/srv/docker"})), Path::new("/srv/docker/volumes"));
+        assert_eq!(docker_volumes_directory(&Value::Null), Path::new("/var/lib/docker/volumes"));
+        assert_eq!(
+            docker_volumes_directory(&serde_json::json!({"data-root": "/srv/docker"})),
+            Path::new("/srv/docker/volumes")
+        );
     }
 }

@@ -18,28 +18,28 @@ use tokio::time::{Instant, timeout};
 use super::{AGENT, MONITOR};
 
 /// How long the guest's agent may take to answer, and then the monitor.
-const PATIENCE: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub struct Machine {
     inner: Handle,
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl Machine {
-    pub fn new(inner: Handle, folder: PathBuf) -> Self {
-        Self { inner, folder }
+    pub fn new(inner: Handle, directory: PathBuf) -> Self {
+        Self { inner, directory }
     }
 
     /// Whether somebody was asked to end the guest in order.
-    async fn is_asked(&self, kill_timeout: Duration) -> bool {
+    async fn request_shutdown(&self, kill_timeout: Duration) -> bool {
         // A silent guest agent must leave the guest time to react to the power button.
-        let limit = PATIENCE.min(kill_timeout / 3);
-        matches!(timeout(limit, self.tell_agent()).await, Ok(Ok(())))
-            || matches!(timeout(limit, self.press()).await, Ok(Ok(())))
+        let limit = REQUEST_TIMEOUT.min(kill_timeout / 3);
+        matches!(timeout(limit, self.shut_down_by_agent()).await, Ok(Ok(())))
+            || matches!(timeout(limit, self.press_power_button()).await, Ok(Ok(())))
     }
 
     /// Has the guest's agent shut it down, if one answers.
-    async fn tell_agent(&self) -> io::Result<()> {
+    async fn shut_down_by_agent(&self) -> io::Result<()> {
         let mut agent = self.connect(AGENT).await?;
         agent.write_all(b"{\"execute\":\"guest-ping\"}\n").await?;
         // The line takes whatever is written to it, also when nobody reads in the guest: only an answer says that one does.
@@ -48,7 +48,7 @@ impl Machine {
     }
 
     /// Presses the power button.
-    async fn press(&self) -> io::Result<()> {
+    async fn press_power_button(&self) -> io::Result<()> {
         let mut monitor = self.connect(MONITOR).await?;
         monitor.write_all(b"system_powerdown\n").await?;
         monitor.shutdown().await
@@ -56,8 +56,8 @@ impl Machine {
 
     async fn connect(&self, name: &str) -> io::Result<UnixStream> {
         // By way of /proc, because a socket's address holds no more than 107 bytes.
-        let folder = std::fs::File::open(&self.folder)?;
-        UnixStream::connect(format!("/proc/self/fd/{}/{name}", folder.as_raw_fd())).await
+        let directory = std::fs::File::open(&self.directory)?;
+        UnixStream::connect(format!("/proc/self/fd/{}/{name}", directory.as_raw_fd())).await
     }
 }
 
@@ -71,11 +71,11 @@ impl Process for Machine {
         self.inner.signal(signal).await
     }
 
-    async fn stop(&self, signal: i32, patience: Duration) -> Result<(), SignalError> {
+    async fn stop(&self, signal: i32, kill_timeout: Duration) -> Result<(), SignalError> {
         // The executor keeps the time; the signal that it sends must do nothing to a guest that was asked.
         let started = Instant::now();
-        let signal = if self.is_asked(patience).await { libc::SIGCONT } else { signal };
-        self.inner.stop(signal, patience.saturating_sub(started.elapsed())).await
+        let signal = if self.request_shutdown(kill_timeout).await { libc::SIGCONT } else { signal };
+        self.inner.stop(signal, kill_timeout.saturating_sub(started.elapsed())).await
     }
 
     async fn kill(&self) -> Result<(), SignalError> {

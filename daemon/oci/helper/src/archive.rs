@@ -3,13 +3,13 @@
 
 use std::io::{self, Read};
 
-use nomadd_oci::wire::Again;
+use nomadd_oci::wire::Recoverability;
 use tar::Header;
 
 use crate::process::Failure;
 
 /// The longest header of names or attributes, in bytes.
-const MOST_EXTRA: u64 = 1 << 20;
+const MAX_EXTENDED_HEADER_BYTES: u64 = 1 << 20;
 const BLOCK: u64 = 512;
 
 /// What an entry is.
@@ -26,7 +26,7 @@ pub enum Kind {
     /// A block device.
     Block,
     /// A folder.
-    Folder,
+    Directory,
     /// A pipe with a name.
     Fifo,
 }
@@ -67,20 +67,20 @@ pub enum TarError {
     #[error(transparent)]
     Read(#[from] io::Error),
     /// It is no tar.
-    #[error("it is no tar archive: {0}")]
+    #[error("it is not a tar archive: {0}")]
     Malformed(&'static str),
     /// A header is longer than it may be.
     #[error("a header of {0} bytes is longer than 1 MB")]
     Extra(u64),
     /// Files with holes.
-    #[error("it has a sparse file, which is not supported; make the archive without them")]
+    #[error("it has a sparse file, which is not supported; create the archive without sparse files")]
     Sparse,
 }
 
 /// It comes to the same the next time, unless reading failed.
 impl From<TarError> for Failure {
     fn from(error: TarError) -> Self {
-        Self { reason: error.to_string(), again: Again::Pointless }
+        Self { reason: error.to_string(), recoverability: Recoverability::Unrecoverable }
     }
 }
 
@@ -124,7 +124,7 @@ impl<R: Read> Archive<R> {
             self.skip(self.left + self.padding)?;
             (self.left, self.padding) = (0, 0);
             let Some(header) = self.header()? else { return Ok(None) };
-            let size = header.entry_size().map_err(|_| TarError::Malformed("a length cannot be read"))?;
+            let size = header.entry_size().map_err(|_| TarError::Malformed("an entry's size is invalid"))?;
             match header.entry_type().as_byte() {
                 b'L' => extra.path = Some(self.text(size)?),
                 b'K' => extra.link = Some(self.text(size)?),
@@ -151,7 +151,7 @@ impl<R: Read> Archive<R> {
             match self.reader.read(&mut block[filled..]) {
                 // Some writers leave out the two empty blocks at the end.
                 Ok(0) if filled == 0 && self.position > 0 => return Ok(None),
-                Ok(0) => return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "it ends in the middle").into()),
+                Ok(0) => return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "unexpected end of archive").into()),
                 Ok(read) => filled += read,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error.into()),
@@ -172,7 +172,7 @@ impl<R: Read> Archive<R> {
         let header = Header::from_byte_slice(&block);
         match header.cksum() {
             Ok(noted) if noted == sum => Ok(Some(header.clone())),
-            _ => Err(TarError::Malformed("a check sum is wrong")),
+            _ => Err(TarError::Malformed("a header checksum is wrong")),
         }
     }
 
@@ -183,15 +183,15 @@ impl<R: Read> Archive<R> {
             b'2' => Kind::Symlink,
             b'3' => Kind::Character,
             b'4' => Kind::Block,
-            b'5' => Kind::Folder,
+            b'5' => Kind::Directory,
             b'6' => Kind::Fifo,
             b'S' => return Err(TarError::Sparse),
-            _ => return Err(TarError::Malformed("an entry is of an unknown kind")),
+            _ => return Err(TarError::Malformed("an entry has an unknown type")),
         };
         let path = extra.path.unwrap_or_else(|| header.path_bytes().into_owned());
         let link = extra.link.or_else(|| header.link_name_bytes().map(|name| name.into_owned())).unwrap_or_default();
         // Old archives write folders as files whose names end in a slash.
-        let kind = if kind == Kind::File && path.ends_with(b"/") { Kind::Folder } else { kind };
+        let kind = if kind == Kind::File && path.ends_with(b"/") { Kind::Directory } else { kind };
         let size = extra.size.unwrap_or(size);
         let has_content = kind == Kind::File;
         // A link to a file may note its length; nothing follows it.
@@ -200,7 +200,7 @@ impl<R: Read> Archive<R> {
         self.padding = follows.next_multiple_of(BLOCK) - follows;
         // Some writers leave blank what nobody is; the check sum says that it is not damaged.
         let number = |value: io::Result<u64>| {
-            u32::try_from(value.unwrap_or(0)).map_err(|_| TarError::Malformed("a user or group is too large"))
+            u32::try_from(value.unwrap_or(0)).map_err(|_| TarError::Malformed("a user or group ID is too large"))
         };
         let (seconds, nanoseconds) = match extra.time {
             Some(time) => time,
@@ -233,7 +233,7 @@ impl<R: Read> Archive<R> {
     }
 
     fn extra(&mut self, size: u64) -> Result<Vec<u8>, TarError> {
-        if size > MOST_EXTRA {
+        if size > MAX_EXTENDED_HEADER_BYTES {
             return Err(TarError::Extra(size));
         }
         (self.left, self.padding) = (size, size.next_multiple_of(BLOCK) - size);
@@ -246,7 +246,7 @@ impl<R: Read> Archive<R> {
         let skipped = io::copy(&mut (&mut self.reader).take(bytes), &mut io::sink())?;
         self.position += skipped;
         if skipped < bytes {
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "it ends in the middle").into());
+            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "unexpected end of archive").into());
         }
         Ok(())
     }
@@ -256,13 +256,13 @@ struct Content<'a, R>(&'a mut Archive<R>);
 
 impl<R: Read> Read for Content<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let most = buffer.len().min(usize::try_from(self.0.left).unwrap_or(usize::MAX));
-        if most == 0 {
+        let max = buffer.len().min(usize::try_from(self.0.left).unwrap_or(usize::MAX));
+        if max == 0 {
             return Ok(0);
         }
-        let read = self.0.reader.read(&mut buffer[..most])?;
+        let read = self.0.reader.read(&mut buffer[..max])?;
         if read == 0 {
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "it ends in the middle"));
+            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "unexpected end of archive"));
         }
         self.0.left -= read as u64;
         self.0.position += read as u64;
@@ -277,8 +277,8 @@ fn pax(mut text: &[u8], extra: &mut Extra) -> Result<(), TarError> {
         let Some((key, value, rest)) = record(text) else { return Err(wrong) };
         text = rest;
         let number = || std::str::from_utf8(value).ok().and_then(|text| text.parse::<u64>().ok());
-        let needed = || number().ok_or(TarError::Malformed("a number of a pax header cannot be read"));
-        let too_large = |_| TarError::Malformed("a user or group is too large");
+        let needed = || number().ok_or(TarError::Malformed("a pax header has an invalid number"));
+        let too_large = |_| TarError::Malformed("a user or group ID is too large");
         let id = || needed().and_then(|id| u32::try_from(id).map_err(too_large));
         match key {
             b"path" => extra.path = Some(value.to_vec()),
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_off_damaged_or_too_long_is_an_error_at_any_byte() {
+    fn truncated_damaged_and_oversized_archives_are_errors() {
         let bytes = archive(|builder| builder.append_data(&mut file(600), "b", &[7; 600][..]).unwrap());
         for end in 0..1536 {
             let mut archive = Archive::new(&bytes[..end]);

@@ -21,7 +21,7 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
 use std::time::{Duration, Instant};
 
 use nomadd_oci::artifact::{ArtifactConfig, ArtifactEvent, ArtifactRequest};
-use nomadd_oci::wire::LONGEST;
+use nomadd_oci::wire::MAX_MESSAGE_BYTES;
 use nomadd_taskconfig::artifact::{Getter, Source};
 use rustix::process::{Pid, Signal};
 
@@ -48,13 +48,13 @@ pub fn main() -> ExitCode {
             report(&ArtifactEvent::Done);
             ExitCode::SUCCESS
         }
-        Err(Failure { reason, again }) => {
+        Err(Failure { reason, recoverability }) => {
             let reason = nomadd_text::without_errno(&reason)
                 .chars()
                 .map(|letter| if letter.is_control() { ' ' } else { letter })
                 .take(1000)
                 .collect();
-            report(&ArtifactEvent::Failed { reason, again });
+            report(&ArtifactEvent::Failed { reason, recoverability });
             ExitCode::FAILURE
         }
     }
@@ -83,16 +83,16 @@ fn run() -> Result<(), Failure> {
 fn read_request() -> Result<(ArtifactRequest, Source), Failure> {
     // The message of serde can quote the request, which holds credentials.
     let request: ArtifactRequest =
-        read_line(&mut io::stdin().lock()).ok_or_else(|| Failure::pointless("the request cannot be read"))?;
+        read_line(&mut io::stdin().lock()).ok_or_else(|| Failure::unrecoverable("the request cannot be read"))?;
     let artifact = &request.artifact;
     let source = Source::parse(&artifact.source, &artifact.options, &artifact.mode);
-    let source = source.map_err(|error| Failure::pointless(error.to_string()))?;
+    let source = source.map_err(|error| Failure::unrecoverable(error.to_string()))?;
     Ok((request, source))
 }
 
 fn read_line<T: serde::de::DeserializeOwned>(reader: &mut impl BufRead) -> Option<T> {
     let mut line = Vec::new();
-    reader.take(LONGEST as u64).read_until(b'\n', &mut line).ok()?;
+    reader.take(MAX_MESSAGE_BYTES as u64).read_until(b'\n', &mut line).ok()?;
     serde_json::from_slice(&line).ok()
 }
 
@@ -118,11 +118,11 @@ fn timeout(config: &ArtifactConfig, getter: Getter) -> Option<(Duration, &'stati
 }
 
 fn timed_out((limit, key): (Duration, &str)) -> Failure {
-    Failure::worthwhile(format!("it did not finish within {limit:?} (client.artifact.{key})"))
+    Failure::recoverable(format!("it did not finish within {limit:?} (client.artifact.{key})"))
 }
 
 fn disk_failure(error: &io::Error) -> Failure {
-    Failure::worthwhile(match error.kind() {
+    Failure::recoverable(match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
             "the disk of the allocation's directory is full".to_owned()
         }
@@ -137,12 +137,14 @@ fn follow(messages: &Receiver<Message>, timeout: Option<(Duration, &str)>) -> Re
     loop {
         match messages.recv_timeout(limit.saturating_add(UNPACK_GRACE).saturating_sub(started.elapsed())) {
             Ok(Message::Event(ArtifactEvent::Done)) => return Ok(()),
-            Ok(Message::Event(ArtifactEvent::Failed { reason, again })) => return Err(Failure { reason, again }),
+            Ok(Message::Event(ArtifactEvent::Failed { reason, recoverability })) => {
+                return Err(Failure { reason, recoverability });
+            }
             Ok(Message::Event(progress)) => report(&progress),
-            Ok(Message::Cancelled) => return Err(Failure::worthwhile("it was cancelled")),
+            Ok(Message::Cancelled) => return Err(Failure::recoverable("it was cancelled")),
             Ok(Message::ChildEnded) | Err(RecvTimeoutError::Disconnected) => {
-                return Err(Failure::worthwhile(
-                    "the process that downloads it ended without an answer; it may use 512 MB of memory",
+                return Err(Failure::recoverable(
+                    "the download process exited without a result; its memory limit is 512 MB",
                 ));
             }
             Err(RecvTimeoutError::Timeout) => return Err(timed_out((limit, key))),

@@ -20,14 +20,14 @@ use crate::space::{self, Space};
 
 const OPAQUE: &str = "trusted.overlay.opaque";
 /// The most bytes of one attribute, or of the names of all.
-const MOST_ATTRIBUTE: usize = 64 << 10;
+const MAX_XATTR_BYTES: usize = 64 << 10;
 
 /// Copies as the argument says.
 pub fn main(argument: &str) -> ExitCode {
     let copied = process::limit().and_then(|()| {
         let Copy { layers, to } = serde_json::from_str(argument)?;
         let to = open(CWD, &to)?;
-        layers.iter().try_for_each(|layer| Copying::new(&to)?.lay(&open(CWD, layer)?, &to, Path::new("")))
+        layers.iter().try_for_each(|layer| LayerCopier::new(&to)?.merge(&open(CWD, layer)?, &to, Path::new("")))
     });
     match copied {
         Ok(()) => ExitCode::SUCCESS,
@@ -44,7 +44,7 @@ fn open(at: impl std::os::fd::AsFd, name: impl rustix::path::Arg) -> io::Result<
 }
 
 /// One layer on its way.
-struct Copying<'a> {
+struct LayerCopier<'a> {
     /// Where to.
     top: &'a OwnedFd,
     space: Space,
@@ -54,15 +54,15 @@ struct Copying<'a> {
     linked: BTreeMap<(u64, u64), PathBuf>,
 }
 
-impl<'a> Copying<'a> {
+impl<'a> LayerCopier<'a> {
     fn new(top: &'a OwnedFd) -> io::Result<Self> {
-        let Limits { layer_bytes, keep_free, .. } = Limits::default();
-        let space = Space::of(top.try_clone()?.into(), keep_free);
+        let Limits { layer_bytes, min_free_bytes, .. } = Limits::default();
+        let space = Space::of(top.try_clone()?.into(), min_free_bytes);
         Ok(Self { top, space, bytes_left: layer_bytes, linked: BTreeMap::new() })
     }
 
     /// Lays a folder over another one, which is at a path below the top.
-    fn lay(&mut self, from: &OwnedFd, to: &OwnedFd, path: &Path) -> io::Result<()> {
+    fn merge(&mut self, from: &OwnedFd, to: &OwnedFd, path: &Path) -> io::Result<()> {
         let stat = rustix::fs::fstat(from)?;
         if !path.as_os_str().is_empty() && is_opaque(from) {
             empty(to)?;
@@ -78,19 +78,19 @@ impl<'a> Copying<'a> {
             let inner = rustix::fs::statat(from, &name, AtFlags::SYMLINK_NOFOLLOW)?;
             let kind = FileType::from_raw_mode(inner.st_mode);
             let there = rustix::fs::statat(to, &name, AtFlags::SYMLINK_NOFOLLOW).ok();
-            let is_folder = there.is_some_and(|there| FileType::from_raw_mode(there.st_mode) == FileType::Directory);
-            if there.is_some() && !(is_folder && kind == FileType::Directory) {
-                remove(to, &name, is_folder)?;
+            let is_directory = there.is_some_and(|there| FileType::from_raw_mode(there.st_mode) == FileType::Directory);
+            if there.is_some() && !(is_directory && kind == FileType::Directory) {
+                remove(to, &name, is_directory)?;
             }
             self.space.take(space::ENTRY)?;
             let inside = path.join(OsStr::from_bytes(name.as_bytes()));
             match kind {
                 FileType::CharacterDevice if inner.st_rdev == 0 => {}
                 FileType::Directory => {
-                    if !is_folder {
+                    if !is_directory {
                         rustix::fs::mkdirat(to, &name, Mode::from(0o700))?;
                     }
-                    self.lay(&open(from, &name)?, &open(to, &name)?, &inside)?;
+                    self.merge(&open(from, &name)?, &open(to, &name)?, &inside)?;
                 }
                 FileType::RegularFile => match self.linked.get(&(inner.st_dev, inner.st_ino)) {
                     Some(first) => self.link(first, to, &name)?,
@@ -104,29 +104,29 @@ impl<'a> Copying<'a> {
                 FileType::Symlink => {
                     let target = rustix::fs::readlinkat(from, &name, Vec::new())?;
                     rustix::fs::symlinkat(target, to, &name)?;
-                    dress_at(to, &name, &inner)?;
+                    apply_metadata_at(to, &name, &inner)?;
                 }
                 kind => {
                     rustix::fs::mknodat(to, &name, kind, Mode::from_raw_mode(inner.st_mode), inner.st_rdev)?;
-                    dress_at(to, &name, &inner)?;
+                    apply_metadata_at(to, &name, &inner)?;
                 }
             }
         }
-        dress(from, to, &stat)
+        apply_metadata(from, to, &stat)
     }
 
     /// Gives a file that was copied another name.
     fn link(&self, first: &Path, to: &OwnedFd, name: &CString) -> io::Result<()> {
-        let folder = first.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let directory = first.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        let folder = rustix::fs::openat2(self.top, folder, flags, Mode::empty(), resolve)?;
-        Ok(rustix::fs::linkat(&folder, first.file_name().unwrap_or_default(), to, name, AtFlags::empty())?)
+        let directory = rustix::fs::openat2(self.top, directory, flags, Mode::empty(), resolve)?;
+        Ok(rustix::fs::linkat(&directory, first.file_name().unwrap_or_default(), to, name, AtFlags::empty())?)
     }
 
     fn file(&mut self, from: &OwnedFd, to: &OwnedFd, name: &CString, stat: &Stat) -> io::Result<()> {
         let size = u64::try_from(stat.st_size).unwrap_or(0);
-        let too_large = || io::Error::new(io::ErrorKind::FileTooLarge, "there is more than a layer may hold");
+        let too_large = || io::Error::new(io::ErrorKind::FileTooLarge, "the content exceeds the size limit of a layer");
         self.bytes_left = self.bytes_left.checked_sub(size).ok_or_else(too_large)?;
         let flags = OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let source = rustix::fs::openat(from, name, flags | OFlags::RDONLY, Mode::empty())?;
@@ -134,28 +134,28 @@ impl<'a> Copying<'a> {
         let target = rustix::fs::openat(to, name, new, Mode::from(0o600))?;
         let (mut reader, mut writer) = (std::fs::File::from(source), std::fs::File::from(target));
         self.space.copy(&mut reader, &mut writer)?;
-        dress(&reader.into(), &writer.into(), stat)
+        apply_metadata(&reader.into(), &writer.into(), stat)
     }
 }
 
 /// Owner, permissions, attributes and times, as they are there.
-fn dress(from: &OwnedFd, to: &OwnedFd, stat: &Stat) -> io::Result<()> {
+fn apply_metadata(from: &OwnedFd, to: &OwnedFd, stat: &Stat) -> io::Result<()> {
     rustix::fs::fchown(to, Some(Uid::from_raw(stat.st_uid)), Some(Gid::from_raw(stat.st_gid)))?;
     rustix::fs::fchmod(to, Mode::from_raw_mode(stat.st_mode))?;
-    let mut names = vec![0; MOST_ATTRIBUTE];
+    let mut names = vec![0; MAX_XATTR_BYTES];
     let length = rustix::fs::flistxattr(from, &mut names[..]).unwrap_or(0);
     for name in names[..length].split(|byte| *byte == 0).filter(|name| !name.is_empty()) {
         if name.starts_with(b"trusted.overlay.") {
             continue;
         }
-        let mut value = vec![0; MOST_ATTRIBUTE];
+        let mut value = vec![0; MAX_XATTR_BYTES];
         let length = rustix::fs::fgetxattr(from, name, &mut value[..])?;
         rustix::fs::fsetxattr(to, name, &value[..length], XattrFlags::empty())?;
     }
     Ok(rustix::fs::futimens(to, &times(stat))?)
 }
 
-fn dress_at(to: &OwnedFd, name: &CString, stat: &Stat) -> io::Result<()> {
+fn apply_metadata_at(to: &OwnedFd, name: &CString, stat: &Stat) -> io::Result<()> {
     let (uid, gid) = (Uid::from_raw(stat.st_uid), Gid::from_raw(stat.st_gid));
     rustix::fs::chownat(to, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?;
     Ok(rustix::fs::utimensat(to, name, &times(stat), AtFlags::SYMLINK_NOFOLLOW)?)
@@ -169,25 +169,25 @@ fn times(stat: &Stat) -> Timestamps {
     }
 }
 
-fn is_opaque(folder: &OwnedFd) -> bool {
+fn is_opaque(directory: &OwnedFd) -> bool {
     let mut value = [0; 8];
-    rustix::fs::fgetxattr(folder, OPAQUE, &mut value[..]).is_ok_and(|length| &value[..length] == b"y")
+    rustix::fs::fgetxattr(directory, OPAQUE, &mut value[..]).is_ok_and(|length| &value[..length] == b"y")
 }
 
-fn empty(folder: &OwnedFd) -> io::Result<()> {
-    let entries: Vec<_> = Dir::read_from(folder)?.collect::<Result<_, _>>()?;
+fn empty(directory: &OwnedFd) -> io::Result<()> {
+    let entries: Vec<_> = Dir::read_from(directory)?.collect::<Result<_, _>>()?;
     for entry in entries {
         let name = entry.file_name();
         if !matches!(name.to_bytes(), b"." | b"..") {
-            let stat = rustix::fs::statat(folder, name, AtFlags::SYMLINK_NOFOLLOW)?;
-            remove(folder, name, FileType::from_raw_mode(stat.st_mode) == FileType::Directory)?;
+            let stat = rustix::fs::statat(directory, name, AtFlags::SYMLINK_NOFOLLOW)?;
+            remove(directory, name, FileType::from_raw_mode(stat.st_mode) == FileType::Directory)?;
         }
     }
     Ok(())
 }
 
-fn remove(at: &OwnedFd, name: &std::ffi::CStr, is_folder: bool) -> io::Result<()> {
-    if is_folder {
+fn remove(at: &OwnedFd, name: &std::ffi::CStr, is_directory: bool) -> io::Result<()> {
+    if is_directory {
         empty(&open(at, name)?)?;
         return Ok(rustix::fs::unlinkat(at, name, AtFlags::REMOVEDIR)?);
     }

@@ -13,11 +13,11 @@ use serde::Deserialize;
 use crate::process::Failure;
 
 /// The longest file or answer, in bytes.
-const MOST: u64 = 1 << 20;
+const MAX_INPUT_BYTES: u64 = 1 << 20;
 /// The user that stands for a token.
 const TOKEN: &str = "<token>";
 /// What programs that keep credentials say when they have none for a registry.
-const NOBODY: &str = "credentials not found in native keychain";
+const NOT_FOUND: &str = "credentials not found in native keychain";
 
 /// Who we are to a registry.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,7 +52,7 @@ struct Login {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Kept {
+struct HelperResponse {
     username: String,
     secret: Secret,
 }
@@ -61,26 +61,27 @@ struct Kept {
 ///
 /// Invalid UTF-8 is replaced, so that a Latin-1 comment does not hide the entries.
 pub fn read_optional(path: &Path) -> String {
-    let bytes = nomadd_fs::read_bytes(path, MOST).unwrap_or_default();
+    let bytes = nomadd_fs::read_bytes(path, MAX_INPUT_BYTES).unwrap_or_default();
     nomadd_text::decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned())
 }
 
 /// The credentials for a registry, `HOST` or `HOST:PORT`.
 pub fn find(credentials: &Credentials, registry: &str) -> Result<RegistryAuth, Failure> {
-    let Credentials { own, file, helper, soft_fail } = credentials;
-    if let Some((user, Secret(password))) = own {
+    let Credentials { task_auth, file, helper, soft_fail } = credentials;
+    if let Some((user, Secret(password))) = task_auth {
         return Ok(RegistryAuth::Basic(user.clone(), Secret(password.clone())));
     }
-    let in_file = file.as_ref().map_or(Ok(None), |file| of_file(file, registry));
+    let in_file = file.as_ref().map_or(Ok(None), |file| from_file(file, registry));
     let found = match (in_file, helper) {
-        (Ok(None), Some(helper)) => of_program(helper, &keys(registry)[0]),
+        (Ok(None), Some(helper)) => from_helper(helper, &keys(registry)[0]),
         (in_file, _) => in_file,
     };
     match found {
         Ok(found) => Ok(found.unwrap_or(RegistryAuth::Anonymous)),
         Err(_) if *soft_fail => Ok(RegistryAuth::Anonymous),
-        Err(reason) => Err(Failure::worthwhile(format!(
-            "the credentials for {registry} cannot be found: {reason}; repair that, or set auth_soft_fail to go on without any"
+        Err(reason) => Err(Failure::recoverable(format!(
+            "the credentials for {registry} cannot be read: {reason}; fix that, or set auth_soft_fail to pull \
+             without credentials"
         ))),
     }
 }
@@ -97,15 +98,16 @@ fn keys(registry: &str) -> Vec<String> {
     }
 }
 
-fn of_file(path: &Path, registry: &str) -> Result<Option<RegistryAuth>, String> {
+fn from_file(path: &Path, registry: &str) -> Result<Option<RegistryAuth>, String> {
     let fail = |reason: &dyn std::fmt::Display| format!("{}: {reason}", path.display());
-    let text = nomadd_fs::read_text(path, MOST).map_err(|error| fail(&error.kind))?;
+    let text = nomadd_fs::read_text(path, MAX_INPUT_BYTES).map_err(|error| fail(&error.kind))?;
     // What serde says of a text that it cannot read may cite it; only the place is told.
-    let of_place = |error: serde_json::Error| fail(&format!("line {} is not as Docker writes it", error.line()));
+    let of_place =
+        |error: serde_json::Error| fail(&format!("line {} is not valid in Docker's config.json format", error.line()));
     let config: ConfigFile = serde_json::from_str(&text).map_err(of_place)?;
     let keys = keys(registry);
     if let Some((key, helper)) = keys.iter().find_map(|key| config.cred_helpers.get_key_value(key)) {
-        return of_program(helper, key);
+        return from_helper(helper, key);
     }
     if let Some(login) = keys.iter().find_map(|key| config.auths.get(key)) {
         let Login { auth: Secret(auth), username, password: Secret(password), identitytoken, registrytoken } = login;
@@ -121,18 +123,19 @@ fn of_file(path: &Path, registry: &str) -> Result<Option<RegistryAuth>, String> 
         if !auth.is_empty() {
             let both = STANDARD.decode(auth).ok().and_then(|bytes| String::from_utf8(bytes).ok());
             let both = both.as_deref().and_then(|text| text.split_once(':'));
-            let (user, password) = both.ok_or_else(|| fail(&"an auth is not base64 of USER:PASSWORD"))?;
+            let (user, password) =
+                both.ok_or_else(|| fail(&"an auth value is not the base64 encoding of USER:PASSWORD"))?;
             return Ok(Some(RegistryAuth::Basic(user.to_owned(), Secret(password.trim_end_matches('\0').to_owned()))));
         }
     }
     match config.creds_store.as_str() {
         "" => Ok(None),
-        helper => of_program(helper, &keys[0]),
+        helper => from_helper(helper, &keys[0]),
     }
 }
 
 /// Asks `docker-credential-NAME get`.
-fn of_program(name: &str, registry: &str) -> Result<Option<RegistryAuth>, String> {
+fn from_helper(name: &str, registry: &str) -> Result<Option<RegistryAuth>, String> {
     if name.is_empty() || name.contains('/') {
         return Err(format!("{name:?} is not the name of a credential helper"));
     }
@@ -147,18 +150,18 @@ fn of_program(name: &str, registry: &str) -> Result<Option<RegistryAuth>, String
     }
     let mut text = String::new();
     if let Some(stdout) = child.stdout.take() {
-        stdout.take(MOST).read_to_string(&mut text).map_err(|error| fail(&error))?;
+        stdout.take(MAX_INPUT_BYTES).read_to_string(&mut text).map_err(|error| fail(&error))?;
     }
     let status = child.wait().map_err(|error| fail(&error))?;
-    if text.trim() == NOBODY {
+    if text.trim() == NOT_FOUND {
         return Ok(None);
     }
     if !status.success() {
         let words: String = text.trim().chars().take(200).collect();
         return Err(fail(&format!("{status} {words}")));
     }
-    let Kept { username, secret: Secret(secret) } =
-        serde_json::from_str(&text).map_err(|_| fail(&"its answer has no Username and Secret"))?;
+    let HelperResponse { username, secret: Secret(secret) } =
+        serde_json::from_str(&text).map_err(|_| fail(&"its output has no Username and Secret"))?;
     Ok(Some(match username == TOKEN {
         true => RegistryAuth::IdentityToken(Secret(secret)),
         false => RegistryAuth::Basic(username, Secret(secret)),
@@ -188,16 +191,24 @@ mod tests {
     }
 
     #[test]
-    fn dockers_file_is_understood_and_its_secrets_are_not_told() {
+    fn docker_config_is_parsed_and_errors_quote_no_secrets() {
         let basic = |user: &str, password: &str| Ok(RegistryAuth::Basic(user.to_owned(), Secret(password.to_owned())));
         let auth = STANDARD.encode("me:hunter2:x");
         let hub = format!(r#"{{"auths":{{"https://index.docker.io/v1/":{{"auth":"{auth}"}}}}}}"#);
         check(&hub, "redis", basic("me", "hunter2:x"));
         check(&hub, "ghcr.io/a/b", Ok(RegistryAuth::Anonymous));
-        let own = r#"{"auths":{"r.example:5000":{"username":"u","password":"p"}}}"#;
-        check(own, "r.example:5000/x", basic("u", "p"));
-        check(r#"{"auths":{"r.example":{"auth":"hunter2"}}}"#, "r.example/x", Err("not base64 of USER:PASSWORD"));
-        check(r#"{"auths":{"r.example":"hunter2"}}"#, "r.example/x", Err("line 1 is not as Docker writes it"));
+        let task_auth = r#"{"auths":{"r.example:5000":{"username":"u","password":"p"}}}"#;
+        check(task_auth, "r.example:5000/x", basic("u", "p"));
+        check(
+            r#"{"auths":{"r.example":{"auth":"hunter2"}}}"#,
+            "r.example/x",
+            Err("not the base64 encoding of USER:PASSWORD"),
+        );
+        check(
+            r#"{"auths":{"r.example":"hunter2"}}"#,
+            "r.example/x",
+            Err("line 1 is not valid in Docker's config.json format"),
+        );
         check(r#"{"credsStore":"no-such"}"#, "r.example/x", Err("docker-credential-no-such"));
         check(r#"{"credHelpers":{"r.example":"../x"}}"#, "r.example/x", Err("is not the name of a credential helper"));
     }

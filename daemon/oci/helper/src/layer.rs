@@ -15,12 +15,12 @@ use tokio::process::{Child, ChildStdin, Command};
 use crate::process::Failure;
 
 /// The longest answer of an unpacking process, in bytes.
-const MOST_ANSWER: u64 = 16 << 10;
+const MAX_RESPONSE_BYTES: u64 = 16 << 10;
 /// How much may be on the way to it, in bytes.
-const PIPE: usize = 1 << 20;
+const PIPE_BYTES: usize = 1 << 20;
 
 /// A layer that is being unpacked.
-pub struct Incoming<'a> {
+pub struct LayerWriter<'a> {
     store: &'a Store,
     digest: Digest,
     size: Option<u64>,
@@ -28,25 +28,27 @@ pub struct Incoming<'a> {
     pipe: Option<ChildStdin>,
     hash: Sha256,
     /// Bytes that came.
-    pub taken: u64,
-    is_over: bool,
+    pub received: u64,
+    has_failed: bool,
     done: bool,
 }
 
-impl<'a> Incoming<'a> {
+impl<'a> LayerWriter<'a> {
     /// Begins a layer, with its lock held; `size` is what its manifest says.
     pub fn begin(store: &'a Store, digest: Digest, size: Option<u64>, limits: Limits) -> Result<Self, Failure> {
         let directory = store.begin_layer(&digest).map_err(Failure::host)?;
         let started = start(&directory, limits).map_err(Failure::host);
         let (child, pipe) = started.inspect_err(|_| store.abandon_layer(&digest))?;
-        Ok(Self { store, digest, size, child, pipe, hash: Sha256::new(), taken: 0, is_over: false, done: false })
+        Ok(Self { store, digest, size, child, pipe, hash: Sha256::new(), received: 0, has_failed: false, done: false })
     }
 
     /// Takes some bytes of the blob.
     pub async fn take(&mut self, bytes: &[u8]) -> Result<(), Failure> {
-        self.taken += bytes.len() as u64;
-        if let Some(size) = self.size.filter(|size| self.taken > *size) {
-            return Err(Failure::pointless(format!("it is longer than the {size} bytes that its manifest says")));
+        self.received += bytes.len() as u64;
+        if let Some(size) = self.size.filter(|size| self.received > *size) {
+            return Err(Failure::unrecoverable(format!(
+                "it is longer than the {size} bytes that its manifest declares"
+            )));
         }
         self.hash.update(bytes);
         let Some(pipe) = &mut self.pipe else { return Ok(()) };
@@ -55,55 +57,59 @@ impl<'a> Incoming<'a> {
             // It has given up, and says why.
             Err(_) => {
                 self.pipe = None;
-                self.is_over = true;
-                Err(self.answer().await.err().unwrap_or_else(|| Failure::worthwhile("its unpacking ended too early")))
+                self.has_failed = true;
+                Err(self
+                    .read_result()
+                    .await
+                    .err()
+                    .unwrap_or_else(|| Failure::recoverable("the unpacking process exited early")))
             }
         }
     }
 
     /// Whether its unpacking has failed, so that more bytes are of no use.
-    pub fn is_over(&self) -> bool {
-        self.is_over
+    pub fn has_failed(&self) -> bool {
+        self.has_failed
     }
 
     /// All bytes have come.
     pub async fn finish(mut self) -> Result<(), Failure> {
-        if let Some(size) = self.size.filter(|size| self.taken < *size) {
-            let taken = self.taken;
-            return Err(Failure::worthwhile(format!("it ends after {taken} of {size} bytes")));
+        if let Some(size) = self.size.filter(|size| self.received < *size) {
+            let received = self.received;
+            return Err(Failure::recoverable(format!("it ends after {received} of {size} bytes")));
         }
         let is: [u8; 32] = self.hash.finalize_reset().into();
         let is = Digest::from(is);
         if is != self.digest {
-            return Err(Failure::pointless(format!(
-                "its content has the digest {is}: the registry or the way to it is not to be trusted"
+            return Err(Failure::unrecoverable(format!(
+                "its content has the digest {is}: the registry or a proxy sent corrupt or altered data"
             )));
         }
         if let Some(mut pipe) = self.pipe.take() {
             // What it has not read it tells below.
             drop(pipe.shutdown().await);
         }
-        let (bytes, entries) = self.answer().await?;
+        let (bytes, entries) = self.read_result().await?;
         self.store.finish_layer(&self.digest, bytes, entries).map_err(Failure::host)?;
         self.done = true;
         Ok(())
     }
 
-    async fn answer(&mut self) -> Result<(u64, u64), Failure> {
+    async fn read_result(&mut self) -> Result<(u64, u64), Failure> {
         let mut text = Vec::new();
         if let Some(stdout) = &mut self.child.stdout {
-            stdout.take(MOST_ANSWER).read_to_end(&mut text).await.map_err(Failure::host)?;
+            stdout.take(MAX_RESPONSE_BYTES).read_to_end(&mut text).await.map_err(Failure::host)?;
         }
         let status = self.child.wait().await.map_err(Failure::host)?;
         match serde_json::from_slice(&text) {
             Ok(Unpacked::Done { bytes, entries }) => Ok((bytes, entries)),
-            Ok(Unpacked::Failed { reason, again }) => Err(Failure { reason, again }),
-            Err(_) => Err(silent(status)),
+            Ok(Unpacked::Failed { reason, recoverability }) => Err(Failure { reason, recoverability }),
+            Err(_) => Err(unexpected_exit(status)),
         }
     }
 }
 
-impl Drop for Incoming<'_> {
+impl Drop for LayerWriter<'_> {
     fn drop(&mut self) {
         if !self.done {
             // Already ended, or it ends now; either way nothing of the layer stays.
@@ -117,13 +123,13 @@ impl Drop for Incoming<'_> {
 }
 
 /// What to say of an unpacking process that ended without an answer.
-fn silent(status: ExitStatus) -> Failure {
+fn unexpected_exit(status: ExitStatus) -> Failure {
     if status.signal() == Some(Signal::KILL.as_raw()) {
         // Its own limit ends it otherwise: a host without memory takes it before any task, and may have some again.
-        return Failure::worthwhile("the process that unpacks it was killed, as when the host runs out of memory");
+        return Failure::recoverable("the unpacking process was killed, possibly because the host ran out of memory");
     }
-    Failure::pointless(format!(
-        "the process that unpacks it ended without an answer ({status}); it may use 512 MB of memory"
+    Failure::unrecoverable(format!(
+        "the unpacking process exited without a result ({status}); its memory limit is 512 MB"
     ))
 }
 
@@ -143,20 +149,21 @@ fn start(directory: &Path, limits: Limits) -> std::io::Result<(Child, Option<Chi
     let pipe = child.stdin.take();
     if let Some(pipe) = &pipe {
         // Larger is quicker; the host may not allow it.
-        rustix::pipe::fcntl_setpipe_size(pipe, PIPE).unwrap_or_default();
+        rustix::pipe::fcntl_setpipe_size(pipe, PIPE_BYTES).unwrap_or_default();
     }
     Ok((child, pipe))
 }
 
 #[cfg(test)]
 mod tests {
-    use nomadd_oci::wire::Again;
+    use nomadd_oci::wire::Recoverability;
 
     use super::*;
 
     #[test]
-    fn what_the_host_had_no_memory_for_is_unpacked_again() {
-        let again = [Signal::KILL, Signal::ABORT].map(|signal| silent(ExitStatus::from_raw(signal.as_raw())).again);
-        assert_eq!(again, [Again::Worthwhile, Again::Pointless]);
+    fn an_unpacker_killed_by_the_host_is_recoverable() {
+        let recoverability = [Signal::KILL, Signal::ABORT]
+            .map(|signal| unexpected_exit(ExitStatus::from_raw(signal.as_raw())).recoverability);
+        assert_eq!(recoverability, [Recoverability::Recoverable, Recoverability::Unrecoverable]);
     }
 }

@@ -9,26 +9,26 @@ use std::os::fd::AsFd as _;
 use std::os::unix::fs::FileExt as _;
 use std::process::ExitCode;
 
-use nomadd_oci::image::{Descriptor, MOST_BYTES, Manifest, read_config};
+use nomadd_oci::image::{Descriptor, MAX_DOCUMENT_BYTES, Manifest, read_config};
 use nomadd_oci::wire::{Event, Limits, Platform, Request};
 use nomadd_oci::{Digest, Reference, Store};
 use serde::Deserialize;
 
 use crate::archive::{Archive, Kind};
-use crate::layer::Incoming;
+use crate::layer::LayerWriter;
 use crate::process::{self, Failure};
 use crate::space::{self, Space};
 
 /// How many files an archive of an image may have.
-const MOST_FILES: usize = 4096;
+const MAX_FILES: usize = 4096;
 /// How many links are followed from one name.
-const MOST_LINKS: usize = 8;
+const MAX_LINKS: usize = 8;
 
 /// Loads as the argument says, from standard input.
 pub fn main(argument: &str) -> ExitCode {
     match run(argument) {
         Ok(manifest) => {
-            process::say(&Event::Ready { manifest });
+            process::emit(&Event::Ready { manifest });
             ExitCode::SUCCESS
         }
         Err(failure) => {
@@ -42,23 +42,24 @@ fn run(argument: &str) -> Result<Digest, Failure> {
     process::limit().map_err(Failure::host)?;
     let Request::Load { store, reference, platform, limits } = serde_json::from_str(argument).map_err(Failure::host)?
     else {
-        return Err(Failure::pointless("the request is not one to load"));
+        return Err(Failure::unrecoverable("expected a load request"));
     };
     let store = Store::at(store);
-    let reference = Reference::parse(&reference).map_err(|error| Failure::pointless(error.to_string()))?;
+    let reference = Reference::parse(&reference).map_err(|error| Failure::unrecoverable(error.to_string()))?;
     let file = File::from(io::stdin().as_fd().try_clone_to_owned().map_err(Failure::host)?);
-    let _hold = store.hold().map_err(Failure::host)?;
-    let file = plain(file, &store, &limits)?;
+    let _hold = store.lock_shared().map_err(Failure::host)?;
+    let file = decompress(file, &store, &limits)?;
     let files = index(&file)?;
     let load = Load { store: &store, reference: &reference, platform: &platform, limits, file: &file, files };
     // Newer ones are both; the layout says what its layers are.
     let (manifest, fetched) = match (load.files.contains_key("manifest.json"), load.files.contains_key("index.json")) {
-        (true, true) => load.layout().or_else(|_| load.saved())?,
-        (true, false) => load.saved()?,
-        (false, true) => load.layout()?,
+        (true, true) => load.load_oci_layout().or_else(|_| load.load_docker_archive())?,
+        (true, false) => load.load_docker_archive()?,
+        (false, true) => load.load_oci_layout()?,
         (false, false) => {
-            return Err(Failure::pointless(
-                "it has neither manifest.json (docker save) nor index.json (an OCI layout), so it is no archive of an image",
+            return Err(Failure::unrecoverable(
+                "it has neither manifest.json (docker save) nor index.json (an OCI layout), so it is not an image \
+                 archive",
             ));
         }
     };
@@ -70,7 +71,7 @@ fn run(argument: &str) -> Result<Digest, Failure> {
 }
 
 /// The archive as a file that can be read anywhere: a compressed one is unpacked beside the store first.
-fn plain(mut file: File, store: &Store, limits: &Limits) -> Result<File, Failure> {
+fn decompress(mut file: File, store: &Store, limits: &Limits) -> Result<File, Failure> {
     let mut start = [0; 4];
     let read = file.read_at(&mut start, 0).map_err(Failure::host)?;
     file.seek(SeekFrom::Start(0)).map_err(Failure::host)?;
@@ -84,53 +85,53 @@ fn plain(mut file: File, store: &Store, limits: &Limits) -> Result<File, Failure
     let path = store.root().join("tmp").join(format!("archive.{}", std::process::id()));
     let mut options = File::options();
     let mut beside = options.read(true).write(true).create_new(true).open(&path).map_err(Failure::host)?;
-    let mut space = Space::of(beside.try_clone().map_err(Failure::host)?, limits.keep_free);
+    let mut space = Space::of(beside.try_clone().map_err(Failure::host)?, limits.min_free_bytes);
     // Nobody else needs its name.
     std::fs::remove_file(&path).map_err(Failure::host)?;
-    let most = limits.layer_bytes;
-    let written = space.look().and_then(|()| space.copy(&mut compressed.take(most + 1), &mut beside));
+    let max = limits.layer_bytes;
+    let written = space.check().and_then(|()| space.copy(&mut compressed.take(max + 1), &mut beside));
     let written = written.map_err(|error| match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => space::full(),
-        _ => Failure::pointless(format!("it is damaged or cut off: {error}")),
+        _ => Failure::unrecoverable(format!("it is damaged or truncated: {error}")),
     })?;
-    if written > most {
-        return Err(Failure::pointless(format!("it is larger than {} MB unpacked", most >> 20)));
+    if written > max {
+        return Err(Failure::unrecoverable(format!("it is larger than {} MB unpacked", max >> 20)));
     }
     Ok(beside)
 }
 
 /// Where a file of the archive is.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum At {
+enum Location {
     Content { offset: u64, size: u64 },
     Link(String),
 }
 
-fn index(file: &File) -> Result<BTreeMap<String, At>, Failure> {
-    let mut archive = Archive::new(io::BufReader::with_capacity(64 << 10, Seeking { file, position: 0 }));
+fn index(file: &File) -> Result<BTreeMap<String, Location>, Failure> {
+    let mut archive = Archive::new(io::BufReader::with_capacity(64 << 10, PositionedReader { file, position: 0 }));
     let mut files = BTreeMap::new();
     while let Some(entry) = archive.next()? {
         let name = String::from_utf8(entry.path).ok().and_then(|name| join("", &name));
         let Some(name) = name else { continue };
         let at = match entry.kind {
-            Kind::File => At::Content { offset: archive.position(), size: entry.size },
+            Kind::File => Location::Content { offset: archive.position(), size: entry.size },
             Kind::Symlink | Kind::HardLink => {
-                let folder = match entry.kind {
-                    Kind::Symlink => name.rsplit_once('/').map_or("", |(folder, _)| folder),
+                let directory = match entry.kind {
+                    Kind::Symlink => name.rsplit_once('/').map_or("", |(directory, _)| directory),
                     _ => "",
                 };
-                let target = String::from_utf8(entry.link).ok().and_then(|link| join(folder, &link));
+                let target = String::from_utf8(entry.link).ok().and_then(|link| join(directory, &link));
                 match target {
-                    Some(target) => At::Link(target),
+                    Some(target) => Location::Link(target),
                     None => continue,
                 }
             }
             _ => continue,
         };
         files.insert(name, at);
-        if files.len() > MOST_FILES {
-            return Err(Failure::pointless(format!(
-                "it has more than {MOST_FILES} files, so it is no archive of an image"
+        if files.len() > MAX_FILES {
+            return Err(Failure::unrecoverable(format!(
+                "it has more than {MAX_FILES} files, so it is not an image archive"
             )));
         }
     }
@@ -138,12 +139,12 @@ fn index(file: &File) -> Result<BTreeMap<String, At>, Failure> {
 }
 
 /// Reads a file without its position, and skips by not reading.
-struct Seeking<'a> {
+struct PositionedReader<'a> {
     file: &'a File,
     position: u64,
 }
 
-impl Read for Seeking<'_> {
+impl Read for PositionedReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.file.read_at(buffer, self.position)?;
         self.position += read as u64;
@@ -152,8 +153,8 @@ impl Read for Seeking<'_> {
 }
 
 /// A name below a folder, without `.` and `..`; none if it leads out.
-fn join(folder: &str, name: &str) -> Option<String> {
-    let mut parts: Vec<&str> = folder.split('/').filter(|part| !part.is_empty()).collect();
+fn join(directory: &str, name: &str) -> Option<String> {
+    let mut parts: Vec<&str> = directory.split('/').filter(|part| !part.is_empty()).collect();
     for part in name.split('/') {
         match part {
             "" | "." => {}
@@ -169,7 +170,7 @@ fn join(folder: &str, name: &str) -> Option<String> {
 /// An entry of docker's `manifest.json`.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Saved {
+struct DockerManifestEntry {
     config: String,
     #[serde(default)]
     repo_tags: Option<Vec<String>>,
@@ -183,17 +184,17 @@ struct Load<'a> {
     platform: &'a Platform,
     limits: Limits,
     file: &'a File,
-    files: BTreeMap<String, At>,
+    files: BTreeMap<String, Location>,
 }
 
 impl Load<'_> {
-    fn saved(&self) -> Result<(Digest, Vec<Digest>), Failure> {
-        let text = self.small("manifest.json")?;
+    fn load_docker_archive(&self) -> Result<(Digest, Vec<Digest>), Failure> {
+        let text = self.read_document("manifest.json")?;
         let malformed =
-            |error: serde_json::Error| Failure::pointless(format!("its manifest.json cannot be read: {error}"));
-        let images: Vec<Saved> = serde_json::from_slice(&text).map_err(malformed)?;
-        let tags = |image: &Saved| image.repo_tags.clone().unwrap_or_default();
-        let is_it = |image: &&Saved| {
+            |error: serde_json::Error| Failure::unrecoverable(format!("its manifest.json cannot be read: {error}"));
+        let images: Vec<DockerManifestEntry> = serde_json::from_slice(&text).map_err(malformed)?;
+        let tags = |image: &DockerManifestEntry| image.repo_tags.clone().unwrap_or_default();
+        let is_it = |image: &&DockerManifestEntry| {
             tags(image).iter().any(|tag| Reference::parse(tag).is_ok_and(|tag| tag == *self.reference))
         };
         // `docker save` does not write which image has which digest.
@@ -202,18 +203,18 @@ impl Load<'_> {
             (Some(image), _) if !is_pinned => image,
             // One image without a name is whatever the job calls it.
             (None, [only]) if !is_pinned && tags(only).is_empty() => only,
-            _ => return Err(self.absent(images.iter().flat_map(tags))),
+            _ => return Err(self.not_found(images.iter().flat_map(tags))),
         };
-        let config = self.small(&image.config)?;
-        let refuse = |error: nomadd_oci::image::ImageError| Failure::pointless(error.to_string());
-        let (_, digests) = read_config(&config, self.platform).map_err(refuse)?;
+        let config = self.read_document(&image.config)?;
+        let reject = |error: nomadd_oci::image::ImageError| Failure::unrecoverable(error.to_string());
+        let (_, digests) = read_config(&config, self.platform).map_err(reject)?;
         if digests.len() != image.layers.len() {
             let (has, says) = (image.layers.len(), digests.len());
-            return Err(Failure::pointless(format!("it has {has} layers, and its configuration says {says}")));
+            return Err(Failure::unrecoverable(format!("it has {has} layers, but its configuration lists {says}")));
         }
         let mut layers = Vec::new();
         for (digest, path) in digests.iter().zip(&image.layers) {
-            let (_, size) = self.place(path)?;
+            let (_, size) = self.locate(path)?;
             let media_type = "application/vnd.oci.image.layer.v1.tar".to_owned();
             layers.push((
                 Descriptor { media_type, digest: *digest, size, platform: None, annotations: None },
@@ -231,14 +232,14 @@ impl Load<'_> {
             layers: layers.into_iter().map(|(layer, _)| layer).collect(),
             manifests: Vec::new(),
         };
-        manifest.check_layers(self.limits.layers).map_err(refuse)?;
+        manifest.check_layers(self.limits.layers).map_err(reject)?;
         let text = serde_json::to_vec(&manifest).map_err(Failure::host)?;
         Ok((self.store.put_blob(&text).map_err(Failure::host)?, fetched))
     }
 
-    fn layout(&self) -> Result<(Digest, Vec<Digest>), Failure> {
-        let refuse = |error: nomadd_oci::image::ImageError| Failure::pointless(error.to_string());
-        let index = Manifest::read(&self.small("index.json")?).map_err(refuse)?;
+    fn load_oci_layout(&self) -> Result<(Digest, Vec<Digest>), Failure> {
+        let reject = |error: nomadd_oci::image::ImageError| Failure::unrecoverable(error.to_string());
+        let index = Manifest::read(&self.read_document("index.json")?).map_err(reject)?;
         let named = |entry: &Descriptor| {
             let name = |key: &str| entry.annotations.as_ref().and_then(|all| all.get(key)).cloned();
             name("io.containerd.image.name").or_else(|| name("org.opencontainers.image.ref.name"))
@@ -256,20 +257,22 @@ impl Load<'_> {
         let entry = match (index.manifests.iter().find(is_it), &index.manifests[..]) {
             (Some(entry), _) => entry,
             (None, [only]) if pinned.is_none() && named(only).is_none() => only,
-            _ => return Err(self.absent(index.manifests.iter().filter_map(named))),
+            _ => return Err(self.not_found(index.manifests.iter().filter_map(named))),
         };
         let mut digest = entry.digest;
         for _ in 0..3 {
             let bytes = self.blob(&digest)?;
-            let manifest = Manifest::read(&bytes).map_err(refuse)?;
+            let manifest = Manifest::read(&bytes).map_err(reject)?;
             if !manifest.manifests.is_empty() {
-                digest = manifest.choose(self.platform).map_err(refuse)?.digest;
+                digest = manifest.choose(self.platform).map_err(reject)?.digest;
                 continue;
             }
-            manifest.check_layers(self.limits.layers).map_err(refuse)?;
-            let Some(config) = &manifest.config else { return Err(Failure::pointless("it names no configuration")) };
+            manifest.check_layers(self.limits.layers).map_err(reject)?;
+            let Some(config) = &manifest.config else {
+                return Err(Failure::unrecoverable("it names no configuration"));
+            };
             let config = self.blob(&config.digest)?;
-            read_config(&config, self.platform).map_err(refuse)?;
+            read_config(&config, self.platform).map_err(reject)?;
             let layers: Vec<_> = manifest
                 .layers
                 .iter()
@@ -279,14 +282,15 @@ impl Load<'_> {
             self.store.put_blob(&config).map_err(Failure::host)?;
             return Ok((self.store.put_blob(&bytes).map_err(Failure::host)?, fetched));
         }
-        Err(Failure::pointless("its index names one index after the other"))
+        Err(Failure::unrecoverable("its indexes are nested too deeply"))
     }
 
-    fn absent(&self, there: impl Iterator<Item = String>) -> Failure {
+    fn not_found(&self, there: impl Iterator<Item = String>) -> Failure {
         let mut there: Vec<String> = there.take(20).collect();
         there.sort();
-        let there = if there.is_empty() { "has no names".to_owned() } else { format!("has {}", there.join(", ")) };
-        Failure::pointless(format!("it has no image {}; it {there}", self.reference.familiar()))
+        let there =
+            if there.is_empty() { "has no named images".to_owned() } else { format!("has {}", there.join(", ")) };
+        Failure::unrecoverable(format!("it has no image {}; it {there}", self.reference.familiar()))
     }
 
     /// Unpacks the layers that the store does not have.
@@ -296,7 +300,7 @@ impl Load<'_> {
         let mut fetched = Vec::new();
         for (Descriptor { digest, .. }, path) in layers {
             let _lock = self.store.lock_layer(digest).map_err(Failure::host)?;
-            if self.store.about(digest).is_some() {
+            if self.store.layer_metadata(digest).is_some() {
                 continue;
             }
             let named =
@@ -308,13 +312,13 @@ impl Load<'_> {
     }
 
     async fn layer(&self, digest: &Digest, path: &str) -> Result<(), Failure> {
-        let (mut offset, size) = self.place(path)?;
-        let mut incoming = Incoming::begin(self.store, *digest, Some(size), self.limits)?;
+        let (mut offset, size) = self.locate(path)?;
+        let mut incoming = LayerWriter::begin(self.store, *digest, Some(size), self.limits)?;
         let mut buffer = vec![0; 256 << 10];
         let end = offset + size;
         while offset < end {
-            let most = buffer.len().min(usize::try_from(end - offset).unwrap_or(usize::MAX));
-            let read = self.file.read_at(&mut buffer[..most], offset).map_err(Failure::host)?;
+            let max = buffer.len().min(usize::try_from(end - offset).unwrap_or(usize::MAX));
+            let read = self.file.read_at(&mut buffer[..max], offset).map_err(Failure::host)?;
             if read == 0 {
                 break;
             }
@@ -325,17 +329,17 @@ impl Load<'_> {
     }
 
     fn blob(&self, digest: &Digest) -> Result<Vec<u8>, Failure> {
-        let bytes = self.small(&format!("blobs/sha256/{}", digest.hex()))?;
+        let bytes = self.read_document(&format!("blobs/sha256/{}", digest.hex()))?;
         match Digest::of(&bytes) == *digest {
             true => Ok(bytes),
-            false => Err(Failure::pointless(format!("its blob {digest} is something else"))),
+            false => Err(Failure::unrecoverable(format!("its blob {digest} does not match its digest"))),
         }
     }
 
-    fn small(&self, name: &str) -> Result<Vec<u8>, Failure> {
-        let (offset, size) = self.place(name)?;
-        if size > MOST_BYTES {
-            return Err(Failure::pointless(format!("its file {name:?} of {size} bytes is longer than 1 MB")));
+    fn read_document(&self, name: &str) -> Result<Vec<u8>, Failure> {
+        let (offset, size) = self.locate(name)?;
+        if size > MAX_DOCUMENT_BYTES {
+            return Err(Failure::unrecoverable(format!("its file {name:?} of {size} bytes is longer than 1 MB")));
         }
         let mut bytes = vec![0; usize::try_from(size).unwrap_or(0)];
         self.file.read_exact_at(&mut bytes, offset).map_err(Failure::host)?;
@@ -343,16 +347,16 @@ impl Load<'_> {
     }
 
     /// Where the content of a file is, links followed.
-    fn place(&self, name: &str) -> Result<(u64, u64), Failure> {
+    fn locate(&self, name: &str) -> Result<(u64, u64), Failure> {
         let mut at = join("", name);
-        for _ in 0..MOST_LINKS {
+        for _ in 0..MAX_LINKS {
             match at.as_ref().and_then(|at| self.files.get(at)) {
-                Some(At::Content { offset, size }) => return Ok((*offset, *size)),
-                Some(At::Link(target)) => at = Some(target.clone()),
+                Some(Location::Content { offset, size }) => return Ok((*offset, *size)),
+                Some(Location::Link(target)) => at = Some(target.clone()),
                 None => break,
             }
         }
         let name: String = name.chars().take(200).collect();
-        Err(Failure::pointless(format!("it has no file {name:?}, which it says belongs to the image")))
+        Err(Failure::unrecoverable(format!("it lacks the file {name:?}, which its manifest refers to")))
     }
 }

@@ -3,13 +3,13 @@
 use std::error::Error;
 use std::io::{self, Write as _};
 
-use nomadd_oci::wire::{Again, Event};
+use nomadd_oci::wire::{Event, Recoverability};
 use nomadd_text::{error_chain, without_errno};
 use rustix::process::{Resource, Rlimit, setrlimit};
 use serde::Serialize;
 
 /// How much memory a helper may use, in bytes: a registry or an archive that sends without end meets it.
-pub const MOST_MEMORY: u64 = 512 << 20;
+pub const MAX_MEMORY_BYTES: u64 = 512 << 20;
 
 /// Why something came to nothing: a clause for people, and whether trying again can help.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -17,30 +17,30 @@ pub struct Failure {
     /// The clause.
     pub reason: String,
     /// Whether trying again can help.
-    pub again: Again,
+    pub recoverability: Recoverability,
 }
 
 impl Failure {
     /// For ever.
-    pub fn pointless(reason: impl Into<String>) -> Self {
-        Self { reason: reason.into(), again: Again::Pointless }
+    pub fn unrecoverable(reason: impl Into<String>) -> Self {
+        Self { reason: reason.into(), recoverability: Recoverability::Unrecoverable }
     }
 
     /// For now.
-    pub fn worthwhile(reason: impl Into<String>) -> Self {
-        Self { reason: reason.into(), again: Again::Worthwhile }
+    pub fn recoverable(reason: impl Into<String>) -> Self {
+        Self { reason: reason.into(), recoverability: Recoverability::Recoverable }
     }
 
     /// Of this host: another try may find it better.
     pub fn host(error: impl Error) -> Self {
-        Self::worthwhile(error_chain(&error))
+        Self::recoverable(error_chain(&error))
     }
 }
 
 /// Bounds what this process may use.
 pub fn limit() -> io::Result<()> {
-    let exactly = |most| Rlimit { current: Some(most), maximum: Some(most) };
-    setrlimit(Resource::Data, exactly(MOST_MEMORY))?;
+    let exactly = |max| Rlimit { current: Some(max), maximum: Some(max) };
+    setrlimit(Resource::Data, exactly(MAX_MEMORY_BYTES))?;
     // A host without memory ends this process before any task: what fills it here is a stranger's, and the agent's own score is low.
     drop(std::fs::write("/proc/self/oom_score_adj", "1000"));
     // Copies hold a file open for each folder on the way down.
@@ -53,7 +53,7 @@ pub fn limit() -> io::Result<()> {
 }
 
 /// Says one line.
-pub fn say(line: &impl Serialize) {
+pub fn emit(line: &impl Serialize) {
     let mut text = serde_json::to_vec(line).unwrap_or_default();
     text.push(b'\n');
     let mut stdout = io::stdout().lock();
@@ -64,14 +64,14 @@ pub fn say(line: &impl Serialize) {
 }
 
 /// Tells the daemon that nothing came of it.
-pub fn fail(Failure { reason, again }: Failure) {
+pub fn fail(Failure { reason, recoverability }: Failure) {
     // One line of bounded length, whatever a stranger wrote into it.
     let reason: String = without_errno(&reason)
         .chars()
         .map(|letter| if letter.is_control() { ' ' } else { letter })
         .take(2000)
         .collect();
-    say(&Event::Failed { reason, again });
+    emit(&Event::Failed { reason, recoverability });
 }
 
 /// The beginning of what a server has said, as one line.

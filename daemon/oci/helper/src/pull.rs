@@ -11,22 +11,22 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use nomadd_oci::image::{Descriptor, MOST_BYTES, Manifest, read_config};
-use nomadd_oci::store::Hold;
-use nomadd_oci::wire::{Credentials, Event, LONGEST, Limits, Platform, Progress, RegistryAccess, Request};
+use nomadd_oci::image::{Descriptor, MAX_DOCUMENT_BYTES, Manifest, read_config};
+use nomadd_oci::store::StoreLock;
+use nomadd_oci::wire::{Credentials, Event, Limits, MAX_MESSAGE_BYTES, Platform, Progress, RegistryAccess, Request};
 use nomadd_oci::{Digest, Reference, Store};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::credentials;
-use crate::fault::Fault;
-use crate::layer::Incoming;
+use crate::layer::LayerWriter;
 use crate::process::{self, Failure};
 use crate::registry::{Endpoint, Registry};
+use crate::retry::RegistryFailure;
 
 /// How many layers come at a time.
-const AT_A_TIME: usize = 3;
+const MAX_CONCURRENT_LAYERS: usize = 3;
 /// How often progress is told.
-const TELL_EVERY: Duration = Duration::from_millis(500);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Reads a request from standard input and pulls; ends at once when the other end of standard input goes.
 pub fn main() -> ExitCode {
@@ -44,37 +44,38 @@ pub fn main() -> ExitCode {
 fn run(finished: &Arc<AtomicBool>) -> Result<(), Failure> {
     process::limit().map_err(Failure::host)?;
     let mut line = String::new();
-    std::io::stdin().lock().take(LONGEST as u64).read_line(&mut line).map_err(Failure::host)?;
-    let Request::Pull { store, reference, platform, credentials, access, patience_ms, limits } =
+    std::io::stdin().lock().take(MAX_MESSAGE_BYTES as u64).read_line(&mut line).map_err(Failure::host)?;
+    let Request::Pull { store, reference, platform, credentials, access, idle_timeout_ms, limits } =
         serde_json::from_str(&line).map_err(Failure::host)?
     else {
-        return Err(Failure::pointless("the request is not one to pull"));
+        return Err(Failure::unrecoverable("expected a pull request"));
     };
     drop(line);
-    watch(Arc::clone(finished));
+    exit_when_stdin_closes(Arc::clone(finished));
     let store = Store::at(store);
-    let reference = Reference::parse(&reference).map_err(|error| Failure::pointless(error.to_string()))?;
-    let patience = Duration::from_millis(patience_ms.max(1));
+    let reference = Reference::parse(&reference).map_err(|error| Failure::unrecoverable(error.to_string()))?;
+    let idle_timeout = Duration::from_millis(idle_timeout_ms.max(1));
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().build().map_err(Failure::host)?;
-    let (has_begun, came, told) = (Cell::new(false), Cell::new(Instant::now()), RefCell::default());
-    let pull = Pull { store: &store, reference: &reference, platform, patience, limits, has_begun, came, told };
-    let here = runtime.block_on(pull.all(&credentials, &access));
+    let (has_manifest, came, reported) = (Cell::new(false), Cell::new(Instant::now()), RefCell::default());
+    let pull =
+        Pull { store: &store, reference: &reference, platform, idle_timeout, limits, has_manifest, came, reported };
+    let pulled_image = runtime.block_on(pull.all(&credentials, &access));
     // A thread of it may wait for a layer that another helper pulls, which holds up nobody who has failed.
     runtime.shutdown_background();
-    let here = here?;
+    let pulled_image = pulled_image?;
     // From here on it is nobody's loss. Before it is said: who hears it waits no longer.
     finished.store(true, Ordering::SeqCst);
-    process::say(&Event::Ready { manifest: here.manifest });
+    process::emit(&Event::Ready { manifest: pulled_image.manifest });
     // Also those that were there: a pull that came to nothing has left them, and the next boot would take them.
-    if let Err(error) = store.sync(&here.layers) {
+    if let Err(error) = store.sync(&pulled_image.layers) {
         eprintln!("{}", nomadd_text::error_chain(&error));
     }
     Ok(())
 }
 
 /// Ends this process when nobody waits for it any more.
-fn watch(finished: Arc<AtomicBool>) {
+fn exit_when_stdin_closes(finished: Arc<AtomicBool>) {
     std::thread::spawn(move || {
         let mut byte = [0];
         while std::io::stdin().read(&mut byte).is_ok_and(|read| read > 0) {}
@@ -88,42 +89,42 @@ struct Pull<'a> {
     store: &'a Store,
     reference: &'a Reference,
     platform: Platform,
-    patience: Duration,
+    idle_timeout: Duration,
     limits: Limits,
     /// Whether the registry has sent a manifest: the image is there, and for us.
-    has_begun: Cell<bool>,
+    has_manifest: Cell<bool>,
     /// When the registry has sent something last.
     came: Cell<Instant>,
-    told: RefCell<Told>,
+    reported: RefCell<ProgressState>,
 }
 
 /// An image that is in the store, where it stays as long as this is there.
-struct Here {
+struct PulledImage {
     manifest: Digest,
     layers: Vec<Digest>,
-    _kept: Hold,
+    _pin: StoreLock,
 }
 
 #[derive(Default)]
-struct Told {
+struct ProgressState {
     progress: Progress,
     at: Option<Instant>,
 }
 
 impl Pull<'_> {
     /// Brings what is missing of the image from the first mirror that has it, or else from its registry.
-    async fn all(&self, credentials: &Credentials, access: &RegistryAccess) -> Result<Here, Failure> {
+    async fn all(&self, credentials: &Credentials, access: &RegistryAccess) -> Result<PulledImage, Failure> {
         let mut refusals = String::new();
         // A job's own password is for its registry alone.
-        let of_agent = Credentials { own: None, soft_fail: true, ..credentials.clone() };
+        let of_agent = Credentials { task_auth: None, soft_fail: true, ..credentials.clone() };
         for mirror in &access.mirrors {
             match self.pull_from(Endpoint::mirror(mirror), &of_agent, access).await {
-                Ok(here) => return Ok(here),
+                Ok(pulled_image) => return Ok(pulled_image),
                 Err(failure) => refusals.push_str(&format!("; the mirror {mirror} failed too: {}", failure.reason)),
             }
         }
         let pulled = self.pull_from(Endpoint::registry(self.reference.registry()), credentials, access).await;
-        pulled.map_err(|Failure { reason, again }| Failure { reason: reason + &refusals, again })
+        pulled.map_err(|Failure { reason, recoverability }| Failure { reason: reason + &refusals, recoverability })
     }
 
     async fn pull_from(
@@ -131,23 +132,23 @@ impl Pull<'_> {
         endpoint: Endpoint,
         credentials: &Credentials,
         access: &RegistryAccess,
-    ) -> Result<Here, Failure> {
-        self.has_begun.set(false);
+    ) -> Result<PulledImage, Failure> {
+        self.has_manifest.set(false);
         self.came.set(Instant::now());
-        self.told.take();
+        self.reported.take();
         let auth = credentials::find(credentials, &endpoint.name)?;
-        let registry = Registry::connect(endpoint, self.reference, auth, access, self.patience).await?;
-        if let Some(here) = self.unchanged(&registry).await {
-            return Ok(here);
+        let registry = Registry::connect(endpoint, self.reference, auth, access, self.idle_timeout).await?;
+        if let Some(pulled_image) = self.unchanged(&registry).await {
+            return Ok(pulled_image);
         }
         let (bytes, manifest, remote) = self.manifest(&registry).await?;
-        let refuse = |error: nomadd_oci::image::ImageError| Failure::pointless(error.to_string());
-        manifest.check_layers(self.limits.layers).map_err(refuse)?;
+        let reject = |error: nomadd_oci::image::ImageError| Failure::unrecoverable(error.to_string());
+        manifest.check_layers(self.limits.layers).map_err(reject)?;
         let Some(config) = &manifest.config else {
-            return Err(Failure::pointless("its manifest names no configuration"));
+            return Err(Failure::unrecoverable("its manifest names no configuration"));
         };
-        let config = self.persist(|| self.small(&registry, config)).await?;
-        read_config(&config, &self.platform).map_err(refuse)?;
+        let config = self.retry(|| self.fetch_config(&registry, config)).await?;
+        read_config(&config, &self.platform).map_err(reject)?;
 
         let mut layers: Vec<&Descriptor> = Vec::new();
         for layer in &manifest.layers {
@@ -155,37 +156,38 @@ impl Pull<'_> {
                 layers.push(layer);
             }
         }
-        self.tell(|progress| progress.layers = layers.len());
-        let coming = self.store.begin_image(self.reference, &config, &bytes).map_err(Failure::host)?;
-        let missing: Vec<_> = layers.iter().filter(|layer| self.store.about(&layer.digest).is_none()).collect();
-        self.tell(|progress| {
+        self.report_progress(|progress| progress.layers = layers.len());
+        let pull_lease = self.store.begin_image(self.reference, &config, &bytes).map_err(Failure::host)?;
+        let missing: Vec<_> =
+            layers.iter().filter(|layer| self.store.layer_metadata(&layer.digest).is_none()).collect();
+        self.report_progress(|progress| {
             progress.layers_done = layers.len() - missing.len();
             progress.bytes = missing.iter().map(|layer| layer.size).fold(0, u64::saturating_add);
         });
-        let (registry, image) = (&registry, &coming);
+        let (registry, image) = (&registry, &pull_lease);
         let each = missing.into_iter().map(|layer| async move {
             let done = self.layer(registry, layer).await;
             // Also when it has failed: the next pull is to find the others.
             image.renew();
             done
         });
-        futures_util::stream::iter(each).buffer_unordered(AT_A_TIME).try_collect::<()>().await?;
+        futures_util::stream::iter(each).buffer_unordered(MAX_CONCURRENT_LAYERS).try_collect::<()>().await?;
         let layers = layers.iter().map(|layer| layer.digest).collect();
-        let manifest = coming.manifest();
-        let kept = coming.finish(self.reference, remote).map_err(Failure::host)?;
-        Ok(Here { manifest, layers, _kept: kept })
+        let manifest = pull_lease.manifest();
+        let kept = pull_lease.finish(self.reference, remote).map_err(Failure::host)?;
+        Ok(PulledImage { manifest, layers, _pin: kept })
     }
 
     /// The image that is here, if its name still means it. To ask for a digest alone is no pull: registries count those and allow few,
     /// and tasks may begin every minute.
-    async fn unchanged(&self, registry: &Registry) -> Option<Here> {
-        let hold = self.store.hold().ok()?;
+    async fn unchanged(&self, registry: &Registry) -> Option<PulledImage> {
+        let hold = self.store.lock_shared().ok()?;
         let remote = self.store.name(self.reference)?.remote?;
         let image = self.store.find(self.reference, &self.platform).ok()??;
-        let kept = self.store.keep(&image.manifest).ok()?;
+        let kept = self.store.pin_image(&image.manifest).ok()?;
         drop(hold);
-        let here = Here { manifest: image.manifest, layers: image.layers, _kept: kept };
-        (registry.digest().await? == remote).then_some(here)
+        let pulled_image = PulledImage { manifest: image.manifest, layers: image.layers, _pin: kept };
+        (registry.digest().await? == remote).then_some(pulled_image)
     }
 
     /// The manifest for this platform, as bytes and read, and the digest of what the registry means by the image's name.
@@ -193,64 +195,67 @@ impl Pull<'_> {
         let (mut wanted, mut first) = (self.reference.digest().copied(), None);
         // An index may name another one, but not without end.
         for _ in 0..3 {
-            let bytes = self.persist(|| registry.manifest(wanted.as_ref())).await?;
-            self.has_begun.set(true);
+            let bytes = self.retry(|| registry.manifest(wanted.as_ref())).await?;
+            self.has_manifest.set(true);
             let remote = *first.get_or_insert_with(|| Digest::of(&bytes));
-            let refuse = |error: nomadd_oci::image::ImageError| Failure::pointless(error.to_string());
-            let manifest = Manifest::read(&bytes).map_err(refuse)?;
+            let reject = |error: nomadd_oci::image::ImageError| Failure::unrecoverable(error.to_string());
+            let manifest = Manifest::read(&bytes).map_err(reject)?;
             if manifest.manifests.is_empty() {
                 return Ok((bytes, manifest, remote));
             }
-            wanted = Some(manifest.choose(&self.platform).map_err(refuse)?.digest);
+            wanted = Some(manifest.choose(&self.platform).map_err(reject)?.digest);
         }
-        Err(Failure::pointless("its index names one index after the other"))
+        Err(Failure::unrecoverable("its indexes are nested too deeply"))
     }
 
     /// A blob that is kept in memory.
-    async fn small(&self, registry: &Registry, of: &Descriptor) -> Result<Vec<u8>, Fault> {
-        let refuse = |reason: String| Err(Fault::from(Failure::pointless(reason)));
-        if of.size > MOST_BYTES {
-            return refuse(format!("its configuration of {} bytes is longer than 1 MB", of.size));
+    async fn fetch_config(&self, registry: &Registry, of: &Descriptor) -> Result<Vec<u8>, RegistryFailure> {
+        let reject = |reason: String| Err(RegistryFailure::from(Failure::unrecoverable(reason)));
+        if of.size > MAX_DOCUMENT_BYTES {
+            return reject(format!("its configuration of {} bytes is longer than 1 MB", of.size));
         }
         let (mut stream, _) = registry.blob(&of.digest, 0).await?;
         let mut bytes = Vec::new();
-        while let Some(more) = self.patiently(stream.next()).await? {
+        while let Some(more) = self.with_idle_timeout(stream.next()).await? {
             match more {
                 Ok(more) => bytes.extend_from_slice(&more),
                 Err(error) => return Err(Failure::host(error).into()),
             }
             if bytes.len() as u64 > of.size {
-                return refuse("its configuration is longer than its manifest says".to_owned());
+                return reject("its configuration is longer than its manifest declares".to_owned());
             }
         }
         match Digest::of(&bytes) == of.digest {
             true => Ok(bytes),
-            false => refuse(format!("its configuration has not the digest {}", of.digest)),
+            false => reject(format!("its configuration does not match the digest {}", of.digest)),
         }
     }
 
     /// Asks the registry until it answers; gives up where that is of no use, or when nothing has come for too long.
-    async fn persist<T, A: Future<Output = Result<T, Fault>>>(&self, ask: impl Fn() -> A) -> Result<T, Failure> {
-        let mut tries = 0;
+    async fn retry<T, A: Future<Output = Result<T, RegistryFailure>>>(
+        &self,
+        ask: impl Fn() -> A,
+    ) -> Result<T, Failure> {
+        let mut attempts = 0;
         loop {
             match ask().await {
                 Ok(answer) => {
                     self.came.set(Instant::now());
                     return Ok(answer);
                 }
-                Err(fault) => self.pause(fault, &mut tries).await?,
+                Err(fault) => self.backoff(fault, &mut attempts).await?,
             }
         }
     }
 
     /// Waits until the registry may be asked again.
-    async fn pause(&self, fault: Fault, tries: &mut u32) -> Result<(), Failure> {
-        *tries += 1;
+    async fn backoff(&self, fault: RegistryFailure, attempts: &mut u32) -> Result<(), Failure> {
+        *attempts += 1;
         let idle = self.came.get().elapsed();
-        let pause = fault.pause(self.has_begun.get(), *tries, idle, self.patience)?;
+        let backoff = fault.backoff(self.has_manifest.get(), *attempts, idle, self.idle_timeout)?;
         // Nodes that a registry has turned away together must not come back together.
-        let jitter = RandomState::new().hash_one(*tries) % 250;
-        sleep(pause + pause * jitter as u32 / 1000).await;
+        let jitter = RandomState::new().hash_one(*attempts) % 250;
+        sleep(backoff + backoff * jitter as u32 / 1000).await;
         Ok(())
     }
 
@@ -260,26 +265,26 @@ impl Pull<'_> {
         let (store, of) = (self.store.clone(), *digest);
         let locked = tokio::task::spawn_blocking(move || store.lock_layer(&of)).await.map_err(Failure::host)?;
         let _lock = locked.map_err(Failure::host)?;
-        if self.store.about(digest).is_some() {
-            self.tell(|progress| {
+        if self.store.layer_metadata(digest).is_some() {
+            self.report_progress(|progress| {
                 progress.layers_done += 1;
                 progress.bytes_done = progress.bytes_done.saturating_add(*size);
             });
             return Ok(());
         }
         let named = |failure: Failure| Failure { reason: format!("its layer {digest}: {}", failure.reason), ..failure };
-        let mut incoming = Incoming::begin(self.store, *digest, Some(*size), self.limits).map_err(named)?;
+        let mut incoming = LayerWriter::begin(self.store, *digest, Some(*size), self.limits).map_err(named)?;
         // The registry was not asked for anything while another helper had the layer.
         self.came.set(Instant::now());
-        let mut tries = 0;
-        while let Err(fault) = self.stream(registry, layer, &mut incoming, &mut tries).await {
-            if incoming.is_over() {
+        let mut attempts = 0;
+        while let Err(fault) = self.stream(registry, layer, &mut incoming, &mut attempts).await {
+            if incoming.has_failed() {
                 return Err(named(fault.failure));
             }
-            self.pause(fault, &mut tries).await.map_err(named)?;
+            self.backoff(fault, &mut attempts).await.map_err(named)?;
         }
         incoming.finish().await.map_err(named)?;
-        self.tell(|progress| progress.layers_done += 1);
+        self.report_progress(|progress| progress.layers_done += 1);
         Ok(())
     }
 
@@ -288,18 +293,21 @@ impl Pull<'_> {
         &self,
         registry: &Registry,
         layer: &Descriptor,
-        incoming: &mut Incoming<'_>,
-        tries: &mut u32,
-    ) -> Result<(), Fault> {
-        let (mut stream, continues) = registry.blob(&layer.digest, incoming.taken).await?;
-        let mut known = if continues { 0 } else { incoming.taken };
-        while let Some(bytes) = self.patiently(stream.next()).await? {
+        incoming: &mut LayerWriter<'_>,
+        attempts: &mut u32,
+    ) -> Result<(), RegistryFailure> {
+        let (mut stream, continues) = registry.blob(&layer.digest, incoming.received).await?;
+        let mut known = if continues { 0 } else { incoming.received };
+        while let Some(bytes) = self.with_idle_timeout(stream.next()).await? {
             let broken = |error| {
-                Failure::worthwhile(format!("the registry's connection broke: {}", nomadd_text::error_chain(&error)))
+                Failure::recoverable(format!(
+                    "the connection to the registry was lost: {}",
+                    nomadd_text::error_chain(&error)
+                ))
             };
             let bytes = match bytes {
                 Ok(bytes) => bytes,
-                Err(_) if incoming.taken >= layer.size => break,
+                Err(_) if incoming.received >= layer.size => break,
                 Err(error) => return Err(broken(error).into()),
             };
             self.came.set(Instant::now());
@@ -307,37 +315,37 @@ impl Pull<'_> {
             known -= skip as u64;
             if skip < bytes.len() {
                 incoming.take(&bytes[skip..]).await?;
-                *tries = 0;
+                *attempts = 0;
             }
             let came = (bytes.len() - skip) as u64;
-            self.tell(|progress| progress.bytes_done = progress.bytes_done.saturating_add(came));
+            self.report_progress(|progress| progress.bytes_done = progress.bytes_done.saturating_add(came));
         }
-        match incoming.taken < layer.size {
+        match incoming.received < layer.size {
             true => {
-                let reason = format!("it ends after {} of {} bytes", incoming.taken, layer.size);
-                Err(Failure::worthwhile(reason).into())
+                let reason = format!("it ends after {} of {} bytes", incoming.received, layer.size);
+                Err(Failure::recoverable(reason).into())
             }
             false => Ok(()),
         }
     }
 
     /// Waits for what a registry does next, but not for ever.
-    async fn patiently<T>(&self, next: impl Future<Output = T>) -> Result<T, Failure> {
+    async fn with_idle_timeout<T>(&self, next: impl Future<Output = T>) -> Result<T, Failure> {
         let late = |_| {
-            let seconds = self.patience.as_secs_f64();
-            Failure::worthwhile(format!("the registry {} has sent nothing for {seconds} s", self.reference.registry()))
+            let seconds = self.idle_timeout.as_secs_f64();
+            Failure::recoverable(format!("the registry {} has sent nothing for {seconds} s", self.reference.registry()))
         };
-        timeout(self.patience, next).await.map_err(late)
+        timeout(self.idle_timeout, next).await.map_err(late)
     }
 
-    fn tell(&self, change: impl FnOnce(&mut Progress)) {
-        let mut told = self.told.borrow_mut();
-        let before = told.progress;
-        change(&mut told.progress);
-        let due = told.at.is_none_or(|at| at.elapsed() >= TELL_EVERY);
-        if due || told.progress.layers_done != before.layers_done || told.progress.layers != before.layers {
-            told.at = Some(Instant::now());
-            process::say(&Event::Progress(told.progress));
+    fn report_progress(&self, change: impl FnOnce(&mut Progress)) {
+        let mut reported = self.reported.borrow_mut();
+        let before = reported.progress;
+        change(&mut reported.progress);
+        let due = reported.at.is_none_or(|at| at.elapsed() >= PROGRESS_INTERVAL);
+        if due || reported.progress.layers_done != before.layers_done || reported.progress.layers != before.layers {
+            reported.at = Some(Instant::now());
+            process::emit(&Event::Progress(reported.progress));
         }
     }
 }

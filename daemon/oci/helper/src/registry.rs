@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::{Stream, TryStreamExt as _};
 use ipnet::IpNet;
-use nomadd_oci::image::MOST_BYTES;
+use nomadd_oci::image::MAX_DOCUMENT_BYTES;
 use nomadd_oci::wire::RegistryAccess;
 use nomadd_oci::{Digest, Reference};
 use reqwest::header::{ACCEPT, AUTHORIZATION, HeaderValue, RANGE};
@@ -18,8 +18,8 @@ use reqwest::{Client, Method, Response, StatusCode};
 
 use self::login::Challenge;
 use crate::credentials::RegistryAuth;
-use crate::fault::Fault;
 use crate::process::Failure;
+use crate::retry::RegistryFailure;
 use crate::tls::{self, Trust};
 
 /// How long a connection may take to come about.
@@ -77,14 +77,14 @@ impl Registry {
         reference: &Reference,
         auth: RegistryAuth,
         access: &RegistryAccess,
-        patience: Duration,
+        idle_timeout: Duration,
     ) -> Result<Self, Failure> {
         let name = endpoint.name.clone();
-        let mut trust = Trust::new(is_named(&name, &access.insecure));
+        let mut trust = Trust::new(is_insecure(&name, &access.insecure));
         for directory in &access.certs_dirs {
             trust.add_directory(&directory.join(&name))?;
         }
-        let client = trust.client()?.read_timeout(patience).connect_timeout(CONNECT_TIMEOUT.min(patience));
+        let client = trust.client()?.read_timeout(idle_timeout).connect_timeout(CONNECT_TIMEOUT.min(idle_timeout));
         let client = client.build().map_err(Failure::host)?;
         let mut answer = client.get(&endpoint.api).send().await;
         // A server that has sent a certificate or an alert speaks TLS, and is not asked again without it.
@@ -92,7 +92,7 @@ impl Registry {
             |error| tls::tls_error(error).is_none_or(|error| matches!(error, rustls::Error::InvalidMessage(_)));
         if answer.as_ref().is_err_and(has_no_tls)
             && endpoint.api.starts_with("https")
-            && may_be_plain(&name, &access.insecure)
+            && allows_http(&name, &access.insecure)
         {
             endpoint.api = endpoint.api.replacen("https", "http", 1);
             answer = client.get(&endpoint.api).send().await;
@@ -118,17 +118,13 @@ impl Registry {
     }
 
     /// A manifest or index: by its digest, or by what the image is called.
-    pub async fn manifest(&self, digest: Option<&Digest>) -> Result<Vec<u8>, Fault> {
+    pub async fn manifest(&self, digest: Option<&Digest>) -> Result<Vec<u8>, RegistryFailure> {
         let response = self.request(Method::GET, &self.manifest_path(digest), 0).await?;
-        let body = tls::read_body(response, MOST_BYTES).await.map_err(|error| self.failure(&error))?;
-        let bytes = body.ok_or_else(|| {
-            Failure::pointless(
-                "its manifest is longer than 1 MB, and does not fit into the memory that a pull may use for it",
-            )
-        })?;
+        let body = tls::read_body(response, MAX_DOCUMENT_BYTES).await.map_err(|error| self.failure(&error))?;
+        let bytes = body.ok_or_else(|| Failure::unrecoverable("its manifest is longer than the limit of 1 MB"))?;
         match digest {
-            Some(digest) if Digest::of(&bytes) != *digest => Err(Failure::pointless(format!(
-                "the registry sent something else than was asked for: its manifest is not {digest}"
+            Some(digest) if Digest::of(&bytes) != *digest => Err(Failure::unrecoverable(format!(
+                "the manifest that the registry sent does not match the digest {digest}"
             ))
             .into()),
             _ => Ok(bytes),
@@ -137,7 +133,7 @@ impl Registry {
 
     /// A blob from `offset` on; the second is false when it comes from its beginning all the same. The URLs that a manifest
     /// may name for a blob are never asked.
-    pub async fn blob(&self, digest: &Digest, offset: u64) -> Result<(Bytes, bool), Fault> {
+    pub async fn blob(&self, digest: &Digest, offset: u64) -> Result<(Bytes, bool), RegistryFailure> {
         let response = self.request(Method::GET, &format!("blobs/{digest}"), offset).await?;
         let continues = response.status() == StatusCode::PARTIAL_CONTENT;
         Ok((Box::pin(response.bytes_stream().map_err(|error| std::io::Error::other(error.without_url()))), continues))
@@ -151,7 +147,7 @@ impl Registry {
     }
 
     /// Sends a request, and sends it once more after a new login if the token has expired.
-    async fn request(&self, method: Method, path: &str, offset: u64) -> Result<Response, Fault> {
+    async fn request(&self, method: Method, path: &str, offset: u64) -> Result<Response, RegistryFailure> {
         let mut response = self.send(method.clone(), path, offset).await?;
         // A challenge from where a redirect has led must not get our credentials.
         let is_registrys =
@@ -187,7 +183,8 @@ impl Registry {
     /// Answers the challenge of a response, and returns whether there is an answer.
     async fn log_in(&self, response: &Response) -> Result<bool, Failure> {
         let Some(challenge) = Challenge::of(response.headers()) else { return Ok(false) };
-        let authorization = challenge.answer(&self.client, &self.auth, &self.repository, &self.endpoint.name).await?;
+        let authorization =
+            challenge.authorize(&self.client, &self.auth, &self.repository, &self.endpoint.name).await?;
         let has_answer = authorization.is_some();
         self.authorization.replace(authorization);
         Ok(has_answer)
@@ -206,7 +203,7 @@ fn host_of(registry: &str) -> &str {
 }
 
 /// Whether the operator lists a registry as insecure.
-fn is_named(registry: &str, insecure: &[String]) -> bool {
+fn is_insecure(registry: &str, insecure: &[String]) -> bool {
     let host = host_of(registry);
     insecure.iter().any(|entry| match entry.parse::<IpNet>() {
         Ok(net) => host.parse::<IpAddr>().is_ok_and(|address| net.contains(&address)),
@@ -215,11 +212,11 @@ fn is_named(registry: &str, insecure: &[String]) -> bool {
 }
 
 /// Whether a registry may be spoken to without TLS: it is on this host, or the operator says so.
-fn may_be_plain(registry: &str, insecure: &[String]) -> bool {
+fn allows_http(registry: &str, insecure: &[String]) -> bool {
     let host = host_of(registry);
     host == "localhost"
         || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
-        || is_named(registry, insecure)
+        || is_insecure(registry, insecure)
 }
 
 #[cfg(test)]
@@ -227,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_this_host_and_what_the_operator_names_goes_without_tls() {
+    fn only_loopback_and_insecure_registries_may_use_http() {
         let insecure = ["10.0.0.0/8".to_owned(), "r.example:5000".to_owned(), "bare.example".to_owned()];
         for (registry, expected) in [
             ("127.0.0.1:5000", true),
@@ -242,12 +239,12 @@ mod tests {
             ("docker.io", false),
             ("localhost.example", false),
         ] {
-            assert_eq!(may_be_plain(registry, &insecure), expected, "{registry}");
+            assert_eq!(allows_http(registry, &insecure), expected, "{registry}");
         }
     }
 
     #[test]
-    fn docker_hub_is_asked_where_docker_asks_and_a_mirrors_path_goes_before_the_repository() {
+    fn docker_hub_uses_dockers_endpoint_and_a_mirror_path_prefixes_the_repository() {
         assert_eq!(Endpoint::registry("docker.io").api, "https://registry-1.docker.io/v2/");
         let mirror = Endpoint::mirror("http://cache.example:81/v2/hub");
         assert_eq!(

@@ -61,7 +61,7 @@ impl Trust {
         let builder = builder.map_err(Failure::host)?.dangerous().with_custom_certificate_verifier(verifier);
         let config = match identity {
             Some((chain, key)) => builder.with_client_auth_cert(chain, key).map_err(|error| {
-                Failure::worthwhile(format!("the client certificate in certs.d cannot be used: {error}"))
+                Failure::recoverable(format!("the client certificate in certs.d cannot be used: {error}"))
             })?,
             None => builder.with_no_client_auth(),
         };
@@ -79,12 +79,14 @@ fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Failur
 
 fn read_pem<T>(path: &Path, what: &str, parse: impl Fn(&[u8]) -> Result<T, pem::Error>) -> Result<T, Failure> {
     let name = path.display();
-    let bytes = nomadd_fs::read_bytes(path, MAX_PEM_BYTES).map_err(|error| Failure::worthwhile(error.to_string()))?;
+    let bytes = nomadd_fs::read_bytes(path, MAX_PEM_BYTES).map_err(|error| Failure::recoverable(error.to_string()))?;
     // Text outside the PEM blocks may be in any encoding.
     let text = nomadd_text::decode(&bytes).map(String::into_bytes).unwrap_or(bytes);
     // The parser's own message can quote the file, which may be a key.
     parse(&text).map_err(|_| {
-        Failure::worthwhile(format!("{name} holds no {what} in PEM format; save it as ASCII text with its BEGIN line"))
+        Failure::recoverable(format!(
+            "{name} contains no {what} in PEM format; save it as ASCII text with its BEGIN line"
+        ))
     })
 }
 

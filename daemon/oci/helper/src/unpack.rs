@@ -22,11 +22,11 @@ use crate::space::{self, Space};
 use crate::zstd::Zstandard;
 
 /// The longest name of an entry, in bytes, as the kernel takes it.
-const LONGEST_PATH: usize = 4095;
+const MAX_PATH_BYTES: usize = 4095;
 /// The longest part of a name.
-const LONGEST_NAME: usize = 255;
+const MAX_NAME_BYTES: usize = 255;
 /// How many folders deep.
-const DEEPEST: usize = 512;
+const MAX_DEPTH: usize = 512;
 /// Says that a folder hides the one below.
 const OPAQUE: &str = "trusted.overlay.opaque";
 
@@ -38,9 +38,9 @@ pub fn main(argument: &str) -> ExitCode {
         .and_then(|limits| unpack(io::stdin().lock(), &limits));
     let (answer, code) = match unpacked {
         Ok((bytes, entries)) => (Unpacked::Done { bytes, entries }, ExitCode::SUCCESS),
-        Err(Failure { reason, again }) => (Unpacked::Failed { reason, again }, ExitCode::FAILURE),
+        Err(Failure { reason, recoverability }) => (Unpacked::Failed { reason, recoverability }, ExitCode::FAILURE),
     };
-    process::say(&answer);
+    process::emit(&answer);
     code
 }
 
@@ -56,22 +56,22 @@ fn enter(directory: &Path) -> io::Result<()> {
 /// Unpacks a layer, compressed or not, into `/`.
 fn unpack(input: impl Read, limits: &Limits) -> Result<(u64, u64), Failure> {
     let mut input = BufReader::with_capacity(256 << 10, input);
-    let mut unpacking = Unpacking::new(limits).map_err(|error| Problem::Host(error).of(Path::new("/")))?;
+    let mut unpacker = Unpacker::new(limits).map_err(|error| EntryError::Host(error).of(Path::new("/")))?;
     let start = input.fill_buf().map_err(Failure::host)?;
     match start {
-        [0x1f, 0x8b, ..] => unpacking.all(flate2::bufread::MultiGzDecoder::new(&mut input))?,
+        [0x1f, 0x8b, ..] => unpacker.all(flate2::bufread::MultiGzDecoder::new(&mut input))?,
         [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => {
-            unpacking.all(Zstandard::new(&mut input))?
+            unpacker.all(Zstandard::new(&mut input))?
         }
-        _ => unpacking.all(&mut input)?,
+        _ => unpacker.all(&mut input)?,
     }
-    unpacking.finish()?;
+    unpacker.finish()?;
     // Who writes shall not meet a closed pipe: what follows the end is part of the digest.
     io::copy(&mut input, &mut io::sink()).map_err(Failure::host)?;
-    Ok((unpacking.bytes, unpacking.entries))
+    Ok((unpacker.bytes, unpacker.entries))
 }
 
-struct Unpacking<'a> {
+struct Unpacker<'a> {
     limits: &'a Limits,
     space: Space,
     bytes: u64,
@@ -81,24 +81,24 @@ struct Unpacking<'a> {
     buffer: Vec<u8>,
 }
 
-impl<'a> Unpacking<'a> {
+impl<'a> Unpacker<'a> {
     fn new(limits: &'a Limits) -> io::Result<Self> {
-        let mut space = Space::of(File::open("/")?, limits.keep_free);
-        space.look()?;
+        let mut space = Space::of(File::open("/")?, limits.min_free_bytes);
+        space.check()?;
         Ok(Self { limits, space, bytes: 0, entries: 0, times: BTreeMap::new(), buffer: vec![0; 256 << 10] })
     }
 
     fn all(&mut self, reader: impl Read) -> Result<(), Failure> {
         let mut archive = Archive::new(reader);
         while let Some(entry) = archive.next().map_err(damaged)? {
-            let path = inside(&entry.path).map_err(Failure::pointless)?;
-            let new = 1 + left_out(&path);
+            let path = inside(&entry.path).map_err(Failure::unrecoverable)?;
+            let new = 1 + missing_parents(&path);
             self.entries += new;
             if self.entries > self.limits.layer_entries {
                 let reason = format!("it has more than {} files", self.limits.layer_entries);
-                return Err(Failure::pointless(reason));
+                return Err(Failure::unrecoverable(reason));
             }
-            self.space.take(new * space::ENTRY).map_err(|error| Problem::Host(error).of(&path))?;
+            self.space.take(new * space::ENTRY).map_err(|error| EntryError::Host(error).of(&path))?;
             self.entry(&entry, &path, &mut archive).map_err(|problem| problem.of(&path))?;
         }
         Ok(())
@@ -107,54 +107,54 @@ impl<'a> Unpacking<'a> {
     fn finish(&mut self) -> Result<(), Failure> {
         for (path, times) in &self.times {
             // A later entry may have put something else in its place.
-            if is_folder(path) {
+            if is_directory(path) {
                 rustix::fs::utimensat(CWD, path, times, AtFlags::SYMLINK_NOFOLLOW)
-                    .map_err(|error| Problem::Host(error.into()).of(path))?;
+                    .map_err(|error| EntryError::Host(error.into()).of(path))?;
             }
         }
         Ok(())
     }
 
-    fn entry<R: Read>(&mut self, entry: &Entry, path: &Path, archive: &mut Archive<R>) -> Result<(), Problem> {
+    fn entry<R: Read>(&mut self, entry: &Entry, path: &Path, archive: &mut Archive<R>) -> Result<(), EntryError> {
         let Some(name) = path.file_name() else {
-            return if entry.kind == Kind::Folder {
-                self.dress(entry, path)
+            return if entry.kind == Kind::Directory {
+                self.apply_metadata(entry, path)
             } else {
-                Err(Problem::Bad("it is the root"))
+                Err(EntryError::Invalid("it is the root"))
             };
         };
         make_parents(path)?;
         if let Some(hidden) = name.as_bytes().strip_prefix(b".wh.") {
-            return mark(path, hidden);
+            return whiteout(path, hidden);
         }
         if matches!(entry.kind, Kind::Character | Kind::Block) && (entry.major, entry.minor) == (0, 0) {
-            return mark(path, name.as_bytes());
+            return whiteout(path, name.as_bytes());
         }
         match fs::symlink_metadata(path) {
-            Ok(there) if there.is_dir() && entry.kind == Kind::Folder => return self.dress(entry, path),
+            Ok(there) if there.is_dir() && entry.kind == Kind::Directory => return self.apply_metadata(entry, path),
             Ok(there) if there.is_dir() => nomadd_oci::store::remove_tree(path)?,
             Ok(there) => {
                 fs::remove_file(path)?;
                 // The removal of what lies below goes on to hold for what is in the folder there.
-                if there.file_type().is_char_device() && there.rdev() == 0 && entry.kind == Kind::Folder {
+                if there.file_type().is_char_device() && there.rdev() == 0 && entry.kind == Kind::Directory {
                     fs::create_dir(path)?;
-                    hide_below(path)?;
-                    return self.dress(entry, path);
+                    mark_opaque(path)?;
+                    return self.apply_metadata(entry, path);
                 }
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error.into()),
         }
         let mode = Mode::from_bits_truncate(entry.mode);
-        let node = |kind, device| Ok::<_, Problem>(rustix::fs::mknodat(CWD, path, kind, mode, device)?);
+        let node = |kind, device| Ok::<_, EntryError>(rustix::fs::mknodat(CWD, path, kind, mode, device)?);
         let device = || rustix::fs::makedev(entry.major, entry.minor);
         match entry.kind {
             Kind::File => return self.file(entry, path, archive),
             Kind::HardLink => {
-                let target = inside(&entry.link).map_err(Problem::Stranger)?;
+                let target = inside(&entry.link).map_err(EntryError::Rejected)?;
                 if !fs::symlink_metadata(&target).is_ok_and(|there| !there.is_dir()) {
-                    let target = shown(&target);
-                    return Err(Problem::Stranger(format!(
+                    let target = display_path(&target);
+                    return Err(EntryError::Rejected(format!(
                         "it is a hard link to {target}, which the layer does not have"
                     )));
                 }
@@ -162,31 +162,31 @@ impl<'a> Unpacking<'a> {
                 return Ok(rustix::fs::linkat(CWD, &target, CWD, path, AtFlags::empty())?);
             }
             Kind::Symlink => {
-                if entry.link.is_empty() || entry.link.len() > LONGEST_PATH || entry.link.contains(&0) {
-                    return Err(Problem::Bad("it is a symbolic link that leads nowhere"));
+                if entry.link.is_empty() || entry.link.len() > MAX_PATH_BYTES || entry.link.contains(&0) {
+                    return Err(EntryError::Invalid("it is a symbolic link with an invalid target"));
                 }
                 std::os::unix::fs::symlink(OsStr::from_bytes(&entry.link), path)?;
             }
-            Kind::Folder => fs::create_dir(path)?,
+            Kind::Directory => fs::create_dir(path)?,
             Kind::Fifo => node(FileType::Fifo, 0)?,
             Kind::Character => node(FileType::CharacterDevice, device())?,
             Kind::Block => node(FileType::BlockDevice, device())?,
         }
-        self.dress(entry, path)
+        self.apply_metadata(entry, path)
     }
 
-    fn file<R: Read>(&mut self, entry: &Entry, path: &Path, archive: &mut Archive<R>) -> Result<(), Problem> {
+    fn file<R: Read>(&mut self, entry: &Entry, path: &Path, archive: &mut Archive<R>) -> Result<(), EntryError> {
         self.bytes = self.bytes.saturating_add(entry.size);
         if self.bytes > self.limits.layer_bytes {
-            let most = self.limits.layer_bytes >> 20;
-            return Err(Problem::Stranger(format!("with it the layer is larger than {most} MB unpacked")));
+            let max = self.limits.layer_bytes >> 20;
+            return Err(EntryError::Rejected(format!("with it the layer is larger than {max} MB unpacked")));
         }
         let mut options = File::options();
         options.write(true).create_new(true).mode(0o600).custom_flags(OFlags::NOFOLLOW.bits().cast_signed());
         let mut file = options.open(path)?;
         let mut content = archive.content();
         loop {
-            let read = content.read(&mut self.buffer).map_err(|error| Problem::Archive(error.into()))?;
+            let read = content.read(&mut self.buffer).map_err(|error| EntryError::Archive(error.into()))?;
             if read == 0 {
                 break;
             }
@@ -202,7 +202,7 @@ impl<'a> Unpacking<'a> {
     }
 
     /// Owner, permissions, attributes and times of what is not a file.
-    fn dress(&mut self, entry: &Entry, path: &Path) -> Result<(), Problem> {
+    fn apply_metadata(&mut self, entry: &Entry, path: &Path) -> Result<(), EntryError> {
         let (uid, gid) = (Uid::from_raw(entry.uid), Gid::from_raw(entry.gid));
         rustix::fs::chownat(CWD, path, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?;
         if entry.kind != Kind::Symlink {
@@ -212,7 +212,7 @@ impl<'a> Unpacking<'a> {
             rustix::fs::lsetxattr(path, &*name, value, XattrFlags::empty()).or_else(unsupported)?;
         }
         let times = times(entry);
-        if entry.kind == Kind::Folder {
+        if entry.kind == Kind::Directory {
             self.times.insert(path.to_owned(), times);
             return Ok(());
         }
@@ -221,45 +221,45 @@ impl<'a> Unpacking<'a> {
 }
 
 /// What is wrong with an entry.
-enum Problem {
+enum EntryError {
     /// With what it says.
-    Bad(&'static str),
+    Invalid(&'static str),
     /// The same, with words of its own.
-    Stranger(String),
+    Rejected(String),
     /// With the archive.
     Archive(TarError),
     /// With this host.
     Host(io::Error),
 }
 
-impl From<io::Error> for Problem {
+impl From<io::Error> for EntryError {
     fn from(error: io::Error) -> Self {
         Self::Host(error)
     }
 }
 
-impl From<rustix::io::Errno> for Problem {
+impl From<rustix::io::Errno> for EntryError {
     fn from(error: rustix::io::Errno) -> Self {
         Self::Host(error.into())
     }
 }
 
-impl Problem {
+impl EntryError {
     fn of(self, path: &Path) -> Failure {
-        let path = shown(path);
+        let path = display_path(path);
         match self {
-            Self::Bad(reason) => Failure::pointless(format!("its entry {path} is refused: {reason}")),
-            Self::Stranger(reason) => Failure::pointless(format!("its entry {path} is refused: {reason}")),
+            Self::Invalid(reason) => Failure::unrecoverable(format!("its entry {path} is rejected: {reason}")),
+            Self::Rejected(reason) => Failure::unrecoverable(format!("its entry {path} is rejected: {reason}")),
             Self::Archive(error) => damaged(error),
             Self::Host(error) if error.raw_os_error() == Some(rustix::io::Errno::LOOP.raw_os_error()) => {
-                Failure::pointless(format!("its entry {path} is refused: {error}"))
+                Failure::unrecoverable(format!("its entry {path} is rejected: {error}"))
             }
             Self::Host(error) => match error.kind() {
                 io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => space::full(),
                 io::ErrorKind::NotADirectory | io::ErrorKind::InvalidFilename => {
-                    Failure::pointless(format!("its entry {path} is refused: {error}"))
+                    Failure::unrecoverable(format!("its entry {path} is rejected: {error}"))
                 }
-                _ => Failure::worthwhile(format!("its entry {path} cannot be written: {error}")),
+                _ => Failure::recoverable(format!("its entry {path} cannot be written: {error}")),
             },
         }
     }
@@ -267,13 +267,13 @@ impl Problem {
 
 fn damaged(error: TarError) -> Failure {
     match error {
-        TarError::Read(error) => Failure::pointless(format!("it is damaged or cut off: {error}")),
-        error => Failure::pointless(error.to_string()),
+        TarError::Read(error) => Failure::unrecoverable(format!("it is damaged or truncated: {error}")),
+        error => Failure::unrecoverable(error.to_string()),
     }
 }
 
 /// A path as people read it: one line, not too long.
-pub fn shown(path: &Path) -> String {
+pub fn display_path(path: &Path) -> String {
     let text = path.to_string_lossy();
     let cut: String = text.chars().take(200).collect();
     format!("{cut:?}{}", if cut.len() < text.len() { "…" } else { "" })
@@ -286,42 +286,41 @@ fn inside(name: &[u8]) -> Result<PathBuf, String> {
 
 /// The same for an entry of any archive; `whole` is what messages call the archive.
 pub fn path_inside(name: &[u8], whole: &str) -> Result<PathBuf, String> {
-    let refuse =
-        |reason: &str| Err(format!("its entry {} is refused: {reason}", shown(Path::new(OsStr::from_bytes(name)))));
-    if name.len() > LONGEST_PATH {
-        return refuse("its name is longer than 4095 bytes");
+    let reject = |reason: &str| {
+        Err(format!("its entry {} is rejected: {reason}", display_path(Path::new(OsStr::from_bytes(name)))))
+    };
+    if name.len() > MAX_PATH_BYTES {
+        return reject("its name is longer than 4095 bytes");
     }
     let mut path = PathBuf::from("/");
     for (depth, part) in name.split(|byte| *byte == b'/').filter(|part| !matches!(*part, b"" | b".")).enumerate() {
         match part {
-            b".." => return refuse(&format!("its name leads out of the {whole}")),
-            part if part.contains(&0) => return refuse("its name has a zero byte"),
-            part if part.len() > LONGEST_NAME => return refuse("a part of its name is longer than 255 bytes"),
-            _ if depth >= DEEPEST => return refuse("it is more than 512 folders deep"),
+            b".." => return reject(&format!("its path escapes the {whole}")),
+            part if part.contains(&0) => return reject("its name contains a NUL byte"),
+            part if part.len() > MAX_NAME_BYTES => return reject("a part of its name is longer than 255 bytes"),
+            _ if depth >= MAX_DEPTH => return reject("it is more than 512 directories deep"),
             part => path.push(OsStr::from_bytes(part)),
         }
     }
     Ok(path)
 }
 
-fn is_folder(path: &Path) -> bool {
+fn is_directory(path: &Path) -> bool {
     fs::symlink_metadata(path).is_ok_and(|there| there.is_dir())
 }
 
 /// How many folders above a path the archive left out: a single entry may bring hundreds.
-fn left_out(path: &Path) -> u64 {
-    path.ancestors().skip(1).take_while(|folder| !folder.exists()).count() as u64
+fn missing_parents(path: &Path) -> u64 {
+    path.ancestors().skip(1).take_while(|parent_directory| !parent_directory.exists()).count() as u64
 }
 
 /// Makes the folders above a path that the archive left out.
-fn make_parents(path: &Path) -> Result<(), Problem> {
+fn make_parents(path: &Path) -> Result<(), EntryError> {
     let Some(parent) = path.parent() else { return Ok(()) };
     match fs::metadata(parent) {
         Ok(there) if there.is_dir() => Ok(()),
-        Ok(_) => Err(Problem::Bad("what should be its folder is a file")),
-        Err(_) if parent.is_symlink() => {
-            Err(Problem::Bad("what should be its folder is a link to nothing in the layer"))
-        }
+        Ok(_) => Err(EntryError::Invalid("its parent is a file")),
+        Err(_) if parent.is_symlink() => Err(EntryError::Invalid("its parent is a dangling symbolic link")),
         Err(_) => {
             let mut builder = fs::DirBuilder::new();
             std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o755);
@@ -331,18 +330,18 @@ fn make_parents(path: &Path) -> Result<(), Problem> {
 }
 
 /// `.wh.NAME`: what lies below under that name is gone; `.wh..wh..opq`: all that lies below in the folder is.
-fn mark(path: &Path, hidden: &[u8]) -> Result<(), Problem> {
-    let Some(folder) = path.parent() else { return Err(Problem::Bad("it is the root")) };
+fn whiteout(path: &Path, hidden: &[u8]) -> Result<(), EntryError> {
+    let Some(parent_directory) = path.parent() else { return Err(EntryError::Invalid("it is the root")) };
     match hidden {
-        b".wh..opq" => hide_below(folder),
+        b".wh..opq" => mark_opaque(parent_directory),
         // Notes of a file system that once made layers.
         other if other.starts_with(b".wh.") => Ok(()),
-        b"" | b"." | b".." => Err(Problem::Bad("it marks nothing as removed")),
+        b"" | b"." | b".." => Err(EntryError::Invalid("it is a whiteout without a valid name")),
         name => {
-            let path = folder.join(OsStr::from_bytes(name));
+            let path = parent_directory.join(OsStr::from_bytes(name));
             match fs::symlink_metadata(&path) {
                 // It came with this layer: only what lies below is meant.
-                Ok(there) if there.is_dir() => hide_below(&path),
+                Ok(there) if there.is_dir() => mark_opaque(&path),
                 Ok(_) => Ok(()),
                 Err(_) => Ok(rustix::fs::mknodat(CWD, &path, FileType::CharacterDevice, Mode::empty(), 0)?),
             }
@@ -350,13 +349,13 @@ fn mark(path: &Path, hidden: &[u8]) -> Result<(), Problem> {
     }
 }
 
-fn hide_below(folder: &Path) -> Result<(), Problem> {
-    Ok(rustix::fs::lsetxattr(folder, OPAQUE, b"y", XattrFlags::empty())?)
+fn mark_opaque(parent_directory: &Path) -> Result<(), EntryError> {
+    Ok(rustix::fs::lsetxattr(parent_directory, OPAQUE, b"y", XattrFlags::empty())?)
 }
 
 /// The attributes that a layer may bring: users' and file capabilities. Those of overlayfs would let it reach into others;
 /// all other ones are of the host that made it.
-fn attributes(entry: &Entry) -> Result<Vec<(CString, &[u8])>, Problem> {
+fn attributes(entry: &Entry) -> Result<Vec<(CString, &[u8])>, EntryError> {
     let mut wanted = Vec::new();
     for (name, value) in &entry.attributes {
         // Rootless Podman and Buildah leave these notes of the overlay that they build on. They are not written.
@@ -365,7 +364,7 @@ fn attributes(entry: &Entry) -> Result<Vec<(CString, &[u8])>, Problem> {
             continue;
         }
         if name.starts_with(b"trusted.overlay.") {
-            return Err(Problem::Bad("it has attributes of overlayfs itself"));
+            return Err(EntryError::Invalid("it has extended attributes that are reserved for overlayfs"));
         }
         let is_wanted = name.starts_with(b"user.") || name == b"security.capability";
         if let (true, Ok(name)) = (is_wanted, CString::new(name.clone())) {
@@ -393,19 +392,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_stay_inside_whatever_they_say() {
+    fn entry_paths_cannot_escape_the_root() {
         for (name, path) in [("a/b", "/a/b"), ("/a", "/a"), ("./a//./b/", "/a/b"), ("./", "/"), ("a\nb", "/a\nb")] {
             assert_eq!(inside(name.as_bytes()).unwrap(), Path::new(path), "{name:?}");
         }
         let long = "x".repeat(256);
         let deep = "d/".repeat(513);
         for (name, reason) in [
-            ("../a", "leads out"),
-            ("a/../../b", "leads out"),
-            ("a/..", "leads out"),
-            ("a\0b", "zero byte"),
+            ("../a", "escapes"),
+            ("a/../../b", "escapes"),
+            ("a/..", "escapes"),
+            ("a\0b", "NUL byte"),
             (&long, "longer than 255"),
-            (&deep, "512 folders"),
+            (&deep, "512 directories"),
         ] {
             let refused = inside(name.as_bytes()).unwrap_err();
             assert!(refused.contains(reason) && !refused.contains('\n'), "{refused}");

@@ -1,7 +1,7 @@
 //! Small files written beside and renamed, bounded reading, and the removal of trees that strangers have made.
 
 use std::fs::{self, File};
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Write as _};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
@@ -33,19 +33,14 @@ pub fn write(beside: &Path, path: &Path, bytes: &[u8]) -> Result<(), StoreError>
 }
 
 /// Reads a file of at most so many bytes.
-pub fn read(path: &Path, most: u64) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    File::open(path)?.take(most + 1).read_to_end(&mut bytes)?;
-    match bytes.len() as u64 > most {
-        true => Err(io::Error::new(io::ErrorKind::FileTooLarge, "the file is larger than it may be")),
-        false => Ok(bytes),
-    }
+pub fn read(path: &Path, max: u64) -> io::Result<Vec<u8>> {
+    Ok(nomadd_fs::read_bytes(path, max)?)
 }
 
 /// The same; none where there is no such file, or a larger one. Any other error says nothing of the file, as when too
 /// many are open.
-pub fn find(path: &Path, most: u64) -> io::Result<Option<Vec<u8>>> {
-    match read(path, most) {
+pub fn find(path: &Path, max: u64) -> io::Result<Option<Vec<u8>>> {
+    match read(path, max) {
         Ok(bytes) => Ok(Some(bytes)),
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::FileTooLarge) => Ok(None),
         Err(error) => Err(error),
@@ -53,9 +48,9 @@ pub fn find(path: &Path, most: u64) -> io::Result<Option<Vec<u8>>> {
 }
 
 /// How deep folders are emptied where they are.
-const DEEPEST: u32 = 64;
+const MAX_DEPTH: u32 = 64;
 /// Opens a folder and nothing that a link leads to.
-const FOLDER: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
+const DIRECTORY: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
 /// Removes a directory and everything below, however deep it is: what is too deep is moved up first, so neither the stack nor
 /// open files grow without end. Links are removed, never followed. What is mounted there stays, which is an error; nothing
@@ -67,11 +62,11 @@ pub fn remove_tree(top: &Path) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(error),
     }
-    let folder = openat(CWD, top, FOLDER, Mode::empty())?;
+    let dir = openat(CWD, top, DIRECTORY, Mode::empty())?;
     let mut moved = 0;
     loop {
         let before = moved;
-        empty(&folder, &folder, DEEPEST, &mut moved)?;
+        empty(&dir, &dir, MAX_DEPTH, &mut moved)?;
         if moved == before {
             return fs::remove_dir(top);
         }
@@ -80,31 +75,31 @@ pub fn remove_tree(top: &Path) -> io::Result<()> {
 
 /// Removes what is in a folder. What is more than so many `levels` below is moved to the top, for the next round. Nothing else is:
 /// out of a subvolume, or of an overlay's lower layer, no folder can be moved, and a full disk may have no room for its new name.
-fn empty(folder: &OwnedFd, top: &OwnedFd, levels: u32, moved: &mut u64) -> io::Result<()> {
-    for entry in Dir::read_from(folder)? {
+fn empty(dir: &OwnedFd, top: &OwnedFd, levels: u32, moved: &mut u64) -> io::Result<()> {
+    for entry in Dir::read_from(dir)? {
         let entry = entry?;
         let name = entry.file_name();
         if matches!(name.to_bytes(), b"." | b"..") {
             continue;
         }
-        let remove = || match unlinkat(folder, name, AtFlags::empty()) {
-            Err(Errno::ISDIR) => unlinkat(folder, name, AtFlags::REMOVEDIR),
+        let remove = || match unlinkat(dir, name, AtFlags::empty()) {
+            Err(Errno::ISDIR) => unlinkat(dir, name, AtFlags::REMOVEDIR),
             removed => removed,
         };
         let removed = match remove() {
             // Whoever is not root cannot empty a folder of his own that nobody may write to, such as one of Go's modules.
-            Err(Errno::ACCESS) => fchmod(folder, Mode::RWXU).and_then(|()| remove()),
+            Err(Errno::ACCESS) => fchmod(dir, Mode::RWXU).and_then(|()| remove()),
             removed => removed,
         };
         match removed {
             // Some file systems say it one way, some the other.
             Err(Errno::NOTEMPTY | Errno::EXIST) if levels > 0 => {
-                empty(&openat(folder, name, FOLDER, Mode::empty())?, top, levels - 1, moved)?;
-                unlinkat(folder, name, AtFlags::REMOVEDIR)?;
+                empty(&openat(dir, name, DIRECTORY, Mode::empty())?, top, levels - 1, moved)?;
+                unlinkat(dir, name, AtFlags::REMOVEDIR)?;
             }
             Err(Errno::NOTEMPTY | Errno::EXIST) => {
                 // An empty folder that has the name is replaced, and so removed; for anything else the next name is tried.
-                while let Err(error) = renameat(folder, name, top, format!("moved.{moved}")) {
+                while let Err(error) = renameat(dir, name, top, format!("moved.{moved}")) {
                     match error {
                         Errno::EXIST | Errno::NOTEMPTY | Errno::NOTDIR => *moved += 1,
                         error => return Err(error.into()),
@@ -123,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tree_deeper_than_any_path_goes_and_what_its_links_lead_to_stays() {
+    fn a_tree_deeper_than_path_max_is_removed_without_following_links() {
         let directory = tempfile::tempdir().unwrap();
         let (top, kept) = (directory.path().join("top"), directory.path().join("kept"));
         fs::create_dir(&top).unwrap();
@@ -144,21 +139,21 @@ mod tests {
     }
 
     #[test]
-    fn a_user_removes_his_folders_also_where_he_may_not_write() {
+    fn read_only_directories_are_removed_by_their_owner() {
         use std::os::unix::fs::PermissionsExt as _;
         let directory = tempfile::tempdir().unwrap();
         let (top, module) = (directory.path().join("top"), directory.path().join("top/module"));
         fs::create_dir_all(module.join("inner")).unwrap();
         fs::write(module.join("inner/file"), "x").unwrap();
-        for folder in [module.join("inner"), module] {
-            fs::set_permissions(folder, fs::Permissions::from_mode(0o555)).unwrap();
+        for dir in [module.join("inner"), module] {
+            fs::set_permissions(dir, fs::Permissions::from_mode(0o555)).unwrap();
         }
         remove_tree(&top).unwrap();
         assert!(!top.exists());
     }
 
     #[test]
-    fn folders_that_cannot_be_moved_are_removed_where_they_are() {
+    fn directories_that_cannot_be_renamed_are_removed_in_place() {
         use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
         let directory = tempfile::tempdir().unwrap();
         let at = |name: &str| directory.path().join(name);
@@ -186,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_there_whole_and_nothing_stays_beside_it() {
+    fn a_write_is_atomic_and_leaves_no_temporary_file() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("a");
         fs::create_dir(directory.path().join("tmp")).unwrap();

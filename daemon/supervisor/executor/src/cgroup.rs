@@ -86,7 +86,7 @@ fn inode(directory: &Path) -> Option<u64> {
 }
 
 /// The version 2 cgroup, for a child to be born in, with a descriptor of it.
-pub fn birth_place(cgroups: &[Cgroup]) -> Option<(&Path, OwnedFd)> {
+pub fn clone_target(cgroups: &[Cgroup]) -> Option<(&Path, OwnedFd)> {
     let mut joined = cgroups.iter().filter(|cgroup| cgroup.owner != Owner::Unit);
     let cgroup = joined.find(|cgroup| cgroup.directory.join("cgroup.events").exists())?;
     let descriptor = File::open(&cgroup.directory).ok()?;
@@ -120,7 +120,7 @@ pub fn join<'a>(directories: impl Iterator<Item = &'a Path>) -> Result<(), Faile
 ///
 /// A container that runs systemd or Docker moves into a child cgroup and enables controllers. Version 2 then allows no
 /// process in the parent, so the cgroup of the main process is joined instead.
-pub fn join_beside(directories: &[PathBuf], pid: i32) -> Result<(), Failed> {
+pub fn join_task(directories: &[PathBuf], pid: i32) -> Result<(), Failed> {
     for directory in directories {
         match join([directory.as_path()].into_iter()) {
             Err(failed) if failed.errno == libc::EBUSY => {
@@ -188,16 +188,16 @@ pub fn kill_all(pids: Vec<i32>) -> Found {
 }
 
 /// Where the kernel counts what it refused to start because the task has as many processes as it may; `None` where nothing limits them.
-pub fn refusals(cgroups: &[Cgroup]) -> Option<File> {
+pub fn pids_events(cgroups: &[Cgroup]) -> Option<File> {
     let mut own = cgroups.iter().filter(|cgroup| cgroup.owner != Owner::Others);
     own.find_map(|cgroup| File::open(cgroup.directory.join("pids.events")).ok())
 }
 
 /// Whether the kernel has refused anything. Reading it makes the file quiet until the next time.
-pub fn has_refused(mut refusals: &File) -> io::Result<bool> {
+pub fn has_hit_limit(mut pids_events: &File) -> io::Result<bool> {
     let mut text = String::new();
-    refusals.rewind()?;
-    refusals.read_to_string(&mut text)?;
+    pids_events.rewind()?;
+    pids_events.read_to_string(&mut text)?;
     Ok(text.lines().any(|line| line.strip_prefix("max ").is_some_and(|count| count.trim() != "0")))
 }
 

@@ -5,33 +5,33 @@ use std::fs;
 
 use nomadd_executor::container::Share;
 use nomadd_executor::process::start_ticks;
-use nomadd_executor::program::{self, Reach, stand_for};
+use nomadd_executor::program::{self, SignalTarget, forward_signals_until_exit};
 use nomadd_executor::report::{Failed, Stage};
 use nomadd_executor::spec::{ExecSpec, Inside, Terminal};
-use nomadd_executor::sys::{self, rights};
+use nomadd_executor::sys::{self, security};
 use nomadd_executor::{cgroup, privileges};
 
 /// Which side of the fork this is, when all is over.
-pub enum Side {
+pub enum Outcome {
     /// The helper, with the command's exit code.
     Ended(i32),
     /// The child, with why it did not become the command.
-    Within(Failed),
+    Child(Failed),
 }
 
 /// Runs the command; in the helper it returns at the command's end, in the child only with an error.
-pub fn exec(spec: &ExecSpec, inside: &Inside) -> Result<Side, Failed> {
+pub fn exec(spec: &ExecSpec, inside: &Inside) -> Result<Outcome, Failed> {
     let Inside { pid, start_ticks: ticks, container } = inside;
     let failed = |error| Failed::system(Stage::Container, &error, "enter the task's namespaces");
-    rights::hide();
+    security::set_undumpable();
     sys::set_session();
-    cgroup::join_beside(&spec.cgroups, *pid)?;
+    cgroup::join_task(&spec.cgroups, *pid)?;
     if let Some(profile) = container.as_ref().and_then(|container| container.apparmor.as_ref()) {
         // It takes effect at the next exec, and is asked for while /proc is still the host's.
         fs::write("/proc/self/attr/apparmor/exec", format!("exec {profile}"))
             .map_err(Failed::step(format_args!("apply the AppArmor profile {profile:?}")))?;
     }
-    let process = rights::process(*pid).map_err(failed)?;
+    let process = security::process(*pid).map_err(failed)?;
     // The descriptor holds the process, so what is its start now stays so.
     if start_ticks(*pid).map_err(failed)? != *ticks {
         return Err(failed(std::io::Error::from_raw_os_error(libc::ESRCH)));
@@ -49,29 +49,30 @@ pub fn exec(spec: &ExecSpec, inside: &Inside) -> Result<Side, Failed> {
         }
         kinds |= if spaces.network == nomadd_executor::container::Network::Host { 0 } else { libc::CLONE_NEWNET };
     }
-    rights::join(process, kinds).map_err(failed)?;
+    security::join(process, kinds).map_err(failed)?;
     sys::block_signals();
     match sys::fork(None).map_err(|error| Failed::system(Stage::Fork, &error, "fork"))? {
         sys::Fork::Parent(child) => {
             // The daemon waits for the child's word alone, and nothing of ours is left open beside the command. Main does
             // not come back to what is closed here: it exits.
             sys::close_from(0);
-            Ok(Side::Ended(stand_for(child, Reach::Group)))
+            Ok(Outcome::Ended(forward_signals_until_exit(child, SignalTarget::Group)))
         }
-        sys::Fork::Child => Ok(Side::Within(within(spec, inside))),
+        sys::Fork::Child => Ok(Outcome::Child(run_in_child(spec, inside))),
     }
 }
 
-fn within(spec: &ExecSpec, inside: &Inside) -> Failed {
+fn run_in_child(spec: &ExecSpec, inside: &Inside) -> Failed {
     let prepare = || {
         sys::set_session();
         if spec.terminal == Terminal::Pty {
-            sys::take_terminal().map_err(|error| Failed::system(Stage::Terminal, &error, "controlling terminal"))?;
+            sys::set_controlling_terminal()
+                .map_err(|error| Failed::system(Stage::Terminal, &error, "controlling terminal"))?;
         }
         program::limit(&spec.command)?;
         match &inside.container {
-            Some(container) => privileges::take_user(container, &spec.command)?,
-            None => program::take_user(&spec.command)?,
+            Some(container) => privileges::switch_user(container, &spec.command)?,
+            None => program::switch_user(&spec.command)?,
         }
         sys::die_with_parent().map_err(|error| Failed::system(Stage::Fork, &error, "parent death signal"))
     };

@@ -37,7 +37,7 @@ pub fn receive_created(socket: &UnixStream) -> Result<Option<i32>, Failed> {
 pub fn send_start(socket: &UnixStream) -> Result<(), Failed> {
     Record::new(START)
         .send(socket)
-        .map_err(|_| Failed::message(Stage::Launcher, "the new process died before its start"))
+        .map_err(|_| Failed::message(Stage::Launcher, "the new process died before it started the task"))
 }
 
 /// Waits until the executor lets this process go on.
@@ -57,7 +57,7 @@ pub fn await_exec(socket: &UnixStream) -> Result<(), Failed> {
 /// Has the kernel kill this process when the executor, its parent, dies. A change of user clears the setting.
 pub fn die_with_executor(socket: &UnixStream) -> Result<(), Failed> {
     sys::die_with_parent().map_err(|error| Failed::system(Stage::Fork, &error, "parent death signal"))?;
-    if sys::is_deserted(socket) {
+    if sys::is_peer_closed(socket) {
         sys::exit_now(137);
     }
     Ok(())

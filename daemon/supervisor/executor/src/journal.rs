@@ -10,30 +10,30 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixDatagram;
 use std::time::{Duration, Instant};
 
-use nomadd_executor::line::first_feed;
+use nomadd_executor::line::first_newline;
 use nomadd_executor::logs::{self, Stream};
 use nomadd_executor::spec::JournalSpec;
 use nomadd_executor::sys;
 
 /// How long a line waits for the journal.
-const PATIENCE: Duration = Duration::from_millis(100);
+const SEND_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long the rest of the lines may take when the task has ended.
-const LAST_WORDS: Duration = Duration::from_secs(5);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many bytes may wait: what a task writes in that time at 100,000 lines of a hundred bytes a second.
-const MOST_WAITING: usize = 1 << 20;
+const MAX_QUEUED_BYTES: usize = 1 << 20;
 /// The longest line of the journal, as it cuts them itself; longer ones become several.
-const LONGEST: usize = 48 << 10;
+const MAX_LINE_BYTES: usize = 48 << 10;
 /// How many datagrams one system call sends.
 const BATCH: usize = 64;
 /// How long a journal that refused connections is left alone.
-const PAUSE: Duration = Duration::from_secs(1);
+const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
 /// The copy of both streams of a task.
 pub struct Journal {
     spec: JournalSpec,
     socket: Option<UnixDatagram>,
     /// When the journal may be looked for again.
-    again: Option<Instant>,
+    reconnect_at: Option<Instant>,
     /// What precedes the text of a line, by stream.
     prefixes: [Vec<u8>; 2],
     /// The beginning of a line that has not ended yet, by stream.
@@ -43,7 +43,7 @@ pub struct Journal {
     /// How much of `waiting` was sent.
     sent: usize,
     since: Option<Instant>,
-    missed: u64,
+    dropped: u64,
 }
 
 impl Journal {
@@ -62,14 +62,14 @@ impl Journal {
         Some(Self {
             spec: spec.clone(),
             socket: Some(socket),
-            again: None,
+            reconnect_at: None,
             // Informational, and an error.
             prefixes: [prefix(6), prefix(3)],
             open: [Vec::new(), Vec::new()],
             waiting: Vec::new(),
             sent: 0,
             since: None,
-            missed: 0,
+            dropped: 0,
         })
     }
 
@@ -77,22 +77,22 @@ impl Journal {
     pub fn write(&mut self, stream: Stream, mut data: &[u8]) {
         let place = place(stream);
         while !data.is_empty() {
-            let end = first_feed(data);
+            let end = first_newline(data);
             let (line, rest) = match end {
                 Some(end) => (&data[..end], &data[end + 1..]),
                 None => (data, &[][..]),
             };
-            let room = LONGEST - self.open[place].len();
-            if line.len() > room {
-                self.open[place].extend_from_slice(&line[..room]);
+            let available = MAX_LINE_BYTES - self.open[place].len();
+            if line.len() > available {
+                self.open[place].extend_from_slice(&line[..available]);
                 self.close(place);
-                data = &data[room..];
+                data = &data[available..];
                 continue;
             }
             if end.is_none() {
                 self.open[place].extend_from_slice(line);
             } else if self.open[place].is_empty() {
-                self.keep(place, line);
+                self.enqueue(place, line);
             } else {
                 self.open[place].extend_from_slice(line);
                 self.close(place);
@@ -114,12 +114,12 @@ impl Journal {
     /// What becomes writable when there is something to do, if there is: lines wait, or the journal is to be told what it lacks. A
     /// task may say nothing more for years.
     pub fn blocked(&self) -> Option<(BorrowedFd<'_>, Duration)> {
-        let patience = match self.since {
-            Some(since) => PATIENCE.saturating_sub(since.elapsed()),
-            None if self.missed > 0 => PAUSE,
+        let timeout = match self.since {
+            Some(since) => SEND_TIMEOUT.saturating_sub(since.elapsed()),
+            None if self.dropped > 0 => RECONNECT_DELAY,
             None => return None,
         };
-        Some((self.socket.as_ref()?.as_fd(), patience))
+        Some((self.socket.as_ref()?.as_fd(), timeout))
     }
 
     /// Sends what waits, gives up what waits for too long.
@@ -128,22 +128,22 @@ impl Journal {
             && let Err(error) = self.send_waiting()
             && error.kind() != io::ErrorKind::WouldBlock
         {
-            self.lose();
+            self.disconnect();
         }
-        if self.socket.is_none() && self.again.is_some_and(|at| at <= Instant::now()) {
+        if self.socket.is_none() && self.reconnect_at.is_some_and(|at| at <= Instant::now()) {
             self.socket = connect(&self.spec).ok();
-            self.again = self.socket.is_none().then(|| Instant::now() + PAUSE);
+            self.reconnect_at = self.socket.is_none().then(|| Instant::now() + RECONNECT_DELAY);
         }
         if self.sent == self.waiting.len() {
             (self.sent, self.since) = (0, None);
             self.waiting.clear();
             // What one burst needed is not kept for the years that the task runs.
-            if self.waiting.capacity() > LONGEST {
+            if self.waiting.capacity() > MAX_LINE_BYTES {
                 self.waiting = Vec::new();
             }
-            self.tell();
-        } else if self.since.get_or_insert_with(Instant::now).elapsed() >= PATIENCE || self.socket.is_none() {
-            self.give_up();
+            self.report_dropped();
+        } else if self.since.get_or_insert_with(Instant::now).elapsed() >= SEND_TIMEOUT || self.socket.is_none() {
+            self.drop_queued();
         }
     }
 
@@ -153,43 +153,43 @@ impl Journal {
         for stream in [Stream::Stdout, Stream::Stderr] {
             self.end(stream);
         }
-        let deadline = Instant::now() + LAST_WORDS;
-        while let Some((socket, patience)) = self.blocked() {
+        let deadline = Instant::now() + FLUSH_TIMEOUT;
+        while let Some((socket, timeout)) = self.blocked() {
             if Instant::now() >= deadline {
                 break;
             }
-            drop(sys::wait_writable(socket, patience.max(Duration::from_millis(1))));
+            drop(sys::wait_writable(socket, timeout.max(Duration::from_millis(1))));
             self.send();
         }
-        self.give_up();
-        self.tell();
+        self.drop_queued();
+        self.report_dropped();
         // A journal that is this busy has no room for that line either at first, and without it nobody knows what is missing.
-        let told_by = deadline + LAST_WORDS;
-        while let Some((socket, patience)) = self.blocked()
-            && Instant::now() < told_by
+        let report_deadline = deadline + FLUSH_TIMEOUT;
+        while let Some((socket, timeout)) = self.blocked()
+            && Instant::now() < report_deadline
         {
-            drop(sys::wait_writable(socket, patience));
-            self.tell();
+            drop(sys::wait_writable(socket, timeout));
+            self.report_dropped();
         }
         if let Some(socket) = &self.socket {
-            wait_for_reader(socket, told_by);
+            wait_for_reader(socket, report_deadline);
         }
     }
 
     fn close(&mut self, place: usize) {
         let line = std::mem::take(&mut self.open[place]);
-        self.keep(place, &line);
+        self.enqueue(place, &line);
     }
 
     /// Puts a line behind those that wait.
-    fn keep(&mut self, place: usize, line: &[u8]) {
+    fn enqueue(&mut self, place: usize, line: &[u8]) {
         // Room is made for many lines at a time: to move what waits takes about as long as the journal needs for a line.
-        if self.waiting.len() + line.len() > MOST_WAITING && self.sent >= MOST_WAITING / 8 {
+        if self.waiting.len() + line.len() > MAX_QUEUED_BYTES && self.sent >= MAX_QUEUED_BYTES / 8 {
             self.waiting.drain(..self.sent);
             self.sent = 0;
         }
-        if self.waiting.len() + line.len() > MOST_WAITING {
-            self.missed += 1;
+        if self.waiting.len() + line.len() > MAX_QUEUED_BYTES {
+            self.dropped += 1;
             return;
         }
         self.waiting.push(place as u8);
@@ -209,38 +209,38 @@ impl Journal {
             }
             let count = sys::send_all(socket, &messages)?;
             self.since = None;
-            self.sent += messages[..count].iter().map(|[_, line, _]| HEAD + line.len()).sum::<usize>();
+            self.sent += messages[..count].iter().map(|[_, line, _]| HEADER_BYTES + line.len()).sum::<usize>();
         }
     }
 
     /// The journal was restarted in another place, or is gone.
-    fn lose(&mut self) {
+    fn disconnect(&mut self) {
         self.socket = None;
-        self.again = Some(Instant::now() + PAUSE);
+        self.reconnect_at = Some(Instant::now() + RECONNECT_DELAY);
     }
 
-    fn give_up(&mut self) {
-        self.missed += Lines(&self.waiting[self.sent..]).count() as u64;
+    fn drop_queued(&mut self) {
+        self.dropped += Lines(&self.waiting[self.sent..]).count() as u64;
         self.waiting = Vec::new();
         (self.sent, self.since) = (0, None);
     }
 
     /// Tells the journal what it lacks.
-    fn tell(&mut self) {
-        let Some(socket) = self.socket.as_ref().filter(|_| self.missed > 0) else { return };
-        let text = logs::only_in_files(self.missed);
+    fn report_dropped(&mut self) {
+        let Some(socket) = self.socket.as_ref().filter(|_| self.dropped > 0) else { return };
+        let text = logs::dropped_lines_message(self.dropped);
         let message = [&*self.prefixes[1], text.as_bytes(), &b"\n"[..]];
         match sys::send_all(socket, &[message]) {
             Ok(0) => {}
-            Ok(_) => self.missed = 0,
+            Ok(_) => self.dropped = 0,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-            Err(_) => self.lose(),
+            Err(_) => self.disconnect(),
         }
     }
 }
 
 /// The bytes before each line that waits.
-const HEAD: usize = 5;
+const HEADER_BYTES: usize = 5;
 
 /// The lines that wait.
 struct Lines<'a>(&'a [u8]);
@@ -249,7 +249,7 @@ impl<'a> Iterator for Lines<'a> {
     type Item = (usize, &'a [u8]);
 
     fn next(&mut self) -> Option<Self::Item> {
-        let (head, rest) = self.0.split_first_chunk::<HEAD>()?;
+        let (head, rest) = self.0.split_first_chunk::<HEADER_BYTES>()?;
         let [place, a, b, c, d] = *head;
         let (line, rest) = rest.split_at_checked(u32::from_ne_bytes([a, b, c, d]) as usize)?;
         self.0 = rest;
@@ -308,7 +308,7 @@ mod tests {
             (Self(socket, path), Journal::open(&spec).unwrap())
         }
         fn next(&self) -> Option<String> {
-            let mut buffer = vec![0; 2 * LONGEST];
+            let mut buffer = vec![0; 2 * MAX_LINE_BYTES];
             let length = self.0.recv(&mut buffer).ok()?;
             Some(String::from_utf8(buffer[..length].to_vec()).unwrap())
         }
@@ -360,35 +360,35 @@ mod tests {
     #[test]
     fn a_line_that_is_too_long_becomes_several() {
         let (receiver, mut journal) = Receiver::new("long");
-        let line = "x".repeat(LONGEST + 10);
+        let line = "x".repeat(MAX_LINE_BYTES + 10);
         journal.write(Stream::Stdout, format!("a\n{line}\nb\n").as_bytes());
         let lengths: Vec<usize> = receiver.texts().iter().map(String::len).collect();
-        assert_eq!(lengths, [1, LONGEST, 10, 1]);
+        assert_eq!(lengths, [1, MAX_LINE_BYTES, 10, 1]);
     }
 
     #[test]
-    fn a_journal_that_does_not_read_costs_no_wait_and_is_told_what_it_lacks() {
+    fn a_stalled_journal_does_not_block_and_gets_a_count_of_dropped_lines() {
         let (receiver, mut journal) = Receiver::new("full");
         let lines = "0123456789\n".repeat(10_000);
         let (begun, mut written) = (Instant::now(), 0);
-        while journal.missed == 0 {
+        while journal.dropped == 0 {
             journal.write(Stream::Stdout, lines.as_bytes());
             written += 10_000;
             assert!(begun.elapsed() < Duration::from_secs(60), "nothing is given up");
         }
-        journal.give_up();
-        let missed = journal.missed;
+        journal.drop_queued();
+        let dropped = journal.dropped;
         assert!(journal.blocked().is_some(), "the journal is told though the task says nothing more");
         let mut received = receiver.texts();
         journal.send();
         received.extend(receiver.texts());
-        assert_eq!(received.pop().unwrap(), format!("nomadd: {missed} lines only in the file"));
-        assert_eq!(received.len() as u64 + missed, written);
-        assert_eq!(journal.missed, 0);
+        assert_eq!(received.pop().unwrap(), format!("nomadd: {dropped} lines only in the file"));
+        assert_eq!(received.len() as u64 + dropped, written);
+        assert_eq!(journal.dropped, 0);
     }
 
     #[test]
-    fn what_was_sent_makes_room_for_more() {
+    fn sent_lines_free_space_in_the_queue() {
         let (receiver, mut journal) = Receiver::new("room");
         let lines = |numbers: Range<usize>| numbers.map(|number| format!("{number:01000}")).collect::<Vec<_>>();
         let text = |numbers| lines(numbers).join("\n") + "\n";
@@ -418,19 +418,19 @@ mod tests {
         let receiver = Receiver(UnixDatagram::bind(&path).unwrap(), path);
         receiver.0.set_nonblocking(true).unwrap();
         // It is time to look for it again.
-        journal.again = Some(Instant::now());
+        journal.reconnect_at = Some(Instant::now());
         journal.write(Stream::Stdout, b"two\n");
         journal.send();
         assert_eq!(receiver.texts(), ["two", "nomadd: 1 lines only in the file"]);
     }
 
     #[test]
-    fn a_journal_that_ended_is_no_trouble() {
+    fn a_stopped_journal_is_tolerated() {
         let (receiver, mut journal) = Receiver::new("gone");
         drop(receiver);
         journal.write(Stream::Stdout, b"one\ntwo\n");
         assert!(journal.blocked().is_none());
-        assert_eq!(journal.missed, 2);
+        assert_eq!(journal.dropped, 2);
         journal.finish();
     }
 }

@@ -17,7 +17,7 @@ use crate::launcher::Launcher;
 pub fn start(spec: &TaskSpec, streams: [Option<OwnedFd>; 3]) -> Result<i32, Failed> {
     let launcher = Launcher::for_task(spec)?;
     let (ours, theirs) = UnixStream::pair().map_err(|error| Failed::system(Stage::Fork, &error, "socket"))?;
-    let birth_place = cgroup::birth_place(&spec.cgroups);
+    let birth_place = cgroup::clone_target(&spec.cgroups);
     let (fork, born_in) = match &birth_place {
         Some((directory, descriptor)) => match sys::fork(Some(descriptor.as_fd())) {
             // An old kernel, a filter of system calls, a cgroup that takes nobody directly: the child moves itself.
@@ -49,10 +49,11 @@ pub fn exec(spec: &ExecSpec) -> Failed {
         sys::set_session();
         cgroup::join(spec.cgroups.iter().map(PathBuf::as_path))?;
         if spec.terminal == Terminal::Pty {
-            sys::take_terminal().map_err(|error| Failed::system(Stage::Terminal, &error, "controlling terminal"))?;
+            sys::set_controlling_terminal()
+                .map_err(|error| Failed::system(Stage::Terminal, &error, "controlling terminal"))?;
         }
         program::limit(&spec.command)?;
-        program::take_user(&spec.command)
+        program::switch_user(&spec.command)
     };
     match prepare() {
         Err(failed) => failed,
@@ -87,7 +88,7 @@ fn become_task(
         return Err(launcher.execute(socket));
     }
     program::limit(&spec.command)?;
-    program::take_user(&spec.command)?;
+    program::switch_user(&spec.command)?;
     handshake::die_with_executor(socket)?;
     Err(program::execute(&spec.command, None))
 }

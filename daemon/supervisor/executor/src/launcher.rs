@@ -29,8 +29,8 @@ impl Launcher {
         if spec.container.is_none() && spec.mounts.is_empty() {
             return Ok(None);
         }
-        let own =
-            seal::own_path().map_err(|error| Failed::message(Stage::Launcher, format_args!("find it: {error}")))?;
+        let own = seal::own_path()
+            .map_err(|error| Failed::message(Stage::Launcher, format_args!("cannot locate it: {error}")))?;
         let limits = RaisedLimits::to(PROCESSES_DURING_START, &spec.cgroups);
         Ok(Some(Self { binary: own.with_file_name(LAUNCHER_NAME), limits }))
     }

@@ -7,6 +7,7 @@
 
 pub mod cgroup;
 pub mod container;
+pub mod dynamic_user;
 pub mod handshake;
 pub mod line;
 pub mod logs;
@@ -16,7 +17,6 @@ pub mod process;
 pub mod program;
 pub mod record;
 pub mod report;
-pub mod reserve;
 mod rlimit;
 mod seccomp;
 pub mod spec;

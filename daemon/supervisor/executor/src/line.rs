@@ -1,12 +1,12 @@
 //! Finds the ends of lines in what tasks write, by libc: a loop over bytes takes longer than writing them to a file does.
 
 /// Where the first line feed is.
-pub fn first_feed(data: &[u8]) -> Option<usize> {
+pub fn first_newline(data: &[u8]) -> Option<usize> {
     find(data, libc::memchr)
 }
 
 /// Where the last line feed is.
-pub fn last_feed(data: &[u8]) -> Option<usize> {
+pub fn last_newline(data: &[u8]) -> Option<usize> {
     find(data, libc::memrchr)
 }
 
@@ -30,7 +30,7 @@ mod tests {
         for (data, first, last) in
             [("", None, None), ("a\0b", None, None), ("\n", Some(0), Some(0)), ("a\n\0\nb", Some(1), Some(3))]
         {
-            assert_eq!((first_feed(data.as_bytes()), last_feed(data.as_bytes())), (first, last), "{data:?}");
+            assert_eq!((first_newline(data.as_bytes()), last_newline(data.as_bytes())), (first, last), "{data:?}");
         }
     }
 }

@@ -10,7 +10,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use crate::line::{first_feed, last_feed};
+use crate::line::{first_newline, last_newline};
 
 /// One of the two streams of a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -85,7 +85,7 @@ pub fn list(directory: &Path, task: &str, stream: Stream) -> io::Result<Vec<LogF
 }
 
 /// What the journal is told of lines that only the files have.
-pub fn only_in_files(lines: u64) -> String {
+pub fn dropped_lines_message(lines: u64) -> String {
     format!("nomadd: {lines} lines only in the file")
 }
 
@@ -126,15 +126,15 @@ impl fmt::Display for Loss {
 }
 
 /// The most that is thrown away of a line whose beginning was lost, in bytes.
-const LONGEST_LOST: u64 = 64 << 10;
+const MAX_DISCARD_BYTES: u64 = 64 << 10;
 /// How far a file may grow beyond its size so that the line at its end stays whole, in bytes.
-const LONGEST_REST: u64 = 64 << 10;
+const MAX_OVERSHOOT_BYTES: u64 = 64 << 10;
 
 /// The folder of log files, held open. Tasks may write to the folder above it, so that a link could stand at its path.
 #[derive(Debug)]
-struct Folder(File);
+struct LogDirectory(File);
 
-impl Folder {
+impl LogDirectory {
     fn open(path: &Path) -> io::Result<Self> {
         let flags = libc::O_DIRECTORY | libc::O_NOFOLLOW | libc::O_CLOEXEC;
         OpenOptions::new().read(true).custom_flags(flags).open(path).map(Self)
@@ -169,10 +169,10 @@ impl Writer {
     /// Opens the stream's newest file to append to, or begins with number 0.
     pub fn open(directory: &Path, task: &str, stream: Stream, rotation: Rotation) -> io::Result<Self> {
         let rotation = Rotation { max_files: rotation.max_files.max(1), max_file_size: rotation.max_file_size.max(1) };
-        let folder = Folder::open(directory)?;
-        let files = list(&folder.path(), task, stream)?;
+        let log_directory = LogDirectory::open(directory)?;
+        let files = list(&log_directory.path(), task, stream)?;
         let index = files.last().map_or(0, |file| file.index);
-        let mut file = open_log(&folder.path().join(file_name(task, stream, index)))?;
+        let mut file = open_log(&log_directory.path().join(file_name(task, stream, index)))?;
         let size = file.metadata()?.len();
         let at_line_start = size == 0 || last_byte(&mut file)? == b'\n';
         let writer = Self {
@@ -197,8 +197,8 @@ impl Writer {
 
     /// Appends bytes, rotating between lines where possible.
     pub fn write(&mut self, mut data: &[u8]) {
-        if self.lost_line.is_some_and(|thrown| thrown < LONGEST_LOST) {
-            let end = first_feed(data).map_or(data.len(), |newline| newline + 1);
+        if self.lost_line.is_some_and(|discarded| discarded < MAX_DISCARD_BYTES) {
+            let end = first_newline(data).map_or(data.len(), |newline| newline + 1);
             self.lose(&data[..end]);
             data = &data[end..];
         } else {
@@ -206,18 +206,19 @@ impl Writer {
             self.lost_line = None;
         }
         while !data.is_empty() {
-            let room = usize::try_from(self.rotation.max_file_size.saturating_sub(self.size)).unwrap_or(usize::MAX);
-            if data.len() <= room {
+            let available =
+                usize::try_from(self.rotation.max_file_size.saturating_sub(self.size)).unwrap_or(usize::MAX);
+            if data.len() <= available {
                 return self.put(data);
             }
-            let cut = match last_feed(&data[..room]) {
+            let cut = match last_newline(&data[..available]) {
                 Some(newline) => newline + 1,
                 None if self.at_line_start && self.size > 0 => 0,
                 None if self.line_begins > 0 => match self.rest_of_line(data) {
                     Some(end) => end,
                     None => return self.put(data),
                 },
-                None => room,
+                None => available,
             };
             self.put(&data[..cut]);
             data = &data[cut..];
@@ -230,10 +231,10 @@ impl Writer {
 
     /// How much of the data still goes into this file, which is full within a line; `None`: everything, and more may follow.
     fn rest_of_line(&self, data: &[u8]) -> Option<usize> {
-        let most = (self.rotation.max_file_size + LONGEST_REST).saturating_sub(self.size);
-        let most = usize::try_from(most).unwrap_or(usize::MAX);
-        let end = first_feed(&data[..most.min(data.len())]).map(|newline| newline + 1);
-        end.or((data.len() >= most).then_some(most))
+        let max = (self.rotation.max_file_size + MAX_OVERSHOOT_BYTES).saturating_sub(self.size);
+        let max = usize::try_from(max).unwrap_or(usize::MAX);
+        let end = first_newline(&data[..max.min(data.len())]).map(|newline| newline + 1);
+        end.or((data.len() >= max).then_some(max))
     }
 
     /// Which stream it writes.
@@ -255,7 +256,7 @@ impl Writer {
         let loss = Loss { lines, bytes: data.len() as u64 };
         self.lost += loss;
         self.unmarked += loss;
-        self.lost_line = match last_feed(data) {
+        self.lost_line = match last_newline(data) {
             Some(newline) if newline + 1 == data.len() => None,
             Some(newline) => Some((data.len() - newline - 1) as u64),
             None => Some(self.lost_line.unwrap_or_default() + data.len() as u64),
@@ -296,7 +297,7 @@ impl Writer {
             match self.file.write(&data[written..]) {
                 Ok(0) => return (written, Err(io::ErrorKind::WriteZero.into())),
                 Ok(count) => {
-                    if let Some(newline) = last_feed(&data[written..written + count]) {
+                    if let Some(newline) = last_newline(&data[written..written + count]) {
                         self.line_begins = self.size + newline as u64 + 1;
                     }
                     written += count;
@@ -313,8 +314,8 @@ impl Writer {
 
     fn rotate(&mut self) -> io::Result<()> {
         let index = self.index + 1;
-        let folder = Folder::open(&self.directory)?;
-        let path = folder.path().join(file_name(&self.task, self.stream, index));
+        let log_directory = LogDirectory::open(&self.directory)?;
+        let path = log_directory.path().join(file_name(&self.task, self.stream, index));
         self.file = loop {
             match open_log(&path) {
                 Err(error) if is_full(&error) && self.remove_oldest() => {}
@@ -326,7 +327,7 @@ impl Writer {
         self.at_line_start = true;
         self.line_begins = self.size;
         if let Some(old) = index.checked_sub(self.rotation.max_files) {
-            drop(fs::remove_file(folder.path().join(file_name(&self.task, self.stream, old))));
+            drop(fs::remove_file(log_directory.path().join(file_name(&self.task, self.stream, old))));
         }
         Ok(())
     }
@@ -334,9 +335,9 @@ impl Writer {
     /// Makes room on a full disk: removes the oldest file of the task, of either stream, that nothing is written to any
     /// more. False if there is none.
     fn remove_oldest(&self) -> bool {
-        let Ok(folder) = Folder::open(&self.directory) else { return false };
+        let Ok(log_directory) = LogDirectory::open(&self.directory) else { return false };
         let rotated = [Stream::Stdout, Stream::Stderr].into_iter().flat_map(|stream| {
-            let mut files = list(&folder.path(), &self.task, stream).unwrap_or_default();
+            let mut files = list(&log_directory.path(), &self.task, stream).unwrap_or_default();
             files.pop();
             files
         });
@@ -404,8 +405,8 @@ mod tests {
         }
     }
 
-    fn writer(folder: &Scratch, max_files: u64, max_file_size: u64) -> Writer {
-        Writer::open(&folder.0, "web", Stream::Stdout, Rotation { max_files, max_file_size }).unwrap()
+    fn writer(log_directory: &Scratch, max_files: u64, max_file_size: u64) -> Writer {
+        Writer::open(&log_directory.0, "web", Stream::Stdout, Rotation { max_files, max_file_size }).unwrap()
     }
     fn files(expected: &[(u64, &str)]) -> Vec<(u64, String)> {
         expected.iter().map(|(index, text)| (*index, (*text).to_owned())).collect()
@@ -423,48 +424,48 @@ mod tests {
 
     #[test]
     fn the_journals_gaps_are_read_as_they_are_written() {
-        assert_eq!(missing_lines(&only_in_files(17)), Some(17));
+        assert_eq!(missing_lines(&dropped_lines_message(17)), Some(17));
         assert_eq!(missing_lines("nomadd: many lines only in the file"), None);
     }
 
     #[test]
     fn files_rotate_between_lines_and_the_oldest_go() {
-        let folder = Scratch::new();
-        let mut log = writer(&folder, 2, 8);
+        let log_directory = Scratch::new();
+        let mut log = writer(&log_directory, 2, 8);
         log.write(b"one\ntwo\nthree\nfour\n");
-        assert_eq!(folder.files(), files(&[(1, "three\n"), (2, "four\n")]));
+        assert_eq!(log_directory.files(), files(&[(1, "three\n"), (2, "four\n")]));
     }
 
     #[test]
     fn a_line_longer_than_a_file_is_split() {
-        let folder = Scratch::new();
-        let mut log = writer(&folder, 9, 4);
+        let log_directory = Scratch::new();
+        let mut log = writer(&log_directory, 9, 4);
         log.write(b"ab\ncdefghij\nk");
-        assert_eq!(folder.files(), files(&[(0, "ab\n"), (1, "cdef"), (2, "ghij"), (3, "\nk")]));
+        assert_eq!(log_directory.files(), files(&[(0, "ab\n"), (1, "cdef"), (2, "ghij"), (3, "\nk")]));
     }
 
     #[test]
-    fn a_line_that_comes_in_pieces_stays_whole_at_the_end_of_a_full_file() {
-        let folder = Scratch::new();
-        let mut log = writer(&folder, 9, 8);
+    fn a_line_written_in_chunks_stays_whole_at_the_end_of_a_full_file() {
+        let log_directory = Scratch::new();
+        let mut log = writer(&log_directory, 9, 8);
         for piece in ["one\ntw", "o and a half", "\nthree\n"] {
             log.write(piece.as_bytes());
         }
-        assert_eq!(folder.files(), files(&[(0, "one\ntwo and a half\n"), (1, "three\n")]));
+        assert_eq!(log_directory.files(), files(&[(0, "one\ntwo and a half\n"), (1, "three\n")]));
         log.write(b"x");
         let endless = vec![b'y'; 100 << 10];
         log.write(&endless);
-        let sizes: Vec<usize> = folder.files().iter().map(|(_, text)| text.len()).collect();
+        let sizes: Vec<usize> = log_directory.files().iter().map(|(_, text)| text.len()).collect();
         assert!(sizes.iter().all(|size| *size <= 8 + (64 << 10)), "{sizes:?}");
     }
 
     #[test]
-    fn a_link_in_the_place_of_the_folder_leads_nowhere() {
-        let (folder, other) = (Scratch::new(), Scratch::new());
-        let logs = folder.0.join("logs");
+    fn a_link_in_place_of_the_log_directory_is_not_followed() {
+        let (log_directory, other) = (Scratch::new(), Scratch::new());
+        let logs = log_directory.0.join("logs");
         fs::create_dir(&logs).unwrap();
         let mut log = Writer::open(&logs, "web", Stream::Stdout, Rotation { max_files: 2, max_file_size: 4 }).unwrap();
-        fs::rename(&logs, folder.0.join("old")).unwrap();
+        fs::rename(&logs, log_directory.0.join("old")).unwrap();
         std::os::unix::fs::symlink(&other.0, &logs).unwrap();
         log.write(b"one\ntwo\nthree\n");
         assert_eq!(fs::read_dir(&other.0).unwrap().count(), 0);
@@ -474,41 +475,41 @@ mod tests {
 
     #[test]
     fn a_restart_appends_to_the_newest_file() {
-        let folder = Scratch::new();
-        writer(&folder, 5, 8).write(b"one\ntwo\nthree\n");
-        writer(&folder, 5, 8).write(b"x\ny\n");
-        assert_eq!(folder.files(), files(&[(0, "one\ntwo\n"), (1, "three\nx\n"), (2, "y\n")]));
-        writer(&folder, 1, 8).write(b"z\n");
-        assert_eq!(folder.files(), files(&[(2, "y\nz\n")]));
+        let log_directory = Scratch::new();
+        writer(&log_directory, 5, 8).write(b"one\ntwo\nthree\n");
+        writer(&log_directory, 5, 8).write(b"x\ny\n");
+        assert_eq!(log_directory.files(), files(&[(0, "one\ntwo\n"), (1, "three\nx\n"), (2, "y\n")]));
+        writer(&log_directory, 1, 8).write(b"z\n");
+        assert_eq!(log_directory.files(), files(&[(2, "y\nz\n")]));
     }
 
     #[test]
     fn a_link_or_a_fifo_in_a_logs_place_is_replaced_and_not_followed() {
-        let folder = Scratch::new();
-        let secret = folder.0.join("secret");
+        let log_directory = Scratch::new();
+        let secret = log_directory.0.join("secret");
         fs::write(&secret, "keep").unwrap();
-        std::os::unix::fs::symlink(&secret, folder.0.join("web.stdout.0")).unwrap();
-        writer(&folder, 5, 8).write(b"one\ntwo\n");
-        fs::hard_link(&secret, folder.0.join("web.stdout.1")).unwrap();
-        writer(&folder, 5, 8).write(b"three\n");
+        std::os::unix::fs::symlink(&secret, log_directory.0.join("web.stdout.0")).unwrap();
+        writer(&log_directory, 5, 8).write(b"one\ntwo\n");
+        fs::hard_link(&secret, log_directory.0.join("web.stdout.1")).unwrap();
+        writer(&log_directory, 5, 8).write(b"three\n");
         assert_eq!(fs::read_to_string(&secret).unwrap(), "keep");
-        assert_eq!(folder.files(), files(&[(0, "one\ntwo\n"), (1, "three\n")]));
+        assert_eq!(log_directory.files(), files(&[(0, "one\ntwo\n"), (1, "three\n")]));
     }
 
     #[test]
     fn a_directory_that_vanished_loses_bytes_but_fails_nothing_and_says_so() {
-        let folder = Scratch::new();
-        let mut log = writer(&folder, 5, 4);
-        fs::remove_dir_all(&folder.0).unwrap();
+        let log_directory = Scratch::new();
+        let mut log = writer(&log_directory, 5, 4);
+        fs::remove_dir_all(&log_directory.0).unwrap();
         log.write(b"one\ntwo\n");
         assert_eq!(log.lost(), Loss { lines: 1, bytes: 4 });
-        fs::create_dir_all(&folder.0).unwrap();
+        fs::create_dir_all(&log_directory.0).unwrap();
         log.rotation.max_file_size = 100;
         log.rotate().unwrap();
         let mark = "[nomadd: 1 lines (4 bytes) of this log could not be written]\n";
         log.mark();
-        assert_eq!(folder.files(), files(&[(1, mark)]), "also when nothing more comes");
+        assert_eq!(log_directory.files(), files(&[(1, mark)]), "also when nothing more comes");
         log.write(b"x\n");
-        assert_eq!(folder.files(), files(&[(1, &format!("{mark}x\n"))]));
+        assert_eq!(log_directory.files(), files(&[(1, &format!("{mark}x\n"))]));
     }
 }

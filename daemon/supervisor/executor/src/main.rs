@@ -45,31 +45,31 @@ fn main() -> ExitCode {
         Ok(record) => record,
         // The daemon died before it said what to run.
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return ExitCode::SUCCESS,
-        Err(error) => return refuse(&control, &error.to_string()),
+        Err(error) => return reject(&control, &error.to_string()),
     };
     if let Err(error) = sealed {
-        return refuse(&control, &format!("cannot protect its own binary from containers: {error}"));
+        return reject(&control, &format!("cannot protect its own binary from containers: {error}"));
     }
     match record.kind().as_str() {
         "task" => match TaskSpec::from_record(&record) {
             Ok(spec) => run::run(spec, control),
-            Err(error) => refuse(&control, &error.to_string()),
+            Err(error) => reject(&control, &error.to_string()),
         },
         "exec" => match ExecSpec::from_record(&record) {
             Ok(spec) => {
                 let failed = match &spec.inside {
                     None => launch::exec(&spec),
                     Some(inside) => match enter::exec(&spec, inside) {
-                        Ok(enter::Side::Ended(code)) => sys::exit_now(code),
-                        Ok(enter::Side::Within(failed)) | Err(failed) => failed,
+                        Ok(enter::Outcome::Ended(code)) => sys::exit_now(code),
+                        Ok(enter::Outcome::Child(failed)) | Err(failed) => failed,
                     },
                 };
                 drop(failed.to_record().send(&control));
                 ExitCode::from(127)
             }
-            Err(error) => refuse(&control, &error.to_string()),
+            Err(error) => reject(&control, &error.to_string()),
         },
-        kind => refuse(&control, &format!("unknown kind {kind:?}")),
+        kind => reject(&control, &format!("unknown kind {kind:?}")),
     }
 }
 
@@ -88,7 +88,7 @@ fn make_namespace() -> ExitCode {
     }
 }
 
-fn refuse(control: &UnixStream, what: &str) -> ExitCode {
+fn reject(control: &UnixStream, what: &str) -> ExitCode {
     let failed = Failed { stage: Stage::Spec, errno: 0, what: what.to_owned() };
     drop(failed.to_record().send(control));
     ExitCode::from(2)

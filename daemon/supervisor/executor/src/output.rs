@@ -22,7 +22,7 @@ pub struct Output {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Flow {
     /// All that was there is written.
-    Dry,
+    Drained,
     /// There may be more at once.
     More,
     /// Every writer is gone.
@@ -45,10 +45,10 @@ impl Output {
                 if let Some(journal) = journal {
                     journal.write(self.stream, &buffer[..count]);
                 }
-                if count == buffer.len() { Flow::More } else { Flow::Dry }
+                if count == buffer.len() { Flow::More } else { Flow::Drained }
             }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => Flow::More,
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Flow::Dry,
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Flow::Drained,
             // A terminal says its end as an error.
             Ok(_) | Err(_) => {
                 if let Some(journal) = journal {

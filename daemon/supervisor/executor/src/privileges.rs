@@ -12,10 +12,10 @@ use crate::report::{Failed, Stage};
 use crate::spec::Command;
 
 use crate::seccomp;
-use crate::sys::{self, rights as kernel};
+use crate::sys::{self, security as kernel};
 
 /// Becomes the container's user with the container's rights, in the working directory.
-pub fn take_user(container: &ContainerSpec, command: &Command) -> Result<(), Failed> {
+pub fn switch_user(container: &ContainerSpec, command: &Command) -> Result<(), Failed> {
     let ContainerUser { uid, gid, groups, is_own: _ } = &container.user;
     let mut all = numbers(&container.capabilities)?;
     if container.privileged == Privileged::Yes {
@@ -49,7 +49,7 @@ pub fn take_user(container: &ContainerSpec, command: &Command) -> Result<(), Fai
         .map_err(|error| Failed::path(Stage::WorkingDirectory, &error, &command.working_directory))?;
     sys::set_umask(command.umask);
     if container.new_privileges == NewPrivileges::Deny {
-        kernel::no_new_privileges().map_err(Failed::step("give up new privileges"))?;
+        kernel::no_new_privileges().map_err(Failed::step("set no_new_privs"))?;
     }
     Ok(())
 }
@@ -62,7 +62,7 @@ pub fn restrict(container: &ContainerSpec) -> Result<(), Failed> {
         Seccomp::Default => seccomp::program(&numbers(&container.capabilities)?),
         Seccomp::Program(steps) => steps.iter().map(seccomp::statement_of).collect(),
     };
-    kernel::filter(&program).map_err(Failed::step("filter system calls"))
+    kernel::filter(&program).map_err(Failed::step("install the seccomp filter"))
 }
 
 /// Puts process 1 of a container with a filter under the usual one: a job's own may lack the calls that it lives by.
@@ -70,7 +70,7 @@ pub fn restrict_init(container: &ContainerSpec) -> Result<(), Failed> {
     match container.seccomp {
         Seccomp::Off => Ok(()),
         _ => kernel::filter(&seccomp::program(&BTreeSet::new()))
-            .map_err(Failed::step("filter system calls of process 1")),
+            .map_err(Failed::step("install the seccomp filter of the init process")),
     }
 }
 
@@ -79,7 +79,7 @@ fn numbers(names: &BTreeSet<String>) -> Result<BTreeSet<u32>, Failed> {
         capability_number(name).ok_or_else(|| Failed {
             stage: Stage::Container,
             errno: libc::EINVAL,
-            what: format!("give the unknown capability {name:?}"),
+            what: format!("grant the unknown capability {name:?}"),
         })
     };
     names.iter().map(number).collect()

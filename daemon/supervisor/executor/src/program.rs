@@ -13,7 +13,7 @@ use crate::process::kill;
 use crate::report::{Failed, Stage};
 use crate::rlimit;
 use crate::spec::{Command, Credentials};
-use crate::sys::{self, rights};
+use crate::sys::{self, security};
 
 /// Where a container without a `PATH` looks.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -23,7 +23,7 @@ pub fn limit(command: &Command) -> Result<(), Failed> {
     // Raising is always allowed; lowering needs a capability the task may not need.
     drop(set_oom_score(command.oom_score_adj));
     if let Some(path) = &command.network {
-        let joined = File::open(path).and_then(|file| rights::join(file, libc::CLONE_NEWNET));
+        let joined = File::open(path).and_then(|file| security::join(file, libc::CLONE_NEWNET));
         joined.map_err(|error| Failed::path(Stage::Network, &error, path))?;
     }
     if command.nice != 0 {
@@ -36,7 +36,7 @@ pub fn limit(command: &Command) -> Result<(), Failed> {
 }
 
 /// Becomes the command's user, in its directory.
-pub fn take_user(command: &Command) -> Result<(), Failed> {
+pub fn switch_user(command: &Command) -> Result<(), Failed> {
     if let Some(Credentials { uid, gid, groups }) = &command.user {
         sys::set_user(*uid, *gid, groups)
             .map_err(|error| Failed::system(Stage::User, &error, format_args!("uid {uid}, gid {gid}")))?;
@@ -97,7 +97,7 @@ fn find(command: &Command, container: &ContainerSpec) -> Result<PathBuf, Failed>
         match fs::metadata(&place) {
             Ok(found) if found.is_file() && found.mode() & 0o111 != 0 => return Ok(place),
             Ok(found) => {
-                let why = if found.is_dir() { "it is a directory" } else { "its mode has no x bit" };
+                let why = if found.is_dir() { "it is a directory" } else { "it has no execute permission" };
                 let text = format!("{} is not executable: {why}", place.display());
                 unusable = unusable.or(Some(no_program(libc::EACCES, text)));
             }
@@ -112,7 +112,7 @@ fn find(command: &Command, container: &ContainerSpec) -> Result<PathBuf, Failed>
         format!("command {:?} not found inside the task's root", name.display().to_string())
     } else {
         let (name, path) = (name.display().to_string(), String::from_utf8_lossy(path));
-        format!("command {name:?} not found inside the task's root: in none of PATH={path}")
+        format!("command {name:?} not found inside the task's root; searched PATH={path}")
     };
     Err(unusable.unwrap_or_else(|| no_program(libc::ENOENT, text)))
 }
@@ -121,7 +121,7 @@ fn c_string(bytes: Vec<u8>) -> Result<CString, Failed> {
     CString::new(bytes).map_err(|_| Failed {
         stage: Stage::Spec,
         errno: libc::EINVAL,
-        what: "a zero byte in the command or its environment".to_owned(),
+        what: "the command or its environment contains a NUL byte".to_owned(),
     })
 }
 
@@ -132,7 +132,7 @@ pub fn set_oom_score(value: i32) -> io::Result<()> {
 
 /// Whom a signal is passed on to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reach {
+pub enum SignalTarget {
     /// The child's process group, as from a terminal.
     Group,
     /// The child alone.
@@ -140,7 +140,7 @@ pub enum Reach {
 }
 
 /// Waits for a child, passing on every signal; also reaps what the child leaves. All signals are blocked.
-pub fn stand_for(child: i32, reach: Reach) -> i32 {
+pub fn forward_signals_until_exit(child: i32, reach: SignalTarget) -> i32 {
     loop {
         while let sys::Children::Ended(ended) = sys::reap() {
             if ended.pid == child {
@@ -150,7 +150,7 @@ pub fn stand_for(child: i32, reach: Reach) -> i32 {
         match sys::wait_for_signal() {
             Ok(libc::SIGCHLD) | Err(_) => {}
             // It may have made no group yet.
-            Ok(signal) if reach == Reach::Group && kill(-child, signal).is_ok() => {}
+            Ok(signal) if reach == SignalTarget::Group && kill(-child, signal).is_ok() => {}
             Ok(signal) => drop(kill(child, signal)),
         }
     }

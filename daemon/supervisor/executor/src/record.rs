@@ -202,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_comes_back_as_it_was_whatever_its_bytes() {
+    fn a_record_with_any_bytes_round_trips() {
         let mut record = Record::new("spec");
         record.push("pid", 17);
         record.push_bytes("env", b"A=line\nline\\n\xff ");

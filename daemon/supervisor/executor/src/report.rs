@@ -241,10 +241,10 @@ impl Exited {
 
 /// The kind of the record, empty, which an executor sends by itself: the main process has ended, and others that it left do not,
 /// although they were killed.
-pub const REMAINS: &str = "remains";
+pub const STUCK_PROCESSES: &str = "remains";
 
 /// The kind of the record, empty, which an executor sends by itself, once: the task wanted more processes than it may have.
-pub const CROWDED: &str = "crowded";
+pub const PIDS_EXHAUSTED: &str = "crowded";
 
 /// The record of kind `lost`, which an executor sends by itself: what output no log file has, since the task began.
 pub fn loss_record(loss: Loss) -> Record {
@@ -266,7 +266,7 @@ mod tests {
     use crate::spec::Owner;
 
     #[test]
-    fn reports_come_back_as_they_were_sent() {
+    fn reports_round_trip() {
         let cgroup = Cgroup { directory: "/c".into(), owner: Owner::Others, settings: vec![] };
         let started = Started {
             pid: 3,

@@ -10,12 +10,12 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use nomadd_executor::cgroup::{self, Found};
+use nomadd_executor::dynamic_user::{self, Reserved};
 use nomadd_executor::logs::{Loss, Writer};
 use nomadd_executor::process::{kill, own_children, start_ticks};
 use nomadd_executor::record::Record;
-use nomadd_executor::report::{CROWDED, Exited, Failed, REMAINS, Stage, Started, loss_record};
-use nomadd_executor::reserve::{self, Reserved};
-use nomadd_executor::spec::{Creator, TaskSpec};
+use nomadd_executor::report::{Exited, Failed, PIDS_EXHAUSTED, STUCK_PROCESSES, Stage, Started, loss_record};
+use nomadd_executor::spec::{CgroupCreator, TaskSpec};
 use nomadd_executor::{EXIT_FILE, STATE_FILE, program, sys};
 
 use crate::control::{Connection, Request, StateDirectory};
@@ -26,16 +26,16 @@ use crate::{launch, streams, unit};
 /// The kernel takes the executor late when memory runs out: it holds the truth about a task that is likely the cause.
 const OOM_SCORE: i32 = -900;
 /// How long killed processes may take to vanish before it is said that they do not, and how often after that.
-const PATIENCE: Duration = Duration::from_secs(10);
-const REMINDER: Duration = Duration::from_secs(60);
+const KILL_WAIT: Duration = Duration::from_secs(10);
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// How often a log without room is tried, to say in it what it lacks.
-const MARK: Duration = Duration::from_secs(1);
+const MARK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long nothing more is told of lost output after the first word of it.
-const FIRST_PAUSE: Duration = Duration::from_secs(60);
+const FIRST_LOSS_REPORT_INTERVAL: Duration = Duration::from_secs(60);
 /// One read of a pipe, in bytes.
 const BUFFER_BYTES: usize = 64 << 10;
 /// How many reads bring everything that the task itself has left in a pipe; who goes on writing may never stop.
-const READS_OF_A_PIPE: usize = PIPE_BYTES as usize / BUFFER_BYTES + 1;
+const MAX_DRAIN_READS: usize = PIPE_BYTES as usize / BUFFER_BYTES + 1;
 
 struct Executor {
     spec: TaskSpec,
@@ -56,15 +56,15 @@ struct Executor {
     /// Whether it was the host that told the task to end, and not the daemon.
     interrupted: bool,
     /// How many of its processes the kernel had killed for memory when it was told to end: it did not end of those.
-    survived: u64,
+    oom_kills_before_stop: u64,
     /// The task's own end, once it was reaped, and when.
     ended: Option<(sys::Reaped, Instant)>,
     /// Output of streams that have ended which no log file has.
     lost: Loss,
     /// Where the kernel says that the task has too many processes, until that was told.
-    refusals: Option<std::fs::File>,
+    pids_events: Option<std::fs::File>,
     /// What of it was told, when that was, and how long nothing more is told.
-    told: Option<(Loss, Instant, Duration)>,
+    reported_loss: Option<(Loss, Instant, Duration)>,
     /// The user id that is its own.
     user: Option<Reserved>,
 }
@@ -87,7 +87,7 @@ pub fn run(spec: TaskSpec, control: UnixStream) -> ExitCode {
 
 impl Executor {
     fn start(mut spec: TaskSpec, control: &UnixStream) -> Result<Self, Failed> {
-        let existing = if spec.cgroup_creator == Creator::Daemon { spec.cgroups.len() } else { 0 };
+        let existing = if spec.cgroup_creator == CgroupCreator::Daemon { spec.cgroups.len() } else { 0 };
         unit::resolve(&mut spec)?;
         let signals = sys::signal_descriptor().map_err(|error| Failed::system(Stage::Fork, &error, "signalfd"))?;
         let lost = |error| Failed::system(Stage::State, &error, "control connection");
@@ -102,7 +102,7 @@ impl Executor {
             return Err(lost(error));
         }
         let user = reserve_user(&spec)?;
-        let streams::Opened { outputs, own, kept } = streams::open(&mut spec)?;
+        let streams::Opened { outputs, own, held_open } = streams::open(&mut spec)?;
         // Those of the unit were put in front.
         let made = cgroup::make(&spec.cgroups[..spec.cgroups.len() - existing]);
         let pid = match made.and_then(|()| launch::start(&spec, own)) {
@@ -132,17 +132,17 @@ impl Executor {
             signals,
             connections: vec![connection],
             outputs,
-            input: kept,
+            input: held_open,
             made,
             journal,
             kill_at: None,
             timed_out: false,
             interrupted: false,
-            survived: 0,
+            oom_kills_before_stop: 0,
             ended: None,
             lost: Loss::default(),
-            refusals: cgroup::refusals(&started.cgroups),
-            told: None,
+            pids_events: cgroup::pids_events(&started.cgroups),
+            reported_loss: None,
             started,
             user,
         };
@@ -153,17 +153,17 @@ impl Executor {
             executor.state.close();
             return Err(Failed::path(Stage::State, &error, executor.spec.state_directory.join(STATE_FILE)));
         }
-        executor.tell(&record);
+        executor.broadcast(&record);
         Ok(executor)
     }
 
     fn run_to_end(mut self) -> ExitCode {
         let mut buffer = vec![0; BUFFER_BYTES];
-        let (mut nap, mut patience) = (Duration::from_millis(1), PATIENCE);
+        let (mut poll_interval, mut wait_limit) = (Duration::from_millis(1), KILL_WAIT);
         loop {
             let timeout = match (&self.ended, self.kill_at) {
                 // What is left is being killed: look again soon, ever less often.
-                (Some(_), _) => Some(nap),
+                (Some(_), _) => Some(poll_interval),
                 (None, Some(at)) => Some(at.saturating_duration_since(Instant::now())),
                 (None, None) => None,
             };
@@ -179,7 +179,7 @@ impl Executor {
                 let since = *since;
                 let left = self.kill_rest(children);
                 let all_gone = left == Found::None;
-                let mut reads = 0..READS_OF_A_PIPE;
+                let mut reads = 0..MAX_DRAIN_READS;
                 while all_gone && reads.next().is_some() && self.pump_all(&mut buffer) == Flow::More {}
                 if all_gone && self.outputs.is_empty() {
                     return self.finish(None);
@@ -188,16 +188,16 @@ impl Executor {
                 if all_gone && since.elapsed() > Duration::from_secs(2) {
                     return self.finish(None);
                 }
-                if left == Found::Others && since.elapsed() > PATIENCE {
-                    let left = "processes that the task has left are another user's, whom this agent may not end";
+                if left == Found::Others && since.elapsed() > KILL_WAIT {
+                    let left = "the task left processes of another user, which the agent is not permitted to kill";
                     return self.finish(Some(left.to_owned()));
                 }
                 // What hangs in the kernel goes on writing when its disk answers: no other run of the task may begin before.
-                if since.elapsed() > patience {
-                    self.tell(&Record::new(REMAINS));
-                    patience = since.elapsed() + REMINDER;
+                if since.elapsed() > wait_limit {
+                    self.broadcast(&Record::new(STUCK_PROCESSES));
+                    wait_limit = since.elapsed() + WARNING_INTERVAL;
                 }
-                nap = (nap * 2).min(if patience == PATIENCE {
+                poll_interval = (poll_interval * 2).min(if wait_limit == KILL_WAIT {
                     Duration::from_millis(50)
                 } else {
                     Duration::from_secs(1)
@@ -214,10 +214,12 @@ impl Executor {
         descriptors.extend(self.outputs.iter().map(AsFd::as_fd));
         descriptors.extend(self.connections.iter().map(AsFd::as_fd));
         let blocked = self.journal.as_ref().and_then(Journal::blocked);
-        let patience = blocked.map(|(_, patience)| patience);
-        let timeout = [timeout, patience, is_unmarked.then_some(MARK)].into_iter().flatten().min();
-        let refusals = self.refusals.as_ref().map(AsFd::as_fd);
-        let Ok(ready) = sys::poll(&descriptors, refusals, blocked.map(|(socket, _)| socket), timeout) else { return };
+        let wait_limit = blocked.map(|(_, wait_limit)| wait_limit);
+        let timeout = [timeout, wait_limit, is_unmarked.then_some(MARK_INTERVAL)].into_iter().flatten().min();
+        let pids_events = self.pids_events.as_ref().map(AsFd::as_fd);
+        let Ok(ready) = sys::poll(&descriptors, pids_events, blocked.map(|(socket, _)| socket), timeout) else {
+            return;
+        };
         let (outputs, connections) = (self.outputs.len(), self.connections.len());
         // Also when nothing is ready: what has waited too long is given up.
         if blocked.is_some()
@@ -252,13 +254,13 @@ impl Executor {
             }
         }
         if ready.get(2 + outputs + connections) == Some(&true)
-            && let Some(refused) = self.refusals.as_ref().map(cgroup::has_refused)
+            && let Some(refused) = self.pids_events.as_ref().map(cgroup::has_hit_limit)
             && !matches!(refused, Ok(false))
         {
             // That of a cgroup that has gone would be news for ever.
-            self.refusals = None;
+            self.pids_events = None;
             if refused.is_ok() {
-                self.tell(&Record::new(CROWDED));
+                self.broadcast(&Record::new(PIDS_EXHAUSTED));
             }
         }
         if ready[1] {
@@ -298,7 +300,7 @@ impl Executor {
 
     /// Asks the task to end; a second stop may only shorten the wait.
     fn stop(&mut self, signal: i32, timeout: Duration) {
-        self.survived = cgroup::totals(&self.spec.cgroups).oom_kills;
+        self.oom_kills_before_stop = cgroup::totals(&self.spec.cgroups).oom_kills;
         if timeout.is_zero() {
             return self.kill();
         }
@@ -352,7 +354,7 @@ impl Executor {
 
     /// Writes what the task wrote; ended streams are dropped.
     fn pump_all(&mut self, buffer: &mut [u8]) -> Flow {
-        let mut flow = Flow::Dry;
+        let mut flow = Flow::Drained;
         let mut lost = Loss::default();
         let journal = &mut self.journal;
         self.outputs.retain_mut(|output| match output.pump(buffer, journal.as_mut()) {
@@ -364,10 +366,10 @@ impl Executor {
                 flow = Flow::More;
                 true
             }
-            Flow::Dry => true,
+            Flow::Drained => true,
         });
         self.lost += lost;
-        self.tell_loss();
+        self.report_loss();
         flow
     }
 
@@ -379,16 +381,16 @@ impl Executor {
     }
 
     /// Tells the daemon at once when output is lost for the first time, then ever less often while that goes on.
-    fn tell_loss(&mut self) {
+    fn report_loss(&mut self) {
         let lost = self.lost();
-        let pause = match &self.told {
+        let interval = match &self.reported_loss {
             _ if lost == Loss::default() => return,
-            None => FIRST_PAUSE,
-            Some((told, at, pause)) if *told != lost && at.elapsed() >= *pause => *pause * 2,
+            None => FIRST_LOSS_REPORT_INTERVAL,
+            Some((reported_loss, at, interval)) if *reported_loss != lost && at.elapsed() >= *interval => *interval * 2,
             Some(_) => return,
         };
-        self.told = Some((lost, Instant::now(), pause));
-        self.tell(&loss_record(lost));
+        self.reported_loss = Some((lost, Instant::now(), interval));
+        self.broadcast(&loss_record(lost));
     }
 
     fn finish(mut self, error: Option<String>) -> ExitCode {
@@ -401,7 +403,7 @@ impl Executor {
         let exited = Exited {
             exit_code: task.exit_code,
             signal: if is_cut_off { libc::SIGTERM } else { task.signal },
-            oom_kills: totals.oom_kills.saturating_sub(self.survived),
+            oom_kills: totals.oom_kills.saturating_sub(self.oom_kills_before_stop),
             finished_at: now(),
             memory_peak: if totals.memory_peak > 0 { totals.memory_peak } else { task.peak },
             cpu_ns: totals.cpu.unwrap_or(task.cpu).as_nanos() as u64,
@@ -416,14 +418,14 @@ impl Executor {
         // Before anyone hears of the end: a restart gets the same user, and its own socket in the place of this one.
         self.user = None;
         self.state.close();
-        self.tell(&record);
+        self.broadcast(&record);
         if let Some(journal) = &mut self.journal {
             journal.finish();
         }
         if written.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
     }
 
-    fn tell(&mut self, record: &Record) {
+    fn broadcast(&mut self, record: &Record) {
         self.connections.retain_mut(|connection| connection.send(record).is_ok());
     }
 }
@@ -432,7 +434,7 @@ impl Executor {
 fn reserve_user(spec: &TaskSpec) -> Result<Option<Reserved>, Failed> {
     let user = spec.container.as_ref().map(|container| &container.user).filter(|user| user.is_own);
     let Some(uid) = user.map(|user| user.uid) else { return Ok(None) };
-    reserve::reserve(uid).map(Some).map_err(|error| {
+    dynamic_user::reserve(uid).map(Some).map_err(|error| {
         let busy = error.kind() == io::ErrorKind::ResourceBusy;
         let errno = if busy { libc::EBUSY } else { error.raw_os_error().unwrap_or(0) };
         Failed { stage: Stage::User, errno, what: format!("uid {uid}") }

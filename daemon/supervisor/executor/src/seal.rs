@@ -11,7 +11,7 @@ use std::{env, io};
 
 use nomadd_executor::SEALED_NAME;
 use nomadd_executor::sys::mount::{self, Extent};
-use nomadd_executor::sys::rights;
+use nomadd_executor::sys::security;
 
 /// What this process is called afterwards.
 const NAME: &str = "nomadd-executor";
@@ -39,7 +39,7 @@ pub fn own_path() -> io::Result<PathBuf> {
 pub fn execute_read_only(program: &Path, argv: &[CString], env: &[CString]) -> io::Error {
     let copy = mount::copy_path(program, Extent::One);
     match copy.and_then(|copy| mount::set(&copy, mount::READ_ONLY, Extent::One).map(|()| copy)) {
-        Ok(copy) => rights::become_descriptor(copy, argv, env),
+        Ok(copy) => security::execute_descriptor(copy, argv, env),
         Err(error) => error,
     }
 }

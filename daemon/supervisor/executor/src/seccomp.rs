@@ -46,7 +46,7 @@ fn load(offset: u32) -> libc::sock_filter {
     statement(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, offset)
 }
 
-fn answer(value: u32) -> libc::sock_filter {
+fn ret(value: u32) -> libc::sock_filter {
     statement(libc::BPF_RET | libc::BPF_K, value)
 }
 
@@ -64,7 +64,7 @@ pub fn program(capabilities: &BTreeSet<u32>) -> Vec<libc::sock_filter> {
         jump(equal, NATIVE, 1, 0),
         // Programs of another architecture have other numbers. Those of 32 bits stay out because of socketcall: it hides the kind of
         // socket, and 64-bit programs could use it as well.
-        answer(UNKNOWN),
+        ret(UNKNOWN),
         load(NUMBER),
     ];
     let mut allowed: BTreeSet<u32> = calls::ALWAYS.iter().chain(calls::RECENT).map(|number| *number as u32).collect();
@@ -74,13 +74,13 @@ pub fn program(capabilities: &BTreeSet<u32>) -> Vec<libc::sock_filter> {
         allowed.extend([libc::SYS_clone as u32, libc::SYS_clone3 as u32]);
     } else {
         // Its flags cannot be seen from here; the C library then takes clone.
-        program.extend([jump(equal, libc::SYS_clone3 as u32, 0, 1), answer(UNKNOWN)]);
+        program.extend([jump(equal, libc::SYS_clone3 as u32, 0, 1), ret(UNKNOWN)]);
         program.extend([
             jump(equal, libc::SYS_clone as u32, 0, 4),
             load(FIRST_ARGUMENT),
             jump(libc::BPF_JSET, NAMESPACES, 0, 1),
-            answer(FORBIDDEN),
-            answer(ALLOW),
+            ret(FORBIDDEN),
+            ret(ALLOW),
         ]);
     }
     program.extend([
@@ -88,18 +88,18 @@ pub fn program(capabilities: &BTreeSet<u32>) -> Vec<libc::sock_filter> {
         load(FIRST_ARGUMENT),
         jump(equal, AF_ALG, 1, 0),
         jump(equal, AF_VSOCK, 0, 1),
-        answer(FORBIDDEN),
-        answer(ALLOW),
+        ret(FORBIDDEN),
+        ret(ALLOW),
     ]);
     program.extend([jump(equal, libc::SYS_personality as u32, 0, PERSONALITIES.len() as u8 + 3), load(FIRST_ARGUMENT)]);
     let last = PERSONALITIES.len() as u8;
     program.extend((0..).zip(PERSONALITIES).map(|(place, value)| jump(equal, value, last - place, 0)));
-    program.extend([answer(FORBIDDEN), answer(ALLOW)]);
+    program.extend([ret(FORBIDDEN), ret(ALLOW)]);
     let newest = allowed.last().copied().unwrap_or(0);
     for (first, last) in ranges(&allowed) {
-        program.extend([jump(libc::BPF_JGE, first, 0, 2), jump(libc::BPF_JGT, last, 1, 0), answer(ALLOW)]);
+        program.extend([jump(libc::BPF_JGE, first, 0, 2), jump(libc::BPF_JGT, last, 1, 0), ret(ALLOW)]);
     }
-    program.extend([jump(libc::BPF_JGT, newest, 0, 1), answer(UNKNOWN), answer(FORBIDDEN)]);
+    program.extend([jump(libc::BPF_JGT, newest, 0, 1), ret(UNKNOWN), ret(FORBIDDEN)]);
     program
 }
 

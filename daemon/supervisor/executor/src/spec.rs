@@ -151,7 +151,7 @@ impl JournalSpec {
 
 /// Who creates a task's own cgroups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Creator {
+pub enum CgroupCreator {
     /// The daemon has created them and written their limits.
     Daemon,
     /// The executor, with their settings. A daemon of release 0.1 asks for this while its package is being upgraded.
@@ -172,7 +172,7 @@ pub struct TaskSpec {
     /// The cgroups it joins.
     pub cgroups: Vec<Cgroup>,
     /// Who creates those of them that are the task's own.
-    pub cgroup_creator: Creator,
+    pub cgroup_creator: CgroupCreator,
     /// The unit that holds it, if systemd started the executor.
     pub unit: Option<UnitSpec>,
     /// Its log files; `None` discards its output.
@@ -392,7 +392,7 @@ impl TaskSpec {
         for cgroup in cgroups {
             cgroup.push_to(&mut record);
         }
-        record.push_some("cgroups_exist", (*cgroup_creator == Creator::Daemon).then_some(true));
+        record.push_some("cgroups_exist", (*cgroup_creator == CgroupCreator::Daemon).then_some(true));
         if let Some(unit) = unit {
             unit.push_to(&mut record);
         }
@@ -429,7 +429,11 @@ impl TaskSpec {
             container: ContainerSpec::from_record(record)?.map(Box::new),
             mounts: Mount::all_from(record, "mount")?,
             cgroups: Cgroup::all_from(record)?,
-            cgroup_creator: if record.bytes("cgroups_exist").is_some() { Creator::Daemon } else { Creator::Executor },
+            cgroup_creator: if record.bytes("cgroups_exist").is_some() {
+                CgroupCreator::Daemon
+            } else {
+                CgroupCreator::Executor
+            },
             unit: UnitSpec::from_record(record)?,
             logs,
             journal: JournalSpec::from_record(record)?,
@@ -519,7 +523,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_comes_back_as_it_was_sent() {
+    fn a_task_spec_round_trips() {
         let cgroup = |owner, settings| Cgroup { directory: "/sys/fs/cgroup/x y".into(), owner, settings };
         let spec = TaskSpec {
             state_directory: "/var/lib/x".into(),
@@ -530,7 +534,7 @@ mod tests {
                 cgroup(Owner::Others, vec![]),
                 cgroup(Owner::Task, vec![("cpu.max".into(), "max 100000".into(), Need::Required)]),
             ],
-            cgroup_creator: Creator::Daemon,
+            cgroup_creator: CgroupCreator::Daemon,
             unit: Some(UnitSpec {
                 name: "x.service".into(),
                 hierarchies: ["", "name=systemd"]
@@ -556,7 +560,7 @@ mod tests {
     }
 
     #[test]
-    fn an_exec_comes_back_as_it_was_sent() {
+    fn an_exec_spec_round_trips() {
         let container = Some(Box::new(ContainerSpec::new("/r")));
         let inside = Some(Inside { pid: 5, start_ticks: 6, container });
         let cgroups = vec!["/a".into(), "/b".into()];
@@ -565,7 +569,7 @@ mod tests {
     }
 
     #[test]
-    fn a_relative_program_is_refused() {
+    fn a_relative_program_is_rejected() {
         let mut spec = ExecSpec { command: command(), inside: None, cgroups: vec![], terminal: Terminal::None };
         spec.command.program = "sh".into();
         let error = ExecSpec::from_record(&spec.to_record()).err();

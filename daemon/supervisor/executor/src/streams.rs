@@ -20,7 +20,7 @@ pub struct Opened {
     /// What becomes the task's descriptors 0, 1 and 2; `None` is `/dev/null`.
     pub own: [Option<OwnedFd>; 3],
     /// What is to be kept open as long as the task runs.
-    pub kept: Option<OwnedFd>,
+    pub held_open: Option<OwnedFd>,
 }
 
 /// Opens them; a terminal becomes a device of the container.
@@ -30,11 +30,11 @@ pub fn open(spec: &mut TaskSpec) -> Result<Opened, Failed> {
     if kind == Streams::Terminal {
         return terminal(spec);
     }
-    let mut opened = Opened { outputs: Vec::new(), own: [None, None, None], kept: None };
+    let mut opened = Opened { outputs: Vec::new(), own: [None, None, None], held_open: None };
     if kind == Streams::Open {
         let (reader, writer) = io::pipe().map_err(pipe)?;
         opened.own[0] = Some(reader.into());
-        opened.kept = Some(writer.into());
+        opened.held_open = Some(writer.into());
     }
     for (place, stream) in [(1, Stream::Stdout), (2, Stream::Stderr)] {
         let Some(log) = log(spec.logs.as_ref(), stream)? else { continue };
@@ -60,7 +60,7 @@ fn terminal(spec: &mut TaskSpec) -> Result<Opened, Failed> {
     }
     let end = || slave.try_clone().map(Some).map_err(failed);
     let own = [end()?, end()?, end()?];
-    Ok(Opened { outputs: vec![Output::new(master, stream, log)], own, kept: Some(slave) })
+    Ok(Opened { outputs: vec![Output::new(master, stream, log)], own, held_open: Some(slave) })
 }
 
 fn log(files: Option<&LogFiles>, stream: Stream) -> Result<Option<Writer>, Failed> {

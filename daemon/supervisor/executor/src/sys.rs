@@ -1,7 +1,7 @@
 //! The executor's and the launcher's raw system calls, each behind one safe function. Nothing here knows about tasks.
 
 pub mod mount;
-pub mod rights;
+pub mod security;
 
 use std::ffi::CString;
 use std::fs::File;
@@ -67,7 +67,7 @@ pub fn die_with_parent() -> io::Result<()> {
 }
 
 /// Whether the other end of a socket is closed.
-pub fn is_deserted(socket: impl AsFd) -> bool {
+pub fn is_peer_closed(socket: impl AsFd) -> bool {
     let mut entry = libc::pollfd { fd: socket.as_fd().as_raw_fd(), events: 0, revents: 0 };
     // SAFETY: the pointer is to one live entry.
     unsafe { libc::poll(&mut entry, 1, 0) > 0 && entry.revents & libc::POLLHUP != 0 }
@@ -344,7 +344,7 @@ pub fn duplicate_to(from: impl AsFd, to: RawFd) -> io::Result<()> {
 }
 
 /// Makes the terminal at standard input the controlling one of this session.
-pub fn take_terminal() -> io::Result<()> {
+pub fn set_controlling_terminal() -> io::Result<()> {
     // SAFETY: an ioctl with integers.
     check(unsafe { libc::ioctl(0, libc::TIOCSCTTY, 0) }).map(drop)
 }

@@ -10,9 +10,9 @@ use nomadd_executor::report::{Failed, Stage};
 use nomadd_executor::spec::{Cgroup, Need, Owner, Setting, TaskSpec, UnitHierarchy, UnitSpec};
 
 /// The task's own cgroup below its unit's: what is in it can be killed without the executor.
-const BELOW: &str = "task";
+const TASK_CGROUP: &str = "task";
 /// The executor's, beside it.
-const BESIDE: &str = "executor";
+const EXECUTOR_CGROUP: &str = "executor";
 
 /// Adds the cgroups of the unit to those of the task; the one that the task is alone in comes first.
 pub fn resolve(spec: &mut TaskSpec) -> Result<(), Failed> {
@@ -26,7 +26,7 @@ pub fn resolve(spec: &mut TaskSpec) -> Result<(), Failed> {
     })?;
     if let [task, above, ..] = &mut found[..] {
         // The limit holds without it, too.
-        task.settings = hand_down(&above.directory).unwrap_or_default();
+        task.settings = delegate_controllers(&above.directory).unwrap_or_default();
     }
     spec.cgroups.splice(0..0, found);
     Ok(())
@@ -35,14 +35,14 @@ pub fn resolve(spec: &mut TaskSpec) -> Result<(), Failed> {
 /// On version 2, passes the unit's controllers on to the task's own cgroup and returns the limits to repeat there. A program
 /// looks for its limits in the cgroup that it is in. A JVM sizes its heap by the host's memory unless it finds both the memory
 /// and the cpu controller there.
-fn hand_down(unit: &Path) -> io::Result<Vec<Setting>> {
+fn delegate_controllers(unit: &Path) -> io::Result<Vec<Setting>> {
     let available = fs::read_to_string(unit.join("cgroup.controllers"))?;
     let has = |name: &&str| available.split_ascii_whitespace().any(|controller| controller == *name);
     if !has(&"memory") {
         return Ok(Vec::new());
     }
     // Only a cgroup without processes passes controllers on.
-    let own = unit.join(BESIDE);
+    let own = unit.join(EXECUTOR_CGROUP);
     fs::create_dir(&own)?;
     fs::write(own.join("cgroup.procs"), "0")?;
     let controllers: Vec<_> = DELEGATED_CONTROLLERS.into_iter().filter(has).map(|name| format!("+{name}")).collect();
@@ -76,7 +76,7 @@ fn find(unit: &UnitSpec, text: &str) -> Option<Vec<Cgroup>> {
             continue;
         };
         if found.is_empty() {
-            found.push(Cgroup { directory: directory.join(BELOW), owner: Owner::Task, settings: Vec::new() });
+            found.push(Cgroup { directory: directory.join(TASK_CGROUP), owner: Owner::Task, settings: Vec::new() });
         }
         found.push(Cgroup { directory, owner: Owner::Unit, settings: settings.clone() });
     }
@@ -143,11 +143,11 @@ mod tests {
         let expected =
             [("memory.max", "33554432"), ("memory.low", "0"), ("cpu.max", "50000 100000"), ("pids.max", "9")];
         let expected = expected.map(|(file, value)| (file.to_owned(), value.to_owned(), Need::Optional));
-        assert_eq!(hand_down(&unit).unwrap(), expected);
+        assert_eq!(delegate_controllers(&unit).unwrap(), expected);
         let written = |file: &str| fs::read_to_string(unit.join(file)).unwrap();
         assert_eq!([written("executor/cgroup.procs"), written("cgroup.subtree_control")], ["0", "+cpu +memory +pids"]);
         fs::write(unit.join("cgroup.controllers"), "hugetlb\n").unwrap();
-        assert!(hand_down(&unit).unwrap().is_empty(), "version 1 has the memory");
+        assert!(delegate_controllers(&unit).unwrap().is_empty(), "version 1 has the memory");
         fs::remove_dir_all(unit).unwrap();
     }
 

@@ -41,11 +41,14 @@ impl TaskCgroup {
     fn check(path: &Path, name: &Path, roots: &[PathBuf], launcher: i32) -> Result<Self, Failed> {
         let is_plain = path.components().all(|part| matches!(part, Component::Normal(_)));
         if !is_plain || path.file_name() != Some(name.as_os_str()) {
-            return Err(refusal(format!("{path:?} is not a cgroup of the task's own")));
+            return Err(unsafe_to_create(format!("{path:?} is not the task's own cgroup")));
         }
         for directory in roots.iter().map(|root| root.join(path)) {
             if let Some(pid) = cgroup::processes(&directory).into_iter().find(|pid| *pid != launcher) {
-                return Err(refusal(format!("cgroup {} holds the unrelated process {pid}", directory.display())));
+                return Err(unsafe_to_create(format!(
+                    "cgroup {} holds the unrelated process {pid}",
+                    directory.display()
+                )));
             }
         }
         Ok(Self(path.to_owned()))
@@ -59,7 +62,7 @@ pub fn ensure_hierarchies_are_hidden() -> Result<(), Failed> {
     if is_tmpfs && hierarchies()?.is_empty() {
         return Ok(());
     }
-    Err(refusal("the host's cgroups are still visible to libcontainer".to_owned()))
+    Err(unsafe_to_create("the host's cgroups are still visible to libcontainer".to_owned()))
 }
 
 /// The mount points of all cgroup hierarchies.
@@ -72,7 +75,7 @@ fn hierarchies() -> Result<Vec<PathBuf>, Failed> {
     Ok(String::from_utf8_lossy(&mounts).lines().filter_map(point).collect())
 }
 
-fn refusal(reason: String) -> Failed {
+fn unsafe_to_create(reason: String) -> Failed {
     Failed::message(Stage::Launcher, format_args!("it is not safe to create the container: {reason}"))
 }
 
@@ -94,7 +97,7 @@ mod tests {
         put(0, "slice/db", "8\n");
         assert_eq!(check("slice/web", "web").unwrap().path(), Path::new("/slice/web"));
         for (path, name) in [("", ""), ("", "web"), ("/", ""), (".", "."), ("slice", "web"), ("../web", "web")] {
-            assert!(check(path, name).unwrap_err().what.contains("not a cgroup of the task's own"), "{path}");
+            assert!(check(path, name).unwrap_err().what.contains("not the task's own cgroup"), "{path}");
         }
         assert!(check("slice", "slice").unwrap_err().what.contains("unrelated process 8"));
         put(1, "slice/web/below", "9\n");

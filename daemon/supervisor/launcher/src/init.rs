@@ -15,11 +15,11 @@ use libcontainer::workload::{Executor, ExecutorError, ExecutorValidationError};
 use nix::fcntl::OFlag;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nomadd_executor::container::{self, Access, CONSOLE, ContainerSpec, Dev, Network, Share, Source, Streams};
-use nomadd_executor::program::{self, Reach};
+use nomadd_executor::program::{self, SignalTarget};
 use nomadd_executor::report::{Failed, Stage};
 use nomadd_executor::spec::Command;
 use nomadd_executor::sys::mount::{self as tree, Extent};
-use nomadd_executor::sys::{self, rights};
+use nomadd_executor::sys::{self, security};
 use nomadd_executor::{handshake, netns, privileges};
 
 use crate::config::CgroupVersion;
@@ -76,9 +76,9 @@ impl Task {
         let Self { container, command, socket, .. } = self;
         handshake::await_start(socket)?;
         if container.namespaces.network == Network::None {
-            rights::loopback_up().map_err(Failed::step("switch the loopback device on"))?;
+            security::loopback_up().map_err(Failed::step("bring up the loopback interface"))?;
             let proc = Path::new("/proc").join(paths::in_proc(&self.proc));
-            netns::set_free(&proc, |name| container.sysctl.contains_key(name));
+            netns::set_default_sysctls(&proc, |name| container.sysctl.contains_key(name));
         }
         self.mount()?;
         (1..).zip(&self.outputs).try_for_each(|(fd, output)| sys::duplicate_to(output, fd)).map_err(streams_failed)?;
@@ -88,13 +88,14 @@ impl Task {
             use_console().map_err(streams_failed)?;
         }
         program::limit(command)?;
-        privileges::take_user(container, command)?;
+        privileges::switch_user(container, command)?;
         handshake::die_with_executor(socket)?;
         if container.init == container::Init::Small {
             fork_task(container)?;
         }
         if container.streams == Streams::Terminal {
-            sys::take_terminal().map_err(|error| Failed::system(Stage::Terminal, &error, "controlling terminal"))?;
+            sys::set_controlling_terminal()
+                .map_err(|error| Failed::system(Stage::Terminal, &error, "controlling terminal"))?;
         }
         Err(program::execute(command, Some(container)))
     }
@@ -102,7 +103,7 @@ impl Task {
     fn mount(&self) -> Result<(), Failed> {
         let container = &self.container;
         let root = paths::open(Path::new("/")).map_err(Failed::step("open the root"))?;
-        restrict_dev(container.dev).map_err(Failed::step("make /dev"))?;
+        restrict_dev(container.dev).map_err(Failed::step("set up /dev"))?;
         if self.version == CgroupVersion::V1 && container.namespaces.cgroup != Share::Host {
             for mount in container.mounts.iter().filter(|mount| mount.source == Source::Cgroup) {
                 mount_cgroups_v1(&mount.target, mount.access).map_err(Failed::step("mount the cgroups"))?;
@@ -111,7 +112,7 @@ impl Task {
         let masks = self.unlock_masks(&root);
         self.volumes.install(&root, &self.proc)?;
         for mask in masks {
-            tree::set(mask, tree::READ_ONLY, Extent::One).map_err(Failed::step("make what hides paths read-only"))?;
+            tree::set(mask, tree::READ_ONLY, Extent::One).map_err(Failed::step("make the masked paths read-only"))?;
         }
         // If it cannot be created, entering it says so.
         drop(paths::target(&root, &self.command.working_directory, Kind::Directory));
@@ -191,9 +192,9 @@ fn fork_task(container: &ContainerSpec) -> Result<(), Failed> {
             sys::close_from(3);
             // A task that may trace others could act through this process, so it keeps almost no privileges.
             drop(privileges::restrict_init(container));
-            drop(rights::keep_only_kill());
-            rights::hide();
-            sys::exit_now(program::stand_for(child, Reach::Child))
+            drop(security::retain_only_cap_kill());
+            security::set_undumpable();
+            sys::exit_now(program::forward_signals_until_exit(child, SignalTarget::Child))
         }
     }
 }

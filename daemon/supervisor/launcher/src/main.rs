@@ -45,7 +45,7 @@ fn launch(socket: &Rc<UnixStream>) -> Result<(), Failed> {
     let record = Record::receive(&**socket).map_err(|error| Failed::message(Stage::Spec, error))?;
     let mut spec = TaskSpec::from_record(&record).map_err(|error| Failed::message(Stage::Spec, error))?;
     // Every mount from here on is in this namespace, which the kernel removes with its last process.
-    unshare(CloneFlags::CLONE_NEWNS).map_err(Into::into).map_err(Failed::step("make a mount namespace"))?;
+    unshare(CloneFlags::CLONE_NEWNS).map_err(Into::into).map_err(Failed::step("create a mount namespace"))?;
     match spec.container.take() {
         Some(container) => handshake::send_created(socket, container::create(*container, spec, socket)?),
         None => become_host_task(&spec, socket).map(|never| match never {}),
@@ -61,7 +61,7 @@ fn become_host_task(spec: &TaskSpec, socket: &UnixStream) -> Result<Infallible, 
     handshake::send_created(socket, nix::unistd::getpid().as_raw())?;
     handshake::await_start(socket)?;
     program::limit(&spec.command)?;
-    program::take_user(&spec.command)?;
+    program::switch_user(&spec.command)?;
     handshake::die_with_executor(socket)?;
     Err(program::execute(&spec.command, None))
 }

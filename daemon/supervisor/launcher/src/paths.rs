@@ -140,24 +140,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_link_to_nothing_gets_its_end_within_the_root() {
-        let folder = std::env::temp_dir().join(format!("nomadd-target-{}", std::process::id()));
-        fs::create_dir_all(folder.join("etc")).unwrap();
-        let root = OwnedFd::from(fs::File::open(&folder).unwrap());
+    fn the_target_of_a_dangling_link_is_created_inside_the_root() {
+        let temp_dir = std::env::temp_dir().join(format!("nomadd-target-{}", std::process::id()));
+        fs::create_dir_all(temp_dir.join("etc")).unwrap();
+        let root = OwnedFd::from(fs::File::open(&temp_dir).unwrap());
         for (link, to, made) in [
             ("resolv.conf", "../run/systemd/resolve/stub-resolv.conf", "run/systemd/resolve/stub-resolv.conf"),
             ("absolute", "/run/netconfig/resolv.conf", "run/netconfig/resolv.conf"),
             ("out", "../../../../out", "out"),
         ] {
-            symlink(to, folder.join("etc").join(link)).unwrap();
+            symlink(to, temp_dir.join("etc").join(link)).unwrap();
             target(&root, &Path::new("/etc").join(link), Kind::File).unwrap();
-            assert!(folder.join(made).is_file(), "{made}");
+            assert!(temp_dir.join(made).is_file(), "{made}");
         }
-        symlink("/nowhere", folder.join("var")).unwrap();
+        symlink("/nowhere", temp_dir.join("var")).unwrap();
         target(&root, Path::new("/var/lib/db"), Kind::Directory).unwrap();
-        assert!(folder.join("nowhere/lib/db").is_dir());
-        symlink("circle", folder.join("etc/circle")).unwrap();
+        assert!(temp_dir.join("nowhere/lib/db").is_dir());
+        symlink("circle", temp_dir.join("etc/circle")).unwrap();
         assert!(target(&root, Path::new("/etc/circle"), Kind::File).is_err());
-        fs::remove_dir_all(folder).unwrap();
+        fs::remove_dir_all(temp_dir).unwrap();
     }
 }

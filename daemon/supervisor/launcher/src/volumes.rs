@@ -31,11 +31,11 @@ impl Volumes {
         // They are opened first, since the scratch tmpfs hides what is below its mount point.
         let open = |planned: &Planned| open_source(&planned.mount.source).map_err(failed(&planned.mount));
         let sources = plan.iter().map(open).collect::<Result<Vec<_>, _>>()?;
-        let scratch = Scratch::mount().map_err(Failed::step("make a place for mounts"))?;
+        let scratch = Scratch::mount().map_err(Failed::step("set up the staging area for mounts"))?;
         for (index, (planned, source)) in plan.iter().zip(sources).enumerate() {
             stage(planned, source, &scratch.path(index.to_string())).map_err(failed(&planned.mount))?;
         }
-        Ok(Self { tree: scratch.detach().map_err(Failed::step("cut the mounts off from the host's"))?, plan })
+        Ok(Self { tree: scratch.detach().map_err(Failed::step("detach the mounts from the host's"))?, plan })
     }
 
     /// The targets inside the root.
@@ -49,7 +49,7 @@ impl Volumes {
             fchdir(proc)?;
             tree::attach(&self.tree, paths::locate(root, Path::new(MOUNT_POINT), Resolve::Exact)?)
         };
-        attach().map_err(Failed::step("make a place for mounts"))?;
+        attach().map_err(Failed::step("set up the staging area for mounts"))?;
         let mut mirrors = Vec::new();
         for (index, planned) in self.plan.iter().enumerate() {
             self.place(index, planned, root, &mut mirrors).map_err(failed(&planned.mount))?;
@@ -59,7 +59,7 @@ impl Volumes {
                 .map_err(Failed::step("make a mount point's parent read-only"))?;
         }
         let removed = umount2(&in_proc(&self.tree), MntFlags::MNT_DETACH).and_then(|()| chdir("/"));
-        removed.map_err(Into::into).map_err(Failed::step("remove the place for mounts"))
+        removed.map_err(Into::into).map_err(Failed::step("remove the staging area for mounts"))
     }
 
     /// Moves one mount to its target. Mirrors that were needed for the mount point are added to `mirrors`.
@@ -118,7 +118,7 @@ fn failed(mount: &Mount) -> impl FnOnce(io::Error) -> Failed {
         Source::Bind { path, .. } => path.clone(),
         Source::BindBeneath { directory, path } => directory.join(path),
         Source::Tmpfs { .. } => PathBuf::from("tmpfs"),
-        Source::Proc | Source::Sysfs | Source::Cgroup => PathBuf::from("a file system of the kernel"),
+        Source::Proc | Source::Sysfs | Source::Cgroup => PathBuf::from("a kernel file system"),
     };
     Failed::step(format!("mount {} at {}", source.display(), mount.target.display()))
 }

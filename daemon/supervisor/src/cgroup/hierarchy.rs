@@ -90,23 +90,23 @@ impl Hierarchies {
     /// The roots in use, each once; the version 2 one first.
     pub fn roots(&self) -> impl Iterator<Item = &Path> {
         let mut v1: BTreeSet<&Path> = self.v1.values().map(PathBuf::as_path).collect();
-        v1.extend(self.counting());
+        v1.extend(self.cpu_accounting());
         self.unified.as_deref().into_iter().chain(v1)
     }
 
     /// Where processor time is counted if the version 2 hierarchy, which always does, is not there.
-    pub(super) fn counting(&self) -> Option<&Path> {
+    pub(super) fn cpu_accounting(&self) -> Option<&Path> {
         if self.unified.is_some() { None } else { self.accounting.as_deref() }
     }
 
     /// The version 1 hierarchy of processors by itself, if there is one: systemd does not use it.
-    pub fn processors(&self) -> Option<Self> {
+    pub fn cpuset_only(&self) -> Option<Self> {
         let root = self.v1.get(&Controller::Cpuset)?;
         Some(Self { v1: BTreeMap::from([(Controller::Cpuset, root.clone())]), ..Self::default() })
     }
 
     /// What a user's service manager has of them: the version 2 hierarchy with the controllers that are left to it.
-    pub fn of_a_user(&self, controllers: BTreeSet<Controller>) -> Self {
+    pub fn for_user_manager(&self, controllers: BTreeSet<Controller>) -> Self {
         let (unified, systemd) = (self.unified.clone(), self.systemd.clone());
         Self { unified, systemd, unified_controllers: controllers, ..Self::default() }
     }
@@ -120,11 +120,11 @@ impl Hierarchies {
             v2.chain(v1.map(|root| ("name=systemd".to_owned(), root.clone(), Vec::new()))).collect();
         for controller in [Controller::Memory, Controller::Cpu, Controller::Pids, Controller::Io] {
             if let Some(root) = self.v1.get(&controller) {
-                let settings = plan::beside_systemd(controller, limits);
+                let settings = plan::extra_v1_settings(controller, limits);
                 found.push((controller.in_version_1().to_owned(), root.clone(), settings));
             }
         }
-        if let Some(root) = self.counting().filter(|root| !found.iter().any(|(_, known, _)| known == root)) {
+        if let Some(root) = self.cpu_accounting().filter(|root| !found.iter().any(|(_, known, _)| known == root)) {
             found.push(("cpuacct".to_owned(), root.to_owned(), Vec::new()));
         }
         found
@@ -137,11 +137,11 @@ impl Hierarchies {
         let mut schedulers = disks.filter_map(|disk| fs::read_to_string(disk.path().join("queue/scheduler")).ok());
         let by_weight =
             reckoned.is_some_and(|text| text.contains("enable=1")) || schedulers.any(|text| text.contains("[bfq]"));
-        if by_weight { Disks::ByWeight } else { Disks::InTurn }
+        if by_weight { Disks::Weighted } else { Disks::Unweighted }
     }
 
     /// Makes the controller usable for children of `parent`, or says why it is not.
-    pub(super) fn ready(&self, controller: Controller, parent: &Path) -> Result<(), String> {
+    pub(super) fn prepare_controller(&self, controller: Controller, parent: &Path) -> Result<(), String> {
         match self.place(controller) {
             None => Err(match &self.unified_reason {
                 Some(reason) => reason.clone(),
@@ -201,7 +201,7 @@ mod tests {
         let without_v2: String =
             HYBRID.lines().filter(|line| !line.contains("cgroup2")).map(|l| format!("{l}\n")).collect();
         let found = Hierarchies::parse(&without_v2, |_| String::new());
-        assert_eq!(found.counting(), Some(Path::new("/sys/fs/cgroup/cpu,cpuacct")));
+        assert_eq!(found.cpu_accounting(), Some(Path::new("/sys/fs/cgroup/cpu,cpuacct")));
         assert_eq!(found.of_units(&Limits::default())[0].0, "name=systemd");
     }
 

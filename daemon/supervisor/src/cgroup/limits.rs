@@ -107,7 +107,7 @@ fn disks(controller: &BlkIoController, limits: &Limits) -> Result<(), Error> {
             DiskUse::Reads => BlkIoController::throttle_read_iops_for_device,
             DiskUse::Writes => BlkIoController::throttle_write_iops_for_device,
         };
-        throttle(controller, limit.disk.0.into(), limit.disk.1.into(), limit.most)?;
+        throttle(controller, limit.disk.0.into(), limit.disk.1.into(), limit.max)?;
     }
     Ok(())
 }

@@ -52,7 +52,7 @@ pub fn own(hierarchies: &Hierarchies, name: &Path, limits: &Limits) -> Result<Pl
         Some(Target { controller, root: root.to_owned(), directory: root.join(name), is_v2 })
     };
     let targets: Vec<_> = wanted.into_iter().filter_map(target).collect();
-    let always = hierarchies.unified.as_deref().into_iter().chain(hierarchies.counting());
+    let always = hierarchies.unified.as_deref().into_iter().chain(hierarchies.cpu_accounting());
     let mut cgroups: Vec<Cgroup> = Vec::new();
     for directory in always.chain(targets.iter().map(|target| &*target.root)).map(|root| root.join(name)) {
         if !cgroups.iter().any(|known| known.directory == directory) {
@@ -70,7 +70,7 @@ pub fn named(hierarchies: &Hierarchies, instead: &CgroupOverride) -> Result<Plan
         // As Nomad: also the whole path of its directory.
         let relative = Path::new(cgroup).strip_prefix(root).unwrap_or(Path::new(cgroup.trim_start_matches('/')));
         if relative.components().any(|part| !matches!(part, Component::Normal(_))) {
-            return Err(error("leads out of the hierarchy"));
+            return Err(error("is outside the hierarchy"));
         }
         let directory = root.join(relative);
         if !directory.is_dir() {
@@ -86,9 +86,11 @@ pub fn named(hierarchies: &Hierarchies, instead: &CgroupOverride) -> Result<Plan
                 let controller = Controller::ALL.into_iter().find(|controller| controller.in_version_1() == name);
                 let known = controller.and_then(|controller| hierarchies.v1.get(&controller));
                 // Controllers that limit nothing here (freezer, devices …) are found where distributions mount them.
-                let usual = Path::new("/sys/fs/cgroup").join(name);
+                let default_value = Path::new("/sys/fs/cgroup").join(name);
                 let plain = !name.is_empty() && !name.contains(['/', '.']);
-                let root = known.map(|root| root.as_path()).or_else(|| (plain && usual.is_dir()).then_some(&*usual));
+                let root = known
+                    .map(|root| root.as_path())
+                    .or_else(|| (plain && default_value.is_dir()).then_some(&*default_value));
                 existing(root, cgroup)
             })
             .collect(),
@@ -106,7 +108,7 @@ pub fn check_cores(limits: &Limits) -> Result<(), CgroupError> {
 
 /// What systemd does not write by itself into a unit's version 1 cgroup, by controller. The executor writes it, as only
 /// the executor knows where that cgroup is.
-pub fn beside_systemd(controller: Controller, limits: &Limits) -> Settings {
+pub fn extra_v1_settings(controller: Controller, limits: &Limits) -> Settings {
     match controller {
         // Its own limit once more: the one on memory and swap together must follow it.
         Controller::Memory => memory_v1(limits),
@@ -141,7 +143,7 @@ pub fn bfq_weight(weight: u64) -> u64 {
 
 fn io_v1(limits: &Limits) -> Settings {
     let weight = limits.io_weight.map(|weight| optional("blkio.bfq.weight", bfq_weight(weight)));
-    let most = limits.io.iter().map(|limit| {
+    let max = limits.io.iter().map(|limit| {
         let file = match limit.kind {
             DiskUse::ReadBytes => "blkio.throttle.read_bps_device",
             DiskUse::WriteBytes => "blkio.throttle.write_bps_device",
@@ -149,9 +151,9 @@ fn io_v1(limits: &Limits) -> Settings {
             DiskUse::Writes => "blkio.throttle.write_iops_device",
         };
         let (major, minor) = limit.disk;
-        required(file, format_args!("{major}:{minor} {}", limit.most))
+        required(file, format_args!("{major}:{minor} {}", limit.max))
     });
-    weight.into_iter().chain(most).collect()
+    weight.into_iter().chain(max).collect()
 }
 
 fn memory_v1(limits: &Limits) -> Settings {
@@ -239,7 +241,7 @@ mod tests {
             cpu_quota: Some(1_500_000),
             io_weight: Some(1200),
             io: [(DiskUse::ReadBytes, 5), (DiskUse::Writes, 6)]
-                .map(|(kind, most)| DiskLimit { path: "/".into(), disk: (8, 16), kind, most })
+                .map(|(kind, max)| DiskLimit { path: "/".into(), disk: (8, 16), kind, max })
                 .into(),
             ..Limits::default()
         }

@@ -14,13 +14,13 @@ use zbus::{Connection, Fd, Message, OwnedObjectPath, Variant, fdo};
 use super::manager::Manager;
 
 /// The bus fails a connection that has more than 128 calls pending.
-const IN_FLIGHT: usize = 64;
+const MAX_IN_FLIGHT: usize = 64;
 /// How long one answer may take; systemd that reads all its units again answers nothing for seconds.
-const ANSWER_LIMIT: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long making a connection may take.
-const CONNECT_LIMIT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a call is made again when the bus is gone: with the pauses, for 12 to 18 seconds.
-const TRIES: u32 = 10;
+const MAX_ATTEMPTS: u32 = 10;
 const MIN_BACKOFF: Duration = Duration::from_millis(50);
 const MAX_BACKOFF: Duration = Duration::from_millis(1600);
 
@@ -34,16 +34,16 @@ const PEER: &str = "org.freedesktop.DBus.Peer";
 #[derive(Debug, thiserror::Error)]
 pub enum BusError {
     /// There is no bus, or nobody at systemd's name.
-    #[error("the bus or systemd does not answer: {0}")]
-    Gone(Box<zbus::Error>),
+    #[error("D-Bus or systemd does not respond: {0}")]
+    Disconnected(Box<zbus::Error>),
     /// Not in time.
-    #[error("systemd has not answered {method} within {ANSWER_LIMIT:?}")]
-    Late {
+    #[error("systemd did not respond to {method} within {RESPONSE_TIMEOUT:?}")]
+    TimedOut {
         /// What it was asked.
         method: &'static str,
     },
     /// It refuses.
-    #[error("systemd refuses {method}: {message}")]
+    #[error("systemd rejected {method}: {message}")]
     Refused {
         /// What it was asked.
         method: &'static str,
@@ -53,8 +53,8 @@ pub enum BusError {
         message: String,
     },
     /// The answer is not of the expected form.
-    #[error("systemd's answer to {method} is not understood")]
-    Answer {
+    #[error("systemd's response to {method} is invalid")]
+    InvalidResponse {
         /// What it was asked.
         method: &'static str,
         /// What is wrong with it.
@@ -84,19 +84,19 @@ impl BusError {
                 | fdo::Error::TimedOut(_)
                 | fdo::Error::SpawnChildExited(_)
                 | fdo::Error::SpawnExecFailed(_)
-                | fdo::Error::IOError(_) => Self::Gone(Box::new(zbus::Error::FDO(error))),
+                | fdo::Error::IOError(_) => Self::Disconnected(Box::new(zbus::Error::FDO(error))),
                 other => {
                     Self::Refused { method, name: "org.freedesktop.DBus.Error".into(), message: other.to_string() }
                 }
             },
-            other => Self::Gone(Box::new(other)),
+            other => Self::Disconnected(Box::new(other)),
         }
     }
 }
 
 /// Whether a call that succeeds or is refused may have been done before, by a try whose answer was lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Tries {
+pub enum Attempts {
     /// It was made once.
     One,
     /// An earlier try got no answer.
@@ -115,27 +115,27 @@ impl Bus {
     /// Connects, and asks systemd for its version.
     pub async fn connect(manager: &Manager, runtime: Runtime) -> Result<(Self, String), BusError> {
         let manager = manager.clone();
-        let bus = Self { manager, connection: Mutex::new(None), slots: Semaphore::new(IN_FLIGHT), runtime };
+        let bus = Self { manager, connection: Mutex::new(None), slots: Semaphore::new(MAX_IN_FLIGHT), runtime };
         let method = "Version";
         let body = (MANAGER_INTERFACE, method);
-        let answer = bus.once(MANAGER, PROPERTIES, "Get", &body).await?;
-        let body = answer.body();
+        let response = bus.call_once(MANAGER, PROPERTIES, "Get", &body).await?;
+        let body = response.body();
         let version: Variant<'_> = body.deserialize().map_err(unreadable(method))?;
         let version = String::try_from(version).map_err(|error| unreadable(method)(error))?;
         Ok((bus, version))
     }
 
     /// Sends systemd a socket, as each start of a task does. The bus closes the connection when SELinux keeps that from it.
-    pub async fn pass(&self, socket: &OwnedFd) -> Result<(), BusError> {
-        match self.once(MANAGER, PEER, "Ping", &(Fd::from(socket),)).await {
+    pub async fn probe_fd_passing(&self, socket: &OwnedFd) -> Result<(), BusError> {
+        match self.call_once(MANAGER, PEER, "Ping", &(Fd::from(socket),)).await {
             // It has arrived.
             Err(BusError::Refused { .. }) => Ok(()),
-            answer => answer.map(drop),
+            response => response.map(drop),
         }
     }
 
     /// Calls a method of systemd's manager until it is answered or the patience is over. The body is the same each time.
-    pub async fn manager<B>(&self, method: &'static str, body: &B) -> (Result<Message, BusError>, Tries)
+    pub async fn manager<B>(&self, method: &'static str, body: &B) -> (Result<Message, BusError>, Attempts)
     where
         B: Serialize + DynamicType + Sync,
     {
@@ -151,8 +151,8 @@ impl Bus {
     /// The object path of a unit that is loaded.
     pub async fn unit(&self, unit: &str) -> Result<String, BusError> {
         let method = "GetUnit";
-        let answer = self.manager(method, &(unit,)).await.0?;
-        let path: OwnedObjectPath = answer.body().deserialize().map_err(unreadable(method))?;
+        let response = self.manager(method, &(unit,)).await.0?;
+        let path: OwnedObjectPath = response.body().deserialize().map_err(unreadable(method))?;
         Ok(path.to_string())
     }
 
@@ -162,25 +162,31 @@ impl Bus {
         interface: &str,
         method: &'static str,
         body: &B,
-    ) -> (Result<Message, BusError>, Tries)
+    ) -> (Result<Message, BusError>, Attempts)
     where
         B: Serialize + DynamicType + Sync,
     {
-        let (mut tries, mut attempt) = (Tries::One, 1);
+        let (mut attempts, mut attempt) = (Attempts::One, 1);
         let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&self.runtime.seeds, 1.0);
         loop {
-            match self.once(path, interface, method, body).await {
-                Err(error @ (BusError::Gone(_) | BusError::Late { .. })) if attempt < TRIES => {
-                    tracing::debug!(%error, method, attempt, "systemd does not answer; trying again");
-                    (tries, attempt) = (Tries::Several, attempt + 1);
+            match self.call_once(path, interface, method, body).await {
+                Err(error @ (BusError::Disconnected(_) | BusError::TimedOut { .. })) if attempt < MAX_ATTEMPTS => {
+                    tracing::debug!(%error, method, attempt, "systemd does not respond; retrying");
+                    (attempts, attempt) = (Attempts::Several, attempt + 1);
                     backoff.sleep().await;
                 }
-                result => return (result, tries),
+                result => return (result, attempts),
             }
         }
     }
 
-    async fn once<B>(&self, path: &str, interface: &str, method: &'static str, body: &B) -> Result<Message, BusError>
+    async fn call_once<B>(
+        &self,
+        path: &str,
+        interface: &str,
+        method: &'static str,
+        body: &B,
+    ) -> Result<Message, BusError>
     where
         B: Serialize + DynamicType + Sync,
     {
@@ -188,19 +194,19 @@ impl Bus {
         let _slot = self.slots.acquire().await;
         let connection = self.connection(method).await?;
         let call = connection.call_method(Some(DESTINATION), path, Some(interface), method, body);
-        let answer = timeout(ANSWER_LIMIT, call).await.map_err(|_| BusError::Late { method })?;
-        answer.map_err(|error| {
+        let response = timeout(RESPONSE_TIMEOUT, call).await.map_err(|_| BusError::TimedOut { method })?;
+        response.map_err(|error| {
             let error = BusError::of(method, error);
-            if matches!(error, BusError::Gone(_)) {
-                self.forget(&connection);
+            if matches!(error, BusError::Disconnected(_)) {
+                self.invalidate(&connection);
             }
             error
         })
     }
 
     async fn connection(&self, method: &'static str) -> Result<Connection, BusError> {
-        let mut kept = self.connection.lock().await;
-        if let Some(connection) = kept.as_ref() {
+        let mut cached = self.connection.lock().await;
+        if let Some(connection) = cached.as_ref() {
             return Ok(connection.clone());
         }
         let making = async {
@@ -209,23 +215,23 @@ impl Bus {
                 Manager::User(_) => Connection::session().await,
             }
         };
-        let made = timeout(CONNECT_LIMIT, making).await.map_err(|_| BusError::Late { method })?;
-        let made = made.map_err(|error| BusError::Gone(Box::new(error)))?;
-        *kept = Some(made.clone());
+        let made = timeout(CONNECT_TIMEOUT, making).await.map_err(|_| BusError::TimedOut { method })?;
+        let made = made.map_err(|error| BusError::Disconnected(Box::new(error)))?;
+        *cached = Some(made.clone());
         Ok(made)
     }
 
     /// The next call makes a new connection, unless another has made one already.
-    fn forget(&self, broken: &Connection) {
-        if let Ok(mut kept) = self.connection.try_lock()
-            && kept.as_ref().is_some_and(|kept| kept.unique_name() == broken.unique_name())
+    fn invalidate(&self, broken: &Connection) {
+        if let Ok(mut cached) = self.connection.try_lock()
+            && cached.as_ref().is_some_and(|cached| cached.unique_name() == broken.unique_name())
         {
-            *kept = None;
+            *cached = None;
         }
     }
 }
 
 /// An answer that is not of the expected form.
 pub fn unreadable(method: &'static str) -> impl Fn(zbus::Error) -> BusError {
-    move |error| BusError::Answer { method, source: Box::new(error) }
+    move |error| BusError::InvalidResponse { method, source: Box::new(error) }
 }

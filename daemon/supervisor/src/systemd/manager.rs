@@ -33,20 +33,20 @@ impl Manager {
         if uid == 0 {
             return Ok(Self::System);
         }
-        let folder = env::var_os("XDG_RUNTIME_DIR").map_or_else(|| format!("/run/user/{uid}").into(), PathBuf::from);
-        if folder.join("systemd").is_dir() { Ok(Self::User(folder)) } else { Err(SystemdError::NoManager(uid)) }
+        let directory = env::var_os("XDG_RUNTIME_DIR").map_or_else(|| format!("/run/user/{uid}").into(), PathBuf::from);
+        if directory.join("systemd").is_dir() { Ok(Self::User(directory)) } else { Err(SystemdError::NoManager(uid)) }
     }
 
     /// Where settings of units are that go with the next boot.
     pub fn runtime_units(&self) -> PathBuf {
         match self {
             Self::System => BOOTED.into(),
-            Self::User(folder) => folder.join("systemd/user"),
+            Self::User(directory) => directory.join("systemd/user"),
         }
     }
 
     /// Where systemd keeps properties that it was given for a loaded unit. They outlive the unit, if that was not a transient one.
-    pub fn kept_properties(&self, unit: &str) -> PathBuf {
+    pub fn control_directory(&self, unit: &str) -> PathBuf {
         self.runtime_units().with_extension("control").join(format!("{unit}.d"))
     }
 
@@ -62,7 +62,7 @@ impl Manager {
                 let text = text.unwrap_or_default();
                 let left =
                     Controller::ALL.into_iter().filter(|it| text.split_whitespace().any(|name| name == it.as_str()));
-                all.of_a_user(left.collect::<BTreeSet<_>>())
+                all.for_user_manager(left.collect::<BTreeSet<_>>())
             }
         }
     }
@@ -74,7 +74,8 @@ impl Manager {
         if !Path::new(LINGERING).join(&name).exists() {
             let name = name.display();
             tracing::warn!(
-                "agent and tasks end with the last session of user {name}; `loginctl enable-linger {name}` keeps them"
+                "the agent and its tasks stop when the last session of user {name} ends; run `loginctl \
+                 enable-linger {name}` to prevent that"
             );
         }
     }
@@ -86,7 +87,7 @@ mod tests {
 
     #[test]
     fn properties_of_loaded_units_are_kept_beside_the_runtime_units() {
-        let kept = |manager: Manager| manager.kept_properties("a-b.slice");
+        let kept = |manager: Manager| manager.control_directory("a-b.slice");
         assert_eq!(kept(Manager::System), Path::new("/run/systemd/system.control/a-b.slice.d"));
         let user = Manager::User("/run/user/1000".into());
         assert_eq!(kept(user), Path::new("/run/user/1000/systemd/user.control/a-b.slice.d"));

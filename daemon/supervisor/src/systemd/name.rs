@@ -7,7 +7,7 @@ use super::manager::Manager;
 use crate::spec::{Labels, TaskHandleId};
 
 /// The longest part of a name, in bytes.
-const LONGEST: usize = 40;
+const MAX_PART_BYTES: usize = 40;
 /// How much of an allocation's id names its slice, in hexadecimal digits.
 const ALLOCATION: usize = 12;
 
@@ -39,12 +39,12 @@ impl ParentSlice {
     }
 
     /// The folder of settings for all slices of allocations.
-    pub fn settings_folder(&self) -> String {
+    pub fn drop_in_directory(&self) -> String {
         format!("{}-.slice.d", self.0)
     }
 
     /// The folder of settings for the slice itself.
-    pub fn own_settings_folder(&self) -> String {
+    pub fn parent_drop_in_directory(&self) -> String {
         format!("{}.slice.d", self.0)
     }
 }
@@ -73,9 +73,9 @@ pub fn services(id: &TaskHandleId, labels: &Labels) -> [String; 2] {
         let (job, group, allocation) = (part(&labels.job), part(&labels.group), short(&id.allocation));
         format!("{job}.{group}.{task}.{allocation}.{}.service", labels.restart)
     };
-    let usual = part(&id.task);
-    let distinct = format!("{}_{:08x}", &usual[..usual.len().min(LONGEST - 9)], hash(&id.task));
-    [name(usual), name(distinct)]
+    let default_value = part(&id.task);
+    let distinct = format!("{}_{:08x}", &default_value[..default_value.len().min(MAX_PART_BYTES - 9)], hash(&id.task));
+    [name(default_value), name(distinct)]
 }
 
 /// What all units of tasks look like, for systemd's matching of names.
@@ -93,7 +93,7 @@ pub fn allocation(unit: &str) -> Option<&str> {
 
 fn part(text: &str) -> String {
     let safe = |letter: char| if letter.is_ascii_alphanumeric() { letter } else { '_' };
-    let part: String = text.chars().map(safe).take(LONGEST).collect();
+    let part: String = text.chars().map(safe).take(MAX_PART_BYTES).collect();
     if part.is_empty() { "_".to_owned() } else { part }
 }
 
@@ -116,14 +116,14 @@ mod tests {
     }
 
     #[test]
-    fn names_are_those_of_the_job_with_what_units_cannot_hold_replaced() {
+    fn unit_names_follow_the_job_with_invalid_characters_replaced() {
         assert_eq!(names("web", "server")[0], "web.g.server.0a1b2c3d1111.3.service");
         assert_eq!(names("web-api", "a.b")[0], "web_api.g.a_b.0a1b2c3d1111.3.service");
         assert_eq!(names("a/b", "")[0], "a_b.g._.0a1b2c3d1111.3.service");
         assert_eq!(names("größe", "ж")[0], "gr__e.g._.0a1b2c3d1111.3.service");
         let long = names(&"x".repeat(300), &"ü".repeat(300));
         for name in &long {
-            assert!(name.len() < 256 && name.split('.').all(|part| part.len() <= LONGEST), "{name}");
+            assert!(name.len() < 256 && name.split('.').all(|part| part.len() <= MAX_PART_BYTES), "{name}");
         }
     }
 
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_knows_the_service_that_it_is_and_none_that_it_is_only_in() {
+    fn the_agent_finds_its_own_service_but_not_an_enclosing_one() {
         assert_eq!(own_service("0::/system.slice/nomadd.service\n", &Manager::System), Some("nomadd.service"));
         let hybrid = "5:memory:/system.slice/x.service\n1:name=systemd:/system.slice/nomadd.service\n0::/\n";
         assert_eq!(own_service(hybrid, &Manager::System), Some("nomadd.service"));

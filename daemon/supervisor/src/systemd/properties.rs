@@ -10,7 +10,7 @@ use nomadd_executor::{DELEGATED_CONTROLLERS, UNIT_ARGUMENT};
 use zbus::{Fd, Variant};
 
 use super::manager::Manager;
-use crate::keeper;
+use crate::executor_manager;
 use crate::spec::{DiskLimit, DiskUse, Labels, Limits, ProcessSpec, TaskHandleId, one_line};
 
 /// What systemd waits for an executor beyond the task's own time: to kill what ignores signals, and to write its report.
@@ -30,7 +30,7 @@ pub enum Version {
 
 /// Where a unit stands among the host's others.
 #[derive(Debug, Clone, Copy)]
-pub struct Position<'a> {
+pub struct Placement<'a> {
     /// The slice of its allocation.
     pub slice: &'a str,
     /// The agent's own service, which systemd stops before the unit when the host shuts down: it ends its tasks in order.
@@ -45,7 +45,7 @@ pub enum Host {
     /// It runs.
     Up,
     /// It shuts down: systemd starts only what has nothing against that (poststop tasks). The agent ends it.
-    GoesDown,
+    ShuttingDown,
 }
 
 /// The properties of a task's unit.
@@ -53,13 +53,14 @@ pub fn of<'a>(
     spec: &'a ProcessSpec,
     manager: &Manager,
     executor: &'a Path,
-    position: Position<'a>,
+    placement: Placement<'a>,
     version: Version,
     control: &'a OwnedFd,
 ) -> Vec<Property<'a>> {
-    let Position { slice, agent, host } = position;
+    let Placement { slice, agent, host } = placement;
     let executor = executor.to_string_lossy().into_owned();
-    let arguments = vec![keeper::executor_name(spec).to_owned(), UNIT_ARGUMENT.to_owned(), spec.id.to_string()];
+    let arguments =
+        vec![executor_manager::executor_name(spec).to_owned(), UNIT_ARGUMENT.to_owned(), spec.id.to_string()];
     let timeout = (spec.kill_timeout + GRACE).as_micros();
     let mut properties: Vec<Property<'a>> = vec![
         ("Description", description(&spec.id, &spec.labels).into()),
@@ -102,7 +103,7 @@ pub fn of<'a>(
         (Host::Up, Some(agent)) => properties.push(("Before", vec![agent].into())),
         (Host::Up, None) => {}
         // Nor has it a place before the agent: it would wait until that has stopped.
-        (Host::GoesDown, _) => properties.push(("DefaultDependencies", false.into())),
+        (Host::ShuttingDown, _) => properties.push(("DefaultDependencies", false.into())),
     }
     if spec.cgroup_override.is_none() {
         properties.extend(limits(&spec.limits, version));
@@ -184,7 +185,7 @@ fn disk(limit: &DiskLimit) -> Property<'static> {
         DiskUse::Reads => "IOReadIOPSMax",
         DiskUse::Writes => "IOWriteIOPSMax",
     };
-    (name, vec![(limit.path.to_string_lossy().into_owned(), limit.most)].into())
+    (name, vec![(limit.path.to_string_lossy().into_owned(), limit.max)].into())
 }
 
 /// A list of processors as bits, the lowest first.
@@ -229,7 +230,7 @@ mod tests {
             cpu_quota: Some(250_000),
             cpu_period: Some(50_000),
             io_weight: Some(50),
-            io: vec![DiskLimit { path: "/srv".into(), disk: (8, 0), kind: DiskUse::Writes, most: 7 }],
+            io: vec![DiskLimit { path: "/srv".into(), disk: (8, 0), kind: DiskUse::Writes, max: 7 }],
             ..Limits::default()
         };
         assert_eq!(

@@ -112,7 +112,7 @@ async fn a_task_outlives_kill_9_of_its_daemon_and_loses_no_byte() {
 }
 
 #[tokio::test]
-async fn the_end_of_a_task_that_nobody_saw_is_known() {
+async fn the_exit_status_survives_a_daemon_outage() {
     let host = Host::new();
     let gate = host.folder.join("gate");
     let (mut child, _) = daemon(&host, &format!("while [ ! -e {} ]; do sleep 0.01; done; exit 42", gate.display()));
@@ -221,7 +221,7 @@ async fn an_executor_that_died_while_no_daemon_looked_is_found_out() {
 }
 
 #[tokio::test]
-async fn a_task_is_looked_for_until_the_system_lets_its_files_be_read() {
+async fn adoption_retries_until_the_state_files_are_readable() {
     let host = Host::new();
     let task = host.start("web", "sleep 1000").await;
     let state = host.state("web");

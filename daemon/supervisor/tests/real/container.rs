@@ -14,7 +14,6 @@ use nomadd_supervisor::container::{
     Access, ContainerSpec, ContainerUser, Device, Init, Instruction, Mount, Network, NewPrivileges, Pivot, Propagation,
     Recursion, Seccomp, Share, Source,
 };
-use nomadd_supervisor::start::Again;
 use nomadd_supervisor::{Adopted, ExecRequest, Limits, LossReason, ProcessSpec, Supervisor, TerminalSize, users};
 use tokio::io::AsyncReadExt;
 use tokio::time::timeout;
@@ -90,9 +89,9 @@ async fn capabilities_users_and_privileges_are_those_that_were_asked_for() {
     let host = Host::new();
     let script = "grep -E '^(Cap(Eff|Bnd|Amb|Inh)|NoNewPrivs|Seccomp):' /proc/self/status; id -u; id -g; id -G";
     let out = run(&host, script, |_| ()).await;
-    let usual = "CapInh:\t0000000000000000\nCapEff:\t00000000a80405fb\nCapBnd:\t00000000a80405fb\nCapAmb:\t\
+    let default_value = "CapInh:\t0000000000000000\nCapEff:\t00000000a80405fb\nCapBnd:\t00000000a80405fb\nCapAmb:\t\
         0000000000000000\nNoNewPrivs:\t0\nSeccomp:\t0\n0\n0\n0\n";
-    assert_eq!(out, usual);
+    assert_eq!(out, default_value);
     let out = run(&host, script, |container| {
         container.user = ContainerUser { uid: 1, gid: 2, groups: vec![2, 5], is_own: false };
         container.capabilities = ["CAP_NET_BIND_SERVICE".to_owned(), "CAP_CHOWN".to_owned()].into();
@@ -216,11 +215,11 @@ async fn mounts_are_what_was_asked_for_and_links_inside_do_not_lead_out() {
     };
     let error = within(host.direct.start(spec(&host, "web", "true", beneath))).await.unwrap_err();
     assert!(error.chain().contains("data/away at /c"), "{}", error.chain());
-    assert_eq!(error.again(), Again::Pointless);
+    assert!(!error.is_recoverable());
 }
 
 #[tokio::test]
-async fn a_job_can_mount_below_what_is_hidden() {
+async fn a_job_can_mount_below_a_masked_path() {
     if skip() {
         return;
     }
@@ -338,17 +337,17 @@ async fn a_program_is_found_inside_and_one_that_is_not_there_is_named() {
     }
     for (program, expected) in [
         ("/no/such", "command \"/no/such\" not found inside the task's root"),
-        ("nosuch", "command \"nosuch\" not found inside the task's root: in none of PATH=/usr/bin:/bin"),
-        ("folder/plain", "/local/folder/plain is not executable: its mode has no x bit"),
+        ("nosuch", "command \"nosuch\" not found inside the task's root; searched PATH=/usr/bin:/bin"),
+        ("folder/plain", "/local/folder/plain is not executable: it has no execute permission"),
         ("folder", "/local/folder is not executable: it is a directory"),
         ("folder/script", "/local/folder/script cannot be executed: the interpreter or loader it names does not exist"),
     ] {
-        let error = host.refusal(with(program)).await;
-        assert_eq!((error.chain().as_str(), error.again()), (expected, Again::Pointless));
+        let error = host.start_error(with(program)).await;
+        assert_eq!((error.chain().as_str(), error.is_recoverable()), (expected, false));
     }
     let mut spec = with("sh");
     spec.container.as_mut().unwrap().root = "/no/such/root".into();
-    let error = host.refusal(spec).await;
+    let error = host.start_error(spec).await;
     assert!(error.chain().starts_with("cannot open the root /no/such/root"), "{}", error.chain());
 }
 
@@ -363,7 +362,7 @@ fn request(argv: &[&str], terminal: Option<TerminalSize>) -> ExecRequest {
 }
 
 #[tokio::test]
-async fn commands_run_inside_with_the_containers_rights_also_after_the_daemon_came_back() {
+async fn exec_has_the_containers_privileges_also_after_a_daemon_restart() {
     if skip() {
         return;
     }
@@ -408,7 +407,7 @@ async fn commands_run_inside_with_the_containers_rights_also_after_the_daemon_ca
 }
 
 #[tokio::test]
-async fn what_a_command_inside_has_started_ends_with_its_session() {
+async fn children_of_an_exec_command_exit_with_its_session() {
     if skip() {
         return;
     }

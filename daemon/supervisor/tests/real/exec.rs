@@ -114,7 +114,7 @@ async fn a_session_that_is_dropped_ends_its_command() {
 }
 
 #[tokio::test]
-async fn a_command_whose_start_nobody_waits_for_is_reaped() {
+async fn a_command_whose_start_was_cancelled_is_reaped() {
     let host = Host::new();
     let task = host.start("web", "sleep 1000").await;
     let program = host.folder.join("unwanted-exec");
@@ -139,20 +139,20 @@ async fn a_command_whose_start_nobody_waits_for_is_reaped() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_run_is_said() {
+async fn a_command_that_cannot_run_is_reported() {
     let host = Host::new();
     let task = host.start("web", "sleep 1000").await;
-    let refuse = async |change: &dyn Fn(&mut ExecRequest)| {
+    let reject = async |change: &dyn Fn(&mut ExecRequest)| {
         let mut request = request(&host, "true", None);
         change(&mut request);
         within(task.exec(request)).await.unwrap_err().to_string()
     };
-    let text = refuse(&|request| request.argv[0] = "nope".into()).await;
-    assert_eq!(text, "command \"nope\" not found: in none of PATH=/usr/bin:/bin");
-    assert_eq!(refuse(&|request| request.argv.clear()).await, "the command is empty");
-    let text = refuse(&|request| request.user = Some("nobody-at-all".into())).await;
+    let text = reject(&|request| request.argv[0] = "nope".into()).await;
+    assert_eq!(text, "command \"nope\" not found; searched PATH=/usr/bin:/bin");
+    assert_eq!(reject(&|request| request.argv.clear()).await, "the command is empty");
+    let text = reject(&|request| request.user = Some("nobody-at-all".into())).await;
     assert_eq!(text, "user \"nobody-at-all\" does not exist on this host");
-    let text = refuse(&|request| request.working_directory = "/no/such".into()).await;
+    let text = reject(&|request| request.working_directory = "/no/such".into()).await;
     assert_eq!(text, "cannot start the command: cannot enter /no/such");
     task.destroy().await;
     assert!(matches!(task.exec(request(&host, "true", None)).await, Err(nomadd_supervisor::ExecError::Ended)));

@@ -34,7 +34,7 @@ fn memory(bytes: u64) -> Limits {
 }
 
 #[tokio::test]
-async fn a_task_that_takes_too_much_memory_is_killed_and_its_executor_tells() {
+async fn a_task_above_its_memory_limit_is_reported_as_oom_killed() {
     let host = Host::new();
     if skip(&host, Controller::Memory) {
         return;
@@ -52,7 +52,7 @@ async fn a_task_that_takes_too_much_memory_is_killed_and_its_executor_tells() {
 }
 
 #[tokio::test]
-async fn a_task_that_survives_the_death_of_a_part_is_not_called_killed() {
+async fn a_task_that_survives_an_oom_kill_of_a_child_is_not_reported_as_oom_killed() {
     let host = Host::new();
     if skip(&host, Controller::Memory) {
         return;
@@ -64,7 +64,7 @@ async fn a_task_that_survives_the_death_of_a_part_is_not_called_killed() {
 }
 
 #[tokio::test]
-async fn a_task_that_was_told_to_end_is_not_called_killed_for_what_it_has_survived() {
+async fn an_oom_kill_before_a_stop_is_not_reported_as_the_cause() {
     let host = Host::new();
     if skip(&host, Controller::Memory) {
         return;
@@ -145,7 +145,7 @@ async fn the_use_of_a_disk_is_limited() {
         Err(error) => return eprintln!("SKIPPED: / is on no disk: {error}"),
     };
     let kinds = [(DiskUse::WriteBytes, 5_000_000), (DiskUse::Reads, 900)];
-    let io = kinds.map(|(kind, most)| DiskLimit { path: path.clone(), disk, kind, most }).into();
+    let io = kinds.map(|(kind, max)| DiskLimit { path: path.clone(), disk, kind, max }).into();
     let handle = start(&host, "exec sleep 1000", Limits { io, io_weight: Some(50), ..Limits::default() }).await;
     let files = ["io.max", "blkio.throttle.write_bps_device", "blkio.throttle.read_iops_device"];
     let paths = host.cgroups("web").into_iter().flat_map(|directory| files.map(|file| directory.join(file)));
@@ -216,8 +216,8 @@ async fn a_task_joins_the_cgroups_that_its_job_names_and_leaves_them() {
     until("what it started ended with it", is_empty).await;
     let mut spec = host.spec("web", "true");
     spec.cgroup_override = Some(CgroupOverride::V2("../..".into()));
-    let text = "cannot limit the task: cgroup \"../..\" of the task's configuration leads out of the hierarchy";
-    assert_eq!(host.refusal(spec).await.chain(), text);
+    let text = "cannot apply the task's resource limits: cgroup \"../..\" of the task's configuration is outside the hierarchy";
+    assert_eq!(host.start_error(spec).await.chain(), text);
 }
 
 #[tokio::test]

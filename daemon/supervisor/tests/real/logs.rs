@@ -111,7 +111,7 @@ async fn on_a_full_disk_the_oldest_rotated_files_go_and_no_line_is_lost() {
 }
 
 #[tokio::test]
-async fn when_nothing_can_go_any_more_whole_lines_are_dropped_counted_and_told() {
+async fn without_files_to_remove_whole_lines_are_dropped_counted_and_reported() {
     let host = Host::new();
     let logs = host.folder.join("logs");
     let Some(_disk) = SmallDisk::at(&logs, 400) else { return };

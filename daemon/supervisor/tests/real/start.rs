@@ -3,7 +3,6 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
-use nomadd_supervisor::start::Again;
 use nomadd_supervisor::{Rlimit, Supervisor};
 
 use crate::support::{Host, alive, ended, numbers, program, until, within};
@@ -24,7 +23,7 @@ async fn a_task_runs_with_its_arguments_environment_and_directory_and_nothing_el
 }
 
 #[tokio::test]
-async fn exit_codes_and_signals_are_told_as_nomad_counts_them() {
+async fn exit_codes_and_signals_are_reported_as_in_nomad() {
     let host = Host::new();
     for (script, code, signal) in
         [("exit 0", 0, 0), ("exit 7", 7, 0), ("kill -TERM $$", 143, 15), ("kill -9 $$", 137, 9)]
@@ -39,7 +38,7 @@ async fn exit_codes_and_signals_are_told_as_nomad_counts_them() {
 }
 
 #[tokio::test]
-async fn each_failing_step_of_a_start_has_its_own_words() {
+async fn each_failing_step_of_a_start_has_its_own_message() {
     let host = Host::new();
     let script = host.folder.join("script");
     program(&script, b"#!/no/such/interpreter\n");
@@ -54,38 +53,38 @@ async fn each_failing_step_of_a_start_has_its_own_words() {
         spec
     };
     let check = async |spec, expected: String| {
-        let error = host.refusal(spec).await;
+        let error = host.start_error(spec).await;
         assert_eq!(error.chain(), expected);
-        assert_eq!(error.again(), Again::Pointless);
+        assert!(!error.is_recoverable());
     };
     check(with(&|spec| spec.program = "/no/such".into()), "command /no/such not found".into()).await;
     let text = format!("{} cannot be executed: the interpreter or loader it names does not exist", script.display());
     check(with(&|spec| spec.program = script.clone()), text).await;
     let text = format!("{} is not executable by the task's user", plain.display());
     check(with(&|spec| spec.program = plain.clone()), text).await;
-    let text = format!("{} is not a program that this machine runs", garbage.display());
+    let text = format!("{} is not an executable for this platform", garbage.display());
     check(with(&|spec| spec.program = garbage.clone()), text).await;
     let text = "cannot run as the task's user: user \"nobody-at-all\" does not exist on this host";
     check(with(&|spec| spec.user = Some("nobody-at-all".into())), text.into()).await;
     let text = "cannot enter the working directory /no/such: No such file or directory ";
     check(with(&|spec| spec.working_directory = "/no/such".into()), text.into()).await;
-    let text = "the executor refuses: a zero byte in the command or its environment";
+    let text = "the executor rejected the task: the command or its environment contains a NUL byte";
     check(with(&|spec| spec.argv.push("a\0b".into())), text.into()).await;
     check(
         with(&|spec| spec.limits.cores = Some("x".into())),
-        "cannot limit the task: \"x\" is not a list of cores like 0-2,7".into(),
+        "cannot apply the task's resource limits: \"x\" is not a list of cores like 0-2,7".into(),
     )
     .await;
 }
 
 #[tokio::test]
-async fn a_missing_log_directory_is_worth_another_try() {
+async fn a_missing_log_directory_is_recoverable() {
     let host = Host::new();
     let mut spec = host.spec("web", "true");
     spec.log.directory = "/no/such".into();
-    let error = host.refusal(spec).await;
+    let error = host.start_error(spec).await;
     assert_eq!(error.chain(), "cannot open the log files in /no/such: No such file or directory ");
-    assert_eq!(error.again(), Again::Worthwhile);
+    assert!(error.is_recoverable());
 }
 
 #[tokio::test]
@@ -100,7 +99,7 @@ async fn a_task_runs_as_its_user_with_that_users_groups() {
 }
 
 #[tokio::test]
-async fn a_large_environment_arrives_whole_and_a_larger_one_is_refused() {
+async fn a_large_environment_arrives_whole_and_a_larger_one_is_rejected() {
     let host = Host::new();
     let mut spec = host.spec("web", "echo ${#BIG0} ${#BIG7}");
     for number in 0..8 {
@@ -110,17 +109,17 @@ async fn a_large_environment_arrives_whole_and_a_larger_one_is_refused() {
     assert_eq!(host.stdout("web"), "100000 100000\n");
     let mut spec = host.spec("web", "true");
     spec.env.insert("BIG".into(), "x".repeat(200_000));
-    let error = host.refusal(spec).await;
-    assert_eq!(error.to_string(), "the arguments and environment of /bin/sh are longer than the kernel takes");
+    let error = host.start_error(spec).await;
+    assert_eq!(error.to_string(), "the arguments and environment of /bin/sh exceed the kernel's limit");
     let mut spec = host.spec("web", "true");
     for number in 0..50 {
         spec.env.insert(format!("BIG{number}"), "x".repeat(100_000));
     }
-    host.refusal(spec).await;
+    host.start_error(spec).await;
 }
 
 #[tokio::test]
-async fn what_a_task_leaves_running_ends_with_it() {
+async fn leftover_processes_are_killed_when_the_task_exits() {
     let host = Host::new();
     let script = "setsid sh -c 'sleep 1000 & echo $!; touch said; sleep 1000' & (sleep 1000 & echo $!); \
         until [ -e said ]; do sleep 0.01; done";

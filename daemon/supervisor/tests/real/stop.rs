@@ -44,9 +44,9 @@ async fn a_task_that_ignores_its_stop_is_killed_with_all_it_started() {
 }
 
 /// A cgroup that its processes do not leave, not even killed, until it is dropped.
-struct Ice(std::path::PathBuf);
+struct Freezer(std::path::PathBuf);
 
-impl Ice {
+impl Freezer {
     fn around(pid: i32) -> Option<Self> {
         let directory = std::path::PathBuf::from(format!("/sys/fs/cgroup/freezer/nomadd-test-ice-{pid}"));
         std::fs::create_dir(&directory).ok()?;
@@ -61,7 +61,7 @@ impl Ice {
     }
 }
 
-impl Drop for Ice {
+impl Drop for Freezer {
     fn drop(&mut self) {
         drop(std::fs::write(self.0.join("freezer.state"), "THAWED"));
         // What was in there has to end first.
@@ -77,7 +77,7 @@ async fn a_task_has_ended_when_the_last_of_its_processes_has() {
     let handle = host.start("web", "sleep 1000 & echo $!; until [ -e go ]; do sleep 0.01; done; exit 3").await;
     until("the child says its id", || host.stdout("web").ends_with('\n')).await;
     let child = crate::support::numbers(&host.stdout("web"))[0];
-    let Some(ice) = Ice::around(child) else {
+    let Some(ice) = Freezer::around(child) else {
         eprintln!("SKIPPED: this host has no freezer of version 1");
         return;
     };
@@ -122,23 +122,23 @@ async fn a_task_that_is_being_stopped_gets_the_signal_once() {
 #[tokio::test]
 async fn a_task_whose_executor_hangs_gets_its_signal_all_the_same_and_once() {
     let host = Host::new();
-    let said = host.folder.join("said");
-    let traps = format!("trap 'echo saving >> {}' INT; trap 'exit 5' USR1", said.display());
+    let message = host.folder.join("said");
+    let traps = format!("trap 'echo saving >> {}' INT; trap 'exit 5' USR1", message.display());
     let handle = host.start("web", &format!("{traps}; echo ready; while :; do sleep 0.01; done")).await;
     until("the traps are set", || host.stdout("web") == "ready\n").await;
     let executor = executor_of(&host, "web");
     // As while the disk of the log files does not answer.
     nomadd_executor::process::kill(executor, libc::SIGSTOP).unwrap();
     assert_eq!(handle.stop(2, Duration::from_secs(1000)).await, Err(SignalError::NoAnswer));
-    until("it has the signal", || std::fs::read_to_string(&said).is_ok_and(|said| said == "saving\n")).await;
+    until("it has the signal", || std::fs::read_to_string(&message).is_ok_and(|message| message == "saving\n")).await;
     nomadd_executor::process::kill(executor, libc::SIGCONT).unwrap();
     handle.signal(libc::SIGUSR1).await.unwrap();
     assert_eq!(ended(&handle).await.exit_code, 5);
-    assert_eq!(std::fs::read_to_string(&said).unwrap(), "saving\n");
+    assert_eq!(std::fs::read_to_string(&message).unwrap(), "saving\n");
 }
 
 #[tokio::test]
-async fn a_task_ends_though_somebody_else_never_stops_writing_to_its_output() {
+async fn a_task_exits_even_if_another_process_keeps_writing_to_its_pipe() {
     let host = Host::new();
     let mut spec = host.spec("web", "sleep 1000");
     (spec.log.max_files, spec.log.max_file_size_bytes) = (1, 1 << 20);
@@ -155,7 +155,7 @@ async fn a_task_ends_though_somebody_else_never_stops_writing_to_its_output() {
 }
 
 #[tokio::test]
-async fn an_executor_that_is_told_to_terminate_stops_its_task_in_order() {
+async fn sigterm_to_an_executor_stops_its_task_gracefully() {
     let host = Host::new();
     let handle = host.start("web", "trap 'exit 6' INT; echo ready; while :; do sleep 0.01; done").await;
     until("the trap is set", || host.stdout("web") == "ready\n").await;
@@ -164,7 +164,7 @@ async fn an_executor_that_is_told_to_terminate_stops_its_task_in_order() {
 }
 
 #[tokio::test]
-async fn what_the_host_has_cut_off_is_not_done_though_its_program_says_so() {
+async fn a_task_interrupted_by_the_host_fails_even_with_exit_code_0() {
     let host = Host::new();
     let script = "trap 'exit 0' INT; echo ready; while :; do sleep 0.01; done";
     for (task, by_host, expected) in [("host", true, (143, 15)), ("agent", false, (0, 0))] {
@@ -181,7 +181,7 @@ async fn what_the_host_has_cut_off_is_not_done_though_its_program_says_so() {
 }
 
 #[tokio::test]
-async fn who_hears_of_an_end_finds_no_socket_any_more() {
+async fn the_socket_is_removed_before_the_exit_is_reported() {
     let host = Host::new();
     // The next run's would be there, and go with this one.
     for _ in 0..50 {

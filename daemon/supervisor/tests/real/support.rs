@@ -116,7 +116,7 @@ impl Host {
         self.direct.start(self.spec(task, script)).await.unwrap()
     }
 
-    pub async fn refusal(&self, spec: ProcessSpec) -> StartError {
+    pub async fn start_error(&self, spec: ProcessSpec) -> StartError {
         let error = within(self.direct.start(spec.clone())).await.unwrap_err();
         assert!(self.cgroups(&spec.id.task).is_empty(), "a failed start leaves no cgroup");
         error

@@ -63,7 +63,7 @@ impl Location {
         let parts = inner.split('/').chain(subdirectory.split('/')).filter(|part| !matches!(*part, "" | "."));
         let subdirectory: Vec<String> = parts.map(str::to_owned).collect();
         if subdirectory.iter().any(|part| part == "..") {
-            return Err(SourceError::Conflict("the subdirectory after '//' in the source must not hold '..'"));
+            return Err(SourceError::Conflict("the subdirectory after '//' in the source must not contain '..'"));
         }
         Ok(Self { getter, url: format!("{scheme}://{rest}"), subdirectory, query: query.to_owned() })
     }
@@ -133,7 +133,7 @@ fn unsupported(scheme: &str) -> SourceError {
         "file" => "use a host volume or a template for files of the node",
         "hg" => "download an archive of the repository over https",
         "gcs" => "use s3::https://storage.googleapis.com/BUCKET/KEY with an HMAC key, or a signed https URL",
-        _ => "http, https, git and s3 are",
+        _ => "use http, https, git or s3",
     };
     SourceError::Scheme { scheme: scheme.to_owned(), advice }
 }

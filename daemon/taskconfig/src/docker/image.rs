@@ -12,11 +12,11 @@ pub struct ImageSource {
     /// The image.
     pub reference: Reference,
     /// The task's own: user and password.
-    pub own: Option<(String, String)>,
+    pub task_auth: Option<(String, String)>,
     /// Whether to go on without any when the agent's fail.
     pub soft_fail: bool,
     /// Whether the registry is asked, or the archive read, even when there is an image of that name here.
-    pub fresh: bool,
+    pub force_pull: bool,
     /// An archive of the task's that it is taken from instead.
     pub load: Option<String>,
     /// Whether the registry's certificate is accepted unchecked, by `auth { tls_verify = false }`.
@@ -30,35 +30,35 @@ impl ImageSource {
     pub fn read(config: &Reader<'_>) -> Result<Self, ConfigError> {
         let name = config.text("image");
         let reference =
-            Reference::parse(&name).map_err(|error| config.error("image", &format!("is wrong: {error}")))?;
-        let (mut own, mut insecure) = (None, false);
+            Reference::parse(&name).map_err(|error| config.error("image", &format!("is invalid: {error}")))?;
+        let (mut task_auth, mut insecure) = (None, false);
         for auth in config.blocks("auth", &keys::AUTH)? {
             let (user, server) = (auth.text("username"), auth.text("server_address"));
             if !server.is_empty() && !is_server(&server, reference.registry()) {
-                let reason = format!("is for {server:?}, and the image is of {:?}", reference.registry());
+                let reason = format!("is {server:?}, but the image's registry is {:?}", reference.registry());
                 return Err(config.error("auth.server_address", &reason));
             }
             insecure = auth.is_false("tls_verify");
-            own = (!user.is_empty()).then(|| (user, auth.text("password")));
+            task_auth = (!user.is_empty()).then(|| (user, auth.text("password")));
         }
         let policy = config.text("image_pull_policy");
-        let fresh = match policy.as_str() {
+        let force_pull = match policy.as_str() {
             "" | "missing" => false,
             "always" | "newer" => true,
             other => {
-                let reason = format!("is {other:?}; missing, always and newer are known");
+                let reason = format!("is {other:?}; use missing, always or newer");
                 return Err(config.error("image_pull_policy", &reason));
             }
         };
-        let usual = policy.is_empty() && reference.is_moving();
+        let default_value = policy.is_empty() && reference.is_latest();
         let load = Some(config.text("load")).filter(|path| !path.is_empty());
         // By its tag the image here is the registry's; by a digest it is the same one.
         let is_other = load.is_some() && reference.digest().is_none();
         Ok(Self {
-            own,
+            task_auth,
             insecure,
             soft_fail: config.is_true("auth_soft_fail"),
-            fresh: fresh || usual || is_other || config.is_true("force_pull"),
+            force_pull: force_pull || default_value || is_other || config.is_true("force_pull"),
             load,
             timeout: config.time("image_pull_timeout"),
             reference,
@@ -83,11 +83,11 @@ mod tests {
 
     #[test]
     fn an_archive_is_read_whatever_the_host_has_by_its_images_tag() {
-        let fresh =
-            |config: Value| ImageSource::read(&Reader::of("docker", &keys::KEYS, &config).unwrap()).unwrap().fresh;
-        assert!(fresh(json!({"image": "redis:7", "load": "image.tar"})));
-        assert!(!fresh(json!({"image": "redis:7"})));
+        let force_pull =
+            |config: Value| ImageSource::read(&Reader::of("docker", &keys::KEYS, &config).unwrap()).unwrap().force_pull;
+        assert!(force_pull(json!({"image": "redis:7", "load": "image.tar"})));
+        assert!(!force_pull(json!({"image": "redis:7"})));
         let pinned = format!("redis@{}", Digest::of(b"x"));
-        assert!(!fresh(json!({"image": pinned, "load": "image.tar"})));
+        assert!(!force_pull(json!({"image": pinned, "load": "image.tar"})));
     }
 }

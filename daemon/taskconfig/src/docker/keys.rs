@@ -1,7 +1,7 @@
 //! What a task's `config` of the docker driver may hold, as Nomad's driver knows it; and the keys that name something
 //! this one has not, each with the sentence that says why.
 
-use crate::schema::{ConfigError, Key, Kind, Need, Reader, key};
+use crate::schema::{ConfigError, Key, Kind, Presence, Reader, key};
 
 /// `auth`.
 pub const AUTH: [Key; 5] = [
@@ -9,11 +9,11 @@ pub const AUTH: [Key; 5] = [
     key("password", Kind::Text),
     key("email", Kind::Text),
     key("server_address", Kind::Text),
-    key("tls_verify", Kind::Truth),
+    key("tls_verify", Kind::Bool),
 ];
 /// `devices`.
 pub const DEVICES: [Key; 3] = [
-    Key { name: "host_path", kind: Kind::Text, need: Need::Required },
+    Key { name: "host_path", kind: Kind::Text, need: Presence::Required },
     key("container_path", Kind::Text),
     key("cgroup_permissions", Kind::Text),
 ];
@@ -23,9 +23,9 @@ pub const LOGGING: [Key; 4] =
 /// `mount` and `mounts`.
 pub const MOUNT: [Key; 7] = [
     key("type", Kind::Text),
-    Key { name: "target", kind: Kind::Text, need: Need::Required },
+    Key { name: "target", kind: Kind::Text, need: Presence::Required },
     key("source", Kind::Text),
-    key("readonly", Kind::Truth),
+    key("readonly", Kind::Bool),
     key("bind_options", Kind::Blocks(&BIND)),
     key("tmpfs_options", Kind::Blocks(&TMPFS)),
     key("volume_options", Kind::Blocks(&VOLUME)),
@@ -36,26 +36,26 @@ pub const BIND: [Key; 1] = [key("propagation", Kind::Text)];
 pub const TMPFS: [Key; 2] = [key("size", Kind::Number), key("mode", Kind::Number)];
 /// `volume_options`.
 pub const VOLUME: [Key; 3] =
-    [key("no_copy", Kind::Truth), key("labels", Kind::Map), key("driver_config", Kind::Blocks(&VOLUME_DRIVER))];
+    [key("no_copy", Kind::Bool), key("labels", Kind::Map), key("driver_config", Kind::Blocks(&VOLUME_DRIVER))];
 /// `driver_config`.
 pub const VOLUME_DRIVER: [Key; 2] = [key("name", Kind::Text), key("options", Kind::Map)];
 /// `healthchecks`.
-pub const HEALTHCHECKS: [Key; 1] = [key("disable", Kind::Truth)];
+pub const HEALTHCHECKS: [Key; 1] = [key("disable", Kind::Bool)];
 
 /// All keys.
 pub const KEYS: [Key; 74] = [
-    Key { name: "image", kind: Kind::Text, need: Need::Required },
-    key("advertise_ipv6_address", Kind::Truth),
+    Key { name: "image", kind: Kind::Text, need: Presence::Required },
+    key("advertise_ipv6_address", Kind::Bool),
     key("args", Kind::Texts),
     key("auth", Kind::Blocks(&AUTH)),
-    key("auth_soft_fail", Kind::Truth),
+    key("auth_soft_fail", Kind::Bool),
     key("cap_add", Kind::Texts),
     key("cap_drop", Kind::Texts),
     key("cgroupns", Kind::Text),
     key("command", Kind::Text),
     key("container_exists_attempts", Kind::Number),
     key("cpu_cfs_period", Kind::Number),
-    key("cpu_hard_limit", Kind::Truth),
+    key("cpu_hard_limit", Kind::Bool),
     key("cpuset_cpus", Kind::Text),
     key("devices", Kind::BlocksOrTexts(&DEVICES)),
     key("dns_options", Kind::Texts),
@@ -63,13 +63,13 @@ pub const KEYS: [Key; 74] = [
     key("dns_servers", Kind::Texts),
     key("entrypoint", Kind::Texts),
     key("extra_hosts", Kind::Texts),
-    key("force_pull", Kind::Truth),
+    key("force_pull", Kind::Bool),
     key("group_add", Kind::Texts),
     key("healthchecks", Kind::Blocks(&HEALTHCHECKS)),
     key("hostname", Kind::Text),
     key("image_pull_timeout", Kind::Time),
-    key("init", Kind::Truth),
-    key("interactive", Kind::Truth),
+    key("init", Kind::Bool),
+    key("interactive", Kind::Bool),
     key("ipc_mode", Kind::Text),
     key("ipv4_address", Kind::Text),
     key("ipv6_address", Kind::Text),
@@ -88,14 +88,14 @@ pub const KEYS: [Key; 74] = [
     key("pids_limit", Kind::Number),
     key("port_map", Kind::Map),
     key("ports", Kind::Texts),
-    key("privileged", Kind::Truth),
-    key("readonly_rootfs", Kind::Truth),
+    key("privileged", Kind::Bool),
+    key("readonly_rootfs", Kind::Bool),
     key("runtime", Kind::Text),
     key("security_opt", Kind::Texts),
     key("shm_size", Kind::Size),
     key("storage_opt", Kind::Map),
     key("sysctl", Kind::Map),
-    key("tty", Kind::Truth),
+    key("tty", Kind::Bool),
     key("ulimit", Kind::Map),
     key("userns_mode", Kind::Text),
     key("uts_mode", Kind::Text),
@@ -122,11 +122,11 @@ pub const KEYS: [Key; 74] = [
 ];
 
 /// Texts that ask for something this driver has not, with what to do instead.
-const ABSENT_TEXTS: [(&str, &str); 5] = [
-    ("ipv4_address", "is not supported: the addresses of a group's network are given by its CNI configuration"),
-    ("ipv6_address", "is not supported: the addresses of a group's network are given by its CNI configuration"),
-    ("isolation", "is for Windows: leave it out"),
-    ("mac_address", "is not supported: leave it out, the network gives one"),
+const UNSUPPORTED: [(&str, &str); 5] = [
+    ("ipv4_address", "is not supported: the CNI configuration of the group's network assigns addresses"),
+    ("ipv6_address", "is not supported: the CNI configuration of the group's network assigns addresses"),
+    ("isolation", "is for Windows: remove it"),
+    ("mac_address", "is not supported: remove it, because the network assigns one"),
     (
         "volume_driver",
         "is not supported: Docker volume plugins are not available; use a CSI or host volume with volume and volume_mount blocks",
@@ -134,7 +134,7 @@ const ABSENT_TEXTS: [(&str, &str); 5] = [
 ];
 
 /// Values that mean what happens anyway.
-fn is_usual(key: &str, value: &str) -> bool {
+fn is_default(key: &str, value: &str) -> bool {
     value.is_empty()
         || match key {
             "volume_driver" => value == "local",
@@ -144,10 +144,10 @@ fn is_usual(key: &str, value: &str) -> bool {
 }
 
 /// Refuses what cannot be done, as it was written.
-pub fn refuse_absent(config: &Reader<'_>) -> Result<(), ConfigError> {
-    for (key, reason) in ABSENT_TEXTS {
+pub fn reject_unsupported(config: &Reader<'_>) -> Result<(), ConfigError> {
+    for (key, reason) in UNSUPPORTED {
         let value = config.text(key);
-        if !is_usual(key, &value) {
+        if !is_default(key, &value) {
             return Err(config.error(key, reason));
         }
     }
@@ -155,14 +155,14 @@ pub fn refuse_absent(config: &Reader<'_>) -> Result<(), ConfigError> {
         return Err(config.error("advertise_ipv6_address", "is not supported: use a group network with IPv6"));
     }
     if !config.texts("network_aliases").is_empty() {
-        return Err(
-            config.error("network_aliases", "is not supported: there is no DNS of Docker here; use service blocks")
-        );
+        return Err(config
+            .error("network_aliases", "is not supported: Docker's embedded DNS is not available; use service blocks"));
     }
     if !config.map("storage_opt").is_empty() {
         return Err(config.error(
             "storage_opt",
-            "is not supported: roots are overlays of the host's file system; put data that needs a quota on a volume",
+            "is not supported: root file systems are overlays without a quota; put data that needs a quota on a \
+             volume",
         ));
     }
     let runtime = config.text("runtime");
@@ -187,7 +187,8 @@ pub fn refuse_absent(config: &Reader<'_>) -> Result<(), ConfigError> {
         if !profile && !known.contains(&&*plain) && !switch.contains(&&*plain) {
             let known = known.join(", ");
             let reason = format!(
-                "holds {option:?}; known are {known}, no-new-privileges=false, apparmor=PROFILE and seccomp=FILE"
+                "contains {option:?}; supported are {known}, no-new-privileges=false, apparmor=PROFILE and \
+                 seccomp=FILE"
             );
             return Err(config.error("security_opt", &reason));
         }
@@ -215,23 +216,23 @@ mod tests {
     fn check(mut config: Value) -> Result<(), String> {
         config["image"] = json!("x");
         let config = Reader::as_written("docker", &KEYS, &config).unwrap();
-        refuse_absent(&config).map_err(|error| error.to_string())
+        reject_unsupported(&config).map_err(|error| error.to_string())
     }
 
     #[test]
-    fn what_cannot_be_had_is_refused_with_what_to_do_instead() {
+    fn unsupported_keys_are_rejected_with_an_alternative() {
         for (key, value, reason) in [
             ("advertise_ipv6_address", json!(true), "use a group network with IPv6"),
-            ("ipv4_address", json!("10.0.0.9"), "are given by its CNI configuration"),
-            ("ipv6_address", json!("fd00::9"), "are given by its CNI configuration"),
+            ("ipv4_address", json!("10.0.0.9"), "the CNI configuration of the group's network"),
+            ("ipv6_address", json!("fd00::9"), "the CNI configuration of the group's network"),
             ("isolation", json!("hyperv"), "is for Windows"),
             ("logging", json!({"driver": "fluentd"}), "names the log driver \"fluentd\""),
-            ("mac_address", json!("02:00:00:00:00:01"), "the network gives one"),
+            ("mac_address", json!("02:00:00:00:00:01"), "the network assigns one"),
             ("network_aliases", json!(["db"]), "use service blocks"),
-            ("runtime", json!("kata"), "leave it out"),
-            ("security_opt", json!(["label=type:x"]), "known are no-new-privileges"),
-            ("storage_opt", json!({"size": "1G"}), "roots are overlays"),
-            ("volume_driver", json!("pxd"), "use a volume block"),
+            ("runtime", json!("kata"), "remove"),
+            ("security_opt", json!(["label=type:x"]), "supported are no-new-privileges"),
+            ("storage_opt", json!({"size": "1G"}), "root file systems are overlays"),
+            ("volume_driver", json!("pxd"), "use a CSI or host volume"),
         ] {
             let error = check(json!({key: value})).unwrap_err();
             assert!(error.contains(&format!("{key:?}")) && error.contains(reason), "{error}");
@@ -239,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn what_happens_anyway_may_be_asked_for() {
+    fn unsupported_keys_accept_their_default_values() {
         let config = json!({"advertise_ipv6_address": false, "ipv4_address": "", "isolation": "default", "runtime": "runc",
             "volume_driver": "local", "network_aliases": [], "logging": [{"type": "json-file"}, {"driver": "journald"}],
             "security_opt": ["no-new-privileges:true", "apparmor=unconfined", "seccomp=unconfined", "label=disable"]});

@@ -141,7 +141,7 @@ impl MountConfig {
 fn volume(text: &str, has_driver: bool) -> Result<MountConfig, String> {
     let mut parts = text.split(':');
     let (Some(source), Some(inside), options) = (parts.next(), parts.next(), parts.next()) else {
-        return Err(format!("holds {text:?}, which is not HOST:CONTAINER or HOST:CONTAINER:OPTIONS"));
+        return Err(format!("contains {text:?}, which is not HOST:CONTAINER or HOST:CONTAINER:OPTIONS"));
     };
     let mut path = HostPath { create: true, ..host_path(source)? };
     let mut mount = MountConfig::new(MountSource::Path(path.clone()), inside)?;
@@ -156,13 +156,12 @@ fn volume(text: &str, has_driver: bool) -> Result<MountConfig, String> {
             "rslave" | "slave" => path.sharing = Sharing::Slave,
             "rshared" | "shared" => path.sharing = Sharing::Shared,
             "U" => {
-                return Err(format!(
-                    "has the option \"U\" in {text:?}, and no owners are changed: use chown in a prestart task"
-                ));
+                return Err(format!("has the unsupported option \"U\" in {text:?}: use chown in a prestart task"));
             }
             other => {
                 return Err(format!(
-                    "has the option {other:?} in {text:?}; ro, rw, noexec, nosuid, private, slave and shared are known"
+                    "has the option {other:?} in {text:?}; ro, rw, noexec, nosuid, private, slave and shared are \
+                     supported"
                 ));
             }
         }
@@ -181,7 +180,10 @@ fn tmpfs(text: &str) -> Result<MountConfig, String> {
     let mut mount = MountConfig::new(MountSource::Tmpfs(tmpfs), inside)?;
     for option in options.split(',') {
         let wrong = || {
-            format!("has the option {option:?} in {text:?}; ro, noexec, size=16m, mode=1777, uid=0 and gid=0 are known")
+            format!(
+                "has the option {option:?} in {text:?}; ro, noexec, size=16m, mode=1777, uid=0 and gid=0 are \
+                 supported"
+            )
         };
         match option.split_once('=') {
             None if mount.set_flag(option) || matches!(option, "notmpcopyup" | "rprivate") => {}
@@ -212,7 +214,7 @@ fn block(mount: &Reader<'_>) -> Result<MountConfig, String> {
                     "" | "private" | "rprivate" => Sharing::Private,
                     "slave" | "rslave" => Sharing::Slave,
                     "shared" | "rshared" => Sharing::Shared,
-                    other => return Err(format!("has the propagation {other:?}; private, slave and shared are known")),
+                    other => return Err(format!("has the propagation {other:?}; use private, slave or shared")),
                 };
             }
             MountSource::Path(path)
@@ -241,7 +243,9 @@ fn block(mount: &Reader<'_>) -> Result<MountConfig, String> {
                     let name = driver.text("name");
                     if !matches!(name.as_str(), "" | "local") {
                         return Err(format!(
-                            "asks for the volume driver {name:?}, but Docker volume plugins are not available; use a CSI or host volume with volume and volume_mount blocks, or the driver \"local\" for NFS and CIFS"
+                            "requests the volume driver {name:?}, but Docker volume plugins are not available; use \
+                             a CSI or host volume with volume and volume_mount blocks, or the driver \"local\" for \
+                             NFS and CIFS"
                         ));
                     }
                     given = driver.map("options");
@@ -252,7 +256,7 @@ fn block(mount: &Reader<'_>) -> Result<MountConfig, String> {
                 false => MountSource::Filesystem { filesystem: filesystem(given)?, copy },
             }
         }
-        other => return Err(format!("has the type {other:?}; bind, tmpfs and volume are known")),
+        other => return Err(format!("has the type {other:?}; use bind, tmpfs or volume")),
     };
     Ok(MountConfig { readonly: mount.is_true("readonly"), ..MountConfig::new(source, &mount.text("target"))? })
 }
@@ -261,7 +265,9 @@ fn block(mount: &Reader<'_>) -> Result<MountConfig, String> {
 fn filesystem(mut given: BTreeMap<String, String>) -> Result<Filesystem, String> {
     let [kind, device, options] = ["type", "device", "o"].map(|name| given.remove(name).unwrap_or_default());
     if let Some(other) = given.keys().next() {
-        return Err(format!("has the option {other:?} for the volume driver \"local\"; type, device and o are known"));
+        return Err(format!(
+            "has the option {other:?} for the volume driver \"local\"; type, device and o are supported"
+        ));
     }
     if kind.is_empty() || device.is_empty() {
         return Err("needs both type and device in the options of the volume driver \"local\"".to_owned());
@@ -271,7 +277,7 @@ fn filesystem(mut given: BTreeMap<String, String>) -> Result<Filesystem, String>
 
 fn host_path(text: &str) -> Result<HostPath, String> {
     match text.is_empty() || text.contains('\0') {
-        true => Err(format!("names no source: {text:?}")),
+        true => Err(format!("has the invalid source {text:?}")),
         false => Ok(HostPath { text: text.to_owned(), create: false, recursive: true, sharing: Sharing::Private }),
     }
 }
@@ -291,6 +297,6 @@ fn target(text: &str) -> Result<PathBuf, String> {
     let path = Path::new(text);
     match path.is_absolute() && !text.contains('\0') && path.components().count() > 1 {
         true => Ok(path.to_owned()),
-        false => Err(format!("has the target {text:?}, which is no absolute path below / of the container")),
+        false => Err(format!("has the target {text:?}, which is not an absolute path below /")),
     }
 }

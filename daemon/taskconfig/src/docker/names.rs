@@ -27,20 +27,20 @@ impl Names {
             options: config.texts("dns_options"),
         };
         for text in config.texts("extra_hosts") {
-            let refuse = |reason: &str| Err(config.error("extra_hosts", &format!("holds {text:?}, {reason}")));
-            let Some((name, address)) = text.split_once([':', '=']) else { return refuse("which is not NAME:ADDRESS") };
+            let reject = |reason: &str| Err(config.error("extra_hosts", &format!("contains {text:?}, {reason}")));
+            let Some((name, address)) = text.split_once([':', '=']) else { return reject("which is not NAME:ADDRESS") };
             let address = match (address, gateway) {
                 ("host-gateway", Some(gateway)) => gateway,
                 ("host-gateway", None) => {
-                    return refuse("and the container's network has no gateway to the host; name the address");
+                    return reject("but the container's network has no gateway to the host; use an IP address");
                 }
                 (address, _) => match address.trim_matches(['[', ']']).parse() {
                     Ok(address) => address,
-                    Err(_) => return refuse("whose second part is no address"),
+                    Err(_) => return reject("whose second part is not an IP address"),
                 },
             };
             if !is_word(name) {
-                return refuse("whose first part is no name of a host");
+                return reject("whose first part is not a hostname");
             }
             names.hosts.push((address, name.to_owned()));
         }
@@ -48,7 +48,8 @@ impl Names {
             [("dns_servers", &names.servers), ("dns_search_domains", &names.searches), ("dns_options", &names.options)]
         {
             if let Some(bad) = words.iter().find(|word| !is_word(word)) {
-                return Err(config.error(key, &format!("holds {bad:?}, which is more than one word")));
+                return Err(config
+                    .error(key, &format!("contains {bad:?}, which is empty or has whitespace or control characters")));
             }
         }
         Ok(names)

@@ -15,7 +15,7 @@ use crate::{capability, resources};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NetworkMode {
     /// The group's, else the host's.
-    Usual,
+    Default,
     /// The host's.
     Host,
     /// None but loopback.
@@ -24,7 +24,7 @@ pub enum NetworkMode {
 
 /// Checks all that can be said already.
 pub fn check(config: &Reader<'_>) -> Result<(), ConfigError> {
-    keys::refuse_absent(config)?;
+    keys::reject_unsupported(config)?;
     // One that is still to be interpolated is not there yet.
     if !config.text("image").is_empty() {
         ImageSource::read(config)?;
@@ -59,7 +59,7 @@ pub fn share(config: &Reader<'_>, key: &str) -> Result<Mode, ConfigError> {
     match config.text(key).as_str() {
         "" | "private" | "shareable" => Ok(Mode::Private),
         "host" => Ok(Mode::Host),
-        other => Err(config.error(key, &format!("is {other:?}; \"host\" and \"private\" are known"))),
+        other => Err(config.error(key, &format!("is {other:?}; use \"host\" or \"private\""))),
     }
 }
 
@@ -69,7 +69,10 @@ fn users(config: &Reader<'_>) -> Result<(), ConfigError> {
         "" | "host" => Ok(()),
         other => Err(config.error(
             "userns_mode",
-            &format!("is {other:?}; only \"host\" is known: users inside are the host's, so let the task's user be another than root"),
+            &format!(
+                "is {other:?}, but only \"host\" is supported: containers share the host's user IDs, so set the \
+                 task's user to a non-root user"
+            ),
         )),
     }
 }
@@ -77,12 +80,13 @@ fn users(config: &Reader<'_>) -> Result<(), ConfigError> {
 /// `network_mode`.
 pub fn network_mode(config: &Reader<'_>) -> Result<NetworkMode, ConfigError> {
     match config.text("network_mode").as_str() {
-        "" | "bridge" | "default" => Ok(NetworkMode::Usual),
+        "" | "bridge" | "default" => Ok(NetworkMode::Default),
         "host" => Ok(NetworkMode::Host),
         "none" => Ok(NetworkMode::None),
         other => {
             let reason = format!(
-                "is {other:?}; \"host\" and \"none\" are known here, and networks of the group: network {{ mode = \"bridge\" }} or \"cni/NAME\""
+                "is {other:?}; use \"host\", \"none\", or a group network: network {{ mode = \"bridge\" }} or \
+                 \"cni/NAME\""
             );
             Err(config.error("network_mode", &reason))
         }
@@ -90,7 +94,7 @@ pub fn network_mode(config: &Reader<'_>) -> Result<NetworkMode, ConfigError> {
 }
 
 /// Whether a letter may stand in the name of a host.
-pub fn is_of_hostname(letter: char) -> bool {
+pub fn is_hostname_char(letter: char) -> bool {
     letter.is_ascii_alphanumeric() || matches!(letter, '.' | '-' | '_')
 }
 
@@ -98,7 +102,7 @@ pub fn is_of_hostname(letter: char) -> bool {
 pub fn hostname(config: &Reader<'_>) -> Result<String, ConfigError> {
     let wanted = config.text("hostname");
     if wanted.len() > 64 || !wanted.chars().all(is_of_hostname) {
-        let reason = format!("is {wanted:?}; a host's name is up to 64 letters, digits, '.', '-' and '_'");
+        let reason = format!("is {wanted:?}; a hostname has up to 64 letters, digits, '.', '-' and '_'");
         return Err(config.error("hostname", &reason));
     }
     Ok(wanted)
@@ -106,7 +110,7 @@ pub fn hostname(config: &Reader<'_>) -> Result<String, ConfigError> {
 
 /// The namespace that a parameter of the kernel belongs to; none if it is the whole host's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ParameterOf {
+pub enum SysctlNamespace {
     /// The network's.
     Network,
     /// Of shared memory, semaphores and message queues.
@@ -114,15 +118,15 @@ pub enum ParameterOf {
 }
 
 /// `sysctl`: each parameter with the namespace that must be the container's own for it.
-pub fn sysctl(config: &Reader<'_>) -> Result<BTreeMap<String, (String, ParameterOf)>, ConfigError> {
+pub fn sysctl(config: &Reader<'_>) -> Result<BTreeMap<String, (String, SysctlNamespace)>, ConfigError> {
     let place = |name: &str| {
         let is_letter = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-' | b'/');
         let ipc = ["kernel.msgmax", "kernel.msgmnb", "kernel.msgmni", "kernel.sem"].contains(&name)
             || name.starts_with("kernel.shm")
             || name.starts_with("fs.mqueue.");
         match name.bytes().all(is_letter) && !name.contains("..") {
-            true if name.starts_with("net.") => Some(ParameterOf::Network),
-            true if ipc => Some(ParameterOf::Ipc),
+            true if name.starts_with("net.") => Some(SysctlNamespace::Network),
+            true if ipc => Some(SysctlNamespace::Ipc),
             _ => None,
         }
     };
@@ -135,7 +139,9 @@ pub fn sysctl(config: &Reader<'_>) -> Result<BTreeMap<String, (String, Parameter
 
 /// The refusal of a parameter that the container does not have for itself.
 pub fn of_host(config: &Reader<'_>, name: &str) -> ConfigError {
-    let reason = format!("sets {name:?}, which is the whole host's, and not of a namespace that the container has");
+    let reason = format!(
+        "sets {name:?}, which would affect the whole host: only sysctls of the container's own namespaces are allowed"
+    );
     config.error("sysctl", &reason)
 }
 
@@ -159,7 +165,7 @@ pub fn devices(config: &Reader<'_>) -> Result<Vec<(String, String)>, ConfigError
         letters.sort_unstable();
         if !permissions.is_empty() && letters != ['r', 'w'] {
             let reason =
-                format!("is {permissions:?}; only rw and rwm can be had: the device's own permissions say the rest");
+                format!("is {permissions:?}; only rw and rwm are supported, and the device's file mode still applies");
             return Err(config.error("devices.cgroup_permissions", &reason));
         }
         let inside = if inside.is_empty() { host.clone() } else { inside };
@@ -168,7 +174,7 @@ pub fn devices(config: &Reader<'_>) -> Result<Vec<(String, String)>, ConfigError
             if config.is_true("privileged") {
                 continue;
             }
-            return Err(config.error("devices", "names all of /dev: name single devices, or set privileged = true"));
+            return Err(config.error("devices", "names all of /dev: list individual devices, or set privileged = true"));
         }
         if [&host, &inside].into_iter().any(|path| !path.starts_with("/dev/") || path.contains("..")) {
             let reason = format!("names {host:?} as {inside:?}; both must be below /dev");
@@ -185,7 +191,7 @@ pub fn cpu_period(config: &Reader<'_>) -> Result<Option<u64>, ConfigError> {
     match u64::try_from(period) {
         Ok(0) => Ok(None),
         Ok(period @ 1000..=1_000_000) => Ok(Some(period)),
-        _ => Err(config.error("cpu_cfs_period", &format!("must be in 1000 … 1000000 (µs), not {period}"))),
+        _ => Err(config.error("cpu_cfs_period", &format!("must be between 1000 and 1000000 (µs), not {period}"))),
     }
 }
 
@@ -202,7 +208,7 @@ pub fn cores(config: &Reader<'_>) -> Result<Option<String>, ConfigError> {
     };
     match cores.is_empty() || cores.split(',').all(is_range) {
         true => Ok(Some(cores).filter(|cores| !cores.is_empty())),
-        false => Err(config.error("cpuset_cpus", &format!("is {cores:?}, which is no list like 0-2,7"))),
+        false => Err(config.error("cpuset_cpus", &format!("is {cores:?}, which is not a list like 0-2,7"))),
     }
 }
 
@@ -210,7 +216,7 @@ pub fn cores(config: &Reader<'_>) -> Result<Option<String>, ConfigError> {
 pub fn oom_score_adj(config: &Reader<'_>) -> Result<Option<i64>, ConfigError> {
     match config.number("oom_score_adj") {
         Some(wanted) if !(0..=1000).contains(&wanted) => {
-            Err(config.error("oom_score_adj", &format!("must be in 0 … 1000, not {wanted}")))
+            Err(config.error("oom_score_adj", &format!("must be between 0 and 1000, not {wanted}")))
         }
         wanted => Ok(wanted),
     }
@@ -251,27 +257,30 @@ mod tests {
     }
 
     #[test]
-    fn what_no_node_could_start_is_refused_at_registration() {
+    fn a_configuration_that_no_node_could_start_is_rejected_at_registration() {
         for (config, reason) in [
-            (json!({"image": "UPPER/case:1"}), "\"image\" of driver \"docker\" is wrong"),
-            (json!({"image_pull_policy": "sometimes"}), "missing, always and newer are known"),
-            (json!({"network_mode": "mynet"}), "is \"mynet\"; \"host\" and \"none\" are known here"),
-            (json!({"pid_mode": "hots"}), "is \"hots\"; \"host\" and \"private\" are known"),
+            (json!({"image": "UPPER/case:1"}), "\"image\" of driver \"docker\" is invalid"),
+            (json!({"image_pull_policy": "sometimes"}), "use missing, always or newer"),
+            (json!({"network_mode": "mynet"}), "is \"mynet\"; use \"host\", \"none\""),
+            (json!({"pid_mode": "hots"}), "is \"hots\"; use \"host\" or \"private\""),
             (json!({"uts_mode": "x"}), "\"uts_mode\" of driver \"docker\" is \"x\""),
             (json!({"cgroupns": "x"}), "\"cgroupns\" of driver \"docker\" is \"x\""),
-            (json!({"userns_mode": "private"}), "only \"host\" is known: users inside are the host's"),
-            (json!({"cap_drop": ["nett"]}), "\"cap_drop\" of driver \"docker\" holds \"nett\", which is no capability"),
+            (json!({"userns_mode": "private"}), "only \"host\" is supported: containers share the host's user IDs"),
+            (
+                json!({"cap_drop": ["nett"]}),
+                "\"cap_drop\" of driver \"docker\" contains \"nett\", which is not a capability",
+            ),
             (json!({"ulimit": {"nofiles": "1"}}), "there is no such limit"),
             (json!({"ulimit": [{"nofile": "2:1"}]}), "the soft limit is above the hard one"),
-            (json!({"cpuset_cpus": "0-x"}), "is \"0-x\", which is no list like 0-2,7"),
-            (json!({"cpuset_cpus": "3-1"}), "no list like"),
+            (json!({"cpuset_cpus": "0-x"}), "is \"0-x\", which is not a list like 0-2,7"),
+            (json!({"cpuset_cpus": "3-1"}), "not a list like"),
             (json!({"volumes": ["/srv"]}), "which is not HOST:CONTAINER"),
             (json!({"mount": [{"type": "bnid", "target": "/x", "source": "/srv"}]}), "has the type \"bnid\""),
             (json!({"devices": [{"host_path": "/etc/shadow"}]}), "both must be below /dev"),
-            (json!({"sysctl": {"vm.swappiness": "1"}}), "which is the whole host's"),
+            (json!({"sysctl": {"vm.swappiness": "1"}}), "which would affect the whole host"),
             (json!({"extra_hosts": ["db"]}), "which is not NAME:ADDRESS"),
-            (json!({"hostname": "a b"}), "a host's name is up to 64"),
-            (json!({"oom_score_adj": 2000}), "must be in 0 … 1000"),
+            (json!({"hostname": "a b"}), "a hostname has up to 64"),
+            (json!({"oom_score_adj": 2000}), "must be between 0 and 1000"),
             (json!({"shm_size": -1}), "must not be negative"),
         ] {
             let error = registered(config).unwrap_err();
@@ -280,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn what_hangs_on_the_node_or_is_still_to_be_interpolated_passes() {
+    fn node_dependent_and_unresolved_values_pass_registration() {
         for config in [
             json!({"image": "${meta.image}", "network_mode": "${meta.network}", "ulimit": {"nofile": "${meta.files}"}}),
             json!({"volumes": ["${meta.disk}:/srv", "/no/such:/x"], "cap_add": ["${meta.cap}", "sys_admin"]}),

@@ -6,10 +6,10 @@ use crate::schema::{ConfigError, Reader};
 /// Keys that cannot be honoured: the values that ask for nothing special, and the reason against all others.
 const UNSUPPORTED: [(&str, &[&str], &str); 8] = [
     ("arch", &[], "the image for the node's platform is used; name another one by its digest"),
-    ("init_path", &[], "the agent brings its own init; set init = true, or name yours in entrypoint"),
+    ("init_path", &[], "the agent has a built-in init; set init = true, or name yours in entrypoint"),
     ("memory_swappiness", &["0"], "tasks do not swap; set memory_max in the resources block for headroom"),
-    ("os", &["linux"], "only Linux images run; leave it out"),
-    ("selinux_opts", &["disable"], "containers get no SELinux labels; leave it out"),
+    ("os", &["linux"], "only Linux images run; remove the key"),
+    ("selinux_opts", &["disable"], "containers get no SELinux labels; remove the key"),
     ("static_ips", &[], "addresses come from the group's CNI network; use network { mode = \"cni/NAME\" }"),
     ("static_macs", &[], "addresses come from the group's CNI network; use network { mode = \"cni/NAME\" }"),
     ("variant", &[], "the image for the node's platform is used; name another one by its digest"),
@@ -27,18 +27,19 @@ pub fn check(config: &Reader<'_>) -> Result<(), ConfigError> {
         let reason = "is not supported: tasks do not swap; set memory_max in the resources block for headroom";
         return Err(config.error("memory_swap", reason));
     }
-    kept_user(config).map(drop)
+    keep_id_user(config).map(drop)
 }
 
 /// The `UID[:GID]` that `userns = "keep-id:uid=…,gid=…"` runs the container as.
 ///
 /// Containers share the host's user ids, which is what `host` and `keep-id` ask for. Other modes need a user namespace.
-pub fn kept_user(config: &Reader<'_>) -> Result<Option<String>, ConfigError> {
+pub fn keep_id_user(config: &Reader<'_>) -> Result<Option<String>, ConfigError> {
     let text = config.text("userns");
     let (mode, options) = text.split_once(':').unwrap_or((&text, ""));
     if !matches!(mode, "" | "host" | "keep-id") {
         let reason = format!(
-            "is {text:?}, and containers share the host's user ids: use \"host\" or \"keep-id\", and set the task's user to another than root"
+            "is {text:?}, but containers share the host's user IDs: use \"host\" or \"keep-id\", and set the task's \
+             user to a non-root user"
         );
         return Err(config.error("userns", &reason));
     }
@@ -63,12 +64,13 @@ pub fn kept_user(config: &Reader<'_>) -> Result<Option<String>, ConfigError> {
 pub fn warnings(config: &Reader<'_>) -> Vec<ConfigError> {
     let mut warnings = Vec::new();
     if config.text("userns").starts_with("keep-id") {
-        let reason =
-            "makes no user namespace: ids inside are the host's, so files belong to the id that the task runs as";
+        let reason = "creates no user namespace: containers share the host's user IDs, so files belong to the ID that the \
+             task runs as";
         warnings.push(config.error("userns", reason));
     }
     if !matches!(config.text("socket").as_str(), "" | "default") {
-        let reason = "has no effect: the agent runs containers itself, as root; set the task's user to run as another";
+        let reason =
+            "has no effect: the agent runs containers itself, as root; set the task's user to run as another user";
         warnings.push(config.error("socket", reason));
     }
     warnings
@@ -92,7 +94,7 @@ mod tests {
             "devices": ["/dev/fuse", "/dev/net/tun:/dev/tun:rw", "/dev/kvm:rwm", {"host_path": "/dev/dri"}]});
         let config = Reader::of("podman", &keys::KEYS, &config).unwrap();
         assert_eq!(options::positive(&config, "shm_size"), Ok(Some(64 << 20)));
-        assert_eq!(kept_user(&config), Ok(Some("1000:100".to_owned())));
+        assert_eq!(keep_id_user(&config), Ok(Some("1000:100".to_owned())));
         let inside: Vec<_> = options::devices(&config).unwrap().into_iter().map(|(_, inside)| inside).collect();
         assert_eq!(inside, ["/dev/dri", "/dev/fuse", "/dev/tun", "/dev/kvm"]);
         let quiet = json!({"socket": "default", "userns": "host", "logging": {"driver": "nomad"}, "pids_limit": -1,
@@ -101,9 +103,9 @@ mod tests {
     }
 
     #[test]
-    fn what_differs_is_a_warning_and_what_cannot_be_done_names_an_alternative() {
+    fn differences_draw_a_warning_and_unsupported_values_name_an_alternative() {
         for (config, warning) in [
-            (json!({"userns": "keep-id"}), "makes no user namespace"),
+            (json!({"userns": "keep-id"}), "creates no user namespace"),
             (json!({"socket": "app"}), "set the task's user"),
             (json!({"volumes": ["a:/b:rw:rprivate"]}), "fourth part has no effect"),
             (json!({"logging": {"options": [{"tag": "x"}]}}), "logs block"),

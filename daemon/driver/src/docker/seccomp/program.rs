@@ -10,14 +10,14 @@ const NUMBER: u32 = 0;
 const ARCHITECTURE: u32 = 4;
 const ARGUMENTS: u32 = 16;
 /// The kernel takes no longer program.
-const MOST_STEPS: usize = 4096;
+const MAX_INSTRUCTIONS: usize = 4096;
 
 #[cfg(target_arch = "x86_64")]
 const NATIVE: u32 = 0xc000_003e;
 #[cfg(target_arch = "aarch64")]
 const NATIVE: u32 = 0xc000_00b7;
 /// From here on x86-64 has the same calls once more, for programs with short pointers.
-const SECOND_SET: u32 = 0x4000_0000;
+const X32_SYSCALL_BIT: u32 = 0x4000_0000;
 
 const UNKNOWN: u32 = libc::SECCOMP_RET_ERRNO | libc::ENOSYS as u32;
 const FORBIDDEN: u32 = libc::SECCOMP_RET_ERRNO | libc::EPERM as u32;
@@ -70,11 +70,11 @@ fn load(offset: u32) -> Instruction {
     step(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, offset)
 }
 
-fn answer(value: u32) -> Instruction {
+fn ret(value: u32) -> Instruction {
     step(libc::BPF_RET | libc::BPF_K, value)
 }
 
-fn pass_over(steps: usize) -> Instruction {
+fn jump_always(steps: usize) -> Instruction {
     step(libc::BPF_JMP | libc::BPF_JA, steps as u32)
 }
 
@@ -99,33 +99,34 @@ impl Filter {
             load(ARCHITECTURE),
             jump(libc::BPF_JEQ, NATIVE, 1, 0),
             // Programs of another architecture have other numbers.
-            answer(UNKNOWN),
+            ret(UNKNOWN),
             load(NUMBER),
-            jump(libc::BPF_JGE, SECOND_SET, 0, 1),
-            answer(UNKNOWN),
+            jump(libc::BPF_JGE, X32_SYSCALL_BIT, 0, 1),
+            ret(UNKNOWN),
         ];
         for (number, rules) in &with_conditions {
             let mut block = Vec::new();
             for Rule { conditions, result, .. } in rules {
                 block.extend(conditions_of(conditions));
-                block.push(answer(*result));
+                block.push(ret(*result));
             }
-            block.push(answer(*default));
-            program.extend([jump(libc::BPF_JEQ, *number, 1, 0), pass_over(block.len())]);
+            block.push(ret(*default));
+            program.extend([jump(libc::BPF_JEQ, *number, 1, 0), jump_always(block.len())]);
             program.extend(block);
         }
         for (first, last, result) in ranges(&plain) {
-            program.extend([jump(libc::BPF_JGE, first, 0, 2), jump(libc::BPF_JGT, last, 1, 0), answer(result)]);
+            program.extend([jump(libc::BPF_JGE, first, 0, 2), jump(libc::BPF_JGT, last, 1, 0), ret(result)]);
         }
         if *default == FORBIDDEN {
             // Calls newer than the profile are unknown, so that programs take the older ones.
             let newest = rules.iter().map(|rule| rule.number).max().unwrap_or(0);
-            program.extend([jump(libc::BPF_JGT, newest, 0, 1), answer(UNKNOWN)]);
+            program.extend([jump(libc::BPF_JGT, newest, 0, 1), ret(UNKNOWN)]);
         }
-        program.push(answer(*default));
+        program.push(ret(*default));
         match program.len() {
-            length if length > MOST_STEPS => Err(format!(
-                "it comes to {length} steps, and the kernel takes {MOST_STEPS}: put calls of one kind into one rule"
+            length if length > MAX_INSTRUCTIONS => Err(format!(
+                "it compiles to {length} instructions, but the kernel allows {MAX_INSTRUCTIONS}: combine system \
+                 calls with the same action into one rule"
             )),
             _ => Ok(program),
         }
@@ -149,7 +150,7 @@ fn conditions_of(conditions: &[Condition]) -> Vec<Instruction> {
     steps
 }
 
-/// One condition: behind its last step when it holds, an open `pass_over` when not. Arguments have 64 bits, the kernel's
+/// One condition: behind its last step when it holds, an open `jump_always` when not. Arguments have 64 bits, the kernel's
 /// machine has 32: the upper half is looked at first.
 fn condition(condition: &Condition) -> Vec<Instruction> {
     let Condition { argument, comparison, mask, value } = condition;
@@ -161,7 +162,7 @@ fn condition(condition: &Condition) -> Vec<Instruction> {
     };
     let (upper, lower) = (half(high, 32), half(low, 0));
     let (above, below) = ((value >> 32) as u32, *value as u32);
-    let no = pass_over(0);
+    let no = jump_always(0);
     // From a comparison of the upper half to behind the last step: what is there for the lower half.
     let rest = lower.len() as u8 + 2;
     let (equal, greater, least) = (libc::BPF_JEQ, libc::BPF_JGT, libc::BPF_JGE);
@@ -279,7 +280,7 @@ mod tests {
         let rules = vec![rule(1, ALLOW), rule(2, ALLOW), rule(3, UNKNOWN), rule(7, ALLOW), rule(7, UNKNOWN)];
         let ask = |default| {
             let program = Filter { default, rules: rules.clone() }.program().unwrap();
-            [0, 1, 2, 3, 4, 7, 8, SECOND_SET + 1].map(|number| run(&program, number, [0; 6]))
+            [0, 1, 2, 3, 4, 7, 8, X32_SYSCALL_BIT + 1].map(|number| run(&program, number, [0; 6]))
         };
         assert_eq!(ask(FORBIDDEN), [FORBIDDEN, ALLOW, ALLOW, UNKNOWN, FORBIDDEN, ALLOW, UNKNOWN, UNKNOWN]);
         assert_eq!(ask(ALLOW), [ALLOW, ALLOW, ALLOW, UNKNOWN, ALLOW, ALLOW, ALLOW, UNKNOWN]);

@@ -21,20 +21,20 @@ fn given(config: Value) -> Given {
 
 impl Given {
     fn process(mut self) -> Result<ProcessSpec, String> {
-        let folder = std::env::temp_dir().join(format!("nomadd-spec-{}-{:p}", std::process::id(), &self));
-        let root = folder.join("root");
+        let temp_dir = std::env::temp_dir().join(format!("nomadd-spec-{}-{:p}", std::process::id(), &self));
+        let root = temp_dir.join("root");
         std::fs::create_dir_all(&root).unwrap();
         self.config["image"] = json!("x");
         if self.config.get("command").is_none() && self.image.cmd.is_empty() {
             self.config["command"] = json!("/bin/true");
         }
         let config = Reader::of("docker", &keys::KEYS, &self.config).unwrap();
-        keys::refuse_absent(&config).map_err(|error| error.to_string())?;
-        let store = Store::at(&folder);
+        keys::reject_unsupported(&config).map_err(|error| error.to_string())?;
+        let store = Store::at(&temp_dir);
         let mut task = context(Value::Null);
         (self.change)(&mut task);
         let helper = Path::new("/no/helper");
-        let making = Making {
+        let making = SpecInputs {
             settings: &self.settings,
             store: &store,
             helper,
@@ -43,7 +43,7 @@ impl Given {
             root: &root,
         };
         let process = making.process(task).map_err(|error| error.to_string());
-        std::fs::remove_dir_all(&folder).unwrap();
+        std::fs::remove_dir_all(&temp_dir).unwrap();
         process
     }
 
@@ -72,7 +72,7 @@ fn entrypoint_command_and_arguments_are_put_together_as_docker_does() {
 }
 
 #[test]
-fn who_where_and_with_which_variables_comes_from_the_image_unless_the_task_says_it() {
+fn user_working_directory_and_env_default_to_the_images() {
     let image = ImageConfig {
         user: "33:34".into(),
         env: vec!["PATH=/image".into(), "A=image".into(), "KIND=image".into()],
@@ -93,10 +93,14 @@ fn who_where_and_with_which_variables_comes_from_the_image_unless_the_task_says_
 }
 
 #[test]
-fn a_container_is_kept_in_unless_the_task_may_have_it_otherwise() {
-    let usual = given(json!({})).container();
-    assert_eq!((usual.seccomp, usual.new_privileges), (Seccomp::Default, NewPrivileges::Deny));
-    assert!(usual.masked_paths.len() > 5 && usual.shm_size == DEFAULT_SHM_SIZE && usual.capabilities.len() == 13);
+fn a_container_is_confined_unless_the_task_is_allowed_more() {
+    let default_value = given(json!({})).container();
+    assert_eq!((default_value.seccomp, default_value.new_privileges), (Seccomp::Default, NewPrivileges::Deny));
+    assert!(
+        default_value.masked_paths.len() > 5
+            && default_value.shm_size == DEFAULT_SHM_SIZE
+            && default_value.capabilities.len() == 13
+    );
     let loose = given(json!({"security_opt": ["seccomp=unconfined", "no-new-privileges:false"], "cap_drop": ["all"]}));
     let loose = loose.container();
     assert_eq!((loose.seccomp, loose.new_privileges), (Seccomp::Off, NewPrivileges::Allow));
@@ -123,7 +127,7 @@ fn every_user_may_listen_on_every_port_unless_the_job_says_otherwise() {
 }
 
 #[test]
-fn a_mount_comes_before_those_below_it_and_the_tasks_folders_are_found_without_links() {
+fn mounts_are_ordered_outermost_first_and_task_directories_follow_no_links() {
     let change = Box::new(|task: &mut TaskContext| {
         task.volumes = vec![crate::task::TaskVolume {
             name: "data".into(),
@@ -145,7 +149,7 @@ fn a_mount_comes_before_those_below_it_and_the_tasks_folders_are_found_without_l
 }
 
 #[test]
-fn an_etc_that_may_only_be_read_has_its_own_files() {
+fn a_read_only_etc_mount_keeps_its_own_files() {
     let names = |config: Value| {
         let targets = given(config).container().mounts.into_iter().map(|mount| mount.target);
         targets.filter(|target| target.starts_with("/etc")).collect::<Vec<_>>()
@@ -158,7 +162,7 @@ fn an_etc_that_may_only_be_read_has_its_own_files() {
 }
 
 #[test]
-fn a_volume_of_an_image_is_a_place_in_the_container_and_says_nothing_of_the_host() {
+fn an_image_volume_cannot_name_a_host_path() {
     let volumes = ["/data", "up/../etc", "x\0rw\0private\0\0bind\0/\0below"];
     let volumes = volumes.map(str::to_owned).into();
     let image = ImageConfig { volumes, ..ImageConfig::default() };
@@ -189,16 +193,16 @@ fn limits_and_switches_are_as_the_task_says() {
 }
 
 #[test]
-fn a_limit_that_puts_a_container_before_all_others_is_the_operators_to_allow() {
+fn a_ulimit_that_raises_priority_needs_cap_sys_nice() {
     let asked = || given(json!({"ulimit": {"rtprio": "99"}}));
     let refused = asked().process().unwrap_err();
-    assert!(refused.contains("take the processors from all others, and the agent's allow_caps"), "{refused}");
+    assert!(refused.contains("preempt all other processes, but the agent's allow_caps"), "{refused}");
     let settings = DockerConfig { allow_caps: ["CAP_SYS_NICE"].into(), ..DockerConfig::default() };
     assert_eq!(Given { settings, ..asked() }.process().unwrap().rlimits[0].hard, 99);
 }
 
 #[test]
-fn a_hard_limit_on_processors_is_what_the_task_asks_for() {
+fn cpu_hard_limit_caps_a_task_at_its_cpu() {
     let process = |config: Value, mhz: u64| {
         let change = Box::new(move |task: &mut TaskContext| task.limits.cpu_shares = mhz);
         Given { change, ..given(config) }.process()
@@ -210,7 +214,7 @@ fn a_hard_limit_on_processors_is_what_the_task_asks_for() {
     assert_eq!(quota(config, 3000), (Some(1_500_000), Some(50_000)));
     assert_eq!(quota(json!({"cpu_cfs_period": 50_000}), 500), (None, None));
     assert!(process(json!({"cpu_hard_limit": true}), 0).unwrap_err().contains("needs cpu in the task's resources"));
-    assert!(process(json!({"cpu_cfs_period": 10}), 500).unwrap_err().contains("must be in 1000 … 1000000"));
+    assert!(process(json!({"cpu_cfs_period": 10}), 500).unwrap_err().contains("must be between 1000 and 1000000"));
 }
 
 #[test]
@@ -223,11 +227,13 @@ fn an_image_ends_by_its_own_signal_unless_the_job_names_one() {
     assert_eq!(signal("SIGQUIT", SignalOf::Driver), Ok(libc::SIGQUIT));
     assert_eq!(signal("SIGRTMIN+3", SignalOf::Driver), Ok(37));
     assert_eq!((signal("SIGQUIT", SignalOf::Job), signal("", SignalOf::Driver)), (Ok(2), Ok(2)));
-    assert!(signal("SIGNOPE", SignalOf::Driver).unwrap_err().contains("its STOPSIGNAL \"SIGNOPE\" is no signal"));
+    assert!(
+        signal("SIGNOPE", SignalOf::Driver).unwrap_err().contains("its STOPSIGNAL \"SIGNOPE\" is not a valid signal")
+    );
 }
 
 #[test]
-fn what_cannot_be_had_is_refused_with_the_reason() {
+fn unsupported_configurations_are_rejected_with_the_reason() {
     let ports = |env: &'static [(&'static str, &'static str)]| {
         Box::new(move |task: &mut TaskContext| {
             task.env.extend(env.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())));
@@ -235,27 +241,27 @@ fn what_cannot_be_had_is_refused_with_the_reason() {
     };
     for (config, reason) in [
         (json!({"privileged": true}), "set allow_privileged = true"),
-        (json!({"cap_add": ["sys_admin"]}), "which the agent's allow_caps does not hold"),
-        (json!({"pid_mode": "container:x"}), "\"host\" and \"private\" are known"),
-        (json!({"network_mode": "container:x"}), "networks of the group"),
+        (json!({"cap_add": ["sys_admin"]}), "which the agent's allow_caps does not include"),
+        (json!({"pid_mode": "container:x"}), "use \"host\" or \"private\""),
+        (json!({"network_mode": "container:x"}), "a group network"),
         (json!({"mount": {"type": "volume", "source": "db", "target": "/db"}}), "set volumes { enabled = true }"),
-        (json!({"sysctl": {"net.core.somaxconn": "1"}}), "which is the whole host's"),
-        (json!({"sysctl": {"net/../../x": "1"}}), "which is the whole host's"),
+        (json!({"sysctl": {"net.core.somaxconn": "1"}}), "which would affect the whole host"),
+        (json!({"sysctl": {"net/../../x": "1"}}), "which would affect the whole host"),
         (json!({"ulimit": {"files": "1"}}), "there is no such limit"),
         (json!({"ulimit": {"nofile": "2:1"}}), "the soft limit is above the hard one"),
         (json!({"devices": [{"host_path": "/etc/shadow"}]}), "both must be below /dev"),
         (json!({"devices": [{"host_path": "/dev/no-such"}]}), "which this host does not have"),
-        (json!({"hostname": "a b"}), "a host's name is up to 64"),
+        (json!({"hostname": "a b"}), "a hostname has up to 64"),
         (json!({"ports": ["http"]}), "the group's network has no such port"),
         (json!({"pids_limit": -2}), "must not be negative"),
-        (json!({"devices": [{"host_path": "/dev/zero", "cgroup_permissions": "r"}]}), "only rw and rwm can be had"),
+        (json!({"devices": [{"host_path": "/dev/zero", "cgroup_permissions": "r"}]}), "only rw and rwm are supported"),
         (json!({"runtime": "kata"}), "this agent runs containers itself"),
-        (json!({"storage_opt": {"size": "1G"}}), "roots are overlays"),
+        (json!({"storage_opt": {"size": "1G"}}), "root file systems are overlays"),
         (json!({"security_opt": ["seccomp=/no/such.json"]}), "names the profile \"/no/such.json\""),
         (json!({"security_opt": ["apparmor=mine"]}), "which this host has not loaded"),
-        (json!({"security_opt": ["label=type:x"]}), "known are no-new-privileges"),
+        (json!({"security_opt": ["label=type:x"]}), "supported are no-new-privileges"),
         (json!({"logging": {"type": "syslog"}}), "names the log driver \"syslog\""),
-        (json!({"mac_address": "x"}), "leave it out"),
+        (json!({"mac_address": "x"}), "remove"),
     ] {
         let error = given(config).process().unwrap_err();
         assert!(error.contains(reason), "{error}");
@@ -275,5 +281,5 @@ fn what_cannot_be_had_is_refused_with_the_reason() {
         ..given(json!({"port_map": {"db": 80}, "sysctl": {"net.core.somaxconn": "1"}}))
     };
     assert_eq!(own("80").container().namespaces.network, Network::Path("/run/netns/x".into()));
-    assert!(own("3306").process().unwrap_err().contains("write to = 80 there"));
+    assert!(own("3306").process().unwrap_err().contains("set to = 80 in"));
 }

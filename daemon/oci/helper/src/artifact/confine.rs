@@ -66,9 +66,12 @@ pub fn for_download(config: &ArtifactConfig) -> Result<(), Failure> {
     rules.extend(SYSTEM.map(PathBuf::from).into_iter().chain(home).chain(named).map(|path| (path, read)));
     for text in &config.filesystem_isolation_extra_paths {
         let wrong = || {
-            format!("client.artifact.filesystem_isolation_extra_paths holds {text:?}, which is not like \"d:r:/path\"")
+            format!(
+                "client.artifact.filesystem_isolation_extra_paths contains {text:?}, which is not of the form \
+                 \"d:r:/path\""
+            )
         };
-        rules.push(extra_path(text).ok_or_else(|| Failure::worthwhile(wrong()))?);
+        rules.push(extra_path(text).ok_or_else(|| Failure::recoverable(wrong()))?);
     }
     if !config.disable_filesystem_isolation {
         restrict(Ruleset::default(), rules).map_err(failed)?;
@@ -130,5 +133,5 @@ fn extra_path(text: &str) -> Option<Rule> {
 }
 
 fn failed(error: impl std::fmt::Display) -> Failure {
-    Failure::worthwhile(format!("its download cannot be confined: {error}"))
+    Failure::recoverable(format!("the download cannot be sandboxed: {error}"))
 }

@@ -30,12 +30,14 @@ pub enum Fetched {
 /// Reads the request from standard input, and reports on standard output.
 pub fn main() -> ExitCode {
     let done = super::read_request().and_then(|(request, source)| {
-        run(&request, &source)
-            .map_err(|Failure { reason, again }| Failure { reason: scrub(reason, &request, &source), again })
+        run(&request, &source).map_err(|Failure { reason, recoverability }| Failure {
+            reason: scrub(reason, &request, &source),
+            recoverability,
+        })
     });
     super::report(&match done {
         Ok(()) => ArtifactEvent::Done,
-        Err(Failure { reason, again }) => ArtifactEvent::Failed { reason, again },
+        Err(Failure { reason, recoverability }) => ArtifactEvent::Failed { reason, recoverability },
     });
     ExitCode::SUCCESS
 }
@@ -82,7 +84,7 @@ async fn fetch(request: &ArtifactRequest, source: &Source) -> Result<Fetched, Fa
         Some(Checksum::Sum(sum)) => Some(sum.clone()),
         Some(Checksum::List(url)) => {
             let list = http::checksum_list(&client, url, request, source).await?;
-            let missing = || Failure::worthwhile(format!("its list of checksums has none for {:?}", source.basename));
+            let missing = || Failure::recoverable(format!("its checksum file has no entry for {:?}", source.basename));
             Some(Sum::find(&list, &source.basename).ok_or_else(missing)?)
         }
     };
@@ -105,10 +107,10 @@ fn arrange(source: &Source, fetched: Fetched) -> Result<(), Failure> {
         path = match (found.next(), found.next()) {
             (Some(only), None) => only,
             (None, _) => {
-                return Err(Failure::worthwhile(format!("subdir {:?} not found", source.subdirectory.join("/"))));
+                return Err(Failure::recoverable(format!("subdir {:?} not found", source.subdirectory.join("/"))));
             }
             _ => {
-                return Err(Failure::worthwhile(format!(
+                return Err(Failure::recoverable(format!(
                     "subdir {:?} matches multiple paths",
                     source.subdirectory.join("/")
                 )));
@@ -120,8 +122,8 @@ fn arrange(source: &Source, fetched: Fetched) -> Result<(), Failure> {
         path = match (found.next(), found.next()) {
             (Some(only), None) => only,
             _ => {
-                return Err(Failure::worthwhile(
-                    "with mode = \"file\" it must hold exactly one file; use mode = \"any\"",
+                return Err(Failure::recoverable(
+                    "with mode = \"file\" it must contain exactly one file; use mode = \"any\"",
                 ));
             }
         };
@@ -132,7 +134,7 @@ fn arrange(source: &Source, fetched: Fetched) -> Result<(), Failure> {
     let own = path.file_name().filter(|_| fetched == Fetched::Tree).map(|name| name.to_string_lossy());
     let name = source.filename.as_deref().or(own.as_deref()).unwrap_or(source.file_name());
     if matches!(name, "" | "." | "..") || name.contains('/') {
-        return Err(Failure::pointless("the URL does not end in the name of a file; set the option filename"));
+        return Err(Failure::unrecoverable("the URL does not end in a file name; set the option filename"));
     }
     fs::create_dir(RESULT).and_then(|()| relocate(&path, &Path::new(RESULT).join(name))).map_err(failed)
 }

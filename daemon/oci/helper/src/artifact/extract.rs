@@ -18,7 +18,7 @@ use super::{disk_failure, transfer};
 use crate::archive::{Archive, Kind};
 use crate::process::Failure;
 use crate::space::{self, Space};
-use crate::unpack::{path_inside, shown};
+use crate::unpack::{display_path, path_inside};
 use crate::zstd::Zstandard;
 
 /// The longest target of a link, in bytes.
@@ -41,13 +41,13 @@ pub fn extract(format: Format, config: &ArtifactConfig) -> Result<(), Failure> {
 
 /// The name of an entry as a relative path without `..`.
 pub fn entry_path(name: &[u8]) -> Result<PathBuf, Failure> {
-    Ok(path_inside(name, "artifact").map_err(Failure::worthwhile)?.components().skip(1).collect())
+    Ok(path_inside(name, "artifact").map_err(Failure::recoverable)?.components().skip(1).collect())
 }
 
 /// Fails if there are more files than the client allows.
 pub fn check_count(count: u64, limit: u64) -> Result<(), Failure> {
     match limit > 0 && count > limit {
-        true => Err(Failure::worthwhile(format!(
+        true => Err(Failure::recoverable(format!(
             "it contains too many files: {count} > {limit} (client.artifact.decompression_file_count_limit)"
         ))),
         false => Ok(()),
@@ -65,13 +65,11 @@ fn decompress(input: BufReader<File>, compression: Option<Compression>) -> Box<d
 }
 
 fn damaged(error: impl std::fmt::Display) -> Failure {
-    Failure::worthwhile(format!(
-        "it cannot be unpacked: {error}; if it is of another format, name that with the option archive"
-    ))
+    Failure::recoverable(format!("it cannot be unpacked: {error}; if it has another format, set the option archive"))
 }
 
 fn refused(path: &Path, reason: &str) -> Failure {
-    Failure::worthwhile(format!("its entry {} is refused: {reason}", shown(path)))
+    Failure::recoverable(format!("its entry {} is rejected: {reason}", display_path(path)))
 }
 
 fn time(seconds: i64) -> Option<SystemTime> {
@@ -107,15 +105,15 @@ impl Writer<'_> {
         let mut archive = Archive::new(input);
         while let Some(entry) = archive.next().map_err(damaged)? {
             let name = entry_path(&entry.path)?;
-            let path = self.prepare(&name, entry.kind == Kind::Folder)?;
+            let path = self.prepare(&name, entry.kind == Kind::Directory)?;
             match entry.kind {
-                Kind::Folder => directory(&path, entry.mode)?,
+                Kind::Directory => directory(&path, entry.mode)?,
                 Kind::File => self.file(&path, archive.content(), entry.mode, time(entry.seconds))?,
                 Kind::Symlink => link(&name, &entry.link)?,
                 Kind::HardLink => {
                     let target = Path::new(TREE).join(entry_path(&entry.link)?);
                     if target.ancestors().any(Path::is_symlink) || !target.is_file() {
-                        return Err(refused(&name, "it is a hard link to what is no file of the archive"));
+                        return Err(refused(&name, "it is a hard link to something other than a file in the archive"));
                     }
                     // A copy counts against the limits as it would when the artifact is moved to another file system.
                     let original = File::open(&target).map_err(|error| disk_failure(&error))?;
@@ -166,13 +164,13 @@ impl Writer<'_> {
             path.push(part);
             match fs::symlink_metadata(&path) {
                 Ok(there) if there.is_dir() => {}
-                Ok(_) => return Err(refused(name, "it lies below a link or a file")),
+                Ok(_) => return Err(refused(name, "its parent is a symbolic link or a file")),
                 Err(_) => self.count().and_then(|()| fs::create_dir(&path).map_err(failed))?,
             }
         }
         path.extend(name.file_name());
         match fs::symlink_metadata(&path) {
-            Ok(there) if there.is_dir() && !is_directory => return Err(refused(name, "a directory has its name")),
+            Ok(there) if there.is_dir() && !is_directory => return Err(refused(name, "a directory has the same name")),
             Ok(there) if !there.is_dir() => fs::remove_file(&path).map_err(failed)?,
             _ => {}
         }

@@ -59,7 +59,7 @@ pub async fn clone(request: &ArtifactRequest, source: &Source) -> Result<(), Fai
         let bytes = size_of_tree();
         reporter.update(ArtifactProgress { bytes, total: None });
         transfer::check_size(bytes, request.config.decompression_size_limit, "decompression_size_limit")?;
-        space.look().map_err(|error| disk_failure(&error))
+        space.check().map_err(|error| disk_failure(&error))
     };
     let mut cloning = std::pin::pin!(cloning);
     loop {
@@ -111,7 +111,7 @@ fn prepare(request: &ArtifactRequest, source: &Source) -> Result<(String, Vec<(S
 fn write_key(encoded: &str) -> Result<(), Failure> {
     let key = STANDARD.decode(encoded.split_whitespace().collect::<String>());
     let mut key =
-        key.map_err(|_| Failure::pointless("its option sshkey is not base64; encode the key with `base64 -w0`"))?;
+        key.map_err(|_| Failure::unrecoverable("its option sshkey is not base64; encode the key with `base64 -w0`"))?;
     // OpenSSH rejects a key with CRLF or without a last line feed.
     key.retain(|byte| *byte != b'\r');
     key.push(b'\n');
@@ -138,7 +138,7 @@ impl Git {
         command.args(arguments).envs(self.environment.iter().cloned());
         let started = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn();
         let mut child =
-            started.map_err(|error| Failure::worthwhile(format!("git must be available and on the PATH: {error}")))?;
+            started.map_err(|error| Failure::recoverable(format!("git must be available and on the PATH: {error}")))?;
         let (mut output, mut buffer) = (Vec::new(), [0; 4096]);
         if let Some(stderr) = &mut child.stderr {
             while let Ok(read @ 1..) = stderr.read(&mut buffer).await {
@@ -152,6 +152,6 @@ impl Git {
         }
         let output = String::from_utf8_lossy(&output);
         let lines: Vec<_> = output.lines().filter(|line| !line.trim().is_empty()).take(4).map(excerpt).collect();
-        Err(Failure::worthwhile(format!("git failed ({status}): {}", lines.join("; "))))
+        Err(Failure::recoverable(format!("git failed ({status}): {}", lines.join("; "))))
     }
 }

@@ -49,15 +49,17 @@ pub async fn checksum_list(
     let read = async {
         let response = get(client, parse(url)?, &parse(&source.url)?, &headers(request)?).await?;
         let body = tls::read_body(response, MAX_LIST).await.map_err(|error| failure(&error))?;
-        body.ok_or_else(|| Failure::worthwhile("it is longer than 4 MiB"))
+        body.ok_or_else(|| Failure::recoverable("it is longer than 4 MiB"))
     };
-    read.await
-        .map_err(|Failure { reason, again }| Failure { reason: format!("its list of checksums: {reason}"), again })
+    read.await.map_err(|Failure { reason, recoverability }| Failure {
+        reason: format!("its checksum file: {reason}"),
+        recoverability,
+    })
 }
 
 /// Parses a URL. The error does not repeat it.
 pub fn parse(url: &str) -> Result<Url, Failure> {
-    Url::parse(url).map_err(|error| Failure::pointless(format!("{}: {error}", SourceError::Malformed)))
+    Url::parse(url).map_err(|error| Failure::unrecoverable(format!("{}: {error}", SourceError::Malformed)))
 }
 
 /// The headers of the `artifact` block. Space around a value is dropped, such as the line end of a token from a file.
@@ -65,7 +67,7 @@ pub fn headers(request: &ArtifactRequest) -> Result<HeaderMap, Failure> {
     let header =
         |(name, value): (&String, &String)| match (HeaderName::try_from(name), HeaderValue::try_from(value.trim())) {
             (Ok(name), Ok(value)) => Ok((name, value)),
-            _ => Err(Failure::pointless(format!("its header {name:?} has characters that HTTP does not allow"))),
+            _ => Err(Failure::unrecoverable(format!("its header {name:?} has characters that HTTP does not allow"))),
         };
     request.artifact.headers.iter().map(header).collect()
 }
@@ -103,10 +105,10 @@ async fn get(client: &Client, mut url: Url, source: &Url, headers: &HeaderMap) -
         match next.filter(|next| status.is_redirection() && matches!(next.scheme(), "http" | "https")) {
             Some(next) => url = next,
             None if status.is_success() => return Ok(response),
-            None => return Err(Failure::worthwhile(format!("bad response code: {}", status.as_u16()))),
+            None => return Err(Failure::recoverable(format!("bad response code: {}", status.as_u16()))),
         }
     }
-    Err(Failure::worthwhile(format!("stopped after {MAX_REDIRECTS} redirects")))
+    Err(Failure::recoverable(format!("stopped after {MAX_REDIRECTS} redirects")))
 }
 
 /// The login for a host in a `.netrc`. The `default` entry is not used, because jobs choose the host.
@@ -133,16 +135,18 @@ fn netrc_login(netrc: &str, host: &str, port: Option<u16>) -> Option<(String, St
 /// What a failed request means to people, without its URL.
 pub fn failure(error: &reqwest::Error) -> Failure {
     let cause = tls::root_cause(error);
-    Failure::worthwhile(match tls::tls_error(error) {
+    Failure::recoverable(match tls::tls_error(error) {
         Some(rustls::Error::InvalidCertificate(_)) => {
             format!(
                 "the server's certificate is not trusted: {cause}; add its CA to the host's, or set insecure = true"
             )
         }
-        Some(rustls::Error::InvalidMessage(_)) => "the server speaks no TLS; write http:// in the source".to_owned(),
+        Some(rustls::Error::InvalidMessage(_)) => {
+            "the server does not support TLS; write http:// in the source".to_owned()
+        }
         _ if error.is_connect() => format!("the server cannot be reached: {cause}"),
         _ if error.is_timeout() => format!("the server has sent nothing for {} s", IDLE_TIMEOUT.as_secs()),
-        _ => format!("the connection broke: {cause}"),
+        _ => format!("the connection was lost: {cause}"),
     })
 }
 

@@ -16,7 +16,7 @@ use rustix::io::Errno;
 
 use super::disk_failure;
 use crate::process::Failure;
-use crate::unpack::shown;
+use crate::unpack::display_path;
 
 const DIRECTORY: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
 
@@ -85,7 +85,7 @@ fn create_directory(at: &OwnedFd, name: &OsStr, owner: Owner) -> io::Result<Opti
 pub fn install(staged: &Path, destination: &Destination, owner: Owner, config: &ArtifactConfig) -> Result<(), Failure> {
     let kind = fs::symlink_metadata(staged).map_err(|error| disk_failure(&error))?.file_type();
     if kind.is_symlink() {
-        return Err(Failure::worthwhile("what the source selects is a symbolic link; name what it leads to"));
+        return Err(Failure::recoverable("the source selects a symbolic link; select its target instead"));
     }
     inspect(staged, owner, config)?;
     let Destination { path, .. } = destination;
@@ -100,17 +100,17 @@ pub fn install(staged: &Path, destination: &Destination, owner: Owner, config: &
     };
     moved().map_err(|error| match error.kind() {
         io::ErrorKind::CrossesDevices => escapes(),
-        io::ErrorKind::IsADirectory => Failure::worthwhile(format!(
-            "a directory is where its file belongs in {}; with mode = \"file\" the destination names the file: {error}",
-            shown(path)
+        io::ErrorKind::IsADirectory => Failure::recoverable(format!(
+            "{} is a directory; with mode = \"file\" the destination names the file: {error}",
+            display_path(path)
         )),
-        io::ErrorKind::StorageFull => Failure::worthwhile(format!("its destination {} is full", shown(path))),
-        _ => Failure::worthwhile(format!("it cannot be moved to {}: {error}", shown(path))),
+        io::ErrorKind::StorageFull => Failure::recoverable(format!("its destination {} is full", display_path(path))),
+        _ => Failure::recoverable(format!("it cannot be moved to {}: {error}", display_path(path))),
     })
 }
 
 fn escapes() -> Failure {
-    Failure::pointless("artifact destination path escapes alloc directory")
+    Failure::unrecoverable("artifact destination path escapes alloc directory")
 }
 
 fn open_beneath(root: &OwnedFd, path: &Path, flags: OFlags) -> rustix::io::Result<OwnedFd> {
@@ -139,14 +139,17 @@ fn inspect(top: &Path, owner: Owner, config: &ArtifactConfig) -> Result<(), Fail
         } else if metadata.is_symlink() {
             let target = fs::read_link(&path).map_err(failed)?;
             if !config.disable_artifact_inspection && !stays_inside(top, inside, &target) {
-                return Err(Failure::worthwhile(format!(
+                return Err(Failure::recoverable(format!(
                     "artifact includes symlink that resolves outside of sandbox: {} leads to {}",
-                    shown(inside),
-                    shown(&target)
+                    display_path(inside),
+                    display_path(&target)
                 )));
             }
         } else if !metadata.is_file() || metadata.mode() & 0o6000 != 0 {
-            return Err(Failure::worthwhile(format!("its entry {} is a special or set-id file", shown(inside))));
+            return Err(Failure::recoverable(format!(
+                "its entry {} is a special or set-id file",
+                display_path(inside)
+            )));
         }
         if let Some((uid, gid)) = owner {
             lchown(&path, Some(uid), Some(gid)).map_err(failed)?;

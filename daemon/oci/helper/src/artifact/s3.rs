@@ -58,7 +58,7 @@ pub async fn fetch(
     let objects = bucket.list(&prefix, request.config.decompression_file_count_limit).await?;
     if objects.is_empty() {
         return Err(
-            refusal.unwrap_or_else(|| Failure::worthwhile(format!("the bucket has no objects below {prefix:?}")))
+            refusal.unwrap_or_else(|| Failure::recoverable(format!("the bucket has no objects below {prefix:?}")))
         );
     }
     transfer.announce(Some(objects.values().copied().fold(0, u64::saturating_add)))?;
@@ -93,7 +93,7 @@ impl Address {
             return Ok((Self { bucket: format!("{origin}/"), region }, decode(path)));
         }
         match path.split_once('/').unwrap_or((path, "")) {
-            ("", _) => Err(Failure::pointless("its URL names no bucket; write s3::https://HOST/BUCKET/KEY")),
+            ("", _) => Err(Failure::unrecoverable("its URL names no bucket; write s3::https://HOST/BUCKET/KEY")),
             (bucket, key) => Ok((Self { bucket: format!("{origin}/{bucket}/"), region }, decode(key))),
         }
     }
@@ -149,7 +149,7 @@ impl Bucket<'_> {
                 self.get_successfully("", next.into_iter().chain([("list-type", "2"), ("prefix", prefix)])).await?;
             let page = tls::read_body(response, MAX_DOCUMENT).await.map_err(|error| http::failure(&error))?;
             let page =
-                page.ok_or_else(|| Failure::worthwhile("a page of the bucket's listing is longer than 16 MiB"))?;
+                page.ok_or_else(|| Failure::recoverable("a page of the bucket's listing is longer than 16 MiB"))?;
             let page = String::from_utf8_lossy(&page);
             for object in page.split("<Contents>").skip(1) {
                 // A key that ends in a slash stands for a directory.
@@ -166,7 +166,7 @@ impl Bucket<'_> {
                 return Ok(objects);
             }
             if token == before {
-                return Err(Failure::worthwhile("the bucket's listing repeats itself"));
+                return Err(Failure::recoverable("the bucket's listing repeats itself"));
             }
         }
     }
@@ -185,7 +185,7 @@ impl Bucket<'_> {
             }
             None => String::new(),
         };
-        Failure::worthwhile(format!("bad response code: {}{}{advice}", status.as_u16(), code.unwrap_or_default()))
+        Failure::recoverable(format!("bad response code: {}{}{advice}", status.as_u16(), code.unwrap_or_default()))
     }
 }
 

@@ -15,19 +15,19 @@ use crate::process::Failure;
 use crate::space::Space;
 
 /// The bytes that an artifact leaves free on its disk.
-const KEEP_FREE: u64 = 64 << 20;
+const MIN_FREE_BYTES: u64 = 64 << 20;
 /// When progress is first reported. Each pause is twice as long, so that a long download does not push out other events.
 const FIRST_REPORT: Duration = Duration::from_secs(2);
 
 /// The disk of the staging directory.
 pub fn space() -> Result<Space, Failure> {
-    File::open(".").map(|directory| Space::of(directory, KEEP_FREE)).map_err(|error| disk_failure(&error))
+    File::open(".").map(|directory| Space::of(directory, MIN_FREE_BYTES)).map_err(|error| disk_failure(&error))
 }
 
 /// Fails if an amount is above a limit of the client. A limit of zero is none.
 pub fn check_size(bytes: u64, limit: u64, key: &str) -> Result<(), Failure> {
     match limit > 0 && bytes > limit {
-        true => Err(Failure::worthwhile(format!("it is larger than {limit} bytes (client.artifact.{key})"))),
+        true => Err(Failure::recoverable(format!("it is larger than {limit} bytes (client.artifact.{key})"))),
         false => Ok(()),
     }
 }
@@ -35,17 +35,17 @@ pub fn check_size(bytes: u64, limit: u64, key: &str) -> Result<(), Failure> {
 /// Reports progress ever more rarely.
 pub struct Reporter {
     last: Instant,
-    pause: Duration,
+    interval: Duration,
 }
 
 impl Reporter {
     pub fn new() -> Self {
-        Self { last: Instant::now(), pause: FIRST_REPORT }
+        Self { last: Instant::now(), interval: FIRST_REPORT }
     }
 
     pub fn update(&mut self, progress: ArtifactProgress) {
-        if self.last.elapsed() >= self.pause {
-            (self.last, self.pause) = (Instant::now(), self.pause * 2);
+        if self.last.elapsed() >= self.interval {
+            (self.last, self.interval) = (Instant::now(), self.interval * 2);
             super::report(&ArtifactEvent::Progress(progress));
         }
     }
@@ -103,7 +103,7 @@ pub fn verify(path: &Path, sum: &Sum) -> Result<(), Failure> {
     }
     match hex(&hash.finalize()) {
         found if found == sum.hex => Ok(()),
-        found => Err(Failure::worthwhile(format!("checksums did not match: expected {}, got {found}", sum.hex))),
+        found => Err(Failure::recoverable(format!("checksums did not match: expected {}, got {found}", sum.hex))),
     }
 }
 

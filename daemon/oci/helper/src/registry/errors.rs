@@ -7,35 +7,35 @@ use reqwest::Response;
 use reqwest::header::RETRY_AFTER;
 use serde_json::Value;
 
-use crate::fault::Fault;
 use crate::process::{Failure, excerpt};
+use crate::retry::RegistryFailure;
 use crate::tls;
 
 /// The longest body of an error that is read, in bytes.
 const MAX_BODY: u64 = 64 << 10;
 
 /// Of a response that is no success.
-pub async fn of_response(response: Response, host: &str) -> Fault {
+pub async fn of_response(response: Response, host: &str) -> RegistryFailure {
     let status = response.status().as_u16();
     let seconds = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.trim().parse::<u32>().ok());
     let body = tls::read_body(response, MAX_BODY).await.ok().flatten().unwrap_or_default();
     let body: Value = serde_json::from_slice(&body).unwrap_or_default();
     let first = &body["errors"][0];
-    let said = first["message"].as_str().map(|text| format!(" ({})", excerpt(text))).unwrap_or_default();
-    let refusal = |failure| Fault { failure, is_refusal: true, retry_after: None };
+    let message = first["message"].as_str().map(|text| format!(" ({})", excerpt(text))).unwrap_or_default();
+    let refusal = |failure| RegistryFailure { failure, is_rejection: true, retry_after: None };
     match (status, first["code"].as_str().unwrap_or_default()) {
         // It is also what follows when the token service is out of order.
-        (401, _) => refusal(Failure::worthwhile(denied(host))),
-        (429, _) | (_, "TOOMANYREQUESTS") => Fault {
-            failure: Failure::worthwhile(format!("the registry {host} has had too many requests{said}")),
-            is_refusal: false,
+        (401, _) => refusal(Failure::recoverable(denied(host))),
+        (429, _) | (_, "TOOMANYREQUESTS") => RegistryFailure {
+            failure: Failure::recoverable(format!("the registry {host} is rate limiting: too many requests{message}")),
+            is_rejection: false,
             retry_after: Some(Duration::from_secs(seconds.unwrap_or(0).into())),
         },
-        (403, _) | (_, "UNAUTHORIZED" | "DENIED") => refusal(Failure::pointless(denied(host))),
-        (404, _) | (_, "MANIFEST_UNKNOWN" | "NAME_UNKNOWN" | "NOT_FOUND" | "BLOB_UNKNOWN") => {
-            refusal(Failure::pointless(format!("the registry {host} has no such image{said}; check its name and tag")))
-        }
-        _ => Failure::worthwhile(format!("the registry {host} answered with status {status}{said}")).into(),
+        (403, _) | (_, "UNAUTHORIZED" | "DENIED") => refusal(Failure::unrecoverable(denied(host))),
+        (404, _) | (_, "MANIFEST_UNKNOWN" | "NAME_UNKNOWN" | "NOT_FOUND" | "BLOB_UNKNOWN") => refusal(
+            Failure::unrecoverable(format!("the registry {host} has no such image{message}; check its name and tag")),
+        ),
+        _ => Failure::recoverable(format!("the registry {host} responded with status {status}{message}")).into(),
     }
 }
 
@@ -44,26 +44,29 @@ pub fn of_request(error: &reqwest::Error, host: &str) -> Failure {
     let cause = tls::root_cause(error);
     let what = match tls::tls_error(error) {
         Some(rustls::Error::InvalidMessage(_)) => {
-            return Failure::pointless(format!(
-                "the registry {host} speaks no TLS; if it may go without, name it in insecure_registries of the agent's plugin \"docker\" block"
+            return Failure::unrecoverable(format!(
+                "the registry {host} does not support TLS; to allow plain HTTP, add it to insecure_registries in \
+                 the agent's plugin \"docker\" block"
             ));
         }
         Some(rustls::Error::InvalidCertificate(_)) => format!(
             "has a certificate that this host does not trust: {cause}; save it or its CA as /etc/docker/certs.d/{host}/ca.crt, or name the registry in insecure_registries"
         ),
         Some(rustls::Error::AlertReceived(_)) => format!(
-            "has ended the TLS handshake: {cause}; if it wants a client certificate, save one as client.cert and client.key in /etc/docker/certs.d/{host}"
+            "aborted the TLS handshake: {cause}; if it requires a client certificate, save one as client.cert and \
+             client.key in /etc/docker/certs.d/{host}"
         ),
-        _ if error.is_timeout() => format!("does not answer: {cause}"),
-        _ if error.is_redirect() => format!("leads elsewhere without end: {cause}"),
+        _ if error.is_timeout() => format!("does not respond: {cause}"),
+        _ if error.is_redirect() => format!("redirects too often: {cause}"),
         _ => format!("cannot be reached: {cause}"),
     };
-    Failure::worthwhile(format!("the registry {host} {what}"))
+    Failure::recoverable(format!("the registry {host} {what}"))
 }
 
 /// The sentence for a failed login.
 pub fn denied(host: &str) -> String {
     format!(
-        "the registry {host} does not let us have it: the image does not exist, user and password are missing or wrong, or the registry's login service is out of order; see auth of the job's config and of the agent's plugin block"
+        "the registry {host} denied access: the image does not exist, user and password are missing or wrong, or \
+         the registry's token service is down; check auth in the task's config and in the agent's plugin block"
     )
 }

@@ -16,7 +16,7 @@ use crate::process::Failure;
 use crate::tls;
 
 /// The longest answer of a token service, in bytes.
-const MAX_ANSWER: u64 = 1 << 20;
+const MAX_RESPONSE_BYTES: u64 = 1 << 20;
 
 /// How a registry wants to be told who we are.
 #[derive(Debug, PartialEq, Eq)]
@@ -52,7 +52,7 @@ impl Challenge {
     }
 
     /// The value of the `Authorization` header for pulls from a repository, if we have one.
-    pub async fn answer(
+    pub async fn authorize(
         &self,
         client: &Client,
         auth: &RegistryAuth,
@@ -100,9 +100,9 @@ async fn fetch_token<'a>(
     let response = request.send().await.map_err(failed)?;
     if !response.status().is_success() {
         // Token services do not tell reliably whether the password or they themselves are at fault.
-        return Err(Failure::worthwhile(errors::denied(registry)));
+        return Err(Failure::recoverable(errors::denied(registry)));
     }
-    let body = tls::read_body(response, MAX_ANSWER).await.map_err(failed)?.unwrap_or_default();
+    let body = tls::read_body(response, MAX_RESPONSE_BYTES).await.map_err(failed)?.unwrap_or_default();
     let answer: Value = serde_json::from_slice(&body).unwrap_or_default();
     let token =
         ["token", "access_token"].into_iter().find_map(|key| answer[key].as_str().filter(|token| !token.is_empty()));
@@ -110,7 +110,7 @@ async fn fetch_token<'a>(
 }
 
 fn unreadable(registry: &str) -> Failure {
-    Failure::worthwhile(format!("the registry {registry} gave a token that cannot be read"))
+    Failure::recoverable(format!("the registry {registry} sent an invalid token"))
 }
 
 #[cfg(test)]

@@ -218,7 +218,7 @@ async fn a_download_that_hangs_has_no_end_or_is_cut_off_fails_and_leaves_nothing
     let (mut allocation, web) = (Allocation::new(), misbehaving());
     allocation.config.http_max_size = 1 << 20;
     for (path, reason) in
-        [("/endless", "larger than 1048576 bytes"), ("/huge", "http_max_size"), ("/cut", "the connection broke")]
+        [("/endless", "larger than 1048576 bytes"), ("/huge", "http_max_size"), ("/cut", "the connection was lost")]
     {
         allocation.refuses(&allocation.artifact(&web.url(path), "new", &[]), reason).await;
     }
@@ -259,7 +259,7 @@ async fn a_long_download_reports_progress_and_one_that_is_cancelled_leaves_nothi
 }
 
 #[tokio::test]
-async fn archives_that_expand_without_bound_or_lead_outside_are_refused() {
+async fn archives_that_expand_without_bound_or_lead_outside_are_rejected() {
     let mut allocation = Allocation::new();
     (allocation.config.decompression_size_limit, allocation.config.decompression_file_count_limit) = (1 << 20, 5);
     let outside = allocation.folder.path().join("outside");
@@ -273,13 +273,17 @@ async fn archives_that_expand_without_bound_or_lead_outside_are_refused() {
         ("/a.gz", gzip(&zeros), "decompression_size_limit"),
         ("/a.tgz", gzip(&[Layer::new().file("a", b"x").tar(), zeros.clone()].concat()), "decompression_size_limit"),
         ("/a.tgz", Layer::new().file("a/b/c/d/e/f", b"x").gzip(), "too many files: 6 > 5"),
-        ("/a.tgz", Layer::new().file("../x", b"x").gzip(), "leads out of the artifact"),
-        ("/a.zip", zip.finish().unwrap().into_inner(), "leads out of the artifact"),
+        ("/a.tgz", Layer::new().file("../x", b"x").gzip(), "escapes the artifact"),
+        ("/a.zip", zip.finish().unwrap().into_inner(), "escapes the artifact"),
         ("/a.tgz", Layer::new().symlink("a", "/etc").gzip(), "resolves outside of sandbox"),
         ("/a.tgz", Layer::new().symlink("d/a", "../..").gzip(), "resolves outside of sandbox"),
         ("/a.tgz", Layer::new().symlink("d/up", "..").symlink("a", "d/up/..").gzip(), "resolves outside of sandbox"),
-        ("/a.tgz", through.gzip(), "it lies below a link"),
-        ("/a.tgz", Layer::new().link("a", "/etc/passwd").gzip(), "hard link to what is no file of the archive"),
+        ("/a.tgz", through.gzip(), "its parent is a symbolic link"),
+        (
+            "/a.tgz",
+            Layer::new().link("a", "/etc/passwd").gzip(),
+            "hard link to something other than a file in the archive",
+        ),
         ("/a.tgz", Layer::new().device("null", 1, 3).gzip(), "a device or a pipe"),
         ("/a.tgz", Layer::new().file("a", b"x").gzip().split_last().unwrap().1.to_vec(), "cannot be unpacked"),
     ] {

@@ -7,13 +7,13 @@ use serde_json::json;
 
 use crate::build::{self, GZIP, Layer, image};
 use crate::pull::Registry;
-use crate::support::{Place, run};
+use crate::support::{TestStore, run};
 
 #[tokio::test]
 #[ignore = "a measurement, of a minute"]
 async fn bench_a_large_image() {
     let megabytes: usize = std::env::var("BENCH_MB").map_or(500, |text| text.parse().unwrap());
-    let place = Place::new();
+    let place = TestStore::new();
     // Half of it can be compressed, as programs can; files of 256 KB in five layers.
     let mut seed = 1_u64;
     let mut file = vec![0_u8; 256 << 10];

@@ -50,7 +50,7 @@ impl Layer {
         self.raw(header, name, "", content)
     }
 
-    pub fn folder(self, name: &str) -> Self {
+    pub fn directory(self, name: &str) -> Self {
         self.raw(Self::header(EntryType::Directory, 0), name, "", &[])
     }
 
@@ -96,7 +96,7 @@ pub fn gzip(bytes: &[u8]) -> Vec<u8> {
 }
 
 /// The documents of an image.
-pub struct Made {
+pub struct BuiltImage {
     pub config: Vec<u8>,
     pub manifest: Vec<u8>,
     pub layers: Vec<Vec<u8>>,
@@ -106,7 +106,7 @@ pub struct Made {
 pub const GZIP: &str = "application/vnd.oci.image.layer.v1.tar+gzip";
 
 /// An image of layers that are compressed as `kind` says.
-pub fn image(layers: Vec<Vec<u8>>, kind: &str, config: Value) -> Made {
+pub fn image(layers: Vec<Vec<u8>>, kind: &str, config: Value) -> BuiltImage {
     let config = json!({"architecture": "amd64", "os": "linux", "config": config,
         "rootfs": {"type": "layers", "diff_ids": layers.iter().map(|layer| Digest::of(layer)).collect::<Vec<_>>()}});
     let config = config.to_string().into_bytes();
@@ -115,25 +115,25 @@ pub fn image(layers: Vec<Vec<u8>>, kind: &str, config: Value) -> Made {
     let manifest = json!({"schemaVersion": 2, "mediaType": "application/vnd.oci.image.manifest.v1+json",
         "config": described("application/vnd.oci.image.config.v1+json", &config),
         "layers": layers.iter().map(|layer| described(kind, layer)).collect::<Vec<_>>()});
-    Made { config, manifest: manifest.to_string().into_bytes(), layers }
+    BuiltImage { config, manifest: manifest.to_string().into_bytes(), layers }
 }
 
 /// An image of one gzipped layer.
-pub fn of(layer: Layer) -> Made {
+pub fn of(layer: Layer) -> BuiltImage {
     image(vec![layer.gzip()], GZIP, json!({"Cmd": ["/bin/true"]}))
 }
 
 /// Writes an image as an OCI layout with a tag.
-pub fn layout(folder: &Path, made: &Made, tag: &str) -> PathBuf {
-    let blobs = folder.join("blobs/sha256");
+pub fn layout(directory: &Path, made: &BuiltImage, tag: &str) -> PathBuf {
+    let blobs = directory.join("blobs/sha256");
     fs::create_dir_all(&blobs).unwrap();
-    fs::write(folder.join("oci-layout"), r#"{"imageLayoutVersion":"1.0.0"}"#).unwrap();
+    fs::write(directory.join("oci-layout"), r#"{"imageLayoutVersion":"1.0.0"}"#).unwrap();
     for bytes in made.layers.iter().chain([&made.config, &made.manifest]) {
         fs::write(blobs.join(Digest::of(bytes).hex()), bytes).unwrap();
     }
     let index = json!({"schemaVersion": 2, "manifests": [{"mediaType": "application/vnd.oci.image.manifest.v1+json",
         "digest": Digest::of(&made.manifest), "size": made.manifest.len(),
         "annotations": {"org.opencontainers.image.ref.name": tag}}]});
-    fs::write(folder.join("index.json"), index.to_string()).unwrap();
-    folder.to_owned()
+    fs::write(directory.join("index.json"), index.to_string()).unwrap();
+    directory.to_owned()
 }

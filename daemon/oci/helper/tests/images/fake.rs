@@ -7,11 +7,11 @@ use std::sync::{Arc, Mutex};
 
 use nomadd_oci::Digest;
 
-use crate::build::Made;
+use crate::build::BuiltImage;
 
 /// How one path is answered.
 #[derive(Clone)]
-pub enum Answer {
+pub enum Response {
     /// With these bytes.
     Bytes(Vec<u8>),
     /// With a status and a text.
@@ -30,20 +30,20 @@ pub enum Answer {
 
 pub struct Fake {
     pub address: SocketAddr,
-    shared: Arc<Mutex<Shared>>,
+    shared: Arc<Mutex<FakeState>>,
 }
 
 #[derive(Default)]
-struct Shared {
-    answers: BTreeMap<String, Answer>,
-    asked: Vec<(String, Vec<String>)>,
+struct FakeState {
+    answers: BTreeMap<String, Response>,
+    requests: Vec<(String, Vec<String>)>,
 }
 
 impl Fake {
     pub fn new() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let (address, shared) = (listener.local_addr().unwrap(), Arc::<Mutex<Shared>>::default());
-        shared.lock().unwrap().answers.insert("/v2/".to_owned(), Answer::Bytes(b"{}".to_vec()));
+        let (address, shared) = (listener.local_addr().unwrap(), Arc::<Mutex<FakeState>>::default());
+        shared.lock().unwrap().answers.insert("/v2/".to_owned(), Response::Bytes(b"{}".to_vec()));
         let serving = Arc::clone(&shared);
         std::thread::spawn(move || {
             for stream in listener.incoming() {
@@ -55,29 +55,29 @@ impl Fake {
         Self { address, shared }
     }
 
-    pub fn answer(&self, path: &str, answer: Answer) {
+    pub fn answer(&self, path: &str, answer: Response) {
         self.shared.lock().unwrap().answers.insert(path.to_owned(), answer);
     }
 
     /// Keeps an image, and says what it is called.
-    pub fn put(&self, repository: &str, made: &Made) -> String {
+    pub fn put(&self, repository: &str, made: &BuiltImage) -> String {
         for bytes in made.layers.iter().chain([&made.config]) {
-            self.answer(&blob(repository, bytes), Answer::Bytes(bytes.clone()));
+            self.answer(&blob(repository, bytes), Response::Bytes(bytes.clone()));
         }
         for name in ["1".to_owned(), Digest::of(&made.manifest).to_string()] {
-            self.answer(&format!("/v2/{repository}/manifests/{name}"), Answer::Bytes(made.manifest.clone()));
+            self.answer(&format!("/v2/{repository}/manifests/{name}"), Response::Bytes(made.manifest.clone()));
         }
         format!("{}/{repository}:1", self.address)
     }
 
     /// How often a path was asked for.
-    pub fn asked(&self, path: &str) -> usize {
-        self.shared.lock().unwrap().asked.iter().filter(|(asked, _)| asked == path).count()
+    pub fn requests(&self, path: &str) -> usize {
+        self.shared.lock().unwrap().requests.iter().filter(|(requested, _)| requested == path).count()
     }
 
     /// All headers that it ever got.
     pub fn headers(&self) -> Vec<String> {
-        self.shared.lock().unwrap().asked.iter().flat_map(|(_, headers)| headers.clone()).collect()
+        self.shared.lock().unwrap().requests.iter().flat_map(|(_, headers)| headers.clone()).collect()
     }
 }
 
@@ -86,7 +86,7 @@ pub fn blob(repository: &str, bytes: &[u8]) -> String {
     format!("/v2/{repository}/blobs/{}", Digest::of(bytes))
 }
 
-fn serve(stream: TcpStream, shared: &Mutex<Shared>) -> std::io::Result<()> {
+fn serve(stream: TcpStream, shared: &Mutex<FakeState>) -> std::io::Result<()> {
     let mut reader = BufReader::new(stream.try_clone()?);
     let mut writer = stream;
     loop {
@@ -112,43 +112,43 @@ fn serve(stream: TcpStream, shared: &Mutex<Shared>) -> std::io::Result<()> {
         });
         let answer = {
             let mut shared = shared.lock().unwrap();
-            let asked = if is_head { format!("HEAD {path}") } else { path.clone() };
-            shared.asked.push((asked, headers.clone()));
-            let answer = shared.answers.get(&path).cloned().unwrap_or(Answer::Status(404, "{}"));
-            if let Some(Answer::Breaking { times, .. }) = shared.answers.get_mut(&path) {
+            let requested = if is_head { format!("HEAD {path}") } else { path.clone() };
+            shared.requests.push((requested, headers.clone()));
+            let answer = shared.answers.get(&path).cloned().unwrap_or(Response::Status(404, "{}"));
+            if let Some(Response::Breaking { times, .. }) = shared.answers.get_mut(&path) {
                 *times = times.saturating_sub(1);
             }
             answer
         };
-        if is_head && let Answer::Bytes(bytes) = &answer {
+        if is_head && let Response::Bytes(bytes) = &answer {
             write!(writer, "HTTP/1.1 200 OK\r\nDocker-Content-Digest: {}\r\n\r\n", Digest::of(bytes))?;
             continue;
         }
         let head = |status: &str, length: usize| format!("HTTP/1.1 {status}\r\nContent-Length: {length}\r\n\r\n");
         match answer {
-            Answer::Bytes(bytes) => part(&mut writer, &bytes, offset)?,
-            Answer::Status(status, text) => write!(writer, "{}{text}", head(&format!("{status} no"), text.len()))?,
-            Answer::Breaking { bytes, times: 0, .. } => part(&mut writer, &bytes, offset)?,
-            Answer::Breaking { bytes, after, .. } => {
+            Response::Bytes(bytes) => part(&mut writer, &bytes, offset)?,
+            Response::Status(status, text) => write!(writer, "{}{text}", head(&format!("{status} no"), text.len()))?,
+            Response::Breaking { bytes, times: 0, .. } => part(&mut writer, &bytes, offset)?,
+            Response::Breaking { bytes, after, .. } => {
                 writer.write_all(head("200 OK", bytes.len()).as_bytes())?;
                 writer.write_all(&bytes[..after])?;
                 return Ok(());
             }
-            Answer::Hanging(length) => {
+            Response::Hanging(length) => {
                 writer.write_all(head("200 OK", length).as_bytes())?;
                 // Until the other end has had enough.
                 reader.read_to_end(&mut Vec::new())?;
             }
-            Answer::Redirect(to) => {
+            Response::Redirect(to) => {
                 write!(writer, "HTTP/1.1 307 there\r\nLocation: {to}\r\nContent-Length: 0\r\n\r\n")?;
             }
-            Answer::Endless => {
+            Response::Endless => {
                 writer.write_all(b"HTTP/1.1 200 OK\r\n\r\n")?;
                 loop {
                     writer.write_all(&[b' '; 1 << 16])?;
                 }
             }
-            Answer::Guarded { header, challenge, bytes } => match headers
+            Response::Guarded { header, challenge, bytes } => match headers
                 .iter()
                 .any(|is| is.eq_ignore_ascii_case(&header))
             {

@@ -10,15 +10,15 @@ use nomadd_oci::Limits;
 use nomadd_oci::root::{self, Layering};
 use serde_json::json;
 
-use crate::build::{GZIP, Layer, Made, gzip, image, of};
-use crate::fake::{Answer, Fake, blob};
-use crate::support::{Place, Wish, reason};
+use crate::build::{BuiltImage, GZIP, Layer, gzip, image, of};
+use crate::fake::{Fake, Response, blob};
+use crate::support::{PullOptions, TestStore, reason};
 
 /// A file outside that must stay as it is.
 struct Outside(PathBuf);
 
 impl Outside {
-    fn new(place: &Place) -> Self {
+    fn new(place: &TestStore) -> Self {
         let path = place.path("outside");
         fs::write(&path, "mine").unwrap();
         Self(path)
@@ -33,12 +33,12 @@ async fn refused(layer: Layer, expected: &str) {
     refused_image(&of(layer), Limits::default(), expected).await;
 }
 
-async fn refused_image(made: &Made, limits: Limits, expected: &str) {
-    let (place, fake) = (Place::new(), Fake::new());
+async fn refused_image(made: &BuiltImage, limits: Limits, expected: &str) {
+    let (place, fake) = (TestStore::new(), Fake::new());
     let outside = Outside::new(&place);
-    let mut wish = Wish::of(fake.put("bad", made));
-    wish.limits = Limits { keep_free: 0, ..limits };
-    let reason = reason(place.wish(wish, |_| ()).await);
+    let mut options = PullOptions::of(fake.put("bad", made));
+    options.limits = Limits { min_free_bytes: 0, ..limits };
+    let reason = reason(place.pull_with(options, |_| ()).await);
     assert!(reason.contains(expected), "{expected}: {reason}");
     assert!(!reason.contains('\n'), "one line: {reason:?}");
     place.assert_no_trace();
@@ -46,34 +46,34 @@ async fn refused_image(made: &Made, limits: Limits, expected: &str) {
 }
 
 #[tokio::test]
-async fn names_that_lead_out_are_refused() {
-    refused(Layer::new().file("../outside", b"x"), "\"../outside\" is refused: its name leads out of the image").await;
-    refused(Layer::new().file("a/../../outside", b"x"), "leads out of the image").await;
-    refused(Layer::new().folder("a").link("a/x", "../../outside"), "leads out of the image").await;
+async fn paths_that_escape_the_image_are_rejected() {
+    refused(Layer::new().file("../outside", b"x"), "\"../outside\" is rejected: its path escapes the image").await;
+    refused(Layer::new().file("a/../../outside", b"x"), "escapes the image").await;
+    refused(Layer::new().directory("a").link("a/x", "../../outside"), "escapes the image").await;
     refused(Layer::new().link("x", "etc/shadow"), "a hard link to \"/etc/shadow\", which the layer does not have")
         .await;
-    refused(Layer::new().file(".wh...", b""), "it marks nothing as removed").await;
+    refused(Layer::new().file(".wh...", b""), "it is a whiteout without a valid name").await;
 }
 
 #[tokio::test]
-async fn attributes_of_overlayfs_and_what_is_no_layer_are_refused() {
-    let redirect = Layer::new().attribute("trusted.overlay.redirect", b"/etc").folder("a");
-    refused(redirect, "it has attributes of overlayfs itself").await;
-    refused(Layer::new().file("a", b"x").file("a/b", b"x"), "what should be its folder is a file").await;
+async fn overlayfs_attributes_and_invalid_layers_are_rejected() {
+    let redirect = Layer::new().attribute("trusted.overlay.redirect", b"/etc").directory("a");
+    refused(redirect, "reserved for overlayfs").await;
+    refused(Layer::new().file("a", b"x").file("a/b", b"x"), "its parent is a file").await;
     let nothing = image(vec![b"this is no archive at all".to_vec()], GZIP, json!({}));
-    refused_image(&nothing, Limits::default(), "it is damaged or cut off").await;
+    refused_image(&nothing, Limits::default(), "it is damaged or truncated").await;
     let wasm = image(vec![Layer::new().tar()], "application/wasm", json!({}));
-    refused_image(&wasm, Limits::default(), "is of the kind \"application/wasm\"").await;
+    refused_image(&wasm, Limits::default(), "has the unsupported media type \"application/wasm\"").await;
     let tar = Layer::new().file("a", &[7; 4000]).tar();
     let cut = image(vec![gzip(&tar[..1500])], GZIP, json!({}));
-    refused_image(&cut, Limits::default(), "it is damaged or cut off").await;
+    refused_image(&cut, Limits::default(), "it is damaged or truncated").await;
     let half = gzip(&tar);
     let half = image(vec![half[..half.len() / 2].to_vec()], GZIP, json!({}));
-    refused_image(&half, Limits::default(), "it is damaged or cut off").await;
+    refused_image(&half, Limits::default(), "it is damaged or truncated").await;
 }
 
 #[tokio::test]
-async fn layers_that_would_fill_the_host_are_refused() {
+async fn layers_that_would_fill_the_host_are_rejected() {
     // 64 MB of zeros are some kilobytes on the way.
     let bomb = of(Layer::new().file("zeros", &vec![0; 64 << 20]));
     let limits = Limits { layer_bytes: 10 << 20, ..Limits::default() };
@@ -91,16 +91,16 @@ async fn layers_that_would_fill_the_host_are_refused() {
     refused_image(&of(nested), limits, "it has more than 1000 files").await;
     assert!(Limits::default().layer_entries < 1_000_000, "a layer of so many files is refused");
     let deep = Layer::new().file(&"d/".repeat(45), b"");
-    refused_image(&of(deep), Limits { layers: 0, ..Limits::default() }, "it has 1 layers; at most 0 can be used").await;
+    refused_image(&of(deep), Limits { layers: 0, ..Limits::default() }, "it has 1 layers; the limit is 0").await;
     let empty = image(vec![gzip(&vec![0_u8; 1 << 20]); 1], GZIP, json!({}));
-    let (place, fake) = (Place::new(), Fake::new());
+    let (place, fake) = (TestStore::new(), Fake::new());
     place.pull(&fake.put("empty", &empty)).await.expect("an empty layer is one");
 }
 
 #[tokio::test]
 async fn a_file_with_many_names_stays_one_file_in_a_copy() {
-    let (place, fake) = (Place::new(), Fake::new());
-    let mut layer = Layer::new().folder("a").file("a/large", &vec![7; 6 << 20]);
+    let (place, fake) = (TestStore::new(), Fake::new());
+    let mut layer = Layer::new().directory("a").file("a/large", &vec![7; 6 << 20]);
     for number in 0..200 {
         layer = layer.link(&format!("a/l{number}"), "a/large");
     }
@@ -113,40 +113,40 @@ async fn a_file_with_many_names_stays_one_file_in_a_copy() {
 }
 
 #[tokio::test]
-async fn content_that_is_not_what_its_digest_says_is_refused() {
-    let (place, fake) = (Place::new(), Fake::new());
+async fn content_that_does_not_match_its_digest_is_rejected() {
+    let (place, fake) = (TestStore::new(), Fake::new());
     let (good, other) = (of(Layer::new().file("a", b"good")), Layer::new().file("a", b"evil").gzip());
     let name = fake.put("swapped", &good);
-    fake.answer(&blob("swapped", &good.layers[0]), Answer::Bytes(other));
-    let mut wish = Wish::of(&name);
+    fake.answer(&blob("swapped", &good.layers[0]), Response::Bytes(other));
+    let mut options = PullOptions::of(&name);
     // A shorter one counts as cut off.
-    wish.patience = Duration::from_secs(3);
-    let reason_of = reason(place.wish(wish, |_| ()).await);
+    options.idle_timeout = Duration::from_secs(3);
+    let reason_of = reason(place.pull_with(options, |_| ()).await);
     assert!(reason_of.contains("its content has the digest sha256:") || reason_of.contains("bytes"), "{reason_of}");
     place.assert_no_trace();
 
     let name = fake.put("config", &good);
-    fake.answer(&blob("config", &good.config), Answer::Bytes(vec![b'{'; good.config.len()]));
+    fake.answer(&blob("config", &good.config), Response::Bytes(vec![b'{'; good.config.len()]));
     let reason_of = reason(place.pull(&name).await);
     assert!(reason_of.contains("its configuration"), "{reason_of}");
 
     let digest = nomadd_oci::Digest::of(b"something else");
-    fake.answer(&format!("/v2/config/manifests/{digest}"), Answer::Bytes(good.manifest.clone()));
+    fake.answer(&format!("/v2/config/manifests/{digest}"), Response::Bytes(good.manifest.clone()));
     let reason_of = reason(place.pull(&format!("{}/config@{digest}", fake.address)).await);
-    assert!(reason_of.contains("something else than was asked for"), "{reason_of}");
+    assert!(reason_of.contains("does not match the digest"), "{reason_of}");
     place.assert_no_trace();
 }
 
 #[tokio::test]
 async fn links_devices_and_odd_names_stay_in_the_layer() {
-    let (place, fake) = (Place::new(), Fake::new());
+    let (place, fake) = (TestStore::new(), Fake::new());
     let outside = Outside::new(&place);
     let absolute = outside.0.to_str().unwrap();
     let folder = outside.0.parent().unwrap().to_str().unwrap();
     let layer = Layer::new()
         // A link out, then a file, a removal and a folder through it.
         .symlink("out", folder)
-        .folder(&folder[1..])
+        .directory(&folder[1..])
         .file("out/outside", b"theirs")
         .file("out/.wh.outside", b"")
         .symlink("direct", absolute)
@@ -163,31 +163,31 @@ async fn links_devices_and_odd_names_stay_in_the_layer() {
 }
 
 #[tokio::test]
-async fn a_configuration_that_the_agent_would_not_read_is_refused() {
+async fn a_configuration_that_the_agent_would_not_read_is_rejected() {
     let long = |length| image(vec![Layer::new().file("a", b"x").gzip()], GZIP, json!({"User": "x".repeat(length)}));
     refused_image(&long(1 << 20), Limits::default(), "bytes is longer than 1 MB").await;
-    let (place, fake) = (Place::new(), Fake::new());
+    let (place, fake) = (TestStore::new(), Fake::new());
     let manifest = place.pull(&fake.put("long", &long(1_000_000))).await.unwrap();
     assert_eq!(place.image(&manifest).config.user.len(), 1_000_000);
 }
 
 #[tokio::test]
-async fn a_manifest_without_end_ends_the_helper_and_nothing_else() {
-    let (place, fake) = (Place::new(), Fake::new());
-    fake.answer("/v2/endless/manifests/1", Answer::Endless);
+async fn an_endless_manifest_fails_only_the_pull() {
+    let (place, fake) = (TestStore::new(), Fake::new());
+    fake.answer("/v2/endless/manifests/1", Response::Endless);
     let reason = reason(place.pull(&format!("{}/endless:1", fake.address)).await);
-    assert!(reason.contains("does not fit into the memory that a pull may use"), "{reason}");
+    assert!(reason.contains("longer than the limit of 1 MB"), "{reason}");
     place.assert_no_trace();
 }
 
 #[tokio::test]
-async fn a_full_disk_ends_a_pull_and_another_one_works_when_there_is_room() {
+async fn a_full_disk_fails_a_pull_and_a_retry_succeeds_after_space_is_freed() {
     let (place, _mounted) = on_disk(c"size=6m,mode=0755");
     let fake = Fake::new();
     let noise: Vec<u8> = (0..24_u64 << 20).map(|at| (at.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u8).collect();
-    let mut wish = Wish::of(fake.put("large", &of(Layer::new().file("noise", &noise))));
-    wish.patience = Duration::from_secs(60);
-    let reason = reason(place.wish(wish, |_| ()).await);
+    let mut options = PullOptions::of(fake.put("large", &of(Layer::new().file("noise", &noise))));
+    options.idle_timeout = Duration::from_secs(60);
+    let reason = reason(place.pull_with(options, |_| ()).await);
     assert!(reason.contains("the disk of the image store is full"), "{reason}");
     place.assert_no_trace();
     place.pull(&fake.put("little", &of(Layer::new().file("a", b"x")))).await.unwrap();
@@ -202,21 +202,21 @@ async fn a_layer_of_many_small_files_leaves_inodes_to_the_host() {
     for number in 0..2100 {
         many = many.file(&format!("f{number}"), b"");
     }
-    let mut wish = Wish::of(fake.put("many", &of(many)));
-    wish.limits.keep_free = 4 << 20;
-    let reason = reason(place.wish(wish, |_| ()).await);
-    assert!(reason.contains("or has too many files"), "{reason}");
+    let mut options = PullOptions::of(fake.put("many", &of(many)));
+    options.limits.min_free_bytes = 4 << 20;
+    let reason = reason(place.pull_with(options, |_| ()).await);
+    assert!(reason.contains("or out of inodes"), "{reason}");
     place.assert_no_trace();
 }
 
 /// A store on a disk of its own, in memory.
-fn on_disk(options: &CStr) -> (Place, Unmount) {
+fn on_disk(options: &CStr) -> (TestStore, Unmount) {
     let folder = tempfile::tempdir().unwrap();
     let disk = folder.path().join("disk");
     fs::create_dir(&disk).unwrap();
     rustix::mount::mount("tmpfs", &disk, "tmpfs", rustix::mount::MountFlags::empty(), Some(options)).unwrap();
     let mounted = Unmount(disk.clone());
-    (Place::in_store(folder, &disk.join("images")), mounted)
+    (TestStore::in_store(folder, &disk.join("images")), mounted)
 }
 
 struct Unmount(PathBuf);

@@ -7,13 +7,13 @@ use nomadd_oci::{Digest, Limits, Platform, Reference};
 use serde_json::json;
 
 use crate::build::{self, Layer, gzip, image, of};
-use crate::support::{Place, describe, reason, run};
+use crate::support::{TestStore, describe, reason, run};
 
 /// An image in an archive of a kind that skopeo knows.
-fn archive(place: &Place, kind: &str, name: &str) -> std::path::PathBuf {
+fn archive(place: &TestStore, kind: &str, name: &str) -> std::path::PathBuf {
     let made = image(
         vec![
-            Layer::new().folder("bin").file("bin/a", b"first").tar(),
+            Layer::new().directory("bin").file("bin/a", b"first").tar(),
             Layer::new().file("b", b"second").file("bin/.wh.a", b"").tar(),
         ],
         "application/vnd.oci.image.layer.v1.tar",
@@ -26,7 +26,7 @@ fn archive(place: &Place, kind: &str, name: &str) -> std::path::PathBuf {
     path
 }
 
-fn check(place: &Place, manifest: &Digest) {
+fn check(place: &TestStore, manifest: &Digest) {
     let image = place.image(manifest);
     assert_eq!(image.config.cmd, ["/bin/x"]);
     let made =
@@ -40,24 +40,24 @@ fn check(place: &Place, manifest: &Digest) {
 async fn archives_of_both_kinds_are_loaded_also_compressed() {
     for (kind, name, loaded) in [("docker-archive", "some/image:1", "some/image:1"), ("oci-archive", "1", "anything:1")]
     {
-        let place = Place::new();
+        let place = TestStore::new();
         let path = archive(&place, kind, name);
         let manifest = place.load(&path, loaded).await.unwrap();
         check(&place, &manifest);
         let compressed = place.path("compressed");
         fs::write(&compressed, gzip(&fs::read(&path).unwrap())).unwrap();
         assert_eq!(place.load(&compressed, loaded).await.unwrap(), manifest);
-        let said = reason(place.load(&path, "other/image:2").await);
-        assert!(said.contains("it has no image other/image:2; it has "), "{said}");
+        let message = reason(place.load(&path, "other/image:2").await);
+        assert!(message.contains("it has no image other/image:2; it has "), "{message}");
     }
 }
 
 #[tokio::test]
 async fn an_archive_gives_no_image_the_tag_or_the_digest_of_another_one() {
-    let place = Place::new();
+    let place = TestStore::new();
     let path = archive(&place, "oci-archive", "1");
     let manifest = place.load(&path, "redis:1").await.unwrap();
-    let find = |name: &str| place.store.find(&Reference::parse(name).unwrap(), &Platform::here()).unwrap();
+    let find = |name: &str| place.store.find(&Reference::parse(name).unwrap(), &Platform::host()).unwrap();
     assert_eq!(find("redis:1"), None, "who does not load it means the registry's");
     let pinned = format!("redis@{manifest}");
     assert_eq!(find(&pinned).map(|image| image.manifest), Some(manifest));
@@ -75,33 +75,33 @@ async fn an_archive_gives_no_image_the_tag_or_the_digest_of_another_one() {
     place.load(&unnamed, "redis:1").await.unwrap();
     let other = format!("redis:1@{}", Digest::of(b"other"));
     for path in [path, unnamed] {
-        let said = reason(place.load(&path, &other).await);
-        assert!(said.contains("it has no image redis:1@sha256:"), "{said}");
+        let message = reason(place.load(&path, &other).await);
+        assert!(message.contains("it has no image redis:1@sha256:"), "{message}");
     }
 }
 
 #[tokio::test]
-async fn what_is_no_archive_of_an_image_is_refused_and_leaves_nothing() {
-    let place = Place::new();
+async fn an_invalid_image_archive_is_rejected_and_leaves_nothing() {
+    let place = TestStore::new();
     let check = async |bytes: &[u8], expected: &str| {
         let path = place.path("archive");
         fs::write(&path, bytes).unwrap();
-        let said = reason(place.load(&path, "a:1").await);
-        assert!(said.contains(expected) && !said.contains('\n'), "{said}");
+        let message = reason(place.load(&path, "a:1").await);
+        assert!(message.contains(expected) && !message.contains('\n'), "{message}");
         place.assert_no_trace();
     };
-    check(b"hello", "it ends in the middle").await;
-    check(&[b'x'; 2000], "it is no tar archive").await;
-    check(&gzip(b"hello"), "it ends in the middle").await;
-    check(&gzip(b"hello")[..10], "damaged or cut off").await;
+    check(b"hello", "unexpected end of archive").await;
+    check(&[b'x'; 2000], "it is not a tar archive").await;
+    check(&gzip(b"hello"), "unexpected end of archive").await;
+    check(&gzip(b"hello")[..10], "damaged or truncated").await;
     check(&Layer::new().file("a", b"x").tar(), "neither manifest.json (docker save) nor index.json").await;
     check(&Layer::new().file("manifest.json", b"[{").tar(), "its manifest.json cannot be read").await;
     let missing = br#"[{"Config":"../../etc/passwd","RepoTags":null,"Layers":[]}]"#;
-    check(&Layer::new().file("manifest.json", missing).tar(), "it has no file \"../../etc/passwd\"").await;
+    check(&Layer::new().file("manifest.json", missing).tar(), "it lacks the file \"../../etc/passwd\"").await;
     let circle = br#"[{"Config":"a","RepoTags":["a:1"],"Layers":[]}]"#;
     check(
         &Layer::new().file("manifest.json", circle).symlink("a", "b").symlink("b", "a").tar(),
-        "it has no file \"a\"",
+        "it lacks the file \"a\"",
     )
     .await;
     // A layer that is not what the configuration says it is, and one that leads out.
@@ -113,25 +113,25 @@ async fn what_is_no_archive_of_an_image_is_refused_and_leaves_nothing() {
     };
     check(&with(config(b"other"), &honest), "its content has the digest").await;
     let evil = Layer::new().file("../a", b"x").tar();
-    check(&with(config(&evil), &evil), "leads out of the image").await;
+    check(&with(config(&evil), &evil), "escapes the image").await;
     assert!(Path::new(place.store.root()).is_dir());
 }
 
 #[tokio::test]
-async fn a_compressed_archive_leaves_room_on_the_disk() {
-    let place = Place::new();
+async fn decompressing_an_archive_leaves_free_disk_space() {
+    let place = TestStore::new();
     let path = place.path("archive");
     fs::write(&path, gzip(&Layer::new().file("a", b"x").tar())).unwrap();
     let disk = rustix::fs::statvfs(place.store.root()).unwrap();
-    let limits = Limits { keep_free: 2 * disk.f_bavail * disk.f_frsize, ..Limits::default() };
-    let said = reason(place.load_within(limits, &path, "a:1").await);
-    assert!(said.contains("the disk of the image store is full"), "{said}");
+    let limits = Limits { min_free_bytes: 2 * disk.f_bavail * disk.f_frsize, ..Limits::default() };
+    let message = reason(place.load_within(limits, &path, "a:1").await);
+    assert!(message.contains("the disk of the image store is full"), "{message}");
     place.assert_no_trace();
 }
 
 #[tokio::test]
 async fn a_layer_packed_with_zstd_is_unpacked() {
-    let place = Place::new();
+    let place = TestStore::new();
     let tar = Layer::new().file("a", &b"zstandard ".repeat(100_000)).tar();
     let (plain, packed) = (place.path("tar"), place.path("zst"));
     fs::write(&plain, &tar).unwrap();

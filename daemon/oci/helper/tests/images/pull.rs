@@ -12,7 +12,7 @@ use serde_json::json;
 
 use crate::build::{GZIP, Layer, image, of};
 use crate::fake::Fake;
-use crate::support::{LIMIT, Place, Wish, describe, reason, run, script};
+use crate::support::{LIMIT, PullOptions, TestStore, describe, reason, run, script};
 
 /// Debian's registry on a free port of the loopback device.
 pub struct Registry {
@@ -108,14 +108,14 @@ line'; touch -d @1000000000 etc/shadow; chmod 1777 run";
 
 #[tokio::test]
 async fn an_image_is_pulled_and_its_root_is_what_umoci_makes_of_it() {
-    let place = Place::new();
+    let place = TestStore::new();
     let (layout, expected) = layout(place.folder.path());
     let registry = Registry::new(place.folder.path(), None);
     let name = registry.push(&layout, "1", "some/image:1");
-    let mut told: Vec<Progress> = Vec::new();
-    let manifest = place.wish(Wish::of(&name), |progress| told.push(progress)).await.unwrap();
-    let last = told.last().unwrap();
-    assert!(last.layers_done == last.layers && last.layers >= 2 && last.bytes_done == last.bytes, "{told:?}");
+    let mut reported: Vec<Progress> = Vec::new();
+    let manifest = place.pull_with(PullOptions::of(&name), |progress| reported.push(progress)).await.unwrap();
+    let last = reported.last().unwrap();
+    assert!(last.layers_done == last.layers && last.layers >= 2 && last.bytes_done == last.bytes, "{reported:?}");
     let image = place.image(&manifest);
     assert_eq!((image.config.cmd.as_slice(), image.config.user.as_str()), (&["/bin/sh".to_owned()][..], "33"));
     let expected = describe(&expected);
@@ -132,19 +132,19 @@ async fn an_image_is_pulled_and_its_root_is_what_umoci_makes_of_it() {
 }
 
 #[tokio::test]
-async fn owners_capabilities_and_folders_that_hide_others_are_what_the_layers_say() {
-    let (place, fake) = (Place::new(), Fake::new());
+async fn owners_capabilities_and_opaque_directories_match_the_layers() {
+    let (place, fake) = (TestStore::new(), Fake::new());
     // Of version 2, in force: cap_net_raw.
     let capability = [1, 0, 0, 2, 0, 32, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
     let first = Layer::new()
-        .folder("etc")
+        .directory("etc")
         .owned("etc/shadow", (33, 34), b"secret")
         .attribute("security.capability", &capability)
         .file("ping", b"x")
-        .folder("odd")
+        .directory("odd")
         .file("odd/one", b"1")
         .file("odd/two", b"2");
-    let second = Layer::new().folder("odd").file("odd/.wh..wh..opq", b"").file("odd/three", b"3");
+    let second = Layer::new().directory("odd").file("odd/.wh..wh..opq", b"").file("odd/three", b"3");
     let made = image(vec![first.gzip(), second.gzip()], GZIP, json!({}));
     let manifest = place.pull(&fake.put("layers", &made)).await.unwrap();
     for layering in [Layering::Overlay, Layering::Copy] {
@@ -160,8 +160,8 @@ async fn owners_capabilities_and_folders_that_hide_others_are_what_the_layers_sa
 }
 
 #[tokio::test]
-async fn an_image_with_a_layer_twice_is_laid_over_like_others() {
-    let (place, fake) = (Place::new(), Fake::new());
+async fn an_image_with_a_repeated_layer_is_mounted_as_an_overlay() {
+    let (place, fake) = (TestStore::new(), Fake::new());
     let twice = Layer::new().file("a", b"first").gzip();
     let between = Layer::new().file("a", b"second").file("b", b"x").gzip();
     let made = image(vec![twice.clone(), between, twice], GZIP, json!({}));
@@ -175,8 +175,8 @@ async fn an_image_with_a_layer_twice_is_laid_over_like_others() {
 }
 
 #[tokio::test]
-async fn a_layer_that_a_pull_has_left_which_came_to_nothing_outlives_a_boot_with_its_image() {
-    let (place, fake) = (Place::new(), Fake::new());
+async fn a_layer_from_a_failed_pull_is_synced_with_the_image_that_reuses_it() {
+    let (place, fake) = (TestStore::new(), Fake::new());
     let name = fake.put("left", &of(Layer::new().file("a", b"x")));
     for _ in 0..2 {
         let manifest = place.pull(&name).await.unwrap();
@@ -195,7 +195,7 @@ async fn a_layer_that_a_pull_has_left_which_came_to_nothing_outlives_a_boot_with
 
 #[tokio::test]
 async fn an_image_is_found_by_its_digest_and_in_another_way_it_is_absent() {
-    let place = Place::new();
+    let place = TestStore::new();
     let (layout, _) = layout(place.folder.path());
     let registry = Registry::new(place.folder.path(), None);
     let name = registry.push(&layout, "1", "some/image:1");
@@ -213,7 +213,7 @@ async fn an_image_is_found_by_its_digest_and_in_another_way_it_is_absent() {
 }
 
 #[tokio::test]
-async fn a_registry_with_a_certificate_is_believed_and_one_with_a_strangers_is_not() {
+async fn only_a_registry_with_a_trusted_certificate_is_accepted() {
     let folder = tempfile::tempdir().unwrap();
     let at = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
     run(
@@ -245,10 +245,10 @@ async fn a_registry_with_a_certificate_is_believed_and_one_with_a_strangers_is_n
     let wrapper = folder.path().join("helper");
     let helper = env!("CARGO_BIN_EXE_nomadd-image");
     script(&wrapper, &format!("SSL_CERT_FILE={} exec {helper} \"$@\"", at("cert")));
-    let place = Place::new();
+    let place = TestStore::new();
     let reason = reason(place.pull(&name).await);
     assert!(reason.contains("the registry 127.0.0.1") && reason.contains("certificate"), "{reason}");
     let store = folder.path().join("images");
-    let trusting = Place::with_helper(folder, &store, wrapper);
+    let trusting = TestStore::with_helper(folder, &store, wrapper);
     trusting.pull(&name).await.unwrap();
 }

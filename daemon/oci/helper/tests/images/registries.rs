@@ -9,18 +9,18 @@ use nomadd_oci::{Digest, Platform, Secret};
 use serde_json::json;
 
 use crate::artifacts::Allocation;
-use crate::build::{Layer, Made, image, layout, of};
-use crate::fake::{Answer, Fake, blob};
+use crate::build::{BuiltImage, Layer, image, layout, of};
+use crate::fake::{Fake, Response, blob};
 use crate::pull::Registry;
-use crate::support::{Place, Wish, reason, run};
+use crate::support::{PullOptions, TestStore, reason, run};
 use crate::web::{Request, Web, reply};
 
-fn small() -> Made {
+fn small() -> BuiltImage {
     of(Layer::new().file("a", b"x"))
 }
 
 /// What a registry that holds one image answers.
-fn content(made: &Made, request: &Request) -> Vec<u8> {
+fn content(made: &BuiltImage, request: &Request) -> Vec<u8> {
     let is_meant = |bytes: &&Vec<u8>| request.path.ends_with(&Digest::of(bytes).hex());
     made.layers.iter().chain([&made.config]).find(is_meant).unwrap_or(&made.manifest).clone()
 }
@@ -38,35 +38,35 @@ fn certificate(folder: &Path, name: &str, address: &str, ca: Option<&str>) {
 
 #[tokio::test]
 async fn a_self_signed_registry_works_by_certs_d_or_when_it_is_named_insecure() {
-    let place = Place::new();
+    let place = TestStore::new();
     let at = |name: &str| place.path(name);
     certificate(place.folder.path(), "own", "127.0.0.1", None);
     certificate(place.folder.path(), "other", "127.0.0.1", None);
     let registry = Registry::new(place.folder.path(), Some((&at("own.cert"), &at("own.key"))));
     let name = registry.push(&layout(&at("layout"), &small(), "1"), "1", "image:1");
     let pull = |name: &str| {
-        let mut wish = Wish::of(name);
-        wish.access.certs_dirs = vec![at("none"), at("certs.d")];
-        place.wish(wish, |_| ())
+        let mut options = PullOptions::of(name);
+        options.access.certs_dirs = vec![at("none"), at("certs.d")];
+        place.pull_with(options, |_| ())
     };
     let trust = |address: &str, text: &[u8]| {
         fs::create_dir_all(at("certs.d").join(address)).unwrap();
         fs::write(at("certs.d").join(address).join("ca.crt"), text).unwrap();
     };
     trust(&registry.address, &fs::read(at("other.cert")).unwrap());
-    let said = reason(pull(&name).await);
-    assert!(said.contains(&format!("/etc/docker/certs.d/{}/ca.crt", registry.address)), "{said}");
+    let message = reason(pull(&name).await);
+    assert!(message.contains(&format!("/etc/docker/certs.d/{}/ca.crt", registry.address)), "{message}");
     trust(&registry.address, b"no certificate");
-    assert!(reason(pull(&name).await).contains("ca.crt holds no certificate in PEM format"));
+    assert!(reason(pull(&name).await).contains("ca.crt contains no certificate in PEM format"));
     let own = format!("\u{feff}{}", fs::read_to_string(at("own.cert")).unwrap().replace('\n', "\r\n"));
     trust(&registry.address, own.as_bytes());
     pull(&name).await.unwrap();
     trust(&registry.address.replace("127.0.0.1", "localhost"), own.as_bytes());
-    let said = reason(pull(&name.replace("127.0.0.1", "localhost")).await);
-    assert!(said.contains("not valid for name"), "{said}");
-    let mut wish = Wish::of(&name);
-    wish.access.insecure = vec![registry.address.clone()];
-    place.wish(wish, |_| ()).await.unwrap();
+    let message = reason(pull(&name.replace("127.0.0.1", "localhost")).await);
+    assert!(message.contains("not valid for name"), "{message}");
+    let mut options = PullOptions::of(&name);
+    options.access.insecure = vec![registry.address.clone()];
+    place.pull_with(options, |_| ()).await.unwrap();
 
     let allocation = Allocation::new();
     let artifact = allocation.artifact(&format!("https://{}/v2/image/tags/list", registry.address), "", &[]);
@@ -77,7 +77,7 @@ async fn a_self_signed_registry_works_by_certs_d_or_when_it_is_named_insecure() 
 
 #[tokio::test]
 async fn a_registry_of_a_private_ca_gets_the_client_certificate_from_certs_d() {
-    let place = Place::new();
+    let place = TestStore::new();
     let (folder, at) = (place.folder.path(), |name: &str| place.path(name));
     certificate(folder, "ca", "127.0.0.9", None);
     certificate(folder, "server", "127.0.0.1", Some("ca"));
@@ -92,11 +92,11 @@ async fn a_registry_of_a_private_ca_gets_the_client_certificate_from_certs_d() {
     fs::create_dir_all(&own).unwrap();
     fs::copy(at("ca.cert"), own.join("ca.crt")).unwrap();
     let pull = || {
-        let mut wish = Wish::of(format!("{}/image:1", registry.address));
-        wish.access.certs_dirs = vec![at("certs.d")];
-        place.wish(wish, |_| ())
+        let mut options = PullOptions::of(format!("{}/image:1", registry.address));
+        options.access.certs_dirs = vec![at("certs.d")];
+        place.pull_with(options, |_| ())
     };
-    pull().await.expect_err("it wants a client certificate");
+    pull().await.expect_err("it requires a client certificate");
     for name in ["client.cert", "client.key"] {
         fs::copy(at(name), own.join(name)).unwrap();
     }
@@ -105,7 +105,7 @@ async fn a_registry_of_a_private_ca_gets_the_client_certificate_from_certs_d() {
 
 #[tokio::test]
 async fn mirrors_are_tried_in_order_without_the_jobs_password_and_then_the_registry() {
-    let (place, upstream, empty) = (Place::new(), Fake::new(), Web::files([]));
+    let (place, upstream, empty) = (TestStore::new(), Fake::new(), Web::files([]));
     let made = small();
     let name = upstream.put("app", &made);
     let mirror = Web::new(move |request, stream| match request.path.as_str() {
@@ -113,9 +113,10 @@ async fn mirrors_are_tried_in_order_without_the_jobs_password_and_then_the_regis
         _ => reply(stream, 200, "", &content(&made, request)),
     });
     let pull = |name: &str, mirrors: Vec<String>| {
-        let mut wish = Wish::of(name);
-        (wish.access.mirrors, wish.credentials.own) = (mirrors, Some(("me".into(), Secret("hunter2".into()))));
-        place.wish(wish, |_| ())
+        let mut options = PullOptions::of(name);
+        (options.access.mirrors, options.credentials.task_auth) =
+            (mirrors, Some(("me".into(), Secret("hunter2".into()))));
+        place.pull_with(options, |_| ())
     };
     pull(&name, vec![empty.url(""), mirror.url("/project")]).await.unwrap();
     assert!(upstream.headers().is_empty() && !empty.requests().is_empty());
@@ -123,16 +124,16 @@ async fn mirrors_are_tried_in_order_without_the_jobs_password_and_then_the_regis
     assert_eq!(mirror.requests()[1].path, "/v2/project/app/manifests/1");
     pull(&name, vec![empty.url("")]).await.unwrap();
     assert!(!upstream.headers().is_empty());
-    let said = reason(pull(&name.replace("/app", "/none"), vec![empty.url("")]).await);
+    let message = reason(pull(&name.replace("/app", "/none"), vec![empty.url("")]).await);
     assert!(
-        said.contains("has no such image") && said.contains(&format!("the mirror {} failed too", empty.url(""))),
-        "{said}"
+        message.contains("has no such image") && message.contains(&format!("the mirror {} failed too", empty.url(""))),
+        "{message}"
     );
 }
 
 #[tokio::test]
 async fn an_identity_token_is_exchanged_and_an_access_token_that_expires_is_renewed() {
-    let (place, made, issued) = (Place::new(), small(), AtomicUsize::new(0));
+    let (place, made, issued) = (TestStore::new(), small(), AtomicUsize::new(0));
     let web = Web::new(move |request, stream| {
         let form = String::from_utf8_lossy(&request.body);
         let is_exchange = request.method == "POST"
@@ -156,20 +157,20 @@ async fn an_identity_token_is_exchanged_and_an_access_token_that_expires_is_rene
     let pull = |token: &str| {
         let login = json!({"auth": "MDAwMDo=", "identitytoken": token});
         fs::write(place.path("config.json"), json!({"auths": {&web.address: login}}).to_string()).unwrap();
-        let mut wish = Wish::of(format!("{}/app:1", web.address));
-        wish.credentials.file = Some(place.path("config.json"));
-        place.wish(wish, |_| ())
+        let mut options = PullOptions::of(format!("{}/app:1", web.address));
+        options.credentials.file = Some(place.path("config.json"));
+        place.pull_with(options, |_| ())
     };
-    let said = reason(pull("hunter2").await);
-    assert!(said.contains("missing or wrong") && !said.contains("hunter2"), "{said}");
+    let message = reason(pull("hunter2").await);
+    assert!(message.contains("missing or wrong") && !message.contains("hunter2"), "{message}");
     pull("hunter2+").await.unwrap();
 }
 
 #[tokio::test]
 async fn a_rate_limit_is_waited_out() {
-    let (place, made, asked) = (Place::new(), small(), AtomicUsize::new(0));
+    let (place, made, requests) = (TestStore::new(), small(), AtomicUsize::new(0));
     let web = Web::new(move |request, stream| {
-        match request.path.contains("/manifests/") && asked.fetch_add(1, Ordering::SeqCst) < 3 {
+        match request.path.contains("/manifests/") && requests.fetch_add(1, Ordering::SeqCst) < 3 {
             true => reply(stream, 429, "Retry-After: 0\r\n", b""),
             false if request.path.contains("/spent/") => reply(stream, 429, "Retry-After: 21600\r\n", b""),
             false => reply(stream, 200, "", &content(&made, request)),
@@ -181,10 +182,10 @@ async fn a_rate_limit_is_waited_out() {
 
 #[tokio::test]
 async fn layers_of_rootless_builders_and_of_zstd_chunked_are_unpacked() {
-    let (place, fake) = (Place::new(), Fake::new());
+    let (place, fake) = (TestStore::new(), Fake::new());
     let layer = Layer::new()
         .attribute("user.overlay.impure", b"y")
-        .folder("etc")
+        .directory("etc")
         .attribute("user.overlay.origin", b"")
         .file("etc/a", b"x");
     let tar = layer.tar();
@@ -202,14 +203,14 @@ async fn layers_of_rootless_builders_and_of_zstd_chunked_are_unpacked() {
 
 #[tokio::test]
 async fn of_several_variants_the_baseline_is_pulled() {
-    let (place, fake) = (Place::new(), Fake::new());
+    let (place, fake) = (TestStore::new(), Fake::new());
     let [high, low] = ["high", "low"].map(|name| of(Layer::new().file(name, b"x")));
     let name = [&high, &low].map(|made| fake.put("many", made))[1].clone();
-    let entry = |made: &Made, variant: &str| json!({"digest": Digest::of(&made.manifest), "size": made.manifest.len(), "platform": Platform { variant: variant.into(), ..Platform::here() }});
+    let entry = |made: &BuiltImage, variant: &str| json!({"digest": Digest::of(&made.manifest), "size": made.manifest.len(), "platform": Platform { variant: variant.into(), ..Platform::host() }});
     for baseline in ["", "v2"] {
         let index = json!({"schemaVersion": 2, "manifests": [entry(&high, "v4"), entry(&low, baseline)]});
-        fake.answer("/v2/many/manifests/1", Answer::Bytes(index.to_string().into_bytes()));
+        fake.answer("/v2/many/manifests/1", Response::Bytes(index.to_string().into_bytes()));
         assert_eq!(place.pull(&name).await.unwrap(), Digest::of(&low.manifest));
     }
-    assert_eq!(fake.asked(&blob("many", &high.layers[0])), 0);
+    assert_eq!(fake.requests(&blob("many", &high.layers[0])), 0);
 }

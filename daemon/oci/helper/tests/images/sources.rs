@@ -182,7 +182,7 @@ async fn objects_and_prefixes_come_from_a_store_that_verifies_the_signature() {
     let artifact =
         |key: &str, options: &[(&str, &str)]| -> Artifact { allocation.artifact(&source(key), "new", options) };
     allocation.refuses(&artifact("none", &keys), "404 (NoSuchKey)").await;
-    allocation.refuses(&artifact("up", &keys), "leads out of the artifact").await;
+    allocation.refuses(&artifact("up", &keys), "escapes the artifact").await;
     allocation
         .refuses(&artifact("a.tgz", &[keys[0], ("aws_access_key_secret", "hunter2x")]), "403 (SignatureDoesNotMatch)")
         .await;

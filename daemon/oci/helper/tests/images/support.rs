@@ -15,37 +15,37 @@ use nomadd_oci::{Credentials, Digest, Image, Limits, Platform, Progress, PullErr
 pub const LIMIT: Duration = Duration::from_secs(300);
 
 /// A folder, removed when dropped.
-pub struct Place {
+pub struct TestStore {
     pub folder: tempfile::TempDir,
     pub store: Store,
     pub puller: Puller,
 }
 
 /// What a pull asks for; tests change what they are about.
-pub struct Wish {
+pub struct PullOptions {
     pub name: String,
     pub credentials: Credentials,
     pub access: RegistryAccess,
-    pub patience: Duration,
+    pub idle_timeout: Duration,
     pub limits: Limits,
-    pub fresh: bool,
+    pub force_pull: bool,
 }
 
-impl Wish {
+impl PullOptions {
     pub fn of(name: impl Into<String>) -> Self {
-        let limits = Limits { keep_free: 0, ..Limits::default() };
+        let limits = Limits { min_free_bytes: 0, ..Limits::default() };
         Self {
             name: name.into(),
             credentials: Credentials::default(),
             access: RegistryAccess::default(),
-            patience: Duration::from_secs(60),
+            idle_timeout: Duration::from_secs(60),
             limits,
-            fresh: true,
+            force_pull: true,
         }
     }
 }
 
-impl Place {
+impl TestStore {
     pub fn new() -> Self {
         let folder = tempfile::tempdir().unwrap();
         let store = folder.path().join("images");
@@ -69,44 +69,44 @@ impl Place {
     }
 
     pub async fn pull(&self, name: &str) -> Result<Digest, PullError> {
-        self.wish(Wish::of(name), |_| ()).await
+        self.pull_with(PullOptions::of(name), |_| ()).await
     }
 
-    pub async fn wish(&self, wish: Wish, progress: impl FnMut(Progress)) -> Result<Digest, PullError> {
-        let Wish { name, credentials, access, patience, limits, fresh } = wish;
+    pub async fn pull_with(&self, options: PullOptions, progress: impl FnMut(Progress)) -> Result<Digest, PullError> {
+        let PullOptions { name, credentials, access, idle_timeout, limits, force_pull } = options;
         let request = Request::Pull {
             store: self.store.root().to_owned(),
             reference: Reference::parse(&name).unwrap().to_string(),
-            platform: Platform::here(),
+            platform: Platform::host(),
             credentials,
             access,
-            patience_ms: patience.as_millis() as u64,
+            idle_timeout_ms: idle_timeout.as_millis() as u64,
             limits,
         };
-        self.puller.bring(&request, None, fresh, LIMIT, progress).await
+        self.puller.pull(&request, None, force_pull, LIMIT, progress).await
     }
 
     pub async fn load(&self, archive: &Path, name: &str) -> Result<Digest, PullError> {
-        self.load_within(Limits { keep_free: 0, ..Limits::default() }, archive, name).await
+        self.load_within(Limits { min_free_bytes: 0, ..Limits::default() }, archive, name).await
     }
 
     pub async fn load_within(&self, limits: Limits, archive: &Path, name: &str) -> Result<Digest, PullError> {
         let request = Request::Load {
             store: self.store.root().to_owned(),
             reference: Reference::parse(name).unwrap().to_string(),
-            platform: Platform::here(),
+            platform: Platform::host(),
             limits,
         };
-        self.puller.bring(&request, Some(fs::File::open(archive).unwrap()), true, LIMIT, |_| ()).await
+        self.puller.pull(&request, Some(fs::File::open(archive).unwrap()), true, LIMIT, |_| ()).await
     }
 
     pub fn image(&self, manifest: &Digest) -> Image {
-        self.store.image(manifest, &Platform::here()).unwrap().expect("the image is in the store")
+        self.store.image(manifest, &Platform::host()).unwrap().expect("the image is in the store")
     }
 
     /// Removes all images that nothing uses, and answers how many names they had; none while somebody has the store.
     pub fn collect(&self) -> Option<usize> {
-        let policy = Policy { delay: Some(Duration::ZERO), most_bytes: None };
+        let policy = Policy { delay: Some(Duration::ZERO), max_bytes: None };
         self.store.collect(&policy, SystemTime::now()).unwrap().map(|collected| collected.images)
     }
 
@@ -122,8 +122,8 @@ impl Place {
     }
 
     /// What is in these folders of the store.
-    pub fn left(&self, folders: &[&str]) -> Vec<PathBuf> {
-        let entries = folders.iter().flat_map(|folder| fs::read_dir(self.store.root().join(folder)).unwrap());
+    pub fn left(&self, directories: &[&str]) -> Vec<PathBuf> {
+        let entries = directories.iter().flat_map(|folder| fs::read_dir(self.store.root().join(folder)).unwrap());
         entries.map(|entry| entry.unwrap().path()).collect()
     }
 }
@@ -153,8 +153,8 @@ pub fn run(program: &str, arguments: &[&str]) -> String {
 /// Everything of a tree that an image says: kinds, modes, owners, links, devices, contents, attributes, times of files.
 pub fn describe(root: &Path) -> BTreeMap<String, String> {
     let mut all = BTreeMap::new();
-    let mut folders = vec![root.to_owned()];
-    while let Some(folder) = folders.pop() {
+    let mut directories = vec![root.to_owned()];
+    while let Some(folder) = directories.pop() {
         for entry in fs::read_dir(&folder).unwrap() {
             let path = entry.unwrap().path();
             let metadata = fs::symlink_metadata(&path).unwrap();
@@ -172,7 +172,7 @@ pub fn describe(root: &Path) -> BTreeMap<String, String> {
             } else if kind.is_char_device() || kind.is_block_device() {
                 text.push_str(&format!(" device {}", metadata.rdev()));
             } else if kind.is_dir() {
-                folders.push(path.clone());
+                directories.push(path.clone());
             }
             all.insert(path.strip_prefix(root).unwrap().to_string_lossy().into_owned(), text);
         }

@@ -380,7 +380,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_container_comes_back_as_it_was_sent() {
+    fn a_container_round_trips() {
         let mut spec = ContainerSpec::new("/r o o t");
         spec.mounts.push(Mount::bind("/a\nb", "/c", Access::ReadOnly));
         let tmpfs = Source::Tmpfs { size: Some(5), mode: 0o1777, uid: 1, gid: 2 };
@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn a_field_with_a_zero_byte_is_refused_and_says_nothing_of_those_after_it() {
+    fn a_field_with_a_nul_byte_is_rejected_and_cannot_inject_fields() {
         let changes: [fn(&mut ContainerSpec); 5] = [
             |spec| spec.mounts.push(Mount::bind("/a", "/x\0rw\0private\0\0bind\0/\0below", Access::ReadOnly)),
             |spec| spec.devices.push(Device { host: "/dev/a\0/b".into(), target: "/c".into() }),

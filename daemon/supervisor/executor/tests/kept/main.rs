@@ -10,7 +10,7 @@ use nomadd_executor::logs::Loss;
 use nomadd_executor::record::{Record, RecordError};
 use nomadd_executor::report::{Exited, Failed, Stage, Started, loss_of, loss_record};
 use nomadd_executor::spec::{
-    Cgroup, Command, Creator, Credentials, ExecSpec, LogFiles, Need, Owner, TaskSpec, Terminal,
+    Cgroup, CgroupCreator, Command, Credentials, ExecSpec, LogFiles, Need, Owner, TaskSpec, Terminal,
 };
 use nomadd_kept::Kept;
 
@@ -63,7 +63,7 @@ fn what_executors_of_every_release_wrote_is_read_as_it_was_meant() {
             cgroup(Owner::Others, vec![]),
             cgroup(Owner::Task, vec![("cpu.max".into(), "max 100000".into(), Need::Required)]),
         ],
-        cgroup_creator: Creator::Executor,
+        cgroup_creator: CgroupCreator::Executor,
         unit: None,
         journal: None,
         logs: Some(LogFiles { directory: "/l".into(), task: "web".into(), max_files: 2, max_file_size: 9 }),

@@ -17,7 +17,7 @@ async fn the_filter_lets_programs_work_and_keeps_them_from_the_kernel() {
 }
 
 #[tokio::test]
-async fn a_filter_of_a_jobs_own_keeps_no_right_from_being_given_up() {
+async fn a_custom_seccomp_filter_cannot_prevent_dropping_privileges() {
     if skip() {
         return;
     }
@@ -36,7 +36,7 @@ async fn a_filter_of_a_jobs_own_keeps_no_right_from_being_given_up() {
 }
 
 #[tokio::test]
-async fn a_filter_of_a_jobs_own_may_lack_what_only_the_start_and_process_1_need() {
+async fn a_custom_seccomp_filter_need_not_allow_the_calls_of_setup_and_init() {
     if skip() {
         return;
     }
@@ -59,7 +59,7 @@ async fn a_filter_of_a_jobs_own_may_lack_what_only_the_start_and_process_1_need(
 }
 
 #[tokio::test]
-async fn a_program_that_another_task_has_left_does_not_bring_its_owners_rights() {
+async fn a_setuid_binary_from_another_task_grants_no_privileges() {
     if skip() {
         return;
     }
@@ -94,7 +94,7 @@ async fn a_container_that_sees_the_hosts_cgroups_leaves_their_mounts_as_they_are
 }
 
 #[tokio::test]
-async fn what_is_the_hosts_below_dev_can_be_used_and_not_changed() {
+async fn host_device_nodes_are_usable_but_not_modifiable() {
     if skip() {
         return;
     }
@@ -109,7 +109,7 @@ async fn what_is_the_hosts_below_dev_can_be_used_and_not_changed() {
 }
 
 #[tokio::test]
-async fn what_a_container_has_mounted_below_a_shared_folder_the_host_does_not_see() {
+async fn mounts_below_a_shared_volume_do_not_reach_the_host() {
     if skip() {
         return;
     }
@@ -132,7 +132,7 @@ async fn what_a_container_has_mounted_below_a_shared_folder_the_host_does_not_se
 }
 
 #[tokio::test]
-async fn a_root_whose_proc_is_a_link_is_refused() {
+async fn a_root_whose_proc_is_a_link_is_rejected() {
     if skip() {
         return;
     }
@@ -146,7 +146,7 @@ async fn a_root_whose_proc_is_a_link_is_refused() {
         let source = Source::Tmpfs { size: None, mode: 0o755, uid: 0, gid: 0 };
         container.mounts.push(Mount { source, ..Mount::bind("", "/s", Access::ReadWrite) });
     };
-    let error = host.refusal(spec(&host, "web", "true", cover)).await.chain();
+    let error = host.start_error(spec(&host, "web", "true", cover)).await.chain();
     assert!(error.contains("mount proc at /proc (the root must have a directory there, not a link)"), "{error}");
 }
 
@@ -159,13 +159,13 @@ async fn no_descriptor_of_the_executor_leads_out_of_the_root() {
     for number in 3..32 {
         let mut spec = spec(&host, "web", "pwd; ls", |_| ());
         spec.working_directory = format!("/proc/self/fd/{number}").into();
-        let error = host.refusal(spec).await.chain();
+        let error = host.start_error(spec).await.chain();
         assert!(error.contains(&format!("/proc/self/fd/{number}")), "{error}");
     }
 }
 
 #[tokio::test]
-async fn a_working_directory_in_the_root_of_another_process_is_refused() {
+async fn a_working_directory_in_the_root_of_another_process_is_rejected() {
     if skip() {
         return;
     }
@@ -175,7 +175,7 @@ async fn a_working_directory_in_the_root_of_another_process_is_refused() {
     let pid = other.pid().unwrap();
     let mut spec = spec(&host, "web", "pwd; ls", |container| container.namespaces.pid = Share::Host);
     spec.working_directory = format!("/proc/{pid}/root").into();
-    let error = host.refusal(spec).await.chain();
+    let error = host.start_error(spec).await.chain();
     other.kill().await.unwrap();
     assert!(error.contains("/root"), "{error}");
 }

@@ -43,9 +43,9 @@ async fn a_launcher_that_is_killed_half_way_leaves_nothing_and_is_named() {
         kill(pid, libc::SIGKILL).unwrap();
         pid
     };
-    let (error, pid) = tokio::join!(host.refusal(spec), killer);
+    let (error, pid) = tokio::join!(host.start_error(spec), killer);
     assert_eq!(error.chain(), "nomadd-launcher failed: it was killed by signal 9");
-    assert_eq!(error.again(), Again::Worthwhile);
+    assert!(error.is_recoverable());
     assert_nothing_is_left(&host, &[pid]);
 }
 
@@ -94,9 +94,9 @@ async fn a_failure_in_libcontainer_names_its_cause_and_spares_other_tasks() {
     let other = host.direct.start(spec(&host, "other", "exec sleep 1000", |_| ())).await.unwrap();
     for (name, value) in [("kernel.shmmni", "many"), ("vm.no_such_setting", "1")] {
         let change = |container: &mut ContainerSpec| container.sysctl = [(name.to_owned(), value.to_owned())].into();
-        let error = host.refusal(spec(&host, "web", "true", change)).await;
+        let error = host.start_error(spec(&host, "web", "true", change)).await;
         assert!(error.chain().starts_with("cannot create the container: ") && error.chain().contains(name), "{error}");
-        assert_eq!(error.again(), Again::Pointless);
+        assert!(!error.is_recoverable());
         assert_nothing_is_left(&host, &[]);
     }
     assert!(alive(other.pid().unwrap()));
@@ -156,7 +156,7 @@ async fn nothing_is_written_into_a_directory_of_the_host_that_stands_for_dev() {
     assert_eq!(run(&host, "ls /dev", bound).await, "");
     fs::remove_dir(host.folder.join("root-web/dev")).unwrap();
     symlink(&outside, host.folder.join("root-web/dev")).unwrap();
-    let error = host.refusal(spec(&host, "web", "true", |_| ())).await.chain();
+    let error = host.start_error(spec(&host, "web", "true", |_| ())).await.chain();
     assert!(error.contains("at /dev (the root must have a directory there, not a link)"), "{error}");
     assert_eq!(fs::read_dir(&outside).unwrap().count(), 0);
 }
@@ -207,6 +207,6 @@ async fn a_volume_is_rejected_where_the_launcher_keeps_the_others() {
     let host = Host::new();
     let change =
         |container: &mut ContainerSpec| container.mounts.push(Mount::bind("/usr", "/proc/fs/x", Access::ReadOnly));
-    let error = host.refusal(spec(&host, "web", "true", change)).await.chain();
+    let error = host.start_error(spec(&host, "web", "true", change)).await.chain();
     assert!(error.contains("mount /usr at /proc/fs/x"), "{error}");
 }

@@ -30,13 +30,13 @@ impl Keys {
         if let Some(keys) = of_job.or(of_agent.filter(|_| profile.is_none())) {
             return Ok(Some(keys));
         }
-        let usual = || Some(Path::new(&variable("HOME")?).join(".aws/credentials"));
-        let file = variable("AWS_SHARED_CREDENTIALS_FILE").map(PathBuf::from).or_else(usual);
+        let default_value = || Some(Path::new(&variable("HOME")?).join(".aws/credentials"));
+        let file = variable("AWS_SHARED_CREDENTIALS_FILE").map(PathBuf::from).or_else(default_value);
         let text = file.as_deref().map(crate::credentials::read_optional).unwrap_or_default();
         let named = profile.cloned().or_else(|| variable("AWS_PROFILE"));
         match (Self::of_profile(&text, named.as_deref().unwrap_or("default")), named) {
-            (None, Some(name)) => Err(Failure::worthwhile(format!(
-                "the agent's ~/.aws/credentials  has no keys for the profile {name:?}"
+            (None, Some(name)) => Err(Failure::recoverable(format!(
+                "the agent's ~/.aws/credentials has no keys for the profile {name:?}"
             ))),
             (keys, _) => Ok(keys),
         }

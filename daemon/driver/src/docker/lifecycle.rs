@@ -20,7 +20,7 @@ const FILE: &str = "care.json";
 /// What is noted.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Care {
+pub struct ImageLifecycle {
     /// The image, as people write it.
     pub image: String,
     /// The signal that ends the container instead of the driver's usual one, by number.
@@ -45,15 +45,15 @@ pub fn distinct(all: impl Iterator<Item = String>) -> Vec<String> {
     all.filter(|text| text.split_once('=').is_some_and(|(name, _)| names.insert(name.to_owned()))).collect()
 }
 
-impl Care {
+impl ImageLifecycle {
     /// Notes it in the folder of a root.
-    pub fn write(&self, beside: &Path) -> io::Result<()> {
-        std::fs::write(beside.join(FILE), serde_json::to_vec(self)?)
+    pub fn write(&self, container_directory: &Path) -> io::Result<()> {
+        std::fs::write(container_directory.join(FILE), serde_json::to_vec(self)?)
     }
 
     /// What is noted there; nothing for containers of a release that noted nothing.
-    pub async fn read(beside: &Path) -> Self {
-        let path = beside.join(FILE);
+    pub async fn read(container_directory: &Path) -> Self {
+        let path = container_directory.join(FILE);
         // An image may have so much to say that reading it would hold up others.
         let read = move || -> Option<Self> { serde_json::from_slice(&std::fs::read(path).ok()?).ok() };
         tokio::task::spawn_blocking(read).await.ok().flatten().unwrap_or_default()
@@ -62,19 +62,19 @@ impl Care {
 
 /// A container's process that ends by its image's signal where nobody named another one, and whose commands know the
 /// image's variables.
-pub struct Contained {
+pub struct ContainerProcess {
     inner: Handle,
     /// The folder of its root.
-    beside: PathBuf,
+    container_directory: PathBuf,
 }
 
 /// The handle on a container whose root is in a folder.
-pub fn wrap(inner: Handle, beside: PathBuf) -> Handle {
-    Handle::new(Contained { inner, beside })
+pub fn wrap(inner: Handle, container_directory: PathBuf) -> Handle {
+    Handle::new(ContainerProcess { inner, container_directory })
 }
 
 #[async_trait]
-impl Process for Contained {
+impl Process for ContainerProcess {
     fn exit(&self) -> watch::Receiver<Option<ExitStatus>> {
         self.inner.exit()
     }
@@ -83,10 +83,14 @@ impl Process for Contained {
         self.inner.signal(signal).await
     }
 
-    async fn stop(&self, signal: i32, patience: Duration) -> Result<(), SignalError> {
+    async fn stop(&self, signal: i32, timeout: Duration) -> Result<(), SignalError> {
         // A newer version of the job may name another one by now, without the container having been made anew.
-        let own = if signal == libc::SIGTERM { Care::read(&self.beside).await.stop_signal } else { None };
-        self.inner.stop(own.unwrap_or(signal), patience).await
+        let own = if signal == libc::SIGTERM {
+            ImageLifecycle::read(&self.container_directory).await.stop_signal
+        } else {
+            None
+        };
+        self.inner.stop(own.unwrap_or(signal), timeout).await
     }
 
     async fn kill(&self) -> Result<(), SignalError> {
@@ -98,7 +102,7 @@ impl Process for Contained {
     }
 
     async fn exec(&self, mut request: ExecRequest) -> Result<ExecSession, ExecError> {
-        fill(&mut request.env, &Care::read(&self.beside).await.env);
+        fill(&mut request.env, &ImageLifecycle::read(&self.container_directory).await.env);
         self.inner.exec(request).await
     }
 
@@ -124,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_variable_that_an_image_has_many_times_is_noted_once_as_it_counts() {
+    fn only_the_first_value_of_a_repeated_image_variable_is_stored() {
         let all = ["A=1", "B=", "A=2", "none", "A=1", "B=x=y"].map(str::to_owned);
         assert_eq!(distinct(all.into_iter()), ["A=1", "B="]);
     }

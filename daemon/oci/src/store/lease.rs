@@ -4,37 +4,37 @@
 
 use std::fs;
 
-use super::{Hold, Store, StoreError, note_use};
+use super::{Store, StoreError, StoreLock, touch};
 use crate::digest::Digest;
 use crate::reference::Reference;
 
 /// An image that is being pulled.
 #[derive(Debug)]
-pub struct Coming {
+pub struct PullLease {
     store: Store,
     manifest: Digest,
     /// By its digest alone: no other name may mean an image that is not whole.
     name: Reference,
-    kept: Hold,
+    kept: StoreLock,
 }
 
 impl Store {
     /// Begins an image, whose layers may come now. `reference` is any name in its repository; `config` and `manifest` are
     /// its documents as they were sent.
-    pub fn begin_image(&self, reference: &Reference, config: &[u8], manifest: &[u8]) -> Result<Coming, StoreError> {
-        let _hold = self.hold()?;
+    pub fn begin_image(&self, reference: &Reference, config: &[u8], manifest: &[u8]) -> Result<PullLease, StoreError> {
+        let _hold = self.lock_shared()?;
         self.put_blob(config)?;
         let manifest = self.put_blob(manifest)?;
-        let kept = self.keep(&manifest)?;
+        let kept = self.pin_image(&manifest)?;
         let name = reference.pinned(manifest);
         if self.name(&name).is_none() {
             self.put_name(&name, manifest, None)?;
         }
-        Ok(Coming { store: self.clone(), manifest, name, kept })
+        Ok(PullLease { store: self.clone(), manifest, name, kept })
     }
 }
 
-impl Coming {
+impl PullLease {
     /// The digest of its manifest.
     pub fn manifest(&self) -> Digest {
         self.manifest
@@ -42,13 +42,13 @@ impl Coming {
 
     /// Notes that the image was wanted until now: what is here of it stays for a while, should nothing follow.
     pub fn renew(&self) {
-        note_use(&self.store.name_path(&self.name));
+        touch(&self.store.name_path(&self.name));
     }
 
     /// Gives the image, whose layers are all here, the name that it was asked for by; `remote` is the digest of what its
     /// registry means by that name. Nothing of it is removed until the hold is dropped.
-    pub fn finish(self, reference: &Reference, remote: Digest) -> Result<Hold, StoreError> {
-        let _hold = self.store.hold()?;
+    pub fn finish(self, reference: &Reference, remote: Digest) -> Result<StoreLock, StoreError> {
+        let _hold = self.store.lock_shared()?;
         self.store.put_name(reference, self.manifest, Some(remote))?;
         // It would keep an image whose tag has moved. With a registry's digest it is a name that somebody asked for.
         if self.store.name(&self.name).is_some_and(|name| name.remote.is_none()) {
@@ -69,7 +69,7 @@ mod tests {
     use crate::wire::Platform;
 
     /// Begins an image of these layers.
-    fn begin(store: &Store, reference: &Reference, layers: &[Digest]) -> Coming {
+    fn begin(store: &Store, reference: &Reference, layers: &[Digest]) -> PullLease {
         let described = |digest: &Digest| serde_json::json!({"mediaType": "x.tar", "digest": digest, "size": 1});
         let layers: Vec<_> = layers.iter().map(described).collect();
         let config = described(&Digest::of(b"{}"));
@@ -79,12 +79,12 @@ mod tests {
 
     /// How many names go when images stay for so many seconds after their last use.
     fn collect(store: &Store, seconds: u64) -> usize {
-        let policy = Policy { delay: Some(Duration::from_secs(seconds)), most_bytes: None };
+        let policy = Policy { delay: Some(Duration::from_secs(seconds)), max_bytes: None };
         store.collect(&policy, SystemTime::now()).unwrap().expect("nobody has the store").images
     }
 
     #[test]
-    fn an_image_that_comes_stays_while_others_are_removed() {
+    fn an_image_being_pulled_survives_garbage_collection() {
         let directory = tempfile::tempdir().unwrap();
         let store = Store::open(directory.path().join("images")).unwrap();
         let [first, second] = ["first", "second"].map(|text| Digest::of(text.as_bytes()));
@@ -95,7 +95,7 @@ mod tests {
         let lock = store.lock_layer(&second).unwrap();
         store.begin_layer(&second).unwrap();
         assert_eq!(collect(&store, 0), 0);
-        let is_here = |name: &Reference| store.find(name, &Platform::here()).unwrap().is_some();
+        let is_here = |name: &Reference| store.find(name, &Platform::host()).unwrap().is_some();
         let pinned = reference.pinned(coming.manifest());
         assert!(!is_here(&pinned) && !is_here(&reference), "it is not whole");
         store.finish_layer(&second, 1, 1).unwrap();
@@ -106,8 +106,8 @@ mod tests {
         assert_eq!(collect(&store, 0), 0, "it is still written to the disk");
         drop(kept);
         assert_eq!(collect(&store, 0), 1);
-        for folder in ["layers", "blobs", "locks"] {
-            assert_eq!(fs::read_dir(store.root().join(folder)).unwrap().count(), 0, "{folder}");
+        for temp_dir in ["layers", "blobs", "locks"] {
+            assert_eq!(fs::read_dir(store.root().join(temp_dir)).unwrap().count(), 0, "{temp_dir}");
         }
     }
 
@@ -125,8 +125,8 @@ mod tests {
         assert_eq!(collect(&store, 200), 0);
         drop(coming);
         assert_eq!(collect(&store, 200), 0);
-        assert!(store.about(&first).is_some());
+        assert!(store.layer_metadata(&first).is_some());
         assert_eq!(collect(&store, 0), 1);
-        assert!(store.about(&first).is_none());
+        assert!(store.layer_metadata(&first).is_none());
     }
 }

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 pub const IDS: RangeInclusive<u32> = 61_184..=65_519;
 
 /// Where systemd has a file for each id that is in use.
-const FOLDER: &str = "/run/systemd/dynamic-uid";
+const LOCK_DIRECTORY: &str = "/run/systemd/dynamic-uid";
 
 /// An id that nobody else gets until this is dropped.
 #[derive(Debug)]
@@ -32,12 +32,12 @@ impl Drop for Reserved {
 
 /// Reserves an id; an error of kind `ResourceBusy` if it is another's.
 pub fn reserve(id: u32) -> io::Result<Reserved> {
-    reserve_in(Path::new(FOLDER), id)
+    reserve_in(Path::new(LOCK_DIRECTORY), id)
 }
 
-fn reserve_in(folder: &Path, id: u32) -> io::Result<Reserved> {
-    DirBuilder::new().recursive(true).mode(0o755).create(folder)?;
-    let path = folder.join(id.to_string());
+fn reserve_in(directory: &Path, id: u32) -> io::Result<Reserved> {
+    DirBuilder::new().recursive(true).mode(0o755).create(directory)?;
+    let path = directory.join(id.to_string());
     loop {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).mode(0o600).custom_flags(libc::O_NOFOLLOW);
@@ -58,14 +58,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_is_ones_own_until_it_is_given_back() {
-        let folder = std::env::temp_dir().join(format!("nomadd-ids-{}", std::process::id()));
-        let first = reserve_in(&folder, 5).unwrap();
-        assert_eq!(reserve_in(&folder, 5).unwrap_err().kind(), io::ErrorKind::ResourceBusy);
-        let other = reserve_in(&folder, 6).unwrap();
+    fn a_reserved_id_is_exclusive_until_it_is_released() {
+        let directory = std::env::temp_dir().join(format!("nomadd-ids-{}", std::process::id()));
+        let first = reserve_in(&directory, 5).unwrap();
+        assert_eq!(reserve_in(&directory, 5).unwrap_err().kind(), io::ErrorKind::ResourceBusy);
+        let other = reserve_in(&directory, 6).unwrap();
         drop(first);
-        drop(reserve_in(&folder, 5).unwrap());
+        drop(reserve_in(&directory, 5).unwrap());
         drop(other);
-        fs::remove_dir(&folder).unwrap();
+        fs::remove_dir(&directory).unwrap();
     }
 }

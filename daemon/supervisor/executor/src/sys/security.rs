@@ -82,7 +82,7 @@ pub fn set_capabilities(permitted: u64, inheritable: u64) -> io::Result<()> {
 }
 
 /// Gives up all capabilities but the one to signal other users' processes.
-pub fn keep_only_kill() -> io::Result<()> {
+pub fn retain_only_cap_kill() -> io::Result<()> {
     const CAP_KILL: u64 = 5;
     set_capabilities(permitted()? & (1 << CAP_KILL), 0)
 }
@@ -101,7 +101,7 @@ pub fn no_new_privileges() -> io::Result<()> {
 }
 
 /// Keeps processes without all rights of this one from looking into it, until it becomes another program.
-pub fn hide() {
+pub fn set_undumpable() {
     // SAFETY: prctl with integers.
     unsafe { libc::prctl(libc::PR_SET_DUMPABLE, 0, 0, 0, 0) };
 }
@@ -115,7 +115,7 @@ pub fn filter(program: &[libc::sock_filter]) -> io::Result<()> {
 }
 
 /// Becomes the program of a descriptor; returns only an error.
-pub fn become_descriptor(program: impl AsFd, argv: &[CString], env: &[CString]) -> io::Error {
+pub fn execute_descriptor(program: impl AsFd, argv: &[CString], env: &[CString]) -> io::Error {
     let (argv, env) = (super::pointers(argv), super::pointers(env));
     let (program, empty) = (program.as_fd().as_raw_fd(), c"".as_ptr());
     // SAFETY: the arrays end in null and hold pointers to strings that live until the call is over.

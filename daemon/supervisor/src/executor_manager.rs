@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nomadd_executor::report::{Failed, Stage, Started};
-use nomadd_executor::spec::{Cgroup, Command, Creator, JournalSpec, LogFiles, TaskSpec, UnitSpec};
+use nomadd_executor::spec::{Cgroup, CgroupCreator, Command, JournalSpec, LogFiles, TaskSpec, UnitSpec};
 use nomadd_executor::{EXIT_FILE, LAUNCHER_NAME, SEALED_NAME, STATE_FILE, cgroup, process};
 use nomadd_runtime::{Backoff, Pool, Runtime, TaskKind};
 use tokio::io::AsyncWriteExt;
@@ -24,7 +24,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cgroup::Plan;
-use crate::connection::{self, ANSWER_LIMIT, Connection, Kinship, REMINDER, Reader, Request};
+use crate::connection::{self, Connection, Parentage, RESPONSE_TIMEOUT, Reader, Request, WARNING_INTERVAL};
 use crate::direct::{Config, Journal, SetupError};
 use crate::handle::Running;
 use crate::process::{AdoptError, Adopted, ExitStatus, Handle, LossReason, Trouble};
@@ -33,22 +33,22 @@ use crate::start::StartError;
 use crate::{container, locate, sys, users};
 
 /// How many starts do their blocking part at a time; each takes about a millisecond.
-const STARTS: usize = 8;
+const START_THREADS: usize = 8;
 /// How many commands beside tasks are being started at a time.
-const EXECS: usize = 32;
+const EXEC_THREADS: usize = 32;
 /// How long what an executor that died has left may take to end before its task counts as one that still runs: longer
 /// than it is tried to remove a cgroup.
-const ORPHANS_LIMIT: Duration = Duration::from_secs(5);
+const ORPHANS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long files that cannot be read are tried again where that is not for want of room in the kernel: a broken disk does
 /// not mend itself, and its task would count as one that runs.
-const UNREADABLE_LIMIT: Duration = Duration::from_secs(600);
+const UNREADABLE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Where the journal takes lines.
 pub const JOURNAL_SOCKET: &str = "/run/systemd/journal/socket";
 
 /// What supervisors have in common.
-pub struct Keeper {
+pub struct ExecutorManager {
     /// The executor's binary.
     pub executor: PathBuf,
     boot_id: String,
@@ -63,7 +63,7 @@ pub struct Keeper {
 }
 
 /// What every executor of this host is told alike.
-pub struct About {
+pub struct HostInfo {
     executor: PathBuf,
     boot_id: String,
     journal: Journal,
@@ -78,18 +78,18 @@ pub struct Cgroups {
 }
 
 /// What a look at a state directory finds.
-pub enum Found {
+pub enum Probe {
     /// The task runs.
     Here(Handle),
     /// It has ended.
     Ended(ExitStatus),
     /// It was started, and its executor does not answer.
-    Silent(Started),
+    Unresponsive(Started),
     /// It was never started.
-    Nothing,
+    NotStarted,
 }
 
-impl Keeper {
+impl ExecutorManager {
     /// Finds the executor.
     pub fn new(config: &Config, runtime: Runtime) -> Result<Self, SetupError> {
         let executor = locate::find(config.executor.as_deref()).map_err(SetupError::NoExecutor)?;
@@ -99,27 +99,27 @@ impl Keeper {
         }
         let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id").map_err(SetupError::BootId)?;
         let (boot_id, rlimits) = (boot_id.trim().to_owned(), config.rlimits.clone());
-        let (pool, execs) = (Pool::threads(STARTS), Pool::threads(EXECS));
+        let (pool, execs) = (Pool::threads(START_THREADS), Pool::threads(EXEC_THREADS));
         Ok(Self { executor, boot_id, journal: config.journal, rlimits, runtime, pool, execs })
     }
 
     /// Adds the resource limits that the task did not set itself.
-    pub fn complete(&self, spec: &mut ProcessSpec) {
+    pub fn add_default_rlimits(&self, spec: &mut ProcessSpec) {
         let set: BTreeSet<u32> = spec.rlimits.iter().map(|limit| limit.number).collect();
         spec.rlimits.extend(self.rlimits.iter().filter(|limit| !set.contains(&limit.number)));
     }
 
     /// What the executor is told, as a frame. Makes the state directory and the task's own cgroups; blocking.
-    pub fn frame(about: About, cgroups: Cgroups, spec: &ProcessSpec) -> Result<Vec<u8>, StartError> {
+    pub fn frame(host_info: HostInfo, cgroups: Cgroups, spec: &ProcessSpec) -> Result<Vec<u8>, StartError> {
         if spec.container.is_some() || !spec.mounts.is_empty() {
-            locate::launcher(&about.executor).map_err(StartError::NoLauncher)?;
+            locate::launcher(&host_info.executor).map_err(StartError::NoLauncher)?;
         }
         let user = spec.user.as_deref().map(users::lookup).transpose()?;
         // An agent that is not root may still name its own user.
         let user = user.filter(|user| sys::user_id() == 0 || user.uid != sys::user_id());
         let state = |source| StartError::State { directory: spec.state_directory.clone(), source };
         DirBuilder::new().recursive(true).mode(0o700).create(&spec.state_directory).map_err(state)?;
-        container::note(spec).map_err(state)?;
+        container::persist(spec).map_err(state)?;
         let logs = if spec.log.disabled {
             None
         } else {
@@ -130,7 +130,7 @@ impl Keeper {
                 max_file_size: spec.log.max_file_size_bytes,
             })
         };
-        let journal = (about.journal == Journal::Copied).then(|| JournalSpec {
+        let journal = (host_info.journal == Journal::Copied).then(|| JournalSpec {
             socket: JOURNAL_SOCKET.into(),
             identifier: spec::one_line(&spec.id.task),
             // A unit has them itself, also for what the task tells the journal without us.
@@ -154,29 +154,29 @@ impl Keeper {
             container: spec.container.clone(),
             mounts: spec.mounts.clone(),
             cgroups: cgroups.own.cgroups,
-            cgroup_creator: Creator::Daemon,
+            cgroup_creator: CgroupCreator::Daemon,
             unit: cgroups.unit,
             logs,
             journal,
             kill_signal: spec.kill_signal,
             kill_timeout_ms: u64::try_from(spec.kill_timeout.as_millis()).unwrap_or(u64::MAX),
-            boot_id: about.boot_id,
+            boot_id: host_info.boot_id,
         };
         Ok(task.to_record().frame())
     }
 
     /// What executors are told of the host.
-    pub fn about(&self) -> About {
-        About { executor: self.executor.clone(), boot_id: self.boot_id.clone(), journal: self.journal }
+    pub fn host_info(&self) -> HostInfo {
+        HostInfo { executor: self.executor.clone(), boot_id: self.boot_id.clone(), journal: self.journal }
     }
 
     /// Tells an executor what to run and waits for its word; `None` when it ended without any.
-    pub async fn talk(
+    pub async fn send_spec(
         &self,
         socket: StdStream,
         frame: &[u8],
         spec: &ProcessSpec,
-        kinship: Kinship,
+        parentage: Parentage,
     ) -> Result<Option<Handle>, StartError> {
         let died = |source| StartError::Executor { executor: self.executor.clone(), source };
         let (read, mut writer) = UnixStream::from_std(socket).map_err(died)?.into_split();
@@ -186,7 +186,7 @@ impl Keeper {
         let Some(record) = reader.next().await.map_err(died)? else { return Ok(None) };
         if record.kind() == "started" {
             let started = Started::from_record(&record).map_err(|error| StartError::Refused(error.to_string()))?;
-            return Ok(Some(self.hold(reader, writer, started, spec.state_directory.clone(), kinship)));
+            return Ok(Some(self.attach(reader, writer, started, spec.state_directory.clone(), parentage)));
         }
         let failed = Failed::from_record(&record).unwrap_or_else(|error| Failed {
             stage: Stage::Spec,
@@ -202,23 +202,23 @@ impl Keeper {
     }
 
     /// The error of an executor that ended without a word.
-    pub fn silent(&self) -> StartError {
+    pub fn unexpected_exit(&self) -> StartError {
         StartError::Executor { executor: self.executor.clone(), source: io::ErrorKind::UnexpectedEof.into() }
     }
 
-    fn hold(
+    fn attach(
         &self,
         reader: Reader,
         writer: OwnedWriteHalf,
         started: Started,
         state_directory: PathBuf,
-        kinship: Kinship,
+        parentage: Parentage,
     ) -> Handle {
         let (requests, inbox) = mpsc::channel(16);
-        let ((exit, ended), (trouble, told)) = (watch::channel(None), watch::channel(Trouble::default()));
-        let handle = self.handle(started.clone(), state_directory.clone(), requests, (ended, told));
+        let ((exit, ended), (trouble, reported)) = (watch::channel(None), watch::channel(Trouble::default()));
+        let handle = self.handle(started.clone(), state_directory.clone(), requests, (ended, reported));
         let (clock, pool) = (self.runtime.clock.clone(), self.pool.clone());
-        let connection = Connection { reader, writer, started, state_directory, kinship, clock, pool };
+        let connection = Connection { reader, writer, started, state_directory, parentage, clock, pool };
         self.runtime.tasks.spawn(TaskKind::Supervision, connection.run(inbox, exit, trouble));
         handle
     }
@@ -228,23 +228,23 @@ impl Keeper {
         started: Started,
         state_directory: PathBuf,
         requests: mpsc::Sender<Request>,
-        told: (watch::Receiver<Option<ExitStatus>>, watch::Receiver<Trouble>),
+        reported: (watch::Receiver<Option<ExitStatus>>, watch::Receiver<Trouble>),
     ) -> Handle {
         let (executor, runtime) = (self.executor.clone(), self.runtime.clone());
         let pools = (self.pool.clone(), self.execs.clone());
-        Handle::new(Running::new(started, state_directory, requests, told, executor, runtime, pools))
+        Handle::new(Running::new(started, state_directory, requests, reported, executor, runtime, pools))
     }
 
     /// One look at a state directory.
-    pub async fn look(&self, state_directory: &Path) -> Result<Found, AdoptError> {
+    pub async fn probe(&self, state_directory: &Path) -> Result<Probe, AdoptError> {
         if let Ok(stream) = connection::connect(state_directory).await {
             let (read, writer) = stream.into_split();
             let mut reader = Reader::new(read);
-            if let Ok(Ok(Some(record))) = timeout(ANSWER_LIMIT, reader.next()).await {
+            if let Ok(Ok(Some(record))) = timeout(RESPONSE_TIMEOUT, reader.next()).await {
                 let path = state_directory.join(nomadd_executor::SOCKET_FILE);
                 let started = Started::from_record(&record).map_err(|source| AdoptError::Newer { path, source })?;
                 let state_directory = state_directory.to_owned();
-                return Ok(Found::Here(self.hold(reader, writer, started, state_directory, Kinship::Foreign)));
+                return Ok(Probe::Here(self.attach(reader, writer, started, state_directory, Parentage::Foreign)));
             }
         }
         let directory = state_directory.to_owned();
@@ -252,21 +252,21 @@ impl Keeper {
             let read = |name: &str| directory.join(name);
             let failed = |path: PathBuf| |source| AdoptError::Read { path, source };
             if let Some(exited) = connection::read_exit(&directory).map_err(failed(read(EXIT_FILE)))? {
-                return Ok(Found::Ended(connection::exit_status(exited)));
+                return Ok(Probe::Ended(connection::exit_status(exited)));
             }
             let path = read(STATE_FILE);
             let started = connection::read_record(&path, Started::from_record).map_err(failed(path))?;
-            Ok(started.map_or(Found::Nothing, Found::Silent))
+            Ok(started.map_or(Probe::NotStarted, Probe::Unresponsive))
         };
         self.pool.run(files).await.map_err(|_| AdoptError::ShuttingDown)?
     }
 
     /// Looks again for as long as the system does not let the files be read, as when too many are open: that says
     /// nothing of the task, which would be killed if it could not be found.
-    async fn see(&self, state_directory: &Path) -> Result<Found, AdoptError> {
+    async fn probe_with_retry(&self, state_directory: &Path) -> Result<Probe, AdoptError> {
         let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
         let mut reminder = Instant::now();
-        let last = Instant::now() + UNREADABLE_LIMIT;
+        let last = Instant::now() + UNREADABLE_TIMEOUT;
         let may_pass = |error: &io::Error| match error.raw_os_error() {
             // What was read is no record.
             None => false,
@@ -274,13 +274,13 @@ impl Keeper {
             Some(_) => Instant::now() < last,
         };
         loop {
-            let (path, error) = match self.look(state_directory).await {
+            let (path, error) = match self.probe(state_directory).await {
                 Err(AdoptError::Read { path, source }) if may_pass(&source) => (path, source),
                 seen => return seen,
             };
             if Instant::now() >= reminder {
-                tracing::warn!(%error, path = %path.display(), "cannot see yet what became of a task; looking again");
-                reminder = Instant::now() + REMINDER;
+                tracing::warn!(%error, path = %path.display(), "cannot read a task's state; retrying");
+                reminder = Instant::now() + WARNING_INTERVAL;
             }
             backoff.sleep().await;
         }
@@ -288,33 +288,33 @@ impl Keeper {
 
     /// Looks until it is clear what became of a task; kills what an executor that died left.
     pub async fn adopt(&self, state_directory: &Path) -> Result<Adopted, AdoptError> {
-        let mut patience = Instant::now() + ANSWER_LIMIT;
+        let mut deadline = Instant::now() + RESPONSE_TIMEOUT;
         loop {
-            match self.see(state_directory).await? {
-                Found::Here(handle) => return Ok(Adopted::Running(handle)),
-                Found::Ended(status) => return Ok(Adopted::Exited(status)),
-                Found::Nothing => return Ok(Adopted::Lost(LossReason::NeverStarted)),
-                Found::Silent(started) if started.boot_id != self.boot_id => {
+            match self.probe_with_retry(state_directory).await? {
+                Probe::Here(handle) => return Ok(Adopted::Running(handle)),
+                Probe::Ended(status) => return Ok(Adopted::Exited(status)),
+                Probe::NotStarted => return Ok(Adopted::Lost(LossReason::NeverStarted)),
+                Probe::Unresponsive(started) if started.boot_id != self.boot_id => {
                     return Ok(Adopted::Lost(LossReason::Rebooted));
                 }
-                Found::Silent(started) => {
+                Probe::Unresponsive(started) => {
                     // It may be between closing its socket and its end; the exit file is there by then. Or it waits for a disk:
                     // the task goes on meanwhile, and nobody else can look after it.
                     if process::may_run(started.executor_pid, started.executor_ticks) {
                         sleep(Duration::from_millis(20)).await;
-                        if Instant::now() >= patience {
-                            let (pid, folder) = (started.executor_pid, state_directory.display());
-                            tracing::warn!(pid, %folder, "the executor of a task does not answer yet; waiting for it");
-                            patience = Instant::now() + REMINDER;
+                        if Instant::now() >= deadline {
+                            let (pid, dir) = (started.executor_pid, state_directory.display());
+                            tracing::warn!(pid, %dir, "a task's executor does not respond; still waiting");
+                            deadline = Instant::now() + WARNING_INTERVAL;
                         }
                         continue;
                     }
-                    match self.see(state_directory).await {
-                        Ok(Found::Ended(status)) => return Ok(Adopted::Exited(status)),
-                        Ok(Found::Here(handle)) => return Ok(Adopted::Running(handle)),
+                    match self.probe_with_retry(state_directory).await {
+                        Ok(Probe::Ended(status)) => return Ok(Adopted::Exited(status)),
+                        Ok(Probe::Here(handle)) => return Ok(Adopted::Running(handle)),
                         _ => {}
                     }
-                    return Ok(self.end_orphans(started, state_directory.to_owned()).await);
+                    return Ok(self.kill_orphans(started, state_directory.to_owned()).await);
                 }
             }
         }
@@ -322,15 +322,16 @@ impl Keeper {
 
     /// Kills what an executor that died has left. While something of it hangs in the kernel the task counts as one that
     /// runs: no other run of it begins, and the other tasks of its allocation need not wait.
-    async fn end_orphans(&self, started: Started, state_directory: PathBuf) -> Adopted {
+    async fn kill_orphans(&self, started: Started, state_directory: PathBuf) -> Adopted {
         let (exit, mut ended) = watch::channel(None);
         let (pool, clock, orphans) = (self.pool.clone(), self.runtime.clock.clone(), started.clone());
         self.runtime.tasks.spawn(TaskKind::Supervision, async move {
-            let status = connection::end_without_executor(&pool, &clock, &orphans).await;
+            let status = connection::kill_without_executor(&pool, &clock, &orphans).await;
             exit.send_replace(Some(status));
         });
-        let is_over = timeout(ORPHANS_LIMIT, ended.wait_for(Option::is_some)).await.is_ok_and(|ended| ended.is_ok());
-        if is_over {
+        let has_exited =
+            timeout(ORPHANS_TIMEOUT, ended.wait_for(Option::is_some)).await.is_ok_and(|ended| ended.is_ok());
+        if has_exited {
             return Adopted::Lost(LossReason::ExecutorDied);
         }
         // Nobody takes requests: each is told that the task has ended.
@@ -340,7 +341,7 @@ impl Keeper {
 
     /// Ends a task without its executor: signals it, kills all of it after `patience`, and waits until nothing of it
     /// runs.
-    pub async fn end_in_order(&self, state_directory: &Path, signal: Option<i32>, patience: Duration) {
+    pub async fn end_in_order(&self, state_directory: &Path, signal: Option<i32>, deadline: Duration) {
         let path = state_directory.join(STATE_FILE);
         let read = self.pool.run(move || connection::read_record(&path, Started::from_record)).await;
         let Ok(Ok(Some(started))) = read else { return };
@@ -355,15 +356,15 @@ impl Keeper {
                 sleep(Duration::from_millis(20)).await;
             }
         };
-        drop(timeout(patience, ended).await);
-        connection::end_orphans(&self.pool, &started).await;
+        drop(timeout(deadline, ended).await);
+        connection::kill_orphans(&self.pool, &started).await;
     }
 
     /// Ends what runs of a task, by its executor where there is one: also what has no cgroup ends then.
     pub async fn end(&self, state_directory: &Path) {
-        match self.look(state_directory).await {
-            Ok(Found::Here(handle)) => handle.destroy().await,
-            Ok(Found::Silent(started)) if started.boot_id == self.boot_id => {
+        match self.probe(state_directory).await {
+            Ok(Probe::Here(handle)) => handle.destroy().await,
+            Ok(Probe::Unresponsive(started)) if started.boot_id == self.boot_id => {
                 let killed = self.pool.run(move || {
                     connection::kill_task(&started);
                     cgroup::remove(&started.cgroups);
@@ -395,7 +396,7 @@ impl Keeper {
             Err(io::ErrorKind::DirectoryNotEmpty.into())
         });
         if let Ok(Err(error)) = removed.await {
-            tracing::warn!(%id, %error, "cannot remove the executor's files of a task that is gone");
+            tracing::warn!(%id, %error, "cannot remove the executor's files of a removed task");
         }
     }
 }
