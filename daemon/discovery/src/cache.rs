@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
 use nomadd_model::{DataKey, DataValue};
-use nomadd_runtime::{Runtime, Seeds, TaskKind};
+use nomadd_runtime::{Backoff, Runtime, Seeds, TaskKind};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -180,7 +180,7 @@ impl Watch {
 
 /// Keeps a key subscribed and publishes its values.
 async fn follow(source: Arc<dyn Source>, key: Arc<DataKey>, sender: watch::Sender<Slot>, seeds: Seeds) {
-    let mut backoff = MIN_BACKOFF;
+    let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&seeds, 1.0);
     loop {
         let started = Instant::now();
         if let Err(error) = publish(&*source, &key, &sender).await {
@@ -188,10 +188,9 @@ async fn follow(source: Arc<dyn Source>, key: Arc<DataKey>, sender: watch::Sende
         }
         // A stream that fails right after its first value must not reset the backoff.
         if started.elapsed() > MAX_BACKOFF {
-            backoff = MIN_BACKOFF;
+            backoff.reset();
         }
-        tokio::time::sleep(backoff + seeds.jitter(backoff)).await;
-        backoff = (backoff * 2).min(MAX_BACKOFF);
+        backoff.sleep().await;
     }
 }
 

@@ -21,6 +21,7 @@ use nomadd_model::{CatalogNode, CheckState, DataKey, DataValue, MAX_KV_VALUE_BYT
 use serde::Serialize;
 use serde_json::json;
 use tokio::net::TcpStream;
+use tokio::time::Instant;
 
 use self::backend::{Backend, BackendError, Permissions};
 use self::query::Query;
@@ -65,9 +66,16 @@ pub(crate) struct Api {
 
 /// Serves the requests of a connection.
 pub(crate) async fn serve_connection(stream: TcpStream, api: Arc<Api>) {
-    let service = service_fn(|request| {
+    let service = service_fn(|request: Request<Incoming>| {
         let api = &api;
-        async move { Ok::<_, Infallible>(api.route(request).await.unwrap_or_else(ApiError::response)) }
+        async move {
+            let (method, uri, started) = (request.method().clone(), request.uri().clone(), Instant::now());
+            let response = api.route(request).await.unwrap_or_else(ApiError::response);
+            // The query is not logged, because it may hold a token.
+            let (status, duration) = (response.status().as_u16(), started.elapsed());
+            tracing::debug!(%method, path = uri.path(), status, ?duration, "request complete");
+            Ok::<_, Infallible>(response)
+        }
     });
     let mut builder = http1::Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(MAX_HEADER_BYTES);
@@ -109,18 +117,18 @@ impl Api {
             ["v1", "catalog", "service", name] => {
                 let value = self.read(service_key(name)?, &query).await?;
                 let instances = self.select(&value, &query).into_iter();
-                Ok(found(&value, &instances.map(view::CatalogService::of).collect::<Vec<_>>()))
+                Ok(found(&value, &query.filtered(instances.map(view::CatalogService::of))?))
             }
             ["v1", "health", "service", name] => {
                 let value = self.read(service_key(name)?, &query).await?;
                 let instances = self.select(&value, &query).into_iter();
                 let instances = instances.filter(|placed| !query.passing || placed.state() == CheckState::Passing);
-                Ok(found(&value, &instances.map(view::ServiceEntry::of).collect::<Vec<_>>()))
+                Ok(found(&value, &query.filtered(instances.map(view::ServiceEntry::of))?))
             }
             ["v1", "health", "checks", name] => {
                 let value = self.read(service_key(name)?, &query).await?;
                 let instances = self.select(&value, &query).into_iter();
-                Ok(found(&value, &instances.flat_map(view::Check::of_instance).collect::<Vec<_>>()))
+                Ok(found(&value, &query.filtered(instances.flat_map(view::Check::of_instance))?))
             }
             ["v1", "health", "node", name] => self.checks(node_key(name)?, None, &query).await,
             ["v1", "health", "state", state] => self.checks(DataKey::ConsulCatalog, parse_state(state)?, &query).await,
@@ -180,13 +188,16 @@ impl Api {
     async fn nodes(&self, query: &Query) -> Result<ApiResponse, ApiError> {
         let value = self.read(DataKey::Nodes, query).await?;
         let nodes = value.nodes.iter().filter(|node| self.accepts(node, query));
-        Ok(found(&value, &nodes.map(view::Node::of).collect::<Vec<_>>()))
+        Ok(found(&value, &query.filtered(nodes.map(view::Node::of))?))
     }
 
     async fn node(&self, name: &str, query: &Query) -> Result<ApiResponse, ApiError> {
         let value = self.read(node_key(name)?, query).await?;
         let node = value.nodes.iter().find(|node| self.accepts(node, query));
-        Ok(found(&value, &node.map(|node| view::NodeServices::of(node, self.select(&value, query)))))
+        let services =
+            self.select(&value, query).into_iter().filter(|placed| node.is_some_and(|node| node.id == placed.node.id));
+        let services = query.filtered(services.map(view::Service::of))?;
+        Ok(found(&value, &node.map(|node| view::NodeServices::of(node, services))))
     }
 
     async fn services(&self, query: &Query) -> Result<ApiResponse, ApiError> {
@@ -194,6 +205,7 @@ impl Api {
         let is_unrestricted = self.permissions(query).await?.is_none();
         if is_unrestricted
             && query.node_meta.is_empty()
+            && query.filter.is_none()
             && self.identity.foreign_datacenter(query.datacenter.as_deref()).is_none()
         {
             let value = self.read(DataKey::ConsulServices, query).await?;
@@ -202,8 +214,10 @@ impl Api {
         }
         let value = self.read(DataKey::ConsulCatalog, query).await?;
         let mut services = BTreeMap::<_, BTreeSet<_>>::new();
-        for Placed { instance, .. } in self.select(&value, query) {
-            services.entry(&instance.name).or_default().extend(&instance.tags);
+        for placed in self.select(&value, query) {
+            if query.filter.is_none() || query.matches(&view::CatalogService::of(placed))? {
+                services.entry(&placed.instance.name).or_default().extend(&placed.instance.tags);
+            }
         }
         Ok(found(&value, &services))
     }
@@ -212,7 +226,7 @@ impl Api {
         let value = self.read(key, query).await?;
         let of_nodes = value.nodes.iter().filter(|node| self.accepts(node, query)).map(view::Check::of_node);
         let all = of_nodes.chain(self.select(&value, query).into_iter().flat_map(view::Check::of_instance));
-        Ok(found(&value, &all.filter(|check| state.is_none_or(|state| check.status == state)).collect::<Vec<_>>()))
+        Ok(found(&value, &query.filtered(all.filter(|check| state.is_none_or(|state| check.status == state)))?))
     }
 }
 
@@ -281,7 +295,7 @@ fn with_index(index: u64, body: Vec<u8>) -> ApiResponse {
 }
 
 fn plain(status: StatusCode, message: &dyn std::fmt::Display) -> ApiResponse {
-    let mut response = Response::new(Full::from(format!("{message}\n")));
+    let mut response = Response::new(Full::from(format!("{}\n", nomadd_text::without_errno(&message.to_string()))));
     *response.status_mut() = status;
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
     response

@@ -33,6 +33,10 @@ const MAPS: &[&str] = &[
     "ClassEligibility",
     "Tasks",
     "Config",
+    "NodeMeta",
+    "ServiceMeta",
+    "TaggedAddresses",
+    "ServiceTaggedAddresses",
 ];
 
 /// Names that `any` and `all` bind, innermost last.
@@ -116,7 +120,7 @@ fn find<'a>(selector: &[String], object: &'a Value, bound: &'a Bound<'_>) -> Res
             None if part > skip && MAPS.contains(&selector[part - 1].as_str()) => return Ok(None),
             None => {
                 let hint = match value {
-                    Value::Object(fields) => closest(name, fields.keys().map(String::as_str)),
+                    Value::Object(fields) => nomadd_text::nearest(name, fields.keys().map(String::as_str)),
                     _ => None,
                 };
                 return Err(FilterError::UnknownField {
@@ -205,24 +209,4 @@ fn mismatch(operator: &'static str, selector: &[String], value: &Value) -> Filte
         Value::Object(_) => "an object",
     };
     FilterError::Mismatch { operator, path: selector.join("."), found }
-}
-
-/// The known name that differs least, when it differs little.
-fn closest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-    known.map(|known| (distance(name, known), known)).filter(|(far, _)| *far <= 2).min().map(|(_, known)| known)
-}
-
-fn distance(left: &str, right: &str) -> usize {
-    let right: Vec<char> = right.to_lowercase().chars().collect();
-    let mut row: Vec<usize> = (0..=right.len()).collect();
-    for (i, a) in left.to_lowercase().chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, b) in right.iter().enumerate() {
-            let cost = usize::from(a != *b) + diagonal;
-            diagonal = row[j + 1];
-            row[j + 1] = cost.min(row[j] + 1).min(row[j + 1] + 1);
-        }
-    }
-    row[right.len()]
 }

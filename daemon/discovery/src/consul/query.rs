@@ -2,6 +2,10 @@
 
 use std::time::Duration;
 
+use nomadd_filter::Filter;
+use serde::Serialize;
+use serde_json::Value;
+
 use super::ApiError;
 use crate::catalog::Blocking;
 
@@ -14,6 +18,7 @@ const MAX_WAIT: Duration = Duration::from_secs(600);
 pub struct Query {
     pub blocking: Option<Blocking>,
     pub datacenter: Option<String>,
+    pub filter: Option<Filter>,
     pub near: Option<String>,
     pub node_meta: Vec<(String, String)>,
     pub passing: bool,
@@ -67,8 +72,9 @@ impl Query {
                     query.node_meta.push((key.to_owned(), value.to_owned()));
                 }
                 "ns" | "partition" if matches!(value.as_str(), "default" | "*") => {}
-                "ns" | "partition" | "peer" | "sameness-group" | "filter" => {
-                    let hint = "Select instances with tag, node-meta and passing.";
+                "filter" => query.filter = Some(Filter::parse(&value).map_err(filter_error)?),
+                "ns" | "partition" | "peer" | "sameness-group" => {
+                    let hint = "Select instances with filter, tag, node-meta and passing.";
                     return Err(ApiError::Unsupported(format!("the parameter {name}"), hint));
                 }
                 _ => {}
@@ -77,4 +83,20 @@ impl Query {
         query.blocking = (index > 0).then_some(Blocking { index, wait });
         Ok(query)
     }
+
+    /// Whether an entry of a response passes `filter`. Selectors are the field names of the entry's JSON.
+    pub(super) fn matches(&self, entry: &impl Serialize) -> Result<bool, ApiError> {
+        let Some(filter) = &self.filter else { return Ok(true) };
+        let fields = filter.fields_of(entry).map_err(filter_error)?;
+        filter.matches(&Value::Object(fields)).map_err(filter_error)
+    }
+
+    /// The entries that pass `filter`.
+    pub(super) fn filtered<T: Serialize>(&self, entries: impl Iterator<Item = T>) -> Result<Vec<T>, ApiError> {
+        entries.filter_map(|entry| self.matches(&entry).map(|passes| passes.then_some(entry)).transpose()).collect()
+    }
+}
+
+fn filter_error(error: impl std::fmt::Display) -> ApiError {
+    ApiError::BadRequest(format!("invalid filter: {error}"))
 }

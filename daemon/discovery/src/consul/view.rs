@@ -22,7 +22,7 @@ pub struct Node<'a> {
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Service<'a> {
+pub struct Service<'a> {
     #[serde(rename = "ID")]
     id: &'a str,
     service: &'a str,
@@ -120,7 +120,7 @@ impl<'a> Node<'a> {
 }
 
 impl<'a> Service<'a> {
-    fn of(placed: Placed<'a>) -> Self {
+    pub fn of(placed: Placed<'a>) -> Self {
         let instance = placed.instance;
         let extras = || instance.extras.iter();
         let meta = extras().flat_map(|extras| &extras.meta).map(|(key, value)| (key.as_str(), value.as_str()));
@@ -221,8 +221,7 @@ impl<'a> CatalogService<'a> {
 }
 
 impl<'a> NodeServices<'a> {
-    pub fn of(node: &'a CatalogNode, instances: Vec<Placed<'a>>) -> Self {
-        let own = instances.into_iter().filter(|placed| placed.node.id == node.id).map(Service::of);
-        Self { node: Node::of(node), services: own.map(|service| (service.id, service)).collect() }
+    pub fn of(node: &'a CatalogNode, services: Vec<Service<'a>>) -> Self {
+        Self { node: Node::of(node), services: services.into_iter().map(|service| (service.id, service)).collect() }
     }
 }

@@ -199,5 +199,5 @@ impl HttpClient {
 fn root_cause(error: reqwest::Error) -> String {
     let error = error.without_url();
     let cause = std::iter::successors(error.source(), |cause| (*cause).source()).last();
-    cause.map_or_else(|| error.to_string(), ToString::to_string)
+    nomadd_text::without_errno(&cause.map_or_else(|| error.to_string(), ToString::to_string)).into_owned()
 }

@@ -13,6 +13,9 @@ use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, Signatur
 
 use super::http::{Endpoint, SetupError};
 
+/// The size limit of a certificate or key file. A bundle of all public CAs has about 250 KiB.
+const MAX_PEM_BYTES: u64 = 16 << 20;
+
 /// Without `is_https` the host's CAs are not loaded, because only a redirect could need them.
 pub(super) fn client_config(endpoint: &Endpoint, is_https: bool) -> Result<ClientConfig, SetupError> {
     let failed = |error: &dyn Display| SetupError::Tls(error.to_string());
@@ -30,7 +33,7 @@ pub(super) fn client_config(endpoint: &Endpoint, is_https: bool) -> Result<Clien
         builder.map_err(|error| failed(&error))?.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
     match (&endpoint.cert_file, &endpoint.key_file) {
         (Some(certificate), Some(key)) => {
-            let key = PrivateKeyDer::from_pem_file(key).map_err(unreadable(key))?;
+            let key = PrivateKeyDer::from_pem_slice(read_pem(key)?.as_bytes()).map_err(unreadable(key))?;
             builder.with_client_auth_cert(certificates(certificate)?, key).map_err(|error| failed(&error))
         }
         (None, None) => Ok(builder.with_no_client_auth()),
@@ -42,7 +45,12 @@ fn roots(endpoint: &Endpoint, may_use_host: bool) -> Result<RootCertStore, Setup
     let mut files = Vec::from_iter(endpoint.ca_file.clone());
     if let Some(directory) = &endpoint.ca_path {
         let entries = std::fs::read_dir(directory).map_err(unreadable(directory))?;
-        files.extend(entries.flatten().map(|entry| entry.path()).filter(|path| path.is_file()));
+        files.extend(
+            entries
+                .flatten()
+                .map(|entry| entry.path())
+                .filter(|path| path.is_file() && !nomadd_fs::is_editor_or_os_file(path)),
+        );
     }
     let mut roots = RootCertStore::empty();
     for file in &files {
@@ -57,11 +65,21 @@ fn roots(endpoint: &Endpoint, may_use_host: bool) -> Result<RootCertStore, Setup
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, SetupError> {
-    CertificateDer::pem_file_iter(path).and_then(Iterator::collect).map_err(unreadable(path))
+    CertificateDer::pem_slice_iter(read_pem(path)?.as_bytes()).collect::<Result<_, _>>().map_err(unreadable(path))
+}
+
+/// Reads a PEM file in any encoding that an editor saves. Other bytes are kept: comments around the PEM blocks may be in
+/// Latin-1, and a `ca_path` may hold binary files, in which the parser finds no certificate.
+fn read_pem(path: &Path) -> Result<String, SetupError> {
+    let bytes = nomadd_fs::read_bytes(path, MAX_PEM_BYTES).map_err(|error| unreadable(path)(error.kind))?;
+    Ok(nomadd_text::decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned()))
 }
 
 fn unreadable<E: Display>(path: &Path) -> impl FnOnce(E) -> SetupError {
-    move |error| SetupError::File { path: path.to_owned(), reason: error.to_string() }
+    move |error| SetupError::File {
+        path: path.to_owned(),
+        reason: nomadd_text::without_errno(&error.to_string()).into_owned(),
+    }
 }
 
 /// The usual verification, with `tls_server_name` and `tls_skip_verify`.

@@ -73,6 +73,11 @@ async fn parameters_select_instances_nodes_and_checks() {
         ("health/service/web?tag=blue", "/Checks/0/Status", json!(["passing", "critical"])),
         ("health/service/web?near=n2", "/Node/Node", json!(["n2", "n1", "n1", "n3"])),
         ("health/service/web?node-meta=rack%3Ar2", "/Checks/1/Status", json!(["warning"])),
+        ("health/service/web?filter=Node.Node+%3D%3D+n1+and+Service.Port+%21%3D+81", "/Node/Node", json!(["n1"])),
+        ("catalog/service/web?filter=NodeMeta.rack+%3D%3D+r2", "/Node", json!(["n2"])),
+        ("catalog/service/web?filter=ServiceMeta.absent+%3D%3D+x", "", json!([])),
+        ("health/state/critical?filter=CheckID+%3D%3D+serfHealth", "/CheckID", json!(["serfHealth"])),
+        ("catalog/nodes?filter=Datacenter+%3D%3D+dc2", "/Node", json!(["n2"])),
         ("health/service/none", "", json!([])),
         ("catalog/service/web?dc=dc2", "/ServiceAddress", json!(["10.1.0.2"])),
         ("health/state/critical", "/CheckID", json!(["serfHealth", "service:web-83:1"])),
@@ -84,6 +89,7 @@ async fn parameters_select_instances_nodes_and_checks() {
         assert_eq!(found, expected, "{path}");
     }
     assert_eq!(get(agent.api, "catalog/services?dc=dc2").await, json!({ "web": ["green"] }));
+    assert_eq!(get(agent.api, "catalog/services?filter=ServicePort+%3D%3D+82").await, json!({ "web": ["green"] }));
     assert_eq!(get(agent.api, "catalog/node/none").await, Value::Null);
     assert_eq!(get(agent.api, "agent/self").await["Config"]["Datacenter"], "dc1");
 }
@@ -114,7 +120,8 @@ async fn what_is_not_served_says_so() {
         ("DELETE /v1/kv/a?cas=1&recurse", "400", "Conflicting flags"),
         ("POST /v1/kv/a", "405", "not allowed"),
         ("GET /v1/session/list", "501", "not supported"),
-        ("GET /v1/health/service/web?filter=a", "501", "parameter filter"),
+        ("GET /v1/health/service/web?filter=a", "400", "invalid filter"),
+        ("GET /v1/health/service/web?peer=a", "501", "parameter peer"),
         ("GET /v1/health/service/web?index=x", "400", "whole number"),
         ("GET /v1/health/service/", "400", "service name"),
         ("GET /v1/kv/fabio/config?recurse=", "404", "x-consul-index: 1"),
