@@ -10,6 +10,7 @@ use serde_json::ser::{PrettyFormatter, Serializer};
 
 use crate::call::Call;
 use crate::failure::Failure;
+use crate::page;
 
 // Written in title case on the wire, as clients of Nomad know them.
 const INDEX: HeaderName = HeaderName::from_static("x-nomad-index");
@@ -22,8 +23,10 @@ pub type Answered = Result<Response<Body>, Failure>;
 /// What a read tells beside the body.
 #[derive(Clone, Debug, Default)]
 pub struct Meta {
-    /// The index of what was read; never 0 on the wire.
+    /// The index of the data that was read.
     pub index: u64,
+    /// The lowest index to report; see [`min_index`].
+    min_index: u64,
     /// Whether the server knows a leader.
     pub known_leader: bool,
     /// How old the answer may be: since when the server has not heard the leader. Nothing for a read that is not `stale`.
@@ -36,13 +39,32 @@ impl Meta {
     /// What a server tells of a read of its state at an index, as it is now.
     pub fn of(server: &Server, call: &Call, index: u64) -> Self {
         let last_contact = if call.is_stale() { server.raft().last_contact() } else { Duration::ZERO };
-        Self { index, known_leader: status::has_leader(server), last_contact, next_token: None }
+        Self {
+            index,
+            min_index: min_index(call.uri.path()),
+            known_leader: status::has_leader(server),
+            last_contact,
+            next_token: None,
+        }
+    }
+
+    /// The index for `X-Nomad-Index` and the body's `Index`.
+    pub fn reported_index(&self) -> u64 {
+        self.index.max(self.min_index)
     }
 
     /// The last contact as JSON tells it, in nanoseconds.
     pub fn contact_in_json(&self) -> u64 {
         u64::try_from(self.last_contact.as_nanos()).unwrap_or(u64::MAX)
     }
+}
+
+/// The index to report while a table has never been written. Nomad reports 0 for jobs and what belongs to them, and 1,
+/// which lets the next query block, for everything else.
+fn min_index(path: &str) -> u64 {
+    let resource = path.split('/').nth(2).unwrap_or_default();
+    let singular = resource.strip_suffix('s').unwrap_or(resource);
+    u64::from(!matches!(singular, "job" | "evaluation" | "allocation" | "deployment"))
 }
 
 /// JSON with the headers of a read.
@@ -55,10 +77,12 @@ pub fn read<T: Serialize + ?Sized>(call: &Call, meta: &Meta, body: &T) -> Answer
 /// Puts the headers of a read on a response.
 pub(crate) fn put_meta(response: &mut Response<Body>, meta: &Meta) {
     let headers = response.headers_mut();
-    headers.insert(INDEX, HeaderValue::from(meta.index.max(1)));
+    headers.insert(INDEX, HeaderValue::from(meta.reported_index()));
     headers.insert(KNOWN_LEADER, HeaderValue::from_static(if meta.known_leader { "true" } else { "false" }));
     headers.insert(LAST_CONTACT, HeaderValue::from(u64::try_from(meta.last_contact.as_millis()).unwrap_or(u64::MAX)));
-    if let Some(token) = meta.next_token.as_deref().and_then(|token| HeaderValue::from_str(token).ok()) {
+    if let Some(token) =
+        meta.next_token.as_deref().and_then(|token| HeaderValue::from_str(&page::encode_token(token)).ok())
+    {
         headers.insert("X-Nomad-Nexttoken", token);
     }
 }
@@ -93,7 +117,7 @@ pub fn written_with<T: Serialize + ?Sized>(call: &Call, index: u64, body: &T) ->
 pub fn read_with_meta<T: Serialize + ?Sized>(call: &Call, meta: &Meta, body: &T) -> Answered {
     let mut value = serde_json::to_value(body).map_err(Failure::internal)?;
     if let Some(fields) = value.as_object_mut() {
-        fields.insert("Index".into(), meta.index.max(1).into());
+        fields.insert("Index".into(), meta.reported_index().into());
         fields.insert("KnownLeader".into(), meta.known_leader.into());
         fields.insert("LastContact".into(), meta.contact_in_json().into());
         fields.insert("NextToken".into(), "".into());

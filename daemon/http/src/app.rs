@@ -124,6 +124,11 @@ impl App {
             .as_ref()
             .ok_or_else(|| Failure::new(axum::http::StatusCode::NOT_IMPLEMENTED, "this agent is no client"))
     }
+    /// The client, for a request about an allocation. Requests for allocations on other nodes were forwarded before, so
+    /// on an agent without a client the allocation is unknown.
+    pub fn client_for_allocation(&self, id: &str) -> Result<&Client, Failure> {
+        self.client.as_ref().ok_or_else(|| Failure::unknown_allocation(id))
+    }
     /// Refuses a region that is not ours.
     pub fn check_region(&self, region: &str) -> Result<(), Failure> {
         if region.is_empty() || region == self.info.region {

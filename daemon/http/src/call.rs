@@ -305,7 +305,8 @@ pub fn parameters(query: &str) -> Result<Vec<(String, String)>, Failure> {
     Ok(parameters)
 }
 
-fn unescape(text: &str) -> Result<String, Failure> {
+/// Decodes a name or value of a query.
+pub(crate) fn unescape(text: &str) -> Result<String, Failure> {
     let spaced = text.replace('+', " ");
     percent_encoding::percent_decode_str(&spaced)
         .decode_utf8()

@@ -18,7 +18,7 @@ pub struct Failure {
 impl Failure {
     /// Any status.
     pub fn new(status: StatusCode, message: impl Into<String>) -> Self {
-        Self { status, message: message.into(), meta: None }
+        Self { status, message: nomadd_text::without_errno(&message.into()).into_owned(), meta: None }
     }
     /// 400: the request itself is wrong.
     pub fn bad_request(message: impl Display) -> Self {
@@ -31,6 +31,10 @@ impl Failure {
     /// 404: there is no such thing.
     pub fn not_found(message: impl Display) -> Self {
         Self::new(StatusCode::NOT_FOUND, message.to_string())
+    }
+    /// 404 for an allocation that this agent does not run and cannot forward to.
+    pub fn unknown_allocation(id: &str) -> Self {
+        Self::not_found(format!("Unknown allocation {id:?}"))
     }
     /// 405: not with this method.
     pub fn method() -> Self {

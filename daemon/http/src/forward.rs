@@ -12,8 +12,8 @@ use axum::body::Body;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Uri, header};
 use bytes::Bytes;
 use hyper::body::Incoming;
-use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
+use nomadd_http1::{Options, SendRequest};
 use nomadd_model::{AllocationId, NodeId};
 use nomadd_rpc::Tunnel;
 use nomadd_runtime::TaskKind;
@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 use crate::answer::Answered;
 use crate::app::App;
-use crate::call::{Call, asks_for_stale};
+use crate::call::{Call, asks_for_stale, unescape};
 pub use crate::direct::Standing;
 use crate::direct::{About, Asked, Target, direct};
 use crate::failure::Failure;
@@ -60,6 +60,9 @@ pub enum NoWay {
     /// The servers have no leader.
     #[error("No cluster leader")]
     NoLeader,
+    /// The servers have no leader, and this agent knows the cause.
+    #[error("No cluster leader: {0}")]
+    NoLeaderBecause(String),
     /// The agent's server takes no part, and so does not know who leads: the others may well have a leader.
     #[error("server {name} is out: ask the agent of another one, with -address; {reason}")]
     Out {
@@ -88,7 +91,7 @@ pub enum NoWay {
 impl NoWay {
     /// Whether the same try may succeed a moment later.
     fn passes(&self) -> bool {
-        matches!(self, Self::NoLeader | Self::Out { .. } | Self::Unreachable(_))
+        matches!(self, Self::NoLeader | Self::NoLeaderBecause(_) | Self::Out { .. } | Self::Unreachable(_))
     }
 }
 
@@ -152,13 +155,14 @@ pub(crate) async fn pass(app: &App, request: Request<Body>) -> Result<Passed, Fa
     let Some(ways) = &app.ways else { return Ok(Passed::Here(request)) };
     let query = request.uri().query().unwrap_or_default();
     let hops = hops(request.headers());
+    let (region, server) = (decoded_parameter(query, "region"), decoded_parameter(query, "server_id"));
     let asked = Asked {
         method: request.method(),
         path: request.uri().path(),
-        region: parameter(query, "region").unwrap_or_default(),
+        region: &region,
         stale: parameter(query, "stale").is_some_and(asks_for_stale),
         about: about(app, request.uri().path(), query),
-        server: parameter(query, "server_id").unwrap_or_default(),
+        server: &server,
         hops,
     };
     let wanted = match direct(&asked, ways.standing(), &app.info.region) {
@@ -355,13 +359,9 @@ async fn sender(app: &App, ways: &Arc<dyn Ways>, place: &Place) -> Result<SendRe
     }
     let stream = ways.open(place).await?;
     let unreachable = |error: hyper::Error| NoWay::Unreachable(error.to_string());
-    let (sender, connection) =
-        http1::Builder::new().title_case_headers(true).handshake(TokioIo::new(stream)).await.map_err(unreachable)?;
-    app.runtime.tasks.spawn(TaskKind::HttpConnection, async move {
-        if let Err(error) = connection.with_upgrades().await {
-            tracing::debug!(%error, "a connection with another agent ended early");
-        }
-    });
+    let options = Options { title_case_headers: true, ..Options::default() };
+    let (sender, connection) = nomadd_http1::handshake(stream, options).await.map_err(unreachable)?;
+    app.runtime.tasks.spawn(TaskKind::HttpConnection, connection);
     Ok(sender)
 }
 
@@ -409,7 +409,12 @@ fn hops(headers: &HeaderMap) -> u8 {
     headers.get(HOPS).and_then(|value| value.to_str().ok()).and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
-/// The first value of a parameter as it stands; names of regions, servers and nodes need no decoding.
+/// The first value of a query parameter, percent-decoded; empty if it is absent or not UTF-8.
+fn decoded_parameter(query: &str, name: &str) -> String {
+    parameter(query, name).and_then(|value| unescape(value).ok()).unwrap_or_default()
+}
+
+/// The first value of a query parameter, not decoded.
 fn parameter<'a>(query: &'a str, name: &str) -> Option<&'a str> {
     query
         .split('&')

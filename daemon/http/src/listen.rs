@@ -19,6 +19,7 @@ use nomadd_runtime::TaskKind;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, Semaphore};
+use tokio::time::Instant;
 use tower::Service as _;
 use tower_http::compression::Compression;
 use tower_http::compression::predicate::{Predicate, SizeAbove};
@@ -30,7 +31,7 @@ use crate::failure::Failure;
 use crate::forward::{self, Passed};
 use crate::linger::Lingering;
 use crate::park::{self, Spot};
-use crate::route;
+use crate::{request_log, route};
 
 /// How long a client may take to send the head of a request, and how long a connection may be idle: longer than clients keep
 /// one (90 s in Go), so that none sends a request into a connection that is just being closed.
@@ -191,6 +192,11 @@ fn headers(app: &App) -> Vec<(HeaderName, HeaderValue)> {
         .collect()
 }
 
+/// Whether a configured response header can be sent.
+pub fn is_valid_header(name: &str, value: &str) -> bool {
+    HeaderName::try_from(name).is_ok() && HeaderValue::from_str(value).is_ok()
+}
+
 /// Serves the API over one byte stream until that ends: a tunnel to another agent is served as a socket is.
 pub async fn serve_stream(app: App, stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) {
     let stream = Lingering::new(stream, app.runtime.tasks.clone());
@@ -236,7 +242,13 @@ async fn connection(socket: impl AsyncRead + AsyncWrite + Send + Unpin + 'static
         let shared = Arc::clone(&shared);
         async move {
             let zip = wants_gzip(request.headers());
-            let answered = answer(&shared, request, spot);
+            let answered = async {
+                let started = spot.as_ref().map_or_else(Instant::now, |spot| spot.started);
+                let (method, uri) = (request.method().clone(), request.uri().clone());
+                let response = answer(&shared, request, spot).await;
+                request_log::log(&method, &uri, response.status(), started.elapsed());
+                response
+            };
             if zip {
                 return compressed(answered).await;
             }
@@ -316,7 +328,7 @@ impl Clients {
     /// their tasks have seen it.
     async fn open_soon(&self, peer: IpAddr) -> Option<Open> {
         let _one_of_few = self.waiting.try_acquire().ok()?;
-        let until = tokio::time::Instant::now() + GRACE;
+        let until = Instant::now() + GRACE;
         loop {
             let over = self.over.notified();
             tokio::pin!(over);

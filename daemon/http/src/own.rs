@@ -5,8 +5,6 @@
 use axum::body::Body;
 pub use axum::http::Method;
 use axum::http::{Request, header};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
 use nomadd_runtime::TaskKind;
 use serde_json::Value;
 
@@ -26,17 +24,13 @@ pub async fn ask(app: &App, method: Method, path: &str, body: &Value) -> Result<
     let (near, far) = tokio::io::duplex(BUFFER);
     app.runtime.tasks.spawn(TaskKind::Background, serve_stream(app.clone(), far));
     let failed = |error: &dyn std::fmt::Display| format!("{path}: {error}");
-    let (mut sender, connection) = http1::handshake(TokioIo::new(near)).await.map_err(|error| failed(&error))?;
-    app.runtime.tasks.spawn(TaskKind::Background, async move {
-        // What goes wrong is told to the sender.
-        let _ended = connection.await;
-    });
     let text = if body.is_null() { String::new() } else { body.to_string() };
     let request = Request::builder().method(method).uri(path).header(header::HOST, "localhost");
     let token = app.client.as_ref().map(nomadd_client::Client::api_token).unwrap_or_default();
     let request = request.header("X-Nomad-Token", token.as_str()).body(Body::from(text));
     let request = request.map_err(|error| failed(&error))?;
-    let answer = sender.send_request(request).await.map_err(|error| failed(&error))?;
+    let answer =
+        nomadd_http1::send(near, request, nomadd_http1::Options::default()).await.map_err(|error| failed(&error))?;
     let status = answer.status();
     let bytes = axum::body::to_bytes(Body::new(answer.into_body()), MOST).await.map_err(|error| failed(&error))?;
     if !status.is_success() {

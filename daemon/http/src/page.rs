@@ -3,12 +3,19 @@
 //! Works over a sorted iterator; each object has a token (`<CreateIndex>.<ID>`, `<namespace>.<ID>` or `<ID>`), and the next
 //! page's token is the token of its first object.
 
+use std::borrow::Cow;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::Serialize;
 use serde_json::Value;
 
 use crate::call::Call;
 use crate::failure::Failure;
 use crate::filter::Filter;
+
+/// Marks a paging token that is base64url-encoded.
+const ENCODED_TOKEN_PREFIX: char = '~';
 
 /// How a list is cut.
 #[derive(Clone, Debug, Default)]
@@ -37,13 +44,18 @@ impl Paging {
                 .map_err(|_| Failure::bad_request("Expect a number for `per_page` query string parameter"))?
                 as usize,
         };
-        let next_token = call.text("next_token").to_owned();
+        let next_token = decode_token(call.text("next_token"));
         Ok(Self { filter, per_page, next_token, reverse: call.switch("reverse")? })
     }
 
     /// Whether nothing is left out: no filter, no page.
     pub fn is_whole(&self) -> bool {
         self.filter.is_none() && self.per_page == 0 && self.next_token.is_empty()
+    }
+
+    /// Whether the request has a `filter`.
+    pub fn has_filter(&self) -> bool {
+        self.filter.is_some()
     }
 
     /// The same pages over a list whose natural order is the other way round.
@@ -111,6 +123,24 @@ impl Paging {
     }
 }
 
+/// Returns a paging token in a form that survives an HTTP header.
+///
+/// A header cannot hold control characters and loses leading and trailing spaces, and clients disagree about non-ASCII
+/// bytes. Such tokens are encoded; all others keep Nomad's readable form.
+pub fn encode_token(token: &str) -> Cow<'_, str> {
+    let is_printable = token.bytes().all(|byte| matches!(byte, b' '..=b'~'));
+    if is_printable && !token.starts_with([' ', ENCODED_TOKEN_PREFIX]) && !token.ends_with(' ') {
+        return Cow::Borrowed(token);
+    }
+    Cow::Owned(format!("{ENCODED_TOKEN_PREFIX}{}", URL_SAFE_NO_PAD.encode(token)))
+}
+
+/// Reverses [`encode_token`]. Any other text is returned unchanged.
+fn decode_token(token: &str) -> String {
+    let bytes = token.strip_prefix(ENCODED_TOKEN_PREFIX).and_then(|encoded| URL_SAFE_NO_PAD.decode(encoded).ok());
+    bytes.and_then(|bytes| String::from_utf8(bytes).ok()).unwrap_or_else(|| token.to_owned())
+}
+
 /// Puts those of an object's fields that `which` takes into its JSON, empty, where they are not there.
 fn fill(value: &mut Value, fields: &[&str], which: impl Fn(&str) -> bool) {
     let Some(present) = value.as_object_mut() else { return };
@@ -168,6 +198,17 @@ mod tests {
         }
         let unknown = format!("{:?}", filtered("Statuss == dead").passes(&job, Job::FIELDS).unwrap_err());
         assert!(unknown.contains("did you mean") && unknown.contains("Status"), "{unknown}");
+    }
+
+    #[test]
+    fn a_token_with_any_id_survives_a_header() {
+        assert_eq!(encode_token("default.web app"), "default.web app");
+        for token in ["default.a\u{1b}[2J", "default.a\nb", "default.caf\u{e9}", "default.a ", " a", "~YQ"] {
+            let encoded = encode_token(token);
+            assert!(encoded.bytes().all(|byte| byte.is_ascii_graphic()), "{encoded:?}");
+            assert_eq!(decode_token(&encoded), token);
+        }
+        assert_eq!(decode_token("default.caf\u{e9}"), "default.caf\u{e9}");
     }
 
     #[test]

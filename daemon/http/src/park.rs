@@ -88,13 +88,14 @@ struct Parking {
 #[derive(Default)]
 struct Place {
     offered: Option<Parked>,
-    /// Until when the request waits that is read once more.
-    again: Option<Instant>,
+    /// The start and the deadline of the parked request that is read next.
+    again: Option<(Instant, Instant)>,
 }
 
 /// A request that waits.
 struct Parked {
     head: Arc<[u8]>,
+    started: Instant,
     until: Instant,
     wait: Wait,
 }
@@ -103,6 +104,8 @@ struct Parked {
 pub(crate) struct Spot {
     parking: Arc<Parking>,
     head: Arc<[u8]>,
+    /// When the request first arrived.
+    pub(crate) started: Instant,
     /// Until when it waits, when it was parked before.
     pub(crate) until: Option<Instant>,
 }
@@ -121,19 +124,20 @@ impl Parking {
 impl Spot {
     /// For a blocking query: only these wait, and their heads are all there is of them.
     fn of(parking: &Arc<Parking>, request: &Request<Incoming>) -> Option<Self> {
-        let until = parking.place().again.take();
+        let (started, until) = parking.place().again.take().unzip();
         let waits = |pair: &str| pair.strip_prefix("index=").is_some_and(|index| !matches!(index, "" | "0"));
         let plain = request.method() == Method::GET
             && request.uri().query().is_some_and(|query| query.split('&').any(waits))
             && request.body().is_end_stream()
             && ![header::UPGRADE, header::EXPECT].iter().any(|name| request.headers().contains_key(name));
         let head = plain.then(|| head(request)).flatten()?;
-        Some(Self { parking: Arc::clone(parking), head, until })
+        Some(Self { parking: Arc::clone(parking), head, started: started.unwrap_or_else(Instant::now), until })
     }
 
     /// Waits here until the connection takes over; then this never returns, and the request is read again.
     pub(crate) async fn rest(&self, until: Instant, wait: Wait) {
-        self.parking.place().offered = Some(Parked { head: Arc::clone(&self.head), until, wait });
+        self.parking.place().offered =
+            Some(Parked { head: Arc::clone(&self.head), started: self.started, until, wait });
         poll_fn(|context| {
             let mut place = self.parking.place();
             let Some(parked) = &mut place.offered else { return Poll::Pending };
@@ -173,7 +177,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Stream<S> {
     /// Waits for what a request waits for; `ahead` was read behind it. Whether the client is still there: then the request is
     /// what is read next.
     async fn rest(&mut self, parked: Parked, ahead: &[u8]) -> bool {
-        let Parked { head, until, mut wait } = parked;
+        let Parked { head, started, until, mut wait } = parked;
         let mut ahead = [ahead, self.before.get(self.at..).unwrap_or_default()].concat();
         (self.before, self.at) = (Vec::new(), 0);
         let there = poll_fn(|context| {
@@ -196,7 +200,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Stream<S> {
             return false;
         }
         self.before = [&head[..], &ahead[..]].concat();
-        self.parking.place().again = Some(until);
+        self.parking.place().again = Some((started, until));
         true
     }
 }

@@ -7,7 +7,7 @@ use super::{Authorization, denied};
 use crate::failure::Failure;
 use crate::route::AnyOf;
 
-/// No job may have more allocations, so no indexed volume has more names.
+/// The most names of one indexed host volume that are checked against a token's rules.
 const MAX_COUNT: i64 = 50_000;
 
 /// Refuses a job that the caller may not submit. Its namespace must be filled in.
@@ -50,7 +50,11 @@ fn host_volume(caller: &Authorization, group: &TaskGroup, name: &str, volume: &V
     } else {
         VolumeCapability::MountReadWrite
     };
-    let count = if volume.is_per_allocation() { group.count.unwrap_or(1).clamp(1, MAX_COUNT) } else { 1 };
+    let count = if volume.is_per_allocation() && !volume.per_alloc { group.count.unwrap_or(1).max(1) } else { 1 };
+    // `job_max_count` may allow more, and a name that is not checked must not be mounted.
+    if count > MAX_COUNT {
+        return Err(denied(format_args!("a management token, for more than {MAX_COUNT} indexed host volumes")));
+    }
     for index in 0..count.unsigned_abs() {
         // The rule for a `per_alloc` volume names it without its index, as in Nomad.
         let source = if volume.per_alloc { volume.source.to_string() } else { volume.source_for(index).to_string() };

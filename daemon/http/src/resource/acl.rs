@@ -96,6 +96,11 @@ async fn read(app: &App, call: &Call, tables: &'static [Table]) -> Result<(Meta,
     blocking::changed(app, call, tables).await
 }
 
+/// Rejects a path whose last segment is empty, with Nomad's `message`.
+fn require_segment(segment: Option<&str>, message: &str) -> Result<(), Failure> {
+    if segment == Some("") { Err(Failure::bad_request(message)) } else { Ok(()) }
+}
+
 /// An object's JSON without the fields that its list leaves out.
 fn without(object: &impl Serialize, fields: &[&str]) -> Value {
     let mut value = serde_json::to_value(object).unwrap_or_default();

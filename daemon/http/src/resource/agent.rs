@@ -11,6 +11,7 @@ use futures_util::{StreamExt as _, stream};
 use nomadd_runtime::log::Level;
 use nomadd_server::members::KeyringChange;
 use nomadd_server::{members as servers_of_gossip, status};
+use serde::Deserialize;
 use serde_json::json;
 use tokio::sync::broadcast::error::RecvError;
 
@@ -111,8 +112,8 @@ pub async fn join(app: &App, call: Call) -> Answered {
         return Err(Failure::bad_request("missing address to join"));
     }
     let (joined, errors) = servers_of_gossip::join(server, &caller, &addresses).await?;
-    let error = if joined == 0 { errors.join("; ") } else { String::new() };
-    let warning = if joined == 0 { String::new() } else { errors.join("; ") };
+    let error = if joined == 0 { nomadd_text::without_errno(&errors.join("; ")).into_owned() } else { String::new() };
+    let warning = if joined == 0 { String::new() } else { nomadd_text::without_errno(&errors.join("; ")).into_owned() };
     answer::json(&call, &json!({ "num_joined": joined, "error": error, "warning": warning }))
 }
 
@@ -122,9 +123,6 @@ pub async fn force_leave(app: &App, call: Call) -> Answered {
     let (server, caller) = (app.server()?, app.caller(&call)?);
     match call.text("node") {
         "" => Err(Failure::bad_request("missing node to force leave")),
-        name if name == app.info.name => Err(Failure::bad_request(format!(
-            "{name} is this agent itself; stop it with systemctl stop nomadd instead"
-        ))),
         // As in Nomad a name that nobody has is no error: the aim is reached.
         name => {
             if server.cluster().is_some() {
@@ -164,17 +162,40 @@ pub async fn keyring(app: &App, mut call: Call, operation: &str) -> Answered {
 /// `GET /v1/agent/schedulers`.
 pub async fn schedulers(app: &App, call: Call) -> Answered {
     call.must_get()?;
-    let config = app.server()?.config();
+    let config = app.server()?.worker_config();
     let started = app.control.started_at();
-    let workers: Vec<_> = (0..config.schedulers)
+    let workers: Vec<_> = (0..config.count)
         .map(|at| {
             json!({
-                "id": format!("worker-{at}"), "enabled_schedulers": ["service", "batch", "system", "sysbatch"],
+                "id": format!("worker-{at}"), "enabled_schedulers": config.enabled,
                 "started": started, "status": "Started", "workload_status": "WaitingToDequeue",
             })
         })
         .collect();
     answer::json(&call, &json!({ "server_id": app.info.name, "schedulers": workers }))
+}
+
+/// The body of `PUT /v1/agent/schedulers/config`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct SchedulerWorkersRequest {
+    num_schedulers: i64,
+    enabled_schedulers: Option<Vec<String>>,
+}
+
+/// `/v1/agent/schedulers/config`: reads or sets this server's scheduler workers. A change lasts until the agent restarts.
+pub async fn scheduler_workers(app: &App, mut call: Call) -> Answered {
+    let server = app.server()?;
+    let config = if call.is_put() {
+        let request: SchedulerWorkersRequest = call.json().await?;
+        server.set_worker_config(request.num_schedulers, request.enabled_schedulers.unwrap_or_default())?
+    } else {
+        call.must_get()?;
+        server.worker_config()
+    };
+    let body =
+        json!({ "server_id": app.info.name, "num_schedulers": config.count, "enabled_schedulers": config.enabled });
+    answer::json(&call, &body)
 }
 
 /// `GET /v1/agent/pprof/…`.

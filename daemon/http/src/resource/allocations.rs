@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use nomadd_model::AllocationId;
 use nomadd_runtime::Tasks;
-use nomadd_server::allocations::{self, ShutdownDelay};
+use nomadd_server::allocations::{self, StopOptions};
 use nomadd_state::{State, Table, WatchKey};
 
 use crate::answer::{self, Answered};
@@ -156,8 +156,9 @@ pub async fn read(app: &App, call: Call, id: &str) -> Answered {
 pub async fn stop(app: &App, call: Call, id: &str) -> Answered {
     call.must_put()?;
     let id: AllocationId = identify::whole(id, "alloc")?;
-    let delay = if call.switch("no_shutdown_delay")? { ShutdownDelay::Skip } else { ShutdownDelay::Keep };
-    let (index, done) = allocations::stop(app.server()?, &app.caller(&call)?, id, delay).await?;
+    let options =
+        StopOptions { no_shutdown_delay: call.switch("no_shutdown_delay")?, reschedule: call.switch("reschedule")? };
+    let (index, done) = allocations::stop_with(app.server()?, &app.caller(&call)?, id, options).await?;
     answer::written_with(&call, index, &done)
 }
 

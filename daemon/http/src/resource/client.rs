@@ -26,7 +26,8 @@ impl From<RequestError> for Failure {
 /// An allocation of this node; an id that nobody has is 404 as an unknown one.
 fn allocation(app: &App, call: &Call, id: &str) -> Result<AllocationId, Failure> {
     app.check_region(call.text("region"))?;
-    id.parse().map_err(|_| Failure::not_found(format!("Unknown allocation {id:?}")))
+    app.client_for_allocation(id)?;
+    id.parse().map_err(|_| Failure::unknown_allocation(id))
 }
 
 /// Refuses a node that is not this one.
@@ -36,11 +37,11 @@ pub(super) fn this_node(app: &App, call: &Call) -> Result<(), Failure> {
 }
 
 fn is_this_node(app: &App, id: &str) -> Result<(), Failure> {
-    let own = app.client()?.node_id().to_string();
-    match id {
-        "" => Ok(()),
-        id if id == own => Ok(()),
-        id => Err(Failure::not_found(format!("Unknown node {id}"))),
+    match (id, &app.client) {
+        ("", Some(_)) => Ok(()),
+        ("", None) => Err(Failure::bad_request("No local Node and node_id not provided")),
+        (id, Some(client)) if id == client.node_id().to_string() => Ok(()),
+        (id, _) => Err(Failure::not_found(format!("Unknown node {id}"))),
     }
 }
 
@@ -87,7 +88,7 @@ pub async fn metadata(app: &App, mut call: Call) -> Answered {
     this_node(app, &call)?;
     is_this_node(app, &node)?;
     let changed = app.client()?.change_metadata(meta.unwrap_or_default()).await;
-    told(&call, changed.map_err(|error| Failure::new(status_of(&error), whole(&error)))?)
+    told(&call, changed.map_err(|error| Failure::new(status_of(&error), nomadd_text::error_chain(&error)))?)
 }
 
 /// Another node that only the body names, as Nomad's client does it: requests find their way by their address.
@@ -99,17 +100,6 @@ fn elsewhere(app: &App, call: &Call, node: &str) -> Option<NodeId> {
 
 fn status_of(error: &MetadataError) -> StatusCode {
     if error.is_bad_request() { StatusCode::BAD_REQUEST } else { StatusCode::INTERNAL_SERVER_ERROR }
-}
-
-/// An error with what caused it, in one line.
-fn whole(error: &MetadataError) -> String {
-    let mut text = error.to_string();
-    let mut cause = std::error::Error::source(error);
-    while let Some(error) = cause {
-        text.push_str(&format!(": {error}"));
-        cause = error.source();
-    }
-    text
 }
 
 fn told(call: &Call, metadata: Metadata) -> Answered {

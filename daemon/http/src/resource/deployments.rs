@@ -82,7 +82,7 @@ pub async fn change(app: &App, mut call: Call, action: &str, id: &str) -> Answer
     let (index, done) = match action {
         "fail" => deployments::fail(server, &caller, id).await?,
         "pause" => {
-            let request: DeploymentPauseRequest = call.json().await?;
+            let request: DeploymentPauseRequest = request_for(&mut call, id).await?;
             deployments::set_progress(
                 server,
                 &caller,
@@ -92,13 +92,13 @@ pub async fn change(app: &App, mut call: Call, action: &str, id: &str) -> Answer
             .await?
         }
         "promote" => {
-            let DeploymentPromoteRequest { all, groups, .. } = call.json().await?;
+            let DeploymentPromoteRequest { all, groups, .. } = request_for(&mut call, id).await?;
             let groups = (!all).then(|| groups.into_iter().map(Into::into).collect());
             deployments::promote(server, &caller, id, groups).await?
         }
         "unblock" => deployments::unblock(server, &caller, id).await?,
         "allocation-health" => {
-            let request: DeploymentAllocHealthRequest = call.json().await?;
+            let request: DeploymentAllocHealthRequest = request_for(&mut call, id).await?;
             let ids = |texts: &[String]| -> Result<Vec<AllocationId>, Failure> {
                 texts.iter().map(|text| identify::whole(text, "alloc")).collect()
             };
@@ -108,4 +108,14 @@ pub async fn change(app: &App, mut call: Call, action: &str, id: &str) -> Answer
         _ => return Err(Failure::no_path()),
     };
     answer::written_with(&call, index, &done)
+}
+
+/// Reads the request body, and rejects one whose `DeploymentID` is not the deployment in the path.
+async fn request_for<T: serde::de::DeserializeOwned>(call: &mut Call, id: DeploymentId) -> Result<T, Failure> {
+    let body = call.bytes().await?;
+    let fields: serde_json::Value = crate::call::decode(&body)?;
+    match fields["DeploymentID"].as_str().unwrap_or_default() {
+        named if named.is_empty() || named.parse().ok() == Some(id) => crate::call::decode(&body),
+        _ => Err(Failure::bad_request("Deployment ID does not match")),
+    }
 }

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use axum::extract::ws::{CloseFrame, Message, WebSocket};
+use axum::extract::ws::{CloseFrame, Message, WebSocket, close_code};
 use axum::response::IntoResponse as _;
 use futures_util::stream::{SplitSink, SplitStream};
 use futures_util::{SinkExt as _, StreamExt as _};
@@ -26,8 +26,6 @@ const MAX_FRAME: usize = 1 << 20;
 const CHUNK: usize = 16 << 10;
 /// How much output may wait for a slow client, in pieces.
 const WAITING: usize = 16;
-/// "Internal error" of web sockets: the command did not start.
-const REFUSED: u16 = 1011;
 /// How long a terminal is read on after its command has ended.
 const REST: Duration = Duration::from_secs(2);
 /// How long a client has to leave after the last frame.
@@ -99,9 +97,9 @@ async fn open(
         if !is_upgrade {
             return Err(Failure::internal(NO_SOCKET));
         }
-        let client = app.client()?.clone();
+        let client = app.client_for_allocation(&id)?.clone();
         let known = id.parse().ok().filter(|id| client.allocation_status(*id).is_ok());
-        let id = known.ok_or_else(|| Failure::not_found(format!("Unknown allocation {id:?}")))?;
+        let id = known.ok_or_else(|| Failure::unknown_allocation(&id))?;
         let command = command(&client, id, &task)?;
         Ok(Session { client, id, task, command, terminal, guard })
     };
@@ -118,7 +116,7 @@ async fn open(
         };
         match session {
             Ok(session) => session.run(socket).await,
-            Err(failure) => drop(socket.send(refusal(&failure.to_string())).await),
+            Err(failure) => drop(socket.send(refusal(close_code::ERROR, &failure.to_string())).await),
         }
     });
     Ok(response.into_response())
@@ -147,6 +145,10 @@ struct Session {
 impl Session {
     async fn run(self, mut socket: WebSocket) {
         let Self { client, id, task, command, terminal, guard } = self;
+        if command.is_empty() {
+            drop(socket.send(refusal(close_code::POLICY, "command is not present")).await);
+            return;
+        }
         match (client.exec(id, &task, command, terminal).await, guard) {
             (Ok(session), None) => serve(socket, session, terminal.is_some()).await,
             // Dropping the session kills the command.
@@ -155,28 +157,15 @@ impl Session {
                 _ = guard.revoked() => {}
             },
             // The client may be gone already.
-            (Err(error), _) => drop(socket.send(refusal(&describe(&error))).await),
+            (Err(error), _) => drop(socket.send(refusal(close_code::ERROR, &nomadd_text::error_chain(&error))).await),
         }
     }
 }
 
-fn describe(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        let cause_text = cause.to_string();
-        if !text.contains(&cause_text) {
-            text.push_str(&format!(": {cause_text}"));
-        }
-        source = cause.source();
-    }
-    text
-}
-
-fn refusal(reason: &str) -> Message {
+fn refusal(code: u16, reason: &str) -> Message {
     // A close frame carries 123 bytes at most.
     let end = (0..=reason.len().min(120)).rev().find(|at| reason.is_char_boundary(*at)).unwrap_or(0);
-    Message::Close(Some(CloseFrame { code: REFUSED, reason: reason[..end].to_owned().into() }))
+    Message::Close(Some(CloseFrame { code, reason: reason[..end].to_owned().into() }))
 }
 
 /// Joins the socket and the command until both have ended.
@@ -233,7 +222,7 @@ async fn serve(socket: WebSocket, session: ExecSession, has_terminal: bool) {
             let _left = tokio::time::timeout(LINGER, taken).await;
         }
         Err(reason) if !reason.is_empty() => {
-            let _gone = to_client.send(refusal(&reason)).await;
+            let _gone = to_client.send(refusal(close_code::ERROR, &reason)).await;
         }
         Err(_) => {}
     }

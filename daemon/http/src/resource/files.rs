@@ -20,11 +20,7 @@ impl From<FsError> for Failure {
             FsErrorKind::Forbidden => StatusCode::FORBIDDEN,
             FsErrorKind::Internal => StatusCode::INTERNAL_SERVER_ERROR,
         };
-        let mut message = error.to_string();
-        if let Some(source) = std::error::Error::source(&error) {
-            message.push_str(&format!(": {source}"));
-        }
-        Self::new(status, message)
+        Self::new(status, nomadd_text::error_chain(&error))
     }
 }
 
@@ -32,9 +28,8 @@ impl From<FsError> for Failure {
 pub fn of(app: &App, call: &Call, id: &str) -> Result<AllocationFiles, Failure> {
     call.must_get()?;
     app.check_region(call.text("region"))?;
-    let unknown = || Failure::not_found(format!("Unknown allocation {id:?}"));
-    let id = id.parse().map_err(|_| unknown())?;
-    app.client()?.files(id).map_err(|error| match error {
+    let unknown = || Failure::unknown_allocation(id);
+    app.client_for_allocation(id)?.files(id.parse().map_err(|_| unknown())?).map_err(|error| match error {
         FsError::UnknownAllocation(_) => unknown(),
         other => other.into(),
     })
@@ -88,8 +83,8 @@ pub async fn read_at(app: &App, call: Call, id: &str) -> Answered {
 pub async fn legacy(app: &App, call: Call, id: &str) -> Answered {
     call.must_get()?;
     app.check_region(call.text("region"))?;
-    let unknown = || Failure::not_found(format!("Unknown allocation {id:?}"));
-    let pieces = match app.client()?.legacy(id.parse().map_err(|_| unknown())?).await {
+    let unknown = || Failure::unknown_allocation(id);
+    let pieces = match app.client_for_allocation(id)?.legacy(id.parse().map_err(|_| unknown())?).await {
         Ok(pieces) => pieces,
         Err(FsError::LeftWith(other)) => return left_with(other),
         Err(_) => return Err(unknown()),

@@ -106,7 +106,8 @@ impl Reader {
                 Ok(Ok(Some(_))) if tokio::time::Instant::now() < deadline => {}
                 Ok(Ok(None)) => return (piece.into(), false),
                 Ok(Err(error)) => {
-                    piece.extend_from_slice(json!({ "Error": whole(&error) }).to_string().as_bytes());
+                    piece
+                        .extend_from_slice(json!({ "Error": nomadd_text::error_chain(&error) }).to_string().as_bytes());
                     piece.push(b'\n');
                     return (piece.into(), false);
                 }
@@ -122,18 +123,12 @@ impl Reader {
     }
 }
 
-/// An error with what caused it, in one line.
-fn whole(error: &JournalError) -> String {
-    let cause = std::error::Error::source(error).map(|cause| format!(": {cause}"));
-    format!("{error}{}", cause.unwrap_or_default())
-}
-
 impl From<JournalError> for Failure {
     fn from(error: JournalError) -> Self {
         let status = match error {
             JournalError::None | JournalError::Off => StatusCode::NOT_IMPLEMENTED,
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
-        Self::new(status, whole(&error))
+        Self::new(status, nomadd_text::error_chain(&error))
     }
 }

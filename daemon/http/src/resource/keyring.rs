@@ -9,7 +9,6 @@ use crate::answer::{self, Answered};
 use crate::app::App;
 use crate::call::Call;
 use crate::failure::Failure;
-use crate::identify;
 
 /// `PUT /v1/operator/keyring/rotate`; `full=true` also re-encrypts everything with the new key.
 pub async fn rotate(app: &App, call: Call) -> Answered {
@@ -30,7 +29,7 @@ pub async fn delete(app: &App, call: Call, id: &str) -> Answered {
     if call.method != Method::DELETE {
         return Err(Failure::method());
     }
-    let id: KeyId = identify::whole(id, "root key")?;
+    let id: KeyId = id.parse().map_err(|_| Failure::not_found("root key not found"))?;
     let index = keyring::delete(app.server()?, &app.caller(&call)?, id).await?;
     answer::written_with(&call, index, &json!({}))
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::body::Body;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
-use nomadd_client::fs::{Follow, FsError, Origin, Stream};
+use nomadd_client::fs::{Follow, FsError, FsErrorKind, Origin, Stream};
 use nomadd_model::StreamFrame;
 
 use super::files;
@@ -40,7 +40,12 @@ pub async fn stream(app: &App, call: Call, id: &str) -> Answered {
     let path = files::path(&call)?;
     // A stream follows unless it is told not to.
     let follow = if call.parameter("follow").is_some() && !call.switch("follow")? { Follow::No } else { Follow::Yes };
-    let opened = files.stream(path, origin(&call)?, offset(&call)?, follow).await?;
+    let opened = files.stream(path, origin(&call)?, offset(&call)?, follow).await;
+    // Nomad answers a missing file with 400 here, and with 404 on the other routes.
+    let opened = opened.map_err(|error| match error.kind() {
+        FsErrorKind::NotFound => Failure::bad_request(nomadd_text::error_chain(&error)),
+        _ => error.into(),
+    })?;
     let plain = call.switch("plain")?;
     Ok(answer::typed("text/plain; charset=utf-8", frames(opened, plain)))
 }

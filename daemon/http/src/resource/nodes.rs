@@ -4,6 +4,7 @@ use nomadd_acl::Capability;
 use nomadd_model::{NodeId, NodeUpdateDrainRequest, NodeUpdateEligibilityRequest};
 use nomadd_server::nodes;
 use nomadd_state::{Table, WatchKey};
+use serde_json::Value;
 
 use crate::answer::{self, Answered};
 use crate::app::App;
@@ -55,7 +56,11 @@ pub async fn read(app: &App, call: Call, id: &str) -> Answered {
 /// `GET /v1/node/ID/allocations`: whole allocations with their jobs.
 pub async fn allocations(app: &App, call: Call, id: &str) -> Answered {
     call.must_get()?;
-    let id: NodeId = identify::whole(id, "node")?;
+    let Some(id) = id.parse::<NodeId>().ok().filter(|_| !id.is_empty()) else {
+        // As in Nomad, a malformed ID is a node without allocations.
+        let (meta, _) = blocking::changed(app, &call, &[Table::Allocations]).await?;
+        return answer::read(&call, &meta, &Vec::<()>::new());
+    };
     let (namespace, is_own) = (call.text("namespace").to_owned(), call.access.grant.node == Some(id));
     let (meta, allocations) = blocking::query(app, &call, &[WatchKey::NodeAllocations(id)], |state| {
         let mut index = 0;
@@ -77,7 +82,11 @@ pub async fn evaluate(app: &App, call: Call, id: &str) -> Answered {
     call.must_put()?;
     let id: NodeId = identify::whole(id, "node")?;
     let (index, done) = nodes::evaluate(app.server()?, &app.caller(&call)?, id).await?;
-    answer::written_with(&call, index, &done)
+    let mut body = nodes::cluster_info(app.server()?);
+    if let Value::Object(fields) = serde_json::to_value(done).map_err(Failure::internal)? {
+        body.extend(fields);
+    }
+    answer::written_with_meta(&call, index, &body)
 }
 
 /// `PUT /v1/node/ID/eligibility`.

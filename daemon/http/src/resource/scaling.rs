@@ -48,9 +48,10 @@ pub async fn list(app: &App, call: Call) -> Answered {
 /// `GET /v1/scaling/policy/ID`.
 pub async fn read(app: &App, call: Call, id: &str) -> Answered {
     call.must_get()?;
-    let id: ObjectId = identify::whole(id, "scaling policy")?;
+    // A malformed ID is not an error: no policy has it.
+    let id = id.parse::<ObjectId>().ok().filter(|_| !id.is_empty());
     let (meta, found) = blocking::query(app, &call, &[WatchKey::Table(Table::Jobs)], |state| {
-        let found = policies(state).find(|(_, policy)| policy.id == id);
+        let found = policies(state).find(|(_, policy)| Some(policy.id) == id);
         if let Some((job, _)) = found {
             call.access.require(&job.namespace, &[Capability::ReadScalingPolicy, Capability::ReadJob])?;
         }

@@ -38,7 +38,9 @@ pub async fn fuzzy(app: &App, mut call: Call) -> Answered {
         app,
         &call,
         state.index(),
-        search::fuzzy_where(&state, &namespace, &request, &|found| is_visible(acl, found))?,
+        search::fuzzy_with(&app.server()?.config().search, &state, &namespace, &request, &|found| {
+            is_visible(acl, found)
+        })?,
     )
 }
 

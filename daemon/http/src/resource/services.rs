@@ -156,7 +156,8 @@ fn choice(text: &str) -> Result<Option<(usize, &str)>, Failure> {
         return Ok(None);
     }
     let parsed = text.split_once('|').and_then(|(count, key)| Some((count.parse().ok()?, key)));
-    let malformed = || Failure::bad_request("Parameter for choose must be in form '<number>|<key>'");
+    let malformed =
+        || Failure::bad_request("failed to choose services: Parameter for choose must be in form '<number>|<key>'");
     parsed.filter(|(_, key)| !key.is_empty()).map(Some).ok_or_else(malformed)
 }
 
@@ -165,13 +166,16 @@ pub async fn delete(app: &App, call: Call, name: &str, id: &str) -> Answered {
     if call.method != Method::DELETE {
         return Err(Failure::method());
     }
+    if id.is_empty() {
+        return Err(Failure::bad_request("missing service id"));
+    }
     Ok(done(nomadd_server::services::delete(app.server()?, &app.caller(&call)?, &call.namespace(), name, id).await?))
 }
 
 /// `GET /v1/allocation/ID/services`.
 pub async fn of_allocation(app: &App, call: Call, id: &str) -> Answered {
     let id: AllocationId = identify::whole(id, "alloc")?;
-    of_owner(app, &call, "alloc not found", |state| {
+    of_owner(app, &call, "allocation not found", |state| {
         state.allocation(id).map(|_| state.services_of_allocation(id).collect())
     })
     .await

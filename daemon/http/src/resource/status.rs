@@ -6,13 +6,14 @@ use crate::answer::{self, Answered};
 use crate::app::App;
 use crate::call::Call;
 use crate::failure::Failure;
+use crate::forward::NoWay;
 
 /// `GET /v1/status/leader`.
 pub async fn leader(app: &App, call: Call) -> Answered {
     call.must_get()?;
     app.check_region(call.text("region"))?;
     match status::leader(app.server()?).as_str() {
-        "" => Err(Failure::internal("No cluster leader")),
+        "" => Err(Failure::internal(app.server()?.no_leader_cause().map_or(NoWay::NoLeader, NoWay::NoLeaderBecause))),
         leader => answer::json(&call, leader),
     }
 }

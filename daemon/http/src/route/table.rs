@@ -191,6 +191,7 @@ pub static ROUTES: &[Route] = routes! {
     "/v1/agent/keyring/{}": Agent, Agent(Write) => |name| agent::keyring(name);
     "/v1/agent/monitor": Agent, Agent(Read) => agent::monitor();
     "/v1/agent/schedulers": Agent, Agent(Read), Agent(Write) => agent::schedulers();
+    "/v1/agent/schedulers/config": Agent, Agent(Read), Agent(Write) => agent::scheduler_workers();
     "/v1/agent/host": Agent, Agent(Read) => host::host();
     "/v1/agent/tasks": Agent, Agent(Read) => host::tasks();
     "/v1/agent/pprof/{}": Agent, Agent(Write) => agent::debug_only();

@@ -63,18 +63,6 @@ token.subscribe(() => drafts.clear());
 
 const isJson = (source: string) => source.trimStart().startsWith("{");
 
-const lineCount = (text: string) => text.split("\n").length;
-
-/**
- * The agent gives the job and its variables the same file name. The variables are therefore sent after as many blank lines
- * as the job has, and the line number tells which of the two a problem is in.
- */
-function attribute(problem: Problem, sourceLines: number): Problem {
-  if (!problem.from || problem.from.line <= sourceLines) return problem;
-  const shift = ({ line, column }: Position) => ({ line: line - sourceLines, column });
-  return { message: problem.message, from: shift(problem.from), to: problem.to && shift(problem.to) };
-}
-
 async function parse({ source, variables }: Draft, namespace: string, signal?: AbortSignal): Promise<Parsed> {
   let job: Partial<Parsed>;
   if (isJson(source)) {
@@ -90,7 +78,7 @@ async function parse({ source, variables }: Draft, namespace: string, signal?: A
   } else {
     job = await put(
       url("/v1/jobs/parse", { namespace }),
-      { JobHCL: source, Variables: "\n".repeat(lineCount(source)) + variables },
+      { JobHCL: source, Variables: variables },
       signal,
     );
   }
@@ -109,7 +97,7 @@ async function check(draft: Draft, namespace: string, signal?: AbortSignal): Pro
     return error ? { problems: validationProblems(error, draft.source) } : { job, problems: [] };
   } catch (error) {
     if (statusOf(error) !== 400) throw error;
-    return { problems: syntaxProblems(messageOf(error)).map((problem) => attribute(problem, lineCount(draft.source))) };
+    return { problems: syntaxProblems(messageOf(error)) };
   }
 }
 

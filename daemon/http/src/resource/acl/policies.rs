@@ -5,7 +5,7 @@ use nomadd_model::AclPolicy;
 use nomadd_server::acl;
 use nomadd_state::Table;
 
-use super::{Write, read, without};
+use super::{Write, read, require_segment, without};
 use crate::answer::{self, Answered};
 use crate::app::App;
 use crate::authorize::denied;
@@ -25,8 +25,11 @@ pub async fn list(app: &App, call: Call) -> Answered {
     answer::read(&call, &meta, &listed.map(|policy| without(policy, &["Rules"])).collect::<Vec<_>>())
 }
 
-/// `GET /v1/acl/policy/self`: those of the caller's token or workload identity.
+/// `GET /v1/acl/policy/self`: those of the caller's token or workload identity; all for a management token.
 pub async fn own(app: &App, call: Call) -> Answered {
+    if call.access.acl.is_management() {
+        return list(app, call).await;
+    }
     let (meta, _) = read(app, &call, &[Table::AclPolicies]).await?;
     let stubs: Vec<_> = call.access.grant.policies.iter().map(|policy| without(policy, &["Rules"])).collect();
     answer::read(&call, &meta, &stubs)
@@ -34,6 +37,7 @@ pub async fn own(app: &App, call: Call) -> Answered {
 
 /// `/v1/acl/policy/NAME`: read, write, delete.
 pub async fn one(app: &App, call: Call, name: &str) -> Answered {
+    require_segment(Some(name), "Missing Policy Name")?;
     if !call.is_get() {
         return write(Write::read(app, call).await?, name).await;
     }

@@ -4,7 +4,7 @@ use nomadd_model::AclRole;
 use nomadd_server::acl;
 use nomadd_state::Table;
 
-use super::{Write, match_id, object_id, read};
+use super::{Write, match_id, object_id, read, require_segment};
 use crate::answer::{self, Answered};
 use crate::app::App;
 use crate::authorize::denied;
@@ -25,11 +25,13 @@ pub async fn list(app: &App, call: Call) -> Answered {
 
 /// `GET /v1/acl/role/name/NAME`.
 pub async fn by_name(app: &App, call: Call, name: &str) -> Answered {
+    require_segment(Some(name), "missing ACL role name")?;
     find(app, call, |role| role.name == name).await
 }
 
 /// `/v1/acl/role` and `/v1/acl/role/ID`: create, read, update, delete.
 pub async fn one(app: &App, call: Call, id: Option<&str>) -> Answered {
+    require_segment(id, "missing ACL role ID")?;
     if let Some(id) = id.filter(|_| call.is_get()) {
         let id = id.parse().unwrap_or_default();
         return find(app, call, |role| role.id == id).await;

@@ -60,7 +60,6 @@ pub async fn own(app: &App, call: Call) -> Answered {
     let (meta, _) = read(app, &call, TABLES).await?;
     let anonymous = AclToken {
         accessor_id: accessor.clone(),
-        secret_id: Redacted(ANONYMOUS.into()),
         name: "Anonymous Token".into(),
         kind: AclToken::CLIENT.into(),
         policies: vec![accessor],
@@ -71,6 +70,7 @@ pub async fn own(app: &App, call: Call) -> Answered {
 
 /// `/v1/acl/token` and `/v1/acl/token/ACCESSOR`: create, read, update, delete.
 pub async fn one(app: &App, call: Call, accessor: Option<&str>) -> Answered {
+    super::require_segment(accessor, "Missing Token Accessor")?;
     if let Some(accessor) = accessor.filter(|_| call.is_get()) {
         if !call.access.acl.is_management() && call.access.grant.accessor_id != accessor {
             return Err(denied("a management token, or this token itself"));

@@ -33,7 +33,13 @@ pub(super) async fn list(app: &App, call: Call) -> Answered {
             |stub| (stub.namespace.as_str().into(), stub.id.as_str().into()),
             |stub| format!("{}.{}", stub.namespace, stub.id),
             crate::resource::namespaced_token,
-            |paging, stub| paging.passes(*stub, CSIVolumeListStub::FIELDS),
+            |paging, stub| {
+                // Nomad filters on the whole volume. That is only built for a field that the stub lacks.
+                paging.passes(*stub, CSIVolumeListStub::FIELDS).or_else(|_| {
+                    let volume = csi::read(app.server()?, state, &stub.namespace, &stub.id)?;
+                    volume.map_or(Ok(false), |volume| paging.passes(&volume, CSIVolume::FIELDS))
+                })
+            },
             |stub| *stub,
         )?;
         blocking::made(&call, page)
@@ -139,6 +145,9 @@ async fn written_volumes(call: &mut Call) -> Result<Vec<CSIVolume>, Failure> {
     require_plugin(call)?;
     let secrets = secrets(call)?;
     let CSIVolumesRequest { mut volumes, .. } = call.json().await?;
+    if volumes.is_empty() {
+        return Err(Failure::bad_request("missing volume definition"));
+    }
     for volume in &mut volumes {
         if volume.namespace.is_empty() {
             volume.namespace = call.namespace().to_string();
@@ -154,7 +163,9 @@ fn secrets(call: &Call) -> Result<SecretMap, Failure> {
     let malformed = || Failure::bad_request("X-Nomad-CSI-Secrets must have the form KEY=VALUE,KEY=VALUE");
     let mut secrets = SecretMap::default();
     for header in call.headers.get_all("X-Nomad-CSI-Secrets") {
-        for pair in header.to_str().map_err(|_| malformed())?.split(',').filter(|pair| !pair.is_empty()) {
+        for pair in
+            str::from_utf8(header.as_bytes()).map_err(|_| malformed())?.split(',').filter(|pair| !pair.is_empty())
+        {
             let (key, value) = pair.split_once('=').ok_or_else(malformed)?;
             secrets.insert(key.to_owned(), value.to_owned());
         }

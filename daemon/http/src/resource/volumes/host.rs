@@ -2,7 +2,7 @@
 
 use axum::http::Method;
 use nomadd_acl::Capability;
-use nomadd_model::{HostVolume, HostVolumeRequest, HostVolumeStub, TaskGroupHostVolumeClaim};
+use nomadd_model::{HostVolume, HostVolumeRequest, TaskGroupHostVolumeClaim};
 use nomadd_server::volumes::host;
 use nomadd_state::Table;
 use serde_json::json;
@@ -24,18 +24,19 @@ pub(super) async fn list(app: &App, call: Call) -> Answered {
     let paging = Paging::of(&call)?;
     blocking::list(app, &call, "host-volumes", TABLES, |state| {
         let listed = state.host_volumes().filter(|stored| {
-            is_listed(&call, &stored.volume.namespace, &stored.volume.id)
+            [&stored.volume.id, &stored.volume.name].iter().any(|key| is_listed(&call, &stored.volume.namespace, key))
                 && passes(&call, "node_id", &stored.volume.node_id)
                 && passes(&call, "node_pool", &stored.volume.node_pool)
         });
-        let stubs: Vec<_> = listed.map(|stored| state.host_volume_stub(stored)).collect();
         let page = paging.cut(
-            stubs.iter(),
-            |stub| (stub.namespace.as_str().into(), stub.id.as_str().into()),
-            |stub| format!("{}.{}", stub.namespace, stub.id),
+            listed.collect::<Vec<_>>().into_iter(),
+            |stored| (stored.volume.namespace.as_str().into(), stored.volume.id.as_str().into()),
+            |stored| format!("{}.{}", stored.volume.namespace, stored.volume.id),
             namespaced_token,
-            |paging, stub| paging.passes(*stub, HostVolumeStub::FIELDS),
-            |stub| *stub,
+            |paging, stored| {
+                Ok(!paging.has_filter() || paging.passes(&state.host_volume_view(stored), HostVolume::FIELDS)?)
+            },
+            |stored| state.host_volume_stub(stored),
         )?;
         blocking::made(&call, page)
     })
