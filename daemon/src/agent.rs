@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use nomadd_client::{Client, ServeTunnel};
-use nomadd_config::{Config, Interfaces, Loaded};
+use nomadd_config::{Config, Interfaces, Loaded, Mode};
 use nomadd_gossip::hosts::ADDRESS_ATTRIBUTE;
 use nomadd_http::{AgentInfo, App, Limits, Listener, Ways};
 use nomadd_rpc::Network;
@@ -28,28 +28,31 @@ use crate::own_address::reached_at;
 use crate::reload::Reload;
 use crate::signals::{Signals, Wish};
 use crate::ways::{ClientWays, ServerWays};
-use crate::{describe, farewell, heap, interfaces, power, sd_notify};
+use crate::{config_check, describe, farewell, heap, interfaces, power, sd_notify};
 
 /// How long an ordered stop may take before the agent goes all the same: longer than a server waits to be removed, and less
 /// than `TimeoutStopSec` of the service.
 const STOP_TIME: Duration = Duration::from_secs(15);
+/// How long a task may take to exit and be cleaned up after its `kill_timeout`.
+const KILL_GRACE: Duration = Duration::from_secs(7);
 /// How long threads that block may go on after that.
 const LAST_WORK: Duration = Duration::from_secs(1);
 
 /// `nomadd config validate`.
 pub fn validate(paths: &[PathBuf]) -> ExitCode {
     let options = Options { files: paths.to_vec(), ..Options::default() };
-    let checked = configure(&options, &interfaces::read()).and_then(|loaded| describe::check(&loaded));
+    let checked =
+        configure(&options, &interfaces::read()).and_then(|loaded| config_check::check_without_starting(&loaded));
     match checked {
         Ok(warnings) => {
             for warning in warnings {
-                println!("Warning: {warning}");
+                say(format_args!("Warning: {warning}"));
             }
-            println!("Configuration is valid!");
+            say(format_args!("Configuration is valid!"));
             ExitCode::SUCCESS
         }
         Err(problems) => {
-            eprintln!("{problems}");
+            eprintln!("{}", nomadd_text::without_errno(&problems));
             ExitCode::FAILURE
         }
     }
@@ -63,7 +66,7 @@ pub fn run(options: Options) -> ExitCode {
     let loaded = match configure(&options, &found) {
         Ok(loaded) => loaded,
         Err(problems) => {
-            eprintln!("{problems}");
+            eprintln!("{}", nomadd_text::without_errno(&problems));
             return ExitCode::FAILURE;
         }
     };
@@ -83,7 +86,7 @@ pub fn run(options: Options) -> ExitCode {
     match ended {
         Ok(code) => code,
         Err(error) => {
-            eprintln!("==> Error: {error:#}");
+            eprintln!("==> Error: {}", nomadd_text::error_chain(&*error));
             ExitCode::FAILURE
         }
     }
@@ -120,7 +123,7 @@ pub fn with_a_half(loaded: Loaded) -> Result<Loaded, String> {
 /// The agent's life, from its first bound port to its end.
 async fn live(options: Options, loaded: Loaded, threads: usize) -> anyhow::Result<ExitCode> {
     // What hinders a client is told when it starts; without one it is a warning, too.
-    let warnings = describe::check(&loaded)
+    let warnings = config_check::check(&loaded)
         .unwrap_or_else(|problem| loaded.warnings.iter().map(ToString::to_string).chain([problem]).collect());
     let Loaded { mut config, written, .. } = loaded;
     let mut signals = Signals::listen().context("cannot listen for signals")?;
@@ -231,7 +234,8 @@ async fn live(options: Options, loaded: Loaded, threads: usize) -> anyhow::Resul
         }
     }
     // Tasks go on by themselves, unless the machine does not; and except in development, where nothing may be left behind.
-    let lasts = client.as_ref().filter(|_| !folders.is_temporary());
+    let is_development = config.mode == Mode::Development || folders.is_temporary();
+    let lasts = client.as_ref().filter(|_| !is_development);
     let machine_goes = lasts.is_some() && power::goes_down().await;
     if let (Some(half), true) = (lasts, machine_goes) {
         farewell::end_tasks(&half.client, &*half.connection).await;
@@ -239,7 +243,7 @@ async fn live(options: Options, loaded: Loaded, threads: usize) -> anyhow::Resul
     let stop = async {
         discovery.stop().await;
         match &client {
-            Some(half) if folders.is_temporary() => half.client.end_everything().await,
+            Some(half) if is_development => half.client.end_everything().await,
             Some(half) if !machine_goes => half.client.announce_stop(&*half.connection).await,
             _ => {}
         }
@@ -254,8 +258,12 @@ async fn live(options: Options, loaded: Loaded, threads: usize) -> anyhow::Resul
         }
         runtime.tasks.shutdown().await;
     };
-    if tokio::time::timeout(STOP_TIME, stop).await.is_err() {
-        tracing::warn!("the agent did not stop in order within {} s", STOP_TIME.as_secs());
+    // A development agent stops its tasks in two waves: CSI plugins last, after the others have unmounted their volumes.
+    let task_waves =
+        if is_development { 2 * (config.client.max_kill_timeout.to_std() + KILL_GRACE) } else { Duration::ZERO };
+    let timeout = STOP_TIME + task_waves;
+    if tokio::time::timeout(timeout, stop).await.is_err() {
+        tracing::warn!("the agent did not stop in order within {} s", timeout.as_secs());
     }
     Ok(code)
 }
@@ -439,7 +447,7 @@ mod tests {
             return eprintln!("SKIPPED: there is no IPv6 here");
         }
         let free = nomadd_runtime::listen::bind(([0; 4], 0).into()).await.unwrap().local_addr().unwrap().port();
-        let options = Options { mode: nomadd_config::Mode::Development, ..Options::default() };
+        let options = Options { mode: Mode::Development, ..Options::default() };
         let mut config = configure(&options, &Interfaces::default()).unwrap().config;
         config.http = vec![([0; 4], free).into(), (std::net::Ipv6Addr::LOCALHOST, free).into()];
         assert_eq!(bind(&config).await.unwrap().len(), 2);

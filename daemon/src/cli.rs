@@ -284,19 +284,19 @@ fn put(pieces: &mut Vec<String>, path: &[&str], value: &str) {
 
 /// A text as configuration has it. Its `${` is escaped: the reader would take what follows as it stands, up to the brace that closes it.
 fn quoted(text: &str) -> String {
-    format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\"").replace("${", "\\x24{"))
+    format!(
+        "\"{}\"",
+        text.replace('\\', "\\\\")
+            .replace('"', "\\\"")
+            .replace('\n', "\\n")
+            .replace('\r', "\\r")
+            .replace("${", "\\x24{")
+    )
 }
 
 fn near(name: &str) -> String {
-    let common = |known: &str| known.chars().zip(name.chars()).take_while(|(a, b)| a == b).count();
-    FLAGS
-        .iter()
-        .map(|(known, _)| *known)
-        .chain(["config", "dev"])
-        .filter(|known| common(known) * 2 > known.len().max(name.len()))
-        .max_by_key(|known| common(known))
-        .map(|known| format!("; did you mean -{known}?"))
-        .unwrap_or_default()
+    let known = FLAGS.iter().map(|(known, _)| *known).chain(["config", "dev"]);
+    nomadd_text::nearest(name, known).map(|known| format!("; did you mean -{known}?")).unwrap_or_default()
 }
 
 const HELP: &str = "\

@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use nomadd_client::Client;
 use nomadd_client::servers::Servers;
 use nomadd_config::Config;
+use nomadd_gossip::Status;
 use nomadd_http::{Control, Gauge};
 use nomadd_model::{AgentMember, AgentSelf, Host, MetricsSummary, Time};
 use nomadd_raft::{Configuration, Member};
@@ -89,19 +90,23 @@ impl AgentControl {
                 ("latest_configuration", members(&configuration)),
                 ("latest_configuration_index", configuration.index.to_string()),
                 ("protocol_version", "3".into()),
+                ("protocol_version_min", "3".into()),
+                ("protocol_version_max", "3".into()),
             ]);
             stats.insert("raft".to_owned(), raft);
-            if let Some(cluster) = server.cluster() {
-                let gossip = cluster.gossip().stats();
-                let serf = group(vec![
-                    ("members", gossip.members.values().sum::<usize>().to_string()),
-                    ("packets_received", gossip.received.to_string()),
-                    ("packets_sent", gossip.sent.to_string()),
-                    ("packets_dropped", gossip.dropped.total().to_string()),
-                    ("encrypted", self.encrypted.to_string()),
-                ]);
-                stats.insert("serf".to_owned(), serf);
-            }
+            // A development agent does not gossip, and is its own only member.
+            let gossip = server.cluster().map(|cluster| cluster.gossip().stats()).unwrap_or_default();
+            let count = |status| gossip.members.get(&status).copied().unwrap_or(0).to_string();
+            let serf = group(vec![
+                ("members", gossip.members.values().sum::<usize>().max(1).to_string()),
+                ("failed", count(Status::Failed)),
+                ("left", count(Status::Left)),
+                ("packets_received", gossip.received.to_string()),
+                ("packets_sent", gossip.sent.to_string()),
+                ("packets_dropped", gossip.dropped.total().to_string()),
+                ("encrypted", self.encrypted.to_string()),
+            ]);
+            stats.insert("serf".to_owned(), serf);
         }
         if let Some(client) = &self.client {
             let rows = group(vec![

@@ -33,7 +33,10 @@ pub fn run(options: &Options) -> ExitCode {
         files.push(USUAL.into());
     }
     let facts = gather::everything(&files);
-    let findings = judge::judge(&facts);
+    let mut findings = judge::judge(&facts);
+    for finding in &mut findings {
+        finding.message = nomadd_text::without_errno(&finding.message).into_owned();
+    }
     show::write(&findings, options.form);
     ExitCode::from(judge::exit_code(&findings))
 }

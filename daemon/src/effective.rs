@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use nomadd_config::{Artifact, Client, Config, Consul, Join, Mode, Secret, Server, Ui, Vault};
+use nomadd_config::{Artifact, Client, Config, Consul, Join, Mode, Search, Secret, Server, Ui, Vault};
 use serde_json::{Map, Value, json};
 
 /// Nomad's default for how long answers about rights are kept, in nanoseconds.
@@ -51,7 +51,7 @@ fn agent(config: &Config, name: &str) -> Value {
         "LogRotateDuration": config.log.rotate_duration.to_string(),
         "LogRotateMaxFiles": config.log.rotate_max_files,
         "LogIncludeLocation": false,
-        "PluginDir": "",
+        "PluginDir": path(config.plugin_dir.as_deref()),
         "Plugins": config.plugins.iter().map(|(name, settings)| json!({ "Name": name, "Args": null, "Config": settings })).collect::<Vec<_>>(),
     })
 }
@@ -203,6 +203,15 @@ fn join(join: &Join) -> Value {
     })
 }
 
+fn search(search: &Search) -> Value {
+    json!({
+        "FuzzyEnabled": search.fuzzy_enabled,
+        "LimitQuery": search.limit_query,
+        "LimitResults": search.limit_results,
+        "MinTermLength": search.min_term_length,
+    })
+}
+
 fn server(server: &Server) -> Value {
     json!({
         "Enabled": server.enabled,
@@ -210,7 +219,13 @@ fn server(server: &Server) -> Value {
         "AuthoritativeRegion": server.authoritative_region,
         "OIDCIssuer": server.oidc_issuer,
         "ACLTokenGCThreshold": server.gc.acl_token.to_string(),
-        "EnabledSchedulers": null,
+        "DataDir": path(server.data_dir.as_deref()),
+        "DefaultSchedulerConfig": crate::describe::scheduler(&server.scheduler),
+        "EnableEventBroker": true,
+        "NonVotingServer": false,
+        "RaftSnapshotInterval": server.raft_snapshot_interval.to_string(),
+        "EnabledSchedulers": (!server.enabled_schedulers.is_empty()).then_some(&server.enabled_schedulers),
+        "Search": search(&server.search),
         "NumSchedulers": server.num_schedulers,
         "RaftProtocol": 3,
         "RaftSnapshotThreshold": server.raft_snapshot_threshold,
@@ -219,6 +234,7 @@ fn server(server: &Server) -> Value {
         "MinHeartbeatTTL": server.min_heartbeat_ttl,
         "MaxHeartbeatsPerSecond": server.max_heartbeats_per_second,
         "FailoverHeartbeatTTL": server.failover_heartbeat_ttl,
+        "JobMaxCount": server.job_max_count,
         "JobMaxPriority": server.job_max_priority,
         "JobDefaultPriority": server.job_default_priority,
         "JobMaxSourceSize": server.job_max_source_size.to_string(),
@@ -247,6 +263,11 @@ fn client(client: &Client) -> Value {
         "ServerJoin": join(&client.join),
         "StateDir": client.state_dir.as_ref().map(|path| path.display().to_string()).unwrap_or_default(),
         "AllocDir": client.alloc_dir.as_ref().map(|path| path.display().to_string()).unwrap_or_default(),
+        "HostVolumesDir": path(client.host_volumes_dir.as_deref()),
+        "HostVolumePluginDir": path(client.host_volume_plugin_dir.as_deref()),
+        "ChrootEnv": client.chroot_env,
+        "Drain": client.drain_on_shutdown.map(|drain| json!({ "Deadline": drain.deadline.to_string(),
+            "IgnoreSystemJobs": drain.ignore_system_jobs, "Force": drain.force })),
         "NetworkInterface": client.network_interface,
         "NetworkSpeed": client.network_speed,
         "CpuCompute": client.cpu_total_compute,

@@ -8,6 +8,9 @@ use anyhow::Context as _;
 use nomadd_client::config::images;
 use nomadd_config::Config;
 
+/// The size limit of the small files in which the agent persists addresses of itself and its peers.
+pub const MAX_STATE_FILE_BYTES: u64 = 1 << 20;
+
 /// Where things are kept. A temporary folder goes when this is dropped.
 pub struct Folders {
     /// The server's own folder.

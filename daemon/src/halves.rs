@@ -101,7 +101,7 @@ impl ServerHalf {
             }
             Cluster::start(server.clone(), gossip.clone());
             join::start(gossip, &config.server.join, config.ports.serf).await?;
-            join::retry(gossip.clone(), config.server.join.clone(), config.ports.serf, runtime);
+            join::retry(server.clone(), gossip.clone(), config.server.join.clone(), config.ports.serf, runtime);
         }
         Ok(Self { server, raft, recovered, surface, gossip, encrypted })
     }

@@ -16,7 +16,7 @@ use nomadd_gossip::{Pace, Sockets};
 use nomadd_model::Host;
 use nomadd_rpc::connection::call;
 use nomadd_rpc::{Connection, Method, Network};
-use nomadd_runtime::{Runtime, TaskKind};
+use nomadd_runtime::{Backoff, Runtime, TaskKind};
 use nomadd_server::Server;
 use nomadd_server::members::hosts as issuer;
 use tokio::sync::watch;
@@ -212,17 +212,20 @@ impl Membership {
 
     /// Joins whenever there are new seeds, and retries while this agent is alone.
     async fn keep_joining(self: Arc<Self>) {
-        let (mut seeds, mut backoff) = (self.seeds.subscribe(), MIN_JOIN_BACKOFF);
+        let mut seeds = self.seeds.subscribe();
+        let mut backoff = Backoff::new(MIN_JOIN_BACKOFF, MAX_JOIN_BACKOFF).with_jitter(&self.runtime.seeds, 0.25);
         loop {
             let current = seeds.borrow_and_update().clone();
             let has_others = current.iter().any(|seed| *seed != self.pool.address());
             let is_done = !has_others || self.pool.join(&current).await;
             self.store.save(&self.pool, &current, &self.runtime).await;
-            let pause = backoff + self.runtime.seeds.jitter(backoff / 4);
-            backoff = if is_done { MIN_JOIN_BACKOFF } else { (backoff * 2).min(MAX_JOIN_BACKOFF) };
+            let delay = backoff.next_delay();
+            if is_done {
+                backoff.reset();
+            }
             tokio::select! {
                 _ = seeds.changed() => {}
-                () = tokio::time::sleep(pause), if !is_done => {}
+                () = tokio::time::sleep(delay), if !is_done => {}
             }
         }
     }

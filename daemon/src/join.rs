@@ -6,8 +6,12 @@ use std::time::Duration;
 use anyhow::Context as _;
 use nomadd_client::servers::Servers;
 use nomadd_config::Join;
+use nomadd_fs::Durability;
 use nomadd_gossip::{Gossip, JoinReport, Status};
 use nomadd_runtime::{Runtime, TaskKind};
+use nomadd_server::Server;
+
+use crate::folders::MAX_STATE_FILE_BYTES;
 
 /// How long a command that prints addresses may take.
 const COMMAND: Duration = Duration::from_secs(20);
@@ -102,13 +106,20 @@ fn reasons(report: &JoinReport) -> String {
 }
 
 /// Tries again and again in a task of its own, until somebody answers or the configured number of tries is over.
-pub fn retry(gossip: Gossip, join: Join, port: u16, runtime: &Runtime) {
+pub fn retry(server: Server, gossip: Gossip, join: Join, port: u16, runtime: &Runtime) {
     if join.retry.is_empty() {
         return;
     }
     let (tasks, runtime) = (runtime.tasks.clone(), runtime.clone());
     tasks.spawn(TaskKind::Background, async move {
-        insist(&join, QUICK_TRIES, &runtime, || once(&gossip, &join.retry, port)).await;
+        let attempt = || async {
+            let joined = once(&gossip, &join.retry, port).await;
+            if let Some(cluster) = server.cluster() {
+                cluster.note_join_failure(joined.as_ref().err().map(|error| nomadd_text::error_chain(&**error)));
+            }
+            joined
+        };
+        insist(&join, QUICK_TRIES, &runtime, attempt).await;
     });
 }
 
@@ -135,7 +146,8 @@ pub fn find(servers: Servers, written: Vec<String>, mut join: Join, port: u16, k
                 if found != noted {
                     let (path, text) = (kept.clone(), format!("{written:?}\n{}\n", found.join("\n")));
                     // Without it the next start finds them as this one did.
-                    drop(runtime.pool.run(move || std::fs::write(path, text)).await);
+                    let write = move || nomadd_fs::write_atomic(path, text.as_bytes(), 0o600, Durability::Unsynced);
+                    drop(runtime.pool.run(write).await);
                     noted = found;
                 }
                 if answering.changed().await.is_err() {
@@ -149,7 +161,7 @@ pub fn find(servers: Servers, written: Vec<String>, mut join: Join, port: u16, k
 
 /// The servers that an earlier agent found for what is written.
 fn found_last(kept: &Path, written: &[String]) -> Vec<String> {
-    let text = std::fs::read_to_string(kept).unwrap_or_default();
+    let text = nomadd_fs::read_text(kept, MAX_STATE_FILE_BYTES).unwrap_or_default();
     let found = text.strip_prefix(&format!("{written:?}\n")).unwrap_or_default();
     found.lines().map(str::to_owned).collect()
 }

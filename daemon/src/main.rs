@@ -5,11 +5,13 @@
 
 mod agent;
 mod cli;
+mod config_check;
 mod consul_backend;
 mod control;
 mod describe;
 mod discovery;
 mod doctor;
+mod driver_config;
 mod effective;
 mod farewell;
 mod folders;
@@ -29,6 +31,7 @@ mod signals;
 mod snapshot;
 mod ways;
 
+use std::ffi::OsString;
 use std::process::ExitCode;
 
 /// The version of Nomad whose API, job files and texts this build speaks.
@@ -52,7 +55,14 @@ fn sockaddr(template: &str) -> Result<String, String> {
 
 fn agent() -> ExitCode {
     nomadd_template::worker::declare_available();
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    nomadd_driver::declare_image_helper_built_in();
+    let arguments = match std::env::args_os().skip(1).map(OsString::into_string).collect::<Result<Vec<_>, _>>() {
+        Ok(arguments) => arguments,
+        Err(argument) => {
+            eprintln!("The argument {argument:?} is not valid UTF-8");
+            return ExitCode::FAILURE;
+        }
+    };
     match cli::parse(&arguments) {
         Ok(cli::Action::Agent(options)) => agent::run(options),
         Ok(cli::Action::Validate(paths)) => agent::validate(&paths),

@@ -5,6 +5,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use nomadd_config::Config;
+use nomadd_fs::Durability;
+
+use crate::folders::MAX_STATE_FILE_BYTES;
 
 /// How long it may take to find the address of this server's own name: longer than it takes to pass over a name server that is down,
 /// and less than servers wait for the node of an agent that restarts.
@@ -55,7 +58,7 @@ fn instead_of(name: &str, found: Result<Option<SocketAddr>, String>, kept: &Path
     match found {
         Ok(Some(address)) => {
             // Without it a start while no name server answers has only the name.
-            drop(std::fs::write(kept, format!("{name} {address}\n")));
+            drop(nomadd_fs::write_atomic(kept, format!("{name} {address}\n").as_bytes(), 0o600, Durability::Unsynced));
             address.to_string()
         }
         Ok(None) => {
@@ -65,7 +68,7 @@ fn instead_of(name: &str, found: Result<Option<SocketAddr>, String>, kept: &Path
             name.to_owned()
         }
         Err(reason) => {
-            let text = std::fs::read_to_string(kept).unwrap_or_default();
+            let text = nomadd_fs::read_text(kept, MAX_STATE_FILE_BYTES).unwrap_or_default();
             let last = text.trim_end().split_once(' ').filter(|(of, _)| *of == name);
             let last = last.and_then(|(_, address)| address.parse::<SocketAddr>().ok()).filter(is_here);
             let told = last.map_or_else(|| name.to_owned(), |address| address.to_string());

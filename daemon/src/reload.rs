@@ -8,7 +8,7 @@ use nomadd_runtime::log::{Level, Log};
 use crate::agent;
 use crate::cli::Options;
 use crate::network::Security;
-use crate::{describe, interfaces};
+use crate::{config_check, describe, interfaces};
 
 /// The keys that are read again; of a block all of its keys.
 const READ_AGAIN: [&str; 7] = [
@@ -47,6 +47,10 @@ impl Reload {
                 return tracing::error!("configuration not reloaded, the old one stays: {problems}");
             }
         };
+        match config_check::check(&loaded) {
+            Ok(warnings) => warnings.iter().for_each(|warning| tracing::warn!("configuration: {warning}")),
+            Err(problem) => tracing::warn!("configuration: the agent would not start with it: {problem}"),
+        }
         let new = loaded.config;
         // Whether TLS is spoken at all is one of the things that need a restart.
         let tls = Tls { http: self.config.tls.http, rpc: self.config.tls.rpc, ..new.tls };
@@ -54,17 +58,12 @@ impl Reload {
             tracing::error!("the certificates were not read again, the old ones stay: {error:#}");
         }
         if let Some(client) = &self.client {
-            match client.set_host_volumes(describe::host_volumes(&new.client)).await {
-                Ok(news) => {
-                    for (names, what) in
-                        [(news.changed, "are there now"), (news.removed, "are gone; tasks that run keep them")]
-                    {
-                        if !names.is_empty() {
-                            tracing::info!("host volumes {what}: {}", names.join(", "));
-                        }
-                    }
-                }
-                Err(error) => tracing::error!("the host volumes were not changed: {error}"),
+            let diff = client.reload_host_volumes(describe::host_volumes(&new.client)).await;
+            if !diff.changed.is_empty() {
+                tracing::info!("host volumes are there now: {}", diff.changed.join(", "));
+            }
+            if !diff.removed.is_empty() {
+                tracing::info!("host volumes are gone; tasks that run keep them: {}", diff.removed.join(", "));
             }
         }
         let level = Level::parse(&new.log.level).unwrap_or_default();

@@ -6,20 +6,21 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use nomadd_raft::archive;
+use nomadd_text::error_chain;
 
 /// Prints it, or why the file is no snapshot.
 pub fn inspect(path: &Path) -> ExitCode {
     let file = match File::open(path) {
         Ok(file) => file,
         Err(error) => {
-            eprintln!("Error opening snapshot file {}: {error}", path.display());
+            eprintln!("Error opening snapshot file {}: {}", path.display(), error_chain(&error));
             return ExitCode::FAILURE;
         }
     };
     let found = match archive::inspect(BufReader::new(file)) {
         Ok(found) => found,
         Err(error) => {
-            eprintln!("Error inspecting snapshot {}: {:#}", path.display(), anyhow::Error::from(error));
+            eprintln!("Error inspecting snapshot {}: {}", path.display(), error_chain(&error));
             return ExitCode::FAILURE;
         }
     };

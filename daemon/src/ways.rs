@@ -107,7 +107,7 @@ impl Ways for ServerWays {
 fn without_leader(server: &Server) -> NoWay {
     match server.raft().out() {
         Some(reason) => NoWay::Out { name: server.config().name.to_string(), reason: reason.to_string() },
-        None => NoWay::NoLeader,
+        None => server.no_leader_cause().map_or(NoWay::NoLeader, NoWay::NoLeaderBecause),
     }
 }
 

@@ -14,7 +14,7 @@ use nomadd_runtime::Runtime;
 use crate::agent::with_a_half;
 use crate::doctor::facts::{Configuration, Facts};
 use crate::network::Security;
-use crate::{describe, interfaces};
+use crate::{config_check, interfaces};
 
 /// What an agent is configured with when nobody says anything: ports and folders of the packages.
 const DEFAULTS: &str = "data_dir = \"/var/lib/nomadd\"\nbind_addr = \"127.0.0.1\"\nserver {\n  enabled = true\n}\nclient {\n  enabled = true\n}\n";
@@ -85,19 +85,20 @@ fn configure(files: &[PathBuf]) -> (Option<Config>, Configuration) {
     };
     let loaded = nomadd_config::load(Mode::Configured, &sources, &[], &interfaces);
     let checked = loaded.map_err(|problems| problems.to_string()).and_then(with_a_half).and_then(|loaded| {
-        let warnings = describe::check(&loaded)?;
+        let warnings = config_check::check(&loaded)?;
         Ok((loaded.config, warnings))
     });
     let (config, warnings) = match checked {
         Ok(checked) => checked,
         Err(problems) => return (fallback(), Configuration::Wrong(problems)),
     };
-    let configuration = match Security::new(&config, &Runtime::real(1)).map_err(|error| format!("{error:#}")) {
-        Ok(_) => Configuration::Sound { paths: files.to_vec(), warnings },
-        Err(problem) if rustix::process::geteuid().is_root() => Configuration::Wrong(problem),
-        // Private keys are mostly for root's eyes.
-        Err(problem) => Configuration::Unreadable(problem),
-    };
+    let configuration =
+        match Security::new(&config, &Runtime::real(1)).map_err(|error| nomadd_text::error_chain(&*error)) {
+            Ok(_) => Configuration::Sound { paths: files.to_vec(), warnings },
+            Err(problem) if rustix::process::geteuid().is_root() => Configuration::Wrong(problem),
+            // Private keys are mostly for root's eyes.
+            Err(problem) => Configuration::Unreadable(problem),
+        };
     (Some(config), configuration)
 }
 

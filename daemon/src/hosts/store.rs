@@ -1,16 +1,17 @@
 //! What an agent remembers of the host pool, so that a client that restarts can rejoin and find the servers without their help.
 
-use std::io::{self, Write as _};
+use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use nomadd_config::Config;
+use nomadd_fs::Durability;
 use nomadd_gossip::hosts::{HostPool, PoolCredentials};
 use nomadd_runtime::Runtime;
 use serde::{Deserialize, Serialize};
 
-use crate::folders::Folders;
+use crate::folders::{Folders, MAX_STATE_FILE_BYTES};
 
 /// How many members are remembered.
 const MAX_PEERS: usize = 16;
@@ -42,7 +43,9 @@ impl Store {
         let (client, is_server) = (&config.client, config.server.enabled);
         let path = if is_server { &folders.server } else { &folders.state }.join("hosts.json");
         let configured = [&client.servers[..], &client.join.start, &client.join.retry].concat();
-        let read = std::fs::read(&path).ok().and_then(|bytes| serde_json::from_slice::<Saved>(&bytes).ok());
+        let read = nomadd_fs::read_bytes(&path, MAX_STATE_FILE_BYTES)
+            .ok()
+            .and_then(|bytes| serde_json::from_slice::<Saved>(&bytes).ok());
         let mut saved = read.unwrap_or_default();
         if saved.configured != configured {
             saved = Saved { port: saved.port, configured, ..Saved::default() };
@@ -78,7 +81,5 @@ impl Store {
 }
 
 fn write(path: &Path, saved: &Saved) -> io::Result<()> {
-    let mut file = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path))?;
-    file.write_all(&serde_json::to_vec(saved)?)?;
-    file.persist(path).map(drop).map_err(|error| error.error)
+    nomadd_fs::write_atomic(path, &serde_json::to_vec(saved)?, 0o600, Durability::Unsynced)
 }

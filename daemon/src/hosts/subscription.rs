@@ -9,6 +9,7 @@ use nomadd_client::Client;
 use nomadd_gossip::hosts::{Credentials, Probe, Push, Sighting, WitnessReport};
 use nomadd_rpc::connection::call;
 use nomadd_rpc::{Acknowledged, Connection, Method, Network, Reach, RpcError, encode};
+use nomadd_runtime::Backoff;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::Membership;
@@ -42,17 +43,19 @@ impl Subscriber {
             self.member.seeds.send_replace(saved.peers);
         }
         self.client.registered().await;
-        let mut backoff = MIN_BACKOFF;
+        let seeds = &self.member.runtime.seeds;
+        let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(seeds, 0.5);
         loop {
-            backoff = match self.serve().await {
-                Ok(()) => MIN_BACKOFF,
+            match self.serve().await {
+                Ok(()) => backoff.reset(),
                 Err(RpcError::Refused(reason)) => {
                     tracing::debug!(reason, "the server does not admit this node to the host pool");
-                    REFUSED_BACKOFF
+                    sleep(REFUSED_BACKOFF + seeds.jitter(REFUSED_BACKOFF / 2)).await;
+                    continue;
                 }
-                Err(_) => (backoff * 2).min(MAX_BACKOFF),
-            };
-            sleep(backoff + self.member.runtime.seeds.jitter(backoff / 2)).await;
+                Err(_) => {}
+            }
+            backoff.sleep().await;
         }
     }
 

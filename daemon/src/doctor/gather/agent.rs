@@ -50,7 +50,9 @@ pub fn missing_helpers() -> Vec<String> {
     // The launcher lies beside the executor, whose own absence is reported on its own.
     let executor = find("nomadd-executor", "NOMADD_EXECUTOR").ok();
     let launcher = executor.and_then(|executor| nomadd_supervisor::launcher_program(&executor).err());
-    let sought = [("nomadd-launcher", launcher), ("nomadd-image", find("nomadd-image", "NOMADD_IMAGE").err())];
+    // This binary contains the image helper, which can be missing only if the environment names another one.
+    let image = std::env::var_os("NOMADD_IMAGE").and_then(|_| find("nomadd-image", "NOMADD_IMAGE").err());
+    let sought = [("nomadd-launcher", launcher), ("nomadd-image", image)];
     sought.into_iter().filter_map(|(name, places)| Some(nomadd_runtime::program::missing(name, &places?))).collect()
 }
 

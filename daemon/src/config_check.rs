@@ -1,0 +1,160 @@
+//! Checks of a loaded configuration that need other crates, for start-up and `config validate`.
+
+use std::os::unix::fs::PermissionsExt as _;
+
+use nomadd_config::{Config, Loaded};
+use nomadd_discovery::upstream::{HttpClient, SetupError};
+use nomadd_driver::{DriverConfig, Registry};
+use nomadd_gossip::GossipKey;
+use nomadd_runtime::Runtime;
+use nomadd_text::error_chain;
+
+use crate::network::Security;
+use crate::{driver_config, integrations};
+
+const NO_START: &str = "the agent does not start until this is fixed";
+
+/// The plugins of Nomad that lie where it would load them, in a sentence each.
+fn foreign_plugins(config: &Config) -> Vec<String> {
+    let Some(folder) = &config.plugin_dir else { return Vec::new() };
+    let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
+    let is_program = |entry: &std::fs::DirEntry| {
+        entry.metadata().is_ok_and(|found| found.is_file() && found.permissions().mode() & 0o111 != 0)
+    };
+    let sentence = |entry: std::fs::DirEntry| {
+        let path = entry.path();
+        format!("{} is a plugin for Nomad, which this agent cannot load: it goes on without", path.display())
+    };
+    entries.filter(is_program).map(sentence).collect()
+}
+
+/// Whether an agent starts with it: the drivers' own blocks and the key of gossip are checked here, the rest when it is read.
+/// Returns what its operator should know.
+pub fn check(loaded: &Loaded) -> Result<Vec<String>, String> {
+    let server = &loaded.config.server;
+    if server.enabled && !server.encrypt.0.is_empty() {
+        GossipKey::from_base64(&server.encrypt.0).map_err(|error| error.to_string())?;
+    }
+    let mut warnings: Vec<String> = loaded.warnings.iter().map(ToString::to_string).collect();
+    warnings.extend(
+        driver_config::apply(&loaded.config, &mut DriverConfig::default()).map_err(|error| error_chain(&*error))?,
+    );
+    warnings.extend(foreign_plugins(&loaded.config));
+    warnings.extend(idle_drain(&loaded.config));
+    warnings.extend(invalid_response_headers(&loaded.config));
+    Ok(warnings)
+}
+
+/// Like [`check`], plus what a starting agent finds out by doing it: it builds the drivers and reads the certificates.
+///
+/// Values that work on no host are errors. Missing files are warnings, because the configuration may be meant for another
+/// host or be checked by a user who cannot read them.
+pub fn check_without_starting(loaded: &Loaded) -> Result<Vec<String>, String> {
+    let (config, mut warnings) = (&loaded.config, check(loaded)?);
+    let mut endpoints =
+        Vec::from_iter(integrations::consul(config).map(|consul| ("consul".to_owned(), consul.endpoint)));
+    if config.client.enabled {
+        let mut drivers = DriverConfig::default();
+        driver_config::apply(config, &mut drivers).map_err(|error| error_chain(&*error))?;
+        Registry::new(&drivers).map_err(|error| error_chain(&error))?;
+        let vaults = integrations::vaults(config).into_iter();
+        endpoints.extend(vaults.map(|vault| (format!("vault {:?}", vault.name), vault.endpoint)));
+        let missing =
+            config.client.host_volumes.iter().filter(|(_, volume)| matches!(volume.path.try_exists(), Ok(false)));
+        warnings.extend(missing.map(|(name, volume)| {
+            format!(
+                "host_volume {name:?}: {} does not exist; the volume is not offered until it does",
+                volume.path.display()
+            )
+        }));
+    }
+    for (block, endpoint) in endpoints {
+        match HttpClient::new(&endpoint) {
+            Ok(_) => {}
+            Err(error @ SetupError::File { .. }) => warnings.push(format!("{block}: {error}; {NO_START}")),
+            Err(error) => return Err(format!("{block}: {error}")),
+        }
+    }
+    if let Err(error) = Security::new(config, &Runtime::real(1)) {
+        warnings.push(format!("{}; {NO_START}", error_chain(&*error)));
+    }
+    Ok(warnings)
+}
+
+/// A warning for each configured response header that HTTP cannot carry.
+fn invalid_response_headers(config: &Config) -> Vec<String> {
+    let invalid = config.response_headers.iter().filter(|(name, value)| !nomadd_http::is_valid_header(name, value));
+    let warning = |(name, _)| {
+        format!(
+            "http_api_response_headers: {name:?} is not sent: its name or value has a character that HTTP does not allow"
+        )
+    };
+    invalid.map(warning).collect()
+}
+
+/// A drain that a stop of the service does not begin, in a sentence.
+fn idle_drain(config: &Config) -> Option<String> {
+    (config.client.enabled && config.client.drain_on_shutdown.is_some() && !config.leave_on_interrupt).then(|| {
+        "client.drain_on_shutdown has no effect on `systemctl stop nomadd` without leave_on_interrupt = true".to_owned()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::describe::tests::loaded;
+
+    #[test]
+    fn plugins_that_are_not_there_are_warned_of_before_the_start() {
+        let text =
+            "plugin \"nvidia\" {\n}\nplugin \"docker\" {\n  config {\n    infra_image = \"x\"\n  }\n}\nnam = \"x\"\n";
+        let warnings = check(&loaded(text)).unwrap();
+        for wanted in
+            ["unknown key \"nam\"", "\"infra_image\" has no effect", "plugin \"nvidia\": this agent has no such driver"]
+        {
+            assert!(warnings.iter().any(|warning| warning.contains(wanted)), "{wanted:?} is not in {warnings:?}");
+        }
+        check(&loaded("plugin \"qemu\" {\n  config {\n    image = \"x\"\n  }\n}\n")).unwrap_err();
+    }
+
+    #[test]
+    fn a_drain_that_no_signal_begins_is_warned_of() {
+        let drains = "client {\n  drain_on_shutdown {\n    deadline = \"5m\"\n  }\n}\n";
+        let is_told = |text: &str| {
+            let warnings = check(&loaded(text)).unwrap();
+            warnings.iter().any(|warning| warning.contains("client.drain_on_shutdown has no effect"))
+        };
+        assert!(is_told(drains) && !is_told(""));
+        assert!(!is_told(&format!("leave_on_interrupt = true\n{drains}")));
+        assert!(is_told(&format!("leave_on_terminate = true\n{drains}")), "systemd sends the other signal");
+    }
+
+    #[test]
+    fn an_unfit_key_of_gossip_is_told_before_the_start_and_is_not_shown() {
+        let of = |key: &str| check(&loaded(&format!("server {{\n  enabled = true\n  encrypt = \"{key}\"\n}}\n")));
+        let told = of("c2hvcnQ=").unwrap_err();
+        assert!(told.contains("`encrypt`) has 5 bytes") && !told.contains("c2hvcnQ"), "{told}");
+        of("cg8StVXbQJ0gPvMd9o7yrg==").unwrap();
+    }
+
+    #[test]
+    fn driver_values_that_stop_the_client_are_errors() {
+        let text = "plugin \"raw_exec\" {\n  config {\n    denied_host_uids = \"root\"\n  }\n}\n";
+        let error = check_without_starting(&loaded(text)).unwrap_err();
+        assert!(error.contains("raw_exec") && error.contains("denied_host_uids"), "{error}");
+    }
+
+    #[test]
+    fn missing_files_and_invalid_headers_are_warnings() {
+        let text = r#"
+            client { host_volume "share" { path = "/nowhere/share" } }
+            tls { http = true, ca_file = "/nowhere/ca", cert_file = "/nowhere/cert", key_file = "/nowhere/key" }
+            http_api_response_headers { "X Frame" = "deny" }
+        "#;
+        let warnings = check_without_starting(&loaded(text)).unwrap().join("\n");
+        for expected in ["/nowhere/share does not exist", "the tls block", "\"X Frame\" is not sent"] {
+            assert!(warnings.contains(expected), "{expected:?} is not in {warnings}");
+        }
+        assert!(!warnings.contains("os error"), "{warnings}");
+    }
+}
