@@ -8,7 +8,7 @@ use nomadd_acl::{Acl, Level, VariableCapability};
 use nomadd_discovery::{Cache, Watch};
 use nomadd_model::{AllocationId, DataKey, DataValue, Text};
 
-/// How the text of a denial begins.
+/// The prefix of a denial's text.
 pub(crate) const PERMISSION: &str = "permission to read";
 
 /// The cache as one task may read it. The grant is subscribed to with the first key that needs it.

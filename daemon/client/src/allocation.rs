@@ -1,19 +1,20 @@
-//! Allocations on this node: the decisions about them (pure state machines) and the loop that performs those.
+//! The allocations on this node: pure state machines that decide, and the loops that perform their actions.
 //!
-//! `machine` decides for an allocation, `task` for one task, both by `rules`; `restart` and `health` judge; `runner` and `task_runner` perform.
+//! `machine` decides for an allocation and `task` for one task, both from `rules`. `restart` applies the restart policy
+//! and `health` evaluates deployment health. `runner` and `task_runner` do the I/O.
 
 pub mod archive;
 pub mod assignment;
+pub mod disk_migration;
 pub mod health;
 pub mod limits;
 pub mod machine;
 pub mod network;
-pub mod previous;
-pub mod remote;
 pub mod restart;
 pub mod rules;
 pub mod runner;
 pub mod shared;
+pub mod sticky_disk;
 pub mod task;
 pub mod task_env;
 pub mod task_runner;

@@ -17,7 +17,7 @@ const SUBSCRIBE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30
 
 struct NodeWatch(NodeHandle);
 
-/// A cache that subscribes in the name of the node, and asks a real Consul for what is Consul's.
+/// A cache that subscribes with the node's identity, and queries a real Consul for Consul's data.
 pub fn cache(node: NodeHandle, consul: Option<&Consul>, runtime: Runtime) -> Cache {
     let servers: Arc<dyn Source> = Arc::new(NodeWatch(node));
     Cache::new(consul.map_or_else(|| Arc::clone(&servers), |consul| consul.source(Arc::clone(&servers))), runtime)

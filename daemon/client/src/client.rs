@@ -13,57 +13,58 @@ use nomadd_rpc::AssignedAllocation;
 use nomadd_runtime::TaskKind;
 use tokio::sync::{oneshot, watch};
 
-pub(crate) use self::assigned::line;
+pub(crate) use self::assigned::predecessors;
 use crate::allocation::runner;
-use crate::allocation::shared::{Message, RequestError, Restart, Shared};
+use crate::allocation::shared::{Message, RequestError, Restart, SharedAlloc};
 use crate::contact::Contact;
 use crate::context::{Context, TaskApiHandler};
 use crate::host_usage::HostUsage;
 use crate::identity::StateLock;
 use crate::metadata::{Changes, Metadata, MetadataError};
 
-/// How long a change of metadata waits for servers to know it.
-const REGISTERED_WITHIN: Duration = Duration::from_secs(3);
+/// How long a metadata change waits for the node to register again.
+const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A running client; a clone is the same one.
+/// A running client. Clones share it.
 #[derive(Clone, Debug)]
 pub struct Client(pub(crate) Arc<Inner>);
 
-/// What a client consists of.
+/// The state of a client.
 #[derive(Debug)]
 pub struct Inner {
-    /// What all parts share.
+    /// The dependencies that all parts share.
     pub context: Arc<Context>,
-    /// Counts the node's registrations: 0 before the first, and while servers take another agent for this node.
+    /// Counts the node's registrations. It is 0 before the first, and while the servers accept another agent as this
+    /// node.
     pub registered: watch::Sender<u64>,
-    /// When a server last answered, in nanoseconds.
+    /// When a server last responded, in Unix nanoseconds.
     pub last_contact: AtomicI64,
-    /// The same on a clock that nobody sets, and over restarts of the agent.
+    /// The same on a monotonic clock that spans agent restarts.
     pub contact: Contact,
     /// How long servers wait for the next heartbeat, in nanoseconds; 0 before the node is registered.
     pub heartbeat_ttl: AtomicI64,
-    /// Asks for a heartbeat now.
-    pub beat: tokio::sync::Notify,
-    /// What the host used when it was last asked.
+    /// Triggers an immediate heartbeat.
+    pub heartbeat_now: tokio::sync::Notify,
+    /// The previous CPU usage sample.
     pub host_usage: HostUsage,
-    /// Whether the host shuts down, or all tasks end with the agent: what servers assign now begins when it is back, if at all.
-    pub(crate) host_stops: AtomicBool,
-    /// How often the configuration of volumes was read again.
-    pub(crate) volumes_read: watch::Sender<u64>,
-    allocations: Mutex<BTreeMap<AllocationId, Arc<Shared>>>,
-    /// Those that servers have forgotten, while their tasks end: who takes their place waits for that.
-    forgotten: Mutex<Vec<Arc<Shared>>>,
-    /// By allocations that were lost with this host before they began, those whose files they were to take over.
-    unbegun: Mutex<BTreeMap<AllocationId, AllocationId>>,
+    /// Whether the host or a `-dev` agent is shutting down, so that new assignments are not started.
+    pub(crate) host_shutdown: AtomicBool,
+    /// Counts reloads of the host volume configuration.
+    pub(crate) volume_reloads: watch::Sender<u64>,
+    allocations: Mutex<BTreeMap<AllocationId, Arc<SharedAlloc>>>,
+    /// Allocations that the servers have deleted and whose tasks are still stopping. Successors wait for them.
+    forgotten: Mutex<Vec<Arc<SharedAlloc>>>,
+    /// Maps each allocation that was lost before it started to the predecessor that still has the files.
+    never_started: Mutex<BTreeMap<AllocationId, AllocationId>>,
     _lock: StateLock,
 }
 
 impl Client {
-    /// Who the node is.
+    /// The node's ID.
     pub fn node_id(&self) -> NodeId {
         self.0.context.identity.id
     }
-    /// What the node proves its identity to servers with.
+    /// The secret that authenticates the node to the servers.
     pub fn secret(&self) -> SecretId {
         SecretId(self.0.context.identity.secret.0)
     }
@@ -73,7 +74,7 @@ impl Client {
         self.0.context.node.api_token()
     }
 
-    /// Sets what serves the connections to the tasks' API sockets. Until then they wait.
+    /// Sets the handler of Task API connections. Until then they wait.
     pub fn serve_task_api(&self, handler: TaskApiHandler) {
         self.0.context.task_api.send_replace(Some(handler));
     }
@@ -83,7 +84,7 @@ impl Client {
         Some(self.0.shared(id).ok()?.assigned())
     }
 
-    /// What the node is and has.
+    /// The node with its current fingerprint.
     pub fn node(&self) -> Arc<Node> {
         self.0.context.node()
     }
@@ -95,7 +96,7 @@ impl Client {
     pub fn metadata(&self) -> Metadata {
         self.0.context.metadata.read(&self.0.context.config)
     }
-    /// Changes the node's metadata. Returns when that is on disk and, unless servers are out of reach, known to them.
+    /// Changes the node's metadata. Returns when it is persisted and, unless the servers are unreachable, registered.
     pub async fn change_metadata(&self, changes: Changes) -> Result<Metadata, MetadataError> {
         let mut registered = self.0.registered.subscribe();
         let before = *registered.borrow_and_update();
@@ -103,17 +104,17 @@ impl Client {
         let change = move || context.metadata.change(&context.config, &context.store, &context.node, changes);
         let changed = self.0.context.pool.run(change).await;
         let changed = changed.unwrap_or(Err(MetadataError::Stopping))?;
-        // A server that is out of reach learns it with the next registration.
-        drop(tokio::time::timeout(REGISTERED_WITHIN, registered.wait_for(|count| *count > before)).await);
+        // An unreachable server gets it with the next registration.
+        drop(tokio::time::timeout(REGISTRATION_TIMEOUT, registered.wait_for(|count| *count > before)).await);
         Ok(changed)
     }
-    /// Resolves when servers have taken the node's registration.
+    /// Resolves when the node is registered.
     pub async fn registered(&self) {
         let mut registered = self.0.registered.subscribe();
         // The sender lives as long as the client.
         drop(registered.wait_for(|count| *count > 0).await);
     }
-    /// When a server last answered.
+    /// When a server last responded.
     pub fn last_contact(&self) -> Time {
         Time(self.0.last_contact.load(Ordering::Relaxed))
     }
@@ -121,17 +122,17 @@ impl Client {
     pub fn heartbeat_ttl(&self) -> nomadd_model::Duration {
         nomadd_model::Duration(self.0.heartbeat_ttl.load(Ordering::Relaxed))
     }
-    /// The allocations on this node, running and over.
+    /// The IDs of this node's allocations, including terminal ones.
     pub fn allocations(&self) -> Vec<AllocationId> {
         self.0.lock().keys().copied().collect()
     }
-    /// The same, as servers assigned them last; of those that are over without the resources.
+    /// The latest assignment of each allocation. Terminal ones have no resources.
     pub fn assigned(&self) -> Vec<Arc<AssignedAllocation>> {
         self.0.lock().values().map(|shared| Arc::clone(&shared.lock().assigned)).collect()
     }
-    /// How an allocation is.
+    /// The client status of an allocation.
     pub fn allocation_status(&self, id: AllocationId) -> Result<ClientStatus, RequestError> {
-        Ok(self.0.shared(id)?.lock().said.client_status)
+        Ok(self.0.shared(id)?.lock().client_state.client_status)
     }
 
     /// The latest result of each check of an allocation that is registered now, by the check's ID.
@@ -142,34 +143,35 @@ impl Client {
         Ok(statuses)
     }
 
-    /// Restarts the running tasks of an allocation, or one task. Returns when the old processes have ended, as `restart_all` does.
+    /// Restarts the running tasks of an allocation, or one task. Returns when the old processes have exited, as
+    /// `restart_all` does.
     pub async fn restart(&self, id: AllocationId, task: Option<&str>) -> Result<(), RequestError> {
         let which = task.map_or(Restart::Running, |task| Restart::Task(task.into()));
-        self.ask(id, |reply| Message::Restart(which, reply), RequestError::ShouldNotRun).await
+        self.request(id, |reply| Message::Restart(which, reply), RequestError::ShouldNotRun).await
     }
 
-    /// Runs all tasks of an allocation anew, also those that have ended, in their order.
+    /// Restarts all tasks of an allocation in lifecycle order, including finished ones.
     pub async fn restart_all(&self, id: AllocationId) -> Result<(), RequestError> {
-        self.ask(id, |reply| Message::Restart(Restart::All, reply), RequestError::ShouldNotRun).await
+        self.request(id, |reply| Message::Restart(Restart::All, reply), RequestError::ShouldNotRun).await
     }
 
     /// Sends a signal by name to the running tasks of an allocation, or to one task.
     pub async fn signal(&self, id: AllocationId, task: Option<&str>, signal: &str) -> Result<(), RequestError> {
         let message = |reply| Message::Signal(task.map(Into::into), signal.to_owned(), reply);
-        match self.ask(id, message, RequestError::NotRunning).await {
-            Err(RequestError::NotRunning) => Err(self.none_runs(id, task)?),
+        match self.request(id, message, RequestError::NotRunning).await {
+            Err(RequestError::NotRunning) => Err(self.not_running_error(id, task)?),
             done => done,
         }
     }
 
-    /// The same said of each task that was meant, as people know it.
-    fn none_runs(&self, id: AllocationId, task: Option<&str>) -> Result<RequestError, RequestError> {
+    /// The "not running" error for each addressed task, in Nomad's format.
+    fn not_running_error(&self, id: AllocationId, task: Option<&str>) -> Result<RequestError, RequestError> {
         let shared = self.0.shared(id)?;
         let view = shared.lock();
         let group = view.group().map(|(_, group)| group.tasks.as_slice()).unwrap_or_default();
         let meant = group.iter().filter(|one| task.is_none_or(|task| task == &*one.name));
-        let told = RequestError::NotRunning.to_string();
-        let errors: Vec<_> = meant.map(|one| (one.name.to_string(), told.clone())).collect();
+        let message = RequestError::NotRunning.to_string();
+        let errors: Vec<_> = meant.map(|one| (one.name.to_string(), message.clone())).collect();
         Ok(match (errors.is_empty(), task) {
             (false, _) => RequestError::Tasks(errors),
             (true, Some(task)) => RequestError::UnknownTask(task.to_owned()),
@@ -177,24 +179,25 @@ impl Client {
         })
     }
 
-    /// The agent is being stopped. Tasks that begin until it has gone, such as those of a drain, must not wait for that.
+    /// Announces that the agent is stopping, so that tasks which still start, as during a drain, do not wait for its
+    /// exit.
     pub fn agent_ends(&self) {
         self.0.context.supervisor.agent_ends();
     }
 
-    /// Ends every task at once and removes all files: the agent goes and leaves nothing behind (`-dev`).
+    /// Stops all tasks without their shutdown delay and removes all files, for a `-dev` agent that exits.
     pub async fn end_everything(&self) {
-        // Servers still want it all, and have it placed again.
-        self.0.host_stops.store(true, Ordering::Release);
+        // The servers would otherwise place the allocations here again.
+        self.0.host_shutdown.store(true, Ordering::Release);
         for wave in self.0.shutdown_waves() {
             self.destroy_all(wave).await;
         }
         self.0.context.storage.release_base_dirs().await;
     }
 
-    async fn destroy_all(&self, all: Vec<Arc<Shared>>) {
+    async fn destroy_all(&self, all: Vec<Arc<SharedAlloc>>) {
         for shared in &all {
-            // One that is over needs no telling.
+            // A terminal allocation has no runner.
             drop(shared.runner.send(Message::End).await);
         }
         let mut removals = Vec::new();
@@ -211,7 +214,7 @@ impl Client {
         }
     }
 
-    async fn ask(
+    async fn request(
         &self,
         id: AllocationId,
         message: impl FnOnce(oneshot::Sender<Result<(), RequestError>>) -> Message,
@@ -235,44 +238,44 @@ impl Inner {
             last_contact: AtomicI64::new(now.0),
             contact,
             heartbeat_ttl: AtomicI64::new(0),
-            beat: tokio::sync::Notify::new(),
+            heartbeat_now: tokio::sync::Notify::new(),
             host_usage: HostUsage::begin(),
-            host_stops: AtomicBool::new(false),
-            volumes_read: watch::Sender::new(0),
+            host_shutdown: AtomicBool::new(false),
+            volume_reloads: watch::Sender::new(0),
             allocations: Mutex::default(),
             forgotten: Mutex::default(),
-            unbegun: Mutex::default(),
+            never_started: Mutex::default(),
             _lock: lock,
         }
     }
 
-    pub(crate) fn lock(&self) -> MutexGuard<'_, BTreeMap<AllocationId, Arc<Shared>>> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, BTreeMap<AllocationId, Arc<SharedAlloc>>> {
         self.allocations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn forgotten(&self) -> MutexGuard<'_, Vec<Arc<Shared>>> {
+    fn forgotten(&self) -> MutexGuard<'_, Vec<Arc<SharedAlloc>>> {
         self.forgotten.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn unbegun(&self) -> MutexGuard<'_, BTreeMap<AllocationId, AllocationId>> {
-        self.unbegun.lock().unwrap_or_else(PoisonError::into_inner)
+    fn never_started(&self) -> MutexGuard<'_, BTreeMap<AllocationId, AllocationId>> {
+        self.never_started.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The allocations in the order of a shutdown. CSI plugins come last, because the others need them to unmount their volumes.
-    pub(crate) fn shutdown_waves(&self) -> [Vec<Arc<Shared>>; 2] {
-        let all: Vec<Arc<Shared>> = self.lock().values().cloned().collect();
+    pub(crate) fn shutdown_waves(&self) -> [Vec<Arc<SharedAlloc>>; 2] {
+        let all: Vec<Arc<SharedAlloc>> = self.lock().values().cloned().collect();
         let (plugins, others) = all.into_iter().partition(|shared| shared.lock().is_active_plugin());
         [others, plugins]
     }
 
     /// An allocation of this node.
-    pub fn shared(&self, id: AllocationId) -> Result<Arc<Shared>, RequestError> {
+    pub fn shared(&self, id: AllocationId) -> Result<Arc<SharedAlloc>, RequestError> {
         self.lock().get(&id).cloned().ok_or(RequestError::UnknownAllocation(id))
     }
 
-    /// The allocations whose job does not want them to run without contact for longer than a time, and that time.
-    pub fn needing_contact(&self) -> Vec<(Arc<Shared>, Duration)> {
-        let all: Vec<Arc<Shared>> = self.lock().values().cloned().collect();
+    /// The allocations that have `stop_on_client_after`, with that duration.
+    pub fn with_disconnect_limit(&self) -> Vec<(Arc<SharedAlloc>, Duration)> {
+        let all: Vec<Arc<SharedAlloc>> = self.lock().values().cloned().collect();
         let mut needing = Vec::new();
         for shared in all.into_iter().filter(|shared| !shared.runner.is_closed()) {
             let limit = shared.lock().group().and_then(|(_, group)| group.disconnect_rules().stop_after);
@@ -283,19 +286,19 @@ impl Inner {
         needing
     }
 
-    /// Ends allocations that have been without contact for too long.
+    /// Stops allocations whose `stop_on_client_after` has expired.
     pub fn check_contact(&self) {
         let mut short = false;
-        for (shared, limit) in self.needing_contact() {
+        for (shared, limit) in self.with_disconnect_limit() {
             if self.contact.is_lost_for(limit) {
-                // It is told again in a second.
+                // If the inbox is full, the next check repeats the message.
                 drop(shared.runner.try_send(Message::OutOfContact));
             }
             short |= self.contact.silence() * 3 >= limit;
         }
         if short {
-            // In a large cluster the next heartbeat may be due later than that.
-            self.beat.notify_one();
+            // In a large cluster the next regular heartbeat may come after the limit.
+            self.heartbeat_now.notify_one();
         }
     }
 }

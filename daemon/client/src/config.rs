@@ -1,4 +1,5 @@
-//! How a node is set up. Made by the binary from the agent's configuration; nothing here reads files or the environment.
+//! The configuration of a client. The binary builds it from the agent's configuration; nothing here reads files or the
+//! environment.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -15,12 +16,12 @@ use crate::vault::VaultConfig;
 /// The default of `client.max_kill_timeout`.
 pub(crate) const DEFAULT_MAX_KILL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The setup of a client.
+/// The configuration of a client.
 #[derive(Clone, Debug)]
 pub struct ClientConfig {
-    /// Where the node's identity and the state of its allocations are kept (`client.state_dir`).
+    /// The directory of the node's identity and allocation state (`client.state_dir`).
     pub state_dir: PathBuf,
-    /// Below which the allocations' directories are (`client.alloc_dir`).
+    /// The parent of the allocations' directories (`client.alloc_dir`).
     pub alloc_dir: PathBuf,
     /// The node's name; "" is the host's name.
     pub name: String,
@@ -32,19 +33,19 @@ pub struct ClientConfig {
     pub node_class: String,
     /// The pool.
     pub node_pool: String,
-    /// The operator's own facts.
+    /// The static node metadata.
     pub meta: BTreeMap<String, String>,
     /// Where the agent's HTTP API can be reached, `host:port`.
     pub http_address: String,
-    /// Whether it speaks HTTPS there. Nomad's own programs ask the node itself for logs and files.
+    /// Whether the HTTP API uses TLS. Nomad's tools connect directly to the node for logs and files.
     pub https: bool,
     /// Attributes that only the binary knows, such as `nomad.version`.
     pub attributes: BTreeMap<String, String>,
-    /// The network device whose addresses tasks get; `None` takes the one of the default route, `lo` when `loopback`.
+    /// The interface whose addresses tasks get. `None` selects that of the default route, or `lo` as `loopback` says.
     pub network_interface: Option<String>,
     /// Whether the node uses the loopback device (`-dev`).
     pub loopback: Loopback,
-    /// Its speed in Mbit/s where the kernel does not know; 0 is 1000.
+    /// The interface's speed in Mbit/s if the kernel does not report one; 0 means 1000.
     pub network_speed: i64,
     /// Overrides the measured total of all cores, in MHz.
     pub cpu_total_compute: Option<u64>,
@@ -54,15 +55,15 @@ pub struct ClientConfig {
     pub disk_total_mb: Option<u64>,
     /// Overrides the measured free disk, in MB.
     pub disk_free_mb: Option<u64>,
-    /// The cores that tasks may have for themselves, such as `0-2,7`; `None` is all.
+    /// The cores that tasks may reserve, such as `0-2,7`; `None` means all.
     pub reservable_cores: Option<String>,
-    /// What the host keeps for itself.
+    /// Resources reserved for the host.
     pub reserved: Reserved,
-    /// Folders that jobs may mount, by name.
+    /// The static host volumes by name.
     pub host_volumes: BTreeMap<String, HostVolume>,
-    /// Below which dynamic host volumes are created.
+    /// The parent directory of dynamic host volumes.
     pub host_volumes_dir: PathBuf,
-    /// Where the plugins for dynamic host volumes are.
+    /// The directory of the plugins for dynamic host volumes.
     pub host_volume_plugin_dir: PathBuf,
     /// The agent's DNS and catalog listeners, as far as tasks use them or need their ports.
     pub discovery: Discovery,
@@ -76,33 +77,33 @@ pub struct ClientConfig {
     pub consul: Option<ConsulConfig>,
     /// Named networks, by name.
     pub host_networks: BTreeMap<String, HostNetwork>,
-    /// The family of addresses that ports are given out on first; `None` is IPv4.
+    /// The preferred address family for ports; `None` means IPv4.
     pub preferred_family: Option<Family>,
-    /// How networks of allocations are made.
+    /// The settings of allocation networks.
     pub network: NetworkConfig,
     /// The first dynamic port.
     pub min_dynamic_port: u16,
     /// The last dynamic port.
     pub max_dynamic_port: u16,
-    /// The longest `kill_timeout` that a job may have.
+    /// The cap on a task's `kill_timeout`.
     pub max_kill_timeout: Duration,
-    /// How many allocations the node takes; 0 is no limit.
+    /// The maximum number of allocations; 0 means no limit.
     pub node_max_allocs: i64,
     /// The parent of the tasks' cgroups.
     pub cgroup_parent: String,
-    /// Who runs the processes.
+    /// The process supervisor to use.
     pub supervisor: nomadd_supervisor::Choice,
-    /// Whether the system's journal gets a copy of what tasks write.
+    /// Whether task output is copied to the journal.
     pub journal: nomadd_supervisor::Journal,
-    /// The executor's binary; `None` finds it beside the program.
+    /// The executor's binary; `None` looks next to the agent's.
     pub executor: Option<PathBuf>,
-    /// Resource limits of every task that sets no other (what the agent was started with, if it raised its own).
+    /// The default rlimits of tasks: those that the agent started with, if it raised its own.
     pub task_rlimits: Vec<nomadd_supervisor::Rlimit>,
     /// The drivers' configuration (`plugin "raw_exec" { config { … } }`).
     pub drivers: DriverConfig,
     /// `client.options` of old configurations, such as `env.denylist`.
     pub options: BTreeMap<String, String>,
-    /// When allocations that are over are removed.
+    /// The garbage collection settings.
     pub gc: GcConfig,
 }
 
@@ -125,26 +126,27 @@ pub enum Family {
     V6,
 }
 
-/// How networks of allocations are made.
+/// The settings of allocation networks.
 #[derive(Clone, Debug)]
 pub struct NetworkConfig {
-    /// Folders of CNI plugins.
+    /// The directories of CNI plugins.
     pub plugins: Vec<PathBuf>,
-    /// The folder of the operator's CNI configurations.
+    /// The directory of CNI network configurations.
     pub configurations: PathBuf,
     /// The bridge that groups share.
     pub bridge: Bridge,
-    /// From where the ports of a group on the bridge lead in.
+    /// The host addresses on which mapped ports are bound.
     pub reach: Reach,
 }
 
-/// From where the ports of a group on the bridge lead in. Those of a named host network always do from its address only.
+/// The host addresses on which the ports of a bridge network are bound. A port of a named host network always uses only
+/// that network's address.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Reach {
-    /// From every address of the host.
+    /// All addresses of the host.
     #[default]
     EveryAddress,
-    /// From the address that the port was given out on.
+    /// Only the address that the port was assigned on.
     OwnAddress,
 }
 
@@ -156,7 +158,7 @@ impl Default for NetworkConfig {
     }
 }
 
-/// What the host keeps for itself.
+/// Resources reserved for the host.
 #[derive(Clone, Debug, Default)]
 pub struct Reserved {
     /// MHz.
@@ -171,10 +173,10 @@ pub struct Reserved {
     pub ports: String,
 }
 
-/// A folder that jobs may mount.
+/// A host path that jobs may mount.
 #[derive(Clone, Debug)]
 pub struct HostVolume {
-    /// Where it is.
+    /// The path on the host.
     pub path: PathBuf,
     /// Whether it may only be read.
     pub read_only: bool,
@@ -187,22 +189,22 @@ pub struct HostNetwork {
     pub cidr: String,
     /// Its device, or "".
     pub interface: String,
-    /// Its ports that are not given out.
+    /// Ports that are not assigned to jobs.
     pub reserved_ports: String,
 }
 
-/// When allocations that are over are removed.
+/// The settings of allocation garbage collection.
 #[derive(Clone, Debug)]
 pub struct GcConfig {
-    /// How often the node looks.
+    /// The interval between collections.
     pub interval: Duration,
     /// How many are removed at a time.
     pub parallel: usize,
-    /// Percent of the disk in use from which on.
+    /// The disk usage in percent above which allocations are collected.
     pub disk_usage_threshold: f64,
-    /// Percent of the inodes in use from which on.
+    /// The inode usage in percent above which allocations are collected.
     pub inode_usage_threshold: f64,
-    /// How many allocations a node holds before it removes those that are over.
+    /// The number of allocations above which terminal ones are collected.
     pub max_allocs: usize,
 }
 
@@ -218,15 +220,15 @@ impl Default for GcConfig {
     }
 }
 
-/// Where the images of containers and volumes with names are: on the disk of the allocations, which is the one for what is large,
-/// unless the host has mounted another one there.
+/// The directory of container images and named volumes. It is next to `alloc_dir`, since that disk is meant for large
+/// data.
 pub fn images(alloc_dir: &Path) -> PathBuf {
     alloc_dir.with_file_name("images")
 }
 
-/// Drivers whose tasks may not run as every user, as in Nomad.
+/// The default of `user.checked_drivers`, as in Nomad.
 const CHECKED_DRIVERS: &str = "exec,qemu,java";
-/// The users that they may not be, as in Nomad.
+/// The default of `user.denylist`, as in Nomad.
 const DENIED_USERS: &str = "root,Administrator";
 
 impl ClientConfig {
@@ -240,7 +242,7 @@ impl ClientConfig {
         if !listed(&["user.checked_drivers"], CHECKED_DRIVERS).iter().any(|name| name == driver) {
             return false;
         }
-        // By its number it is the same user, and so it is with another group, which maybe the task's image alone knows.
+        // A numeric ID names the same user, and so does `user:group`, whose group may exist only in the image.
         let user = user.split_once(':').map_or(user, |(user, _)| user);
         let uid = |name: &str| nomadd_supervisor::users::lookup(name).ok().map(|found| found.uid);
         let wanted = uid(user);
@@ -298,7 +300,8 @@ impl ClientConfig {
         }
     }
 
-    /// The setup of `agent -dev`: the loopback device, raw_exec, nothing removed before the disk is full.
+    /// The configuration of `agent -dev`: loopback interface, raw_exec, and no garbage collection until the disk is
+    /// full.
     pub fn dev(data_dir: impl Into<PathBuf>) -> Self {
         let mut config = Self::new(data_dir);
         config.loopback = Loopback::Use;

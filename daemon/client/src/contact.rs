@@ -1,28 +1,28 @@
-//! How long servers have been silent, over restarts of the agent too: some jobs want their tasks to end after a time of that.
+//! The time since a server last responded, across agent restarts, for `stop_on_client_after`.
 //!
-//! Times count from the boot of the host, on the clock that nobody sets and that goes on while no agent runs. `store` keeps
-//! the last one; of before a boot nothing has to be known, for the tasks ended with the host.
+//! Times are on the monotonic boot clock, which keeps running while no agent does. `store` persists the last one.
+//! Nothing is needed from before a boot, because the tasks exited with the host.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// How long servers have to answer an agent that has just started, however long there was none.
-const FIRST_ANSWER: Duration = Duration::from_secs(5);
+/// How long the servers get to respond to a newly started agent, however long it was down.
+const STARTUP_GRACE: Duration = Duration::from_secs(5);
 
-/// When a server last answered that is in contact with the leader.
+/// When a server that is in contact with the leader last responded.
 #[derive(Debug)]
 pub struct Contact {
-    /// When this agent began.
+    /// When this agent started.
     begun: Duration,
-    /// When one first answered it.
+    /// When a server first responded to this agent.
     first: OnceLock<Duration>,
-    /// In milliseconds.
+    /// The last response, in milliseconds.
     heard: AtomicU64,
 }
 
 impl Contact {
-    /// Goes on from what an earlier agent kept; without that the silence begins now.
+    /// Continues from the time that an earlier agent persisted, or from now.
     pub fn resume(kept: Option<Duration>) -> Self {
         let begun = since_boot();
         let contact = Self { begun, first: OnceLock::new(), heard: AtomicU64::new(0) };
@@ -30,7 +30,7 @@ impl Contact {
         contact
     }
 
-    /// A server has answered.
+    /// Records a response from a server.
     pub fn renew(&self) {
         let now = since_boot();
         self.first.get_or_init(|| now);
@@ -41,35 +41,35 @@ impl Contact {
         self.heard.store(u64::try_from(heard.as_millis()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
-    /// When a server last answered, since the boot of the host.
+    /// When a server last responded, measured from the boot.
     pub fn last(&self) -> Duration {
         Duration::from_millis(self.heard.load(Ordering::Relaxed))
     }
 
-    /// How long no server has answered.
+    /// The time since the last response.
     pub fn silence(&self) -> Duration {
         since_boot().saturating_sub(self.last())
     }
 
-    /// How long after their first answer to this agent servers still answered: they may come back long after its beginning.
+    /// The time between the first and the last response to this agent. The first may come long after its start.
     pub fn lasted(&self) -> Duration {
         self.first.get().map_or(Duration::ZERO, |first| self.last().saturating_sub(*first))
     }
 
-    /// Whether tasks have to end that may run without servers for so long.
+    /// Whether tasks with this `stop_on_client_after` must be stopped.
     pub fn is_lost_for(&self, limit: Duration) -> bool {
-        is_over(limit, self.silence(), since_boot().saturating_sub(self.begun))
+        is_exceeded(limit, self.silence(), since_boot().saturating_sub(self.begun))
     }
 }
 
-/// Whether a silence is too long for a limit, as an agent sees it that has been there for `up`.
-fn is_over(limit: Duration, silence: Duration, up: Duration) -> bool {
-    silence >= limit && up >= FIRST_ANSWER.min(limit)
+/// Whether `silence` exceeds `limit` for an agent that has been running for `up`.
+fn is_exceeded(limit: Duration, silence: Duration, up: Duration) -> bool {
+    silence >= limit && up >= STARTUP_GRACE.min(limit)
 }
 
 fn since_boot() -> Duration {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
-    // The kernel's are never negative.
+    // The kernel never returns negative values.
     Duration::new(now.tv_sec.unsigned_abs(), u32::try_from(now.tv_nsec).unwrap_or(0))
 }
 
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_next_agent_goes_on_counting_the_silence() {
+    fn the_time_without_contact_continues_across_an_agent_restart() {
         let up = since_boot();
         let contact = Contact::resume(Some(Duration::ZERO));
         assert!(contact.silence() >= up, "since the boot no server has answered");
@@ -89,14 +89,14 @@ mod tests {
     }
 
     #[test]
-    fn servers_that_come_back_long_after_the_agent_have_yet_to_say_what_they_want() {
+    fn contact_duration_counts_from_the_first_response() {
         let contact = Contact { begun: Duration::ZERO, ..Contact::resume(None) };
         contact.renew();
         assert_eq!(contact.lasted(), Duration::ZERO);
     }
 
     #[test]
-    fn an_agent_that_has_just_started_asks_before_it_ends_tasks() {
+    fn a_new_agent_gives_servers_a_grace_period_before_it_stops_tasks() {
         let seconds = Duration::from_secs;
         for (limit, silence, up, over) in [
             (300, 299, 60, false),
@@ -106,7 +106,7 @@ mod tests {
             (2, 3600, 1, false),
             (2, 3600, 2, true),
         ] {
-            let found = is_over(seconds(limit), seconds(silence), seconds(up));
+            let found = is_exceeded(seconds(limit), seconds(silence), seconds(up));
             assert_eq!(found, over, "{silence} s of silence, an agent of {up} s, a limit of {limit} s");
         }
     }

@@ -1,4 +1,4 @@
-//! What every part of a running client shares.
+//! The dependencies that all parts of a running client share.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use tokio::sync::{Notify, watch};
 
 use crate::config::ClientConfig;
 use crate::identity::Identity;
-use crate::metadata::Dynamic;
+use crate::metadata::DynamicMetadata;
 use crate::node::NodeHandle;
 use crate::storage::Storage;
 use crate::store::Store;
@@ -28,42 +28,42 @@ use crate::vault::Vault;
 /// Serves the HTTP API on one connection of a task. Dropping the future must close the connection.
 pub type TaskApiHandler = Arc<dyn Fn(UnixStream) -> BoxFuture<'static, ()> + Send + Sync>;
 
-/// What every part of a running client shares.
+/// The dependencies that all parts of a running client share.
 pub struct Context {
-    /// The setup.
+    /// The configuration.
     pub config: ClientConfig,
-    /// Who the node is.
+    /// The node's ID and secret.
     pub identity: Identity,
-    /// The surroundings.
+    /// The clock, seeds and task registry.
     pub runtime: Runtime,
-    /// For files: apart from the runtime's pool, so that a start does not wait for the scheduler.
+    /// Threads for file I/O. They are separate from the runtime's pool, so that a start does not wait for the
+    /// scheduler.
     pub pool: Pool,
-    /// For what makes a task ready to start: folders that its job names may be on a file system that does not answer, and
-    /// everything else goes on.
-    pub starts: Pool,
-    /// For what is left of a container that has ended, which may be a million files: only its own end waits for that.
-    pub ends: Pool,
-    /// For what people look at, for the same reason as `starts`.
-    pub looks: Pool,
-    /// For files that come from other nodes: apart from `pool`, so that starts do not wait for them.
-    pub transfers: Pool,
-    /// For files that go to other nodes: two that send each other some must not wait for each other.
-    pub departures: Pool,
-    /// For files of allocations that are removed, which may take minutes: nothing that runs waits for them.
-    pub removals: Pool,
-    /// The way to servers.
+    /// Threads that prepare task starts, which may block on an unresponsive file system that a job names.
+    pub start_pool: Pool,
+    /// Threads that remove an exited container's files, of which there may be millions.
+    pub cleanup_pool: Pool,
+    /// Threads for API reads, which may block like those of `start_pool`.
+    pub read_pool: Pool,
+    /// Threads for incoming disk migrations, so that starts do not wait for them.
+    pub import_pool: Pool,
+    /// Threads for outgoing disk migrations, so that two nodes that migrate to each other cannot deadlock.
+    pub export_pool: Pool,
+    /// Threads that remove allocation directories, which can take minutes.
+    pub removal_pool: Pool,
+    /// The connection to the servers.
     pub connection: Arc<dyn Connection>,
     /// Runs processes.
     pub supervisor: Arc<dyn Supervisor>,
-    /// Knows what a task's configuration means.
+    /// The task drivers.
     pub drivers: Registry,
     /// The networks of allocations.
     pub networks: Networks,
     /// The local state.
     pub store: Store,
-    /// What operators changed of the node's metadata.
-    pub metadata: Dynamic,
-    /// What servers have to be told.
+    /// The dynamic node metadata.
+    pub metadata: DynamicMetadata,
+    /// The queue of allocation updates for the servers.
     pub updates: Updates,
     /// The agent's own environment, as far as tasks may see it.
     pub host_environment: BTreeMap<String, String>,
@@ -71,7 +71,7 @@ pub struct Context {
     pub uplink: Uplink,
     /// The node's volumes and storage plugins.
     pub storage: Arc<Storage>,
-    /// Services and variables, as far as this node reads them.
+    /// The node's cache of services and variables.
     pub catalog: Cache,
     /// The node, as hooks and storage change it.
     pub node: NodeHandle,
@@ -79,9 +79,9 @@ pub struct Context {
     pub vaults: Vec<Vault>,
     /// The site's Consul agent, if it has one.
     pub consul: Option<Consul>,
-    /// Wakes the registration with that agent.
+    /// Wakes the loop that registers services with Consul.
     pub services_changed: Notify,
-    /// What serves the Task API, once the agent's HTTP API exists.
+    /// The handler of the Task API, once the agent's HTTP API exists.
     pub task_api: watch::Sender<Option<TaskApiHandler>>,
 }
 
@@ -91,27 +91,27 @@ impl std::fmt::Debug for Context {
     }
 }
 
-/// The parts that a context is made of.
+/// The arguments of [`Context::new`].
 pub struct Parts {
-    /// The setup.
+    /// The configuration.
     pub config: ClientConfig,
-    /// Who the node is.
+    /// The node's ID and secret.
     pub identity: Identity,
-    /// The surroundings.
+    /// The clock, seeds and task registry.
     pub runtime: Runtime,
-    /// The way to servers.
+    /// The connection to the servers.
     pub connection: Arc<dyn Connection>,
     /// Runs processes.
     pub supervisor: Arc<dyn Supervisor>,
-    /// Knows what a task's configuration means.
+    /// The task drivers.
     pub drivers: Registry,
     /// The networks of allocations.
     pub networks: Networks,
     /// The local state.
     pub store: Store,
-    /// What operators changed of the node's metadata.
-    pub metadata: Dynamic,
-    /// What the host has.
+    /// The dynamic node metadata.
+    pub metadata: DynamicMetadata,
+    /// The fingerprinted node.
     pub node: NodeHandle,
     /// The node's volumes and storage plugins.
     pub storage: Arc<Storage>,
@@ -121,15 +121,15 @@ pub struct Parts {
     pub consul: Option<Consul>,
 }
 
-/// How many files are worked on at a time.
-const FILE_WORK: usize = 8;
-/// How many tasks are made ready at a time, or cleared away: more, for those that hang must leave room for the others.
-const STARTS: usize = 16;
-/// How many allocations' files come or go at a time.
-const TRANSFERS: usize = 4;
+/// The size of the pools for file I/O.
+const FILE_THREADS: usize = 8;
+/// The size of the start and cleanup pools. It is larger, so that blocked threads leave enough for the rest.
+const START_THREADS: usize = 16;
+/// The size of the pools for migrations and removals.
+const TRANSFER_THREADS: usize = 4;
 
 impl Context {
-    /// Puts the parts together.
+    /// Builds the context and its thread pools.
     pub fn new(parts: Parts) -> Self {
         let Parts {
             config,
@@ -147,9 +147,10 @@ impl Context {
             consul,
         } = parts;
         let host_environment = host_environment(&config, std::env::vars_os());
-        let (pool, transfers) = (Pool::threads(FILE_WORK), Pool::threads(TRANSFERS));
-        let (starts, ends, looks) = (Pool::threads(STARTS), Pool::threads(STARTS), Pool::threads(FILE_WORK));
-        let (removals, departures) = (Pool::threads(TRANSFERS), Pool::threads(TRANSFERS));
+        let (pool, import_pool) = (Pool::threads(FILE_THREADS), Pool::threads(TRANSFER_THREADS));
+        let (start_pool, cleanup_pool, read_pool) =
+            (Pool::threads(START_THREADS), Pool::threads(START_THREADS), Pool::threads(FILE_THREADS));
+        let (removal_pool, export_pool) = (Pool::threads(TRANSFER_THREADS), Pool::threads(TRANSFER_THREADS));
         let updates = Updates::default();
         let catalog = crate::catalog::cache(node.clone(), consul.as_ref(), runtime.clone());
         Self {
@@ -157,12 +158,12 @@ impl Context {
             identity,
             runtime,
             pool,
-            starts,
-            ends,
-            looks,
-            transfers,
-            departures,
-            removals,
+            start_pool,
+            cleanup_pool,
+            read_pool,
+            import_pool,
+            export_pool,
+            removal_pool,
             connection,
             supervisor,
             drivers,
@@ -181,18 +182,18 @@ impl Context {
             task_api: watch::Sender::new(None),
         }
     }
-    /// What the host has.
+    /// The node with its current fingerprint.
     pub fn node(&self) -> Arc<Node> {
         self.node.get()
     }
-    /// Changes what the node tells of itself; servers learn it with its next registration.
+    /// Changes the node. The servers see the change with its next registration.
     pub fn change_node(&self, change: impl FnOnce(&mut Node)) {
         self.node.change(change);
     }
 }
 
-/// Names of the agent's environment that tasks do not see unless the operator says so: they hold credentials.
-const HIDDEN: [&str; 12] = [
+/// Variables that hold credentials. Tasks do not inherit them unless the operator allows it.
+const CREDENTIAL_VARIABLES: [&str; 12] = [
     "CONSUL_TOKEN",
     "CONSUL_HTTP_TOKEN",
     "CONSUL_HTTP_TOKEN_FILE",
@@ -207,8 +208,8 @@ const HIDDEN: [&str; 12] = [
     "DIGITALOCEAN_TOKEN",
 ];
 
-/// What the service manager tells the agent alone: a task that believed it would report to it in the agent's place.
-const OF_THE_AGENT: [&str; 14] = [
+/// Variables that systemd sets for the agent. A task that inherited them would notify systemd in the agent's place.
+const SYSTEMD_VARIABLES: [&str; 14] = [
     "NOTIFY_SOCKET",
     "WATCHDOG_USEC",
     "WATCHDOG_PID",
@@ -232,11 +233,11 @@ fn host_environment(
     let own = config.options.get("env.denylist").or_else(|| config.options.get("env.blacklist"));
     let hidden: Vec<&str> = match own {
         Some(list) => list.split(',').map(str::trim).collect(),
-        None => HIDDEN.to_vec(),
+        None => CREDENTIAL_VARIABLES.to_vec(),
     };
     variables
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
-        .filter(|(name, _)| !OF_THE_AGENT.contains(&name.as_str()))
+        .filter(|(name, _)| !SYSTEMD_VARIABLES.contains(&name.as_str()))
         .filter(|(name, _)| !hidden.contains(&name.as_str()) && !name.starts_with("NOMADD_"))
         .collect()
 }

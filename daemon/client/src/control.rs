@@ -1,5 +1,5 @@
-//! The control stream: how servers reach this node, which only dials out. Opens the tunnels that a server orders and has the
-//! agent's API served on them.
+//! The control stream, through which the servers reach this node although it only dials out. It opens the tunnels that
+//! a server requests, and serves the agent's API on them.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -19,27 +19,27 @@ use crate::context::Context;
 /// Serves the agent's HTTP API over a byte stream.
 pub type ServeTunnel = Arc<dyn Fn(Tunnel) -> Pin<Box<dyn Future<Output = ()> + Send>> + Send + Sync>;
 
-/// The pause before the stream is opened again.
-const PAUSE: Duration = Duration::from_millis(100);
+/// The delay before the stream is reopened.
+const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 
 /// How long the server may take to acknowledge the result of a volume operation.
 const RESULT_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Client {
-    /// Tells servers that this agent stops in order and is expected back. Takes no longer than a stop may.
+    /// Reports to the servers, with a short timeout, that this agent is stopping gracefully and will come back.
     pub async fn announce_stop(&self, connection: &dyn Connection) {
-        crate::server::tell_stopping(&self.0, connection).await;
+        crate::sync::report_stopping(&self.0, connection).await;
     }
 
-    /// Offers this node's API to servers over the connection, as long as the client runs.
+    /// Keeps the control stream open for as long as the client runs.
     pub fn offer(&self, connection: Arc<dyn Connection>, serve: ServeTunnel) {
         let inner = Arc::clone(&self.0);
         let tasks = inner.context.runtime.tasks.clone();
-        tasks.spawn(TaskKind::ClientStream, keep_offering(inner, connection, serve));
+        tasks.spawn(TaskKind::ClientStream, control_loop(inner, connection, serve));
     }
 }
 
-async fn keep_offering(inner: Arc<Inner>, connection: Arc<dyn Connection>, serve: ServeTunnel) {
+async fn control_loop(inner: Arc<Inner>, connection: Arc<dyn Connection>, serve: ServeTunnel) {
     let mut registered = inner.registered.subscribe();
     let (node_id, secret) = (inner.context.identity.id, inner.context.identity.secret);
     let Ok(request) = encode(&NodeControlRequest { node_id, secret }) else { return };
@@ -49,8 +49,8 @@ async fn keep_offering(inner: Arc<Inner>, connection: Arc<dyn Connection>, serve
         }
         match connection.subscribe(Method::NodeControl, request.clone()).await {
             Ok(mut orders) => {
-                // Servers may have missed this node meanwhile: they learn at once that it is here.
-                inner.beat.notify_one();
+                // The servers may have missed heartbeats while the stream was closed.
+                inner.heartbeat_now.notify_one();
                 let serving = async {
                     while let Some(Ok(order)) = orders.next::<NodeOrder>().await {
                         let id = match order {
@@ -66,20 +66,20 @@ async fn keep_offering(inner: Arc<Inner>, connection: Arc<dyn Connection>, serve
                         inner.context.runtime.tasks.spawn(TaskKind::HttpConnection, async move {
                             match connection.tunnel(TunnelHello::Reverse { id, node_id, secret }).await {
                                 Ok(tunnel) => serve(tunnel).await,
-                                Err(error) => tracing::debug!(%error, "a tunnel that a server ordered was not opened"),
+                                Err(error) => tracing::debug!(%error, "cannot open a tunnel that a server requested"),
                             }
                         });
                     }
                 };
-                // Its stream would show servers that the node is alive, whoever that is now.
+                // A displaced agent closes its stream, which would otherwise make the node look alive.
                 tokio::select! {
                     () = serving => {}
-                    () = crate::server::displaced(&inner) => {}
+                    () = crate::sync::displaced(&inner) => {}
                 }
             }
-            Err(error) => tracing::debug!(%error, "cannot open this node's control stream; trying again"),
+            Err(error) => tracing::debug!(%error, "cannot open this node's control stream; retrying"),
         }
-        tokio::time::sleep(PAUSE + inner.context.runtime.seeds.jitter(PAUSE)).await;
+        tokio::time::sleep(RECONNECT_DELAY + inner.context.runtime.seeds.jitter(RECONNECT_DELAY)).await;
     }
 }
 

@@ -1,9 +1,10 @@
-//! An allocation's directory: Nomad's layout, secrets on memory, who may use it, and its removal.
+//! An allocation's directory: Nomad's layout, secrets on tmpfs, permissions, and removal.
 //!
-//! Other users of the host see nothing of a task: what has a root of its own is reached through its mounts, behind a folder that is
-//! root's alone, and a process of the host owns its task's folders. What the tasks of a group share is open to all of them.
+//! Other local users cannot see a task's files. An isolated task reaches them through mounts, below a directory that
+//! only root can enter, and a host process owns its task's directories. The shared directory is open to all tasks of
+//! the group.
 //!
-//! Blocking; called on the pool. Reading files in it is `fs`'s, beneath the root and never by string prefix.
+//! Blocking; called on a pool. Reads for the API go through `fs`, where the kernel confines them to the directory.
 
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder};
@@ -18,48 +19,49 @@ use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, fchmod, fchown, openat, openat
 use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags};
 use rustix::process::{Gid, Uid};
 
-/// The folder beside the allocations' whose content is removed, again and again until it is gone.
-pub const STRAYS: &str = "strays";
+/// The directory in `alloc_dir` whose content garbage collection deletes, with retries.
+pub const TRASH_DIR: &str = "strays";
 
-/// Where the files of an allocation are.
+/// The paths of an allocation's directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AllocationDirectory {
     root: PathBuf,
 }
 
-/// Why a directory cannot be made.
+/// Why a directory cannot be created.
 #[derive(Debug, thiserror::Error)]
 pub enum DirectoryError {
-    /// The task's name cannot be a directory's.
+    /// The task's name is not a valid directory name.
     #[error(
-        "the task name {0:?} cannot be used: it is the name of a directory that the allocation needs, or no name for one"
+        "the task name {0:?} cannot be used: it is reserved in the allocation directory, or is not a valid \
+         directory name"
     )]
     TaskName(String),
-    /// The system refuses.
+    /// A system call failed.
     #[error("cannot {what} {}", path.display())]
     System {
-        /// What was tried.
+        /// The operation.
         what: &'static str,
-        /// With what.
+        /// The path it was applied to.
         path: PathBuf,
-        /// The system's reason.
+        /// The I/O error.
         #[source]
         source: io::Error,
     },
 }
 
-/// Whether a group has tasks that are processes of the host and reach their files by its paths.
+/// How the tasks of a group access their directories.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reach {
-    /// None: all see their files in roots of their own.
+pub enum DirAccess {
+    /// All tasks are isolated and use mounts.
     Mounts,
-    /// Yes, and all tasks run as one user.
+    /// All tasks use host paths and run as one user.
     Host,
-    /// Yes, and of several users.
+    /// Some tasks use host paths, and the tasks run as different users.
     SeveralUsers,
 }
 
-/// Whose a task's directories are.
+/// The owner of a task's directories.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Owner {
     /// A user of this host.
@@ -69,7 +71,7 @@ pub enum Owner {
         /// Group id.
         gid: u32,
     },
-    /// Users that only the image of a container knows.
+    /// A user that only the container's image defines.
     Container,
 }
 
@@ -80,7 +82,7 @@ pub struct TaskDirectory {
     pub root: PathBuf,
     /// `local`.
     pub local: PathBuf,
-    /// `secrets`, on memory when the agent is root.
+    /// `secrets`, a tmpfs when the agent is root.
     pub secrets: PathBuf,
     /// `private`: the task does not see it when it is isolated.
     pub private: PathBuf,
@@ -110,16 +112,16 @@ impl AllocationDirectory {
         TaskDirectory { root, local, secrets, private }
     }
 
-    /// Makes the shared directories.
-    pub fn build(&self, reach: Reach) -> Result<(), DirectoryError> {
-        // One user's files are safe where everybody may add some; those of several may have to replace each other's.
-        let (way, shared) = match reach {
-            Reach::Mounts => (0o700, 0o777),
-            Reach::Host => (0o711, 0o1777),
-            Reach::SeveralUsers => (0o711, 0o777),
+    /// Creates the shared directories.
+    pub fn build(&self, access: DirAccess) -> Result<(), DirectoryError> {
+        // The sticky bit protects a single user's files. Several users may need to replace each other's files.
+        let (way, shared) = match access {
+            DirAccess::Mounts => (0o700, 0o777),
+            DirAccess::Host => (0o711, 0o1777),
+            DirAccess::SeveralUsers => (0o711, 0o777),
         };
         make(&self.root, way, Parents::Make)?;
-        // It is there already when files of another node have come before.
+        // A disk migration may have created it already.
         set_mode(&self.root, way)?;
         make(&self.shared(), shared, Parents::Expect)?;
         for name in ["logs", "tmp", "data"] {
@@ -128,7 +130,7 @@ impl AllocationDirectory {
         Ok(())
     }
 
-    /// Makes the directory of a task, without those in it.
+    /// Creates a task's directory without its subdirectories.
     pub fn build_task_root(&self, name: &str) -> Result<(), DirectoryError> {
         if !is_usable(name) {
             return Err(DirectoryError::TaskName(name.to_owned()));
@@ -136,7 +138,8 @@ impl AllocationDirectory {
         make(&self.task(name).root, 0o700, Parents::Expect)
     }
 
-    /// Makes the directories of a task, root's alone until `give`; `secrets_mb` is the size of the file system in memory.
+    /// Creates a task's directories, owned by root until `chown_task_dirs`. `secrets_mb` is the size of the secrets
+    /// tmpfs.
     pub fn build_task(&self, name: &str, secrets_mb: i64) -> Result<TaskDirectory, DirectoryError> {
         if !is_usable(name) {
             return Err(DirectoryError::TaskName(name.to_owned()));
@@ -146,24 +149,24 @@ impl AllocationDirectory {
         make(&task.local, 0o700, Parents::Expect)?;
         make(&task.root.join("tmp"), 0o1777, Parents::Expect)?;
         let megabytes = if secrets_mb > 0 { secrets_mb } else { 1 };
-        make_in_memory(&task.secrets, megabytes)?;
-        // Most tasks have nothing there, and each file system in memory costs tens of milliseconds when it goes.
+        create_tmpfs_directory(&task.secrets, megabytes)?;
+        // This is no tmpfs by default: most tasks do not use it, and each unmount takes tens of milliseconds.
         make(&task.private, 0o700, Parents::Expect)?;
         Ok(task)
     }
 
-    /// Mounts memory at the `private` directory of a task whose credentials are saved there.
+    /// Mounts a tmpfs on the `private` directory of a task whose credentials are saved there.
     pub fn keep_private_in_memory(&self, name: &str, megabytes: i64) -> Result<(), DirectoryError> {
-        make_in_memory(&self.task(name).private, megabytes)
+        create_tmpfs_directory(&self.task(name).private, megabytes)
     }
 
-    /// Gives a task's directories to who runs in it.
-    pub fn give(&self, name: &str, owner: Owner) -> Result<(), DirectoryError> {
+    /// Makes the task's user the owner of its directories.
+    pub fn chown_task_dirs(&self, name: &str, owner: Owner) -> Result<(), DirectoryError> {
         let TaskDirectory { root, local, secrets, private } = self.task(name);
-        // What the task may write to it may have replaced: no link is followed on the way down.
-        let give = |above: &OwnedFd, path: &Path, mode: u32| -> Result<OwnedFd, DirectoryError> {
+        // The task may have replaced a directory, so symlinks are not followed.
+        let chown = |above: &OwnedFd, path: &Path, mode: u32| -> Result<OwnedFd, DirectoryError> {
             let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-            let refused = |error: rustix::io::Errno| system("hand over", path)(error.into());
+            let refused = |error: rustix::io::Errno| system("change the owner of", path)(error.into());
             let directory =
                 openat(above, path.file_name().unwrap_or_default(), flags, Mode::empty()).map_err(refused)?;
             if let (Owner::User { uid, gid }, true) = (owner, rustix::process::geteuid().is_root()) {
@@ -177,41 +180,42 @@ impl AllocationDirectory {
             Owner::Container => (0o700, 0o777, 0o777),
         };
         let above = fs::File::open(&self.root).map_err(system("open", &self.root))?.into();
-        let root = give(&above, &root, of_task)?;
-        give(&root, &local, within)?;
-        give(&root, &secrets, hidden)?;
-        give(&root, &private, hidden)?;
+        let root = chown(&above, &root, of_task)?;
+        chown(&root, &local, within)?;
+        chown(&root, &secrets, hidden)?;
+        chown(&root, &private, hidden)?;
         Ok(())
     }
 
-    /// Removes everything but what is mounted below, which is unmounted first: a task may have mounted what is somebody else's.
+    /// Removes the directory. Mounts below it are unmounted first, because a task may have mounted data that is not its
+    /// own.
     pub fn destroy(&self) -> Result<(), DirectoryError> {
         let root = match fs::canonicalize(&self.root) {
             Ok(root) => root,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             Err(source) => return Err(system("read", &self.root)(source)),
         };
-        // The outermost one, which takes what is mounted in it along.
+        // Detaching the outermost mount also detaches those below it.
         while let Some(path) = mount_points()?.into_iter().filter(|path| path.starts_with(&root)).min() {
-            // A link on the way, put there by who has kept a folder of it open, would lead to another mount of the host.
+            // A process that holds a directory open could plant a symlink that leads to another mount of the host.
             let flags = OFlags::PATH | OFlags::CLOEXEC;
             let gone = openat2(CWD, &path, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS).and_then(|found| {
-                // By itself alone: what the host has mounted in the same place elsewhere stays.
+                // Make it private first, so that the unmount does not propagate to the host's other mounts.
                 let alone = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
-                rustix::mount::mount_change(in_proc(&found), alone)?;
-                rustix::mount::unmount(in_proc(&found), UnmountFlags::DETACH)
+                rustix::mount::mount_change(proc_fd_path(&found), alone)?;
+                rustix::mount::unmount(proc_fd_path(&found), UnmountFlags::DETACH)
             });
             gone.map_err(|error| system("unmount", &path)(error.into()))?;
         }
-        // Tasks may have made folders in one another without end.
+        // Tasks may have nested directories to any depth.
         nomadd_driver::remove_tree(&self.root).map_err(system("remove", &self.root))
     }
 
-    /// Moves everything to the strays.
-    pub fn set_aside(&self) -> io::Result<()> {
-        let strays = self.root.with_file_name(STRAYS);
-        fs::create_dir_all(&strays)?;
-        fs::rename(&self.root, strays.join(self.root.file_name().unwrap_or_default()))
+    /// Moves the directory to [`TRASH_DIR`].
+    pub fn move_to_trash(&self) -> io::Result<()> {
+        let trash = self.root.with_file_name(TRASH_DIR);
+        fs::create_dir_all(&trash)?;
+        fs::rename(&self.root, trash.join(self.root.file_name().unwrap_or_default()))
     }
 }
 
@@ -230,7 +234,7 @@ fn system(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Director
     move |source| DirectoryError::System { what, path, source }
 }
 
-/// Makes a directory with exactly that mode, whatever the umask is.
+/// Creates a directory with exactly this mode, regardless of the umask.
 fn make(path: &Path, mode: u32, parents: Parents) -> Result<(), DirectoryError> {
     let mut builder = DirBuilder::new();
     builder.mode(mode);
@@ -242,12 +246,12 @@ fn make(path: &Path, mode: u32, parents: Parents) -> Result<(), DirectoryError> 
     };
     match made {
         Ok(()) => set_mode(path, mode),
-        // Only a real directory: a task of an earlier run may have put a link in its place.
+        // Accept only a real directory: an earlier run of the task may have left a symlink.
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => match fs::symlink_metadata(path) {
             Ok(metadata) if metadata.is_dir() => Ok(()),
-            _ => Err(system("make", path)(error)),
+            _ => Err(system("create", path)(error)),
         },
-        Err(source) => Err(system("make", path)(source)),
+        Err(source) => Err(system("create", path)(source)),
     }
 }
 
@@ -257,33 +261,34 @@ fn set_mode(path: &Path, mode: u32) -> Result<(), DirectoryError> {
     set.map_err(|error| system("set the mode of", path)(error.into()))
 }
 
-/// Makes a directory whose content never reaches the disk, where the agent may mount; else a plain one.
-fn make_in_memory(path: &Path, megabytes: i64) -> Result<(), DirectoryError> {
+/// Creates a directory on a tmpfs, or a plain one if the agent cannot mount.
+fn create_tmpfs_directory(path: &Path, megabytes: i64) -> Result<(), DirectoryError> {
     if !rustix::process::geteuid().is_root() {
-        // All tasks are the agent's own user's, so nobody else has to get in.
+        // All tasks run as the agent's user, so no other user needs access.
         return make(path, 0o700, Parents::Expect);
     }
     make(path, 0o700, Parents::Expect)?;
-    if is_mount_point(path) { Ok(()) } else { mount_memory(path, megabytes) }
+    if is_mount_point(path) { Ok(()) } else { mount_tmpfs(path, megabytes) }
 }
 
-/// Mounts memory at a directory, and never where a link leads: who has kept the folder around it open, as another task of the group
-/// can, could put one there at any moment.
-fn mount_memory(path: &Path, megabytes: i64) -> Result<(), DirectoryError> {
+/// Mounts a tmpfs without following symlinks. Another task of the group that holds the parent open could plant one at
+/// any moment.
+fn mount_tmpfs(path: &Path, megabytes: i64) -> Result<(), DirectoryError> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let directory = openat(CWD, path, flags, Mode::empty()).map_err(|error| system("open", path)(error.into()))?;
     let flags = MountFlags::NODEV | MountFlags::NOSUID | MountFlags::NOEXEC;
     let options = format!("size={megabytes}m,mode=0700");
     let options = std::ffi::CString::new(options).unwrap_or_default();
-    match rustix::mount::mount("tmpfs", in_proc(&directory), "tmpfs", flags, Some(options.as_c_str())) {
-        // A container without the right to mount, or whose AppArmor profile forbids it: the directory alone has to do.
+    match rustix::mount::mount("tmpfs", proc_fd_path(&directory), "tmpfs", flags, Some(options.as_c_str())) {
+        // In a container without mount privileges, or under an AppArmor profile that forbids it, the plain directory is
+        // used.
         Ok(()) | Err(rustix::io::Errno::PERM | rustix::io::Errno::ACCESS) => Ok(()),
-        Err(error) => Err(system("mount memory at", path)(error.into())),
+        Err(error) => Err(system("mount a tmpfs at", path)(error.into())),
     }
 }
 
-/// The way to what is open that nobody can turn.
-fn in_proc(file: &OwnedFd) -> String {
+/// The `/proc/self/fd` path of an open file, which cannot be redirected.
+fn proc_fd_path(file: &OwnedFd) -> String {
     format!("/proc/self/fd/{}", file.as_raw_fd())
 }
 
@@ -296,7 +301,7 @@ fn is_mount_point(path: &Path) -> bool {
     }
 }
 
-/// Where something is mounted. In the kernel's list blanks and the like are octal numbers.
+/// All mount points. The kernel writes spaces and similar characters as octal escapes.
 fn mount_points() -> Result<Vec<PathBuf>, DirectoryError> {
     let list = Path::new("/proc/self/mountinfo");
     let bytes = fs::read(list).map_err(system("read", list))?;
@@ -328,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn an_allocation_gets_nomads_layout_which_other_users_cannot_use_and_goes_without_a_trace() {
+    fn the_layout_is_nomads_is_closed_to_other_users_and_is_removed_completely() {
         const PATHS: [&str; 10] = [
             "",
             "alloc",
@@ -343,18 +348,18 @@ mod tests {
         ];
         let dir = TempDir::new("alloc-dir");
         let own = Owner::User { uid: rustix::process::getuid().as_raw(), gid: rustix::process::getgid().as_raw() };
-        for (number, reach, owner, expected) in [
-            (1, Reach::Mounts, Owner::Container, "700 777 777 777 777 700 777 1777 777 777"),
-            (2, Reach::Host, own, "711 1777 1777 1777 1777 755 755 1777 700 700"),
-            (3, Reach::SeveralUsers, own, "711 777 777 777 777 755 755 1777 700 700"),
+        for (number, access, owner, expected) in [
+            (1, DirAccess::Mounts, Owner::Container, "700 777 777 777 777 700 777 1777 777 777"),
+            (2, DirAccess::Host, own, "711 1777 1777 1777 1777 755 755 1777 700 700"),
+            (3, DirAccess::SeveralUsers, own, "711 777 777 777 777 755 755 1777 700 700"),
         ] {
             let directory = AllocationDirectory::new(dir.path(), AllocationId::from_random([number; 16]));
-            // As files of another node leave it that have come before.
+            // A disk migration leaves the directory like this.
             fs::create_dir(directory.root()).unwrap();
-            directory.build(reach).unwrap();
+            directory.build(access).unwrap();
             directory.build_task("web", 2).unwrap();
             assert_eq!(modes(&directory, PATHS)[5..], ["700", "700", "1777", "700", "700"]);
-            directory.give("web", owner).unwrap();
+            directory.chown_task_dirs("web", owner).unwrap();
             directory.build_task("web", 2).unwrap();
             assert_eq!(modes(&directory, PATHS).join(" "), expected);
             fs::write(directory.root().join("web/secrets/token"), "x").unwrap();
@@ -365,16 +370,16 @@ mod tests {
     }
 
     #[test]
-    fn what_a_task_has_mounted_is_not_removed_with_it() {
+    fn data_mounted_by_a_task_is_not_deleted() {
         let dir = TempDir::new("alloc dir");
         let directory = AllocationDirectory::new(dir.path(), AllocationId::from_random([5; 16]));
-        directory.build(Reach::Host).unwrap();
+        directory.build(DirAccess::Host).unwrap();
         let local = directory.build_task("web", 1).unwrap().local;
         let share = dir.path().join("share");
         fs::create_dir_all(share.join("inner")).unwrap();
         fs::write(share.join("inner/file"), "x").unwrap();
         fs::create_dir(local.join("the data")).unwrap();
-        // Of the same file system, and twice.
+        // Two bind mounts from the same file system.
         for _ in 0..2 {
             match rustix::mount::mount_bind(&share, local.join("the data")) {
                 Ok(()) => {}
@@ -387,23 +392,23 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_not_mounted_where_a_link_leads() {
+    fn a_tmpfs_is_not_mounted_through_a_symlink() {
         let dir = TempDir::new("memory");
         let (host, secrets) = (dir.path().join("host"), dir.path().join("secrets"));
         fs::create_dir(&host).unwrap();
         std::os::unix::fs::symlink(&host, &secrets).unwrap();
-        assert!(matches!(mount_memory(&secrets, 1), Err(DirectoryError::System { .. })));
+        assert!(matches!(mount_tmpfs(&secrets, 1), Err(DirectoryError::System { .. })));
         assert!(!is_mount_point(&host));
     }
 
     #[test]
-    fn folders_in_one_another_without_end_are_removed() {
+    fn deeply_nested_directories_are_removed() {
         let dir = TempDir::new("deep");
         let directory = AllocationDirectory::new(dir.path(), AllocationId::from_random([6; 16]));
-        directory.build(Reach::Host).unwrap();
+        directory.build(DirAccess::Host).unwrap();
         let flags = OFlags::RDONLY | OFlags::DIRECTORY;
         let mut at = openat(CWD, directory.shared(), flags, Mode::empty()).unwrap();
-        // More than the stack of a thread has room for.
+        // Deep enough to overflow the stack of a recursive removal.
         for _ in 0..20_000 {
             rustix::fs::mkdirat(&at, "d", Mode::from(0o755)).unwrap();
             at = openat(&at, "d", flags, Mode::empty()).unwrap();
@@ -413,16 +418,16 @@ mod tests {
     }
 
     #[test]
-    fn a_link_that_a_task_left_is_not_given_away() {
+    fn chown_does_not_follow_a_tasks_symlink() {
         let dir = TempDir::new("alloc-dir");
         let directory = AllocationDirectory::new(dir.path(), AllocationId::from_random([4; 16]));
-        directory.build(Reach::Host).unwrap();
+        directory.build(DirAccess::Host).unwrap();
         directory.build_task("web", 1).unwrap();
         let (local, other) = (directory.task("web").local, dir.path().join("other"));
         fs::create_dir(&other).unwrap();
         fs::remove_dir(&local).unwrap();
         std::os::unix::fs::symlink(&other, &local).unwrap();
-        assert!(matches!(directory.give("web", Owner::Container), Err(DirectoryError::System { .. })));
+        assert!(matches!(directory.chown_task_dirs("web", Owner::Container), Err(DirectoryError::System { .. })));
         assert_ne!(fs::metadata(&other).unwrap().permissions().mode() & 0o777, 0o777);
         directory.destroy().unwrap();
     }
@@ -431,7 +436,7 @@ mod tests {
     fn a_task_whose_name_would_leave_the_directory_is_refused() {
         let dir = TempDir::new("alloc-dir");
         let directory = AllocationDirectory::new(dir.path(), AllocationId::from_random([2; 16]));
-        directory.build(Reach::Host).unwrap();
+        directory.build(DirAccess::Host).unwrap();
         for name in ["", ".", "..", "../x", "a/b", "alloc", "a\0b"] {
             assert!(matches!(directory.build_task(name, 1), Err(DirectoryError::TaskName(_))), "{name:?}");
         }
@@ -441,7 +446,7 @@ mod tests {
     fn a_link_in_the_place_of_a_directory_is_not_followed() {
         let dir = TempDir::new("alloc-dir");
         let directory = AllocationDirectory::new(dir.path(), AllocationId::from_random([3; 16]));
-        directory.build(Reach::Host).unwrap();
+        directory.build(DirAccess::Host).unwrap();
         std::os::unix::fs::symlink("/tmp", directory.root().join("web")).unwrap();
         assert!(matches!(directory.build_task("web", 1), Err(DirectoryError::System { .. })));
     }

@@ -1,6 +1,7 @@
-//! The environment of a task: Nomad's variables, and the references `${…}` in what the job says.
+//! The environment of a task: Nomad's variables, and the interpolation of `${…}` in the job.
 //!
-//! Pure. Precedence, low to high: Nomad's own variables, the host's environment (never over Nomad's), tokens, the task's `env`.
+//! Pure. Precedence, low to high: Nomad's own variables, the host's environment (never over Nomad's), tokens, the
+//! task's `env`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -11,7 +12,7 @@ use nomadd_model::{
 };
 use serde_json::Value;
 
-/// What the environment of a task is made of.
+/// The inputs of a task's environment.
 #[derive(Clone, Copy)]
 pub struct Source<'a> {
     /// The node that the task runs on.
@@ -24,7 +25,7 @@ pub struct Source<'a> {
     pub group: &'a TaskGroup,
     /// The allocation.
     pub allocation: &'a Allocation,
-    /// What it holds, with the host's present addresses.
+    /// The allocation's resources, with the host's current addresses.
     pub resources: &'a AllocatedResources,
     /// The task.
     pub task: &'a Task,
@@ -67,7 +68,7 @@ impl Credentials {
     }
 }
 
-/// A task's variables, and what its references mean.
+/// A task's variables, and the values of its references.
 #[derive(Clone, Debug, Default)]
 pub struct Environment {
     variables: BTreeMap<String, String>,
@@ -76,7 +77,7 @@ pub struct Environment {
 }
 
 impl Environment {
-    /// Makes the environment of a task.
+    /// Builds the environment of a task.
     pub fn build(source: &Source<'_>) -> Self {
         let references = node_references(source.node, source.region);
         let mut environment = Self { variables: builtin(source), references, secrets: SecretMap::default() };
@@ -86,7 +87,7 @@ impl Environment {
         for (name, value) in source.host {
             environment.variables.entry(name.clone()).or_insert_with(|| value.clone());
         }
-        // These come after the meta, which whoever dispatches the job chooses, and which must not refer to them.
+        // These come after the meta, which a dispatching user chooses and which must not refer to them.
         environment.variables.extend(source.credentials.variables.0.clone());
         environment.secrets.clone_from(&source.credentials.secrets);
         let wanted: Vec<(String, String)> = source
@@ -99,7 +100,8 @@ impl Environment {
         environment
     }
 
-    /// Adds metadata of the job, each by its key as it is written and in capitals. Both may refer to what is there already.
+    /// Adds `NOMAD_META_` variables, with each key as written and in upper case. Keys and values may refer to earlier
+    /// variables.
     fn add_meta(&mut self, meta: &BTreeMap<String, String>) {
         for (key, value) in meta {
             let value = self.interpolate(value);
@@ -158,7 +160,7 @@ impl Environment {
         {
             return Some(value);
         }
-        // Labels and keys may stand in it as the job has them, `${NOMAD_META_my-key}`.
+        // A reference may use a label or key as the job writes it, such as `${NOMAD_META_my-key}`.
         let known = self.references.get(reference).or_else(|| self.secrets.get(reference));
         known.or_else(|| self.variables.get(&clean(reference))).map(String::as_str)
     }
@@ -169,7 +171,7 @@ impl Environment {
         template.split("$${").map(part).collect::<Vec<_>>().join("${")
     }
 
-    /// Replaces the references in a driver's configuration: as in Nomad, every text in it is a template once more.
+    /// Interpolates a driver's configuration. As in Nomad, every string in it is evaluated as a template again.
     pub fn interpolate_value(&self, value: &Value) -> Value {
         match value {
             Value::String(text) => Value::String(self.render(text)),
@@ -298,13 +300,13 @@ fn inside_variables(variables: &mut BTreeMap<String, String>, port: &PortMapping
     }
 }
 
-/// An address with a port.
+/// Formats `ip:port`.
 fn joined(ip: &str, port: i64) -> String {
     if ip.contains(':') { format!("[{ip}]:{port}") } else { format!("{ip}:{port}") }
 }
 
-/// Ports of a task's own network block: as of a group for itself; for its siblings with the task's name and the host's number,
-/// as they reach it through the host.
+/// The variables of a task-level `network` block. The task itself gets them like a group's; its siblings get them with
+/// the task's name and the host port, because they connect through the host.
 fn legacy_network(
     variables: &mut BTreeMap<String, String>,
     own: bool,
@@ -323,7 +325,7 @@ fn legacy_network(
     }
 }
 
-/// The ports inside that the `port_map` of a driver's configuration names, by label. Job files have it as a block or a list of maps.
+/// The container ports by label from a driver's `port_map`, which job files write as a block or as a list of maps.
 pub fn port_map(config: &Value) -> BTreeMap<String, i64> {
     let value = &config["port_map"];
     let maps = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
@@ -332,7 +334,7 @@ pub fn port_map(config: &Value) -> BTreeMap<String, i64> {
     entries.filter_map(|(label, value)| Some((label.clone(), number(value)?))).collect()
 }
 
-/// The number in an allocation's name, `job.group[3]`.
+/// The index in an allocation's name, `job.group[3]`.
 fn index_of(name: &str) -> &str {
     name.rsplit_once('[').and_then(|(_, rest)| rest.strip_suffix(']')).unwrap_or_default()
 }
@@ -356,7 +358,8 @@ pub fn core_list(cores: &[u16]) -> String {
     texts.collect::<Vec<_>>().join(",")
 }
 
-/// Makes a name that shells take: only the prefixes that hold labels and keys of the job are changed.
+/// Makes a variable name valid for shells. Only names with the prefixes that hold the job's labels and keys are
+/// changed.
 pub fn clean(name: &str) -> String {
     const CLEANED: [&str; 5] = ["NOMAD_ADDR_", "NOMAD_IP_", "NOMAD_PORT_", "NOMAD_HOST_PORT_", "NOMAD_META_"];
     if !CLEANED.iter().any(|prefix| name.starts_with(prefix)) {
@@ -471,7 +474,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_has_a_place_inside_of_a_network_of_its_own() {
+    fn a_port_has_inner_variables_in_a_group_network() {
         let mut network = AllocNetworkStatus {
             address: "172.26.64.2".to_owned(),
             interface_name: "eth0".to_owned(),
@@ -492,7 +495,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_port_map_says_where_a_port_is_inside() {
+    fn a_legacy_port_map_sets_the_inner_port() {
         let environment = environment(|task, allocation| {
             let map = serde_json::json!({ "port_map": [{ "db": 3306 }, { "web": "80" }] });
             task.config = map.as_object().unwrap().clone();

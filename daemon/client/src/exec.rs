@@ -1,4 +1,4 @@
-//! `alloc exec`: a command beside a running task, in its environment, directory and cgroups, as its user.
+//! `alloc exec`: runs a command in a running task's environment, directory and cgroups, as its user.
 
 use nomadd_model::AllocationId;
 use nomadd_supervisor::ExecError as StartError;
@@ -9,7 +9,7 @@ use crate::client::Client;
 
 pub use nomadd_supervisor::exec::{ExecControl, ExecExit, ExecSession, Input, Output, TerminalSize};
 
-/// Why a command does not run beside a task.
+/// Why a command cannot be run in a task.
 #[derive(Debug, thiserror::Error)]
 pub enum ExecError {
     /// The node does not have the allocation.
@@ -29,10 +29,10 @@ pub enum ExecError {
         /// The task's name.
         task: String,
     },
-    /// Nothing was asked for.
+    /// The command is empty.
     #[error("command is not present")]
     NoCommand,
-    /// The supervisor's reason.
+    /// The supervisor could not start the command.
     #[error("failed to exec into task: {0}")]
     Start(#[from] StartError),
 }
@@ -48,7 +48,7 @@ impl Client {
         Ok([&action.command].into_iter().chain(action.args.iter().flatten()).cloned().collect())
     }
 
-    /// Runs a command beside a task; with a terminal of that size, or with three pipes.
+    /// Runs a command in a task, with a terminal of the given size or with three pipes.
     pub async fn exec(
         &self,
         id: AllocationId,

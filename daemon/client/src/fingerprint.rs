@@ -1,6 +1,8 @@
-//! What a node is and has. One file per kind of fact; all of it takes a few milliseconds, because `agent -dev` waits for it.
+//! Fingerprinting: the attributes and resources of the node, one file per source. It takes a few milliseconds, because
+//! `agent -dev` waits for it.
 //!
-//! A fingerprint reads the host (mostly /proc and /sys) and adds to the node; what cannot be found out is left out.
+//! A fingerprint reads the host (mostly /proc and /sys) and adds to the node. Values that cannot be detected are
+//! omitted.
 
 mod cgroups;
 mod cloud;
@@ -25,24 +27,24 @@ use crate::config::{ClientConfig, DEFAULT_MAX_KILL_TIMEOUT};
 pub use cloud::follow as cloud;
 pub(crate) use cpu::parse_list;
 pub(crate) use integrations::follow as integrations;
-pub use network::{Interface, follow, look_again};
+pub use network::{Interface, fingerprint_again, follow};
 pub use plugins::follow as plugins;
 pub use supervision::fingerprint as supervision;
-pub use volumes::{Silent, Volumes, fingerprint as volumes};
+pub use volumes::{PendingVolume, Volumes, fingerprint as volumes};
 
-/// Why what a host has cannot be told.
+/// Why the host cannot be fingerprinted as configured.
 #[derive(Debug, thiserror::Error)]
 pub enum FingerprintError {
-    /// The operator names a device that is not there.
-    #[error("network_interface {name:?} does not exist on this host or has no address; one of {} is expected", known.join(", "))]
+    /// The configured interface does not exist.
+    #[error("network_interface {name:?} does not exist on this host or has no address (available: {})", known.join(", "))]
     NoInterface {
-        /// The name.
+        /// The configured name.
         name: String,
-        /// What is there.
+        /// The interfaces that exist.
         known: Vec<String>,
     },
-    /// A list of cores is none.
-    #[error("{key} = {value:?} is not a list of cores like 0-2,7 of this host's")]
+    /// A list of cores is invalid.
+    #[error("{key} = {value:?} is not a list of this host's cores, such as 0-2,7")]
     Cores {
         /// The key of the configuration.
         key: &'static str,
@@ -51,7 +53,7 @@ pub enum FingerprintError {
     },
 }
 
-/// The node, before it is registered; its volumes are asked for apart, for that may take a while.
+/// Fingerprints the node for its first registration. Host volumes are probed separately, because that can be slow.
 pub fn node(config: &ClientConfig, drivers: &Registry, id: NodeId, now: Time) -> Result<Node, FingerprintError> {
     let mut node = Node {
         id,
@@ -100,7 +102,7 @@ fn set(node: &mut Node, name: &str, value: impl ToString) {
     }
 }
 
-/// The text of a small file of the kernel, trimmed; "" where there is none.
+/// The trimmed text of a small kernel file, or "" if it cannot be read.
 fn read(path: &str) -> String {
     std::fs::read_to_string(path).map(|text| text.trim().to_owned()).unwrap_or_default()
 }
@@ -152,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn programs_are_told_where_the_node_answers_and_how() {
+    fn the_node_advertises_its_http_address_and_tls() {
         let mut config = ClientConfig::dev(std::env::temp_dir());
         (config.http_address, config.https) = ("10.0.0.8:4646".to_owned(), true);
         let node = fingerprint(&config).unwrap();
@@ -160,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn the_operators_figures_win() {
+    fn configured_resources_override_detected_ones() {
         let mut config = ClientConfig::dev(std::env::temp_dir());
         config.cpu_total_compute = Some(1234);
         config.memory_total_mb = Some(99);

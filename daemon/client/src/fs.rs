@@ -1,7 +1,7 @@
-//! The files of allocations as the API shows them: list, stat, read, stream, logs. Everything is resolved beneath the
-//! allocation's directory by the kernel, whatever links and names a task has put there.
+//! File access for the API: list, stat, read, stream and logs. The kernel resolves every path beneath the allocation's
+//! directory, whatever symlinks a task has created.
 //!
-//! Readers are pulled by their caller (`http`), so nothing is read ahead of a slow one.
+//! The caller (`http`) pulls from the readers, so nothing is read ahead of a slow client.
 
 mod confined;
 mod follow;
@@ -17,29 +17,29 @@ use nomadd_model::{AllocFileInfo, AllocationId, Duration, TaskStatus};
 use nomadd_runtime::Pool;
 use tokio::sync::mpsc;
 
-use crate::allocation::remote;
-use crate::allocation::shared::Shared;
+use crate::allocation::disk_migration;
+use crate::allocation::shared::SharedAlloc;
 use crate::client::{self, Client};
 
 pub use follow::FileStream;
 pub use logs::LogStream;
 pub use nomadd_supervisor::logs::Stream;
 
-/// How many bytes are read at a time, and the most that a frame carries.
+/// The size of one read, and the maximum size of a frame.
 pub const CHUNK: usize = 64 << 10;
 
-/// How soon the allocation that replaces another one on another node asks for its files.
-const FETCHED_WITHIN: Duration = Duration::from_secs(15);
-/// How often it is looked whether it has them.
-const LOOK: std::time::Duration = std::time::Duration::from_millis(200);
+/// How long a replacement on another node may take to request the files.
+const MIGRATION_GRACE: Duration = Duration::from_secs(15);
+/// How often the end of the migrations is checked.
+const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(200);
 
-/// Why a file cannot be shown.
+/// Why a file cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum FsError {
     /// The node does not have the allocation.
     #[error("Unknown allocation \"{0}\"")]
     UnknownAllocation(AllocationId),
-    /// It never began, and left the files where they were: with the one before it, on another node.
+    /// The allocation never started, and this predecessor on another node has the files.
     #[error("the files are still with allocation \"{0}\"")]
     LeftWith(AllocationId),
     /// The allocation has no such task.
@@ -48,7 +48,7 @@ pub enum FsError {
     /// The task has not run yet.
     #[error("task {0:?} not started yet. No logs available")]
     NotStarted(String),
-    /// Nothing is there.
+    /// The path does not exist.
     #[error("{what} {}: no such file or directory", path.display())]
     NotFound {
         /// `open` or `stat`.
@@ -56,42 +56,42 @@ pub enum FsError {
         /// The file.
         path: PathBuf,
     },
-    /// The path leads out of the allocation, by itself or by a link.
+    /// The path or a symlink in it leaves the allocation's directory.
     #[error("Path escapes the alloc directory: {0:?}")]
     Escapes(String),
-    /// Secrets are not shown.
+    /// The file is in a secrets directory.
     #[error("Reading secret file prohibited: {0}")]
     Secret(String),
-    /// A directory is not read.
+    /// A file was expected, but this is a directory.
     #[error("file {0:?} is a directory")]
     Directory(String),
-    /// A directory was asked for.
+    /// A directory was expected.
     #[error("file {0:?} is not a directory")]
     NotDirectory(String),
-    /// Not a file whose content can be read.
+    /// The file is not a regular file.
     #[error("file {path:?} is a {kind}; only regular files can be read")]
     NotRegular {
         /// The file.
         path: String,
-        /// What it is.
+        /// The file's type.
         kind: &'static str,
     },
-    /// Behind the end of the file.
+    /// The offset is beyond the end of the file.
     #[error("offset {offset} is not in file {path:?}")]
     Offset {
         /// The file.
         path: String,
-        /// What was asked for.
+        /// The requested offset.
         offset: i64,
     },
-    /// The system refuses.
+    /// A system call failed.
     #[error("{what} {}: {source}", path.display())]
     System {
         /// `open`, `stat`, `read`.
         what: &'static str,
         /// The file.
         path: PathBuf,
-        /// The system's reason.
+        /// The I/O error.
         #[source]
         source: io::Error,
     },
@@ -100,7 +100,7 @@ pub enum FsError {
     ShuttingDown,
 }
 
-/// What kind of failure it is: the API's status follows from it.
+/// The class of an error, which determines the HTTP status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FsErrorKind {
     /// 404.
@@ -144,52 +144,52 @@ pub enum Origin {
 /// Whether a reader waits for more at the end.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Follow {
-    /// It ends.
+    /// It stops at the end.
     #[default]
     No,
-    /// It waits.
+    /// It waits for more data.
     Yes,
 }
 
 /// The files of one allocation.
 #[derive(Clone, Debug)]
 pub struct AllocationFiles {
-    shared: Arc<Shared>,
+    shared: Arc<SharedAlloc>,
     pool: Pool,
 }
 
 impl Client {
-    /// The files of an allocation, also of one that is over.
+    /// The files of an allocation, which may be terminal.
     pub fn files(&self, id: AllocationId) -> Result<AllocationFiles, FsError> {
         let shared = self.0.shared(id).map_err(|_| FsError::UnknownAllocation(id))?;
-        Ok(AllocationFiles { shared, pool: self.0.context.looks.clone() })
+        Ok(AllocationFiles { shared, pool: self.0.context.read_pool.clone() })
     }
 
-    /// What an allocation leaves to the one that replaces it, as a tar stream; a stream that breaks off ends with an error. Waits
-    /// until nothing of it runs: it counts as failed while its other tasks still write.
+    /// The allocation's ephemeral disk as a tar stream, which ends with an error if it is interrupted. Waits until no
+    /// task runs, because a failed allocation can have tasks that still write.
     pub async fn legacy(&self, id: AllocationId) -> Result<mpsc::Receiver<io::Result<bytes::Bytes>>, FsError> {
         let files = self.files(id)?;
-        let line = client::line(&self.0.lock(), id);
+        let line = client::predecessors(&self.0.lock(), id);
         files.shared.runner.closed().await;
-        // One that never began has left them with the one before it.
+        // If it never started, its predecessor has the files.
         let before = line.last().map(|(one, _)| one.lock().assigned.allocation.previous_allocation);
         let elsewhere = before.filter(|before| before.is_some());
         let keeper = line.into_iter().find(|(one, _)| one.lock().built);
         let (keeper, hold) =
             keeper.ok_or_else(|| elsewhere.map_or(FsError::UnknownAllocation(id), FsError::LeftWith))?;
-        Ok(remote::serve(&self.0.context, keeper.directory.root().to_owned(), files.tasks(), hold))
+        Ok(disk_migration::serve(&self.0.context, keeper.directory.root().to_owned(), files.tasks(), hold))
     }
 }
 
 impl Client {
-    /// Waits until nobody fetches the files of an allocation, nor will in a moment: they are out of reach without this agent.
+    /// Waits until no disk migration from this node is running or expected, because they need this agent.
     pub async fn handed_over(&self) {
-        let is_left = |shared: &Arc<Shared>| {
+        let is_left = |shared: &Arc<SharedAlloc>| {
             let now = self.0.context.runtime.clock.now();
-            !shared.is_held() && !shared.lock().leaves(|disk| disk.migrate, FETCHED_WITHIN, now)
+            !shared.is_held() && !shared.lock().leaves(|disk| disk.migrate, MIGRATION_GRACE, now)
         };
         while !self.0.lock().values().all(is_left) {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -218,13 +218,13 @@ impl AllocationFiles {
         self.blocking(move |root| root.list(&path)).await
     }
 
-    /// What a file is.
+    /// The metadata of a file.
     pub async fn stat(&self, path: &str) -> Result<AllocFileInfo, FsError> {
         let path = path.to_owned();
         self.blocking(move |root| root.stat(&path)).await
     }
 
-    /// Reads a file from an offset on, at most `limit` bytes (`None`: to the end), in pieces.
+    /// Reads a file in chunks from an offset, up to `limit` bytes or to its end.
     pub async fn read(&self, path: &str, offset: i64, limit: Option<u64>) -> Result<FileReader, FsError> {
         let name = path.to_owned();
         let Ok(offset) = u64::try_from(offset) else {
@@ -234,14 +234,14 @@ impl AllocationFiles {
         Ok(FileReader { file: Arc::new(file), path, offset, left: limit.unwrap_or(u64::MAX), pool: self.pool.clone() })
     }
 
-    /// Reads a file in frames from an offset on, and waits for more if it is to be followed.
+    /// Reads a file in frames from an offset, optionally following it.
     pub async fn stream(&self, path: &str, origin: Origin, offset: i64, follow: Follow) -> Result<FileStream, FsError> {
         let name = path.to_owned();
         let opened = self.blocking(move |root| FileStream::open(root, &name, origin, offset)).await?;
         Ok(opened.with(self.pool.clone(), follow))
     }
 
-    /// Reads the output of a task over its rotated files, and waits for more if it is to be followed, until the task is over.
+    /// Reads a task's output across its rotated files, optionally following it until the task is dead.
     pub async fn logs(
         &self,
         task: &str,
@@ -258,7 +258,7 @@ impl AllocationFiles {
             let waits = |state: &nomadd_model::TaskState| {
                 state.state == TaskStatus::Pending && state.started_at.0 == 0 && state.restarts == 0
             };
-            if view.said.task_states.get(task).is_none_or(waits) {
+            if view.client_state.task_states.get(task).is_none_or(waits) {
                 return Err(FsError::NotStarted(task.to_owned()));
             }
         }
@@ -266,14 +266,15 @@ impl AllocationFiles {
         LogStream::open(root, task, stream, origin, offset, follow, self.clone()).await
     }
 
-    /// Whether a task is over, so that its logs do not grow any more.
-    fn is_over(&self, task: &str) -> bool {
+    /// Whether a task is dead, so that its logs no longer grow.
+    fn is_task_dead(&self, task: &str) -> bool {
         let view = self.shared.lock();
-        view.over.is_some() || view.said.task_states.get(task).is_none_or(|state| state.state == TaskStatus::Dead)
+        view.over.is_some()
+            || view.client_state.task_states.get(task).is_none_or(|state| state.state == TaskStatus::Dead)
     }
 }
 
-/// A file that is read in pieces.
+/// Reads a file in chunks.
 #[derive(Debug)]
 pub struct FileReader {
     file: Arc<OwnedFd>,
@@ -284,7 +285,7 @@ pub struct FileReader {
 }
 
 impl FileReader {
-    /// The next piece; `None` at the end. May be dropped and asked again without losing a byte.
+    /// The next chunk, or `None` at the end. It is cancel-safe.
     pub async fn next(&mut self) -> Result<Option<Vec<u8>>, FsError> {
         let most = usize::try_from(self.left).unwrap_or(CHUNK).min(CHUNK);
         if most == 0 {
@@ -297,7 +298,7 @@ impl FileReader {
     }
 }
 
-/// Reads up to `most` bytes at an offset; nothing at the end.
+/// Reads up to `most` bytes at an offset; empty at the end of the file.
 async fn read_at(
     pool: &Pool,
     file: &Arc<OwnedFd>,

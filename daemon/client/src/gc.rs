@@ -1,7 +1,8 @@
-//! Removes allocations that are over: the oldest first, when the disk or its inodes are short or there are too many, and
-//! when a person asks. Running ones are never touched. And removes files of allocations that nobody knows.
+//! Garbage collection: removes terminal allocations, oldest first, when disk space or inodes are low, when there are
+//! too many, or on request. It also removes orphaned allocation directories.
 //!
-//! Before servers know that an allocation is over, only its files go: the disk that they fill may be what servers need.
+//! Until the servers know that an allocation is terminal, only its files are removed. That must not wait, because the
+//! servers may share the full disk.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -10,44 +11,44 @@ use nomadd_model::{AllocationId, ClientStatus, Duration, EphemeralDisk, Time};
 use nomadd_text::error_chain;
 
 use crate::allocation::runner;
-use crate::allocation::shared::{RequestError, Shared, View};
+use crate::allocation::shared::{RequestError, SharedAlloc, View};
 use crate::client::{Client, Inner};
 use crate::config::GcConfig;
 use crate::context::Context;
-use crate::directory::{AllocationDirectory, STRAYS};
+use crate::directory::{AllocationDirectory, TRASH_DIR};
 use crate::stats;
 
-/// How long files stay for the allocation that replaces theirs, once that is due: it comes when there is room for it.
-const FOR_REPLACEMENT: Duration = Duration::from_secs(600);
+/// How long files are kept after the replacement is due, since it may wait for capacity.
+const REPLACEMENT_GRACE: Duration = Duration::from_secs(600);
 
-/// For so many intervals servers have had the time to say what they still want, or for so long where those are long.
-const ROUNDS: u32 = 10;
-const LONGEST_ROUNDS: std::time::Duration = std::time::Duration::from_secs(600);
+/// The servers get this many intervals, but at most `MAX_GRACE`, to confirm allocations before orphans are removed.
+const GRACE_INTERVALS: u32 = 10;
+const MAX_GRACE: std::time::Duration = std::time::Duration::from_secs(600);
 
-/// How full the node is.
+/// The usage that decides whether to collect.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Fullness {
+pub struct NodeUsage {
     /// Percent of the disk in use.
     pub disk: f64,
     /// Percent of the inodes in use.
     pub inodes: f64,
-    /// Allocations on the node, running and over.
+    /// The number of allocations, including terminal ones.
     pub allocations: usize,
 }
 
 /// Why allocations are removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
-    /// The disk is short.
+    /// Disk space is low.
     Disk,
-    /// The inodes are short.
+    /// Inodes are low.
     Inodes,
-    /// There are too many.
+    /// There are too many allocations.
     Count,
 }
 
-/// Whether the oldest allocation that is over has to go, and why.
-pub fn decide(config: &GcConfig, full: Fullness) -> Option<Reason> {
+/// The reason to collect the oldest terminal allocation, if there is one.
+pub fn decide(config: &GcConfig, full: NodeUsage) -> Option<Reason> {
     if full.disk >= config.disk_usage_threshold {
         Some(Reason::Disk)
     } else if full.inodes >= config.inode_usage_threshold {
@@ -59,26 +60,27 @@ pub fn decide(config: &GcConfig, full: Fullness) -> Option<Reason> {
     }
 }
 
-/// Whether the files of an allocation stay for the one that replaces it. What fails again and again is replaced ever later.
+/// Whether an allocation's files are kept for its replacement. The reschedule delay grows with each failure.
 fn is_awaited(view: &View, now: Time) -> bool {
     let policy = view.group().and_then(|(_, group)| group.reschedule_policy.as_ref());
-    let policy = policy.filter(|_| view.said.client_status == ClientStatus::Failed);
+    let policy = policy.filter(|_| view.client_state.client_status == ClientStatus::Failed);
     let due = policy.map_or(Duration(0), |policy| policy.delay.max(policy.max_delay));
-    view.leaves(EphemeralDisk::is_kept, Duration(FOR_REPLACEMENT.0.saturating_add(due.0)), now)
+    view.leaves(EphemeralDisk::is_kept, Duration(REPLACEMENT_GRACE.0.saturating_add(due.0)), now)
 }
 
-/// The same before servers know that the allocation is over: however long that takes, nothing replaces it until then.
+/// The same before the servers know that the allocation is terminal. Until then no replacement can be placed, so there
+/// is no time limit.
 fn will_be_awaited(view: &View) -> bool {
     view.group().is_some_and(|(_, group)| group.ephemeral_disk.is_kept())
 }
 
-/// Looks at regular intervals.
-pub async fn keep_collecting(inner: Arc<Inner>) {
+/// Runs garbage collection at its interval.
+pub async fn gc_loop(inner: Arc<Inner>) {
     let interval = inner.context.config.gc.interval.to_std().max(std::time::Duration::from_millis(100));
     loop {
         tokio::time::sleep(interval).await;
         collect(&inner).await;
-        if inner.contact.lasted() >= (interval * ROUNDS).min(LONGEST_ROUNDS) {
+        if inner.contact.lasted() >= (interval * GRACE_INTERVALS).min(MAX_GRACE) {
             remove_unwanted(&inner).await;
         }
     }
@@ -90,71 +92,72 @@ async fn collect(inner: &Arc<Inner>) {
         let alloc_dir = inner.context.config.alloc_dir.clone();
         let disk = inner.context.pool.run(move || stats::disk(&alloc_dir, "", "")).await.ok().flatten();
         let disk = disk.unwrap_or_default();
-        let full = Fullness { disk: disk.used_percent, inodes: disk.inodes_used_percent, allocations };
+        let full = NodeUsage { disk: disk.used_percent, inodes: disk.inodes_used_percent, allocations };
         let Some(reason) = decide(&inner.context.config.gc, full) else { return };
-        let over = inner.over();
+        let over = inner.collectable();
         if !over.is_empty() {
-            tracing::info!(?reason, "removing allocations that are over");
+            tracing::info!(?reason, "garbage collecting terminal allocations");
             let parallel = inner.context.config.gc.parallel.max(1);
             inner.remove_all(over.into_iter().take(parallel)).await;
         } else if reason == Reason::Count || !inner.clear_oldest().await {
-            tracing::debug!(?reason, "nothing to remove: no allocation is over");
+            tracing::debug!(?reason, "nothing to garbage collect: no allocation is terminal");
             return;
         }
     }
 }
 
-/// Removes the files of an allocation that is over, and nothing else of it; says whether they have gone.
-async fn clear(context: &Context, shared: &Shared) -> bool {
-    let _alone = shared.alone().await;
+/// Removes only the files of a terminal allocation, and returns whether that succeeded.
+async fn clear(context: &Context, shared: &SharedAlloc) -> bool {
+    let _alone = shared.lock_files().await;
     let directory = shared.directory.clone();
-    let destroyed = context.removals.run(move || directory.destroy().map_err(|error| error_chain(&error)));
+    let destroyed = context.removal_pool.run(move || directory.destroy().map_err(|error| error_chain(&error)));
     match destroyed.await {
         Ok(Ok(())) => {
-            tracing::info!(id = %shared.id, "removed the files of an allocation; servers do not know yet that it is over");
+            tracing::info!(id = %shared.id, "removed the files of a terminal allocation that is not reported to the servers yet");
             true
         }
         Ok(Err(error)) => {
             tracing::error!(id = %shared.id, error, "cannot remove an allocation's files");
             false
         }
-        // The pool ends with the agent.
+        // The agent is shutting down.
         Err(_) => false,
     }
 }
 
-/// Removes what servers, which have had the time to say so, do not want any more: files of allocations that nobody knows, and old
-/// images. After a boot tasks begin again only when servers are back, and then there may be no registry to have an image from.
+/// Removes orphaned allocation directories and unused images, once the servers have had time to confirm allocations.
+/// After a boot, tasks restart only when the servers are back, and the image registry may be unavailable then.
 async fn remove_unwanted(inner: &Arc<Inner>) {
     let of_pool = Arc::clone(inner);
     let remove = move || {
-        sweep_strays(&of_pool);
+        sweep_orphans(&of_pool);
         of_pool.context.drivers.collect_old_images();
     };
-    // The pool ends with the agent; the next one finds what is left.
-    drop(inner.context.transfers.run(remove).await);
+    // At a shutdown this is cancelled, and the next agent finishes it.
+    drop(inner.context.import_pool.run(remove).await);
 }
 
-/// Removes the files of allocations whose state was torn by a loss of power, or that could not be removed before.
-fn sweep_strays(inner: &Inner) {
+/// Removes the directories of allocations whose state was lost in a power failure, or whose removal failed earlier.
+fn sweep_orphans(inner: &Inner) {
     let alloc_dir = &inner.context.config.alloc_dir;
     for id in ids_in(alloc_dir) {
         let directory = AllocationDirectory::new(alloc_dir, id);
-        // What is older than this node's state another program has made, such as a Nomad whose folder this was.
+        // A directory older than this node's state belongs to another program, such as a Nomad that used this data
+        // directory.
         let is_own = inner.context.store.is_older_than(directory.root());
-        // One that is assigned now waits for the lock, and makes its directory anew.
+        // An allocation that is assigned now waits for the lock, and then recreates its directory.
         let known = inner.lock();
         if is_own && !known.contains_key(&id) && !inner.context.store.has(id) {
-            match directory.set_aside() {
-                Ok(()) => tracing::info!(%id, "removing the files of an allocation that nobody knows"),
-                Err(error) => tracing::warn!(%id, %error, "cannot move the files of an allocation that nobody knows"),
+            match directory.move_to_trash() {
+                Ok(()) => tracing::info!(%id, "removing an orphaned allocation directory"),
+                Err(error) => tracing::warn!(%id, %error, "cannot move an orphaned allocation directory"),
             }
         }
     }
-    let strays = alloc_dir.join(STRAYS);
-    for id in ids_in(&strays) {
-        if let Err(error) = AllocationDirectory::new(&strays, id).destroy() {
-            tracing::warn!(%id, %error, "cannot remove the files of an allocation that nobody knows");
+    let trash = alloc_dir.join(TRASH_DIR);
+    for id in ids_in(&trash) {
+        if let Err(error) = AllocationDirectory::new(&trash, id).destroy() {
+            tracing::warn!(%id, %error, "cannot remove an orphaned allocation directory");
         }
     }
 }
@@ -166,24 +169,24 @@ fn ids_in(alloc_dir: &Path) -> Vec<AllocationId> {
 }
 
 impl Inner {
-    /// The allocations that are over, the oldest first. Before servers know that one is, it stays: they would have it run again.
-    /// And so does one whose files somebody needs, or may soon.
-    fn over(&self) -> Vec<(Time, Arc<Shared>)> {
+    /// The allocations that may be collected, oldest first. One that the servers do not know to be terminal stays, or
+    /// they would run it again. So does one whose files are in use or awaited.
+    fn collectable(&self) -> Vec<(Time, Arc<SharedAlloc>)> {
         let now = self.context.runtime.clock.now();
-        self.ended(|shared| !self.context.updates.waits(shared.id) && !is_awaited(&shared.lock(), now))
+        self.terminal(|shared| !self.context.updates.waits(shared.id) && !is_awaited(&shared.lock(), now))
     }
 
-    /// Those that are over while servers do not know it, and have files that nobody will need.
-    fn untold(&self) -> Vec<(Time, Arc<Shared>)> {
-        self.ended(|shared| {
+    /// Terminal allocations that are not reported yet and whose files are not awaited.
+    fn unreported(&self) -> Vec<(Time, Arc<SharedAlloc>)> {
+        self.terminal(|shared| {
             let is_untold = self.context.updates.waits(shared.id);
             is_untold && !will_be_awaited(&shared.lock()) && shared.directory.root().exists()
         })
     }
 
-    /// The allocations that are over for good and `wanted`, the oldest first, but for those whose files somebody uses.
-    fn ended(&self, wanted: impl Fn(&Shared) -> bool) -> Vec<(Time, Arc<Shared>)> {
-        let all: Vec<Arc<Shared>> = self.lock().values().cloned().collect();
+    /// The terminal allocations that match `wanted` and have no hold on their files, oldest first.
+    fn terminal(&self, wanted: impl Fn(&SharedAlloc) -> bool) -> Vec<(Time, Arc<SharedAlloc>)> {
+        let all: Vec<Arc<SharedAlloc>> = self.lock().values().cloned().collect();
         let over = all.into_iter().filter_map(|shared| {
             let over = shared.lock().over?;
             (!shared.is_held() && wanted(&shared)).then_some((over, shared))
@@ -193,10 +196,10 @@ impl Inner {
         over
     }
 
-    /// Removes the files of the oldest allocation of whose end servers have still to hear; says whether there was one. What else
-    /// is kept of it stays: so it does not begin again, and they do hear.
+    /// Removes the files of the oldest unreported allocation, and returns whether there was one. Its state stays, so
+    /// that it is still reported and does not run again.
     async fn clear_oldest(&self) -> bool {
-        for (_, shared) in self.untold() {
+        for (_, shared) in self.unreported() {
             if clear(&self.context, &shared).await {
                 return true;
             }
@@ -204,8 +207,8 @@ impl Inner {
         false
     }
 
-    /// Removes the files of allocations that are over, at the same time.
-    async fn remove_all(&self, over: impl Iterator<Item = (Time, Arc<Shared>)>) {
+    /// Removes terminal allocations concurrently.
+    async fn remove_all(&self, over: impl Iterator<Item = (Time, Arc<SharedAlloc>)>) {
         let mut removals = Vec::new();
         for (_, shared) in over {
             self.lock().remove(&shared.id);
@@ -214,18 +217,18 @@ impl Inner {
             removals.push(self.context.runtime.tasks.spawn(nomadd_runtime::TaskKind::Background, removal));
         }
         for removal in removals {
-            // A removal that was cut off by the shutdown is made up for by the next one.
+            // The next collection repeats a removal that a shutdown interrupted.
             drop(removal.await);
         }
     }
 }
 
 impl Client {
-    /// Removes every allocation that is over, and the images that nothing uses.
+    /// Removes all terminal allocations and unused images.
     pub async fn collect_garbage(&self) {
         let parallel = self.0.context.config.gc.parallel.max(1);
         loop {
-            let over = self.0.over();
+            let over = self.0.collectable();
             if over.is_empty() {
                 break;
             }
@@ -234,28 +237,28 @@ impl Client {
         while self.0.clear_oldest().await {}
         let waits = self.0.lock().values().any(|shared| shared.lock().has_waiting());
         if waits {
-            // It may need one of them, and a full disk has no room to pull that again.
-            tracing::info!("images stay that nothing uses: a task has still to begin");
+            // The task may need one of them, and could not pull it again on a full disk.
+            tracing::info!("skipping image garbage collection: a task has not started yet");
             return;
         }
         let context = Arc::clone(&self.0.context);
-        // The pool ends with the agent.
-        drop(self.0.context.transfers.run(move || context.drivers.collect_garbage()).await);
+        // This fails only when the agent is shutting down.
+        drop(self.0.context.import_pool.run(move || context.drivers.collect_garbage()).await);
     }
 
-    /// Removes an allocation that is over.
+    /// Removes one terminal allocation.
     pub async fn collect(&self, id: AllocationId) -> Result<(), RequestError> {
         let shared = self.0.shared(id)?;
-        let Some(over) = shared.lock().over else { return Err(RequestError::StillRuns(id)) };
+        let Some(over) = shared.lock().over else { return Err(RequestError::StillRunning(id)) };
         if !self.0.context.updates.waits(id) {
             self.0.remove_all(std::iter::once((over, shared))).await;
             return Ok(());
         }
         let stays = shared.is_held() || will_be_awaited(&shared.lock());
         if stays {
-            return Err(RequestError::Untold(id));
+            return Err(RequestError::NotReported(id));
         }
-        // Servers would have it run again if nothing was left of it.
+        // Keep the state, or the servers would run it again.
         clear(&self.0.context, &shared).await;
         Ok(())
     }
@@ -269,7 +272,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_files_of_a_failed_allocation_stay_until_its_replacement_is_due_and_has_room() {
+    fn the_files_of_a_failed_allocation_stay_until_its_replacement_can_be_placed() {
         let mut group = TaskGroup { name: "g".into(), ..TaskGroup::default() };
         group.ephemeral_disk.sticky = true;
         group.reschedule_policy =
@@ -278,7 +281,7 @@ mod tests {
         let job = Job { task_groups: vec![group], ..Job::default() };
         let mut view = View {
             assigned: Arc::new(AssignedAllocation { allocation, job: Some(Arc::new(job)) }),
-            said: AllocationUpdate { client_status: ClientStatus::Failed, ..AllocationUpdate::default() },
+            client_state: AllocationUpdate { client_status: ClientStatus::Failed, ..AllocationUpdate::default() },
             running: SmallMap::new(),
             over: Some(Time(0)),
             built: true,
@@ -286,14 +289,14 @@ mod tests {
         let stays =
             |view: &View| [599, 601, 4199, 4201].map(|age| is_awaited(view, Time(0).plus(Duration::from_secs(age))));
         assert_eq!(stays(&view), [true, true, true, false]);
-        view.said.client_status = ClientStatus::Complete;
+        view.client_state.client_status = ClientStatus::Complete;
         assert_eq!(stays(&view), [true, false, false, false]);
     }
 
     #[test]
-    fn allocations_go_when_something_is_short() {
+    fn allocations_are_collected_when_a_threshold_is_exceeded() {
         let config = GcConfig { max_allocs: 10, ..GcConfig::default() };
-        let full = |disk, inodes, allocations| decide(&config, Fullness { disk, inodes, allocations });
+        let full = |disk, inodes, allocations| decide(&config, NodeUsage { disk, inodes, allocations });
         assert_eq!(full(10.0, 10.0, 10), None);
         assert_eq!(full(80.0, 10.0, 1), Some(Reason::Disk));
         assert_eq!(full(10.0, 70.0, 1), Some(Reason::Inodes));

@@ -1,4 +1,4 @@
-//! The usage of the host's processors between two readings.
+//! The host's CPU usage between two samples.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use nomadd_model::HostCPUStats;
 
-/// The processors' times at the last question.
+/// The previous sample of the CPU times.
 #[derive(Debug)]
 pub struct HostUsage(Mutex<Sample>);
 
@@ -14,7 +14,7 @@ pub struct HostUsage(Mutex<Sample>);
 struct Sample {
     at: Instant,
     cores: BTreeMap<String, Times>,
-    /// The last answer, for questions that come too soon after one another to measure anything.
+    /// The last result, reused for requests that come too soon to measure anything.
     answer: Vec<HostCPUStats>,
 }
 
@@ -27,11 +27,11 @@ struct Times {
     total: u64,
 }
 
-/// The kernel counts in hundredths of a second; below this span they say nothing.
-const LEAST_SPAN: std::time::Duration = std::time::Duration::from_millis(200);
+/// The kernel counts in hundredths of a second, so shorter intervals are meaningless.
+const MIN_SAMPLE_INTERVAL: std::time::Duration = std::time::Duration::from_millis(200);
 
 impl HostUsage {
-    /// Begins to measure.
+    /// Takes the first sample.
     pub fn begin() -> Self {
         let cores = read_cores(&read("/proc/stat"));
         Self(Mutex::new(Sample { at: Instant::now(), cores, answer: Vec::new() }))
@@ -40,7 +40,7 @@ impl HostUsage {
     /// The usage of each core since the last call.
     pub fn cores(&self, mhz_per_core: f64) -> Vec<HostCPUStats> {
         let mut sample = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if sample.at.elapsed() < LEAST_SPAN && !sample.answer.is_empty() {
+        if sample.at.elapsed() < MIN_SAMPLE_INTERVAL && !sample.answer.is_empty() {
             return sample.answer.clone();
         }
         let now = read_cores(&read("/proc/stat"));
@@ -56,7 +56,7 @@ impl HostUsage {
     }
 }
 
-/// The text of a file of the kernel; empty if there is none.
+/// The text of a kernel file; empty if it cannot be read.
 pub fn read(path: &str) -> String {
     std::fs::read_to_string(path).unwrap_or_default()
 }

@@ -1,4 +1,4 @@
-//! Who a node is: its id and the secret that proves it, made once and kept in the state directory.
+//! The node's identity: an ID and a secret, generated once and stored in the state directory.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Read as _};
@@ -14,48 +14,48 @@ use nomadd_rpc::NodeSecret;
 pub struct Identity {
     /// The id.
     pub id: NodeId,
-    /// What proves it.
+    /// The secret that authenticates the node.
     pub secret: NodeSecret,
 }
 
-/// Why a node has no identity.
+/// Why the node's identity cannot be loaded or created.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     /// The directory or file cannot be used.
     #[error("cannot {what} {}; the agent needs a state directory that it can write", path.display())]
     File {
-        /// What was tried.
+        /// The operation.
         what: &'static str,
-        /// With what.
+        /// The path it was applied to.
         path: PathBuf,
-        /// The system's reason.
+        /// The I/O error.
         #[source]
         source: io::Error,
     },
-    /// The file holds something else.
+    /// The file's content is invalid.
     #[error("{} does not hold a node's identity; move it away to register this host as a new node", .0.display())]
     Content(PathBuf),
     /// Another agent uses the directory.
     #[error("the client state directory {} is in use by another agent", .0.display())]
     InUse(PathBuf),
-    /// The system gives no random bytes.
-    #[error("the system gives no random bytes for the node's secret")]
+    /// The system provides no random bytes.
+    #[error("cannot get random bytes for the node's secret")]
     Random,
 }
 
 const FORMAT: &str = "nomadd-node-1";
 
-/// Keeps the state directory to this process.
+/// An exclusive lock on the state directory.
 #[derive(Debug)]
 pub struct StateLock(#[expect(dead_code, reason = "the lock lives as long as the descriptor")] File);
 
-/// Locks the state directory, and reads or makes the node's identity.
+/// Locks the state directory, and reads or generates the node's identity.
 pub fn open(state_dir: &Path) -> Result<(Identity, StateLock), IdentityError> {
     let failed = |what, path: &Path| {
         let path = path.to_owned();
         move |source| IdentityError::File { what, path, source }
     };
-    DirBuilder::new().recursive(true).mode(0o700).create(state_dir).map_err(failed("make", state_dir))?;
+    DirBuilder::new().recursive(true).mode(0o700).create(state_dir).map_err(failed("create", state_dir))?;
     let private = fs::Permissions::from_mode(0o700);
     fs::set_permissions(state_dir, private).map_err(failed("set the mode of", state_dir))?;
     let lock_path = state_dir.join("lock");
@@ -106,7 +106,7 @@ fn parse(text: &str) -> Option<Identity> {
     Some(Identity { id, secret: NodeSecret(secret) })
 }
 
-/// Written whole or not at all, and durable: a node that forgot itself would leave its allocations behind.
+/// The write is atomic and synced, because a node that lost its identity would orphan its allocations.
 fn write(path: &Path, identity: Identity) -> io::Result<()> {
     let secret: String = identity.secret.0.iter().map(|byte| format!("{byte:02x}")).collect();
     write_atomic(path, format!("{FORMAT}\n{}\n{secret}\n", identity.id), 0o600, Durability::Synced)
@@ -118,7 +118,7 @@ mod tests {
     use crate::testing::TempDir;
 
     #[test]
-    fn a_node_stays_the_same_and_its_secret_is_its_own() {
+    fn the_identity_is_stable_and_its_secret_is_private() {
         let dir = TempDir::new("identity");
         let (first, lock) = open(dir.path()).unwrap();
         assert!(matches!(open(dir.path()), Err(IdentityError::InUse(_))));
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_no_identity_is_not_overwritten() {
+    fn an_invalid_identity_file_is_not_overwritten() {
         let dir = TempDir::new("identity");
         fs::write(dir.path().join("node"), "something else").unwrap();
         assert!(matches!(open(dir.path()), Err(IdentityError::Content(_))));

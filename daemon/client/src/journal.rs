@@ -1,4 +1,5 @@
-//! What the host's journal has of a job's tasks, for `http`. The reading is the supervisor's, which also has the journal written.
+//! Reads a job's task output from the host's journal, for `http`. The supervisor implements both the reading and the
+//! writing.
 
 pub use nomadd_supervisor::journal::{End, JournalError, Lines, Query};
 

@@ -1,14 +1,17 @@
-//! What a node does: finds out what the host has, registers, runs the allocations that servers give it, says what became
-//! of them, and serves their files, logs, usage and exec sessions.
+//! The client role: fingerprints the host, registers the node, runs the assigned allocations, reports their state, and
+//! serves their files, logs, statistics and exec sessions.
 //!
-//! `Client` is the handle that `http` and the binary hold. Decisions are pure state machines in `allocation`; processes are
-//! the `supervisor`'s, their configuration the `driver`'s. An unreachable server never stops a task.
+//! `Client` is the handle that `http` and the binary hold. Decisions are pure state machines in `allocation`. The
+//! `supervisor` crate runs processes, and the `driver` crate configures them. An unreachable server stops no task
+//! unless its job sets `stop_on_client_after`.
 
 mod access;
 pub mod allocation;
 mod catalog;
 mod checks;
 pub mod client;
+#[cfg(test)]
+mod compat;
 pub mod config;
 mod contact;
 mod context;
@@ -20,21 +23,19 @@ pub mod fingerprint;
 pub mod fs;
 pub mod gc;
 pub mod hooks;
-mod host;
+mod host_shutdown;
 mod host_usage;
 pub mod identity;
 pub mod journal;
-#[cfg(test)]
-mod kept;
 pub mod metadata;
 pub mod node;
-mod server;
 pub mod servers;
 mod services;
 mod start;
 pub mod stats;
 pub mod storage;
 pub mod store;
+mod sync;
 #[cfg(test)]
 mod testing;
 mod updates;
@@ -52,4 +53,4 @@ pub use nomadd_network::{Bridge, Hairpin};
 pub use nomadd_supervisor::{Choice as SupervisorChoice, Journal, Rlimit, open_more_files};
 pub use start::StartError;
 pub use vault::VaultConfig;
-pub use volumes::VolumeNews;
+pub use volumes::VolumeDiff;

@@ -1,7 +1,6 @@
-//! The node's metadata: what the agent's configuration says, and what operators change while the agent runs.
+//! The node's metadata: static values from the configuration, and dynamic changes made through the API.
 //!
-//! Changes are kept on disk before they count, so that they outlast the agent; then the node is registered anew, and
-//! constraints see them. Called by `Client`; what is read and written is the API's.
+//! A change is persisted before it takes effect. Then the node registers again, so that constraints see it.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -14,28 +13,28 @@ use crate::node::NodeHandle;
 pub use crate::store::Changes;
 use crate::store::{Store, StoreError};
 
-/// How much the changes of a node may hold, keys and values, in bytes.
-const MOST: usize = 65_536;
+/// The size limit of all dynamic keys and values.
+const MAX_BYTES: usize = 65_536;
 
 /// Why metadata was not changed.
 #[derive(Debug, thiserror::Error)]
 pub enum MetadataError {
-    /// Nothing was asked for.
+    /// The request has no changes.
     #[error("missing required Meta object")]
     Nothing,
-    /// A key without a name.
+    /// A key is empty.
     #[error("metadata keys must not be empty")]
     EmptyKey,
-    /// A key that no constraint could name.
+    /// A key is not a valid identifier, so no constraint could refer to it.
     #[error("{0:?} is invalid; metadata keys must be valid dotted hcl identifiers")]
     Key(String),
-    /// Too much of it.
-    #[error("the metadata that is set while the agent runs would hold {0} bytes; {MOST} are allowed")]
-    TooMuch(usize),
-    /// It cannot be kept.
+    /// The size limit is exceeded.
+    #[error("the dynamic node metadata would be {0} bytes; {MAX_BYTES} are allowed")]
+    LimitExceeded(usize),
+    /// The change cannot be persisted.
     #[error("failed to apply dynamic node metadata")]
     Store(#[from] StoreError),
-    /// The agent is going down.
+    /// The agent is shutting down.
     #[error("the agent is shutting down")]
     Stopping,
 }
@@ -43,42 +42,42 @@ pub enum MetadataError {
 impl MetadataError {
     /// Whether the request is at fault, not this node.
     pub const fn is_bad_request(&self) -> bool {
-        matches!(self, Self::Nothing | Self::EmptyKey | Self::Key(_) | Self::TooMuch(_))
+        matches!(self, Self::Nothing | Self::EmptyKey | Self::Key(_) | Self::LimitExceeded(_))
     }
 }
 
 /// All metadata of a node, and where it comes from.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Metadata {
-    /// What holds.
+    /// The effective metadata.
     pub all: BTreeMap<Text, Text>,
-    /// What operators changed.
+    /// The dynamic changes.
     pub dynamic: Changes,
-    /// What the agent's configuration says.
+    /// The static metadata from the configuration.
     pub fixed: BTreeMap<Text, Text>,
 }
 
-/// What was changed, and who wants to know of it.
+/// The dynamic metadata, and the trigger for registering the node again.
 #[derive(Debug)]
-pub struct Dynamic {
+pub struct DynamicMetadata {
     changes: Mutex<Changes>,
     changed: watch::Sender<u64>,
 }
 
-impl Dynamic {
-    /// What an earlier agent kept.
+impl DynamicMetadata {
+    /// Loads the persisted changes.
     pub fn restore(store: &Store) -> Result<Self, StoreError> {
         Ok(Self { changes: Mutex::new(store.metadata()?), changed: watch::Sender::new(0) })
     }
 
-    /// Lays what was changed over the configuration's.
-    pub fn lay_over(&self, node: &mut Node) {
+    /// Applies the changes on top of the node's static metadata.
+    pub fn apply_to(&self, node: &mut Node) {
         let changes = self.changes.lock().unwrap_or_else(PoisonError::into_inner);
-        node.meta = laid_over(std::mem::take(&mut node.meta), &changes);
+        node.meta = overlay(std::mem::take(&mut node.meta), &changes);
     }
 
-    /// Has the node registered anew: more is known of it than when it was.
-    pub fn register_anew(&self) {
+    /// Makes the node register again, because its fingerprint has changed.
+    pub fn request_registration(&self) {
         self.changed.send_modify(|count| *count += 1);
     }
 
@@ -87,17 +86,17 @@ impl Dynamic {
         self.changed.clone()
     }
 
-    /// Changes whenever the node has to be registered anew.
+    /// Notifies whenever the node must register again.
     pub fn changed(&self) -> watch::Receiver<u64> {
         self.changed.subscribe()
     }
 
-    /// The metadata that holds.
+    /// The static, dynamic and effective metadata.
     pub fn read(&self, config: &ClientConfig) -> Metadata {
         view(config, &self.changes.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Sets values and takes keys away (`None`). Blocking: returns when it is on disk.
+    /// Sets keys, or unsets them with `None`. Blocks until the change is persisted.
     pub fn change(
         &self,
         config: &ClientConfig,
@@ -109,28 +108,28 @@ impl Dynamic {
         let mut changes = self.changes.lock().unwrap_or_else(PoisonError::into_inner);
         let next = merged(&changes, wanted, &fixed(config));
         let size = next.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, |value| value.len())).sum();
-        if size > MOST {
-            return Err(MetadataError::TooMuch(size));
+        if size > MAX_BYTES {
+            return Err(MetadataError::LimitExceeded(size));
         }
         store.put_metadata(&next)?;
         *changes = next;
         let view = view(config, &changes);
         node.change(|node| node.meta.clone_from(&view.all));
-        self.register_anew();
+        self.request_registration();
         Ok(view)
     }
 }
 
 fn view(config: &ClientConfig, changes: &Changes) -> Metadata {
     let fixed = fixed(config);
-    Metadata { all: laid_over(fixed.clone(), changes), dynamic: changes.clone(), fixed }
+    Metadata { all: overlay(fixed.clone(), changes), dynamic: changes.clone(), fixed }
 }
 
 fn fixed(config: &ClientConfig) -> BTreeMap<Text, Text> {
     config.meta.iter().map(|(key, value)| (Text::from(key), Text::from(value))).collect()
 }
 
-fn laid_over(mut meta: BTreeMap<Text, Text>, changes: &Changes) -> BTreeMap<Text, Text> {
+fn overlay(mut meta: BTreeMap<Text, Text>, changes: &Changes) -> BTreeMap<Text, Text> {
     for (key, value) in changes {
         match value {
             Some(value) => meta.insert(key.clone(), value.clone()),
@@ -140,7 +139,7 @@ fn laid_over(mut meta: BTreeMap<Text, Text>, changes: &Changes) -> BTreeMap<Text
     meta
 }
 
-/// The changes after more of them. A key that only they had and that is taken away leaves nothing behind.
+/// Merges new changes into the existing ones. Unsetting a key that is only dynamic removes its entry.
 fn merged(changes: &Changes, wanted: Changes, fixed: &BTreeMap<Text, Text>) -> Changes {
     let mut next = changes.clone();
     next.extend(wanted);
@@ -163,7 +162,7 @@ fn check(wanted: &Changes) -> Result<(), MetadataError> {
     Ok(())
 }
 
-/// Whether a word is an identifier of job files.
+/// Whether a word is an HCL identifier.
 fn is_identifier(word: &str) -> bool {
     let mut letters = word.chars();
     letters.next().is_some_and(|first| first.is_alphabetic() || first == '_')
@@ -183,15 +182,15 @@ mod tests {
     }
 
     #[test]
-    fn changes_lie_over_the_configuration_and_can_be_taken_back() {
+    fn changes_override_the_configuration_and_can_be_unset() {
         let fixed = meta(&[("rack", "r1"), ("zone", "a")]);
         let first = merged(&Changes::new(), changes(&[("rack", Some("r9")), ("tier", Some("gold"))]), &fixed);
-        assert_eq!(laid_over(fixed.clone(), &first), meta(&[("rack", "r9"), ("tier", "gold"), ("zone", "a")]));
+        assert_eq!(overlay(fixed.clone(), &first), meta(&[("rack", "r9"), ("tier", "gold"), ("zone", "a")]));
         let second = merged(&first, changes(&[("rack", None), ("tier", None)]), &fixed);
         assert_eq!(second, changes(&[("rack", None)]), "what only the changes had is forgotten");
-        assert_eq!(laid_over(fixed.clone(), &second), meta(&[("zone", "a")]));
+        assert_eq!(overlay(fixed.clone(), &second), meta(&[("zone", "a")]));
         let third = merged(&second, changes(&[("rack", Some("r1"))]), &fixed);
-        assert_eq!(laid_over(fixed, &third), meta(&[("rack", "r1"), ("zone", "a")]));
+        assert_eq!(overlay(fixed, &third), meta(&[("rack", "r1"), ("zone", "a")]));
     }
 
     #[test]

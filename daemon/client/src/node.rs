@@ -69,7 +69,7 @@ impl NodeHandle {
         Redacted(format!("node:{}:{secret}", self.identity.id))
     }
 
-    /// Has a server sign a workload identity of a task on this node.
+    /// Requests a signed workload identity for a task on this node from a server.
     pub async fn sign_identity(
         &self,
         allocation: AllocationId,

@@ -1,8 +1,8 @@
-//! The servers that a node knows: one is used until it fails, then the next; the list follows the cluster.
+//! The client's server list. One server is used until it fails, then the next.
 //!
-//! A `Connection` like any other, so nothing above knows how many servers there are. Learns the servers of the cluster by
-//! asking one of them, keeps those of the configuration for when all others are gone, and changes to another now and then,
-//! so that nodes are spread over servers. Tunnels that a server ordered go to that server.
+//! It implements `Connection`, so callers do not see how many servers there are. It refreshes the list from a server,
+//! keeps the configured addresses as a fallback, and rebalances periodically to spread nodes over the servers. A tunnel
+//! that a server requested goes to that server.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -15,22 +15,22 @@ use nomadd_rpc::{
 use nomadd_runtime::{Runtime, TaskKind};
 use tokio::sync::{mpsc, watch};
 
-/// How often the cluster's servers are asked for.
-const REFRESH: Duration = Duration::from_secs(30);
-/// How often a node changes its server, at least; with as much jitter again.
-const REBALANCE: Duration = Duration::from_secs(180);
-/// The pause before the list is asked for again when nobody answered.
-const UNKNOWN: Duration = Duration::from_millis(500);
-/// How long a server may take to introduce itself.
-const HELLO: Duration = Duration::from_secs(3);
-/// A server that knows no leader for so many calls in a row is left.
-const LEADERLESS: u32 = 3;
-/// More servers than any cluster has.
-const MOST: usize = 64;
-/// How many pushed messages may wait.
-const WAITING: usize = 16;
+/// How often the server list is refreshed.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
+/// The minimum time between rebalances; jitter adds up to the same again.
+const REBALANCE_INTERVAL: Duration = Duration::from_secs(180);
+/// The delay before a failed refresh is retried.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// The timeout of a hello call.
+const HELLO_TIMEOUT: Duration = Duration::from_secs(3);
+/// The node switches servers after this many consecutive "no leader" errors.
+const MAX_LEADERLESS_CALLS: u32 = 3;
+/// The size limit of the list, above that of any real cluster.
+const MAX_SERVERS: usize = 64;
+/// How many messages of a subscription are buffered.
+const CHANNEL_CAPACITY: usize = 16;
 
-/// The servers; a clone shares them.
+/// The server list. Clones share it.
 #[derive(Clone, Debug)]
 pub struct Servers(Arc<Inner>);
 
@@ -42,36 +42,36 @@ struct Inner {
     list: Mutex<List>,
     /// Counts changes of the server in use.
     changes: watch::Sender<u64>,
-    /// Whether the server that was asked last for the others answered.
+    /// Whether the server responded to the last refresh.
     answering: watch::Sender<bool>,
-    /// Asks for the list at once.
+    /// Triggers an immediate refresh.
     refresh: tokio::sync::Notify,
 }
 
 #[derive(Debug, Default)]
 struct List {
-    /// As the configuration or an operator says.
+    /// The addresses from the configuration or an operator.
     configured: Vec<String>,
-    /// As the cluster says; the first is in use.
+    /// The addresses that the cluster reports. The first is in use.
     known: Vec<String>,
-    /// Where the control stream is.
+    /// The server that holds the control stream.
     control: Option<String>,
-    /// How often in a row the server in use knew no leader.
+    /// Consecutive "no leader" errors of the server in use.
     leaderless: u32,
-    /// Whether an operator has set them: then those of the configuration do not come back before the next start.
+    /// Whether an operator has set the list. The configured addresses are then unused until the next start.
     is_set: bool,
-    /// The server of the same process: it is used alone, whatever fails there, or not at all.
-    home: Option<String>,
+    /// The server in the same process. It is used exclusively, even if it fails, or not at all.
+    local: Option<String>,
 }
 
 impl List {
-    fn is_at_home(&self) -> bool {
-        self.home.is_some() && self.known.first() == self.home.as_ref()
+    fn uses_local_server(&self) -> bool {
+        self.local.is_some() && self.known.first() == self.local.as_ref()
     }
 }
 
 impl Servers {
-    /// Begins with the servers of the configuration, `HOST:PORT` each, and follows the cluster from then on.
+    /// Starts with the configured `HOST:PORT` addresses, and refreshes them from the cluster.
     pub fn start(configured: Vec<String>, region: &str, dial: Arc<dyn Dial>, runtime: Runtime) -> Self {
         let mut known = configured.clone();
         shuffle(&mut known, &runtime);
@@ -94,7 +94,7 @@ impl Servers {
         self.list().known.clone()
     }
 
-    /// Puts other servers in the place of those that are known.
+    /// Replaces the server list.
     pub fn set(&self, servers: Vec<String>) {
         {
             let mut list = self.list();
@@ -106,8 +106,8 @@ impl Servers {
         self.0.refresh.notify_one();
     }
 
-    /// Does the same with those of them that answer. Without any all stays as it was: by a mistake in their addresses servers would lose
-    /// the node, and have its tasks run elsewhere, too.
+    /// Replaces the list with those of `servers` that respond. If none does, it stays unchanged: a mistyped address
+    /// would make the node go down and its tasks run twice.
     pub async fn replace(&self, servers: Vec<String>) -> Result<(), RpcError> {
         let (mut answering, mut last) = (Vec::new(), RpcError::Unreachable);
         for address in servers {
@@ -123,13 +123,13 @@ impl Servers {
         Ok(())
     }
 
-    /// Uses the server of the same process and no other until others are set, and then never that one.
-    pub fn keep_to(&self, home: &str) {
-        self.list().home = Some(home.to_owned());
-        self.set(vec![home.to_owned()]);
+    /// Uses only the server in the same process until other servers are set, and never after that.
+    pub fn keep_to(&self, local: &str) {
+        self.list().local = Some(local.to_owned());
+        self.set(vec![local.to_owned()]);
     }
 
-    /// Takes what the configuration names now: servers that are new there are used first, the others stay behind them.
+    /// Applies reloaded addresses. New ones are tried first, and the others stay in the list.
     pub fn configure(&self, servers: Vec<String>) {
         {
             let mut list = self.list();
@@ -143,29 +143,29 @@ impl Servers {
             }
             shuffle(&mut new, &self.0.runtime);
             list.known.splice(..0, new);
-            list.known.truncate(MOST);
+            list.known.truncate(MAX_SERVERS);
         }
         self.changed();
         self.0.refresh.notify_one();
     }
 
-    /// Puts servers that were learnt from other hosts first, unless they are known. The configured ones stay.
+    /// Puts unknown servers that were discovered from other hosts first. The configured ones stay.
     pub fn suggest(&self, servers: Vec<String>) {
         {
             let mut list = self.list();
             let mut new: Vec<String> = servers.into_iter().filter(|server| !list.known.contains(server)).collect();
-            if new.is_empty() || list.is_at_home() {
+            if new.is_empty() || list.uses_local_server() {
                 return;
             }
             shuffle(&mut new, &self.0.runtime);
             list.known.splice(..0, new);
-            list.known.truncate(MOST);
+            list.known.truncate(MAX_SERVERS);
         }
         self.changed();
         self.0.refresh.notify_one();
     }
 
-    /// Whether a server answers.
+    /// Notifies whether a server responds.
     pub fn answering(&self) -> watch::Receiver<bool> {
         self.0.answering.subscribe()
     }
@@ -175,21 +175,21 @@ impl Servers {
         self.list().known.first().cloned()
     }
 
-    /// Notes that a server failed: the next is used.
+    /// Records that a server failed, and switches to the next.
     pub fn failed(&self, address: &str) {
         {
             let mut list = self.list();
             list.leaderless = 0;
-            if list.is_at_home() || list.known.first().map(String::as_str) != Some(address) {
+            if list.uses_local_server() || list.known.first().map(String::as_str) != Some(address) {
                 return;
             }
             list.known.rotate_left(1);
-            // Servers of the configuration may have come back under other addresses.
+            // Add the configured names again, because those servers may have come back with other addresses.
             let missing: Vec<String> =
                 list.configured.iter().filter(|own| !list.known.contains(own)).cloned().collect();
             list.known.extend(missing);
         }
-        tracing::debug!(%address, "a server failed; the next is used");
+        tracing::debug!(%address, "a server failed; switching to the next one");
         self.changed();
         self.0.refresh.notify_one();
     }
@@ -204,14 +204,14 @@ impl Servers {
         Ok((address, connection))
     }
 
-    /// Draws conclusions from what a server answered.
-    fn judge<T>(&self, address: &str, answer: &Result<T, RpcError>) {
+    /// Switches servers if the result of a call requires it.
+    fn record_result<T>(&self, address: &str, answer: &Result<T, RpcError>) {
         match answer {
             Ok(_) => self.list().leaderless = 0,
             Err(RpcError::NoLeader) => {
                 let mut list = self.list();
                 list.leaderless += 1;
-                if list.leaderless >= LEADERLESS {
+                if list.leaderless >= MAX_LEADERLESS_CALLS {
                     drop(list);
                     self.failed(address);
                 }
@@ -224,14 +224,14 @@ impl Servers {
         }
     }
 
-    /// Keeps the list as the cluster is, for ever.
+    /// Refreshes and rebalances the list until the agent stops.
     async fn follow(self) {
         let mut rebalance = self.rebalance_at();
         loop {
-            let learned = self.learn().await;
-            // One that forms its cluster yet answers, too.
+            let learned = self.refresh_list().await;
+            // A server without a leader also counts as responding.
             self.0.answering.send_replace(matches!(learned, Ok(()) | Err(RpcError::NoLeader)));
-            let pause = if learned.is_ok() { REFRESH } else { UNKNOWN };
+            let pause = if learned.is_ok() { REFRESH_INTERVAL } else { RETRY_INTERVAL };
             if tokio::time::Instant::now() >= rebalance {
                 rebalance = self.rebalance_at();
                 let moved = {
@@ -248,49 +248,49 @@ impl Servers {
             let asked = self.0.refresh.notified();
             tokio::select! {
                 () = tokio::time::sleep(pause) => {}
-                // Not more often than it helps.
-                () = asked => tokio::time::sleep(UNKNOWN).await,
+                // Limits the rate of refreshes.
+                () = asked => tokio::time::sleep(RETRY_INTERVAL).await,
             }
         }
     }
 
     fn rebalance_at(&self) -> tokio::time::Instant {
-        tokio::time::Instant::now() + REBALANCE + self.0.runtime.seeds.jitter(REBALANCE)
+        tokio::time::Instant::now() + REBALANCE_INTERVAL + self.0.runtime.seeds.jitter(REBALANCE_INTERVAL)
     }
 
-    /// Has a server introduce itself.
+    /// Sends the hello call to a server.
     async fn hello(&self, address: &str) -> Result<ServerHelloResponse, RpcError> {
         let connection = self.0.dial.dial(address);
         let request = ServerHelloRequest { region: self.0.region.as_str().into(), ..ServerHelloRequest::default() };
         let asked = call(&*connection, Method::ServerHello, &request);
-        tokio::time::timeout(HELLO, asked).await.unwrap_or(Err(RpcError::Unreachable))
+        tokio::time::timeout(HELLO_TIMEOUT, asked).await.unwrap_or(Err(RpcError::Unreachable))
     }
 
-    /// Asks the server in use who the others are.
-    async fn learn(&self) -> Result<(), RpcError> {
+    /// Fetches the server list from the server in use.
+    async fn refresh_list(&self) -> Result<(), RpcError> {
         let address = self.current().ok_or(RpcError::Unreachable)?;
         let answer = self.hello(&address).await;
-        self.judge(&address, &answer);
+        self.record_result(&address, &answer);
         let answer = answer.inspect_err(|error| {
-            tracing::debug!(%address, %error, "a server does not say who the others are");
+            tracing::debug!(%address, %error, "cannot get the server list from a server");
         })?;
         let told: Vec<String> =
             answer.members.iter().map(|member| member.rpc.to_string()).filter(|rpc| !rpc.is_empty()).collect();
         let mut list = self.list();
-        if list.is_at_home() {
+        if list.uses_local_server() {
             return Ok(());
         }
         if told.is_empty() {
             return Err(RpcError::NoLeader);
         }
         let current = list.known.first().cloned();
-        // The one in use may be known by another name; it stays as long as it answers.
+        // The server in use may be listed under another name; keep it while it responds.
         let mut known: Vec<String> = current.into_iter().collect();
-        let is_other = |rpc: &String| !known.contains(rpc) && list.home.as_ref() != Some(rpc);
+        let is_other = |rpc: &String| !known.contains(rpc) && list.local.as_ref() != Some(rpc);
         let mut others: Vec<String> = told.into_iter().filter(is_other).collect();
         shuffle(&mut others, &self.0.runtime);
         known.extend(others);
-        known.truncate(MOST);
+        known.truncate(MAX_SERVERS);
         list.known = known;
         Ok(())
     }
@@ -309,9 +309,9 @@ impl Connection for Servers {
         loop {
             let (address, connection) = self.connection()?;
             let answer = connection.call(method, request.clone()).await;
-            self.judge(&address, &answer);
+            self.record_result(&address, &answer);
             tries -= 1;
-            // What did not happen may be asked of the next at once.
+            // A call that was not executed can be retried on the next server at once.
             let next =
                 matches!(&answer, Err(error) if error.reach() == Reach::Refuses || error.reach() == Reach::Silent);
             if tries == 0 || !next {
@@ -320,18 +320,18 @@ impl Connection for Servers {
         }
     }
 
-    /// The subscription ends when another server is used, so that whoever holds it subscribes there.
+    /// The subscription ends when the server in use changes, so that the caller subscribes to the new one.
     async fn subscribe(&self, method: Method, request: Vec<u8>) -> Result<Updates, RpcError> {
         let mut changes = self.0.changes.subscribe();
         changes.mark_unchanged();
         let (address, connection) = self.connection()?;
         let opened = connection.subscribe(method, request).await;
-        self.judge(&address, &opened);
+        self.record_result(&address, &opened);
         let mut messages = opened?;
         if method == Method::NodeControl {
             self.list().control = Some(address.clone());
         }
-        let (sender, receiver) = mpsc::channel(WAITING);
+        let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
         let servers = self.clone();
         self.0.runtime.tasks.spawn(TaskKind::ClientStream, async move {
             loop {
@@ -348,7 +348,7 @@ impl Connection for Servers {
                     () = sender.closed() => return,
                 }
             }
-            // The server ended it, or is gone.
+            // The server closed the stream or is unreachable.
             servers.failed(&address);
         });
         Ok(Updates::new(receiver))
@@ -361,7 +361,7 @@ impl Connection for Servers {
         }
         let (address, connection) = self.connection()?;
         let opened = connection.tunnel(hello).await;
-        self.judge(&address, &opened);
+        self.record_result(&address, &opened);
         opened
     }
 }
@@ -372,7 +372,7 @@ mod tests {
 
     use super::*;
 
-    /// Servers by address; those in `down` refuse.
+    /// Fake servers by address. Those in `down` refuse connections.
     #[derive(Debug, Default)]
     struct Fake {
         down: Mutex<Vec<String>>,
@@ -415,7 +415,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn servers_that_came_under_new_addresses_are_used_once_they_are_named_and_none_is_forgotten() {
+    async fn newly_configured_servers_are_used_and_old_ones_are_kept() {
         let fake = Arc::new(Fake { down: Mutex::new(vec!["old:1".into()]) });
         let servers = Servers::start(vec!["old:1".into()], "global", Arc::new(FakeDial(fake)), Runtime::simulated(7));
         assert!(servers.call(Method::NodeHeartbeat, Vec::new()).await.is_err());
@@ -423,14 +423,14 @@ mod tests {
         assert_eq!(servers.addresses(), ["a:1", "old:1"]);
         assert_eq!(servers.call(Method::NodeHeartbeat, Vec::new()).await.unwrap(), b"a:1");
         servers.answering().wait_for(|answers| *answers).await.unwrap();
-        // The same again disturbs nobody.
+        // Setting the same list again changes nothing.
         let known = servers.addresses();
         servers.configure(vec!["a:1".into()]);
         assert_eq!(servers.addresses(), known);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_node_learns_the_servers_and_goes_on_with_the_next_when_one_is_gone() {
+    async fn a_node_discovers_the_servers_and_fails_over_to_the_next() {
         let fake = Arc::new(Fake::default());
         let servers =
             Servers::start(vec!["a:1".into()], "global", Arc::new(FakeDial(Arc::clone(&fake))), Runtime::simulated(7));
@@ -447,7 +447,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_node_keeps_its_servers_when_none_of_those_that_somebody_names_answers() {
+    async fn a_node_keeps_its_servers_when_none_of_the_new_ones_responds() {
         let fake = Arc::new(Fake { down: Mutex::new(vec!["typo:1".into()]) });
         let servers = Servers::start(vec!["a:1".into()], "global", Arc::new(FakeDial(fake)), Runtime::simulated(7));
         assert!(servers.replace(vec!["typo:1".into()]).await.is_err());
@@ -463,7 +463,7 @@ mod tests {
         let servers = Servers::start(Vec::new(), "global", dial, Runtime::simulated(7));
         servers.keep_to("a:1");
         let mut updates = servers.subscribe(Method::NodeAllocations, Vec::new()).await.unwrap();
-        tokio::time::sleep(2 * REBALANCE).await;
+        tokio::time::sleep(2 * REBALANCE_INTERVAL).await;
         fake.down.lock().unwrap().push("a:1".into());
         assert!(servers.call(Method::NodeHeartbeat, Vec::new()).await.is_err());
         assert_eq!(servers.addresses(), ["a:1"]);
@@ -471,7 +471,7 @@ mod tests {
         assert!(updates.next::<ServerHelloResponse>().await.is_none(), "it is opened anew with the other");
         assert_eq!(servers.call(Method::NodeHeartbeat, Vec::new()).await.unwrap(), b"b:1");
         fake.down.lock().unwrap().clear();
-        tokio::time::sleep(2 * REBALANCE).await;
+        tokio::time::sleep(2 * REBALANCE_INTERVAL).await;
         let mut known = servers.addresses();
         known.sort();
         assert_eq!(known, ["b:1", "c:1"]);
@@ -480,12 +480,12 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_node_goes_over_to_another_server_from_time_to_time() {
+    async fn a_node_rebalances_periodically() {
         let dial = Arc::new(FakeDial(Arc::default()));
         let servers = Servers::start(vec!["a:1".into()], "global", dial, Runtime::simulated(7));
         let mut used = std::collections::BTreeSet::new();
         for _ in 0..30 {
-            tokio::time::sleep(2 * REBALANCE).await;
+            tokio::time::sleep(2 * REBALANCE_INTERVAL).await;
             used.extend(servers.current());
         }
         assert_eq!(used.len(), 3, "{used:?}");

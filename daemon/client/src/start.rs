@@ -1,4 +1,4 @@
-//! Starts a client: its identity and local state, the fingerprints, the allocations of an earlier agent, and its loops.
+//! Starts a client: identity, local state, fingerprints, restored allocations and background loops.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,50 +18,50 @@ use crate::contact::Contact;
 use crate::context::{Context, Parts};
 use crate::fingerprint::{self, Volumes};
 use crate::identity::{self, IdentityError};
-use crate::metadata::Dynamic;
+use crate::metadata::DynamicMetadata;
 use crate::node::NodeHandle;
 use crate::storage::{Storage, StorageError};
-use crate::store::{Kept, Store, StoreError};
+use crate::store::{Store, StoreError, StoredAllocation};
 use crate::vault::Vault;
-use crate::{gc, server, services};
+use crate::{gc, services, sync};
 
 /// Why a client does not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The node's identity.
+    /// The node's identity cannot be loaded.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The local state.
+    /// The local state cannot be read.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The state of volumes.
+    /// The state of the volumes cannot be read.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// The directory of allocations.
-    #[error("cannot make the directory of allocations {}", path.display())]
+    /// `alloc_dir` cannot be created.
+    #[error("cannot create the allocation directory {}", path.display())]
     AllocDir {
         /// The directory.
         path: std::path::PathBuf,
-        /// The system's reason.
+        /// The I/O error.
         #[source]
         source: std::io::Error,
     },
     /// Processes cannot be run here.
     #[error("cannot run processes on this host")]
     Supervisor(#[from] nomadd_supervisor::ChooseError),
-    /// The drivers' configuration.
+    /// The drivers' configuration is invalid.
     #[error("cannot set up the task drivers")]
     Drivers(#[from] nomadd_driver::ConfigError),
-    /// A `vault` block or the `consul` block.
+    /// A `vault` block or the `consul` block is unusable.
     #[error("cannot use the {0} block of the configuration")]
     Upstream(&'static str, #[source] SetupError),
-    /// What the host has cannot be told.
+    /// Fingerprinting failed.
     #[error(transparent)]
     Fingerprint(#[from] fingerprint::FingerprintError),
 }
 
 impl Client {
-    /// Starts a client: identity, fingerprints, the allocations that an earlier one left, then the connection.
+    /// Starts a client: loads its identity, fingerprints the host, restores allocations, and connects to the servers.
     pub async fn start(
         config: ClientConfig,
         connection: Arc<dyn Connection>,
@@ -77,7 +77,7 @@ impl Client {
         Self::start_with(config, connection, runtime, supervisor).await
     }
 
-    /// Starts a client over a given supervisor.
+    /// Starts a client with a given supervisor.
     pub async fn start_with(
         config: ClientConfig,
         connection: Arc<dyn Connection>,
@@ -90,18 +90,18 @@ impl Client {
         let consul = consul.map_err(|error| StartError::Upstream("consul", error))?;
         let (identity, lock) = identity::open(&config.state_dir)?;
         let store = Store::open(&config.state_dir)?;
-        make_passable(&config.alloc_dir)
+        create_alloc_dir(&config.alloc_dir)
             .map_err(|source| StartError::AllocDir { path: config.alloc_dir.clone(), source })?;
         let mut setup = config.drivers.clone();
         setup.images.get_or_insert_with(|| images(&config.alloc_dir));
         let drivers = Registry::new(&setup)?;
         let mut node = fingerprint::node(&config, &drivers, identity.id, runtime.clock.now())?;
         fingerprint::supervision(&mut node, supervisor.enforcement());
-        let Volumes { offered, silent } = fingerprint::volumes(&config.host_volumes, &BTreeMap::new()).await;
+        let Volumes { offered, pending } = fingerprint::volumes(&config.host_volumes, &BTreeMap::new()).await;
         node.host_volumes = offered;
-        let kept = store.restore()?;
-        let metadata = Dynamic::restore(&store)?;
-        metadata.lay_over(&mut node);
+        let stored = store.restore()?;
+        let metadata = DynamicMetadata::restore(&store)?;
+        metadata.apply_to(&mut node);
         let node = NodeHandle::new(identity, Arc::clone(&connection), node, metadata.registration_due());
         let storage = Storage::open(&config, node.clone(), runtime.clone()).await?;
         let networks = networks(&config, &runtime);
@@ -120,27 +120,27 @@ impl Client {
             vaults,
             consul,
         }));
-        let tasks = kept.iter().flat_map(|kept| {
-            let tasks = context.store.executors(kept.id()).into_iter();
-            tasks.map(|task| TaskHandleId::new(kept.id().to_string(), task))
+        let tasks = stored.iter().flat_map(|stored| {
+            let tasks = context.store.executors(stored.id()).into_iter();
+            tasks.map(|task| TaskHandleId::new(stored.id().to_string(), task))
         });
         let tasks: Vec<TaskHandleId> = tasks.collect();
         let sweeping = Arc::clone(&context);
-        // Before the first task begins, whose root would not be on the list. The pool ends with the agent: the next one finds
-        // what is left.
+        // This must precede the first task start, whose root file system would not be on the list. If a shutdown
+        // interrupts it, the next agent finishes it.
         let sweep = move || {
-            sweeping.drivers.sweep(&tasks, |allocation| is_neighbours(&sweeping.config.alloc_dir, allocation));
+            sweeping.drivers.sweep(&tasks, |allocation| belongs_to_other_agent(&sweeping.config.alloc_dir, allocation));
         };
-        drop(context.transfers.run(sweep).await);
+        drop(context.import_pool.run(sweep).await);
         let contact = Contact::resume(context.store.contact()?);
         let inner = Arc::new(Inner::new(context, contact, lock));
-        let known: BTreeSet<String> = kept.iter().map(|kept| kept.id().to_string()).collect();
-        for kept in kept {
-            inner.restore(kept).await;
+        let known: BTreeSet<String> = stored.iter().map(|stored| stored.id().to_string()).collect();
+        for stored in stored {
+            inner.restore(stored).await;
         }
         inner.context.supervisor.remove_strangers(&inner.context.identity.id.to_string(), &known).await;
         let tasks = &inner.context.runtime.tasks;
-        // Listed before there are new ones; plugins that hang keep nobody waiting.
+        // List the networks before new ones exist, and tear them down in the background, because plugins can hang.
         let mut unused = inner.context.networks.beginning_with("");
         unused.retain(|id| !known.contains(network::owner(id)));
         let sweeping = Arc::clone(&inner.context);
@@ -154,31 +154,31 @@ impl Client {
         if let Some(consul) = inner.context.consul.clone() {
             tasks.spawn(TaskKind::ClientLoop, services::consul::sync(Arc::clone(&inner), consul));
         }
-        inner.expect_volumes(silent, 0);
-        tasks.spawn(TaskKind::ClientLoop, server::keep_registered(Arc::clone(&inner), Arc::clone(&connection)));
-        tasks.spawn(TaskKind::ClientStream, server::keep_subscribed(Arc::clone(&inner), Arc::clone(&connection)));
-        tasks.spawn(TaskKind::ClientStream, server::keep_telling(Arc::clone(&inner), connection));
-        tasks.spawn(TaskKind::ClientLoop, server::keep_checking_contact(Arc::clone(&inner)));
-        tasks.spawn(TaskKind::Background, server::keep_noting_contact(Arc::clone(&inner)));
-        tasks.spawn(TaskKind::Background, gc::keep_collecting(Arc::clone(&inner)));
+        inner.offer_pending_volumes(pending, 0);
+        tasks.spawn(TaskKind::ClientLoop, sync::heartbeat_loop(Arc::clone(&inner), Arc::clone(&connection)));
+        tasks.spawn(TaskKind::ClientStream, sync::alloc_watch_loop(Arc::clone(&inner), Arc::clone(&connection)));
+        tasks.spawn(TaskKind::ClientStream, sync::alloc_sync_loop(Arc::clone(&inner), connection));
+        tasks.spawn(TaskKind::ClientLoop, sync::disconnect_loop(Arc::clone(&inner)));
+        tasks.spawn(TaskKind::Background, sync::persist_contact_loop(Arc::clone(&inner)));
+        tasks.spawn(TaskKind::Background, gc::gc_loop(Arc::clone(&inner)));
         Ok(Self(inner))
     }
 }
 
 impl Inner {
-    async fn restore(self: &Arc<Self>, kept: Kept) {
-        match kept {
-            Kept::Whole(assigned, progress) => self.run(*assigned, Origin::Kept(progress)),
-            Kept::Torn(id) => {
-                tracing::warn!(%id, "the state of an allocation is unreadable; removing what is left of it");
-                network::take_down(&self.context, &id.to_string()).await;
+    async fn restore(self: &Arc<Self>, stored: StoredAllocation) {
+        match stored {
+            StoredAllocation::Intact(assigned, progress) => self.run(*assigned, Origin::Restored(progress)),
+            StoredAllocation::Corrupt(id) => {
+                tracing::warn!(%id, "the state of an allocation is unreadable; cleaning up the allocation");
+                network::tear_down(&self.context, &id.to_string()).await;
                 for task in self.context.store.executors(id) {
                     let directory = self.context.store.executor(id, &task);
                     let task = TaskHandleId::new(id.to_string(), task);
                     self.context.supervisor.remove_leftovers(&task, &directory).await;
                     let ending = Arc::clone(&self.context);
-                    // The pool ends with the agent: the next one finds what is left.
-                    drop(self.context.ends.run(move || ending.drivers.ended(&task)).await);
+                    // If a shutdown interrupts this, the next agent finishes it.
+                    drop(self.context.cleanup_pool.run(move || ending.drivers.ended(&task)).await);
                 }
                 if let Err(error) = self.context.store.remove(id) {
                     tracing::error!(%id, %error, "cannot remove the state of an allocation");
@@ -188,7 +188,7 @@ impl Inner {
     }
 }
 
-/// The networks of allocations, kept beside their state. Without the executor's binary none can be made, and making one says so.
+/// The manager of allocation networks. A missing executor binary is reported when a network is first set up.
 fn networks(config: &ClientConfig, runtime: &Runtime) -> Networks {
     let helper = nomadd_supervisor::executor_program(config.executor.as_deref());
     let helper = helper.unwrap_or_else(|_| "nomadd-executor".into());
@@ -200,24 +200,24 @@ fn networks(config: &ClientConfig, runtime: &Runtime) -> Networks {
     Networks::new(setup, runtime.clone())
 }
 
-/// Makes the directory of allocations, through which tasks of any user reach their own, and warns where they cannot.
-fn make_passable(alloc_dir: &std::path::Path) -> std::io::Result<()> {
+/// Creates `alloc_dir`, and warns if tasks of other users cannot traverse it or its ancestors.
+fn create_alloc_dir(alloc_dir: &std::path::Path) -> std::io::Result<()> {
     use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
     std::fs::DirBuilder::new().recursive(true).mode(0o711).create(alloc_dir)?;
     for above in std::path::absolute(alloc_dir)?.ancestors() {
         let mode = std::fs::metadata(above)?.permissions().mode();
         if mode & 0o001 == 0 {
             let mode = format!("{:o}", mode & 0o7777);
-            tracing::warn!(path = %above.display(), mode, "tasks of other users cannot pass through this directory");
+            tracing::warn!(path = %above.display(), mode, "tasks that run as other users cannot traverse this directory");
         }
     }
     Ok(())
 }
 
-/// Whether an allocation is another agent's, which keeps its images in the same folder as this one: so it has its allocations beside
-/// those of this one.
-fn is_neighbours(alloc_dir: &std::path::Path, allocation: &str) -> bool {
+/// Whether an allocation belongs to another agent that shares this one's image directory, and so has its `alloc_dir`
+/// next to this one.
+fn belongs_to_other_agent(alloc_dir: &std::path::Path, allocation: &str) -> bool {
     let beside = alloc_dir.parent().and_then(|parent| std::fs::read_dir(parent).ok());
-    let mut folders = beside.into_iter().flatten().flatten().map(|entry| entry.path());
-    folders.any(|folder| folder != alloc_dir && folder.join(allocation).exists())
+    let mut directories = beside.into_iter().flatten().flatten().map(|entry| entry.path());
+    directories.any(|subdirectory| subdirectory != alloc_dir && subdirectory.join(allocation).exists())
 }

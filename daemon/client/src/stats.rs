@@ -1,5 +1,5 @@
-//! What the host, the allocations and their tasks use. Read when somebody asks: an idle node spends nothing on it, and a
-//! percentage is of the time since the last question.
+//! Resource usage of the host, allocations and tasks. It is sampled on request, so an idle node spends nothing on it,
+//! and percentages cover the time since the last request.
 
 use std::path::Path;
 
@@ -24,7 +24,7 @@ fn memory(meminfo: &str) -> HostMemoryStats {
     HostMemoryStats { available, free, total, used: total.saturating_sub(free + cached) }
 }
 
-/// A file system by the path of something on it.
+/// The usage of the file system that contains `path`.
 pub fn disk(path: &Path, device: &str, mountpoint: &str) -> Option<HostDiskStats> {
     let stat = rustix::fs::statvfs(path).ok()?;
     let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
@@ -38,7 +38,7 @@ pub fn disk(path: &Path, device: &str, mountpoint: &str) -> Option<HostDiskStats
         mountpoint: mountpoint.to_owned(),
         size,
         used,
-        // Of what is not kept for root, as df counts.
+        // Excludes the blocks reserved for root, as df does.
         used_percent: percent(used, used + available),
     })
 }
@@ -48,7 +48,7 @@ fn disks(mounts: &str) -> Vec<HostDiskStats> {
     let mounts = mounts.lines().filter_map(|line| {
         let mut words = line.split(' ');
         let (device, point, kind) = (words.next()?, words.next()?, words.next()?);
-        // What is on a pool of ZFS has no device of its own.
+        // A ZFS dataset has no device of its own.
         (device.starts_with("/dev/") || kind == "zfs").then_some((device, point))
     });
     for (device, point) in mounts {
@@ -61,10 +61,10 @@ fn disks(mounts: &str) -> Vec<HostDiskStats> {
 }
 
 impl Client {
-    /// What the host uses.
+    /// The host's resource usage.
     pub async fn stats(&self) -> HostStats {
         let inner = std::sync::Arc::clone(&self.0);
-        let read = self.0.context.looks.run(move || {
+        let read = self.0.context.read_pool.run(move || {
             let node = inner.context.node();
             let cores = node.node_resources.cpu.total_cpu_cores.max(1);
             let mhz = node.node_resources.cpu.cpu_shares as f64 / cores as f64;
@@ -88,7 +88,7 @@ impl Client {
         read.await.unwrap_or_default()
     }
 
-    /// What the running tasks of an allocation use; one task's only, if it is named.
+    /// The resource usage of an allocation's running tasks, or of one task.
     pub async fn allocation_stats(
         &self,
         id: AllocationId,
@@ -111,7 +111,7 @@ impl Client {
         let mut usage = AllocResourceUsage { timestamp: clock.now().0, ..AllocResourceUsage::default() };
         let mut sum = ResourceUsage::default();
         for (name, handle, earlier) in running {
-            // A task that has just ended uses nothing.
+            // Skip a task that has just exited.
             let Ok(now) = handle.stats().await else { continue };
             let age = clock.now().since(handle.started_at()).to_std();
             let own = task_usage(&now, earlier.as_ref(), age, mhz);
@@ -128,7 +128,7 @@ impl Client {
     }
 }
 
-/// A task's usage in the API's form; percentages since the earlier reading, or since the task began.
+/// A task's usage in the API's format. Percentages cover the time since the previous sample, or since the task started.
 fn task_usage(now: &Usage, earlier: Option<&Usage>, age: std::time::Duration, mhz: f64) -> ResourceUsage {
     let (percent, user, system) = match earlier {
         Some(earlier) => now.cpu_percent_since(earlier),
@@ -168,7 +168,7 @@ fn task_usage(now: &Usage, earlier: Option<&Usage>, age: std::time::Duration, mh
     }
 }
 
-/// What one process of a task uses: its resident memory; processor time is counted for the task as a whole.
+/// The resident memory of one process. CPU time is counted only for the whole task.
 fn process(pid: i32) -> ResourceUsage {
     const PAGE: u64 = 4096;
     let statm = read(&format!("/proc/{pid}/statm"));
@@ -202,14 +202,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn disks_are_what_has_a_device_or_is_on_a_pool() {
+    fn disks_are_block_devices_and_zfs_datasets() {
         let mounts = "proc / proc rw 0 0\n/dev/vda1 / ext4 rw 0 0\n/dev/vda1 / ext4 rw 0 0\ntank/data / zfs rw 0 0\n";
         let names: Vec<String> = disks(mounts).into_iter().map(|disk| disk.device).collect();
         assert_eq!(names, ["/dev/vda1", "tank/data"]);
     }
 
     #[test]
-    fn memory_in_use_leaves_out_what_the_kernel_would_give_back() {
+    fn used_memory_excludes_reclaimable_memory() {
         let text = "MemTotal: 1000 kB\nMemFree: 200 kB\nMemAvailable: 600 kB\nBuffers: 100 kB\nCached: 300 kB\n";
         let stats = memory(text);
         assert_eq!((stats.total, stats.used, stats.available), (1000 << 10, 400 << 10, 600 << 10));

@@ -1,10 +1,10 @@
-//! The node's local state on disk: per allocation what servers assigned and how far it is, each a small file that is
-//! replaced whole. A process that is killed at any instant leaves one of the two states behind.
+//! The client's state on disk: for each allocation its assignment and its progress, each in a small file that is
+//! replaced atomically.
 //!
-//! No fsync for these: what a power loss takes from here ran on the host that lost power, and servers know what they
-//! assigned and what became of it. So after a boot nothing begins before one of them has spoken. Metadata that operators set is
-//! known here only, and is synced.
-//! Blocking; called on the pool.
+//! These files are not synced. A power loss also ends the tasks, and the servers know the assignments and their last
+//! state, so after a boot nothing starts before a server confirms it. Dynamic metadata exists only here, and is synced.
+//!
+//! Blocking; called on a pool.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder};
@@ -31,15 +31,15 @@ const BOOT: &str = "boot";
 const CONTACT: &str = "contact";
 
 noun! {
-    /// When a server last answered.
+    /// When a server last responded.
     pub struct StoredContact {
         pub boot: String = "Boot",
-        /// Since that boot of the host.
+        /// The time since that boot.
         pub heard: Duration = "Heard",
     }
 }
 
-/// What operators changed of the node's metadata: a value, or `None` for a key of the configuration that is removed.
+/// Dynamic metadata: a value, or `None` to unset a configured key.
 pub type Changes = BTreeMap<Text, Option<Text>>;
 
 /// Identifies the state of one hook.
@@ -53,7 +53,7 @@ pub struct HookKey {
     pub hook: &'static str,
 }
 
-/// The local state; a clone is the same.
+/// The client's state directory. Clones are cheap.
 #[derive(Clone, Debug)]
 pub struct Store {
     root: PathBuf,
@@ -63,14 +63,14 @@ pub struct Store {
 /// Why the local state cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// The system refuses.
+    /// A system call failed.
     #[error("cannot {what} {}", path.display())]
     System {
-        /// What was tried.
+        /// The operation.
         what: &'static str,
-        /// With what.
+        /// The path it was applied to.
         path: PathBuf,
-        /// The system's reason.
+        /// The I/O error.
         #[source]
         source: io::Error,
     },
@@ -88,32 +88,32 @@ pub enum StoreError {
     /// The agent is exiting.
     #[error("the agent is shutting down")]
     ShuttingDown,
-    /// Not to be written.
+    /// The state cannot be serialised.
     #[error("cannot encode the state of an allocation")]
     Encode(#[from] rmp_serde::encode::Error),
 }
 
-/// An allocation as it was kept.
+/// An allocation as it is read from disk.
 #[derive(Debug)]
-pub enum Kept {
-    /// Whole.
-    Whole(Box<AssignedAllocation>, StoredProgress),
-    /// Unreadable: a power loss took it. What is left of it has to be removed.
-    Torn(AllocationId),
+pub enum StoredAllocation {
+    /// Its assignment and progress.
+    Intact(Box<AssignedAllocation>, StoredProgress),
+    /// Unreadable, as after a power loss. Its leftovers must be removed.
+    Corrupt(AllocationId),
 }
 
-impl Kept {
-    /// Which allocation it is.
+impl StoredAllocation {
+    /// The allocation's ID.
     pub fn id(&self) -> AllocationId {
         match self {
-            Self::Whole(assigned, _) => assigned.allocation.id,
-            Self::Torn(id) => *id,
+            Self::Intact(assigned, _) => assigned.allocation.id,
+            Self::Corrupt(id) => *id,
         }
     }
 
-    fn put_off(&mut self) {
-        if let Self::Whole(_, progress) = self {
-            progress.put_off |= !progress.is_done();
+    fn suspend(&mut self) {
+        if let Self::Intact(_, progress) = self {
+            progress.suspended |= !progress.is_done();
         }
     }
 }
@@ -123,7 +123,7 @@ impl Store {
     pub fn open(state_dir: &Path) -> Result<Self, StoreError> {
         let root = state_dir.join("allocations");
         let made = DirBuilder::new().recursive(true).mode(0o700).create(&root);
-        made.map_err(system("make", &root))?;
+        made.map_err(system("create", &root))?;
         Ok(Self { root, own: state_dir.to_owned() })
     }
 
@@ -131,13 +131,13 @@ impl Store {
         self.root.join(id.to_string())
     }
 
-    /// Where the executor of a task keeps its files.
+    /// The state directory of a task's executor.
     pub fn executor(&self, id: AllocationId, task: &str) -> PathBuf {
         self.allocation(id).join("tasks").join(task)
     }
 
-    /// Keeps an allocation that is to begin. What it is comes last: one of which only that is kept would begin by itself with the
-    /// next agent, though servers were told that there was no room for it.
+    /// Persists a new allocation. The assignment is written last: if only it existed, the next agent would start an
+    /// allocation that was reported as failed for lack of disk space.
     pub fn begin(&self, assigned: &AssignedAllocation, progress: &StoredProgress) -> Result<(), StoreError> {
         self.make(assigned.allocation.id)?;
         self.put_progress(assigned.allocation.id, progress)?;
@@ -149,12 +149,12 @@ impl Store {
         create_directory(&directory).map(|()| directory)
     }
 
-    /// Keeps what servers assigned.
+    /// Persists an assignment.
     pub fn put_assigned(&self, assigned: &AssignedAllocation) -> Result<(), StoreError> {
         write(&self.make(assigned.allocation.id)?, ASSIGNED, assigned, Durability::Unsynced)
     }
 
-    /// Keeps how far an allocation is.
+    /// Persists an allocation's progress.
     pub fn put_progress(&self, id: AllocationId, progress: &StoredProgress) -> Result<(), StoreError> {
         write(&self.allocation(id), PROGRESS, progress, Durability::Unsynced)
     }
@@ -179,40 +179,41 @@ impl Store {
         self.allocation(key.allocation).join(HOOKS).join(key.task.as_deref().unwrap_or("alloc"))
     }
 
-    /// Keeps what operators changed of the node's metadata; nobody else knows it, so it outlasts a power loss.
+    /// Persists the dynamic metadata with fsync, because no other copy exists.
     pub fn put_metadata(&self, changes: &Changes) -> Result<(), StoreError> {
         write(&self.own, METADATA, changes, Durability::Synced)
     }
 
-    /// What operators changed of the node's metadata.
+    /// Reads the dynamic metadata.
     pub fn metadata(&self) -> Result<Changes, StoreError> {
         Ok(read(&self.own, METADATA)?.unwrap_or_default())
     }
 
-    /// Keeps when a server last answered, since the boot of the host.
+    /// Persists when a server last responded, measured from the boot.
     pub fn put_contact(&self, heard: std::time::Duration) -> Result<(), StoreError> {
         let heard = Duration(i64::try_from(heard.as_nanos()).unwrap_or(i64::MAX));
         write(&self.own, CONTACT, &StoredContact { boot: boot(), heard }, Durability::Unsynced)
     }
 
-    /// When a server last answered, if the host was not booted anew since.
+    /// When a server last responded, unless the host has rebooted since.
     pub fn contact(&self) -> Result<Option<std::time::Duration>, StoreError> {
-        let kept = read::<StoredContact>(&self.own, CONTACT)?.filter(|kept| kept.boot == boot());
-        Ok(kept.map(|kept| kept.heard.to_std()))
+        let stored = read::<StoredContact>(&self.own, CONTACT)?.filter(|stored| stored.boot == boot());
+        Ok(stored.map(|stored| stored.heard.to_std()))
     }
 
-    /// Whether anything is kept of an allocation.
+    /// Whether an allocation has any state here.
     pub fn has(&self, id: AllocationId) -> bool {
         self.allocation(id).exists()
     }
 
-    /// Whether this state was there before a directory was. Where that cannot be told, such as within one tick of the clock, it was not.
+    /// Whether this state is older than a directory. False if that is undecidable, as within one clock tick.
     pub fn is_older_than(&self, directory: &Path) -> bool {
         let born = |path: &Path| fs::metadata(path).and_then(|found| found.created());
         matches!((born(&self.root), born(directory)), (Ok(own), Ok(other)) if own < other)
     }
 
-    /// Forgets an allocation. What it is goes first: when the agent is killed meanwhile, the next one must not begin it anew.
+    /// Removes an allocation's state. The assignment goes first, so that the next agent does not start it again after
+    /// an interruption.
     pub fn remove(&self, id: AllocationId) -> Result<(), StoreError> {
         let directory = self.allocation(id);
         let is_gone = |removed: io::Result<()>| match removed {
@@ -223,15 +224,15 @@ impl Store {
         is_gone(fs::remove_dir_all(&directory))
     }
 
-    /// The tasks of which an executor's files are left.
+    /// The tasks that have an executor directory.
     pub fn executors(&self, id: AllocationId) -> Vec<String> {
         let entries = fs::read_dir(self.allocation(id).join("tasks"));
         entries.into_iter().flatten().flatten().filter_map(|entry| entry.file_name().into_string().ok()).collect()
     }
 
-    /// Everything that was kept. What had not ended when the host was booted anew is put off, as after a shutdown in order.
-    pub fn restore(&self) -> Result<Vec<Kept>, StoreError> {
-        let (mut kept, mut jobs) = (Vec::new(), BTreeMap::new());
+    /// Reads all allocations. After a reboot, those that were not terminal are suspended, as after a graceful shutdown.
+    pub fn restore(&self) -> Result<Vec<StoredAllocation>, StoreError> {
+        let (mut stored, mut jobs) = (Vec::new(), BTreeMap::new());
         for entry in fs::read_dir(&self.root).map_err(system("read", &self.root))?.flatten() {
             let Some(id) = entry.file_name().to_str().and_then(|name| name.parse::<AllocationId>().ok()) else {
                 continue;
@@ -241,29 +242,29 @@ impl Store {
                 share(&mut jobs, job);
             }
             let progress = read::<StoredProgress>(&entry.path(), PROGRESS)?;
-            kept.push(match assigned {
+            stored.push(match assigned {
                 Some(assigned) if assigned.allocation.id == id => {
-                    Kept::Whole(Box::new(assigned), progress.unwrap_or_default())
+                    StoredAllocation::Intact(Box::new(assigned), progress.unwrap_or_default())
                 }
-                _ => Kept::Torn(id),
+                _ => StoredAllocation::Corrupt(id),
             });
         }
         let boot = boot();
         match read::<String>(&self.own, BOOT)? {
-            Some(before) if before == boot => return Ok(kept),
-            Some(_) => kept.iter_mut().for_each(Kept::put_off),
+            Some(before) if before == boot => return Ok(stored),
+            Some(_) => stored.iter_mut().for_each(StoredAllocation::suspend),
             None => {}
         }
-        if let Err(error) = self.note_boot(&boot, &kept) {
-            tracing::warn!(%error, "cannot note that the host was booted; the next start of the agent tries again");
+        if let Err(error) = self.persist_boot_id(&boot, &stored) {
+            tracing::warn!(%error, "cannot persist the boot ID; the next start of the agent retries");
         }
-        Ok(kept)
+        Ok(stored)
     }
 
-    /// The boot last: an agent that ends before finds the old one again.
-    fn note_boot(&self, boot: &str, kept: &[Kept]) -> Result<(), StoreError> {
-        for kept in kept {
-            if let Kept::Whole(assigned, progress) = kept {
+    /// The boot ID is written last, so that an interrupted agent detects the reboot again.
+    fn persist_boot_id(&self, boot: &str, stored: &[StoredAllocation]) -> Result<(), StoreError> {
+        for stored in stored {
+            if let StoredAllocation::Intact(assigned, progress) = stored {
                 self.put_progress(assigned.allocation.id, progress)?;
             }
         }
@@ -280,14 +281,14 @@ fn share(jobs: &mut BTreeMap<(u64, u64, Option<Text>), Arc<Job>>, job: &mut Arc<
     }
 }
 
-/// The kernel's name for the time since the host was booted.
+/// The kernel's boot ID.
 fn boot() -> String {
     fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default()
 }
 
 fn create_directory(path: &Path) -> Result<(), StoreError> {
     match DirBuilder::new().mode(0o700).create(path) {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(system("make", path)(error)),
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(system("create", path)(error)),
         _ => Ok(()),
     }
 }
@@ -304,7 +305,7 @@ fn write<T: Serialize>(directory: &Path, name: &str, value: &T, durability: Dura
     write_atomic(&path, bytes, 0o600, durability).map_err(system("write", &path))
 }
 
-/// `None` for a file that is missing or torn.
+/// `None` for a file that is missing or corrupt.
 fn read<T: DeserializeOwned>(directory: &Path, name: &str) -> Result<Option<T>, StoreError> {
     let path = directory.join(name);
     let bytes = match fs::read(&path) {
@@ -328,7 +329,7 @@ mod tests {
     use crate::testing::TempDir;
 
     #[test]
-    fn what_is_kept_comes_back_and_what_is_torn_is_said_to_be() {
+    fn stored_allocations_are_restored_and_corrupt_ones_are_flagged() {
         let dir = TempDir::new("store");
         let store = Store::open(dir.path()).unwrap();
         let id = AllocationId::from_random([1; 16]);
@@ -339,17 +340,19 @@ mod tests {
         let torn = AllocationId::from_random([2; 16]);
         fs::create_dir(store.allocation(torn)).unwrap();
         fs::write(store.allocation(torn).join(ASSIGNED), b"").unwrap();
-        let mut kept = store.restore().unwrap();
-        kept.sort_by_key(|kept| matches!(kept, Kept::Torn(_)));
-        assert!(matches!(&kept[0], Kept::Whole(whole, how_far) if **whole == assigned && *how_far == progress));
-        assert!(matches!(kept[1], Kept::Torn(id) if id == torn));
+        let mut stored = store.restore().unwrap();
+        stored.sort_by_key(|stored| matches!(stored, StoredAllocation::Corrupt(_)));
+        assert!(
+            matches!(&stored[0], StoredAllocation::Intact(whole, how_far) if **whole == assigned && *how_far == progress)
+        );
+        assert!(matches!(stored[1], StoredAllocation::Corrupt(id) if id == torn));
         store.remove(id).unwrap();
         store.remove(torn).unwrap();
         assert!(store.restore().unwrap().is_empty());
     }
 
     #[test]
-    fn what_there_was_no_room_for_does_not_begin_by_itself_later() {
+    fn a_partly_written_allocation_does_not_start_later() {
         let dir = TempDir::new("store");
         let store = Store::open(dir.path()).unwrap();
         let allocation = Allocation { id: AllocationId::from_random([1; 16]), ..Allocation::default() };
@@ -360,10 +363,10 @@ mod tests {
             fs::create_dir_all(&taken).unwrap();
             assert!(store.begin(&assigned, &StoredProgress::default()).is_err(), "{file}");
             fs::remove_dir(taken).unwrap();
-            assert!(matches!(store.restore().unwrap()[..], [Kept::Torn(_)]), "{file}");
+            assert!(matches!(store.restore().unwrap()[..], [StoredAllocation::Corrupt(_)]), "{file}");
         }
         store.begin(&assigned, &StoredProgress::default()).unwrap();
-        assert!(matches!(store.restore().unwrap()[..], [Kept::Whole(..)]));
+        assert!(matches!(store.restore().unwrap()[..], [StoredAllocation::Intact(..)]));
     }
 
     #[test]
@@ -376,9 +379,9 @@ mod tests {
             store.put_assigned(&AssignedAllocation { allocation, job }).unwrap();
         }
         let restored = store.restore().unwrap();
-        let jobs = restored.iter().map(|kept| match kept {
-            Kept::Whole(assigned, _) => assigned.job.as_ref().unwrap(),
-            Kept::Torn(id) => panic!("{id}"),
+        let jobs = restored.iter().map(|stored| match stored {
+            StoredAllocation::Intact(assigned, _) => assigned.job.as_ref().unwrap(),
+            StoredAllocation::Corrupt(id) => panic!("{id}"),
         });
         let mut holders: Vec<_> = jobs.map(|job| (job.version, Arc::strong_count(job))).collect();
         holders.sort_unstable();
@@ -386,21 +389,21 @@ mod tests {
     }
 
     #[test]
-    fn what_had_not_ended_before_a_boot_is_put_off() {
+    fn unfinished_allocations_are_suspended_after_a_reboot() {
         let dir = TempDir::new("store");
         let store = Store::open(dir.path()).unwrap();
-        let put_off = || {
+        let suspended = || {
             let restored = store.restore().unwrap().into_iter();
             let mut found: Vec<_> = restored
-                .map(|kept| match kept {
-                    Kept::Whole(assigned, progress) => (assigned.allocation.id, progress.put_off),
-                    Kept::Torn(id) => panic!("{id}"),
+                .map(|stored| match stored {
+                    StoredAllocation::Intact(assigned, progress) => (assigned.allocation.id, progress.suspended),
+                    StoredAllocation::Corrupt(id) => panic!("{id}"),
                 })
                 .collect();
             found.sort();
-            found.into_iter().map(|(_, put_off)| put_off).collect::<Vec<_>>()
+            found.into_iter().map(|(_, suspended)| suspended).collect::<Vec<_>>()
         };
-        assert!(put_off().is_empty());
+        assert!(suspended().is_empty());
         for (number, phase) in [(1, Phase::Dead), (2, Phase::Running), (3, Phase::Waiting)] {
             let id = AllocationId::from_random([number; 16]);
             let allocation = Allocation { id, ..Allocation::default() };
@@ -408,16 +411,16 @@ mod tests {
             let tasks = [("t".into(), StoredTask { phase, ..StoredTask::default() })].into();
             store.put_progress(id, &StoredProgress { tasks, ..StoredProgress::default() }).unwrap();
         }
-        assert_eq!(put_off(), [false, false, false]);
+        assert_eq!(suspended(), [false, false, false]);
         write(dir.path(), BOOT, &"another", Durability::Unsynced).unwrap();
-        // The power took how far it was.
+        // A power loss emptied the progress file.
         fs::write(store.allocation(AllocationId::from_random([3; 16])).join(PROGRESS), b"").unwrap();
-        assert_eq!(put_off(), [false, true, true]);
-        assert_eq!(put_off(), [false, true, true], "as long as no server has spoken");
+        assert_eq!(suspended(), [false, true, true]);
+        assert_eq!(suspended(), [false, true, true], "as long as no server has spoken");
     }
 
     #[test]
-    fn metadata_comes_back() {
+    fn metadata_is_restored() {
         let dir = TempDir::new("store");
         let store = Store::open(dir.path()).unwrap();
         assert!(store.metadata().unwrap().is_empty());
@@ -427,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn when_servers_last_answered_is_known_until_the_host_is_booted() {
+    fn the_last_contact_is_stored_until_a_reboot() {
         let dir = TempDir::new("store");
         let store = Store::open(dir.path()).unwrap();
         assert_eq!(store.contact().unwrap(), None);

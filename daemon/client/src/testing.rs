@@ -1,13 +1,13 @@
-//! Helpers of this crate's own tests: folders that go with the test.
+//! Helpers for this crate's unit tests.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// A folder for one test.
+/// A directory that is removed when it is dropped.
 pub struct TempDir(PathBuf);
 
 impl TempDir {
-    /// A fresh folder.
+    /// Creates an empty directory.
     pub fn new(name: &str) -> Self {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
@@ -15,7 +15,7 @@ impl TempDir {
         std::fs::create_dir_all(&path).unwrap();
         Self(path)
     }
-    /// Where it is.
+    /// The directory's path.
     pub fn path(&self) -> &Path {
         &self.0
     }

@@ -1,9 +1,9 @@
-//! What servers have to be told of allocations: the newest state of each, in the order in which they changed, kept until a
-//! server has acknowledged it.
+//! The queue of allocation updates for the servers: the newest state of each allocation, in order of change, until a
+//! server acknowledges it.
 //!
-//! A change of status or health goes at once, and with it all that waits; what is only told (task events) waits up to a
-//! second. What changes while a batch is under way makes the next batch. Bounded by the number of allocations. Filled by the
-//! runners, sent by `server`.
+//! A change of status or health is sent at once, together with everything queued; task events alone wait up to a
+//! second. Changes during a send form the next batch. The queue is bounded by the number of allocations. The runners
+//! fill it, and `sync` sends it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -12,24 +12,24 @@ use nomadd_model::{AllocationId, TaskEvent, Time};
 use nomadd_rpc::AllocationUpdate;
 use tokio::sync::Notify;
 
-/// The most updates in one batch.
-const BATCH: usize = 1024;
-/// The most bytes of task events in one batch: far less than a message to servers, or an entry of their log, may have.
-const BATCH_BYTES: usize = 4 << 20;
+/// The maximum number of updates in one batch.
+const MAX_BATCH_UPDATES: usize = 1024;
+/// The size limit of the task events in one batch, well below that of an RPC message or a Raft entry.
+const MAX_BATCH_BYTES: usize = 4 << 20;
 
-/// How long an update waits that changes nothing that servers act on.
-const PATIENCE: std::time::Duration = std::time::Duration::from_secs(1);
+/// How long an update that is not urgent may wait.
+const BATCH_DELAY: std::time::Duration = std::time::Duration::from_secs(1);
 
-/// How soon servers have to know.
+/// How soon an update is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Urgency {
-    /// They act on it.
+    /// At once, because the servers act on it.
     Now,
-    /// People read it.
+    /// Within a second, because it is only informational.
     Soon,
 }
 
-/// The updates that wait.
+/// The queue of updates.
 #[derive(Debug, Default)]
 pub struct Updates {
     waiting: Mutex<Waiting>,
@@ -46,7 +46,7 @@ struct Waiting {
     updates: BTreeMap<AllocationId, (u64, AllocationUpdate)>,
 }
 
-/// Updates that are under way, and what identifies them when they are acknowledged.
+/// Updates in flight, with the sequence numbers that identify them when they are acknowledged.
 #[derive(Debug)]
 pub struct Batch {
     /// The updates in order.
@@ -54,7 +54,7 @@ pub struct Batch {
     numbers: Vec<(u64, AllocationId)>,
 }
 
-/// How long the task events and services of an update are, in bytes.
+/// The size of an update's task events and services, in bytes.
 fn size(update: &AllocationUpdate) -> usize {
     let length = |event: &TaskEvent| event.details().map(|(key, text)| key.len() + text.len()).sum::<usize>();
     let events: usize = update.task_states.values().flat_map(|task| &task.events).map(length).sum();
@@ -67,7 +67,7 @@ impl Updates {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes the newest state of an allocation.
+    /// Queues the newest state of an allocation.
     pub fn put(&self, mut update: AllocationUpdate, urgency: Urgency) {
         let mut waiting = self.lock();
         let (id, number) = (update.id, waiting.next);
@@ -84,7 +84,7 @@ impl Updates {
         self.changed.notify_one();
     }
 
-    /// Forgets an allocation that servers no longer have.
+    /// Drops the update of an allocation that the servers have deleted.
     pub fn forget(&self, id: AllocationId) {
         let mut waiting = self.lock();
         if let Some((number, _)) = waiting.updates.remove(&id) {
@@ -102,7 +102,7 @@ impl Updates {
                 (!waiting.order.is_empty(), waiting.urgent)
             };
             if waiting && !urgent && patience.is_none() {
-                patience = Some(tokio::time::Instant::now() + PATIENCE);
+                patience = Some(tokio::time::Instant::now() + BATCH_DELAY);
             }
             let over = patience.is_some_and(|end| end <= tokio::time::Instant::now());
             if (urgent || over)
@@ -126,34 +126,34 @@ impl Updates {
         let fits = |(_, id): &&(u64, AllocationId)| {
             let before = bytes;
             bytes += waiting.updates.get(id).map_or(0, |(_, update)| size(update));
-            // The first one goes however long it is: nothing would go after it.
-            before == 0 || bytes <= BATCH_BYTES
+            // The first update is sent whatever its size, or it would block the queue.
+            before == 0 || bytes <= MAX_BATCH_BYTES
         };
-        let numbers: Vec<_> = waiting.order.iter().take(BATCH).take_while(fits).copied().collect();
+        let numbers: Vec<_> = waiting.order.iter().take(MAX_BATCH_UPDATES).take_while(fits).copied().collect();
         waiting.urgent = waiting.order.len() > numbers.len();
         let updates = numbers.iter().filter_map(|(_, id)| Some(waiting.updates.get(id)?.1.clone())).collect();
         (!numbers.is_empty()).then_some(Batch { updates, numbers })
     }
 
-    /// Servers have a batch of this node with this number: the next ones are above it.
+    /// Records a batch number that the servers have, so that later batches get higher ones.
     pub fn numbered(&self, number: u64) {
         let mut waiting = self.lock();
         waiting.number = waiting.number.max(number);
     }
 
-    /// The number of the batch that is sent now: higher than any before. The time keeps those of two lives of this agent apart.
+    /// Returns a batch number higher than all earlier ones. The time keeps it increasing across agent restarts.
     pub fn number(&self, now: Time) -> u64 {
         let mut waiting = self.lock();
         waiting.number = u64::try_from(now.0).unwrap_or(0).max(waiting.number + 1);
         waiting.number
     }
 
-    /// Puts a batch that did not arrive back in line: it is due at once.
+    /// Makes the updates of a failed batch due at once.
     pub fn retry(&self) {
         self.lock().urgent = true;
     }
 
-    /// Takes out what a server has acknowledged; what changed since stays.
+    /// Removes acknowledged updates. Those that have changed since stay.
     pub fn acknowledge(&self, batch: &Batch) {
         let mut waiting = self.lock();
         for (number, id) in &batch.numbers {
@@ -163,12 +163,12 @@ impl Updates {
         }
     }
 
-    /// Whether there is something of an allocation that servers do not know yet.
+    /// Whether an allocation has an unacknowledged update.
     pub fn waits(&self, id: AllocationId) -> bool {
         self.lock().updates.contains_key(&id)
     }
 
-    /// How many wait.
+    /// The number of queued updates.
     pub fn waiting(&self) -> usize {
         self.lock().updates.len()
     }
@@ -196,7 +196,7 @@ mod tests {
         let seen: Vec<_> = again.updates.iter().map(|update| (update.id, update.client_status)).collect();
         let id = |id| AllocationId::from_random([id; 16]);
         assert_eq!(seen, [(id(2), ClientStatus::Pending), (id(1), ClientStatus::Running)]);
-        // The first batch had arrived after all: what changed since still has to go.
+        // The first batch did arrive after all; later changes must still be sent.
         updates.acknowledge(&first);
         updates.retry();
         assert_eq!(updates.next().await.updates, [update(1, ClientStatus::Running)]);
@@ -207,7 +207,7 @@ mod tests {
     #[tokio::test]
     async fn a_batch_has_only_so_many_bytes_unless_one_update_alone_has_more() {
         let updates = Updates::default();
-        for (id, length) in [(1, 10), (2, 10), (3, BATCH_BYTES), (4, 2 * BATCH_BYTES), (5, 10)] {
+        for (id, length) in [(1, 10), (2, 10), (3, MAX_BATCH_BYTES), (4, 2 * MAX_BATCH_BYTES), (5, 10)] {
             let event = TaskEvent::new(TaskEventKind::DriverFailure, Time(1));
             let events = vec![event.with(detail::DRIVER_ERROR, "x".repeat(length))];
             let task_states = BTreeMap::from([(Text::from("web"), TaskState { events, ..TaskState::default() })]);
@@ -234,16 +234,16 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_nobody_acts_on_waits_for_a_second_or_for_what_is_urgent() {
+    async fn an_informational_update_waits_for_a_second_or_for_an_urgent_one() {
         let updates = Updates::default();
         let begun = tokio::time::Instant::now();
         updates.put(update(1, ClientStatus::Pending), Urgency::Soon);
         let batch = updates.next().await;
-        assert_eq!((batch.updates.len(), begun.elapsed()), (1, PATIENCE));
+        assert_eq!((batch.updates.len(), begun.elapsed()), (1, BATCH_DELAY));
         updates.acknowledge(&batch);
         updates.put(update(1, ClientStatus::Pending), Urgency::Soon);
         updates.put(update(2, ClientStatus::Running), Urgency::Now);
-        assert_eq!((updates.next().await.updates.len(), begun.elapsed()), (2, PATIENCE));
+        assert_eq!((updates.next().await.updates.len(), begun.elapsed()), (2, BATCH_DELAY));
     }
 
     #[tokio::test]

@@ -2,8 +2,7 @@
 
 use std::sync::Mutex;
 
-/// The device that the default route leads through. A VPN may take that route for a while, and its addresses go with
-/// it: so the device that had the route first is the one whenever it has an address. A backup line takes its place only
-/// meanwhile.
+/// The interface of the default route. A VPN may take over the route temporarily, so the interface that had it first is
+/// preferred whenever it has an address. A backup link replaces it only meanwhile.
 #[derive(Debug, Default)]
 pub struct Uplink(pub Mutex<Option<String>>);

@@ -51,7 +51,7 @@ pub struct Vault {
     http: HttpClient,
 }
 
-/// Why Vault did not do what was asked.
+/// Why a Vault request failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum VaultError {
     #[error(transparent)]
@@ -66,7 +66,7 @@ pub(crate) enum VaultError {
 }
 
 impl VaultError {
-    /// Whether Vault is sealed, overloaded, slow or gone, and has not judged the request.
+    /// Whether Vault is sealed, overloaded, slow or unreachable, and has not evaluated the request.
     pub fn is_outage(&self) -> bool {
         match self {
             Self::Http(error) => matches!(error, HttpError::Unreachable(..) | HttpError::Timeout(..)),

@@ -1,9 +1,8 @@
-//! The files of an allocation that its replacement on another node takes over, as a tar stream: `alloc/data` and each task's
-//! `local`. Writes one where the allocation was, and reads one where it goes to.
+//! The tar stream that migrates an ephemeral disk (`alloc/data` and each task's `local`) to another node.
 //!
-//! A stream from another node is believed nothing: names stay beneath the directory, nothing is written through a link, and
-//! bytes, entries and depth are bounded. Links keep their targets, which mean what they meant to the task: it could have made
-//! them itself, and whoever reads its files for somebody else follows none out. Blocking; called on the pool.
+//! A received stream is untrusted: paths must stay beneath the directory, nothing is written through a symlink, and
+//! bytes, entries and depth are limited. Symlinks keep their targets: the task could have created them itself, and the
+//! agent never follows one out of the allocation. Blocking; called on a pool.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -18,44 +17,44 @@ use tar::{Archive, Builder, EntryType, Header};
 
 use crate::directory::is_usable;
 
-/// More files than that are not taken over.
-const MOST_ENTRIES: usize = 1_000_000;
-/// Deeper than that no directory may be.
-const MOST_DEPTH: usize = 64;
-/// No name or target of a link is longer, in bytes.
-const MOST_NAME: u64 = 4096;
+/// The maximum number of entries in an archive.
+const MAX_ENTRIES: usize = 1_000_000;
+/// The maximum nesting of directories.
+const MAX_DEPTH: usize = 64;
+/// The maximum length of a path or symlink target.
+const MAX_NAME_BYTES: u64 = 4096;
 
-/// Why files cannot be taken over.
+/// Why an archive cannot be written or unpacked.
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
     /// Reading or writing failed.
     #[error("cannot {what} {path:?}")]
     System {
-        /// What was tried.
+        /// The operation.
         what: &'static str,
-        /// With what.
+        /// The path it was applied to.
         path: PathBuf,
-        /// The system's reason.
+        /// The I/O error.
         #[source]
         source: io::Error,
     },
-    /// The stream ended early or is none.
-    #[error("the stream of files is broken")]
+    /// The stream is truncated or not a tar archive.
+    #[error("the archive stream is truncated or invalid")]
     Stream(#[source] io::Error),
-    /// Not within what is taken over.
+    /// The path is outside the migrated directories.
     #[error("the file {0:?} is not beneath alloc/data or the local directory of a task")]
     Outside(PathBuf),
-    /// A link in the place of a directory that is taken over.
-    #[error("{0:?} is a link and no directory")]
+    /// A migrated directory is a symlink.
+    #[error("{0:?} is a symbolic link, not a directory")]
     Link(PathBuf),
-    /// A device or the like.
-    #[error("{0:?} is neither a file nor a directory nor a symbolic link")]
+    /// An unsupported file type, such as a device.
+    #[error("{0:?} is not a regular file, directory or symbolic link")]
     Kind(PathBuf),
-    /// Too much.
-    #[error("there is more than {0}")]
-    TooMuch(&'static str),
-    /// More than the allocation may have.
-    #[error("the files have more than the {0} bytes that ephemeral_disk grants")]
+    /// A limit on entries, depth or name length is exceeded.
+    #[error("the archive exceeds the limit of {0}")]
+    LimitExceeded(&'static str),
+    /// The content exceeds the size of the ephemeral disk.
+    #[error("the files exceed the ephemeral_disk size of {0} bytes")]
     TooLarge(u64),
 }
 
@@ -71,14 +70,14 @@ fn directory(root: &impl AsFd, path: &Path) -> Result<OwnedFd, Errno> {
     rustix::fs::openat2(root, path, READ_DIRECTORY, Mode::empty(), RESOLVE)
 }
 
-/// The directories that are taken over, as they are named in the stream.
+/// The migrated directories, as paths in the archive.
 fn parts(tasks: &[String]) -> impl Iterator<Item = PathBuf> {
     let locals = tasks.iter().filter(|task| is_usable(task)).map(|task| Path::new(task).join("local"));
     std::iter::once(PathBuf::from("alloc/data")).chain(locals)
 }
 
-/// Writes the files of an allocation. Devices, pipes and sockets stay behind; what is not there is left out. What goes meanwhile
-/// breaks the stream: half of the files must not pass for all.
+/// Writes the archive of an allocation. Devices, pipes, sockets and missing directories are skipped. A file that
+/// disappears meanwhile fails the stream, so that a partial copy is not taken for a complete one.
 pub fn pack(root: &Path, tasks: &[String], out: impl Write) -> Result<(), ArchiveError> {
     let opened = rustix::fs::openat(CWD, root, READ_DIRECTORY | OFlags::NOFOLLOW, Mode::empty());
     let opened = opened.map_err(system("open", root))?;
@@ -86,7 +85,7 @@ pub fn pack(root: &Path, tasks: &[String], out: impl Write) -> Result<(), Archiv
     for part in parts(tasks) {
         match directory(&opened, &part) {
             Ok(directory) => found.push((part, directory)),
-            // It never began, or a task has put a link in its place.
+            // The allocation never started, or a task replaced the directory with a symlink.
             Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP | Errno::XDEV) => {}
             Err(error) => return Err(system("open", &part)(error)),
         }
@@ -115,8 +114,8 @@ fn pack_directory<W: Write>(
     path: &Path,
     depth: usize,
 ) -> Result<(), ArchiveError> {
-    if depth >= MOST_DEPTH {
-        return Err(ArchiveError::TooMuch("64 directories in one another"));
+    if depth >= MAX_DEPTH {
+        return Err(ArchiveError::LimitExceeded("64 nested directories"));
     }
     let stat = rustix::fs::fstat(at).map_err(system("stat", path))?;
     stream.append_data(&mut header(EntryType::Directory, &stat, 0), path, io::empty()).map_err(ArchiveError::Stream)?;
@@ -146,21 +145,21 @@ fn pack_directory<W: Write>(
                 let stat = rustix::fs::fstat(&file).map_err(system("stat", &path))?;
                 let size = u64::try_from(stat.st_size).unwrap_or_default();
                 let mut header = header(EntryType::Regular, &stat, size);
-                // One that grows meanwhile ends where it ended; one that shrinks breaks the stream.
+                // A file that grows is cut at its earlier size; one that shrinks fails the stream.
                 let content = File::from(file).take(size);
                 stream.append_data(&mut header, &path, content).map_err(ArchiveError::Stream)?;
             }
             _ => {}
         }
     }
-    // The list of a directory that is gone ends as any other.
+    // Listing a deleted directory ends without an error, so check its link count.
     match rustix::fs::fstat(at).map_err(system("stat", path))?.st_nlink {
         0 => Err(system("read", path)(Errno::NOENT)),
         _ => Ok(()),
     }
 }
 
-/// Counts what comes, and ends it with an error when it is more than allowed.
+/// A reader that fails once more than the allowed number of bytes has been read.
 struct Bounded<R> {
     inner: R,
     left: u64,
@@ -174,25 +173,28 @@ impl<R: Read> Read for Bounded<R> {
             Some(left) => self.left = left,
             None => {
                 self.exceeded = true;
-                return Err(io::Error::other("there is more than allowed"));
+                return Err(io::Error::other("the archive exceeds its size limit"));
             }
         }
         Ok(count)
     }
 }
 
-/// Reads files into an empty directory that only this agent uses, at most `most` bytes of them.
-pub fn unpack(from: impl Read, root: &Path, tasks: &[String], most: u64) -> Result<(), ArchiveError> {
+/// Unpacks at most `max_bytes` of content into an empty directory that only this agent uses.
+pub fn unpack(from: impl Read, root: &Path, tasks: &[String], max_bytes: u64) -> Result<(), ArchiveError> {
     // Headers and padding come on top of the content.
-    let bounded =
-        Bounded { inner: from, left: most.saturating_add(most / 4).saturating_add(16 << 20), exceeded: false };
+    let bounded = Bounded {
+        inner: from,
+        left: max_bytes.saturating_add(max_bytes / 4).saturating_add(16 << 20),
+        exceeded: false,
+    };
     let mut archive = Archive::new(bounded);
-    let read = unpack_entries(&mut archive, root, tasks, most);
+    let read = unpack_entries(&mut archive, root, tasks, max_bytes);
     let mut rest = archive.into_inner();
     match read {
-        Err(_) if rest.exceeded => Err(ArchiveError::TooLarge(most)),
+        Err(_) if rest.exceeded => Err(ArchiveError::TooLarge(max_bytes)),
         Err(error) => Err(error),
-        // What follows the end of the archive must come to its end, too: a stream that broke off is none.
+        // Read to the end of the stream, so that an interrupted transfer is detected.
         Ok(()) => io::copy(&mut rest, &mut io::sink()).map(drop).map_err(ArchiveError::Stream),
     }
 }
@@ -201,73 +203,73 @@ fn unpack_entries<R: Read>(
     archive: &mut Archive<R>,
     root: &Path,
     tasks: &[String],
-    most: u64,
+    max_bytes: u64,
 ) -> Result<(), ArchiveError> {
     let roots: Vec<PathBuf> = parts(tasks).collect();
     let opened = rustix::fs::openat(CWD, root, READ_DIRECTORY | OFlags::NOFOLLOW, Mode::empty());
     let opened = opened.map_err(system("open", root))?;
-    let mut into = Into { root: opened, left: most, most, name: None, target: None };
-    // Raw: the library would read names of any length into memory.
+    let mut into = Unpacker { root: opened, left: max_bytes, max_bytes, name: None, target: None };
+    // Raw mode, because the library would otherwise read names of any length into memory.
     for (count, entry) in archive.entries().map_err(ArchiveError::Stream)?.raw(true).enumerate() {
-        if count >= MOST_ENTRIES {
-            return Err(ArchiveError::TooMuch("1,000,000 files"));
+        if count >= MAX_ENTRIES {
+            return Err(ArchiveError::LimitExceeded("1,000,000 files"));
         }
         into.entry(entry.map_err(ArchiveError::Stream)?, &roots)?;
     }
     Ok(())
 }
 
-/// Where files are written to.
-struct Into {
+/// The state of one unpack operation.
+struct Unpacker {
     root: OwnedFd,
     left: u64,
-    most: u64,
-    /// Long names that stand before their file.
+    max_bytes: u64,
+    /// GNU long names, which precede their entry.
     name: Option<Vec<u8>>,
     target: Option<Vec<u8>>,
 }
 
-impl Into {
+impl Unpacker {
     fn entry<R: Read>(&mut self, mut entry: tar::Entry<'_, R>, roots: &[PathBuf]) -> Result<(), ArchiveError> {
         let kind = entry.header().entry_type();
         if kind.is_gnu_longname() || kind.is_gnu_longlink() {
-            let long = long(&mut entry)?;
+            let long = read_long_name(&mut entry)?;
             *if kind.is_gnu_longname() { &mut self.name } else { &mut self.target } = Some(long);
             return Ok(());
         }
         let name = self.name.take().unwrap_or_else(|| entry.path_bytes().into_owned());
         let target = self.target.take().or_else(|| entry.link_name_bytes().map(|name| name.into_owned()));
-        let path = sound(&name).ok_or_else(|| ArchiveError::Outside(PathBuf::from(OsStr::from_bytes(&name))))?;
+        let path = safe_path(&name).ok_or_else(|| ArchiveError::Outside(PathBuf::from(OsStr::from_bytes(&name))))?;
         if !roots.iter().any(|root| path.starts_with(root)) {
             return Err(ArchiveError::Outside(path));
         }
-        if path.components().count() > MOST_DEPTH + 2 {
-            return Err(ArchiveError::TooMuch("64 directories in one another"));
+        if path.components().count() > MAX_DEPTH + 2 {
+            return Err(ArchiveError::LimitExceeded("64 nested directories"));
         }
         let parent = self.parent(&path)?;
         let name = path.file_name().unwrap_or_default();
         match kind {
             EntryType::Directory => {
-                let made = directory(&parent, Path::new(name)).map_err(system("make", &path));
-                self.own(&made.or_else(|_| self.make(&parent, &path))?, &entry, &path)
+                let made = directory(&parent, Path::new(name)).map_err(system("create", &path));
+                self.apply_metadata(&made.or_else(|_| self.make(&parent, &path))?, &entry, &path)
             }
             EntryType::Regular => {
                 let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
                 let file = rustix::fs::openat(&parent, name, flags, Mode::from_raw_mode(0o600));
-                let mut file = File::from(file.map_err(system("make", &path))?);
-                self.left = self.left.checked_sub(entry.size()).ok_or(ArchiveError::TooLarge(self.most))?;
+                let mut file = File::from(file.map_err(system("create", &path))?);
+                self.left = self.left.checked_sub(entry.size()).ok_or(ArchiveError::TooLarge(self.max_bytes))?;
                 let written = io::copy(&mut entry, &mut file).map_err(ArchiveError::Stream)?;
                 if written != entry.size() {
                     return Err(ArchiveError::Stream(io::ErrorKind::UnexpectedEof.into()));
                 }
-                self.own(&file, &entry, &path)
+                self.apply_metadata(&file, &entry, &path)
             }
             EntryType::Symlink => {
                 if roots.contains(&path) {
                     return Err(ArchiveError::Link(path));
                 }
                 let target = target.unwrap_or_default();
-                rustix::fs::symlinkat(OsStr::from_bytes(&target), &parent, name).map_err(system("make", &path))?;
+                rustix::fs::symlinkat(OsStr::from_bytes(&target), &parent, name).map_err(system("create", &path))?;
                 if let (Some((uid, gid)), true) = (owner(&entry), is_root()) {
                     rustix::fs::chownat(&parent, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)
                         .map_err(system("set the owner of", &path))?;
@@ -278,7 +280,7 @@ impl Into {
         }
     }
 
-    /// The directory that a file is in, made where it is missing.
+    /// Opens the parent directory of a path, creating it if necessary.
     fn parent(&self, path: &Path) -> Result<OwnedFd, ArchiveError> {
         let parent = path.parent().unwrap_or(Path::new(""));
         let mut open =
@@ -298,15 +300,20 @@ impl Into {
 
     fn make(&self, parent: &OwnedFd, path: &Path) -> Result<OwnedFd, ArchiveError> {
         let name = path.file_name().unwrap_or_default();
-        rustix::fs::mkdirat(parent, name, Mode::from_raw_mode(0o777)).map_err(system("make", path))?;
+        rustix::fs::mkdirat(parent, name, Mode::from_raw_mode(0o777)).map_err(system("create", path))?;
         let made = directory(parent, Path::new(name)).map_err(system("open", path))?;
-        // Whatever the umask is.
+        // Overrides the umask.
         rustix::fs::fchmod(&made, Mode::from_raw_mode(0o777)).map_err(system("set the mode of", path))?;
         Ok(made)
     }
 
-    /// Gives a file the owner and mode that it had; no mode that lends rights.
-    fn own<R: Read>(&self, file: &impl AsFd, entry: &tar::Entry<'_, R>, path: &Path) -> Result<(), ArchiveError> {
+    /// Restores a file's owner and mode, without the setuid and setgid bits.
+    fn apply_metadata<R: Read>(
+        &self,
+        file: &impl AsFd,
+        entry: &tar::Entry<'_, R>,
+        path: &Path,
+    ) -> Result<(), ArchiveError> {
         if let (Some((uid, gid)), true) = (owner(entry), is_root()) {
             rustix::fs::fchown(file, Some(uid), Some(gid)).map_err(system("set the owner of", path))?;
         }
@@ -324,24 +331,24 @@ fn owner<R: Read>(entry: &tar::Entry<'_, R>) -> Option<(Uid, Gid)> {
     Some((Uid::from_raw(id(entry.header().uid())?), Gid::from_raw(id(entry.header().gid())?)))
 }
 
-/// A name that does not fit into its header.
-fn long<R: Read>(entry: &mut tar::Entry<'_, R>) -> Result<Vec<u8>, ArchiveError> {
-    if entry.size() > MOST_NAME {
-        return Err(ArchiveError::TooMuch("4096 bytes in a name"));
+/// Reads a name that does not fit into the tar header.
+fn read_long_name<R: Read>(entry: &mut tar::Entry<'_, R>) -> Result<Vec<u8>, ArchiveError> {
+    if entry.size() > MAX_NAME_BYTES {
+        return Err(ArchiveError::LimitExceeded("4096 bytes in a name"));
     }
     let mut name = Vec::new();
-    entry.take(MOST_NAME).read_to_end(&mut name).map_err(ArchiveError::Stream)?;
+    entry.take(MAX_NAME_BYTES).read_to_end(&mut name).map_err(ArchiveError::Stream)?;
     while name.last() == Some(&0) {
         name.pop();
     }
     Ok(name)
 }
 
-/// A relative path of plain names.
-fn sound(name: &[u8]) -> Option<PathBuf> {
+/// Accepts only a relative path of normal components.
+fn safe_path(name: &[u8]) -> Option<PathBuf> {
     let path = PathBuf::from(OsStr::from_bytes(name));
     let plain = path.components().all(|part| matches!(part, Component::Normal(_)));
-    (plain && !name.is_empty() && !name.contains(&0) && name.len() as u64 <= MOST_NAME).then_some(path)
+    (plain && !name.is_empty() && !name.contains(&0) && name.len() as u64 <= MAX_NAME_BYTES).then_some(path)
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use nomadd_model::{Job, Task, TaskGroup};
 use nomadd_rpc::AssignedAllocation;
 
-/// Whether servers hold an allocation as a canary that is not promoted.
+/// Whether the allocation is an unpromoted canary.
 pub fn is_canary(assigned: &AssignedAllocation) -> bool {
     assigned.allocation.deployment_status.as_ref().is_some_and(|status| status.canary)
 }

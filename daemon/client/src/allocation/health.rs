@@ -1,5 +1,5 @@
-//! The health of an allocation in its deployment: all tasks ran and all checks passed for long enough, or a task failed, or
-//! the deadline has passed.
+//! Deployment health of an allocation. It is healthy when all tasks have run and all checks have passed for
+//! `min_healthy_time`, and unhealthy when a task fails or the deadline passes.
 //!
 //! Pure. With `health_check = "task_states"` checks do not count, and with `manual` an operator decides.
 
@@ -8,26 +8,26 @@ use nomadd_model::{Duration, TaskStatus, Time, UpdateStrategy};
 use crate::allocation::rules::Role;
 use crate::allocation::task::{TaskMachine, shift};
 
-/// By what an allocation is judged.
+/// The parameters of a health evaluation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HealthRules {
     /// How long all tasks must have run.
     pub min_healthy: Duration,
-    /// When patience ends.
+    /// When the allocation becomes unhealthy unless it is healthy.
     pub deadline: Time,
-    /// The span that `deadline` was made of, for the words.
-    pub patience: Duration,
+    /// The configured duration behind `deadline`, for messages.
+    pub healthy_deadline: Duration,
     /// Since when all checks have passed; `None` while one does not.
     pub checks_since: Option<Time>,
 }
 
 impl HealthRules {
-    /// The rules of an update block for an allocation that began at `begun`; `None` when a person judges.
+    /// The rules of an `update` block for an allocation that started at `begun`; `None` for manual health checks.
     pub fn of(update: &UpdateStrategy, begun: Time) -> Option<Self> {
         (update.health_check != "manual").then(|| Self {
             min_healthy: update.min_healthy_time,
             deadline: begun.plus(update.healthy_deadline),
-            patience: update.healthy_deadline,
+            healthy_deadline: update.healthy_deadline,
             checks_since: Some(Time(0)),
         })
     }
@@ -38,14 +38,14 @@ impl HealthRules {
 pub struct ChecksHealth {
     /// The services that have a check which does not pass.
     unhealthy: Vec<String>,
-    /// The same for the last time that there were any.
+    /// The last non-empty value of `unhealthy`.
     last_unhealthy: Vec<String>,
-    /// When they last began to pass.
+    /// When all checks last started to pass.
     since: Time,
 }
 
 impl ChecksHealth {
-    /// Takes the services that are unhealthy now.
+    /// Records the services that are currently unhealthy.
     pub fn observe(&mut self, unhealthy: Vec<String>, now: Time) {
         let before = std::mem::replace(&mut self.unhealthy, unhealthy);
         if !before.is_empty() {
@@ -58,13 +58,13 @@ impl ChecksHealth {
         self.unhealthy.is_empty().then_some(self.since)
     }
 
-    /// The wall clock was set.
-    pub fn clock_was_set(&mut self, by: Duration) {
+    /// Shifts the stored time after a step of the wall clock.
+    pub fn adjust_for_clock_step(&mut self, by: Duration) {
         shift(&mut self.since, by);
     }
 
     /// The message for checks that have not passed for long enough by the deadline.
-    pub fn complaint(&self, rules: &HealthRules, now: Time) -> Option<String> {
+    pub fn unhealthy_reason(&self, rules: &HealthRules, now: Time) -> Option<String> {
         let services = if self.unhealthy.is_empty() { &self.last_unhealthy } else { &self.unhealthy };
         let is_late = rules.checks_since.is_none_or(|since| since.plus(rules.min_healthy) > rules.deadline);
         (is_late && now >= rules.deadline && !services.is_empty())
@@ -72,22 +72,22 @@ impl ChecksHealth {
     }
 }
 
-/// What is to be said of an allocation's health.
+/// The result of a health evaluation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Health {
     /// Every task ran for long enough.
     Healthy,
-    /// A task failed or ended, or it took too long.
+    /// A task failed or exited, or the deadline has passed.
     Unhealthy,
-    /// Not decided; look again then.
+    /// Not decided yet.
     Undecided {
-        /// When the answer may change without anything happening.
-        again: Time,
+        /// When the result can change without any event.
+        recheck_at: Time,
     },
 }
 
-/// Judges the tasks of an allocation.
-pub fn judge<'a>(rules: &HealthRules, tasks: impl Iterator<Item = &'a TaskMachine>, now: Time) -> Health {
+/// Evaluates the health of an allocation's tasks.
+pub fn evaluate<'a>(rules: &HealthRules, tasks: impl Iterator<Item = &'a TaskMachine>, now: Time) -> Health {
     let mut since = rules.checks_since;
     for task in tasks {
         let state = task.state();
@@ -104,23 +104,23 @@ pub fn judge<'a>(rules: &HealthRules, tasks: impl Iterator<Item = &'a TaskMachin
     match ripe {
         Some(ripe) if ripe <= now => Health::Healthy,
         _ if now >= rules.deadline => Health::Unhealthy,
-        Some(ripe) => Health::Undecided { again: ripe.min(rules.deadline) },
-        None => Health::Undecided { again: rules.deadline },
+        Some(ripe) => Health::Undecided { recheck_at: ripe.min(rules.deadline) },
+        None => Health::Undecided { recheck_at: rules.deadline },
     }
 }
 
 /// Why a task makes its allocation unhealthy, in Nomad's words; `None` when it does not.
-pub fn complaint(rules: &HealthRules, task: &TaskMachine) -> Option<String> {
-    let (state, patience) = (task.state(), rules.patience);
+pub fn unhealthy_reason(rules: &HealthRules, task: &TaskMachine) -> Option<String> {
+    let (state, healthy_deadline) = (task.state(), rules.healthy_deadline);
     match (task.rules().role, state.state) {
         (Role::Poststop, _) => None,
         _ if state.failed => Some("Unhealthy because of failed task".to_owned()),
-        (_, TaskStatus::Pending) => Some(format!("Task not running by healthy_deadline of {patience}")),
+        (_, TaskStatus::Pending) => Some(format!("Task not running by healthy_deadline of {healthy_deadline}")),
         (Role::Prestart | Role::Poststart, TaskStatus::Dead) => None,
         (_, TaskStatus::Dead) => Some("Unhealthy because of dead task".to_owned()),
         (_, TaskStatus::Running) if state.started_at.plus(rules.min_healthy) > rules.deadline => {
             let least = rules.min_healthy;
-            Some(format!("Task not running for min_healthy_time of {least} by healthy_deadline of {patience}"))
+            Some(format!("Task not running for min_healthy_time of {least} by healthy_deadline of {healthy_deadline}"))
         }
         (_, TaskStatus::Running) => None,
     }

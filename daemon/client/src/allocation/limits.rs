@@ -4,7 +4,7 @@ use nomadd_driver::Registry;
 use nomadd_model::{AllocatedTaskResources, Node, Task};
 use nomadd_supervisor::{Limits, signals};
 
-use crate::allocation::task::{Retry, StartFailure, Step};
+use crate::allocation::task::{Recoverability, StartFailure, Step};
 use crate::environment::core_list;
 use crate::fingerprint::parse_list;
 
@@ -13,7 +13,7 @@ pub fn kill_signal(task: &Task) -> Result<i32, StartFailure> {
     let name = if task.kill_signal.is_empty() { Registry::usual_signal(&task.driver) } else { &task.kill_signal };
     signals::number(name).ok_or_else(|| {
         let message = format!("unknown kill_signal {name:?}; a name such as SIGTERM is expected");
-        StartFailure::new(Step::Validation, message, Retry::Useless)
+        StartFailure::new(Step::Validation, message, Recoverability::Fatal)
     })
 }
 
@@ -22,7 +22,7 @@ pub fn cpu_shares(resources: &AllocatedTaskResources) -> u64 {
     resources.cpu.cpu_shares.max(0).unsigned_abs()
 }
 
-/// The limits of a task whose allocation has `allocation_shares` in all.
+/// The limits of a task whose allocation has `allocation_shares` in total.
 pub fn limits(resources: &AllocatedTaskResources, allocation_shares: u64, node: &Node) -> Limits {
     let bytes = |megabytes: i64| u64::try_from(megabytes).ok().filter(|mb| *mb > 0).map(|mb| mb << 20);
     let AllocatedTaskResources { cpu, memory, devices: _, networks: _ } = resources;
@@ -33,25 +33,26 @@ pub fn limits(resources: &AllocatedTaskResources, allocation_shares: u64, node: 
         allocation_shares,
         cores: Some(core_list(&cpu.reserved_cores)).filter(|cores| !cores.is_empty()),
         core_mhz: core_mhz(node),
-        // The driver's configuration says the rest.
+        // The driver's configuration sets the other limits.
         ..Limits::default()
     }
 }
 
-/// Why a task cannot have the cores that are reserved for it. Where some are missing the kernel lets it run on any.
+/// An error message if cores reserved for the task are unavailable. The kernel would otherwise let it run on any core.
 pub fn lost_cores(resources: &AllocatedTaskResources, node: &Node) -> Option<String> {
     let usable = &node.node_resources.cpu.reservable_cpu_cores;
     let lost: Vec<u16> = resources.cpu.reserved_cores.iter().copied().filter(|core| !usable.contains(core)).collect();
     let (lost, usable) = (core_list(&lost), core_list(usable));
     (!lost.is_empty()).then(|| {
         format!(
-            "cores {lost} are reserved for the task, and of this node tasks may reserve {usable:?} only: the host has lost \
-             cores, or its agent's client.reserved.cores or client.reservable_cores has changed; a new allocation gets others"
+            "cores {lost} are reserved for the task, but only {usable:?} are reservable on this node: the host has \
+             lost cores, or client.reserved.cores or client.reservable_cores has changed; a new allocation gets \
+             other cores"
         )
     })
 }
 
-/// The cores that a process may run on; `None`: all. Those that the agent reserves are never among them.
+/// The cores that a process may run on, or `None` for all. Cores in `client.reserved` are always excluded.
 pub fn allowed_cores(asked: Option<String>, node: &Node) -> Option<String> {
     let usable = &node.node_resources.cpu.reservable_cpu_cores;
     if node.reserved_resources.cpu.reserved_cpu_cores.is_empty() || usable.is_empty() {
@@ -62,7 +63,7 @@ pub fn allowed_cores(asked: Option<String>, node: &Node) -> Option<String> {
     Some(core_list(if both.is_empty() { usable } else { &both }))
 }
 
-/// What a processor of the node counts as when resources are promised.
+/// The MHz that one core of the node counts as in scheduling.
 fn core_mhz(node: &Node) -> u64 {
     let cpu = &node.node_resources.cpu;
     cpu.cpu_shares.max(0).unsigned_abs().checked_div(cpu.total_cpu_cores).unwrap_or(0)

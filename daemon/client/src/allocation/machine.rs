@@ -1,4 +1,4 @@
-//! An allocation as a plain state machine over the machines of its tasks: lifecycle order, kill order, health, status.
+//! The state machine of an allocation, on top of those of its tasks: lifecycle order, stop order, health and status.
 //!
 //! Inputs in, actions out; time and seeds are parameters. `runner.rs` performs the actions.
 
@@ -14,39 +14,39 @@ use nomadd_model::{
 
 use self::force_stop::Force;
 use crate::allocation::health::{self, ChecksHealth, Health, HealthRules};
-use crate::allocation::rules::{GroupRules, Judge, Role, Rules};
-use crate::allocation::task::{Action, Input, KillWish, Phase, RestartWish, StoredTask, TaskMachine, shift};
+use crate::allocation::rules::{GroupRules, HealthPurpose, Role, Rules};
+use crate::allocation::task::{Action, Input, KillMode, Phase, RestartMode, StoredTask, TaskMachine, shift};
 
 words! {
-    /// Why the tasks of an allocation are ended.
+    /// Why the tasks of an allocation are being stopped.
     pub enum Cause {
-        /// They are not.
+        /// The allocation is not stopping.
         #[default] None = "none",
-        /// Servers no longer want it.
+        /// The servers or the agent stopped the allocation.
         Unwanted = "unwanted",
         /// A task failed.
         SiblingFailed = "sibling-failed",
-        /// The leader task ended.
+        /// The leader task exited.
         LeaderDead = "leader-dead",
         /// Only sidecars are left.
         MainDead = "main-dead",
-        /// It ran for as long as it may.
+        /// `max_run_duration` is exceeded.
         Overrun = "overrun",
-        /// The host shuts down; they begin again with it.
-        HostStops = "host-stops",
+        /// The host is shutting down; the tasks restart after the boot.
+        HostShutdown = "host-stops",
     }
 
-    /// How far ending the tasks is.
+    /// The current step of the stop sequence.
     pub enum Stage {
-        /// Not begun.
+        /// The allocation is not stopping.
         #[default] None = "none",
         /// The group's shutdown delay.
         Delay = "delay",
-        /// The leader, alone.
+        /// Stopping the leader task.
         Leader = "leader",
-        /// Everything but sidecars.
+        /// Stopping the tasks that are not sidecars.
         Others = "others",
-        /// The sidecars.
+        /// Stopping the sidecars.
         Sidecars = "sidecars",
         /// Done; poststop tasks may run.
         Done = "done",
@@ -54,7 +54,7 @@ words! {
 }
 
 noun! {
-    /// What is kept of an allocation's progress over a restart of the agent.
+    /// The state of an allocation that is persisted across agent restarts.
     pub struct StoredProgress {
         pub tasks: BTreeMap<Text, StoredTask> = "Tasks",
         pub begun: Time = "Begun",
@@ -63,67 +63,68 @@ noun! {
         pub until: Time = "Until",
         pub kill: bool = "Hurry",
         pub health: Option<AllocDeploymentStatus> = "Health",
-        /// It was ended with the host, and begins anew when servers still want it.
-        pub put_off: bool = "PutOff",
+        /// It was stopped by a host shutdown, and restarts once the servers confirm it.
+        pub suspended: bool = "PutOff",
     }
 }
 
 impl StoredProgress {
-    /// Whether every task is over; of one without any nothing is known.
+    /// Whether every task is dead. False without any task, because then nothing is known.
     pub fn is_done(&self) -> bool {
         !self.tasks.is_empty() && self.tasks.values().all(|task| task.phase == Phase::Dead)
     }
 }
 
-/// What happens to an allocation.
+/// An input of the allocation's state machine.
 #[derive(Clone, Debug, PartialEq)]
 pub enum AllocationInput {
-    /// Begin. What it waited for before takes none of its time.
+    /// Starts the allocation. Earlier waiting does not count towards its deadlines.
     Begin,
-    /// Servers no longer want it, or know that it is over, and nothing of it runs: its tasks ended as they know it.
-    GiveUp(SmallMap<Text, TaskState>),
-    /// Something happened to a task.
+    /// Marks the allocation as terminal while nothing runs, with the final task states that the servers have, if any.
+    Abandon(SmallMap<Text, TaskState>),
+    /// An input for one task.
     Task(Text, Input),
-    /// Tasks were found to have begun, which may not have been kept. No other has its turn before all of them are known.
+    /// Adopted tasks, whose start may not have been persisted. They come in one input so that no task starts before all
+    /// are known.
     Found(Vec<(Text, Input)>),
-    /// Servers no longer want it.
-    Stop(KillWish),
+    /// Stops the allocation.
+    Stop(KillMode),
     /// Limits the poststop tasks of a stopping allocation to their `kill_timeout`.
     ForceStop,
-    /// The host shuts down: its tasks end as in any stop, and the allocation is put off until the host is back.
-    HostStops,
-    /// The host is back, and servers still want it.
+    /// The host is shutting down: stops the tasks normally and suspends the allocation until the next boot.
+    HostShutdown,
+    /// Resumes a suspended allocation that the servers have confirmed.
     Resume,
-    /// A person wants its running tasks, or one of them, restarted.
+    /// A user restarts the running tasks, or one of them.
     Restart(Option<Text>),
-    /// A person wants all tasks to run anew, also those that have ended, in their order.
+    /// A user restarts all tasks in lifecycle order, including finished ones.
     RestartAll,
-    /// A task gets a signal; for the record.
+    /// Records that a task was sent a signal.
     Signaled(Text, String),
-    /// What a driver tells of a task that starts, and of which image; for the record.
-    Told(Text, String, String),
+    /// Records a driver message for a task: task, message, image.
+    DriverEvent(Text, String, String),
     /// A hook records an event on one task, or on all that are not dead.
     Event(Option<Text>, TaskEvent),
     /// A hook restarts one running task, or all of them, for a reason.
-    HookRestart(Option<Text>, String, RestartWish),
+    HookRestart(Option<Text>, String, RestartMode),
     /// A hook fails a task for a reason.
     HookKill(Text, String),
-    /// Servers had lost sight of the node and see it again; for the record.
+    /// Records that the node has reconnected to the servers.
     Reconnected,
-    /// Something happened before the tasks began; for the record.
+    /// Records a setup message on the tasks before they start.
     Note(String),
-    /// What the tasks share could not be set up: those that have not begun never do.
-    NotSetUp(String),
+    /// The allocation's setup failed: tasks that have not started fail.
+    SetupFailed(String),
     /// Time has passed.
     Tick,
 }
 
-/// What the runner has to do.
+/// An action that the runner must perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskAction {
-    /// For which task.
+    /// The task's name.
     pub task: Text,
-    /// What.
+    /// The action.
     pub action: Action,
 }
 
@@ -136,10 +137,10 @@ pub struct AllocationMachine {
     cause: Cause,
     stage: Stage,
     until: Time,
-    wish: KillWish,
+    mode: KillMode,
     health: Option<AllocDeploymentStatus>,
     checks: ChecksHealth,
-    put_off: bool,
+    suspended: bool,
     /// Not persisted: servers send the order again after a restart of the agent.
     force: Force,
 }
@@ -148,7 +149,7 @@ impl AllocationMachine {
     /// An allocation that was just received.
     pub fn new(group: GroupRules, tasks: BTreeMap<Text, Rules>, now: Time) -> Self {
         let tasks = tasks.into_iter().map(|(name, rules)| (name, TaskMachine::new(rules, now))).collect();
-        let (cause, stage, wish) = (Cause::None, Stage::None, KillWish::None);
+        let (cause, stage, mode) = (Cause::None, Stage::None, KillMode::None);
         Self {
             group,
             tasks,
@@ -156,17 +157,17 @@ impl AllocationMachine {
             cause,
             stage,
             until: Time(0),
-            wish,
+            mode,
             health: None,
             checks: ChecksHealth::default(),
-            put_off: false,
+            suspended: false,
             force: Force::None,
         }
     }
 
-    /// An allocation as it was kept; a task that was not kept is new.
+    /// Restores a persisted allocation. A task without persisted state starts as new.
     pub fn restored(group: GroupRules, rules: BTreeMap<Text, Rules>, stored: StoredProgress, now: Time) -> Self {
-        let StoredProgress { tasks: mut kept, begun, cause, stage, until, kill, health, put_off } = stored;
+        let StoredProgress { tasks: mut kept, begun, cause, stage, until, kill, health, suspended } = stored;
         let restored = rules.into_iter().map(|(name, rules)| {
             let machine = match kept.remove(&name) {
                 Some(task) => TaskMachine::restored(rules, task),
@@ -174,10 +175,10 @@ impl AllocationMachine {
             };
             (name, machine)
         });
-        let wish = match (stage, kill) {
-            (Stage::None, _) => KillWish::None,
-            (_, true) => KillWish::AtOnce,
-            (_, false) => KillWish::Delayed,
+        let mode = match (stage, kill) {
+            (Stage::None, _) => KillMode::None,
+            (_, true) => KillMode::Immediate,
+            (_, false) => KillMode::Delayed,
         };
         Self {
             group,
@@ -186,30 +187,30 @@ impl AllocationMachine {
             cause,
             stage,
             until,
-            wish,
+            mode,
             health,
             checks: ChecksHealth::default(),
-            put_off,
+            suspended,
             force: Force::None,
         }
     }
 
-    /// What is kept of it.
+    /// The state to persist.
     pub fn stored(&self) -> StoredProgress {
-        let Self { group: _, tasks, begun, cause, stage, until, wish, health, checks: _, put_off, force: _ } = self;
+        let Self { group: _, tasks, begun, cause, stage, until, mode, health, checks: _, suspended, force: _ } = self;
         StoredProgress {
             tasks: tasks.iter().map(|(name, task)| (name.clone(), task.stored().clone())).collect(),
             begun: *begun,
             cause: *cause,
             stage: *stage,
             until: *until,
-            kill: *wish == KillWish::AtOnce,
+            kill: *mode == KillMode::Immediate,
             health: health.clone(),
-            put_off: *put_off,
+            suspended: *suspended,
         }
     }
 
-    /// Takes the rules of a newer version of the job that changes the allocation in place, and judges its health anew.
+    /// Applies the rules of an in-place update, and restarts the health evaluation.
     pub fn replace_rules(&mut self, group: GroupRules, mut rules: BTreeMap<Text, Rules>, now: Time) {
         self.group = group;
         for (name, task) in &mut self.tasks {
@@ -218,7 +219,7 @@ impl AllocationMachine {
             }
         }
         self.health = None;
-        // Patience with its health begins anew. The time that a batch may run does not; it has no health.
+        // The healthy deadline restarts. `max_run_duration` does not; batch jobs have no health.
         if self.group.health.is_some() {
             self.begun = now;
         }
@@ -230,7 +231,7 @@ impl AllocationMachine {
         is_undecided && self.group.health.as_ref().is_some_and(|update| update.health_check == "checks")
     }
 
-    /// Takes the services whose checks do not pass now. The next input judges by them.
+    /// Sets the services whose checks currently fail. The next input evaluates them.
     pub fn set_unhealthy_services(&mut self, services: Vec<String>, now: Time) {
         self.checks.observe(services, now);
     }
@@ -246,42 +247,42 @@ impl AllocationMachine {
             .flat_map(|(name, task)| task.take_new_events().into_iter().map(move |event| (name.clone(), event)))
             .collect()
     }
-    /// The health that was decided.
+    /// The deployment health, once it is decided.
     pub fn health(&self) -> Option<&AllocDeploymentStatus> {
         self.health.as_ref()
     }
-    /// Whether every task is over.
+    /// Whether every task is dead.
     pub fn is_done(&self) -> bool {
         self.tasks.values().all(TaskMachine::is_dead)
     }
-    /// Whether its tasks are being ended.
-    pub fn is_ending(&self) -> bool {
+    /// Whether the stop sequence has begun.
+    pub fn is_stopping(&self) -> bool {
         self.stage != Stage::None
     }
-    /// Whether it was ended with the host, and waits for servers to say that they still want it.
-    pub fn is_put_off(&self) -> bool {
-        self.put_off
+    /// Whether it was stopped by a host shutdown and waits for the servers to confirm it.
+    pub fn is_suspended(&self) -> bool {
+        self.suspended
     }
-    /// It was not ended with the host after all.
-    pub fn goes_on(&mut self) {
-        self.put_off = false;
+    /// Clears the suspension, because a task turned out to be running.
+    pub fn cancel_suspension(&mut self) {
+        self.suspended = false;
     }
     /// The states of the tasks as servers see them.
     pub fn states(&self) -> BTreeMap<Text, TaskState> {
         self.tasks.iter().map(|(name, task)| (name.clone(), task.state().clone())).collect()
     }
 
-    /// What the client says of the allocation.
+    /// The client status and its description.
     pub fn status(&self) -> (ClientStatus, &'static str) {
         let any = |wanted: TaskStatus| self.tasks.values().any(|task| task.state().state == wanted);
-        if self.put_off {
-            (ClientStatus::Pending, "The host was shut down; the tasks begin again with it")
-        } else if self.cause == Cause::HostStops {
-            // Whatever becomes of single tasks: nothing has failed, and nothing is complete.
+        if self.suspended {
+            (ClientStatus::Pending, "The host was shut down; the tasks restart after it boots")
+        } else if self.cause == Cause::HostShutdown {
+            // During a host shutdown the allocation is neither failed nor complete, whatever its tasks do.
             let status = if any(TaskStatus::Running) { ClientStatus::Running } else { ClientStatus::Pending };
-            (status, "The host shuts down")
+            (status, "The host is shutting down")
         } else if self.tasks.values().any(TaskMachine::has_failed) {
-            // Also when its last task was ended by the limit below: else it would not be tried again.
+            // This precedes the `max_run_duration` case, because only a failed allocation is rescheduled.
             (ClientStatus::Failed, "Failed tasks")
         } else if self.cause == Cause::Overrun && !any(TaskStatus::Running) && !any(TaskStatus::Pending) {
             (ClientStatus::Complete, OVERRUN)
@@ -294,75 +295,74 @@ impl AllocationMachine {
         }
     }
 
-    /// When it next has to be told the time.
+    /// When the next `Tick` is due.
     pub fn deadline(&self, now: Time) -> Option<Time> {
-        if self.put_off {
+        if self.suspended {
             return None;
         }
         let tasks = self.tasks.values().filter_map(TaskMachine::deadline);
         let delay = (self.stage == Stage::Delay).then_some(self.until);
-        // While the tasks are being ended anyway, nothing more can be done about it.
+        // `max_run_duration` has no effect while the tasks are already stopping.
         let at_rest = matches!(self.stage, Stage::None | Stage::Done);
         let waits = self.cause != Cause::Overrun && at_rest && !self.is_done();
         let overrun = self.overrun().filter(|_| waits);
-        let health = self.judge(now).map(|(_, health)| match health {
-            Health::Undecided { again } => again,
-            // It became so while nobody looked, and is still to be told.
+        let health = self.evaluate(now).map(|(_, health)| match health {
+            Health::Undecided { recheck_at } => recheck_at,
+            // The health changed since the last input and is not recorded yet.
             Health::Healthy | Health::Unhealthy => now,
         });
         tasks.chain(delay).chain(overrun).chain(self.poststop_deadline()).chain(health).min()
     }
 
-    /// The wall clock was set, by more than it runs wrong: what has begun did so as long ago as before, and no wait is longer or
-    /// shorter for it.
-    pub fn clock_was_set(&mut self, by: Duration) {
+    /// Shifts the stored times after a step of the wall clock, so that ages and remaining delays stay the same.
+    pub fn adjust_for_clock_step(&mut self, by: Duration) {
         shift(&mut self.begun, by);
         shift(&mut self.until, by);
         if let Force::Since(since) = &mut self.force {
             shift(since, by);
         }
-        self.checks.clock_was_set(by);
-        self.tasks.values_mut().for_each(|task| task.clock_was_set(by));
+        self.checks.adjust_for_clock_step(by);
+        self.tasks.values_mut().for_each(|task| task.adjust_for_clock_step(by));
     }
 
-    /// Takes an input and says what to do.
+    /// Handles an input and returns the actions to perform.
     pub fn handle(&mut self, input: AllocationInput, now: Time, seed: u64) -> Vec<TaskAction> {
         let mut actions = Vec::new();
         match input {
             AllocationInput::Begin => self.begun = now,
-            AllocationInput::GiveUp(known) => self.give_up(&known, now),
+            AllocationInput::Abandon(known) => self.abandon(&known, now),
             AllocationInput::Task(name, input) => self.task(&name, input, now, seed, &mut actions),
             AllocationInput::Found(found) => {
                 found.into_iter().for_each(|(name, input)| self.task(&name, input, now, seed, &mut actions));
                 return actions;
             }
-            // Its poststop tasks ran when the host stopped, and nothing has run since.
-            AllocationInput::Stop(_) if self.put_off => self.give_up(&SmallMap::default(), now),
-            AllocationInput::Stop(wish) => {
-                if self.cause == Cause::HostStops {
-                    // It is ending already, and must not begin again with the host.
+            // Its poststop tasks ran at the host shutdown, and nothing has run since.
+            AllocationInput::Stop(_) if self.suspended => self.abandon(&SmallMap::default(), now),
+            AllocationInput::Stop(mode) => {
+                if self.cause == Cause::HostShutdown {
+                    // It is already stopping, and must not resume after the boot.
                     self.cause = Cause::Unwanted;
                 }
-                self.end(Cause::Unwanted, wish, now);
+                self.begin_stop(Cause::Unwanted, mode, now);
             }
             AllocationInput::ForceStop => self.force_stop(),
-            AllocationInput::HostStops if self.put_off => {}
-            AllocationInput::HostStops => self.end(Cause::HostStops, KillWish::Delayed, now),
-            // What counts from its beginning, health and the time it may run, counts from now on.
+            AllocationInput::HostShutdown if self.suspended => {}
+            AllocationInput::HostShutdown => self.begin_stop(Cause::HostShutdown, KillMode::Delayed, now),
+            // The healthy deadline and `max_run_duration` count from now.
             AllocationInput::Resume => {
-                (self.put_off, self.begun, self.until) = (false, now, self.until.min(now));
+                (self.suspended, self.begun, self.until) = (false, now, self.until.min(now));
                 self.tasks.values_mut().for_each(|task| task.resume(now));
                 if self.stage == Stage::None && self.alive(|rules| rules.role == Role::Main) {
-                    // After a power cut as after a shutdown in order: what prestart tasks have made may not have been on the disk yet.
-                    self.tasks.values_mut().for_each(TaskMachine::put_off);
+                    // Prestart tasks rerun after a power loss too, because their output may not have reached the disk.
+                    self.tasks.values_mut().for_each(TaskMachine::suspend);
                 }
             }
             AllocationInput::Restart(which) => {
                 let reason = "User requested task to restart";
-                self.restart(which.as_ref(), reason, RestartWish::Requested, now, seed, &mut actions);
+                self.restart(which.as_ref(), reason, RestartMode::Requested, now, seed, &mut actions);
             }
-            AllocationInput::HookRestart(which, reason, wish) if !self.is_ending() => {
-                self.restart(which.as_ref(), &reason, wish, now, seed, &mut actions);
+            AllocationInput::HookRestart(which, reason, mode) if !self.is_stopping() => {
+                self.restart(which.as_ref(), &reason, mode, now, seed, &mut actions);
             }
             AllocationInput::HookRestart(..) => {}
             AllocationInput::HookKill(name, reason) => self.fail_task(&name, reason, now, seed, &mut actions),
@@ -376,39 +376,39 @@ impl AllocationMachine {
                     task.event(TaskEvent::new(Kind::Signaling, now).with(detail::TASK_SIGNAL, signal));
                 }
             }
-            AllocationInput::Told(name, message, image) => {
+            AllocationInput::DriverEvent(name, message, image) => {
                 if let Some(task) = self.tasks.get_mut(&name) {
                     let event = TaskEvent::new(Kind::DriverMessage, now).with(detail::DRIVER_MESSAGE, message);
                     task.event(if image.is_empty() { event } else { event.with("image", image) });
                 }
             }
-            AllocationInput::Reconnected => self.tell_living(&TaskEvent::new(Kind::ClientReconnected, now)),
+            AllocationInput::Reconnected => self.emit_to_live_tasks(&TaskEvent::new(Kind::ClientReconnected, now)),
             AllocationInput::Note(text) => {
-                self.tell_living(&TaskEvent::new(Kind::Setup, now).with(detail::MESSAGE, text));
+                self.emit_to_live_tasks(&TaskEvent::new(Kind::Setup, now).with(detail::MESSAGE, text));
                 return actions;
             }
-            AllocationInput::NotSetUp(error) => {
-                if std::mem::take(&mut self.put_off) {
-                    // Nothing of it runs, however far its tasks were when the power went.
-                    self.tasks.values_mut().for_each(TaskMachine::put_off);
+            AllocationInput::SetupFailed(error) => {
+                if std::mem::take(&mut self.suspended) {
+                    // Nothing is running, whatever phase the tasks were in at the power loss.
+                    self.tasks.values_mut().for_each(TaskMachine::suspend);
                 }
-                self.tasks.values_mut().for_each(|task| task.never_begins(&error, now));
+                self.tasks.values_mut().for_each(|task| task.fail_setup(&error, now));
             }
-            // Nothing begins before servers say so; what is due then is told the time again.
-            AllocationInput::Tick if self.put_off => {}
+            // Nothing starts before the servers confirm it; overdue timers fire after that.
+            AllocationInput::Tick if self.suspended => {}
             AllocationInput::Tick => {
                 for name in self.names(|_, task| task.deadline().is_some_and(|deadline| deadline <= now)) {
                     self.task(&name, Input::Tick, now, seed, &mut actions);
                 }
             }
         }
-        if !self.put_off {
+        if !self.suspended {
             self.settle(now, seed, &mut actions);
         }
-        if self.cause == Cause::HostStops && self.is_done() {
-            self.put_off();
+        if self.cause == Cause::HostShutdown && self.is_done() {
+            self.suspend();
         }
-        self.watch_health(now);
+        self.update_health(now);
         actions
     }
 
@@ -417,7 +417,7 @@ impl AllocationMachine {
             return;
         };
         task.event(TaskEvent::new(Kind::HookFailed, now).with(detail::MESSAGE, &reason).with(detail::FAILS_TASK, true));
-        self.task(name, Input::Kill { reason, wish: KillWish::Delayed }, now, seed, actions);
+        self.task(name, Input::Kill { reason, mode: KillMode::Delayed }, now, seed, actions);
     }
 
     /// An event for no particular task goes to those that are not dead, or to all once the allocation is terminal.
@@ -425,26 +425,26 @@ impl AllocationMachine {
         match name {
             Some(name) => self.tasks.get_mut(name).into_iter().for_each(|task| task.event(event.clone())),
             None if self.is_done() => self.tasks.values_mut().for_each(|task| task.event(event.clone())),
-            None => self.tell_living(event),
+            None => self.emit_to_live_tasks(event),
         }
     }
 
-    /// Nobody wants it any more, and nothing of it runs.
-    fn give_up(&mut self, known: &SmallMap<Text, TaskState>, now: Time) {
-        (self.put_off, self.cause, self.stage) = (false, Cause::Unwanted, Stage::Done);
-        self.tasks.iter_mut().for_each(|(name, task)| task.give_up(known.get(name), now));
+    /// Marks all tasks dead. None of them has a process.
+    fn abandon(&mut self, known: &SmallMap<Text, TaskState>, now: Time) {
+        (self.suspended, self.cause, self.stage) = (false, Cause::Unwanted, Stage::Done);
+        self.tasks.iter_mut().for_each(|(name, task)| task.abandon(known.get(name), now));
     }
 
-    /// Everything has ended with the host: back to the beginning, but for what had ended by itself.
-    fn put_off(&mut self) {
+    /// Resets the tasks after a host shutdown, except those that had finished by themselves.
+    fn suspend(&mut self) {
         if !self.tasks.values().any(TaskMachine::is_being_killed) {
-            // All of it had: the host is no reason to do it again.
+            // All tasks finished by themselves, so there is nothing to resume.
             (self.cause, self.stage) = (Cause::None, Stage::Done);
             return;
         }
-        self.tasks.values_mut().for_each(TaskMachine::put_off);
-        (self.cause, self.stage, self.wish, self.until) = (Cause::None, Stage::None, KillWish::None, Time(0));
-        self.put_off = true;
+        self.tasks.values_mut().for_each(TaskMachine::suspend);
+        (self.cause, self.stage, self.mode, self.until) = (Cause::None, Stage::None, KillMode::None, Time(0));
+        self.suspended = true;
     }
 
     fn names(&self, wanted: impl Fn(&Text, &TaskMachine) -> bool) -> Vec<Text> {
@@ -454,8 +454,8 @@ impl AllocationMachine {
     fn task(&mut self, name: &Text, input: Input, now: Time, seed: u64, actions: &mut Vec<TaskAction>) {
         let Some(task) = self.tasks.get_mut(name) else { return };
         match task.handle(input, now, seed) {
-            // It waits for servers, and then for its turn.
-            Some(Action::Start) if self.put_off => task.put_off(),
+            // The task waits for the servers, and then for its lifecycle turn.
+            Some(Action::Start) if self.suspended => task.suspend(),
             Some(action) => actions.push(TaskAction { task: name.clone(), action }),
             None => {}
         }
@@ -465,12 +465,12 @@ impl AllocationMachine {
     fn settle(&mut self, now: Time, seed: u64, actions: &mut Vec<TaskAction>) {
         loop {
             if self.stage == Stage::None || self.stage == Stage::Done {
-                self.look_for_an_end(now);
+                self.check_stop_conditions(now);
             }
             let before = (self.stage, self.alive_count());
-            self.advance_end(now, seed, actions);
+            self.advance_stop(now, seed, actions);
             self.advance_restarts(now, seed, actions);
-            let begun = self.begin_ready(now, seed, actions);
+            let begun = self.start_ready_tasks(now, seed, actions);
             self.stop_overdue_poststop(now, seed, actions);
             if !begun && before == (self.stage, self.alive_count()) {
                 return;
@@ -488,10 +488,10 @@ impl AllocationMachine {
         self.group.max_run.filter(|most| most.0 > 0).map(|most| self.begun.plus(most))
     }
 
-    fn look_for_an_end(&mut self, now: Time) {
+    fn check_stop_conditions(&mut self, now: Time) {
         if self.cause != Cause::Overrun && self.overrun().is_some_and(|most| most <= now) && !self.is_done() {
             self.stage = Stage::None;
-            self.end(Cause::Overrun, KillWish::Delayed, now);
+            self.begin_stop(Cause::Overrun, KillMode::Delayed, now);
             return;
         }
         if self.stage == Stage::Done || !self.alive(|rules| rules.role != Role::Poststop) {
@@ -500,54 +500,55 @@ impl AllocationMachine {
         let failed = self.tasks.iter().find(|(_, task)| task.has_failed() && task.rules().role != Role::Poststop);
         if let Some((name, _)) = failed {
             let failed = name.clone();
-            self.tell_living(&TaskEvent::new(Kind::SiblingFailed, now).with(detail::FAILED_SIBLING, &failed));
-            self.end(Cause::SiblingFailed, KillWish::Delayed, now);
+            self.emit_to_live_tasks(&TaskEvent::new(Kind::SiblingFailed, now).with(detail::FAILED_SIBLING, &failed));
+            self.begin_stop(Cause::SiblingFailed, KillMode::Delayed, now);
         } else if self.tasks.values().any(|task| task.rules().leader && task.is_dead()) {
-            self.tell_living(&TaskEvent::new(Kind::LeaderDead, now));
-            self.end(Cause::LeaderDead, KillWish::Delayed, now);
+            self.emit_to_live_tasks(&TaskEvent::new(Kind::LeaderDead, now));
+            self.begin_stop(Cause::LeaderDead, KillMode::Delayed, now);
         } else if !self.alive(|rules| !rules.role.is_sidecar() && rules.role != Role::Poststop) {
-            self.tell_living(&TaskEvent::new(Kind::MainDead, now));
-            self.end(Cause::MainDead, KillWish::Delayed, now);
+            self.emit_to_live_tasks(&TaskEvent::new(Kind::MainDead, now));
+            self.begin_stop(Cause::MainDead, KillMode::Delayed, now);
         }
     }
 
-    fn tell_living(&mut self, event: &TaskEvent) {
+    fn emit_to_live_tasks(&mut self, event: &TaskEvent) {
         let living = self.tasks.values_mut().filter(|task| !task.is_dead() && task.rules().role != Role::Poststop);
         living.for_each(|task| task.event(event.clone()));
     }
 
-    /// Begins to end the tasks.
-    fn end(&mut self, cause: Cause, wish: KillWish, now: Time) {
-        if wish == KillWish::AtOnce {
-            self.wish = KillWish::AtOnce;
+    /// Begins the stop sequence.
+    fn begin_stop(&mut self, cause: Cause, mode: KillMode, now: Time) {
+        if mode == KillMode::Immediate {
+            self.mode = KillMode::Immediate;
         }
         if self.stage != Stage::None {
             return;
         }
         (self.cause, self.stage) = (cause, Stage::Delay);
-        if self.wish == KillWish::None {
-            self.wish = wish;
+        if self.mode == KillMode::None {
+            self.mode = mode;
         }
         let delay = self.group.shutdown_delay;
         self.until = now.plus(delay);
         if delay.0 > 0 {
-            let kind = if self.wish == KillWish::AtOnce { Kind::SkippedShutdownDelay } else { Kind::ShutdownDelay };
-            self.tell_living(&TaskEvent::new(kind, now).with(detail::DELAY, delay.as_nanos()));
+            let kind = if self.mode == KillMode::Immediate { Kind::SkippedShutdownDelay } else { Kind::ShutdownDelay };
+            self.emit_to_live_tasks(&TaskEvent::new(kind, now).with(detail::DELAY, delay.as_nanos()));
         }
     }
 
-    /// Ends the tasks in order: the leader alone, the others together, the sidecars; poststop only when time is over.
-    fn advance_end(&mut self, now: Time, seed: u64, actions: &mut Vec<TaskAction>) {
+    /// Stops the leader, then the other tasks, then the sidecars. Poststop tasks are included only after
+    /// `max_run_duration`.
+    fn advance_stop(&mut self, now: Time, seed: u64, actions: &mut Vec<TaskAction>) {
         loop {
             let reason = match self.cause {
                 Cause::Overrun => OVERRUN,
-                Cause::HostStops => "the host shuts down",
+                Cause::HostShutdown => "the host is shutting down",
                 _ => "",
             };
             match self.stage {
                 Stage::None | Stage::Done => return,
                 Stage::Delay => {
-                    if self.wish != KillWish::AtOnce && now < self.until && self.alive_count() > 0 {
+                    if self.mode != KillMode::Immediate && now < self.until && self.alive_count() > 0 {
                         return;
                     }
                     self.stage = Stage::Leader;
@@ -588,20 +589,21 @@ impl AllocationMachine {
         seed: u64,
         actions: &mut Vec<TaskAction>,
     ) {
-        let wish = self.wish;
+        let mode = self.mode;
         for name in self.names(|_, task| !task.is_dead() && wanted(task.rules())) {
-            self.task(&name, Input::Kill { reason: reason.to_owned(), wish }, now, seed, actions);
+            self.task(&name, Input::Kill { reason: reason.to_owned(), mode }, now, seed, actions);
         }
     }
 
-    /// Begins every waiting task whose turn it is; says whether there was one.
-    fn begin_ready(&mut self, now: Time, seed: u64, actions: &mut Vec<TaskAction>) -> bool {
+    /// Starts every waiting task that the lifecycle allows, and returns whether there was one.
+    fn start_ready_tasks(&mut self, now: Time, seed: u64, actions: &mut Vec<TaskAction>) -> bool {
         let of = |role: Role| self.tasks.values().filter(move |task| task.rules().role == role);
         let prestarted = of(Role::Prestart).all(TaskMachine::has_succeeded)
             && of(Role::PrestartSidecar).all(|task| task.state().state == TaskStatus::Running);
         let started = of(Role::Main).all(|task| task.state().started_at.0 != 0);
         let ended = !self.alive(|rules| rules.role != Role::Poststop);
-        // What all tasks do anew begins when all have ended: a hook may change what a main task still works with.
+        // A rerun starts only when all old processes have exited, because a prestart task may change files that a main
+        // task still uses.
         let ending = self.stage != Stage::None || self.tasks.values().any(TaskMachine::will_rerun);
         let ready = self.names(|_, task| {
             let turn = match task.rules().role {
@@ -618,9 +620,9 @@ impl AllocationMachine {
         !ready.is_empty()
     }
 
-    fn judge(&self, now: Time) -> Option<(HealthRules, Health)> {
-        // Nobody is unhealthy because the host goes.
-        let away = self.put_off || self.cause == Cause::HostStops;
+    fn evaluate(&self, now: Time) -> Option<(HealthRules, Health)> {
+        // A host shutdown does not make an allocation unhealthy.
+        let away = self.suspended || self.cause == Cause::HostShutdown;
         if away || self.health.as_ref().is_some_and(|health| health.healthy.is_some()) {
             return None;
         }
@@ -628,12 +630,12 @@ impl AllocationMachine {
         if self.waits_for_checks() {
             rules.checks_since = self.checks.passing_since();
         }
-        let health = health::judge(&rules, self.tasks.values(), now);
+        let health = health::evaluate(&rules, self.tasks.values(), now);
         Some((rules, health))
     }
 
-    fn watch_health(&mut self, now: Time) {
-        let Some((rules, verdict)) = self.judge(now) else { return };
+    fn update_health(&mut self, now: Time) {
+        let Some((rules, verdict)) = self.evaluate(now) else { return };
         let healthy = match verdict {
             Health::Undecided { .. } => return,
             Health::Healthy => true,
@@ -641,14 +643,16 @@ impl AllocationMachine {
         };
         let canary = self.health.as_ref().is_some_and(|health| health.canary);
         self.health = Some(AllocDeploymentStatus { canary, healthy: Some(healthy), modify_index: 0, timestamp: now });
-        if healthy || self.cause == Cause::Unwanted || self.group.judge == Judge::Migration {
+        if healthy || self.cause == Cause::Unwanted || self.group.judge == HealthPurpose::Migration {
             return;
         }
-        let of_checks = self.checks.complaint(&rules, now);
+        let of_checks = self.checks.unhealthy_reason(&rules, now);
         for task in self.tasks.values_mut() {
             let is_running = task.state().state == TaskStatus::Running;
-            if let Some(complaint) = health::complaint(&rules, task).or(of_checks.clone().filter(|_| is_running)) {
-                task.event(TaskEvent::new(Kind::AllocUnhealthy, now).with(detail::MESSAGE, complaint));
+            if let Some(unhealthy_reason) =
+                health::unhealthy_reason(&rules, task).or(of_checks.clone().filter(|_| is_running))
+            {
+                task.event(TaskEvent::new(Kind::AllocUnhealthy, now).with(detail::MESSAGE, unhealthy_reason));
             }
         }
     }

@@ -1,5 +1,5 @@
-//! The network of an allocation, as its runner sets it up before the first task and takes it down after the last: what the job
-//! says becomes a request to the `network` room, and what that came to the status that servers are told.
+//! The network of an allocation, set up before its first task and torn down after its last. Converts the job's
+//! `network` block into a request to `nomadd-network`, and the result into the status for the servers.
 
 mod addresses;
 
@@ -27,7 +27,7 @@ use crate::environment::{Environment, has_own_network, port_map};
 
 /// The drivers whose tasks may have a network of their own in a group that uses the host's.
 const CONTAINERS: [&str; 3] = nomadd_driver::docker::NAMES;
-/// How long an allocation's id is as text.
+/// The length of an allocation ID as text.
 const ID_LENGTH: usize = 36;
 /// The alias of the addresses that a port gets when the job names no host network.
 const DEFAULT_ALIAS: &str = "default";
@@ -37,7 +37,7 @@ pub fn network_of(group: &TaskGroup) -> Option<&NetworkResource> {
     group.networks.first().filter(|network| has_own_network(group) || network.dns.is_some())
 }
 
-/// What the network room is asked for; `None` when the group uses the host's network as it is.
+/// The request to `nomadd-network`; `None` when the group uses the host's network unchanged.
 fn request(context: &Context, assigned: &AssignedAllocation, environment: &Environment) -> Option<Request> {
     let (job, group) = group_of(assigned)?;
     let network = network_of(group)?;
@@ -64,7 +64,7 @@ fn request(context: &Context, assigned: &AssignedAllocation, environment: &Envir
     })
 }
 
-/// What plugins are told of the allocation, as Nomad tells them, and what the job's author adds.
+/// The CNI arguments: those that Nomad passes, and the job's own.
 fn arguments(
     context: &Context,
     job: &Job,
@@ -83,7 +83,7 @@ fn arguments(
         ("NOMAD_NAMESPACE", &job.namespace),
         ("NOMAD_REGION", &context.config.region),
     ];
-    // The author's cannot replace ours.
+    // The job's arguments cannot override the agent's.
     let taken: BTreeSet<&str> = ours.iter().map(|(name, _)| *name).collect();
     let own = own.iter().filter(|(name, _)| !taken.contains(name.as_str()));
     chain::arguments(ours.into_iter().chain(own.map(|(name, value)| (name.as_str(), value.as_str()))))
@@ -97,7 +97,7 @@ fn interpolated(dns: &DNSConfig, environment: &Environment) -> DNSConfig {
     DNSConfig { servers: all(servers), searches: all(searches), options: all(options) }
 }
 
-/// The ports of the host that lead into the namespace, for both protocols.
+/// The TCP and UDP mappings of host ports into the namespace.
 fn mappings(resources: &AllocatedResources, reach: Reach) -> Vec<PortMapping> {
     let networks = &resources.shared.networks;
     let named = |label: &str| {
@@ -118,14 +118,15 @@ fn mappings(resources: &AllocatedResources, reach: Reach) -> Vec<PortMapping> {
     mappings
 }
 
-/// Sets the network of an allocation up, or finds again what an earlier agent set up; in a clause why it could not be.
+/// Sets up the allocation's network, or reuses the one that an earlier agent set up.
 pub async fn set_up(context: &Context, assigned: &AssignedAllocation, environment: &Environment) -> Result<(), String> {
     let Some(request) = request(context, assigned, environment) else { return Ok(()) };
     check_names(&request)?;
     attach(context, assigned, &request, Scope::Group).await.map(drop)
 }
 
-/// These names go into the files that the tasks resolve with, and may hold meta that whoever dispatches the job has chosen.
+/// These values go into `/etc/hosts` and `/etc/resolv.conf`, and may contain meta chosen by the user who dispatches the
+/// job.
 fn check_names(request: &Request) -> Result<(), String> {
     let mut dns = request.dns.iter().flat_map(|dns| [&dns.servers, &dns.searches, &dns.options]).flatten().flatten();
     let hostname = &request.hostname;
@@ -136,14 +137,14 @@ fn check_names(request: &Request) -> Result<(), String> {
     }
     match dns.find(|text| text.contains(char::is_control)) {
         Some(text) => Err(format!(
-            "the dns block has {text:?} after interpolation, which contains a control character; check the values that are \
+            "dns in the network block is {text:?} after interpolation, which contains a control character; check the values that are \
              interpolated into it"
         )),
         None => Ok(()),
     }
 }
 
-/// Who is in a network.
+/// The members of a network.
 #[derive(Clone, Copy)]
 enum Scope {
     /// The tasks of the group.
@@ -152,8 +153,7 @@ enum Scope {
     Container,
 }
 
-/// The network that is asked for: as an earlier agent set it up, or set up now, where nobody else has its ports. In a
-/// clause why there is none.
+/// Reuses the network that an earlier agent set up, or creates it if its ports are free.
 async fn attach(
     context: &Context,
     assigned: &AssignedAllocation,
@@ -161,24 +161,24 @@ async fn attach(
     scope: Scope,
 ) -> Result<Arc<Attachment>, String> {
     let networks = &context.networks;
-    // A container that starts is alone in its own network, which can be made anew for it.
+    // A starting container is alone in its network, so the network can be recreated.
     let is_outdated = matches!(scope, Scope::Container)
         && addresses::is_outdated(&networks.ports(&request.id), &request.ports, &context.node());
     match networks.kept(&request.id) {
         Kept::Whole(attached) if !is_outdated => return Ok(attached),
         Kept::Nothing => {}
-        // The host was restarted or got another address, or the agent ended half-way.
+        // The host rebooted or changed its address, or the agent exited during the setup.
         Kept::Whole(_) | Kept::Broken => networks.detach(&request.id).await?,
     }
     let resources = present(context, assigned);
     release_agent_ports(context, &resources).await;
     let (held, pool) = match scope {
         Scope::Group => (resources, &context.pool),
-        Scope::Container => (Arc::new(led(&resources, &request.ports)?), &context.starts),
+        Scope::Container => (Arc::new(with_mapped_ports(&resources, &request.ports)?), &context.start_pool),
     };
     if request.mode != Mode::Host {
         let (allocation, node) = (assigned.allocation.id.to_string(), context.node());
-        // Both protocols are led in.
+        // Both protocols are mapped.
         let look = move || taken(&held, &allocation, &node, &[Protocol::Tcp, Protocol::Udp]);
         if let Ok(Some(taken)) = pool.run(look).await {
             return Err(taken);
@@ -190,11 +190,14 @@ async fn attach(
         match scope {
             Scope::Group => reason,
             Scope::Container => {
-                format!("the container needs a network of its own: {reason}; network_mode = \"host\" does without")
+                format!(
+                    "the container needs a network of its own: {reason}; set network_mode = \"host\" to run without \
+                     one"
+                )
             }
         }
     })?;
-    tracing::debug!(id = request.id, address = attached.address, "the network of an allocation is set up");
+    tracing::debug!(id = request.id, address = attached.address, "allocation network set up");
     Ok(attached)
 }
 
@@ -209,13 +212,13 @@ pub async fn release_agent_ports(context: &Context, resources: &AllocatedResourc
     }
 }
 
-/// Takes down what is left of networks that lead these ports elsewhere; in a clause why it stays.
+/// Tears down leftover networks that still map these ports.
 async fn clear(context: &Context, ports: &[PortMapping]) -> Result<(), String> {
     let numbers: BTreeSet<u16> = ports.iter().map(|port| port.host_port).collect();
     for (id, port) in context.networks.left_with_port(&numbers) {
         context.networks.detach(&id).await.map_err(|reason| {
             format!(
-                "port {port} still leads to the network of allocation {}, which cannot be taken down: {reason}",
+                "port {port} is still mapped to the network of allocation {}, which cannot be torn down: {reason}",
                 owner(&id)
             )
         })?;
@@ -223,17 +226,17 @@ async fn clear(context: &Context, ports: &[PortMapping]) -> Result<(), String> {
     Ok(())
 }
 
-/// The allocation that a network is of: those of single tasks have more after its id.
+/// The ID of the allocation that owns a network. The ID of a container's own network has a suffix.
 pub fn owner(id: &str) -> &str {
     id.get(..ID_LENGTH).unwrap_or(id)
 }
 
-/// Takes the networks of an allocation and of its tasks down, as far as it has some. What does not go is tried again until it
-/// does: its rules would lead the next allocation's packets astray.
-pub async fn take_down(context: &Arc<Context>, allocation: &str) {
+/// Tears down the networks of an allocation and its tasks. Failures are retried in the background, because leftover
+/// rules would misroute the next allocation's packets.
+pub async fn tear_down(context: &Arc<Context>, allocation: &str) {
     for id in context.networks.beginning_with(allocation) {
         if let Err(reason) = context.networks.detach(&id).await {
-            tracing::error!(id, reason, "the network of an allocation is not taken down; trying again");
+            tracing::error!(id, reason, "cannot tear down an allocation's network; retrying");
             let sweeping = Arc::clone(context);
             let again = async move { sweeping.networks.sweep(vec![id]).await };
             context.runtime.tasks.spawn(TaskKind::Background, again);
@@ -246,8 +249,8 @@ pub fn current(context: &Context, assigned: &AssignedAllocation) -> Option<Arc<A
     context.networks.current(&assigned.allocation.id.to_string())
 }
 
-/// The network that a container gets for itself, of jobs that give it none: its ports have other numbers inside, or it changes its
-/// network, which must not be the host's. It is set up when the task first starts. `config` is the task's, interpolated.
+/// Sets up a network for one container in a host-network group, at the task's first start. It needs one if its ports
+/// have other numbers inside, or if it changes network settings. `config` is the task's interpolated configuration.
 pub async fn of_container(
     context: &Context,
     assigned: &AssignedAllocation,
@@ -276,7 +279,7 @@ fn container_network_id(assigned: &AssignedAllocation, group: &TaskGroup, task: 
     format!("{}-{position}", assigned.allocation.id)
 }
 
-/// The ports that lead into a container's own network; `None` when it can do with the host's.
+/// The ports mapped into a container's own network; `None` if it can use the host's network.
 fn container_ports(
     group: &TaskGroup,
     task: &Task,
@@ -319,9 +322,9 @@ fn container_ports(
     Some(mappings)
 }
 
-/// What an allocation holds, with only those of its ports that lead into a container's own network. All packets go there, also those
-/// for whoever else has the port: so none may be shared.
-fn led(resources: &AllocatedResources, ports: &[PortMapping]) -> Result<AllocatedResources, String> {
+/// The allocation's resources with only the ports that are mapped into a container's own network. A mapping captures
+/// all packets to its port, so such a port cannot be shared.
+fn with_mapped_ports(resources: &AllocatedResources, ports: &[PortMapping]) -> Result<AllocatedResources, String> {
     let mut held = resources.clone();
     let own = held.tasks.values_mut().flat_map(|task| &mut task.networks);
     for network in held.shared.networks.iter_mut().chain(own) {
@@ -330,8 +333,8 @@ fn led(resources: &AllocatedResources, ports: &[PortMapping]) -> Result<Allocate
         }
         if let Some(port) = network.reserved_ports.iter().find(|port| port.ignore_collision) {
             return Err(format!(
-                "port {} (label {:?}) leads into a network of the container's own, where others who have it would get nothing any \
-                 more: remove ignore_collision from it, or set network_mode = \"host\"",
+                "port {} (label {:?}) is mapped into the container's own network, so it cannot be shared: remove \
+                 ignore_collision from it, or set network_mode = \"host\"",
                 port.value, port.label
             ));
         }
@@ -339,7 +342,7 @@ fn led(resources: &AllocatedResources, ports: &[PortMapping]) -> Result<Allocate
     Ok(held)
 }
 
-/// What drivers are told of a network.
+/// The network as drivers see it.
 pub fn of_task(attached: &Attachment) -> TaskNetwork {
     let Attachment { namespace, hostname, files, interface: _, address, address6, dns: _ } = attached;
     let hostname = hostname.clone().filter(|_| namespace.is_some());
@@ -347,7 +350,7 @@ pub fn of_task(attached: &Attachment) -> TaskNetwork {
     TaskNetwork { namespace: namespace.clone(), address, hostname, files: files.clone() }
 }
 
-/// What servers are told of a network.
+/// The network status that is reported to the servers.
 pub fn status(attached: &Attachment) -> Option<AllocNetworkStatus> {
     attached.namespace.as_ref()?;
     Some(AllocNetworkStatus {
@@ -358,38 +361,36 @@ pub fn status(attached: &Attachment) -> Option<AllocNetworkStatus> {
     })
 }
 
-/// How long a look at ports is repeated after, when somebody only waits for packets: programs that ask for names do so for a moment.
-const MOMENT: Duration = Duration::from_millis(100);
+/// The delay before a UDP port is checked again, because DNS clients hold such ports only briefly.
+const UDP_RECHECK_DELAY: Duration = Duration::from_millis(100);
 
-/// A port of an allocation that another program holds, in a sentence. Programs of the allocation itself are in nobody's way.
-/// Blocks for a moment where a port is taken for UDP.
+/// An error message if a process outside the allocation holds one of its ports. Blocks briefly if a UDP port is taken.
 pub fn taken(resources: &AllocatedResources, id: &str, node: &Node, protocols: &[Protocol]) -> Option<String> {
-    let found = look_for_holder(resources, id, protocols)?;
+    let found = find_port_holder(resources, id, protocols)?;
     let (label, ip, number, holder) = match found {
         (.., Holder { protocol: Protocol::Udp, .. }) => {
-            std::thread::sleep(MOMENT);
-            look_for_holder(resources, id, protocols)?
+            std::thread::sleep(UDP_RECHECK_DELAY);
+            find_port_holder(resources, id, protocols)?
         }
         found => found,
     };
     Some(format!(
-        "port {number} (label {label:?}) on {ip} of node {:?} is taken: {holder}; end that program, or keep the port from jobs with \
-         client.reserved.reserved_ports",
+        "port {number} (label {label:?}) on {ip} of node {:?} is taken: {holder}; stop that process, or reserve the \
+         port with client.reserved.reserved_ports",
         &*node.name
     ))
 }
 
-/// The same for tasks in the host's network, where a port that is held for UDP is free for those who want TCP, in words that
-/// stop nobody.
+/// A warning if a port is held for UDP only. In the host's network this does not prevent the start, since TCP is free.
 pub fn held_for_udp(resources: &AllocatedResources, id: &str) -> Option<String> {
-    look_for_holder(resources, id, &[Protocol::Udp])?;
-    std::thread::sleep(MOMENT);
-    let (label, _, number, holder) = look_for_holder(resources, id, &[Protocol::Udp])?;
-    Some(format!("port {number} (label {label:?}) can be had for TCP only: {holder}"))
+    find_port_holder(resources, id, &[Protocol::Udp])?;
+    std::thread::sleep(UDP_RECHECK_DELAY);
+    let (label, _, number, holder) = find_port_holder(resources, id, &[Protocol::Udp])?;
+    Some(format!("port {number} (label {label:?}) is available for TCP only: {holder}"))
 }
 
-/// The first port that somebody else holds: its label, address and number, and who that is.
-fn look_for_holder(
+/// The first port that another process holds: label, address, number and holder.
+fn find_port_holder(
     resources: &AllocatedResources,
     id: &str,
     protocols: &[Protocol],
@@ -424,7 +425,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ports_lead_in_for_both_protocols_and_from_where_they_were_given_out() {
+    fn ports_are_mapped_for_both_protocols_on_their_assigned_address() {
         let mut resources = AllocatedResources::default();
         let port = |label: &str, host_network: &str| Port {
             label: label.to_owned(),
@@ -491,14 +492,14 @@ mod tests {
     }
 
     #[test]
-    fn a_port_that_leads_into_a_containers_own_network_cannot_be_shared() {
+    fn a_port_mapped_into_a_containers_own_network_cannot_be_shared() {
         let port = |value, ignore_collision| Port { value, ignore_collision, ..Port::default() };
         let mut resources = AllocatedResources::default();
         let reserved_ports = vec![port(4646, true), port(53, false)];
         resources.shared.networks = vec![NetworkResource { reserved_ports, ..NetworkResource::default() }];
         let of = |host_port| {
             let (protocol, host_ip) = ("tcp".to_owned(), String::new());
-            led(&resources, &[PortMapping { host_port, container_port: 80, protocol, host_ip }])
+            with_mapped_ports(&resources, &[PortMapping { host_port, container_port: 80, protocol, host_ip }])
         };
         let refused = of(4646).unwrap_err();
         assert!(refused.starts_with("port 4646 ") && refused.contains("remove ignore_collision"), "{refused}");
@@ -506,8 +507,8 @@ mod tests {
     }
 
     #[test]
-    fn a_port_that_another_program_holds_is_named_with_it_and_an_own_one_is_not() {
-        // An address that nobody else has: what is given up there stays free.
+    fn a_port_held_by_another_process_is_reported_with_its_holder() {
+        // No other test uses this address, so a released port stays free.
         let socket = std::net::TcpListener::bind("127.0.0.77:0").unwrap();
         let number = i64::from(socket.local_addr().unwrap().port());
         let mut resources = AllocatedResources::default();
@@ -527,9 +528,18 @@ mod tests {
         let _packets = std::net::UdpSocket::bind(("127.0.0.77", u16::try_from(number).unwrap())).unwrap();
         assert_eq!(taken(&resources, &[Protocol::Tcp]), None);
         let text = taken(&resources, &both).unwrap();
-        assert!(text.contains("for UDP; end that program"), "{text}");
+        assert!(text.contains("for UDP; stop that process"), "{text}");
         let network = &mut resources.shared.networks[0];
         network.reserved_ports[0].ignore_collision = true;
         assert_eq!(taken(&resources, &both), None);
+    }
+
+    #[test]
+    fn an_interpolated_hostname_cannot_add_lines_or_names_to_etc_hosts() {
+        let check = |hostname: &str| check_names(&Request { hostname: hostname.to_owned(), ..Request::default() });
+        for hostname in ["a\n10.99.0.9 other", "a other", "a\tother", "a#b"] {
+            assert!(check(hostname).unwrap_err().contains("is not a valid DNS name"), "{hostname:?}");
+        }
+        assert_eq!(check("web-1.example"), Ok(()));
     }
 }

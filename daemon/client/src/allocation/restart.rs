@@ -1,21 +1,21 @@
-//! The restart policy of a task: whether and when a task that ended or did not start is started again on this node.
+//! The restart policy of a task: whether and when a task that exited or failed to start is restarted on this node.
 //!
 //! Pure: time and the seed of the jitter are parameters. Called by `allocation/task.rs`.
 
 use nomadd_model::spec::TaskLifecycle;
 use nomadd_model::{Duration, JobType, RestartPolicy, Time};
 
-/// What a task whose process ended without error does.
+/// What happens after a task exits successfully.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnSuccess {
-    /// It is done.
+    /// The task is complete.
     Complete,
-    /// It was meant to run for ever: it starts again.
+    /// The task is long-running, so it restarts.
     Restart,
 }
 
 impl OnSuccess {
-    /// What holds for a task of a job of that kind with that lifecycle.
+    /// The behaviour for a job type and lifecycle block.
     pub fn of(kind: JobType, lifecycle: Option<&TaskLifecycle>) -> Self {
         let restarts = match lifecycle {
             None => !kind.is_batch(),
@@ -27,34 +27,34 @@ impl OnSuccess {
 
 /// How an attempt to run a task ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ending {
-    /// The process ended without error.
+pub enum Outcome {
+    /// The process exited successfully.
     Success,
-    /// The process ended with an error, or the restart was asked for by a failing check.
+    /// The process failed, or a failing check restarted it.
     Failure,
-    /// It did not start, and may next time.
+    /// The start failed with a recoverable error.
     NotStarted,
-    /// It did not start, and will not next time either.
-    NeverStarts,
-    /// A person asked for a restart: at once, and not counted.
+    /// The start failed with an unrecoverable error.
+    FatalStartFailure,
+    /// A requested restart, which has no delay and is not counted.
     Requested,
 }
 
-/// What happens next.
+/// The decision of the restart policy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Start again after a span.
+    /// Restart after a delay.
     Restart {
         /// How long to wait.
         delay: Duration,
-        /// Nomad's words for it.
+        /// The reason, in Nomad's wording.
         reason: &'static str,
     },
-    /// The task is done, and well.
+    /// The task has completed successfully.
     Complete,
     /// The task has failed.
     Fail {
-        /// Nomad's words for it.
+        /// The reason, in Nomad's wording.
         reason: String,
     },
 }
@@ -62,7 +62,7 @@ pub enum Verdict {
 /// Counts the restarts of a task in the current interval.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RestartTracker {
-    /// Ends that counted, since `window`.
+    /// The attempts counted since `window`.
     pub count: i64,
     /// When the interval began.
     pub window: Time,
@@ -71,25 +71,25 @@ pub struct RestartTracker {
 const WITHIN: &str = "Restart within policy";
 
 impl RestartTracker {
-    /// Decides after an ending. `seed` makes the jitter of up to a quarter of the delay.
+    /// Decides after an attempt. `seed` determines a jitter of up to a quarter of the delay.
     pub fn decide(
         &mut self,
         policy: &RestartPolicy,
         on_success: OnSuccess,
-        ending: Ending,
+        ending: Outcome,
         now: Time,
         seed: u64,
     ) -> Verdict {
-        if ending == Ending::Requested {
+        if ending == Outcome::Requested {
             return Verdict::Restart { delay: Duration(0), reason: "" };
         }
-        if ending == Ending::Success && on_success == OnSuccess::Complete {
+        if ending == Outcome::Success && on_success == OnSuccess::Complete {
             return Verdict::Complete;
         }
         if policy.attempts == 0 {
             return Verdict::Fail { reason: "Policy allows no restarts".to_owned() };
         }
-        if ending == Ending::NeverStarts {
+        if ending == Outcome::FatalStartFailure {
             return Verdict::Fail { reason: "Error was unrecoverable".to_owned() };
         }
         let ends = self.window.plus(policy.interval);
@@ -138,29 +138,29 @@ mod tests {
     fn a_task_restarts_as_often_as_the_policy_allows_and_then_fails() {
         let (mut tracker, policy) = (RestartTracker::default(), policy(2, "fail"));
         for second in 0..2 {
-            let verdict = tracker.decide(&policy, OnSuccess::Restart, Ending::Failure, at(second), u64::MAX);
+            let verdict = tracker.decide(&policy, OnSuccess::Restart, Outcome::Failure, at(second), u64::MAX);
             let Verdict::Restart { delay, reason } = verdict else { panic!("{verdict:?}") };
             assert!(delay >= Duration::from_secs(4) && delay <= Duration::from_secs(5), "{delay}");
             assert_eq!(reason, "Restart within policy");
         }
         let reason = "Exceeded allowed attempts 2 in interval 1m0s and mode is \"fail\"".to_owned();
-        let verdict = tracker.decide(&policy, OnSuccess::Restart, Ending::Failure, at(3), 0);
+        let verdict = tracker.decide(&policy, OnSuccess::Restart, Outcome::Failure, at(3), 0);
         assert_eq!(verdict, Verdict::Fail { reason });
     }
 
     #[test]
     fn mode_delay_waits_for_the_end_of_the_interval() {
         let (mut tracker, policy) = (RestartTracker::default(), policy(1, "delay"));
-        tracker.decide(&policy, OnSuccess::Restart, Ending::Failure, at(0), 0);
-        let verdict = tracker.decide(&policy, OnSuccess::Restart, Ending::Failure, at(10), 0);
+        tracker.decide(&policy, OnSuccess::Restart, Outcome::Failure, at(0), 0);
+        let verdict = tracker.decide(&policy, OnSuccess::Restart, Outcome::Failure, at(10), 0);
         let reason = "Exceeded allowed attempts, applying a delay";
         assert_eq!(verdict, Verdict::Restart { delay: Duration::from_secs(50), reason });
     }
 
     #[test]
-    fn a_new_interval_begins_to_count_anew() {
+    fn a_new_interval_resets_the_count() {
         let (mut tracker, policy) = (RestartTracker::default(), policy(1, "fail"));
-        let mut fails_at = |second| tracker.decide(&policy, OnSuccess::Restart, Ending::Failure, at(second), 0);
+        let mut fails_at = |second| tracker.decide(&policy, OnSuccess::Restart, Outcome::Failure, at(second), 0);
         for minute in 0..5 {
             let verdict = fails_at(minute * 61);
             assert!(matches!(verdict, Verdict::Restart { .. }), "{verdict:?}");
@@ -170,17 +170,17 @@ mod tests {
     }
 
     #[test]
-    fn what_is_done_stays_done_and_what_cannot_start_fails_at_once() {
+    fn success_completes_and_an_unrecoverable_error_fails_at_once() {
         let mut tracker = RestartTracker::default();
         let mut decide = |attempts, on, ending| tracker.decide(&policy(attempts, "fail"), on, ending, at(0), 0);
-        assert_eq!(decide(3, OnSuccess::Complete, Ending::Success), Verdict::Complete);
-        assert_eq!(decide(0, OnSuccess::Complete, Ending::Success), Verdict::Complete);
+        assert_eq!(decide(3, OnSuccess::Complete, Outcome::Success), Verdict::Complete);
+        assert_eq!(decide(0, OnSuccess::Complete, Outcome::Success), Verdict::Complete);
         let fails = |reason: &str| Verdict::Fail { reason: reason.to_owned() };
-        assert_eq!(decide(0, OnSuccess::Restart, Ending::Success), fails("Policy allows no restarts"));
-        assert_eq!(decide(3, OnSuccess::Restart, Ending::NeverStarts), fails("Error was unrecoverable"));
-        assert!(matches!(decide(3, OnSuccess::Restart, Ending::Success), Verdict::Restart { .. }));
+        assert_eq!(decide(0, OnSuccess::Restart, Outcome::Success), fails("Policy allows no restarts"));
+        assert_eq!(decide(3, OnSuccess::Restart, Outcome::FatalStartFailure), fails("Error was unrecoverable"));
+        assert!(matches!(decide(3, OnSuccess::Restart, Outcome::Success), Verdict::Restart { .. }));
         let at_once = Verdict::Restart { delay: Duration(0), reason: "" };
-        assert_eq!(decide(0, OnSuccess::Restart, Ending::Requested), at_once);
+        assert_eq!(decide(0, OnSuccess::Restart, Outcome::Requested), at_once);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! What a job says about how an allocation and its tasks run: what `machine` and `task` decide by.
+//! The job settings that the state machines in `machine` and `task` need.
 
 use std::collections::BTreeMap;
 
@@ -6,43 +6,43 @@ use nomadd_model::{Duration, Job, JobType, RestartPolicy, Task, TaskGroup, Text,
 
 use crate::allocation::restart::OnSuccess;
 
-/// For whom the health of an allocation is judged.
+/// Why the health of an allocation is evaluated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Judge {
-    /// A deployment, which may fail: its tasks tell why they are unhealthy.
+pub enum HealthPurpose {
+    /// For a deployment. Tasks get an event that says why they are unhealthy.
     #[default]
     Deployment,
-    /// Those that take its place on another node one day, or whose place it takes.
+    /// For the `migrate` block, which paces a drain.
     Migration,
 }
 
-/// What holds for the allocation as a whole.
+/// The settings of the whole allocation.
 #[derive(Clone, Debug, Default)]
 pub struct GroupRules {
-    /// How long the tasks go on after the allocation was told to end.
+    /// The group's `shutdown_delay`.
     pub shutdown_delay: Duration,
-    /// How long the allocation may run at most.
+    /// The group's `max_run_duration`.
     pub max_run: Option<Duration>,
-    /// By what its health is judged, if anybody asks.
+    /// The health settings, if health is evaluated.
     pub health: Option<UpdateStrategy>,
-    /// For whom.
-    pub judge: Judge,
+    /// Why health is evaluated.
+    pub judge: HealthPurpose,
 }
 
 /// When a task runs, relative to the main tasks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// Must end well before the main tasks start.
+    /// Must exit successfully before the main tasks start.
     Prestart,
-    /// Must run before the main tasks start, and runs beside them.
+    /// Must be running before the main tasks start, and runs alongside them.
     PrestartSidecar,
-    /// What the group is for.
+    /// A task without a `lifecycle` block.
     Main,
     /// Runs once the main tasks have started.
     Poststart,
-    /// Starts once the main tasks have started, and runs beside them.
+    /// Starts once the main tasks have started, and runs alongside them.
     PoststartSidecar,
-    /// Runs when everything else has ended.
+    /// Runs after all other tasks have exited.
     Poststop,
 }
 
@@ -58,26 +58,26 @@ impl Role {
             _ => Self::Main,
         }
     }
-    /// Whether it runs beside the main tasks for as long as they do.
+    /// Whether it runs for as long as the main tasks do.
     pub fn is_sidecar(self) -> bool {
         matches!(self, Self::PrestartSidecar | Self::PoststartSidecar)
     }
 }
 
-/// What the job says about how a task runs.
+/// The settings of one task.
 #[derive(Clone, Debug)]
 pub struct Rules {
-    /// When it runs.
+    /// Its place in the lifecycle.
     pub role: Role,
-    /// Whether its end is the end of the others.
+    /// Whether its exit stops the other tasks.
     pub leader: bool,
-    /// How often it is restarted.
+    /// The restart policy.
     pub restart: RestartPolicy,
-    /// Whether it restarts when it ends well.
+    /// Whether it restarts after a successful exit.
     pub on_success: OnSuccess,
-    /// How long a stop waits before it kills.
+    /// The time between the kill signal and SIGKILL.
     pub kill_timeout: Duration,
-    /// How long it goes on after it was told to end.
+    /// The time between deregistering its services and the kill signal.
     pub shutdown_delay: Duration,
 }
 
@@ -92,20 +92,20 @@ impl Rules {
         }
     }
 
-    /// The rules of a task of a group; no kill waits longer than `longest_kill`.
-    pub fn of(kind: JobType, group: &TaskGroup, task: &Task, longest_kill: Duration) -> Self {
+    /// The rules of a task, with `kill_timeout` capped at `max_kill_timeout`.
+    pub fn of(kind: JobType, group: &TaskGroup, task: &Task, max_kill_timeout: Duration) -> Self {
         Self {
             role: Role::of(task),
             leader: task.leader,
             restart: task.restart_policy.clone().unwrap_or_else(|| group.restart_policy.clone()),
             on_success: OnSuccess::of(kind, task.lifecycle.as_ref()),
-            kill_timeout: task.kill_timeout.min(longest_kill),
+            kill_timeout: task.kill_timeout.min(max_kill_timeout),
             shutdown_delay: task.shutdown_delay,
         }
     }
 }
 
 /// The rules of all tasks of a group.
-pub fn rules_of(job: &Job, group: &TaskGroup, longest_kill: Duration) -> BTreeMap<Text, Rules> {
-    group.tasks.iter().map(|task| (task.name.clone(), Rules::of(job.kind, group, task, longest_kill))).collect()
+pub fn rules_of(job: &Job, group: &TaskGroup, max_kill_timeout: Duration) -> BTreeMap<Text, Rules> {
+    group.tasks.iter().map(|task| (task.name.clone(), Rules::of(job.kind, group, task, max_kill_timeout))).collect()
 }

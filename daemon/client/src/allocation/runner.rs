@@ -1,13 +1,14 @@
-//! The loop of one allocation: takes what happens, asks the machine, performs what it says, tells servers and the disk.
+//! The event loop of one allocation: feeds events to the state machine, performs its actions, and reports and persists
+//! the state.
 //!
-//! One tokio task per allocation, which gives orders to one `TaskRunner` per task (`tasks`) and calls the allocation's hooks (`hooks`).
-//! `prev_alloc` and `memory_gate` precede a fresh start, `adopt` follows a restart of the agent, `request` serves restarts and
-//! signals, and `report` updates servers.
+//! There is one tokio task per allocation. It gives orders to one `TaskRunner` per task (`tasks`) and calls the
+//! allocation's hooks (`hooks`). `prev_alloc` and `memory_gate` precede a fresh start, `adopt` follows a restart of the
+//! agent, `request` serves restarts and signals, and `report` updates the servers.
 
 mod adopt;
 mod event_log;
 mod hooks;
-mod host;
+mod host_shutdown;
 mod memory_gate;
 mod prev_alloc;
 mod report;
@@ -26,37 +27,37 @@ use nomadd_text::error_chain;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::allocation::machine::{AllocationInput, AllocationMachine, StoredProgress};
-use crate::allocation::rules::{GroupRules, Judge, rules_of};
-use crate::allocation::shared::{Message, Occasion, RequestError, Restart, Shared, group_of, is_canary};
-use crate::allocation::task::{Input, KillWish};
+use crate::allocation::rules::{GroupRules, HealthPurpose, rules_of};
+use crate::allocation::shared::{Message, RequestError, Restart, SharedAlloc, UpdateKind, group_of, is_canary};
+use crate::allocation::task::{Input, KillMode};
 use crate::allocation::task_runner::{TaskControl, driver};
 use crate::context::Context;
 use crate::directory::AllocationDirectory;
 use crate::hooks::{AllocEnd, AllocOrigin};
 use crate::updates::Urgency;
 use hooks::Hooks;
-use host::Host;
-pub use memory_gate::Crowd;
-pub use prev_alloc::{Before, Previous, has_volumes, is_in_the_way};
-pub use report::refusal;
+use host_shutdown::Host;
+pub use memory_gate::MemoryGate;
+pub use prev_alloc::{Previous, StartBarrier, has_volumes, must_wait_for};
+pub use report::failure_update;
 use services::ServicesSync;
 
-/// How many messages may wait for a runner.
+/// The capacity of a runner's inbox.
 const INBOX: usize = 64;
 
-/// How an allocation comes to its runner.
+/// Whether an allocation is new or restored.
 #[derive(Debug)]
 pub enum Origin {
-    /// Servers have just assigned it. It begins only after that.
-    Fresh(Before),
-    /// It was kept on disk by an earlier agent.
-    Kept(StoredProgress),
+    /// Newly assigned. It starts once the barrier is passed.
+    Fresh(StartBarrier),
+    /// Persisted by an earlier agent.
+    Restored(StoredProgress),
 }
 
 /// Why an allocation cannot run at all.
 #[derive(Debug, thiserror::Error)]
 pub enum AddError {
-    /// Without its job nothing can be done.
+    /// The assignment has no job.
     #[error("the job of the allocation is missing")]
     NoJob,
     /// The job has no such group.
@@ -64,43 +65,43 @@ pub enum AddError {
     NoGroup(Text),
 }
 
-/// The loop of one allocation.
+/// The event loop of one allocation.
 #[derive(Debug)]
 pub struct Runner {
     context: Arc<Context>,
-    shared: Arc<Shared>,
+    shared: Arc<SharedAlloc>,
     machine: AllocationMachine,
     assigned: Arc<AssignedAllocation>,
     inbox: mpsc::Receiver<Message>,
     tasks: Tasks,
     reported: Option<AllocationUpdate>,
-    kept: Option<StoredProgress>,
-    /// Whether the disk did not take what was to be kept.
-    is_unkept: bool,
-    /// What is not to happen before a server says that the allocation is still wanted.
+    persisted: Option<StoredProgress>,
+    /// Whether the last write of the state failed.
+    persist_failed: bool,
+    /// Inputs that wait until a server confirms the allocation.
     held: Vec<(Text, Input)>,
     removal: Removal,
     /// The runners of the tasks that were started or adopted.
     task_runners: BTreeMap<Text, TaskControl>,
     hooks: Hooks,
     services: ServicesSync,
-    /// What came before it began.
-    early: Vec<Message>,
+    /// Messages that arrived while the runner was waiting for something else.
+    deferred: Vec<Message>,
     host: Host,
-    /// Whether the agent exits and takes all tasks with it.
+    /// Whether the agent is exiting and stops all tasks (`-dev`).
     agent_exits: bool,
-    /// What the wall clock showed when the steady one began.
+    /// The wall-clock time at the origin of the monotonic clock.
     epoch: Time,
 }
 
-/// By how much the wall clock may run ahead of the steady one, or behind, before it counts as set.
-const CLOCK_WAS_SET: Duration = Duration::from_secs(1);
+/// A larger drift between the wall clock and the monotonic clock counts as a clock step.
+const CLOCK_STEP_THRESHOLD: Duration = Duration::from_secs(1);
 
-/// How long a clock that was set goes unnoticed at most: an agent that is restarted meanwhile would misread the times on disk.
-const LONGEST_WAIT: std::time::Duration = std::time::Duration::from_secs(60);
+/// Bounds how long a clock step goes unnoticed. An agent that restarts in that time would misread the persisted times.
+const MAX_SLEEP: std::time::Duration = std::time::Duration::from_secs(60);
 
-/// The pause before state that the disk did not take is written again.
-const KEEP_AGAIN: std::time::Duration = std::time::Duration::from_secs(5);
+/// The delay before a failed write of the state is retried.
+const PERSIST_RETRY_INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
 
 fn epoch(clock: &Clock) -> Time {
     Time(clock.now().0.saturating_sub(clock.steady().0))
@@ -109,7 +110,7 @@ fn epoch(clock: &Clock) -> Time {
 #[derive(Debug, PartialEq, Eq)]
 enum Removal {
     No,
-    WhenOver,
+    WhenTerminal,
 }
 
 impl Runner {
@@ -118,7 +119,7 @@ impl Runner {
         context: Arc<Context>,
         assigned: AssignedAllocation,
         origin: &Origin,
-    ) -> Result<(Self, Arc<Shared>), AddError> {
+    ) -> Result<(Self, Arc<SharedAlloc>), AddError> {
         let job = assigned.job.as_ref().ok_or(AddError::NoJob)?;
         let (_, group) =
             group_of(&assigned).ok_or_else(|| AddError::NoGroup(assigned.allocation.task_group.clone()))?;
@@ -126,9 +127,9 @@ impl Runner {
         let epoch = epoch(&context.runtime.clock);
         let rules = rules_of(job, group, context.config.max_kill_timeout);
         let group_rules = group_rules(&assigned);
-        let (machine, kept, host) = match origin {
+        let (machine, persisted, host) = match origin {
             Origin::Fresh(_) => (AllocationMachine::new(group_rules, rules, now), None, Host::Up),
-            Origin::Kept(progress) => {
+            Origin::Restored(progress) => {
                 let machine = AllocationMachine::restored(group_rules, rules, progress.clone(), now);
                 (machine, Some(progress.clone()), Host::Back)
             }
@@ -136,7 +137,7 @@ impl Runner {
         let (sender, inbox) = mpsc::channel(INBOX);
         let directory = AllocationDirectory::new(&context.config.alloc_dir, assigned.allocation.id);
         let assigned = Arc::new(assigned);
-        let shared = Arc::new(Shared::new(directory, Arc::clone(&assigned), sender));
+        let shared = Arc::new(SharedAlloc::new(directory, Arc::clone(&assigned), sender));
         let tasks = context.runtime.tasks.child();
         let hooks = Hooks::new(&context, &shared);
         let (reported, held, removal) = (None, Vec::new(), Removal::No);
@@ -148,54 +149,56 @@ impl Runner {
             inbox,
             tasks,
             reported,
-            kept,
-            is_unkept: false,
+            persisted,
+            persist_failed: false,
             held,
             removal,
             task_runners: BTreeMap::new(),
             hooks,
             services: ServicesSync::default(),
-            early: Vec::new(),
+            deferred: Vec::new(),
             host,
             agent_exits: false,
             epoch,
         };
         runner.context.node.set_active(shared.id, !runner.machine.is_done());
-        runner.show();
+        runner.publish_state();
         Ok((runner, shared))
     }
 
-    /// Runs the allocation to its end. What is done once is in boxes: who runs for months keeps no room for it.
+    /// Runs the allocation until it is terminal. One-time steps are boxed, so that a long-running allocation does not
+    /// hold their memory.
     pub async fn run(mut self, origin: Origin) {
         match origin {
             Origin::Fresh(mut before) => {
                 self.shared.settle();
-                // Until what is kept of it is in its place.
-                let inherited = Box::pin(self.inherit(&mut before)).await;
-                if self.goes_with_host() {
-                    // Nothing is kept of it: servers assign it anew when the host is back, and its files are fetched then.
+                // `before` holds the predecessor's files until they have been moved.
+                let inherited = Box::pin(self.wait_for_predecessors(&mut before)).await;
+                if self.is_host_stopping() {
+                    // Nothing is persisted: the servers assign it again after the boot, and its files are migrated
+                    // then.
                     return;
                 }
                 if let Err(error) = Box::pin(self.prepare(inherited)).await {
-                    if self.goes_with_host() {
+                    if self.is_host_stopping() {
                         return;
                     }
                     tracing::error!(id = %self.shared.id, error, "cannot add an allocation");
-                    self.refuse(&error);
+                    self.report_failure(&error);
                     Box::pin(self.finish()).await;
                     return;
                 }
-                if !self.is_given_up() && self.prerun(AllocOrigin::Fresh).await.is_continue() {
+                if !self.is_cancelled() && self.prerun(AllocOrigin::Fresh).await.is_continue() {
                     self.input(AllocationInput::Begin);
                 } else {
-                    self.give_up();
+                    self.abandon();
                 }
             }
-            Origin::Kept(progress) => {
+            Origin::Restored(progress) => {
                 if !self.machine.is_done() {
                     Box::pin(self.restore_services()).await;
                 }
-                if !self.machine.is_done() && !self.machine.is_put_off() {
+                if !self.machine.is_done() && !self.machine.is_suspended() {
                     // Tasks that are running have to be adopted even in order to stop them.
                     let _cancelled = self.prerun(AllocOrigin::Restored).await;
                 }
@@ -208,19 +211,19 @@ impl Runner {
         self.handle_deferred();
         loop {
             self.resume().await;
-            let put_off = self.is_put_off();
-            if put_off || self.machine.is_done() && self.held.is_empty() {
+            let suspended = self.is_suspended();
+            if suspended || self.machine.is_done() && self.held.is_empty() {
                 self.persist().await;
                 // This precedes the report, so that the ports are free when servers learn that the allocation is terminal.
-                Box::pin(self.postrun(if put_off { AllocEnd::HostShutdown } else { AllocEnd::Finished })).await;
+                Box::pin(self.postrun(if suspended { AllocEnd::HostShutdown } else { AllocEnd::Finished })).await;
             } else {
                 self.run_due_hooks().await;
             }
-            self.show();
+            self.publish_state();
             self.report();
             self.persist().await;
             Box::pin(self.persist_checks()).await;
-            if put_off {
+            if suspended {
                 return;
             }
             if self.machine.is_done() && self.held.is_empty() {
@@ -233,43 +236,43 @@ impl Runner {
 
     /// Handles the messages that arrived while the runner was waiting for something else.
     fn handle_deferred(&mut self) {
-        for message in std::mem::take(&mut self.early) {
+        for message in std::mem::take(&mut self.deferred) {
             self.message(message);
         }
         if !Arc::ptr_eq(&self.assigned, &self.shared.assigned()) {
             // The inbox was too full for the message that announces it.
-            self.assign(Occasion::Resync);
+            self.assign(UpdateKind::Resync);
         }
     }
 
-    fn refuse(&mut self, error: &str) {
-        // A deployment has another one placed for what is unhealthy, and waits for what nobody has judged.
+    fn report_failure(&mut self, error: &str) {
+        // A deployment replaces an unhealthy allocation, but waits for one whose health is unset.
         let mut status = self.assigned.allocation.deployment_status.clone().unwrap_or_default();
         status.healthy = status.healthy.or(Some(false));
-        let refused = refusal(self.shared.id, error, self.context.runtime.clock.now());
-        let said = AllocationUpdate { deployment_status: Some(status), ..refused };
-        self.context.updates.put(said.clone(), Urgency::Now);
-        self.shared.lock().said = said;
+        let refused = failure_update(self.shared.id, error, self.context.runtime.clock.now());
+        let client_state = AllocationUpdate { deployment_status: Some(status), ..refused };
+        self.context.updates.put(client_state.clone(), Urgency::Now);
+        self.shared.lock().client_state = client_state;
     }
 
-    /// Now, after the machine was told if somebody has set the clock.
+    /// Returns the current time, after adjusting the machine for a clock step.
     fn now(&mut self) -> Time {
         let clock = &self.context.runtime.clock;
         let (now, epoch) = (clock.now(), epoch(clock));
         let set = Duration(epoch.0.saturating_sub(self.epoch.0));
-        if set.0.abs() > CLOCK_WAS_SET.0 {
+        if set.0.abs() > CLOCK_STEP_THRESHOLD.0 {
             self.epoch = epoch;
-            self.machine.clock_was_set(set);
+            self.machine.adjust_for_clock_step(set);
         }
         now
     }
 
-    /// Waits for what happens next, and takes everything that is there.
+    /// Waits for the next message or deadline, then drains the inbox.
     async fn wait(&mut self) {
         let now = self.now();
         self.observe_checks(now);
-        let due = self.machine.deadline(now).map(|deadline| deadline.since(now).to_std().min(LONGEST_WAIT));
-        let first = match due.into_iter().chain(self.is_unkept.then_some(KEEP_AGAIN)).min() {
+        let due = self.machine.deadline(now).map(|deadline| deadline.since(now).to_std().min(MAX_SLEEP));
+        let first = match due.into_iter().chain(self.persist_failed.then_some(PERSIST_RETRY_INTERVAL)).min() {
             Some(span) => tokio::time::timeout(span, self.inbox.recv()).await.unwrap_or(None),
             None => self.inbox.recv().await,
         };
@@ -289,7 +292,7 @@ impl Runner {
 
     fn message(&mut self, message: Message) {
         match message {
-            Message::Assigned(occasion) => self.assign(occasion),
+            Message::Assigned(update_kind) => self.assign(update_kind),
             Message::Started(task, handle, notes) => {
                 let at = handle.started_at();
                 self.input(AllocationInput::Task(task, Input::Started { at, notes }));
@@ -302,51 +305,51 @@ impl Runner {
                 self.shared.lock().running.remove(&task);
                 self.input(AllocationInput::Task(task, Input::Exited(exit)));
             }
-            Message::Told(task, notice) => {
+            Message::DriverEvent(task, notice) => {
                 let [message, image] = [notice.message, notice.image].map(|text| self.shared.redact(&task, text));
-                self.input(AllocationInput::Told(task, message, image));
+                self.input(AllocationInput::DriverEvent(task, message, image));
             }
             Message::ServicesChanged => {}
             Message::ResendServices => self.services.resend(),
             Message::Cancelled(task) => self.input(AllocationInput::Task(task, Input::StartCancelled)),
             Message::Event(task, event) => self.input(AllocationInput::Event(task, event)),
-            Message::HookRestart(None, reason, wish) => {
-                self.prepare_restart(Restart::ByHook(reason, wish), oneshot::channel().0);
+            Message::HookRestart(None, reason, mode) => {
+                self.prepare_restart(Restart::ByHook(reason, mode), oneshot::channel().0);
             }
-            Message::HookRestart(task, reason, wish) => self.input(AllocationInput::HookRestart(task, reason, wish)),
+            Message::HookRestart(task, reason, mode) => self.input(AllocationInput::HookRestart(task, reason, mode)),
             Message::HookKill(task, reason) => self.input(AllocationInput::HookKill(task, reason)),
             Message::Restart(which, reply) => self.prepare_restart(which, reply),
             Message::RestartNow(which, reply) => self.restart(which, reply),
             Message::RestartedAll => self.hooks.end_restart(),
             Message::Signal(task, signal, reply) => self.signal(task.as_ref(), &signal, reply),
-            // Nothing of it runs, and nothing begins before servers have spoken.
-            Message::OutOfContact if self.machine.is_put_off() => {}
-            Message::OutOfContact => self.input(AllocationInput::Stop(KillWish::Delayed)),
+            // Nothing is running, and nothing starts before the servers confirm it.
+            Message::OutOfContact if self.machine.is_suspended() => {}
+            Message::OutOfContact => self.input(AllocationInput::Stop(KillMode::Delayed)),
             Message::End => {
                 self.agent_exits = true;
-                self.input(AllocationInput::Stop(KillWish::AtOnce));
+                self.input(AllocationInput::Stop(KillMode::Immediate));
                 self.input(AllocationInput::ForceStop);
-                self.give_up_held();
+                self.cancel_held();
             }
-            Message::HostStops => self.host_stops(),
+            Message::HostShutdown => self.host_shutdown(),
             Message::Remove => {
-                self.removal = Removal::WhenOver;
-                self.input(AllocationInput::Stop(KillWish::Delayed));
+                self.removal = Removal::WhenTerminal;
+                self.input(AllocationInput::Stop(KillMode::Delayed));
                 // No user can force an allocation to stop that servers no longer know.
                 self.input(AllocationInput::ForceStop);
-                self.give_up_held();
+                self.cancel_held();
             }
         }
     }
 
-    /// What was held back for a server's word does not happen any more: those tasks have no process that could end.
-    fn give_up_held(&mut self) {
+    /// Drops the inputs that waited for a server. Those tasks have no process to stop.
+    fn cancel_held(&mut self) {
         for (task, _) in std::mem::take(&mut self.held) {
             self.input(AllocationInput::Task(task, Input::Missing));
         }
     }
 
-    /// Feeds the machine and performs what it says.
+    /// Feeds an input to the machine and performs the resulting actions.
     fn input(&mut self, input: AllocationInput) {
         let (now, seed) = (self.now(), self.context.runtime.seeds.seed());
         self.observe_checks(now);
@@ -361,23 +364,23 @@ impl Runner {
         }
     }
 
-    /// Nothing of it runs, and nothing will.
-    fn give_up(&mut self) {
+    /// Marks an allocation without processes as terminal.
+    fn abandon(&mut self) {
         let known = self.shared.lock().assigned.allocation.task_states.clone();
-        self.input(AllocationInput::GiveUp(known));
+        self.input(AllocationInput::Abandon(known));
     }
 
     fn stop(&mut self) {
-        let hurry = self.assigned.allocation.desired_transition.no_shutdown_delay == Some(true);
-        let wish = if hurry { KillWish::AtOnce } else { KillWish::Delayed };
-        self.input(AllocationInput::Stop(wish));
+        let skip_delay = self.assigned.allocation.desired_transition.no_shutdown_delay == Some(true);
+        let mode = if skip_delay { KillMode::Immediate } else { KillMode::Delayed };
+        self.input(AllocationInput::Stop(mode));
         if self.assigned.allocation.desired_transition.force_stop == Some(true) {
             self.input(AllocationInput::ForceStop);
         }
     }
 
-    /// Servers sent the allocation again: stop it, or take what changed in place.
-    fn assign(&mut self, occasion: Occasion) {
+    /// Handles a new assignment: a stop or an in-place update.
+    fn assign(&mut self, update_kind: UpdateKind) {
         let before = std::mem::replace(&mut self.assigned, Arc::clone(&self.shared.lock().assigned));
         let of = |assigned: &AssignedAllocation| (assigned.allocation.job_version, assigned.allocation.deployment_id);
         let changed = of(&before) != of(&self.assigned);
@@ -385,24 +388,24 @@ impl Runner {
             self.hooks.schedule_update();
             self.task_runners.values().for_each(TaskControl::update);
         }
-        if occasion == Occasion::Resync {
+        if update_kind == UpdateKind::Resync {
             // Servers may have been restored from a snapshot, and nothing else would correct their registry.
             self.services.resend();
         }
-        let believed = self.believed();
-        // Where they know of its health, people may have judged it otherwise: that stays.
+        let believed = self.server_status();
+        // Health that the servers already have is not sent again, because an operator may have overridden it.
         let health = self.assigned.allocation.deployment_status.as_ref().and_then(|status| status.healthy);
-        let is_lost = believed != self.machine.status().0 || health.is_none() && self.machine.health().is_some();
-        if occasion == Occasion::Resync && is_lost {
+        let is_lost = server_status != self.machine.status().0 || health.is_none() && self.machine.health().is_some();
+        if update_kind == UpdateKind::Resync && is_lost {
             self.reported = None;
         }
         if believed == ClientStatus::Unknown {
             self.input(AllocationInput::Reconnected);
             self.reported = None;
         }
-        if self.machine.is_put_off() && believed.is_terminal() {
-            // The power took from the disk here how it ended.
-            self.give_up();
+        if self.machine.is_suspended() && believed.is_terminal() {
+            // A power loss erased the local record of its exit.
+            self.abandon();
         } else if self.assigned.allocation.desired_status.is_terminal() {
             self.stop();
         } else if changed && let Some((job, group)) = group_of(&self.assigned) {
@@ -412,29 +415,29 @@ impl Runner {
             self.input(AllocationInput::Tick);
         }
         if is_outdated(&before, &self.assigned) {
-            self.kept = None;
+            self.persisted = None;
         }
-        self.wanted();
-        if !self.machine.is_put_off() {
+        self.server_responded();
+        if !self.machine.is_suspended() {
             self.release_held();
         }
     }
 
-    /// What was held back for a server's word happens now.
+    /// Applies the inputs that waited for a server.
     fn release_held(&mut self) {
         for (task, input) in std::mem::take(&mut self.held) {
             self.input(AllocationInput::Task(task, input));
         }
     }
 
-    /// Keeps on disk what changed.
+    /// Persists the state if it has changed.
     async fn persist(&mut self) {
         let progress = self.machine.stored();
-        if self.kept.as_ref() == Some(&progress) {
+        if self.persisted.as_ref() == Some(&progress) {
             return;
         }
-        let again = self.kept.is_none().then(|| Arc::clone(&self.assigned));
-        self.kept = Some(progress.clone());
+        let again = self.persisted.is_none().then(|| Arc::clone(&self.assigned));
+        self.persisted = Some(progress.clone());
         let (store, id) = (self.context.store.clone(), self.shared.id);
         let written = self.context.pool.run(move || {
             if let Some(assigned) = again {
@@ -442,24 +445,24 @@ impl Runner {
             }
             store.put_progress(id, &progress)
         });
-        let before = std::mem::take(&mut self.is_unkept);
+        let before = std::mem::take(&mut self.persist_failed);
         if let Ok(Err(error)) = written.await {
-            // The tasks go on, and it is tried again; one complaint is enough.
+            // The tasks keep running and the write is retried; only the first failure is logged.
             if !before {
                 let (id, error) = (self.shared.id, error_chain(&error));
-                tracing::error!(%id, error, "cannot keep the state of an allocation");
+                tracing::error!(%id, error, "cannot persist the state of an allocation");
             }
-            (self.kept, self.is_unkept) = (None, true);
+            (self.persisted, self.persist_failed) = (None, true);
         }
     }
 
-    /// Everything is over; when servers no longer have it, its files go as well.
+    /// Finishes a terminal allocation, and removes its files if the servers have deleted it.
     async fn finish(mut self) {
         self.inbox.close();
         self.context.node.set_active(self.shared.id, false);
-        // Servers may have forgotten it while it still waited to begin.
-        let forgotten = self.early.iter().any(|message| matches!(message, Message::Remove));
-        let mut removed = forgotten || self.removal == Removal::WhenOver;
+        // The servers may have deleted it while it waited to start.
+        let forgotten = self.deferred.iter().any(|message| matches!(message, Message::Remove));
+        let mut removed = forgotten || self.removal == Removal::WhenTerminal;
         while let Some(message) = self.inbox.recv().await {
             match message {
                 Message::Remove => removed = true,
@@ -479,24 +482,24 @@ impl Runner {
     }
 }
 
-/// Removes the files of an allocation that is over, and what is left of its executors (they clean up after themselves, unless
-/// they were killed).
-pub async fn remove(context: &Arc<Context>, shared: &Arc<Shared>) {
-    let _alone = shared.alone().await;
+/// Removes the files of a terminal allocation, and anything left by executors that were killed before they could clean
+/// up.
+pub async fn remove(context: &Arc<Context>, shared: &Arc<SharedAlloc>) {
+    let _alone = shared.lock_files().await;
     let (directory, store, id) = (shared.directory.clone(), context.store.clone(), shared.id);
-    let kept = context.store.clone();
-    for task in context.pool.run(move || kept.executors(id)).await.unwrap_or_default() {
+    let persisted = context.store.clone();
+    for task in context.pool.run(move || persisted.executors(id)).await.unwrap_or_default() {
         let files = context.store.executor(id, &task);
         let assigned = Arc::clone(&shared.lock().assigned);
         driver::destroy_task(context, &assigned, &task).await;
         context.supervisor.remove_leftovers(&TaskHandleId::new(id.to_string(), task), &files).await;
     }
     Hooks::new(context, shared).destroy().await;
-    let removed = context.removals.run(move || {
+    let removed = context.removal_pool.run(move || {
         let destroyed = directory.destroy().map_err(|error| error_chain(&error));
         if destroyed.is_err() {
-            // There it is tried again at intervals, and no later allocation takes what is left for all that there was.
-            drop(directory.set_aside());
+            // The trash is retried periodically, and no successor takes the remainder for the complete data.
+            drop(directory.move_to_trash());
         }
         store.remove(id).map_err(|error| error_chain(&error)).and(destroyed)
     });
@@ -505,13 +508,13 @@ pub async fn remove(context: &Arc<Context>, shared: &Arc<Shared>) {
     }
 }
 
-/// Whether the disk has something else of an assignment. Only servers say what they know of its status and health, and anew
-/// each time.
-fn is_outdated(kept: &AssignedAllocation, now: &AssignedAllocation) -> bool {
+/// Whether the persisted assignment differs. Client status and health are ignored, because the servers resend them each
+/// time.
+fn is_outdated(persisted: &AssignedAllocation, now: &AssignedAllocation) -> bool {
     let (client_status, deployment_status) = (now.allocation.client_status, now.allocation.deployment_status.clone());
-    kept.job != now.job
-        || is_canary(kept) != is_canary(now)
-        || Allocation { client_status, deployment_status, ..kept.allocation.clone() } != now.allocation
+    persisted.job != now.job
+        || is_canary(persisted) != is_canary(now)
+        || Allocation { client_status, deployment_status, ..persisted.allocation.clone() } != now.allocation
 }
 
 fn group_rules(assigned: &AssignedAllocation) -> GroupRules {
@@ -522,11 +525,11 @@ fn group_rules(assigned: &AssignedAllocation) -> GroupRules {
         shutdown_delay: group.shutdown_delay.unwrap_or_default(),
         max_run: group.max_run_duration,
         health: if deployed { group.update.clone() } else { migrates() },
-        judge: if deployed { Judge::Deployment } else { Judge::Migration },
+        judge: if deployed { HealthPurpose::Deployment } else { HealthPurpose::Migration },
     }
 }
 
-/// A migration judges like an update.
+/// A migration evaluates health like an update.
 fn as_update(migrate: &MigrateStrategy) -> UpdateStrategy {
     let MigrateStrategy { health_check, healthy_deadline, min_healthy_time, max_parallel: _ } = migrate;
     UpdateStrategy {
@@ -541,14 +544,14 @@ fn as_update(migrate: &MigrateStrategy) -> UpdateStrategy {
 mod tests {
     use super::*;
 
-    /// How many bytes a future takes as long as it lives.
-    fn room<A, B, F: Future>(_: impl FnOnce(A, B) -> F) -> usize {
+    /// The size of a function's future.
+    fn future_size<A, B, F: Future>(_: impl FnOnce(A, B) -> F) -> usize {
         size_of::<F>()
     }
 
     #[test]
-    fn an_allocation_that_runs_keeps_no_room_for_its_start_and_its_end() {
-        let room = room(Runner::run);
-        assert!(room < 8 << 10, "{room} bytes");
+    fn the_runners_future_excludes_its_start_and_stop_steps() {
+        let future_size = future_size(Runner::run);
+        assert!(future_size < 8 << 10, "{future_size} bytes");
     }
 }

@@ -1,4 +1,4 @@
-//! What others may see of an allocation while its runner works, and how they speak to the runner.
+//! The state of an allocation that its runner shares with the rest of the client, and the messages to the runner.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -14,31 +14,31 @@ use nomadd_supervisor::{Handle, Usage};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, mpsc, oneshot, watch};
 
 pub use crate::allocation::assignment::{group_of, is_canary, task_of};
-use crate::allocation::task::{Exit, RestartWish, StartFailure};
+use crate::allocation::task::{Exit, RestartMode, StartFailure};
 use crate::directory::AllocationDirectory;
 use crate::environment::Credentials;
 use crate::services::registry::Registry;
 
-/// How many may need an allocation's files at a time.
-const MOST_HOLDS: u32 = 1024;
+/// The maximum number of concurrent holds on an allocation's files.
+const MAX_HOLDS: u32 = 1024;
 
-/// Keeps an allocation's files where they are until it is dropped.
+/// Prevents the removal of an allocation's files until it is dropped.
 pub type Hold = OwnedSemaphorePermit;
 
-/// An allocation as others see it.
+/// The shared state of an allocation, and the channel to its runner.
 #[derive(Debug)]
-pub struct Shared {
-    /// Which one.
+pub struct SharedAlloc {
+    /// The allocation's ID.
     pub id: AllocationId,
-    /// Its files.
+    /// The allocation's directory.
     pub directory: AllocationDirectory,
-    /// The way to its runner; closed when it is over.
+    /// The runner's inbox. It is closed once the allocation is terminal.
     pub runner: mpsc::Sender<Message>,
     view: Mutex<View>,
     hook_data: Mutex<HookData>,
     services: Mutex<Registry>,
     settled: watch::Sender<bool>,
-    /// One for each who needs the files, and all for who removes them.
+    /// A read-write lock on the files: a reader takes one permit, a removal takes all.
     holds: Arc<Semaphore>,
 }
 
@@ -69,49 +69,49 @@ pub struct MountedVolume {
     pub read_only: bool,
 }
 
-/// How an allocation is.
+/// The current state of an allocation.
 #[derive(Clone, Debug)]
 pub struct View {
-    /// What servers said last of it; its runner may learn so later.
+    /// The latest assignment from the servers. The runner may not have processed it yet.
     pub assigned: Arc<AssignedAllocation>,
-    /// What the client says of it.
-    pub said: AllocationUpdate,
-    /// The processes that run.
+    /// The state that the client reports.
+    pub client_state: AllocationUpdate,
+    /// The running processes by task.
     pub running: SmallMap<Text, Running>,
-    /// When everything was over.
+    /// When the allocation became terminal.
     pub over: Option<Time>,
-    /// Whether its directories were made. One without them never began, and took over no files: they are where they were.
+    /// Whether its directories were created. If not, it never started and took over no files.
     pub built: bool,
 }
 
-/// A process that runs.
+/// A running process.
 #[derive(Clone, Debug)]
 pub struct Running {
     /// The process.
     pub handle: Handle,
-    /// What it used when it was last asked: percentages are between two readings.
+    /// The previous usage sample, for computing percentages.
     pub usage: Option<Usage>,
 }
 
-/// What is said to a runner.
+/// A message to an allocation's runner.
 #[derive(Debug)]
 pub enum Message {
-    /// Servers assigned it again: the view has what they said.
-    Assigned(Occasion),
-    /// A task runs.
+    /// The servers sent a new assignment, which is in the view.
+    Assigned(UpdateKind),
+    /// A task started.
     Started(Text, Handle, Vec<String>),
-    /// A task did not start.
+    /// A task failed to start.
     Failed(Text, StartFailure),
-    /// A task's process ended.
+    /// A task's process exited.
     Exited(Text, Exit),
-    /// Something is to be told of a task that starts.
-    Told(Text, Notice),
+    /// A driver message for a task.
+    DriverEvent(Text, Notice),
     /// The start of a task was cancelled.
     Cancelled(Text),
     /// A hook records an event on one task, or on all.
     Event(Option<Text>, TaskEvent),
     /// A hook restarts one task, or all, for a reason.
-    HookRestart(Option<Text>, String, RestartWish),
+    HookRestart(Option<Text>, String, RestartMode),
     /// A hook fails a task for a reason.
     HookKill(Text, String),
     /// The registry of services has changed.
@@ -120,45 +120,45 @@ pub enum Message {
     ResendServices,
     /// Restart tasks.
     Restart(Restart, Reply),
-    /// The group's services are deregistered and its shutdown delay is over: restart the tasks now.
+    /// The group's services are deregistered and its shutdown delay has passed: restart the tasks now.
     RestartNow(Restart, Reply),
-    /// A restart of all tasks has ended their old processes.
+    /// The old processes of a restart of all tasks have exited.
     RestartedAll,
     /// Send a signal to the running tasks, or to one.
     Signal(Option<Text>, String, Reply),
-    /// The servers are out of reach for longer than the job allows.
+    /// The servers have been unreachable for longer than `stop_on_client_after`.
     OutOfContact,
-    /// The agent goes and leaves nothing behind (`-dev`).
+    /// The agent is exiting and removes everything (`-dev`).
     End,
-    /// The host shuts down: end it in order, and begin again when the host is back.
-    HostStops,
-    /// Servers no longer have it: end it and remove everything.
+    /// The host is shutting down: stop gracefully and resume after the boot.
+    HostShutdown,
+    /// The servers have deleted the allocation: stop it and remove its files and state.
     Remove,
 }
 
 /// Which tasks are restarted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Restart {
-    /// Those that run.
+    /// All running tasks.
     Running,
-    /// One that runs.
+    /// One running task.
     Task(Text),
     /// The running ones, for a reason that a hook gives.
-    ByHook(String, RestartWish),
-    /// All, also those that have ended.
+    ByHook(String, RestartMode),
+    /// All tasks, including finished ones.
     All,
 }
 
-/// On what occasion servers sent an allocation.
+/// Why the servers sent an allocation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Occasion {
-    /// It changed.
+pub enum UpdateKind {
+    /// The allocation changed.
     Change,
-    /// They sent everything: what they believe of it can be older than what the node last said.
+    /// A full resync. Its client status can be older than the node's last report.
     Resync,
 }
 
-/// Where the answer goes.
+/// The channel for the result of a request.
 pub type Reply = oneshot::Sender<Result<(), RequestError>>;
 
 /// Why a request to an allocation fails.
@@ -170,47 +170,48 @@ pub enum RequestError {
     /// It has no such task.
     #[error("Could not find task \"{0}\" in the allocation")]
     UnknownTask(String),
-    /// It has ended or is to end.
+    /// The allocation is stopping or terminal.
     #[error("restart of an alloc that should not run")]
     ShouldNotRun,
-    /// It is not over.
+    /// The allocation is not terminal.
     #[error("Could not collect alloc \"{0}\", because it is still running")]
-    StillRuns(AllocationId),
-    /// Another one may take over its files once servers know that it has ended.
+    StillRunning(AllocationId),
+    /// A replacement may take over its files once the servers know that it has stopped.
     #[error(
-        "Could not collect alloc \"{0}\", because its files are for the one that replaces it, which servers place when they know that it has ended: try again when they can be reached and have room"
+        "Could not collect alloc \"{0}\", because its replacement needs its files and the servers do not know yet \
+         that it has stopped: retry when they are reachable and have disk space"
     )]
-    Untold(AllocationId),
-    /// Nothing of it runs.
+    NotReported(AllocationId),
+    /// The task is not running.
     #[error("Task not running")]
     NotRunning,
-    /// Some tasks could not be told.
-    #[error("{}", list(.0))]
+    /// Some tasks could not be signalled.
+    #[error("{}", format_errors(.0))]
     Tasks(Vec<(String, String)>),
     /// The agent is shutting down.
     #[error("the agent is shutting down")]
     ShuttingDown,
 }
 
-/// The form in which people know several errors.
-fn list(errors: &[(String, String)]) -> String {
+/// Formats several errors as Nomad does.
+fn format_errors(errors: &[(String, String)]) -> String {
     let count =
         if errors.len() == 1 { "1 error occurred:".to_owned() } else { format!("{} errors occurred:", errors.len()) };
     let lines = errors.iter().map(|(task, error)| format!("\n\t* Failed to signal task: {task}, err: {error}"));
     format!("{count}{}", lines.collect::<String>())
 }
 
-impl Shared {
-    /// Of an allocation that was just received or restored.
+impl SharedAlloc {
+    /// Creates the shared state of a new or restored allocation.
     pub fn new(
         directory: AllocationDirectory,
         assigned: Arc<AssignedAllocation>,
         runner: mpsc::Sender<Message>,
     ) -> Self {
-        let (said, running) = (AllocationUpdate::default(), SmallMap::new());
+        let (client_state, running) = (AllocationUpdate::default(), SmallMap::new());
         let (id, built) = (assigned.allocation.id, directory.shared().is_dir());
-        let view = Mutex::new(View { assigned, said, running, over: None, built });
-        let holds = Arc::new(Semaphore::new(MOST_HOLDS as usize));
+        let view = Mutex::new(View { assigned, client_state, running, over: None, built });
+        let holds = Arc::new(Semaphore::new(MAX_HOLDS as usize));
         Self {
             id,
             directory,
@@ -222,54 +223,54 @@ impl Shared {
             holds,
         }
     }
-    /// Keeps the files where they are; `None` when they are being removed.
+    /// Prevents the removal of the files; `None` if they are being removed.
     pub fn hold(&self) -> Option<Hold> {
         Arc::clone(&self.holds).try_acquire_owned().ok()
     }
-    /// Whether somebody does.
+    /// Whether a hold on the files exists.
     pub fn is_held(&self) -> bool {
-        self.holds.available_permits() < MOST_HOLDS as usize
+        self.holds.available_permits() < MAX_HOLDS as usize
     }
-    /// Waits until nobody does; nobody can until the answer is dropped.
-    pub async fn alone(&self) -> Option<SemaphorePermit<'_>> {
-        self.holds.acquire_many(MOST_HOLDS).await.ok()
+    /// Waits until no hold exists, and blocks new holds until the permit is dropped.
+    pub async fn lock_files(&self) -> Option<SemaphorePermit<'_>> {
+        self.holds.acquire_many(MAX_HOLDS).await.ok()
     }
-    /// Notes what servers say of it now. Without a job it goes on with the one that it has.
-    pub fn assign(&self, mut assigned: AssignedAllocation, occasion: Occasion) {
+    /// Stores a new assignment. One without a job keeps the current job.
+    pub fn assign(&self, mut assigned: AssignedAllocation, update_kind: UpdateKind) {
         let mut view = self.lock();
         if assigned.job.is_none() {
             assigned.job.clone_from(&view.assigned.job);
         }
         view.assigned = Arc::new(assigned);
         if view.over.is_some() {
-            view.slim();
+            view.drop_unused_fields();
         }
         drop(view);
-        // A runner that is over has nothing more to do, and one that has no room for messages looks when it comes to them: it must
-        // not hold up the others.
-        drop(self.runner.try_send(Message::Assigned(occasion)));
+        // This must not block other allocations. A finished runner needs no message, and one with a full inbox checks
+        // the view anyway.
+        drop(self.runner.try_send(Message::Assigned(update_kind)));
     }
-    /// Servers have forgotten it: they do not want it any more, whatever they said last.
+    /// Marks the allocation as stopped, because the servers have deleted it.
     pub fn forget(&self) {
         Arc::make_mut(&mut self.lock().assigned).allocation.desired_status = DesiredStatus::Stop;
     }
-    /// It is over.
+    /// Marks the allocation as terminal.
     pub fn end(&self, over: Time) {
         let mut view = self.lock();
         view.over = Some(over);
-        view.slim();
+        view.drop_unused_fields();
         drop(view);
         *self.hook_data() = HookData::default();
     }
-    /// Says that processes of an earlier agent were looked for.
+    /// Signals that the adoption of an earlier agent's processes has finished.
     pub fn settle(&self) {
         self.settled.send_replace(true);
     }
-    /// Whether they were.
+    /// Whether the adoption has finished.
     pub fn is_settled(&self) -> bool {
         *self.settled.borrow()
     }
-    /// Waits until processes of an earlier agent were looked for: before that nobody knows what runs.
+    /// Waits until the adoption has finished. Before that, the set of running processes is unknown.
     pub async fn settled(&self) {
         let mut settled = self.settled.subscribe();
         drop(settled.wait_for(|settled| *settled).await);
@@ -294,14 +295,14 @@ impl Shared {
     pub fn hook_data(&self) -> MutexGuard<'_, HookData> {
         self.hook_data.lock().unwrap_or_else(PoisonError::into_inner)
     }
-    /// How it is, locked.
+    /// Locks the current state.
     pub fn lock(&self) -> MutexGuard<'_, View> {
         self.view.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl View {
-    /// Whether it ended less than `span` ago, and those files of it stay for the one that replaces it that `keeps` says.
+    /// Whether it became terminal less than `span` ago and `keeps` accepts its ephemeral disk.
     pub fn leaves(&self, keeps: impl Fn(&EphemeralDisk) -> bool, span: Duration, now: Time) -> bool {
         let ended = self.over.is_some_and(|over| now.since(over) < span);
         ended && self.group().is_some_and(|(_, group)| keeps(&group.ephemeral_disk))
@@ -310,15 +311,15 @@ impl View {
     pub fn group(&self) -> Option<(&Job, &TaskGroup)> {
         group_of(&self.assigned)
     }
-    /// Whether a task has still to begin, or to begin again. After a boot their states are those of before.
+    /// Whether a task has yet to start or restart. After a boot the task states are still those from before it.
     pub fn has_waiting(&self) -> bool {
-        let mut tasks = self.said.task_states.iter();
+        let mut tasks = self.client_state.task_states.iter();
         let is_last = |name: &Text| {
             let hook =
                 self.task(name).and_then(|task| task.lifecycle.as_ref()).map(|lifecycle| lifecycle.hook.as_str());
             hook == Some("poststop")
         };
-        // One without folders waits for others, or for room on the disk, which this may bring.
+        // An allocation without directories waits for others or for disk space, which collecting images may free.
         self.over.is_none()
             && self.built
             && tasks.any(|(name, task)| {
@@ -326,12 +327,12 @@ impl View {
                 let last =
                     events.find(|event| matches!(event.kind, TaskEventKind::Started | TaskEventKind::DriverFailure));
                 let error = last.map_or("", |event| event.detail(detail::DRIVER_ERROR));
-                // What did not get its image for want of room waits for that room.
+                // A task whose image pull failed may need that disk space.
                 let lacks_image = ["Failed to pull ", "Failed to load "].iter().any(|begin| error.starts_with(begin));
                 task.state != TaskStatus::Dead && !lacks_image && !is_last(name) && !self.running.contains_key(name)
             })
     }
-    /// Whether all that runs of it hangs in the kernel, although it was killed.
+    /// Whether all its processes were killed but are blocked in the kernel.
     pub fn hangs(&self) -> bool {
         !self.running.is_empty() && self.running.values().all(|running| running.handle.trouble().borrow().remains)
     }
@@ -344,8 +345,8 @@ impl View {
     pub fn task(&self, name: &str) -> Option<&Task> {
         task_of(&self.assigned, name)
     }
-    /// Of what servers say of one that is over, nobody asks for its tasks and their resources any more.
-    fn slim(&mut self) {
+    /// Drops the task states and resources of a terminal allocation's assignment, to save memory.
+    fn drop_unused_fields(&mut self) {
         let allocation = &mut Arc::make_mut(&mut self.assigned).allocation;
         allocation.task_states = SmallMap::new();
         allocation.allocated_resources = Arc::default();
@@ -356,27 +357,26 @@ impl View {
 mod tests {
     use std::path::Path;
 
-    use nomadd_driver::PrepareError;
     use nomadd_model::{Allocation, TaskEvent, TaskState};
 
     use super::*;
 
-    fn shared(assigned: AssignedAllocation) -> Shared {
+    fn shared(assigned: AssignedAllocation) -> SharedAlloc {
         let directory = AllocationDirectory::new(Path::new("/nowhere"), AllocationId::NONE);
-        let shared = Shared::new(directory, Arc::new(assigned), mpsc::channel(1).0);
+        let shared = SharedAlloc::new(directory, Arc::new(assigned), mpsc::channel(1).0);
         shared.lock().built = true;
         shared
     }
 
     #[test]
-    fn a_task_waits_that_has_not_ended_and_has_no_process() {
+    fn a_task_is_waiting_if_it_is_not_dead_and_has_no_process() {
         let shared = shared(AssignedAllocation::default());
         let waits = |state| {
             let task = TaskState { state, ..TaskState::default() };
-            shared.lock().said.task_states = [(Text::from("t"), task)].into();
+            shared.lock().client_state.task_states = [(Text::from("t"), task)].into();
             shared.lock().has_waiting()
         };
-        // The power may have gone while it ran.
+        // A task can be recorded as running after a power loss.
         let states = [TaskStatus::Pending, TaskStatus::Running, TaskStatus::Dead];
         assert_eq!(states.map(waits), [true, true, false]);
         shared.end(Time(1));
@@ -384,31 +384,30 @@ mod tests {
     }
 
     #[test]
-    fn a_task_that_did_not_get_its_image_waits_for_room_and_not_for_an_image_that_is_here() {
+    fn a_failed_image_pull_does_not_block_image_collection() {
         let shared = shared(AssignedAllocation::default());
         for (what, waits) in [("pull", false), ("load", false), ("use", true)] {
-            let (image, reason) = ("redis".to_owned(), "no space left on device".to_owned());
-            let error = PrepareError::Image { what, image, reason, again: true };
+            let error = format!("Failed to {what} `redis`: no space left on device");
             let event = TaskEvent::new(TaskEventKind::DriverFailure, Time(1)).with(detail::DRIVER_ERROR, error);
             let task = TaskState { state: TaskStatus::Pending, events: vec![event], ..TaskState::default() };
-            shared.lock().said.task_states = [(Text::from("t"), task)].into();
+            shared.lock().client_state.task_states = [(Text::from("t"), task)].into();
             assert_eq!(shared.lock().has_waiting(), waits, "{what}");
         }
     }
 
     #[test]
-    fn of_one_that_is_over_little_is_kept_whatever_servers_say_later() {
-        let said = || {
+    fn a_terminal_allocation_stays_small_after_later_assignments() {
+        let client_state = || {
             let task_states = SmallMap::from([(Text::from("t"), TaskState::default())]);
             AssignedAllocation { allocation: Allocation { task_states, ..Allocation::default() }, job: None }
         };
-        let shared = shared(said());
+        let shared = shared(client_state());
         let tasks = || shared.lock().assigned.allocation.task_states.len();
-        shared.assign(said(), Occasion::Change);
+        shared.assign(client_state(), UpdateKind::Change);
         assert_eq!(tasks(), 1);
         shared.end(Time(1));
         assert_eq!(tasks(), 0);
-        shared.assign(said(), Occasion::Resync);
+        shared.assign(client_state(), UpdateKind::Resync);
         assert_eq!(tasks(), 0);
     }
 }

@@ -1,80 +1,80 @@
-//! One task of an allocation as a plain state machine: inputs in, at most one action out.
+//! The state machine of one task: inputs in, at most one action out.
 //!
-//! Owns the task's state, events and phase. Does nothing itself: `runner.rs` performs the actions, and
-//! `allocation/machine.rs` decides when a task may begin and when it must end.
+//! It owns the task's state, events and phase, and does no I/O. `runner.rs` performs the actions, and
+//! `allocation/machine.rs` decides when a task may start and when it must stop.
 
 use nomadd_driver::PrepareError;
 use nomadd_model::{Duration, TaskEvent, TaskEventKind as Kind, TaskState, TaskStatus, Time, detail, noun, words};
 use nomadd_text::without_errno;
 
-use crate::allocation::restart::{Ending, RestartTracker, Verdict};
+use crate::allocation::restart::{Outcome, RestartTracker, Verdict};
 use crate::allocation::rules::{Role, Rules};
 
 /// How many events of a task are kept.
-const MOST_EVENTS: usize = 10;
-/// How much of a detail of an event is kept, in bytes. Errors quote what strangers wrote, such as an image's user of a
-/// megabyte, and servers take no message that is too long.
-const LONGEST_DETAIL: usize = 2000;
+const MAX_EVENTS: usize = 10;
+/// The size limit of an event's detail. Errors can quote untrusted input, such as a megabyte-long user name in an
+/// image, and the servers reject oversized messages.
+const MAX_DETAIL_BYTES: usize = 2000;
 
 words! {
-    /// Where a task is on its way.
+    /// The phase of a task.
     pub enum Phase {
         /// The lifecycle does not let it start yet.
         #[default] Waiting = "waiting",
         /// It is being set up and started.
         Starting = "starting",
-        /// Its process runs.
+        /// Its process is running.
         Running = "running",
-        /// It waits to be started again.
+        /// It waits for its restart delay.
         Delaying = "delaying",
-        /// It is to end, and goes on for its shutdown delay.
+        /// It waits for its shutdown delay.
         ShuttingDown = "shutting-down",
-        /// Its process was told to end.
+        /// Its process was sent the kill signal.
         Stopping = "stopping",
-        /// It is over.
+        /// It has exited and will not restart.
         Dead = "dead",
     }
 
-    /// Whether a task is to end for good, and how.
-    pub enum KillWish { #[default] None = "none", Delayed = "delayed", AtOnce = "at-once" }
+    /// Whether a task is being stopped permanently, and whether its shutdown delay applies.
+    pub enum KillMode { #[default] None = "none", Delayed = "delayed", Immediate = "at-once" }
 
     /// Whether a running task is to be restarted, and whether that counts as a failure.
-    pub enum RestartWish {
+    pub enum RestartMode {
         #[default] None = "none",
         Requested = "requested",
         Failure = "failure",
-        /// With all other tasks, each when it is its turn.
-        Again = "again",
+        /// Restart together with other tasks, in lifecycle order.
+        Rerun = "again",
     }
 }
 
 noun! {
-    /// A task as it is kept on disk over a restart of the agent.
+    /// The state of a task that is persisted across agent restarts.
     pub struct StoredTask {
         pub state: TaskState = "State",
         pub phase: Phase = "Phase",
         pub until: Time = "Until",
-        pub kill: KillWish = "Kill",
-        pub restart: RestartWish = "Restart",
+        pub kill: KillMode = "Kill",
+        pub restart: RestartMode = "Restart",
         pub restart_count: i64 = "RestartCount",
         pub restart_window: Time = "RestartWindow",
-        /// When the last exit that was handled took place: tells it from a later one of the same task.
+        /// The time of the last handled exit, which distinguishes it from a later one.
         pub last_exit: Time = "LastExit",
     }
 }
 
-/// How a process ended.
+/// The exit status of a process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Exit {
-    /// The exit code; 128 and the signal when a signal ended it.
+    /// The exit code, or 128 plus the signal that killed it.
     pub code: i32,
     /// The signal, or 0.
     pub signal: i32,
-    /// Whether the kernel killed it for memory.
+    /// Whether the OOM killer killed it.
     pub out_of_memory: bool,
-    /// What else is to be said.
+    /// Further details for the task event.
     pub message: String,
-    /// When it ended; zero when nobody knows.
+    /// When it exited, or zero if that is unknown.
     pub at: Time,
 }
 
@@ -83,28 +83,32 @@ pub struct Exit {
 pub struct StartFailure {
     /// Which step failed.
     pub step: Step,
-    /// One sentence for people.
+    /// The error message.
     pub message: String,
-    /// Whether trying again can help.
-    pub retry: Retry,
+    /// Whether a retry may succeed.
+    pub retry: Recoverability,
 }
 
 impl StartFailure {
     /// A failure of the given step.
-    pub fn new(step: Step, message: impl ToString, retry: Retry) -> Self {
+    pub fn new(step: Step, message: impl ToString, retry: Recoverability) -> Self {
         Self { step, message: message.to_string(), retry }
     }
     /// A setup failure after which the restart policy applies.
     pub fn recoverable(message: impl ToString) -> Self {
-        Self::new(Step::Setup, message, Retry::Useful)
+        Self::new(Step::Setup, message, Recoverability::Recoverable)
     }
     /// A setup failure that fails the task at once.
     pub fn fatal(message: impl ToString) -> Self {
-        Self::new(Step::Setup, message, Retry::Useless)
+        Self::new(Step::Setup, message, Recoverability::Fatal)
     }
     /// A failure of the driver to prepare the task.
     pub fn of_driver(error: &PrepareError) -> Self {
-        Self::new(Step::Driver, error, if error.is_passing() { Retry::Useful } else { Retry::Useless })
+        Self::new(
+            Step::Driver,
+            error,
+            if error.is_passing() { Recoverability::Recoverable } else { Recoverability::Fatal },
+        )
     }
 }
 
@@ -121,82 +125,82 @@ pub enum Step {
     Driver,
 }
 
-/// Whether trying again can help.
+/// Whether a retry may succeed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Retry {
-    /// It may.
-    Useful,
-    /// It cannot.
-    Useless,
+pub enum Recoverability {
+    /// The restart policy applies.
+    Recoverable,
+    /// The task fails at once.
+    Fatal,
 }
 
-/// What happens to a task.
+/// An input of the task's state machine.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Input {
     /// The lifecycle lets it start.
     Begin,
-    /// Its process runs since `at`; `notes` say what is not enforced.
+    /// Its process has started.
     Started {
-        /// Since when.
+        /// The start time.
         at: Time,
-        /// What the host cannot do for it.
+        /// Settings that the host cannot provide or enforce.
         notes: Vec<String>,
     },
     /// It could not be started.
     StartFailed(StartFailure),
     /// Its start was cancelled because it is being killed.
     StartCancelled,
-    /// Its process ended.
+    /// Its process exited.
     Exited(Exit),
     /// Time has passed.
     Tick,
-    /// It has to end for good.
+    /// Stops the task permanently.
     Kill {
-        /// The reason that people read; "" for the usual words.
+        /// The reason for the task event, or "" for the default text.
         reason: String,
         /// Whether its shutdown delay is observed.
-        wish: KillWish,
+        mode: KillMode,
     },
-    /// It shall be restarted.
+    /// Restarts the task.
     Restart {
-        /// The reason that people read.
+        /// The reason for the task event.
         reason: String,
         /// Whether it counts as a failure.
-        wish: RestartWish,
+        mode: RestartMode,
     },
     /// A queued restart may begin: the tasks that stop before this one have exited.
     RestartTurn,
-    /// It shall run anew with all other tasks, also when it has ended.
+    /// Restarts the task together with all others, even if it has finished.
     Rerun {
-        /// The reason that people read.
+        /// The reason for the task event.
         reason: String,
     },
-    /// After a restart of the agent: its process still runs (`at`: since when, if the start was not noted).
+    /// After an agent restart: its process is still running.
     Adopted {
-        /// Since when.
+        /// The start time, used if the start was not persisted.
         at: Time,
     },
-    /// After a restart of the agent: its start had not come to anything.
+    /// After an agent restart: its start had not created a process.
     NotStarted,
-    /// After a restart of the agent: nothing is known of its process (the host was restarted).
+    /// After an agent restart: its process is lost, as after a reboot.
     Vanished {
-        /// What was found.
+        /// The reason.
         message: String,
     },
-    /// The host shuts down, and its process, of which nothing is known, is not to begin again before.
+    /// Its process is lost and must not be restarted now, because the allocation or the host is stopping.
     Missing,
 }
 
-/// What the runner has to do for a task.
+/// An action that the runner must perform for a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Set it up and start it.
     Start,
-    /// Tell its process to end.
+    /// Send the kill signal to its process.
     Stop,
 }
 
-/// Moves a time that is set.
+/// Shifts a time unless it is zero.
 pub(super) fn shift(time: &mut Time, by: Duration) {
     if time.0 != 0 {
         *time = Time(time.0.saturating_add(by.0));
@@ -205,15 +209,15 @@ pub(super) fn shift(time: &mut Time, by: Duration) {
 
 /// Removes errno numbers from the details of an event, and truncates long ones.
 fn sanitized(event: TaskEvent) -> TaskEvent {
-    if event.details().all(|(_, text)| text.len() <= LONGEST_DETAIL && without_errno(text).len() == text.len()) {
+    if event.details().all(|(_, text)| text.len() <= MAX_DETAIL_BYTES && without_errno(text).len() == text.len()) {
         return event;
     }
     let bare = TaskEvent::new(event.kind, event.time);
     event.details().fold(bare, |clean, (key, text)| {
         let text = without_errno(text);
-        match text.len() <= LONGEST_DETAIL {
+        match text.len() <= MAX_DETAIL_BYTES {
             true => clean.with(key, text),
-            false => clean.with(key, format!("{}…", &text[..text.floor_char_boundary(LONGEST_DETAIL)])),
+            false => clean.with(key, format!("{}…", &text[..text.floor_char_boundary(MAX_DETAIL_BYTES)])),
         }
     })
 }
@@ -233,13 +237,13 @@ impl TaskMachine {
         machine.event(TaskEvent::new(Kind::Received, now));
         machine
     }
-    /// A task as it was kept.
+    /// Restores a persisted task.
     pub fn restored(rules: Rules, mut stored: StoredTask) -> Self {
-        // Those of an earlier release may be of any length.
+        // Events of an earlier release may be of any length.
         stored.state.events = stored.state.events.into_iter().map(sanitized).collect();
         Self { rules, stored, new_events: Vec::new() }
     }
-    /// What is kept of it.
+    /// The state to persist.
     pub fn stored(&self) -> &StoredTask {
         &self.stored
     }
@@ -247,41 +251,41 @@ impl TaskMachine {
     pub fn state(&self) -> &TaskState {
         &self.stored.state
     }
-    /// Where it is.
+    /// The current phase.
     pub fn phase(&self) -> Phase {
         self.stored.phase
     }
-    /// What the job says of it.
+    /// The task's settings.
     pub fn rules(&self) -> &Rules {
         &self.rules
     }
-    /// Takes the rules of a newer version of the job that changes the task in place.
+    /// Applies the rules of an in-place update.
     pub fn set_rules(&mut self, rules: Rules) {
         self.rules = rules;
     }
-    /// Whether it is over.
+    /// Whether it is dead.
     pub fn is_dead(&self) -> bool {
         self.stored.phase == Phase::Dead
     }
-    /// Whether it is over and has failed.
+    /// Whether it is dead and has failed.
     pub fn has_failed(&self) -> bool {
         self.is_dead() && self.stored.state.failed
     }
-    /// Whether it is over and went well.
+    /// Whether it is dead and has not failed.
     pub fn has_succeeded(&self) -> bool {
         self.is_dead() && !self.stored.state.failed
     }
-    /// Whether it is to end for good.
+    /// Whether it is being stopped permanently.
     pub fn is_being_killed(&self) -> bool {
-        self.stored.kill != KillWish::None
+        self.stored.kill != KillMode::None
     }
-    /// When it next has to be told the time.
+    /// When the next `Tick` is due.
     pub fn deadline(&self) -> Option<Time> {
         matches!(self.stored.phase, Phase::Delaying | Phase::ShuttingDown).then_some(self.stored.until)
     }
 
-    /// The wall clock was set. What was noted of the past stays as it was read.
-    pub fn clock_was_set(&mut self, by: Duration) {
+    /// Shifts the deadlines after a step of the wall clock. Past events keep their timestamps.
+    pub fn adjust_for_clock_step(&mut self, by: Duration) {
         shift(&mut self.stored.until, by);
         shift(&mut self.stored.restart_window, by);
         if self.stored.state.state == TaskStatus::Running {
@@ -289,32 +293,32 @@ impl TaskMachine {
         }
     }
 
-    /// The host is back. What it waited for is over, and the clock of before the boot may have shown another time.
+    /// Expires pending delays after a boot, when the clock may be behind the persisted times.
     pub fn resume(&mut self, now: Time) {
         self.stored.until = self.stored.until.min(now);
         self.stored.restart_window = self.stored.restart_window.min(now);
     }
 
-    /// The allocation cannot be set up: whatever has not begun never does.
-    pub fn never_begins(&mut self, error: &str, now: Time) {
+    /// Fails the task if it has not started, because the allocation's setup failed.
+    pub fn fail_setup(&mut self, error: &str, now: Time) {
         if matches!(self.stored.phase, Phase::Waiting) {
             let event = TaskEvent::new(Kind::SetupFailure, now).with(detail::SETUP_ERROR, error);
             self.event(event.with(detail::FAILS_TASK, true));
-            self.die(now);
+            self.mark_dead(now);
         }
     }
 
-    /// It ended with the host, and runs anew when it is its turn: all but a task that had done its work before.
-    pub fn put_off(&mut self) {
-        let was_done = self.stored.kill == KillWish::None && self.rules.role == Role::Main && self.is_dead();
+    /// Resets the task so that it runs again after the boot, unless it is a main task that had finished by itself.
+    pub fn suspend(&mut self) {
+        let was_done = self.stored.kill == KillMode::None && self.rules.role == Role::Main && self.is_dead();
         if !was_done {
-            self.stored.kill = KillWish::None;
-            self.wait_for_turn();
+            self.stored.kill = KillMode::None;
+            self.reset_to_waiting();
         }
     }
 
-    /// Nothing of it runs, and nobody wants it any more. Servers may know how it ended.
-    pub fn give_up(&mut self, known: Option<&TaskState>, now: Time) {
+    /// Marks a task without a process as dead, using the servers' final state if they have one.
+    pub fn abandon(&mut self, known: Option<&TaskState>, now: Time) {
         if self.is_dead() {
             return;
         }
@@ -322,21 +326,21 @@ impl TaskMachine {
             Some(known) => (self.stored.phase, self.stored.state) = (Phase::Dead, known.clone()),
             None => {
                 if self.stored.state.started_at.0 != 0 {
-                    // Else servers take it for work that was done.
+                    // Without this event the servers would count the task as completed.
                     self.event(TaskEvent::new(Kind::Killed, now));
                 }
-                self.die(now);
+                self.mark_dead(now);
             }
         }
     }
 
-    /// Notes an event.
+    /// Records an event.
     pub fn event(&mut self, event: TaskEvent) {
         let state = &mut self.stored.state;
         if event.detail(detail::FAILS_TASK) == "true" {
             state.failed = true;
         }
-        if state.events.len() >= MOST_EVENTS {
+        if state.events.len() >= MAX_EVENTS {
             state.events.remove(0);
         }
         let event = sanitized(event);
@@ -350,26 +354,26 @@ impl TaskMachine {
     }
 
     /// Marks a running task for a restart that begins with [`Input::RestartTurn`].
-    pub fn queue_restart(&mut self, reason: &str, wish: RestartWish, now: Time) {
+    pub fn queue_restart(&mut self, reason: &str, mode: RestartMode, now: Time) {
         if self.stored.phase == Phase::Running {
             self.event(TaskEvent::new(Kind::RestartSignal, now).with(detail::RESTART_REASON, reason));
             if !self.will_rerun() {
-                self.stored.restart = wish;
+                self.stored.restart = mode;
             }
         }
     }
 
     /// Whether the task is to be restarted and its old process has not exited yet.
     pub fn is_restarting(&self) -> bool {
-        self.stored.restart != RestartWish::None
+        self.stored.restart != RestartMode::None
             && matches!(self.stored.phase, Phase::Running | Phase::ShuttingDown | Phase::Stopping)
     }
 
-    /// Takes an input and says what to do.
+    /// Handles an input and returns the action to perform.
     pub fn handle(&mut self, input: Input, now: Time, seed: u64) -> Option<Action> {
         let phase = self.stored.phase;
         match (input, phase) {
-            (Input::Rerun { reason }, _) if self.stored.kill == KillWish::None => self.rerun(reason, now),
+            (Input::Rerun { reason }, _) if self.stored.kill == KillMode::None => self.rerun(reason, now),
             (_, Phase::Dead) => None,
             (Input::Begin, Phase::Waiting) => {
                 self.event(TaskEvent::new(Kind::Setup, now).with(detail::MESSAGE, "Building Task Directory"));
@@ -377,32 +381,32 @@ impl TaskMachine {
             }
             (Input::Started { at, notes }, Phase::Starting) => self.started(at, &notes, now),
             (Input::StartFailed(failure), Phase::Starting) => self.start_failed(failure, now, seed),
-            (Input::StartCancelled, Phase::Starting) => self.after(Ending::NotStarted, now, seed),
+            (Input::StartCancelled, Phase::Starting) => self.after_attempt(Outcome::NotStarted, now, seed),
             (
                 Input::Exited(exit),
                 Phase::Running | Phase::ShuttingDown | Phase::Stopping | Phase::Starting | Phase::Delaying,
             ) => self.exited(&exit, now, seed),
             (Input::Tick, Phase::Delaying) if now >= self.stored.until => Some(self.start()),
             (Input::Tick, Phase::ShuttingDown) if now >= self.stored.until => Some(self.stop()),
-            (Input::Kill { reason, wish }, _) => self.kill(&reason, wish, now),
-            (Input::Restart { reason, wish }, Phase::Running) => {
-                self.queue_restart(&reason, wish, now);
-                self.begin_to_end(KillWish::Delayed, now)
+            (Input::Kill { reason, mode }, _) => self.kill(&reason, mode, now),
+            (Input::Restart { reason, mode }, Phase::Running) => {
+                self.queue_restart(&reason, mode, now);
+                self.begin_stop(KillMode::Delayed, now)
             }
-            (Input::RestartTurn, Phase::Running) if self.is_restarting() => self.begin_to_end(KillWish::Delayed, now),
+            (Input::RestartTurn, Phase::Running) if self.is_restarting() => self.begin_stop(KillMode::Delayed, now),
             (Input::Adopted { at }, _) => self.adopted(at, now),
-            (Input::NotStarted, Phase::Starting) if self.stored.kill != KillWish::None => {
-                self.die(now);
+            (Input::NotStarted, Phase::Starting) if self.stored.kill != KillMode::None => {
+                self.mark_dead(now);
                 None
             }
             (Input::NotStarted, Phase::Starting) => Some(self.start()),
             (Input::Vanished { message }, _) => self.vanished(&message, now),
-            (Input::Missing, _) if self.stored.kill != KillWish::None => {
-                self.die(now);
+            (Input::Missing, _) if self.stored.kill != KillMode::None => {
+                self.mark_dead(now);
                 None
             }
             (Input::Missing, _) => {
-                self.wait_for_turn();
+                self.reset_to_waiting();
                 None
             }
             _ => None,
@@ -411,7 +415,7 @@ impl TaskMachine {
 
     fn start(&mut self) -> Action {
         self.stored.phase = Phase::Starting;
-        self.stored.restart = RestartWish::None;
+        self.stored.restart = RestartMode::None;
         self.stored.state.state = TaskStatus::Pending;
         Action::Start
     }
@@ -431,9 +435,9 @@ impl TaskMachine {
         self.stored.state.started_at = at;
         self.event(TaskEvent::new(Kind::Started, at));
         match self.stored.kill {
-            KillWish::None if self.will_rerun() => Some(self.stop()),
-            KillWish::None => None,
-            wish => self.begin_to_end(wish, now),
+            KillMode::None if self.will_rerun() => Some(self.stop()),
+            KillMode::None => None,
+            mode => self.begin_stop(mode, now),
         }
     }
 
@@ -446,10 +450,10 @@ impl TaskMachine {
         };
         self.event(TaskEvent::new(kind, now).with(key, failure.message));
         let ending = match failure.retry {
-            Retry::Useful => Ending::NotStarted,
-            Retry::Useless => Ending::NeverStarts,
+            Recoverability::Recoverable => Outcome::NotStarted,
+            Recoverability::Fatal => Outcome::FatalStartFailure,
         };
-        self.after(ending, now, seed)
+        self.after_attempt(ending, now, seed)
     }
 
     fn exited(&mut self, exit: &Exit, now: Time, seed: u64) -> Option<Action> {
@@ -465,12 +469,12 @@ impl TaskMachine {
         event = event.with(detail::OOM_KILLED, exit.out_of_memory);
         self.event(event);
         let ending = match self.stored.restart {
-            RestartWish::Requested | RestartWish::Again => Ending::Requested,
-            RestartWish::Failure => Ending::Failure,
-            RestartWish::None if exit.code == 0 && exit.signal == 0 && !exit.out_of_memory => Ending::Success,
-            RestartWish::None => Ending::Failure,
+            RestartMode::Requested | RestartMode::Rerun => Outcome::Requested,
+            RestartMode::Failure => Outcome::Failure,
+            RestartMode::None if exit.code == 0 && exit.signal == 0 && !exit.out_of_memory => Outcome::Success,
+            RestartMode::None => Outcome::Failure,
         };
-        self.after(ending, now, seed)
+        self.after_attempt(ending, now, seed)
     }
 
     fn rerun(&mut self, reason: String, now: Time) -> Option<Action> {
@@ -480,39 +484,39 @@ impl TaskMachine {
         self.event(TaskEvent::new(Kind::RestartSignal, now).with(detail::RESTART_REASON, reason));
         match self.stored.phase {
             Phase::Running => {
-                self.stored.restart = RestartWish::Again;
-                self.begin_to_end(KillWish::Delayed, now)
+                self.stored.restart = RestartMode::Rerun;
+                self.begin_stop(KillMode::Delayed, now)
             }
             Phase::Dead | Phase::Delaying => {
-                self.wait_for_turn();
+                self.reset_to_waiting();
                 None
             }
             _ => {
-                self.stored.restart = RestartWish::Again;
+                self.stored.restart = RestartMode::Rerun;
                 None
             }
         }
     }
 
-    /// Back to the beginning: the lifecycle lets it start again when it is its turn.
-    fn wait_for_turn(&mut self) {
+    /// Resets the task, so that it starts again when the lifecycle allows.
+    fn reset_to_waiting(&mut self) {
         self.stored.phase = Phase::Waiting;
-        self.stored.restart = RestartWish::None;
+        self.stored.restart = RestartMode::None;
         let state = &mut self.stored.state;
         (state.state, state.failed) = (TaskStatus::Pending, false);
         (state.started_at, state.finished_at) = (Time(0), Time(0));
     }
 
-    /// Whether it will run anew when it is its turn.
+    /// Whether it will restart in lifecycle order.
     pub fn will_rerun(&self) -> bool {
-        self.stored.restart == RestartWish::Again
+        self.stored.restart == RestartMode::Rerun
     }
 
-    /// What follows the end of an attempt.
-    fn after(&mut self, ending: Ending, now: Time, seed: u64) -> Option<Action> {
-        if self.stored.kill != KillWish::None {
+    /// Applies the restart policy after an attempt.
+    fn after_attempt(&mut self, ending: Outcome, now: Time, seed: u64) -> Option<Action> {
+        if self.stored.kill != KillMode::None {
             self.event(TaskEvent::new(Kind::Killed, now));
-            self.die(now);
+            self.mark_dead(now);
             return None;
         }
         let mut tracker = RestartTracker { count: self.stored.restart_count, window: self.stored.restart_window };
@@ -520,7 +524,7 @@ impl TaskMachine {
         (self.stored.restart_count, self.stored.restart_window) = (tracker.count, tracker.window);
         match verdict {
             Verdict::Complete => {
-                self.die(now);
+                self.mark_dead(now);
                 None
             }
             Verdict::Fail { reason } => {
@@ -529,7 +533,7 @@ impl TaskMachine {
                         .with(detail::RESTART_REASON, reason)
                         .with(detail::FAILS_TASK, true),
                 );
-                self.die(now);
+                self.mark_dead(now);
                 None
             }
             Verdict::Restart { delay, reason } => {
@@ -542,7 +546,7 @@ impl TaskMachine {
                 self.stored.state.last_restart = now;
                 self.stored.state.state = TaskStatus::Pending;
                 if self.will_rerun() {
-                    self.wait_for_turn();
+                    self.reset_to_waiting();
                     return None;
                 }
                 self.stored.phase = Phase::Delaying;
@@ -552,42 +556,42 @@ impl TaskMachine {
         }
     }
 
-    fn kill(&mut self, reason: &str, wish: KillWish, now: Time) -> Option<Action> {
-        if self.stored.kill != KillWish::None {
-            // A second wish can only hurry.
-            let hurry = self.stored.phase == Phase::ShuttingDown && wish == KillWish::AtOnce;
-            return hurry.then(|| self.stop());
+    fn kill(&mut self, reason: &str, mode: KillMode, now: Time) -> Option<Action> {
+        if self.stored.kill != KillMode::None {
+            // A second kill can only skip the shutdown delay.
+            let skip_delay = self.stored.phase == Phase::ShuttingDown && mode == KillMode::Immediate;
+            return skip_delay.then(|| self.stop());
         }
-        self.stored.kill = wish;
+        self.stored.kill = mode;
         if self.stored.phase == Phase::Waiting {
-            self.die(now);
+            self.mark_dead(now);
             return None;
         }
         let timeout = if reason.is_empty() { self.rules.kill_timeout.as_nanos() } else { 0 };
         let event = TaskEvent::new(Kind::Killing, now).with(detail::KILL_REASON, reason);
         self.event(if timeout == 0 { event } else { event.with(detail::KILL_TIMEOUT, timeout) });
         match self.stored.phase {
-            Phase::Running => self.begin_to_end(wish, now),
+            Phase::Running => self.begin_stop(mode, now),
             Phase::Delaying => {
                 self.event(TaskEvent::new(Kind::Killed, now));
-                self.die(now);
+                self.mark_dead(now);
                 None
             }
             // A restart had begun the shutdown delay.
-            Phase::ShuttingDown if wish == KillWish::AtOnce => Some(self.stop()),
-            // Starting: `started` goes on from here; stopping: `exited` does.
+            Phase::ShuttingDown if mode == KillMode::Immediate => Some(self.stop()),
+            // `started` continues for a starting task, and `exited` for a stopping one.
             _ => None,
         }
     }
 
-    fn begin_to_end(&mut self, wish: KillWish, now: Time) -> Option<Action> {
+    fn begin_stop(&mut self, mode: KillMode, now: Time) -> Option<Action> {
         let delay = self.rules.shutdown_delay;
         if delay.0 <= 0 {
             return Some(self.stop());
         }
-        let kind = if wish == KillWish::AtOnce { Kind::SkippedShutdownDelay } else { Kind::ShutdownDelay };
+        let kind = if mode == KillMode::Immediate { Kind::SkippedShutdownDelay } else { Kind::ShutdownDelay };
         self.event(TaskEvent::new(kind, now).with(detail::DELAY, delay.as_nanos()));
-        if wish == KillWish::AtOnce {
+        if mode == KillMode::Immediate {
             return Some(self.stop());
         }
         self.stored.phase = Phase::ShuttingDown;
@@ -597,7 +601,7 @@ impl TaskMachine {
 
     fn adopted(&mut self, at: Time, now: Time) -> Option<Action> {
         match self.stored.phase {
-            // The agent ended between the start and noting it.
+            // The agent exited before it persisted the start.
             Phase::Starting | Phase::Delaying | Phase::Waiting => {
                 self.stored.phase = Phase::Starting;
                 self.started(at, &[], now)
@@ -610,9 +614,9 @@ impl TaskMachine {
     fn vanished(&mut self, message: &str, now: Time) -> Option<Action> {
         match self.stored.phase {
             Phase::Waiting | Phase::Delaying => None,
-            _ if self.stored.kill != KillWish::None => {
+            _ if self.stored.kill != KillMode::None => {
                 self.event(TaskEvent::new(Kind::Killed, now));
-                self.die(now);
+                self.mark_dead(now);
                 None
             }
             _ => {
@@ -622,7 +626,7 @@ impl TaskMachine {
         }
     }
 
-    fn die(&mut self, now: Time) {
+    fn mark_dead(&mut self, now: Time) {
         self.stored.phase = Phase::Dead;
         self.stored.state.state = TaskStatus::Dead;
         self.stored.state.finished_at = now;

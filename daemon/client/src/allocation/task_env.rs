@@ -10,13 +10,13 @@ use nomadd_supervisor::ExecRequest;
 use serde_json::Value;
 
 use crate::allocation::network;
-use crate::allocation::shared::{Shared, group_of, task_of};
+use crate::allocation::shared::{SharedAlloc, group_of, task_of};
 use crate::context::Context;
 use crate::directory::AllocationDirectory;
 use crate::environment::{Credentials, Environment, Source};
 
 /// The environment of a task as its process, its driver's configuration and its exec sessions get it.
-pub fn of_task(context: &Context, shared: &Shared, name: &str) -> Option<Environment> {
+pub fn of_task(context: &Context, shared: &SharedAlloc, name: &str) -> Option<Environment> {
     let credentials = shared.hook_data().credentials.get(name).cloned().unwrap_or_default();
     let mut environment = with_credentials(context, shared, name, &credentials)?;
     for variables in shared.hook_data().environment.get(name).into_iter().flat_map(BTreeMap::values) {
@@ -26,15 +26,20 @@ pub fn of_task(context: &Context, shared: &Shared, name: &str) -> Option<Environ
 }
 
 /// The environment of a task as far as the job and the node determine it.
-pub fn without_hooks(context: &Context, shared: &Shared, name: &str) -> Option<Environment> {
+pub fn without_hooks(context: &Context, shared: &SharedAlloc, name: &str) -> Option<Environment> {
     with_credentials(context, shared, name, &Credentials::default())
 }
 
-fn with_credentials(context: &Context, shared: &Shared, name: &str, credentials: &Credentials) -> Option<Environment> {
+fn with_credentials(
+    context: &Context,
+    shared: &SharedAlloc,
+    name: &str,
+    credentials: &Credentials,
+) -> Option<Environment> {
     let assigned = shared.assigned();
     let task = task_of(&assigned, name)?;
     let own = shared.directory.task(name);
-    // A task with a root of its own finds its directories at the same places everywhere.
+    // A task with its own root file system sees its directories at fixed paths.
     let paths = match context.drivers.capabilities(&task.driver).map(|driver| driver.host_paths) {
         Some(Support::No) => ["/alloc", "/local", "/secrets"].map(PathBuf::from),
         _ => [shared.directory.shared(), own.local, own.secrets],
@@ -58,14 +63,14 @@ pub fn of_group(
 }
 
 /// The user of a task. Variables of hooks are left out, so that rendered data cannot get a user past the denylist.
-pub fn user(context: &Context, shared: &Shared, name: &str) -> Option<String> {
+pub fn user(context: &Context, shared: &SharedAlloc, name: &str) -> Option<String> {
     let assigned = shared.assigned();
     let user = task_of(&assigned, name).map(|task| &task.user).filter(|user| !user.is_empty())?;
     Some(without_hooks(context, shared, name)?.interpolate(user))
 }
 
 /// A command to run inside a task, without a terminal.
-pub fn exec_request(context: &Context, shared: &Shared, name: &str, argv: Vec<String>) -> Option<ExecRequest> {
+pub fn exec_request(context: &Context, shared: &SharedAlloc, name: &str, argv: Vec<String>) -> Option<ExecRequest> {
     Some(ExecRequest {
         argv,
         terminal: None,
@@ -76,7 +81,7 @@ pub fn exec_request(context: &Context, shared: &Shared, name: &str, argv: Vec<St
 }
 
 /// The host paths that the containers of an allocation bind.
-pub fn bind_sources(context: &Context, shared: &Shared) -> Vec<PathBuf> {
+pub fn bind_sources(context: &Context, shared: &SharedAlloc) -> Vec<PathBuf> {
     let assigned = shared.assigned();
     let tasks = group_of(&assigned).into_iter().flat_map(|(_, group)| &group.tasks);
     let containers = tasks.filter(|task| nomadd_driver::docker::NAMES.contains(&task.driver.as_str()));

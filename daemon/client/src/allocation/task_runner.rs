@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use self::driver::Attempt;
-use crate::allocation::shared::{Message, Running, Shared, task_of};
+use crate::allocation::shared::{Message, Running, SharedAlloc, task_of};
 use crate::allocation::task::StartFailure;
 use crate::context::Context;
 use crate::hooks::{self, AllocHandle, TaskHandle, TaskHook, TaskOrigin, TaskStart};
@@ -50,7 +50,7 @@ impl TaskControl {
     pub fn spawn(
         tasks: &Tasks,
         context: &Arc<Context>,
-        shared: &Arc<Shared>,
+        shared: &Arc<SharedAlloc>,
         name: &Text,
         adopted: Option<Handle>,
     ) -> Self {
@@ -81,7 +81,7 @@ impl TaskControl {
         self.orders.borrow().stop.is_some()
     }
 
-    /// Has the `update` hooks run.
+    /// Schedules the `update` hooks.
     pub fn update(&self) {
         self.order(|orders| orders.updates += 1);
     }
@@ -101,7 +101,7 @@ enum NotStarted {
 
 struct TaskRunner {
     context: Arc<Context>,
-    shared: Arc<Shared>,
+    shared: Arc<SharedAlloc>,
     name: Text,
     /// Empty while the task is dead.
     hooks: Vec<(Box<dyn TaskHook>, TaskHandle)>,
@@ -196,7 +196,7 @@ impl TaskRunner {
     async fn supervise(&mut self, process: &Handle, origin: TaskOrigin) {
         self.build_hooks();
         let (context, shared, name) = (Arc::clone(&self.context), Arc::clone(&self.shared), self.name.clone());
-        let emit = |notice| drop(shared.runner.try_send(Message::Told(name.clone(), notice)));
+        let emit = |notice| drop(shared.runner.try_send(Message::DriverEvent(name.clone(), notice)));
         let mut exit = tokio::select! {
             exit = driver::wait_exit(&context, &shared, &name, process, &emit) => exit,
             () = self.follow_orders(process, origin) => return,
@@ -238,7 +238,7 @@ impl TaskRunner {
         let orders = wait_for(&mut self.orders, |orders| orders.stop.is_some() || orders.exit).await;
         if let Some((signal, timeout)) = orders.stop {
             let (runner, name) = (&self.shared.runner, &self.name);
-            let emit = |notice| drop(runner.try_send(Message::Told(name.clone(), notice)));
+            let emit = |notice| drop(runner.try_send(Message::DriverEvent(name.clone(), notice)));
             Box::pin(process::stop(process, signal, timeout, emit)).await;
         }
         wait_for(&mut self.orders, |orders| orders.exit).await;

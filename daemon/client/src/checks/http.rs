@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn each_provider_judges_the_final_status_by_its_own_rules() {
+    async fn each_provider_evaluates_the_final_status_by_its_own_rules() {
         use CheckState::{Critical, Passing, Warning};
         let port = serve(None).await;
         for (path, nomad, consul) in [

@@ -42,7 +42,7 @@ pub enum Probe {
     Http(HttpProbe),
     /// Calls `grpc.health.v1.Health/Check`.
     Grpc {
-        /// Where.
+        /// The target.
         endpoint: Endpoint,
         /// Its TLS settings, if it uses TLS.
         tls: Option<Tls>,
@@ -131,7 +131,7 @@ pub struct RestartRule {
 /// The result of one run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckResult {
-    /// What this run alone says.
+    /// The state according to this run alone.
     pub state: CheckState,
     /// At most [`MAX_OUTPUT`] bytes.
     pub output: String,

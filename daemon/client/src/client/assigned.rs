@@ -1,4 +1,4 @@
-//! What servers assign to this node: allocations begin, change and go.
+//! Applies the servers' assignments: starts, updates and removes allocations.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,72 +10,73 @@ use nomadd_runtime::TaskKind;
 
 use super::Inner;
 use super::job_table::attach_jobs;
-use crate::allocation::remote::LONGEST_LINE;
-use crate::allocation::runner::{self, Before, Crowd, Origin, Previous, Runner};
-use crate::allocation::shared::{Hold, Message, Occasion, Shared, group_of, is_canary};
+use crate::allocation::disk_migration::MAX_PREDECESSORS;
+use crate::allocation::runner::{self, MemoryGate, Origin, Previous, Runner, StartBarrier};
+use crate::allocation::shared::{Hold, Message, SharedAlloc, UpdateKind, group_of, is_canary};
 use crate::updates::Urgency;
 
-/// Of so many allocations servers are told that they are here: a request has room for twice as many. They send the others again.
-const MOST_KNOWN: usize = 4096;
+/// How many allocations a subscription lists as known. A request could hold twice as many; the servers resend the rest.
+const MAX_KNOWN: usize = 4096;
 
 impl Inner {
-    /// What a server need not send that has it alike.
+    /// The local allocations, which a server need not send if it has the same versions.
     pub fn known(&self) -> Vec<KnownAllocation> {
-        let all: Vec<Arc<Shared>> = self.lock().values().take(MOST_KNOWN).cloned().collect();
+        let all: Vec<Arc<SharedAlloc>> = self.lock().values().take(MAX_KNOWN).cloned().collect();
         let known = all.iter().map(|shared| {
             let view = shared.lock();
-            KnownAllocation::of(&view.assigned.allocation, view.said.client_status)
+            KnownAllocation::of(&view.assigned.allocation, view.client_state.client_status)
         });
         known.collect()
     }
 
-    /// An allocation as a server would send it that has it alike.
-    fn alike(&self, id: AllocationId) -> Option<AssignedAllocation> {
+    /// Reconstructs the assignment that a server omitted because it is unchanged.
+    fn cached_assignment(&self, id: AllocationId) -> Option<AssignedAllocation> {
         let shared = self.shared(id).ok()?;
         let view = shared.lock();
         let mut assigned = AssignedAllocation::clone(&view.assigned);
-        assigned.allocation.client_status = view.said.client_status;
-        if let Some(health) = &view.said.deployment_status {
+        assigned.allocation.client_status = view.client_state.client_status;
+        if let Some(health) = &view.client_state.deployment_status {
             let canary = is_canary(&assigned);
             assigned.allocation.deployment_status = Some(AllocDeploymentStatus { canary, ..health.clone() });
         }
         Some(assigned)
     }
 
-    /// Takes what a server says of this node's allocations.
+    /// Applies an assignment message from a server.
     pub fn apply(self: &Arc<Self>, message: NodeAllocations) {
         let NodeAllocations { index, full, mut changed, removed, jobs, same, founded } = message;
         attach_jobs(&jobs, &mut changed);
-        changed.extend(same.into_iter().filter_map(|id| self.alike(id)));
+        changed.extend(same.into_iter().filter_map(|id| self.cached_assignment(id)));
         let mut gone = removed;
         if full {
             gone.extend(self.unlisted(&changed, index, founded));
         }
-        let occasion = if full { Occasion::Resync } else { Occasion::Change };
-        // Those that are here come first: one that begins waits for those that end.
+        let update_kind = if full { UpdateKind::Resync } else { UpdateKind::Change };
+        // Existing allocations come first, because new ones wait for those that stop.
         let (here, mut new): (Vec<_>, Vec<_>) = {
             let known = self.lock();
             changed.into_iter().partition(|assigned| known.contains_key(&assigned.allocation.id))
         };
-        // One that takes over the files of another comes after that.
+        // A successor comes after the allocation whose files it takes over.
         new.sort_by_key(|assigned| assigned.allocation.create_index);
-        // New ones wait for the end of these, too. Their files go last: a new one may still take them over.
+        // New allocations wait for these too. Their files are removed last, because a new one may take them over.
         gone.iter().filter_map(|id| self.shared(*id).ok()).for_each(|shared| shared.forget());
         for assigned in here.into_iter().chain(new) {
-            self.assign(assigned, occasion);
+            self.assign(assigned, update_kind);
         }
         for id in gone {
             self.remove(id);
         }
     }
 
-    /// The allocations that a server at `index` no longer `has`. What is newer than its state stays, unless that has something older of
-    /// this node: new servers have only what came later, and may still get the state of those before them. While they have nothing of
-    /// this node, all stays that is older than their cluster. Servers that were given a backup say the highest index there is.
+    /// The allocations to remove because a full resync at `index` does not list them in `has`. An allocation that is
+    /// newer than the server's state stays, unless the server lists an older one: the servers of a new cluster have
+    /// only later allocations, and may yet be restored from a snapshot. If they list nothing, every allocation older
+    /// than their cluster stays. Restored servers send the maximum index.
     fn unlisted(&self, has: &[AssignedAllocation], index: u64, founded: Time) -> Vec<AllocationId> {
         let listed: BTreeSet<AllocationId> = has.iter().map(|assigned| assigned.allocation.id).collect();
         let oldest = has.iter().map(|assigned| assigned.allocation.create_time).min();
-        let all: Vec<Arc<Shared>> = self.lock().values().cloned().collect();
+        let all: Vec<Arc<SharedAlloc>> = self.lock().values().cloned().collect();
         let mut gone = Vec::new();
         for shared in all.into_iter().filter(|shared| !listed.contains(&shared.id)) {
             let assigned = Arc::clone(&shared.lock().assigned);
@@ -85,39 +86,39 @@ impl Inner {
             if is_known || oldest.is_some_and(|oldest| oldest < time) {
                 gone.push(shared.id);
             } else {
-                tracing::warn!(id = %shared.id, index, created, "servers that are new do not list an allocation; it goes on");
+                tracing::warn!(id = %shared.id, index, created, "the servers of a new cluster do not list an allocation; it keeps running");
             }
         }
         gone
     }
 
-    fn assign(self: &Arc<Self>, mut assigned: AssignedAllocation, occasion: Occasion) {
+    fn assign(self: &Arc<Self>, mut assigned: AssignedAllocation, update_kind: UpdateKind) {
         let id = assigned.allocation.id;
         let previous = assigned.allocation.previous_allocation;
-        if let Some(before) = self.unbegun().get(&previous) {
+        if let Some(before) = self.never_started().get(&previous) {
             assigned.allocation.previous_allocation = *before;
         }
         let known = self.lock().get(&id).cloned();
         if let Some(shared) = known {
-            if occasion == Occasion::Resync && !assigned.allocation.client_status.is_terminal() {
-                self.remind(&shared);
+            if update_kind == UpdateKind::Resync && !assigned.allocation.client_status.is_terminal() {
+                self.resend_terminal_state(&shared);
             }
-            shared.assign(assigned, occasion);
+            shared.assign(assigned, update_kind);
             return;
         }
-        if assigned.allocation.client_status.is_terminal() || self.host_stops.load(Ordering::Acquire) {
-            self.pass_over(&assigned.allocation);
+        if assigned.allocation.client_status.is_terminal() || self.host_shutdown.load(Ordering::Acquire) {
+            self.record_never_started(&assigned.allocation);
             return;
         }
-        // One that was to take files over does so even now, or shows the next one where they still are. That one waits for this one only,
-        // which is not over before the one that has the volumes, or the room: servers give others that of this one then.
+        // A stopped allocation still runs its start barrier if it was to take over files or wait for others. Its
+        // successor waits only for it, and the servers reassign its resources as soon as it is terminal.
         let waits = || {
-            let before = self.before(&assigned);
-            let ends = before.ends.iter().any(|one| !one.runner.is_closed());
+            let before = self.start_barrier(&assigned);
+            let ends = before.stopping.iter().any(|one| !one.runner.is_closed());
             ends || before.files.is_some() || before.elsewhere.is_some()
         };
         if assigned.allocation.desired_status.is_terminal() && !waits() {
-            // It never began here: it is over at once.
+            // It never started here, so it is complete at once.
             let update = AllocationUpdate {
                 id,
                 client_status: ClientStatus::Complete,
@@ -128,39 +129,39 @@ impl Inner {
             self.context.updates.put(update, Urgency::Now);
             return;
         }
-        let before = self.before(&assigned);
+        let before = self.start_barrier(&assigned);
         self.run(assigned, Origin::Fresh(before));
     }
 
-    /// Notes of an allocation that was lost with this host before it began, and of which nothing is kept here, that the
-    /// files are still with the one before it: there the next one finds them.
-    fn pass_over(&self, lost: &Allocation) {
+    /// Records that the files of an allocation which was lost before it started are still with its predecessor, so that
+    /// its successor finds them.
+    fn record_never_started(&self, lost: &Allocation) {
         if lost.client_status != ClientStatus::Lost || lost.has_run() {
             return;
         }
         let Ok(before) = self.shared(lost.previous_allocation) else { return };
-        // Who takes files over moves them.
+        // The directory is missing if a successor has moved it.
         let has_files = before.directory.shared().join("data").is_dir();
-        let mut unbegun = self.unbegun();
-        if has_files && unbegun.len() < MOST_KNOWN {
-            unbegun.insert(lost.id, before.id);
+        let mut never_started = self.never_started();
+        if has_files && never_started.len() < MAX_KNOWN {
+            never_started.insert(lost.id, before.id);
         }
     }
 
-    /// Says once more how an allocation ended: servers that do not know it have lost what they were told, as with a state that
-    /// was restored. One that is not over speaks for itself.
-    fn remind(&self, shared: &Shared) {
-        let said = {
+    /// Reports a terminal allocation again to servers that have lost its state, as after a snapshot restore. A live
+    /// runner does this itself.
+    fn resend_terminal_state(&self, shared: &SharedAlloc) {
+        let client_state = {
             let view = shared.lock();
-            view.over.is_some().then(|| view.said.clone())
+            view.over.is_some().then(|| view.client_state.clone())
         };
-        if let Some(said) = said {
+        if let Some(client_state) = client_state {
             let time = self.context.runtime.clock.now();
-            self.context.updates.put(AllocationUpdate { time, ..said }, Urgency::Now);
+            self.context.updates.put(AllocationUpdate { time, ..client_state }, Urgency::Now);
         }
     }
 
-    /// Begins (or goes on) to run an allocation.
+    /// Spawns the runner of a new or restored allocation.
     pub(crate) fn run(self: &Arc<Self>, assigned: AssignedAllocation, origin: Origin) {
         let id = assigned.allocation.id;
         match Runner::new(Arc::clone(&self.context), assigned, &origin) {
@@ -171,40 +172,40 @@ impl Inner {
             Err(error) => {
                 tracing::error!(%id, %error, "cannot add an allocation");
                 let now = self.context.runtime.clock.now();
-                self.context.updates.put(runner::refusal(id, &error.to_string(), now), Urgency::Now);
+                self.context.updates.put(runner::failure_update(id, &error.to_string(), now), Urgency::Now);
             }
         }
     }
 
-    /// What a new allocation waits for.
-    fn before(&self, assigned: &AssignedAllocation) -> Before {
-        let Some((_, group)) = group_of(assigned) else { return Before::default() };
+    /// Determines what a new allocation must wait for.
+    fn start_barrier(&self, assigned: &AssignedAllocation) -> StartBarrier {
+        let Some((_, group)) = group_of(assigned) else { return StartBarrier::default() };
         let (new, disk) = (&assigned.allocation, &group.ephemeral_disk);
         let previous = new.previous_allocation;
         let all = self.lock();
         let has_volumes = runner::has_volumes(group);
-        let is_in_the_way = |other: &&Arc<Shared>| {
+        let must_wait_for = |other: &&Arc<SharedAlloc>| {
             let old = Arc::clone(&other.lock().assigned);
             let share_volumes = has_volumes && group_of(&old).is_some_and(|(_, group)| runner::has_volumes(group));
-            runner::is_in_the_way(&old.allocation, new, share_volumes)
+            runner::must_wait_for(&old.allocation, new, share_volumes)
         };
-        let ends = all.values().chain(&*self.forgotten()).filter(is_in_the_way).cloned().collect();
+        let stopping = all.values().chain(&*self.forgotten()).filter(must_wait_for).cloned().collect();
         let (node, held) = (self.context.node(), &new.allocated_resources);
-        let crowd = Crowd::around(&node, held, all.values().chain(&*self.forgotten()));
+        let gate = MemoryGate::around(&node, held, all.values().chain(&*self.forgotten()));
         let replaces = previous.is_some() && previous != new.id;
-        // One that is here is among those that end.
+        // A local predecessor is already in `stopping`.
         let is_elsewhere = replaces && has_volumes && !all.contains_key(&previous);
         let keeps = disk.is_kept() && replaces;
         let files = keeps.then(|| {
-            let here = line(&all, previous);
+            let here = predecessors(&all, previous);
             if here.is_empty() { Previous::Elsewhere(previous) } else { Previous::Here(here) }
         });
-        Before { ends, crowd, elsewhere: is_elsewhere.then_some(previous), files }
+        StartBarrier { stopping, gate, elsewhere: is_elsewhere.then_some(previous), files }
     }
 
-    /// Ends an allocation that servers no longer have, and removes its files.
+    /// Stops an allocation that the servers have deleted, and removes its files.
     fn remove(self: &Arc<Self>, id: AllocationId) {
-        self.unbegun().remove(&id);
+        self.never_started().remove(&id);
         let Some(shared) = self.lock().remove(&id) else { return };
         let mut forgotten = self.forgotten();
         forgotten.push(Arc::clone(&shared));
@@ -212,7 +213,7 @@ impl Inner {
         drop(forgotten);
         self.context.updates.forget(id);
         let context = Arc::clone(&self.context);
-        // A runner that is busy must not hold up the others.
+        // A busy runner must not block the others.
         self.context.runtime.tasks.spawn(TaskKind::Background, async move {
             if shared.runner.send(Message::Remove).await.is_err() {
                 runner::remove(&context, &shared).await;
@@ -221,11 +222,15 @@ impl Inner {
     }
 }
 
-/// An allocation of this node and those before it, the newest first, as far as their files can be kept where they are.
-pub(crate) fn line(all: &BTreeMap<AllocationId, Arc<Shared>>, newest: AllocationId) -> Vec<(Arc<Shared>, Hold)> {
+/// A local allocation and its predecessors, newest first, each with a hold on its files. The list ends at the first
+/// that is being removed.
+pub(crate) fn predecessors(
+    all: &BTreeMap<AllocationId, Arc<SharedAlloc>>,
+    newest: AllocationId,
+) -> Vec<(Arc<SharedAlloc>, Hold)> {
     let line = std::iter::successors(all.get(&newest), |one| {
         let previous = one.lock().assigned.allocation.previous_allocation;
         all.get(&previous)
     });
-    line.take(LONGEST_LINE).map_while(|one| Some((Arc::clone(one), one.hold()?))).collect()
+    line.take(MAX_PREDECESSORS).map_while(|one| Some((Arc::clone(one), one.hold()?))).collect()
 }

@@ -1,4 +1,4 @@
-//! Which version of cgroups limits tasks on this host.
+//! The cgroup version of the host.
 
 use std::path::Path;
 

@@ -1,8 +1,7 @@
-//! What a cloud platform tells a machine of itself: its zone, its type, whether it is a spot machine. Jobs are spread
-//! over nodes, and kept off them, by these attributes; their names are Nomad's.
+//! The attributes from a cloud's metadata service, such as zone, instance type and spot status, with Nomad's names.
 //!
-//! Only a host whose firmware names the platform asks, and its first registration waits a moment for the answer. When that
-//! comes later, the node is registered anew with it.
+//! The service is queried only if the host's firmware names the cloud. The first registration waits briefly for the
+//! response; after a later one the node registers again.
 
 mod attributes;
 mod service;
@@ -18,16 +17,16 @@ use nomadd_text::error_chain;
 use crate::context::Context;
 use crate::fingerprint::{read, set};
 
-/// Where all of these platforms answer their machines, and nobody else.
+/// The link-local address of the metadata service in all these clouds.
 const SERVICE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(169, 254, 169, 254)), 80);
-/// The pause after the first try that failed; it doubles with each.
-const PAUSE: Duration = Duration::from_secs(1);
-/// The longest pause: after it a host that boots has its network.
-const LONGEST_PAUSE: Duration = Duration::from_secs(64);
-/// The chassis of Azure's machines.
+/// The first retry delay.
+const MIN_BACKOFF: Duration = Duration::from_secs(1);
+/// The last retry delay. By then a booting host has its network.
+const MAX_BACKOFF: Duration = Duration::from_secs(64);
+/// The chassis asset tag of Azure's machines.
 const AZURE_CHASSIS: &str = "7783-7084-3265-9085-8269-3286-77";
 
-/// A platform that tells its machines what they are.
+/// A cloud with a metadata service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Cloud {
     Aws,
@@ -37,10 +36,10 @@ enum Cloud {
 }
 
 impl Cloud {
-    /// The platform that a host runs on. `firmware` reads a file of `/sys/class/dmi/id`, "" where there is none.
+    /// Detects the cloud. `firmware` reads a file of `/sys/class/dmi/id`, and returns "" if it is missing.
     fn find(firmware: impl Fn(&str) -> String) -> Option<Self> {
         let vendor = firmware("sys_vendor");
-        // The older machines of AWS have Xen's name.
+        // Older AWS instances report Xen as their vendor.
         if vendor == "Amazon EC2" || firmware("bios_version").ends_with(".amazon") {
             Some(Self::Aws)
         } else if firmware("chassis_asset_tag") == AZURE_CHASSIS {
@@ -54,7 +53,7 @@ impl Cloud {
         }
     }
 
-    /// Nomad's name of what asks the platform.
+    /// The name of Nomad's fingerprinter for this cloud.
     const fn fingerprinter(self) -> &'static str {
         match self {
             Self::Aws => "env_aws",
@@ -64,7 +63,7 @@ impl Cloud {
         }
     }
 
-    /// Whether `client.options` (`fingerprint.allowlist`, `fingerprint.denylist`) let the platform be asked.
+    /// Whether `client.options` (`fingerprint.allowlist`, `fingerprint.denylist`) allow this fingerprinter.
     fn is_wanted(self, options: &BTreeMap<String, String>) -> bool {
         let lists = |names: [&str; 2]| {
             let list = names.iter().find_map(|name| options.get(*name)).filter(|list| !list.is_empty())?;
@@ -75,32 +74,28 @@ impl Cloud {
     }
 }
 
-/// Asks the platform, if there is one, and has the node registered anew with what it says.
+/// Queries the cloud's metadata service, if there is one, and registers the node again with the attributes.
 pub async fn follow(context: Arc<Context>) {
     let found = Cloud::find(|file| read(&format!("/sys/class/dmi/id/{file}")));
     let Some(cloud) = found.filter(|cloud| cloud.is_wanted(&context.config.options)) else { return };
     // Gives up once the delay has passed the maximum.
-    let mut backoff = Backoff::new(PAUSE, LONGEST_PAUSE * 2).with_jitter(&context.runtime.seeds, 1.0);
-    let told = loop {
-        let error = match service::ask(cloud, SERVICE).await {
-            Ok(told) => break told,
+    let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF * 2).with_jitter(&context.runtime.seeds, 1.0);
+    let metadata = loop {
+        let error = match service::query(cloud, SERVICE).await {
+            Ok(metadata) => break metadata,
             Err(error) => error_chain(&error),
         };
         let fingerprinter = cloud.fingerprinter();
         if backoff.is_at_max() {
-            tracing::warn!(
-                fingerprinter,
-                error,
-                "the platform does not say what this machine is; it is asked again when the agent starts anew"
-            );
+            tracing::warn!(fingerprinter, error, "cannot read the cloud metadata; giving up until the agent restarts");
             return;
         }
-        tracing::debug!(fingerprinter, error, "the platform does not say what this machine is; asking again");
+        tracing::debug!(fingerprinter, error, "cannot read the cloud metadata; retrying");
         backoff.sleep().await;
     };
-    let found = attributes::of(cloud, &told);
+    let found = attributes::of(cloud, &metadata);
     context.change_node(|node| found.iter().for_each(|(name, value)| set(node, name, value)));
-    context.metadata.register_anew();
+    context.metadata.request_registration();
 }
 
 #[cfg(test)]
@@ -108,14 +103,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_hosts_whose_firmware_names_a_platform_ask_it() {
+    fn a_cloud_is_detected_only_from_the_firmware() {
         for (file, text, expected) in [
             ("sys_vendor", "Amazon EC2", Some(Cloud::Aws)),
             ("bios_version", "4.11.amazon", Some(Cloud::Aws)),
             ("chassis_asset_tag", AZURE_CHASSIS, Some(Cloud::Azure)),
             ("sys_vendor", "DigitalOcean", Some(Cloud::DigitalOcean)),
             ("product_name", "Google Compute Engine", Some(Cloud::Gce)),
-            // A notebook, and a virtual machine on somebody's own host.
+            // A laptop, and a virtual machine on a private host.
             ("sys_vendor", "Google", None),
             ("sys_vendor", "Microsoft Corporation", None),
             ("sys_vendor", "QEMU", None),
@@ -127,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn options_keep_a_platform_from_being_asked() {
+    fn options_can_disable_a_cloud_fingerprinter() {
         for (option, list, expected) in [
             ("other", "env_aws", true),
             ("fingerprint.denylist", "env_gce, env_aws", false),

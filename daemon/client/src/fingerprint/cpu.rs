@@ -1,4 +1,4 @@
-//! The processors: how many cores, how fast, how much of them jobs may use. Works in virtual machines without cpufreq.
+//! The CPU fingerprint: core count, frequency and usable compute. It also works in virtual machines without cpufreq.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 use crate::config::ClientConfig;
 use crate::fingerprint::{FingerprintError, read, set, smbios};
 
-/// What a core counts as when nothing says how fast it is, in MHz.
+/// The MHz of a core whose frequency cannot be detected.
 const FALLBACK_MHZ: u64 = 1000;
 
 /// Adds cores, speed, totals and topology.
@@ -23,8 +23,8 @@ pub fn fingerprint(node: &mut Node, config: &ClientConfig) -> Result<(), Fingerp
     let speed = speed(&info).unwrap_or_else(|| {
         if config.cpu_total_compute.is_none() {
             tracing::warn!(
-                "this host does not say how fast its processors are, so each counts as {FALLBACK_MHZ} MHz: set \
-                 client.cpu_total_compute to the MHz of all together"
+                "cannot detect the CPU frequency, so each core counts as {FALLBACK_MHZ} MHz: set \
+                 client.cpu_total_compute to the total MHz of all cores"
             );
         }
         FALLBACK_MHZ
@@ -34,7 +34,7 @@ pub fn fingerprint(node: &mut Node, config: &ClientConfig) -> Result<(), Fingerp
         None => cores.clone(),
     };
     let reserved = list("client.reserved.cores", &config.reserved.cores, &cores)?;
-    let given = given(Path::new("/sys/fs/cgroup"), &config.cgroup_parent).unwrap_or_else(|| cores.clone());
+    let given = cgroup_cores(Path::new("/sys/fs/cgroup"), &config.cgroup_parent).unwrap_or_else(|| cores.clone());
     let usable: Vec<u16> = reservable.difference(&reserved).copied().filter(|core| given.contains(core)).collect();
     let number = cores.len() as u64;
     let total = config.cpu_total_compute.unwrap_or(number * speed);
@@ -87,9 +87,9 @@ fn topology(
     Map::from_iter([("Topology".to_owned(), topology)])
 }
 
-/// The cores that tasks are given where `cgroups` are mounted: a container may have some of the host's only, or the cgroup of all
-/// tasks. A task that reserved another one would not start, or run on all of them.
-fn given(cgroups: &Path, parent: &str) -> Option<BTreeSet<u16>> {
+/// The cores that the tasks' cgroup may use, which can be a subset of the host's, as in a container. A task that
+/// reserved another core would fail to start or run on all of them.
+fn cgroup_cores(cgroups: &Path, parent: &str) -> Option<BTreeSet<u16>> {
     let below = Path::new(parent.trim_matches('/'));
     let version_2 = [below, Path::new("")].map(|path| cgroups.join(path).join("cpuset.cpus.effective"));
     let version_1 = [below, Path::new("")].map(|path| cgroups.join("cpuset").join(path).join("cpuset.effective_cpus"));
@@ -97,8 +97,7 @@ fn given(cgroups: &Path, parent: &str) -> Option<BTreeSet<u16>> {
     lists.filter_map(|list| parse_list(&list)).find(|cores| !cores.is_empty())
 }
 
-/// The speed of a core in MHz: of the kernel's driver, else that of its clock, else as the model's name says, else the
-/// firmware.
+/// The frequency of a core in MHz: from cpufreq, else from its clock rate, the model name or the firmware.
 fn speed(info: &str) -> Option<u64> {
     let driver = ["base_frequency", "cpuinfo_max_freq"].into_iter().find_map(|file| {
         let kilohertz: u64 = read(&format!("/sys/devices/system/cpu/cpu0/cpufreq/{file}")).parse().ok()?;
@@ -108,8 +107,8 @@ fn speed(info: &str) -> Option<u64> {
     driver.or_else(|| speed_of(info)).or_else(firmware)
 }
 
-/// Never `cpu MHz`: that may be how fast the core is just now, and a node that has less after each restart of its agent is too full
-/// for what runs there. x86 has twice the rate of its clock in `bogomips`.
+/// `cpu MHz` is not used: it can be the current frequency, and a node that shrinks at an agent restart is
+/// overcommitted. On x86, `bogomips` is twice the clock rate.
 fn speed_of(info: &str) -> Option<u64> {
     let twice = field(info, "bogomips").and_then(|text| text.parse::<f64>().ok()).filter(|twice| *twice >= 2.0);
     let named = || {
@@ -126,7 +125,7 @@ fn field<'a>(info: &'a str, key: &str) -> Option<&'a str> {
     })
 }
 
-/// Go's names, which job files' constraints use.
+/// Maps to Go's architecture names, which job constraints use.
 fn architecture(rust: &str) -> &str {
     match rust {
         "x86_64" => "amd64",
@@ -180,7 +179,7 @@ mod tests {
 
     #[test]
     fn a_core_has_the_same_speed_at_each_start() {
-        // Of one host: idle, busy, and after a boot that measured its clock a little differently.
+        // One host when idle, when busy, and after a boot that calibrated its clock slightly differently.
         for (now, clock) in [("1200.000", "4999.99"), ("3400.012", "4999.99"), ("2500.002", "5000.01")] {
             assert_eq!(speed_of(&format!("cpu MHz\t\t: {now}\nbogomips\t: {clock}\n")), Some(2500), "{now} {clock}");
         }
@@ -188,9 +187,9 @@ mod tests {
 
     #[test]
     fn tasks_reserve_only_cores_that_their_cgroup_has() {
-        let folder = crate::testing::TempDir::new("cores");
-        let cgroups = folder.path();
-        let given = || given(cgroups, "/nomad.slice");
+        let subdirectory = crate::testing::TempDir::new("cores");
+        let cgroups = subdirectory.path();
+        let given = || cgroup_cores(cgroups, "/nomad.slice");
         let write = |file: &str, text: &str| {
             let file = cgroups.join(file);
             fs::create_dir_all(file.parent().unwrap()).unwrap();

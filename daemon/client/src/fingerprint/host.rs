@@ -4,7 +4,7 @@ use nomadd_model::{Node, Text};
 
 use crate::config::ClientConfig;
 
-/// Adds what the system says of itself.
+/// Adds the hostname, kernel and OS attributes.
 pub fn fingerprint(node: &mut Node, config: &ClientConfig) {
     let system = rustix::system::uname();
     let text = |value: &std::ffi::CStr| value.to_string_lossy().into_owned();
@@ -23,14 +23,14 @@ pub fn fingerprint(node: &mut Node, config: &ClientConfig) {
         lines.find_map(|line| Some(line.strip_prefix(key)?.strip_prefix('=')?.trim_matches('"').to_owned()))
     };
     super::set(node, "os.name", distribution(field("ID").as_deref().unwrap_or("linux")));
-    // Debian's point release stands only here.
+    // Only this file has Debian's point release.
     let debian = super::read("/etc/debian_version");
     let point =
         debian.bytes().next().is_some_and(|byte| byte.is_ascii_digit()) && field("ID").as_deref() == Some("debian");
     super::set(node, "os.version", if point { debian } else { field("VERSION_ID").unwrap_or_default() });
 }
 
-/// What Nomad, and so the constraints of jobs, call the distribution with this `ID` in os-release.
+/// Nomad's name for the distribution with this `ID` in os-release, which job constraints use.
 fn distribution(id: &str) -> &str {
     match id {
         "rhel" => "redhat",

@@ -35,7 +35,7 @@ async fn probe<E: std::fmt::Display, F: Future<Output = Result<Attributes, E>>>(
             Ok(found) => {
                 return context.node.update(|node| found.iter().for_each(|(name, value)| set(node, name, value)));
             }
-            Err(error) if backoff.is_at_min() => tracing::warn!(%error, "{system} does not answer; retrying"),
+            Err(error) if backoff.is_at_min() => tracing::warn!(%error, "{system} does not respond; retrying"),
             Err(_) => {}
         }
         backoff.sleep().await;

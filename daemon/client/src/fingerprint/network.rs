@@ -1,4 +1,4 @@
-//! The host's network devices and addresses, and which of them tasks' ports are given out on.
+//! The host's network interfaces and addresses, and the choice of those on which ports are assigned.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,10 +18,10 @@ use crate::uplink::Uplink;
 const DEFAULT_ALIAS: &str = "default";
 /// The mode of the host's own networks.
 const HOST: &str = "host";
-/// In Mbit/s, when nothing says how fast a device is.
+/// The speed in Mbit/s of an interface that reports none.
 const FALLBACK_SPEED: i64 = 1000;
-/// How often the host's addresses are looked at.
-const LOOK: Duration = Duration::from_secs(5);
+/// How often the host's addresses are polled.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A network device that has addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -35,14 +35,14 @@ pub struct Interface {
 }
 
 impl Uplink {
-    /// It among the host's devices; `None` where no way leads out.
+    /// Finds the uplink among the host's interfaces; `None` without a default route.
     fn find<'a>(&self, interfaces: &'a [Interface]) -> Option<&'a Interface> {
         self.by_route(interfaces, default_route().as_deref())
     }
     fn by_route<'a>(&self, interfaces: &'a [Interface], route: Option<&str>) -> Option<&'a Interface> {
         let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let found = uplink(interfaces, route, kept.as_deref())?;
-        // A VPN's device has no hardware address: the agent may have been started while it had the route.
+        // Do not remember a VPN interface, which has no MAC address and may have had the route when the agent started.
         if !found.mac.is_empty() {
             kept.get_or_insert_with(|| found.name.clone());
         }
@@ -57,7 +57,7 @@ pub fn fingerprint(node: &mut Node, config: &ClientConfig) {
     if let Err(error) = addresses(node, config, &interfaces, uplink(&interfaces, default_route().as_deref(), None)) {
         // A VPN's device may come up after the agent.
         tracing::warn!("{error}; until it has an address, jobs with ports in the default network are not placed here");
-        look_beside(node, config, &interfaces);
+        update_secondary_interfaces(node, config, &interfaces);
     }
     host_networks(node, config);
     node.node_resources.min_dynamic_port = i64::from(config.min_dynamic_port);
@@ -65,22 +65,23 @@ pub fn fingerprint(node: &mut Node, config: &ClientConfig) {
     node.reserved_resources.networks.reserved_host_ports.clone_from(&config.reserved.ports);
 }
 
-/// Follows the host's addresses, for ever: after a boot DHCP may be slower than the agent, and later it may give another one. New
-/// allocations get what the host has then.
+/// Polls the host's addresses, because DHCP may be slower than the agent after a boot, and may change the address
+/// later. New allocations get the current ones.
 pub async fn follow(context: Arc<Context>, registered: watch::Sender<u64>) {
     loop {
         let renewing = Arc::clone(&context);
         if let Ok(true) = context.pool.run(move || renew(&renewing)).await {
-            tracing::info!("this host has other addresses than before");
-            // First this: on another network card servers would take this agent's own stream for that of a copy.
+            tracing::info!("the host's addresses have changed");
+            // Close the streams first. With another network card, the servers would take them for those of a cloned
+            // node.
             registered.send_replace(0);
-            context.metadata.register_anew();
+            context.metadata.request_registration();
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Notes the addresses that the host has now; says whether they are others.
+/// Updates the node's addresses, and returns whether they changed.
 fn renew(context: &Context) -> bool {
     let interfaces = interfaces(&context.config);
     let routed = context.uplink.find(&interfaces);
@@ -88,7 +89,7 @@ fn renew(context: &Context) -> bool {
         let is_chosen =
             routed.is_some() || context.config.network_interface.as_ref().is_some_and(|name| !name.is_empty());
         if !is_chosen || addresses(node, &context.config, &interfaces, routed).is_err() {
-            look_beside(node, &context.config, &interfaces);
+            update_secondary_interfaces(node, &context.config, &interfaces);
         }
     };
     let known = context.node();
@@ -96,16 +97,15 @@ fn renew(context: &Context) -> bool {
     look(&mut found);
     let is_new = found != *known;
     if is_new {
-        // What others change of the node meanwhile stays.
+        // Apply it again under the lock, so that concurrent changes to the node are kept.
         context.change_node(look);
     }
     is_new
 }
 
-/// The node with the addresses that its host has now, and all of these, also those on which no ports are given out.
-/// `None` where no way leads out: DHCP may still be at work, and what is there, such as a bridge's address, may lead
-/// nobody here.
-pub fn look_again(context: &Context) -> Option<(Node, Vec<IpAddr>)> {
+/// The node with the host's current addresses, and a list of all of them, including those without ports. `None` without
+/// a default route: DHCP may not have finished, and existing addresses, such as a bridge's, may be unreachable.
+pub fn fingerprint_again(context: &Context) -> Option<(Node, Vec<IpAddr>)> {
     let interfaces = interfaces(&context.config);
     let routed = context.uplink.find(&interfaces)?;
     let mut found = Node::clone(&context.node());
@@ -113,8 +113,7 @@ pub fn look_again(context: &Context) -> Option<(Node, Vec<IpAddr>)> {
     Some((found, interfaces.into_iter().flat_map(|interface| interface.addresses).collect()))
 }
 
-/// Puts the host's devices and addresses in the place of those that were known. `routed` is the device of the default
-/// route.
+/// Replaces the node's interfaces and addresses. `routed` is the interface of the default route.
 fn addresses(
     node: &mut Node,
     config: &ClientConfig,
@@ -147,9 +146,9 @@ fn addresses(
     Ok(())
 }
 
-/// The same where no way leads out: the device on which ports are given out by default stays as it was known, and the
-/// others may have an address in a host network, such as a VPN's.
-fn look_beside(node: &mut Node, config: &ClientConfig, interfaces: &[Interface]) {
+/// Updates the node without a default route. The default interface stays as it was; the others may have an address in a
+/// host network, such as a VPN's.
+fn update_secondary_interfaces(node: &mut Node, config: &ClientConfig, interfaces: &[Interface]) {
     let resources = &mut node.node_resources;
     let default = resources.networks.iter().find(|network| network.mode == HOST);
     let default = default.map(|network| network.device.clone()).unwrap_or_default();
@@ -157,11 +156,11 @@ fn look_beside(node: &mut Node, config: &ClientConfig, interfaces: &[Interface])
     networks.retain(|network| network.mode != HOST || network.device == default);
     let others = interfaces.iter().filter(|interface| interface.name != default);
     networks.extend(others.filter_map(|interface| offer(interface, "", config)));
-    // As `addresses` has them: in another order they would be taken for others.
+    // Use the order of `addresses`, because another order would count as a change.
     networks.sort_by(|one, other| one.device.cmp(&other.device));
 }
 
-/// What a device offers to ports; `None` where that is nothing.
+/// The addresses of an interface that ports can use; `None` if it has none.
 fn offer(interface: &Interface, default: &str, config: &ClientConfig) -> Option<NodeNetworkResource> {
     let addresses = aliased(interface, default, &config.host_networks);
     (!addresses.is_empty()).then(|| NodeNetworkResource {
@@ -173,7 +172,7 @@ fn offer(interface: &Interface, default: &str, config: &ClientConfig) -> Option<
     })
 }
 
-/// The kinds of networks that groups can have besides the host's: the bridge, and those that the operator keeps as files.
+/// Adds the network modes besides `host`: the bridge, and the configured CNI networks.
 fn bridges(node: &mut Node, config: &ClientConfig) {
     let network = &config.network;
     let mut modes = Vec::new();
@@ -185,10 +184,12 @@ fn bridges(node: &mut Node, config: &ClientConfig) {
         Ok((found, problems)) => {
             modes.extend(found.into_iter().map(|configuration| format!("cni/{}", configuration.name)));
             for problem in problems {
-                tracing::warn!(error = nomadd_text::error_chain(&problem), "a CNI network is left out");
+                tracing::warn!(error = nomadd_text::error_chain(&problem), "ignoring an invalid CNI network");
             }
         }
-        Err(error) => tracing::warn!(error = nomadd_text::error_chain(&error), "no CNI networks"),
+        Err(error) => {
+            tracing::warn!(error = nomadd_text::error_chain(&error), "cannot read the CNI network configurations")
+        }
     }
     for mode in modes {
         node.node_resources.networks.push(NetworkResource { mode: mode.clone(), ..NetworkResource::default() });
@@ -196,8 +197,8 @@ fn bridges(node: &mut Node, config: &ClientConfig) {
     }
 }
 
-/// Adds the networks that the configuration names. This host may have no address in one: that of a VPN comes later, and hosts may
-/// share a configuration. Until it has one, jobs that ask for the network wait or run elsewhere.
+/// Adds the configured host networks. The host may have no address in one, because a VPN starts later or hosts share a
+/// configuration. Until it has one, jobs that ask for that network wait or run elsewhere.
 fn host_networks(node: &mut Node, config: &ClientConfig) {
     for (name, network) in &config.host_networks {
         let HostNetwork { cidr, interface, reserved_ports } = network;
@@ -211,7 +212,7 @@ fn host_networks(node: &mut Node, config: &ClientConfig) {
     }
 }
 
-/// The device whose addresses tasks get: the operator's, the loopback, or the one of the default route.
+/// The interface whose addresses tasks get: the configured one, loopback, or that of the default route.
 fn choose<'a>(
     interfaces: &'a [Interface],
     config: &ClientConfig,
@@ -230,14 +231,14 @@ fn choose<'a>(
     Ok(routed.or_else(first).or_else(|| named("lo")))
 }
 
-/// The device of the default route, if it has an address, or the one that is kept as such.
+/// The remembered uplink if it has an address, else the interface of the default route.
 fn uplink<'a>(interfaces: &'a [Interface], route: Option<&str>, kept: Option<&str>) -> Option<&'a Interface> {
     let named = |name: &str| interfaces.iter().find(|interface| interface.name == name);
     let route = route?;
     kept.and_then(named).or_else(|| named(route))
 }
 
-/// The device that the default route leads through now.
+/// The current interface of the default route.
 fn default_route() -> Option<String> {
     default_device(&read("/proc/net/route")).or_else(|| default_device6(&read("/proc/net/ipv6_route")))
 }
@@ -315,7 +316,7 @@ fn default_device6(routes: &str) -> Option<String> {
     })
 }
 
-/// The host's devices that are up and have addresses that others can use.
+/// The interfaces that are up and have addresses that other hosts can use.
 fn interfaces(config: &ClientConfig) -> Vec<Interface> {
     use nix::net::if_::InterfaceFlags;
     let mut found: BTreeMap<String, Interface> = BTreeMap::new();
@@ -343,7 +344,8 @@ fn interfaces(config: &ClientConfig) -> Vec<Interface> {
     interfaces
 }
 
-/// IPv4 first, as the kernel has them: what keepalived and its like add to the host's own address may soon be another host's.
+/// Sorts IPv4 first and otherwise keeps the kernel's order, because an address added by keepalived or similar may move
+/// to another host.
 fn arrange(addresses: &mut [IpAddr]) {
     addresses.sort_by_key(|address| match address {
         IpAddr::V4(_) => None,
@@ -351,7 +353,7 @@ fn arrange(addresses: &mut [IpAddr]) {
     });
 }
 
-/// Link-local addresses mean nothing to others.
+/// Link-local addresses are not routable.
 fn is_usable(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(address) => !address.is_link_local() && address != Ipv4Addr::UNSPECIFIED,
@@ -390,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_look_takes_the_place_of_an_earlier_one() {
+    fn a_later_poll_replaces_the_earlier_addresses() {
         let config = ClientConfig::dev(std::env::temp_dir());
         let mut node = Node::default();
         fingerprint(&mut node, &config).unwrap();
@@ -423,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_are_back_on_the_first_line_when_that_is_well_again() {
+    fn ports_return_to_the_primary_link_when_it_recovers() {
         let (both, uplink) = ([device("eth0", "10.0.0.1"), device("wwan0", "10.9.0.1")], Uplink::default());
         for (there, route) in [(&both[..], "eth0"), (&both[1..], "wwan0"), (&both[..], "eth0")] {
             let found = uplink.by_route(there, Some(route)).map(|found| found.name.as_str());
@@ -450,12 +452,12 @@ mod tests {
         addresses(&mut node, &config, &before, None).unwrap();
         let known = node.clone();
         let now = [device("docker0", "172.17.0.1"), device("tun0", "10.8.0.1"), device("wlan0", "10.0.0.9")];
-        look_beside(&mut node, &config, &now);
+        update_secondary_interfaces(&mut node, &config, &now);
         let networks = node.node_resources.node_networks.iter();
         let offers = networks.flat_map(|network| &network.addresses);
         let pairs: Vec<_> = offers.map(|offer| format!("{}={}", offer.alias, offer.address)).collect();
         assert_eq!(pairs, ["vpn=10.8.0.1", "default=10.0.0.1"]);
-        look_beside(&mut node, &config, &now[2..]);
+        update_secondary_interfaces(&mut node, &config, &now[2..]);
         assert_eq!(node, known);
     }
 
@@ -482,7 +484,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_without_an_address_in_a_host_network_is_a_node_all_the_same() {
+    fn a_host_without_an_address_in_a_host_network_still_registers() {
         let mut config = ClientConfig::dev(std::env::temp_dir());
         // No host has this address.
         for (name, cidr) in [("inner", "0.0.0.0/32, 127.0.0.0/8"), ("vpn", "0.0.0.0/32")] {

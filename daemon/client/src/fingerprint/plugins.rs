@@ -1,6 +1,6 @@
-//! The CNI plugins of the host and their versions, by which servers find nodes for groups with networks of their own.
+//! The host's CNI plugins and their versions, which the scheduler needs for groups with their own network.
 //!
-//! Each takes tens of milliseconds to answer: the node is registered without them first.
+//! Each plugin takes tens of milliseconds to respond, so the node first registers without them.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -13,27 +13,27 @@ use nomadd_network::fingerprint::{programs, versions};
 use crate::context::Context;
 use crate::fingerprint::set;
 
-/// How often it is looked whether those that are missing are there.
-const LOOK: Duration = Duration::from_secs(60);
+/// How often missing plugins are looked for.
+const POLL_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Finds out which plugins there are, and has the node registered anew with them. Looks again as long as the bridge
-/// lacks one: it may be installed while the agent runs, or have been too slow to answer while the host booted.
+/// Fingerprints the plugins and registers the node again. It keeps polling while the bridge lacks one, which may be
+/// installed later or have timed out during the boot.
 pub async fn follow(context: Arc<Context>) {
     let mut before = BTreeMap::new();
     loop {
-        let folders = context.config.network.plugins.clone();
-        // The folders may be on a file system that does not answer.
-        let Ok(there) = context.looks.run(move || programs(&folders)).await else { return };
+        let directories = context.config.network.plugins.clone();
+        // The directories may be on an unresponsive file system.
+        let Ok(there) = context.read_pool.run(move || programs(&directories)).await else { return };
         let found = versions(&unasked(&there, &before, &context.node())).await;
         if !found.is_empty() {
             context.change_node(|node| note(node, &found));
-            context.metadata.register_anew();
+            context.metadata.request_registration();
         }
         if missing(&context.node()).is_empty() {
             return;
         }
         before = there;
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -47,14 +47,14 @@ fn note(node: &mut Node, versions: &BTreeMap<String, String>) {
     }
 }
 
-/// The plugins of the bridge that the node is not known to have.
+/// The bridge's plugins that have not been detected.
 fn missing(node: &Node) -> Vec<&'static str> {
     let is_missing = |plugin: &&str| !node.attributes.contains_key(attribute(plugin).as_str());
     BRIDGE_PLUGINS.into_iter().filter(is_missing).collect()
 }
 
-/// The programs that are to be asked for their version: those that were not there at the look before, and those of the
-/// bridge that have not told it. Others that say nothing are no plugins.
+/// The binaries to query for their version: new ones since the last poll, and bridge plugins that have not responded.
+/// Other binaries that did not respond are not plugins.
 fn unasked(
     there: &BTreeMap<String, PathBuf>,
     before: &BTreeMap<String, PathBuf>,
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn plugins_that_come_later_or_were_slow_are_asked_until_the_bridge_has_all() {
+    fn late_or_slow_plugins_are_queried_until_the_bridge_has_all() {
         let programs = |names: &str| -> BTreeMap<String, PathBuf> {
             let names = names.split_whitespace();
             names.map(|name| (name.to_owned(), PathBuf::from("/opt/cni/bin").join(name))).collect()

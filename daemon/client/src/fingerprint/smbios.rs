@@ -1,15 +1,15 @@
-//! The tables of the firmware (SMBIOS): ARM machines in clouds say nowhere else how fast their processors are.
+//! Reads the SMBIOS tables, the only source of the CPU frequency on ARM cloud instances.
 
-/// The kind of the structures that describe processors.
+/// The type of the structures that describe processors.
 const PROCESSOR: u8 = 4;
-/// Where those have their speeds: 16 bits each, little endian, in MHz; 0 is unknown.
+/// The offsets of their speeds: 16 bits each, little endian, in MHz; 0 means unknown.
 const HIGHEST_SPEED: usize = 0x14;
 const CURRENT_SPEED: usize = 0x16;
-/// Each structure begins with its kind, its length and its handle.
+/// Each structure starts with its type, length and handle.
 const HEADER: u8 = 4;
 
-/// The speed in MHz of the first processor that has one. `tables` are structures one after the other, as in
-/// `/sys/firmware/dmi/tables/DMI`: as many bytes as the second of them says, then texts, then two zeros.
+/// The speed in MHz of the first processor that has one. `tables` has the format of `/sys/firmware/dmi/tables/DMI`:
+/// each structure has the length given in its second byte, followed by strings and two zero bytes.
 pub fn processor_speed(tables: &[u8]) -> Option<u64> {
     let mut rest = tables;
     loop {
@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_tables_say_nothing() {
+    fn damaged_tables_yield_no_speed() {
         let whole: Vec<u8> = [structure(0, 0, 0, b"x\0\0"), structure(PROCESSOR, 2500, 2500, b"")].concat();
         assert_eq!(processor_speed(&whole), Some(2500));
         for end in 0..whole.len() {

@@ -1,4 +1,4 @@
-//! The disk below the directory of allocations.
+//! The fingerprint of the disk that holds `alloc_dir`.
 
 use std::path::{Path, PathBuf};
 

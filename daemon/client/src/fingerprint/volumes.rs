@@ -1,7 +1,7 @@
-//! The folders of the host that jobs may mount; a single file will do, such as the socket of another program.
+//! Probes the static host volumes. A volume can be a directory or a single file, such as a socket.
 //!
-//! One may lie on a file system that does not answer, which holds up whoever looks at it for as long. So each look has a
-//! thread of its own, for which nobody waits too long, not even the end of the agent.
+//! A path may be on an unresponsive file system, which blocks the caller indefinitely. So each probe has its own
+//! detached thread, which delays neither the start nor the exit of the agent.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -14,35 +14,35 @@ use tokio::sync::oneshot;
 
 use crate::config::HostVolume;
 
-/// How long a file system may take to say whether a folder is there.
-const PATIENCE: Duration = Duration::from_secs(if cfg!(test) { 60 } else { 3 });
-/// How often it is looked whether a file system is mounted at last, or its disk well again.
-const LOOK: Duration = Duration::from_millis(if cfg!(test) { 1 } else { 1000 });
+/// How long the start or a reload waits for a probe.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 60 } else { 3 });
+/// How often a path that is missing, unmounted or failing is probed again.
+const POLL_INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 1 } else { 1000 });
 
-/// What a node offers of the volumes in its configuration.
+/// The result of probing the configured volumes.
 #[derive(Debug, Default)]
 pub struct Volumes {
-    /// What jobs may have, by name.
+    /// The available volumes by name.
     pub offered: BTreeMap<String, HostVolumeInfo>,
-    /// Those whose file systems have not answered yet.
-    pub silent: Vec<Silent>,
+    /// The volumes that are missing or have not responded.
+    pub pending: Vec<PendingVolume>,
 }
 
-/// A volume whose file system has not answered yet.
+/// A volume that is missing or whose file system has not responded.
 #[derive(Debug)]
-pub struct Silent {
+pub struct PendingVolume {
     volume: HostVolumeInfo,
     answer: oneshot::Receiver<bool>,
 }
 
-impl Silent {
+impl PendingVolume {
     /// Waits without a time limit until the volume's path exists.
-    pub async fn answered(self) -> Option<HostVolumeInfo> {
+    pub async fn wait_available(self) -> Option<HostVolumeInfo> {
         let Self { volume, answer } = self;
         let HostVolumeInfo { name, path, .. } = &volume;
         if !answer.await.ok()? {
             warn_missing(name, path);
-            look(path.into(), once_it_exists).await.ok()?;
+            spawn_probe(path.into(), once_it_exists).await.ok()?;
         }
         tracing::info!("host_volume {name:?}: {path} is available now");
         Some(volume)
@@ -55,7 +55,7 @@ pub async fn fingerprint(
     configured: &BTreeMap<String, HostVolume>,
     before: &BTreeMap<String, HostVolumeInfo>,
 ) -> Volumes {
-    look_at_all(configured, before, is_there).await
+    probe_all(configured, before, path_exists).await
 }
 
 fn warn_missing(name: &str, path: &str) {
@@ -64,82 +64,86 @@ fn warn_missing(name: &str, path: &str) {
 
 /// A probe that has no answer while the path is missing.
 fn once_it_exists(path: &Path) -> Option<bool> {
-    is_there(path).filter(|exists| *exists)
+    path_exists(path).filter(|exists| *exists)
 }
 
-async fn look_at_all(
+async fn probe_all(
     configured: &BTreeMap<String, HostVolume>,
     before: &BTreeMap<String, HostVolumeInfo>,
-    is_there: fn(&Path) -> Option<bool>,
+    path_exists: fn(&Path) -> Option<bool>,
 ) -> Volumes {
-    // All at a time: many that do not answer take no longer than one.
-    let looks: Vec<_> =
-        configured.iter().map(|(name, volume)| (name, volume, look(volume.path.clone(), is_there))).collect();
-    let patience = tokio::time::Instant::now() + PATIENCE;
+    // The probes run concurrently, so that several unresponsive volumes take no longer than one.
+    let probes: Vec<_> =
+        configured.iter().map(|(name, volume)| (name, volume, spawn_probe(volume.path.clone(), path_exists))).collect();
+    let deadline = tokio::time::Instant::now() + PROBE_TIMEOUT;
     let mut volumes = Volumes::default();
-    for (name, HostVolume { path, read_only }, mut answer) in looks {
+    for (name, HostVolume { path, read_only }, mut answer) in probes {
         let (text, read_only) = (path.to_string_lossy().into_owned(), *read_only);
         let volume = HostVolumeInfo { id: String::new(), name: name.clone(), path: text, read_only };
-        match tokio::time::timeout_at(patience, &mut answer).await {
+        match tokio::time::timeout_at(deadline, &mut answer).await {
             Ok(Ok(true)) => {
                 volumes.offered.insert(name.clone(), volume);
             }
             Ok(Ok(false)) => {
                 warn_missing(name, &volume.path);
-                volumes.silent.push(Silent { volume, answer: look(path.clone(), once_it_exists) });
+                volumes.pending.push(PendingVolume { volume, answer: spawn_probe(path.clone(), once_it_exists) });
             }
             Ok(Err(_)) => tracing::error!(
-                "host_volume {name:?}: jobs cannot have it, for no thread can be started to look at {}; reload the agent \
-                 (SIGHUP) when the host has room for one",
+                "host_volume {name:?}: not offered, because no thread can be started to probe {}; reload the agent \
+                 (SIGHUP) when the host can start threads again",
                 path.display()
             ),
             Err(_) => {
                 let was_offered = before.get(name) == Some(&volume);
                 tracing::error!(
-                    "host_volume {name:?}: {} has not answered within {} s, see to its file system; {}",
+                    "host_volume {name:?}: {} did not respond within {} s, check its file system; {}",
                     path.display(),
-                    PATIENCE.as_secs(),
-                    if was_offered { "jobs keep it" } else { "jobs can have it as soon as it answers" }
+                    PROBE_TIMEOUT.as_secs(),
+                    if was_offered {
+                        "the volume stays offered"
+                    } else {
+                        "the volume is offered as soon as it responds"
+                    }
                 );
                 if was_offered {
                     volumes.offered.insert(name.clone(), volume.clone());
                 }
-                volumes.silent.push(Silent { volume, answer });
+                volumes.pending.push(PendingVolume { volume, answer });
             }
         }
     }
     volumes
 }
 
-/// Whether something is there; `None` while its file system only fails, as after an error of its disk.
-fn is_there(path: &Path) -> Option<bool> {
+/// Whether a path exists; `None` while its file system returns errors, as after a disk failure.
+fn path_exists(path: &Path) -> Option<bool> {
     match rustix::fs::stat(path) {
         Err(Errno::IO | Errno::STALE | Errno::NOTCONN | Errno::SHUTDOWN | Errno::UCLEAN) => None,
         found => Some(found.is_ok()),
     }
 }
 
-/// Looks at a folder. Without a thread there is no answer.
-fn look(path: PathBuf, is_there: fn(&Path) -> Option<bool>) -> oneshot::Receiver<bool> {
+/// Probes a path on a new thread. If the thread cannot be started, the channel closes.
+fn spawn_probe(path: PathBuf, path_exists: fn(&Path) -> Option<bool>) -> oneshot::Receiver<bool> {
     let (answer, answered) = oneshot::channel();
-    let look = move || answer_when_known(&path, is_there, answer);
+    let look = move || probe_until_known(&path, path_exists, answer);
     drop(std::thread::Builder::new().name("host-volume".into()).spawn(look));
     answered
 }
 
-/// Looks until it is known whether a folder is there, or nobody waits for that any more. Blocks. There is no answer as
-/// long as its file system is not mounted: a database would begin anew in the empty folder.
-fn answer_when_known(path: &Path, mut is_there: impl FnMut(&Path) -> Option<bool>, answer: oneshot::Sender<bool>) {
+/// Probes until there is a result or the receiver is dropped. Blocking. There is no result while the path's file system
+/// is not mounted, because a database would initialise itself in the empty mount point.
+fn probe_until_known(path: &Path, mut path_exists: impl FnMut(&Path) -> Option<bool>, answer: oneshot::Sender<bool>) {
     if let Some(missing) = mounts::missing(path) {
-        tracing::warn!("tasks cannot have the host_volume {}: {missing}", path.display());
+        tracing::warn!("the host_volume {} is not offered: {missing}", path.display());
     }
     while !answer.is_closed() {
-        let found = if mounts::missing(path).is_none() { is_there(path) } else { None };
+        let found = if mounts::missing(path).is_none() { path_exists(path) } else { None };
         if let Some(found) = found {
             let _unless_late = answer.send(found);
             return;
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -164,14 +168,14 @@ mod tests {
         let mut found = fingerprint(&volume(path.to_str().unwrap()), &BTreeMap::new()).await;
         assert!(found.offered.is_empty());
         std::fs::create_dir(&path).unwrap();
-        assert_eq!(found.silent.pop().unwrap().answered().await.unwrap().name, "data");
+        assert_eq!(found.pending.pop().unwrap().wait_available().await.unwrap().name, "data");
     }
 
     #[test]
-    fn a_disk_that_gives_errors_is_asked_until_it_answers_or_nobody_waits_any_more() {
+    fn a_failing_disk_is_probed_until_it_responds_or_the_receiver_is_dropped() {
         let (answer, mut answered) = oneshot::channel();
-        let mut looks = [None, None, Some(true)].into_iter();
-        answer_when_known(Path::new("/"), |_| looks.next().unwrap(), answer);
+        let mut probes = [None, None, Some(true)].into_iter();
+        probe_until_known(Path::new("/"), |_| probes.next().unwrap(), answer);
         assert_eq!(answered.try_recv(), Ok(true));
         let (answer, answered) = oneshot::channel();
         let mut waiting = Some(answered);
@@ -179,11 +183,11 @@ mod tests {
             drop(waiting.take().expect("it is looked though nobody waits"));
             None
         };
-        answer_when_known(Path::new("/"), failing, answer);
+        probe_until_known(Path::new("/"), failing, answer);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_volume_that_does_not_answer_holds_up_nobody_and_is_offered_when_it_does() {
+    async fn an_unresponsive_volume_blocks_nothing_and_is_offered_when_it_responds() {
         static ANSWERS: AtomicBool = AtomicBool::new(false);
         fn late(_: &Path) -> Option<bool> {
             while !ANSWERS.load(Ordering::Relaxed) {
@@ -192,15 +196,15 @@ mod tests {
             Some(true)
         }
         let configured = volume("/mnt/slow");
-        let mut first = look_at_all(&configured, &BTreeMap::new(), late).await;
+        let mut first = probe_all(&configured, &BTreeMap::new(), late).await;
         let (id, name, path) = (String::new(), "data".to_owned(), "/mnt/slow".to_owned());
         let expected = HostVolumeInfo { id, name, path, read_only: true };
         let before = BTreeMap::from([("data".to_owned(), expected.clone())]);
-        let again = look_at_all(&configured, &before, late).await;
-        let moved = look_at_all(&volume("/mnt/other"), &before, late).await;
+        let again = probe_all(&configured, &before, late).await;
+        let moved = probe_all(&volume("/mnt/other"), &before, late).await;
         assert!(first.offered.is_empty() && moved.offered.is_empty());
         assert_eq!(again.offered, before, "what jobs have they keep");
         ANSWERS.store(true, Ordering::Relaxed);
-        assert_eq!(first.silent.pop().unwrap().answered().await, Some(expected));
+        assert_eq!(first.pending.pop().unwrap().wait_available().await, Some(expected));
     }
 }

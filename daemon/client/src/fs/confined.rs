@@ -1,7 +1,7 @@
-//! Opens files beneath an allocation's directory and nowhere else: openat2 with RESOLVE_BENEATH and NO_MAGICLINKS, and only
+//! Opens files only beneath an allocation's directory, using openat2 with RESOLVE_BENEATH and NO_MAGICLINKS. Only
 //! directories and regular files are opened for reading.
 //!
-//! Blocking; called on the pool.
+//! Blocking; called on a pool.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -16,10 +16,10 @@ use rustix::io::Errno;
 use crate::fs::FsError;
 use crate::fs::info;
 
-/// How many entries of a directory are shown; a task could make millions.
-const MOST_ENTRIES: usize = 100_000;
+/// The maximum number of entries in a listing; a task could create millions.
+const MAX_ENTRIES: usize = 100_000;
 
-/// The directory of an allocation, and what in it is secret.
+/// An allocation's directory, with the task names that locate its secrets directories.
 #[derive(Clone, Debug)]
 pub struct Root {
     path: PathBuf,
@@ -32,7 +32,7 @@ impl Root {
         Self { path: path.to_owned(), tasks }
     }
 
-    /// The path as people know it.
+    /// The absolute path, for messages.
     pub fn display(&self, path: &str) -> PathBuf {
         let inner = inner(path);
         if inner == "." { self.path.clone() } else { self.path.join(inner) }
@@ -42,7 +42,7 @@ impl Root {
         let (shown, asked) = (self.display(path), path.to_owned());
         move |error| match error {
             Errno::NOENT | Errno::NOTDIR => FsError::NotFound { what, path: shown },
-            // Links with magic (of /proc) and endless ones lead nowhere good either.
+            // ELOOP covers magic links of /proc and symlink loops.
             Errno::XDEV | Errno::LOOP => FsError::Escapes(asked),
             error => FsError::System { what, path: shown, source: error.into() },
         }
@@ -55,7 +55,7 @@ impl Root {
             .map_err(self.failed(what, path))?;
         let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
         let open = || rustix::fs::openat2(&root, inner(path), flags, Mode::empty(), resolve);
-        // The kernel asks to try again when something was renamed meanwhile; a task could do that for ever.
+        // The kernel returns EAGAIN after a concurrent rename. A task could rename forever, so the retries are limited.
         let mut found = open();
         for _ in 0..16 {
             if !matches!(found, Err(Errno::AGAIN | Errno::INTR)) {
@@ -68,7 +68,7 @@ impl Root {
         Ok((found, stat))
     }
 
-    /// Opens what was found for reading, by its descriptor: nothing can be put in its place meanwhile.
+    /// Opens a located file for reading through its descriptor, so that it cannot be swapped meanwhile.
     fn reopen(&self, path: &str, found: &OwnedFd, flags: OFlags) -> Result<OwnedFd, FsError> {
         let by_descriptor = format!("/proc/self/fd/{}", found.as_raw_fd());
         let flags = flags | OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NOCTTY | OFlags::NONBLOCK;
@@ -98,7 +98,7 @@ impl Root {
         self.reopen(path, &found, OFlags::DIRECTORY)
     }
 
-    /// Whether a file that was found is below a directory of secrets, by whatever names it was found.
+    /// Whether a located file is below a secrets directory, whichever path led to it.
     fn is_secret(&self, found: &OwnedFd) -> bool {
         let real = |descriptor: &OwnedFd| fs::read_link(format!("/proc/self/fd/{}", descriptor.as_raw_fd())).ok();
         let flags = OFlags::PATH | OFlags::CLOEXEC;
@@ -122,11 +122,11 @@ impl Root {
             if matches!(name.to_bytes(), b"." | b"..") {
                 continue;
             }
-            // What is gone by now is not shown.
+            // Entries that were deleted meanwhile are skipped.
             if let Ok(stat) = rustix::fs::statat(&directory, name, AtFlags::SYMLINK_NOFOLLOW) {
                 entries.push(info::of(&name.to_string_lossy(), &stat));
             }
-            if entries.len() >= MOST_ENTRIES {
+            if entries.len() >= MAX_ENTRIES {
                 break;
             }
         }
@@ -134,7 +134,7 @@ impl Root {
         Ok(entries)
     }
 
-    /// What a file is; of a regular one that is not secret also the type of its content.
+    /// A file's metadata. The content type is detected only for regular files that are not secret.
     pub fn stat(&self, path: &str) -> Result<AllocFileInfo, FsError> {
         let (found, stat) = self.locate("stat", path)?;
         let shown = self.display(path);
@@ -153,7 +153,7 @@ impl Root {
     }
 }
 
-/// A path as the kernel takes it beneath a directory: never absolute.
+/// Makes a path relative, as openat2 requires.
 fn inner(path: &str) -> &str {
     match path.trim_start_matches('/') {
         "" => ".",

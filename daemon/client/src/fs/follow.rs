@@ -1,4 +1,4 @@
-//! One file in frames, followed if wanted: what is appended, and that it was truncated or deleted.
+//! Streams one file in frames, optionally following appends, truncation and deletion.
 
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
@@ -11,23 +11,23 @@ use nomadd_runtime::Pool;
 use crate::fs::confined::Root;
 use crate::fs::{CHUNK, Follow, FsError, Origin, read_at};
 
-/// The pauses between looks at a file that does not grow: short at first, so that a line shows at once.
+/// The delay between polls of a file that does not grow. It starts short, so that new lines appear promptly.
 #[derive(Debug)]
-pub(super) struct Patience(Duration);
+pub(super) struct PollBackoff(Duration);
 
-impl Patience {
-    const LEAST: Duration = Duration::from_millis(10);
-    const MOST: Duration = Duration::from_millis(250);
+impl PollBackoff {
+    const MIN: Duration = Duration::from_millis(10);
+    const MAX: Duration = Duration::from_millis(250);
 
     pub(super) fn new() -> Self {
-        Self(Self::LEAST)
+        Self(Self::MIN)
     }
     pub(super) fn reset(&mut self) {
-        self.0 = Self::LEAST;
+        self.0 = Self::MIN;
     }
     pub(super) async fn wait(&mut self) {
         tokio::time::sleep(self.0).await;
-        self.0 = (self.0 * 3 / 2).min(Self::MOST);
+        self.0 = (self.0 * 3 / 2).min(Self::MAX);
     }
 }
 
@@ -39,13 +39,13 @@ pub struct FileStream {
     path: PathBuf,
     offset: u64,
     follow: Follow,
-    patience: Patience,
+    backoff: PollBackoff,
     pool: Option<Pool>,
     ended: bool,
 }
 
-/// The place in a file or files of `size` bytes that an offset means.
-pub(super) fn place(origin: Origin, offset: i64, size: u64) -> u64 {
+/// Converts an origin and offset to a position in `size` bytes.
+pub(super) fn resolve_offset(origin: Origin, offset: i64, size: u64) -> u64 {
     let offset = u64::try_from(offset).unwrap_or(0);
     match origin {
         Origin::Start => offset.min(size),
@@ -53,7 +53,7 @@ pub(super) fn place(origin: Origin, offset: i64, size: u64) -> u64 {
     }
 }
 
-/// The size of an open file, and whether it still has a name.
+/// The size of an open file, and whether it is still linked.
 pub(super) fn state(file: &OwnedFd) -> (u64, bool) {
     match rustix::fs::fstat(file) {
         Ok(stat) => (u64::try_from(stat.st_size).unwrap_or(0), stat.st_nlink > 0),
@@ -72,9 +72,9 @@ impl FileStream {
             file: Arc::new(file),
             name: name.to_owned(),
             path: root.display(name),
-            offset: place(origin, offset, size),
+            offset: resolve_offset(origin, offset, size),
             follow: Follow::No,
-            patience: Patience::new(),
+            backoff: PollBackoff::new(),
             pool: None,
             ended: false,
         })
@@ -90,13 +90,13 @@ impl FileStream {
         StreamFrame { data: Bytes::default(), file: self.name.clone(), file_event: event.to_owned(), offset }
     }
 
-    /// The next frame; `None` at the end. May be dropped and asked again without losing a byte.
+    /// The next frame, or `None` at the end. It is cancel-safe.
     pub async fn next(&mut self) -> Result<Option<StreamFrame>, FsError> {
         let Some(pool) = self.pool.clone().filter(|_| !self.ended) else { return Ok(None) };
         loop {
             let bytes = read_at(&pool, &self.file, &self.path, self.offset, CHUNK).await?;
             if !bytes.is_empty() {
-                self.patience.reset();
+                self.backoff.reset();
                 self.offset += bytes.len() as u64;
                 let frame = self.event("");
                 return Ok(Some(StreamFrame { data: Bytes(bytes), ..frame }));
@@ -114,7 +114,7 @@ impl FileStream {
                 self.ended = true;
                 return Ok(Some(self.event("file deleted")));
             }
-            self.patience.wait().await;
+            self.backoff.wait().await;
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What is said of a file, in the form that Go programs know: mode text, times, the type of its content.
+//! File metadata in the format of Nomad's API: Go's mode string, times and content type.
 
 use nomadd_model::{AllocFileInfo, Time};
 use rustix::fs::{FileType, Stat};
@@ -49,7 +49,7 @@ fn mode(kind: FileType, mode: u32) -> String {
     text
 }
 
-/// What a file is that is neither a directory nor regular.
+/// The name of a file type, for error messages.
 pub fn kind_name(kind: FileType) -> &'static str {
     match kind {
         FileType::Fifo => "FIFO",
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn content_is_told_by_name_and_bytes() {
+    fn the_content_type_is_detected_from_name_and_bytes() {
         for (name, head, kind) in [
             ("x.stdout.0", &b"hello\n"[..], "text/plain; charset=utf-8"),
             ("x", b"", "text/plain; charset=utf-8"),

@@ -1,4 +1,4 @@
-//! The output of a task over its rotated files: one file after the other, followed until the task is over.
+//! Streams a task's output across its rotated files, optionally until the task is dead.
 
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use nomadd_model::{Bytes, StreamFrame};
 use nomadd_supervisor::logs::{self, LogFile, Stream};
 
 use crate::fs::confined::Root;
-use crate::fs::follow::{Patience, place};
+use crate::fs::follow::{PollBackoff, resolve_offset};
 use crate::fs::{AllocationFiles, CHUNK, Follow, FsError, Origin, read_at};
 
 const DIRECTORY: &str = "alloc/logs";
@@ -22,10 +22,10 @@ pub struct LogStream {
     follow: Follow,
     files: AllocationFiles,
     current: Option<Current>,
-    /// The file to go on with when there is none yet.
+    /// The index of the file to open next, while none is open.
     from: u64,
     skip: u64,
-    patience: Patience,
+    backoff: PollBackoff,
 }
 
 #[derive(Debug)]
@@ -35,7 +35,7 @@ struct Current {
     name: String,
     index: u64,
     offset: u64,
-    /// A newer file was there before the end of this one was reached: nothing more is written to it.
+    /// A newer file existed before this one's end was reached, so it no longer grows.
     complete: bool,
 }
 
@@ -54,17 +54,17 @@ fn list(root: &Root, task: &str, stream: Stream) -> Result<Vec<LogFile>, FsError
     })
 }
 
-/// The file and the place in it that an offset over all files means.
+/// Converts an offset across all files to a file index and a position in it.
 fn locate(files: &[LogFile], origin: Origin, offset: i64) -> (u64, u64) {
     let total = files.iter().map(|file| file.size).sum();
-    let mut rest = place(origin, offset, total);
+    let mut rest = resolve_offset(origin, offset, total);
     for file in files {
         if rest < file.size {
             return (file.index, rest);
         }
         rest -= file.size;
     }
-    // Behind everything: at the end of the newest.
+    // The offset is beyond all files: use the end of the newest.
     files.last().map_or((0, 0), |file| (file.index, file.size))
 }
 
@@ -81,15 +81,15 @@ impl LogStream {
         let name = task.to_owned();
         let known = files.blocking(move |root| list(root, &name, stream)).await?;
         let (from, skip) = locate(&known, origin, offset);
-        let (task, current, patience) = (task.to_owned(), None, Patience::new());
-        Ok(Self { root, task, stream, follow, files, current, from, skip, patience })
+        let (task, current, backoff) = (task.to_owned(), None, PollBackoff::new());
+        Ok(Self { root, task, stream, follow, files, current, from, skip, backoff })
     }
 
-    /// The next frame; `None` at the end. May be dropped and asked again without losing a byte.
+    /// The next frame, or `None` at the end. It is cancel-safe.
     pub async fn next(&mut self) -> Result<Option<StreamFrame>, FsError> {
         loop {
-            // Whether it is over is asked before reading: what is written before the end is read after it.
-            let over = self.follow == Follow::No || self.files.is_over(&self.task);
+            // Check before reading, so that output written just before the exit is not missed.
+            let over = self.follow == Follow::No || self.files.is_task_dead(&self.task);
             if self.current.is_none() {
                 self.current = self.open_from(self.from).await?;
             }
@@ -97,7 +97,7 @@ impl LogStream {
                 let pool = &self.files.pool;
                 let bytes = read_at(pool, &current.file, &current.path, current.offset, CHUNK).await?;
                 if !bytes.is_empty() {
-                    self.patience.reset();
+                    self.backoff.reset();
                     current.offset += bytes.len() as u64;
                     return Ok(Some(StreamFrame {
                         data: Bytes(bytes),
@@ -122,7 +122,7 @@ impl LogStream {
             if over {
                 return Ok(None);
             }
-            self.patience.wait().await;
+            self.backoff.wait().await;
         }
     }
 
@@ -133,7 +133,7 @@ impl LogStream {
             .await
     }
 
-    /// Opens the oldest file from a number on; it may be gone by rotation, then the next one is taken.
+    /// Opens the oldest file with at least this index, skipping files that rotation has deleted.
     async fn open_from(&self, from: u64) -> Result<Option<Current>, FsError> {
         let (task, stream, skip) = (self.task.clone(), self.stream, self.skip);
         let root = self.root.clone();

@@ -54,7 +54,7 @@ pub trait AllocHook: Send + Sync {
     /// Runs before all tasks of a group with services are restarted, and before its `shutdown_delay`. It must not wait.
     async fn pre_restart(&mut self, _alloc: &AllocHandle) {}
 
-    /// Runs when that restart has ended the old processes. It must not wait.
+    /// Runs when the old processes of that restart have exited. It must not wait.
     async fn post_restart(&mut self, _alloc: &AllocHandle) {}
 
     /// Runs when the allocation begins to stop, before the group's `shutdown_delay`. It must not wait.

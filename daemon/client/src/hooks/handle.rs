@@ -21,8 +21,8 @@ use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 
 pub use crate::allocation::shared::MountedVolume;
-use crate::allocation::shared::{Message, RequestError, Shared};
-use crate::allocation::task::RestartWish;
+use crate::allocation::shared::{Message, RequestError, SharedAlloc};
+use crate::allocation::task::RestartMode;
 use crate::allocation::{network, task_env};
 use crate::context::Context;
 use crate::directory::{AllocationDirectory, TaskDirectory};
@@ -57,7 +57,7 @@ pub enum RestartKind {
     Failure,
 }
 
-impl From<RestartKind> for RestartWish {
+impl From<RestartKind> for RestartMode {
     fn from(kind: RestartKind) -> Self {
         match kind {
             RestartKind::Planned => Self::Requested,
@@ -93,12 +93,12 @@ pub enum ScriptError {
 #[derive(Clone, Debug)]
 pub struct AllocHandle {
     context: Arc<Context>,
-    shared: Arc<Shared>,
+    shared: Arc<SharedAlloc>,
     hook: &'static str,
 }
 
 impl AllocHandle {
-    pub(crate) fn new(context: &Arc<Context>, shared: &Arc<Shared>, hook: &'static str) -> Self {
+    pub(crate) fn new(context: &Arc<Context>, shared: &Arc<SharedAlloc>, hook: &'static str) -> Self {
         Self { context: Arc::clone(context), shared: Arc::clone(shared), hook }
     }
 
@@ -282,7 +282,7 @@ impl TaskHandle {
         self.alloc.shared.hook_data().credentials.entry(self.name.clone()).or_default().secrets = secrets;
     }
 
-    /// Has a server sign the task's identity of this name.
+    /// Requests the task's signed identity of this name from a server.
     pub async fn sign_identity(&self, name: &str) -> Result<Redacted<String>, RpcError> {
         self.alloc.context.node.sign_identity(self.alloc.id(), &self.name, name).await
     }
@@ -312,7 +312,7 @@ impl TaskHandle {
     }
     /// Records a message of the task's driver. It is dropped if the runner is too busy to take it.
     pub fn emit_driver_message(&self, notice: Notice) {
-        drop(self.alloc.shared.runner.try_send(Message::Told(self.name.clone(), notice)));
+        drop(self.alloc.shared.runner.try_send(Message::DriverEvent(self.name.clone(), notice)));
     }
     /// Restarts the task if it is running. Returns without waiting for the restart.
     pub async fn restart(&self, reason: impl Into<String>, kind: RestartKind) {

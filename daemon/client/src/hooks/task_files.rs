@@ -65,7 +65,8 @@ pub(crate) async fn write_token(task: &TaskHandle, path: &Path, token: &str) -> 
     let driver = task.definition().driver;
     let is_container = nomadd_driver::docker::NAMES.contains(&driver.as_str());
     let is_isolated = matches!(driver.as_str(), "exec" | "java");
-    // A container's directory, and every `secrets` directory, is closed to other users. Who runs inside may not be known yet.
+    // Other users cannot enter a container's directory or a `secrets` directory, and the task's user may not be known
+    // yet.
     let permissions = if is_container || is_isolated && task.user().is_none() && normalize(path).starts_with("secrets")
     {
         Permissions { mode: 0o644, ..AGENT_ONLY }
@@ -92,7 +93,7 @@ pub(crate) async fn save_private<T: Serialize>(task: &TaskHandle, name: &str, va
         Err(error) => Err(error.into()),
     };
     if let Err(error) = saved {
-        tracing::warn!(%error, id = %task.alloc().id(), task = %task.name(), "cannot save a credential for the next agent");
+        tracing::warn!(%error, id = %task.alloc().id(), task = %task.name(), "cannot persist a credential for a restart of the agent");
     }
 }
 

@@ -52,7 +52,7 @@ pub async fn sync(inner: Arc<Inner>, consul: Consul) {
             }
             Err(error) => {
                 if std::mem::replace(&mut outage, error.to_string()) != outage {
-                    tracing::warn!(%error, "cannot register services with Consul; retrying, and the tasks go on");
+                    tracing::warn!(%error, "cannot register services with Consul; retrying, and tasks keep running");
                 }
                 repair_at = Instant::now();
                 tokio::time::sleep(RETRY_INTERVAL + inner.context.runtime.seeds.jitter(RETRY_INTERVAL)).await;

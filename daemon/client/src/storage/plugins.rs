@@ -52,7 +52,7 @@ impl Storage {
             points.iter().filter(|it| it.parent() == Some(root) && is_unused(it)).try_for_each(|it| mount::unmount(it))
         };
         if let Err(error) = self.on_disk("remove the mounts in", self.csi_dir.join("node"), release).await {
-            tracing::warn!(%error, "a CSI plugin's directory stays mounted");
+            tracing::warn!(%error, "cannot unmount a CSI plugin's directory");
         }
     }
 

@@ -73,7 +73,7 @@ impl Lease {
     }
 }
 
-/// The time that much later, or the last one that there is.
+/// Adds a duration to a time, saturating at the maximum.
 pub(crate) fn after(time: Time, wait: Duration) -> Time {
     Time(time.0.saturating_add(wait.as_nanos().try_into().unwrap_or(i64::MAX)))
 }

@@ -1,4 +1,4 @@
-//! Files, logs, usage, exec and garbage of allocations, and what tries to get out of them.
+//! Tests of file access, logs, statistics, exec, disk migration and garbage collection, including escape attempts.
 
 use std::ffi::CString;
 use std::fs;
@@ -34,7 +34,7 @@ async fn files_are_listed_described_and_read() {
     let (server, dir, agent, id) = sleeping("web", "echo 0123456789; echo '{}' > local/x.json").await;
     let path = dir.path().join(format!("alloc/{id}/web/local/x.json"));
     until("the file", || fs::read(&path).is_ok_and(|bytes| !bytes.is_empty())).await;
-    // What a task prints passes the executor before it is in the log.
+    // Output passes through the executor before it reaches the log.
     let log = dir.path().join(format!("alloc/{id}/alloc/logs/web.stdout.0"));
     until("the log", || fs::read(&log).is_ok_and(|bytes| bytes.len() > 10)).await;
     let files = agent.client.files(id).unwrap();
@@ -101,7 +101,7 @@ async fn no_path_leads_out_of_an_allocation() {
     }
     let mut reader = files.read("web/local/inner", 0, None).await.unwrap();
     assert_eq!(reader.next().await.unwrap().unwrap(), b"inside");
-    // A task that puts something else in the place of its logs shows nobody's files.
+    // A task that replaces its log directory cannot expose other files.
     fs::rename(root.join("alloc/logs"), root.join("alloc/old")).unwrap();
     symlink("/var/log", root.join("alloc/logs")).unwrap();
     assert!(files.logs("web", Stream::Stdout, Origin::Start, 0, Follow::No).await.is_err());
@@ -143,7 +143,7 @@ async fn logs_are_followed_over_rotated_files_to_the_end_of_the_task() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_followed_file_tells_of_growth_truncation_and_deletion() {
+async fn a_followed_file_reports_growth_truncation_and_deletion() {
     let (server, dir, agent, id) = sleeping("web", "true").await;
     let path = dir.path().join(format!("alloc/{id}/alloc/data/f"));
     fs::write(&path, "0123456789").unwrap();
@@ -160,14 +160,14 @@ async fn a_followed_file_tells_of_growth_truncation_and_deletion() {
     end(&server, id, agent).await;
 }
 
-/// A file system that answers nobody before this is dropped.
-struct Silent {
+/// A mounted file system that blocks every request until it is dropped.
+struct HungMount {
     server: Option<fs::File>,
     place: PathBuf,
 }
 
-impl Silent {
-    /// `None` where nothing can be mounted.
+impl HungMount {
+    /// `None` if mounting is not possible here.
     fn mount(place: PathBuf) -> Option<Self> {
         fs::create_dir(&place).unwrap();
         let server = fs::File::options().read(true).write(true).open("/dev/fuse").ok()?;
@@ -178,18 +178,18 @@ impl Silent {
     }
 }
 
-impl Drop for Silent {
+impl Drop for HungMount {
     fn drop(&mut self) {
-        // First this: whoever waits for an answer gets an error.
+        // Close the server first, so that blocked requests fail.
         drop(self.server.take());
         let _ = unmount(&self.place, UnmountFlags::DETACH);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_file_system_that_does_not_answer_holds_up_only_those_who_need_it() {
+async fn an_unresponsive_file_system_blocks_only_its_users() {
     let (server, dir, agent, id) = sleeping("web", "true").await;
-    let Some(silent) = Silent::mount(dir.path().join(format!("alloc/{id}/web/local/silent"))) else {
+    let Some(silent) = HungMount::mount(dir.path().join(format!("alloc/{id}/web/local/silent"))) else {
         eprintln!("SKIPPED: nothing can be mounted here");
         return end(&server, id, agent).await;
     };
@@ -216,7 +216,7 @@ async fn a_file_system_that_does_not_answer_holds_up_only_those_who_need_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_command_runs_beside_a_task_also_after_the_agent_was_killed() {
+async fn exec_works_also_after_the_agent_was_killed() {
     let (server, dir, agent, id) = sleeping("web", "true").await;
     agent.crash().await;
     let agent = Agent::start(&server, &dir).await;
@@ -265,7 +265,7 @@ async fn restart_and_signal_reach_the_tasks_and_say_what_is_wrong() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn files_that_somebody_fetches_or_may_want_soon_are_not_removed() {
+async fn files_that_are_being_migrated_or_are_awaited_are_not_collected() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
     let leaves = script("t", "head -c 3000000 /dev/zero > $NOMAD_ALLOC_DIR/data/large");
@@ -298,7 +298,7 @@ async fn files_that_somebody_fetches_or_may_want_soon_are_not_removed() {
     agent.crash().await;
 }
 
-/// What another node sends of an allocation that has left a file.
+/// The snapshot that another node sends for an allocation with one file.
 fn sent() -> Vec<u8> {
     let mut header = tar::Header::new_gnu();
     header.set_mode(0o644);
@@ -309,7 +309,7 @@ fn sent() -> Vec<u8> {
 }
 
 /// An allocation that takes over the files of another one, and fails without them.
-fn heir(previous: AllocationId) -> AssignedAllocation {
+fn successor_of(previous: AllocationId) -> AssignedAllocation {
     assigned(JobType::Batch, vec![script("t", "grep kept $NOMAD_ALLOC_DIR/data/kept")], |group, allocation| {
         (group.ephemeral_disk.migrate, group.ephemeral_disk.size_mb) = (true, 10);
         allocation.previous_allocation = previous;
@@ -317,104 +317,105 @@ fn heir(previous: AllocationId) -> AssignedAllocation {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn files_of_another_node_are_asked_for_again_when_the_connection_breaks_off() {
+async fn an_interrupted_migration_is_retried() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
     let whole = sent();
-    server.others_send(vec![whole[..whole.len() / 2].to_vec(), whole]);
-    let id = server.assign(heir(AllocationId([7; 16])));
+    server.set_peer_responses(vec![whole[..whole.len() / 2].to_vec(), whole]);
+    let id = server.assign(successor_of(AllocationId([7; 16])));
     server.wait_status(id, ClientStatus::Complete).await;
     agent.crash().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn files_that_an_allocation_did_not_get_before_it_was_stopped_come_to_the_one_that_replaces_it() {
+async fn files_skip_an_allocation_that_was_stopped_before_it_got_them() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
-    let first = server.assign(heir(AllocationId([7; 16])));
+    let first = server.assign(successor_of(AllocationId([7; 16])));
     server.stop(first);
     server.wait_status(first, ClientStatus::Complete).await;
-    server.others_send(vec![sent()]);
-    let second = server.assign(heir(first));
+    server.set_peer_responses(vec![sent()]);
+    let second = server.assign(successor_of(first));
     server.wait_status(second, ClientStatus::Complete).await;
     agent.crash().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn files_that_an_allocation_of_another_node_did_not_get_are_fetched_from_the_one_before_it() {
+async fn a_migration_follows_the_redirect_to_an_earlier_allocation() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
     let before = AllocationId([7; 16]);
-    let first = server.assign(heir(before));
+    let first = server.assign(successor_of(before));
     server.stop(first);
     server.wait_status(first, ClientStatus::Complete).await;
     let left = agent.client.legacy(first).await;
     assert!(matches!(left, Err(FsError::LeftWith(found)) if found == before), "{left:?}");
-    // Another node says the same; twice, as the request of the first may still be waiting and take an answer.
+    // The other node redirects too. The response is queued twice, because the first allocation's request may still
+    // consume one.
     let place = format!("/v1/client/allocation/{before}/snapshot");
     let told = format!("HTTP/1.1 307 Temporary Redirect\r\nlocation: {place}\r\ncontent-length: 0\r\n\r\n");
-    server.others_send(vec![told.clone().into_bytes(), told.into_bytes(), sent()]);
-    let second = server.assign(heir(AllocationId([8; 16])));
+    server.set_peer_responses(vec![told.clone().into_bytes(), told.into_bytes(), sent()]);
+    let second = server.assign(successor_of(AllocationId([8; 16])));
     server.wait_status(second, ClientStatus::Complete).await;
     agent.crash().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn files_come_from_a_node_that_was_lost_before_it_heard_of_the_allocation_that_was_to_have_them() {
+async fn files_are_migrated_from_a_node_that_was_lost_before_it_received_the_successor() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
     let [before, lost] = [7, 8].map(|number| AllocationId([number; 16]));
-    server.other_was_lost(lost, before);
+    server.set_lost_peer_allocation(lost, before);
     let refusal =
         |text: &str| format!("HTTP/1.1 404 Not Found\r\ncontent-length: {}\r\n\r\n{text}", text.len()).into_bytes();
-    // First the node is still away.
-    server.others_send(vec![refusal("No path to node: 7"), refusal("Unknown allocation"), sent()]);
-    let id = server.assign(heir(lost));
+    // At first the node is still unreachable.
+    server.set_peer_responses(vec![refusal("No path to node: 7"), refusal("Unknown allocation"), sent()]);
+    let id = server.assign(successor_of(lost));
     server.wait_status(id, ClientStatus::Complete).await;
     agent.crash().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn files_that_an_allocation_did_not_get_before_its_host_lost_power_come_to_the_one_that_replaces_it() {
+async fn files_skip_an_allocation_that_was_lost_in_a_power_failure_before_it_got_them() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
     let leaves = script("t", "echo kept > $NOMAD_ALLOC_DIR/data/kept");
     let first = server.assign(allocation(JobType::Batch, vec![leaves]));
     server.wait_status(first, ClientStatus::Complete).await;
-    // Two in a row, of which nothing was kept here.
+    // Two consecutive allocations without local state.
     let last = (0..2).fold(first, |previous, _| {
-        let mut lost = heir(previous);
+        let mut lost = successor_of(previous);
         lost.allocation.client_status = ClientStatus::Lost;
         server.assign(lost)
     });
-    let next = server.assign(heir(last));
+    let next = server.assign(successor_of(last));
     server.wait_status(next, ClientStatus::Complete).await;
     agent.crash().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn files_that_an_allocation_could_not_take_over_come_to_the_one_that_replaces_it() {
+async fn files_skip_an_allocation_that_failed_to_take_them_over() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
-    // Where its folder would be is something else, or where one in that would be: an earlier agent has made the others.
+    // A file blocks its directory, or a subdirectory after an earlier agent created the rest.
     for place in ["", "/alloc/logs"] {
         let leaves = script("t", "echo kept > $NOMAD_ALLOC_DIR/data/kept");
         let first = server.assign(allocation(JobType::Batch, vec![leaves]));
         server.wait_status(first, ClientStatus::Complete).await;
-        let second = heir(first);
+        let second = successor_of(first);
         let taken = dir.path().join(format!("alloc/{}{place}", second.allocation.id));
         fs::create_dir_all(taken.parent().unwrap()).unwrap();
         fs::write(taken, "").unwrap();
         let second = server.assign(second);
         server.wait_status(second, ClientStatus::Failed).await;
-        let third = server.assign(heir(second));
+        let third = server.assign(successor_of(second));
         server.wait_status(third, ClientStatus::Complete).await;
     }
     agent.crash().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn files_on_a_full_disk_stay_for_the_allocation_that_takes_them_over_until_there_is_room() {
+async fn a_successor_waits_for_disk_space_and_keeps_the_files() {
     let (server, dir) = (Server::new(), TempDir::new());
     let disk = dir.path().join("alloc");
     fs::create_dir(&disk).unwrap();
@@ -427,10 +428,10 @@ async fn files_on_a_full_disk_stay_for_the_allocation_that_takes_them_over_until
     server.wait_status(first, ClientStatus::Complete).await;
     let paths = (0..).map(|number| disk.join(format!("full.{number}")));
     let filling: Vec<PathBuf> = paths.take_while(|path| fs::write(path, "").is_ok()).collect();
-    let second = server.assign(heir(first));
-    let waits = |text: &String| text.starts_with("The task waits for room on the disk");
+    let second = server.assign(successor_of(first));
+    let waits = |text: &String| text.starts_with("Waiting for free disk space");
     server.wait(second, "its wait", |update| messages(update, "t").iter().any(waits)).await;
-    // Servers forget it after an hour.
+    // The servers garbage collect it after an hour.
     server.remove(first);
     filling.iter().for_each(|path| fs::remove_file(path).unwrap());
     server.wait_status(second, ClientStatus::Complete).await;
@@ -439,7 +440,7 @@ async fn files_on_a_full_disk_stay_for_the_allocation_that_takes_them_over_until
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn files_of_an_allocation_whose_state_a_power_cut_has_torn_come_to_the_one_that_replaces_it() {
+async fn files_of_an_allocation_with_corrupt_state_reach_its_successor() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
     let leaves = script("t", "echo kept > $NOMAD_ALLOC_DIR/data/kept");
@@ -449,13 +450,13 @@ async fn files_of_an_allocation_whose_state_a_power_cut_has_torn_come_to_the_one
     server.forget(first);
     fs::write(dir.path().join(format!("client/allocations/{first}/allocation")), "").unwrap();
     let agent = Agent::start(&server, &dir).await;
-    let second = server.assign(heir(first));
+    let second = server.assign(successor_of(first));
     server.wait_status(second, ClientStatus::Complete).await;
     agent.crash().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn allocations_that_are_over_are_removed_when_there_are_too_many_or_somebody_asks() {
+async fn terminal_allocations_are_collected_above_the_limit_or_on_request() {
     let (server, dir) = (Server::new(), TempDir::new());
     let few = |config: &mut nomadd_client::ClientConfig| {
         config.gc.max_allocs = 1;
@@ -476,7 +477,7 @@ async fn allocations_that_are_over_are_removed_when_there_are_too_many_or_somebo
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn files_of_an_allocation_that_nobody_knows_go_once_servers_had_time_to_ask_for_them() {
+async fn orphaned_directories_are_removed_after_the_grace_period() {
     let (server, dir) = (Server::new(), TempDir::new());
     let (stray, notes) = (dir.path().join(format!("alloc/{}", AllocationId([9; 16]))), dir.path().join("alloc/notes"));
     let older = dir.path().join(format!("alloc/{}", AllocationId([8; 16])));
@@ -496,7 +497,7 @@ async fn files_of_an_allocation_that_nobody_knows_go_once_servers_had_time_to_as
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn images_that_nothing_uses_stay_until_servers_had_time_to_say_what_begins_again() {
+async fn unused_images_stay_until_the_grace_period_has_passed() {
     let (server, dir) = (Server::new(), TempDir::new());
     let often = |config: &mut nomadd_client::ClientConfig| {
         config.gc.interval = nomadd_model::Duration::from_millis(100);
@@ -516,7 +517,7 @@ async fn images_that_nothing_uses_stay_until_servers_had_time_to_say_what_begins
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_clears_up_a_node_leaves_its_images_to_a_task_that_waits_to_begin() {
+async fn forced_collection_keeps_images_while_a_task_waits_to_start() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
     if !agent.client.node().drivers["docker"].detected {
@@ -541,7 +542,7 @@ async fn who_clears_up_a_node_leaves_its_images_to_a_task_that_waits_to_begin() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_agent_that_starts_removes_the_roots_that_are_left_of_its_containers_and_none_of_another_agents() {
+async fn a_starting_agent_removes_its_own_leftover_container_roots_only() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
     let detected = agent.client.node().drivers["docker"].detected;
@@ -560,7 +561,7 @@ async fn an_agent_that_starts_removes_the_roots_that_are_left_of_its_containers_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn files_that_cannot_be_removed_at_once_go_later() {
+async fn a_failed_removal_is_retried() {
     let (server, dir) = (Server::new(), TempDir::new());
     let none = |config: &mut nomadd_client::ClientConfig| {
         config.gc.max_allocs = 0;

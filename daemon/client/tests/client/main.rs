@@ -1,4 +1,4 @@
-//! The client against a server that the tests hold in their hand: allocations run, restart, are found again, and their files.
+//! Integration tests of the client against a fake server.
 #![expect(clippy::unwrap_used, reason = "tests fail where something is missing")]
 
 mod files;

@@ -1,5 +1,5 @@
-//! How long things take, printed for people: `cargo test -p nomadd-client --test client -- --ignored measure --nocapture`.
-//! Nothing is asserted; the figures depend on the machine.
+//! Prints timings: `cargo test -p nomadd-client --test client -- --ignored measure --nocapture`. Nothing is asserted,
+//! because the figures depend on the machine.
 
 use std::time::{Duration, Instant};
 
@@ -43,7 +43,7 @@ async fn from_an_assignment_to_a_running_process_and_back() {
     agent.crash().await;
 }
 
-/// The processor time of this process.
+/// The CPU time of this process.
 fn cpu() -> Duration {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_ascii_whitespace().collect();

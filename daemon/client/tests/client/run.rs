@@ -1,4 +1,4 @@
-//! Allocations on real processes: they run, fail, restart, end in order, and are found again by the next agent.
+//! Allocations with real processes: running, failing, restarting, stopping gracefully, and adoption by the next agent.
 
 use std::fs;
 use std::sync::Arc;
@@ -16,8 +16,8 @@ fn log(dir: &TempDir, id: nomadd_model::AllocationId, name: &str) -> String {
     fs::read_to_string(path).unwrap_or_default()
 }
 
-/// A task that says when it is ready, and does something before it ends when it is told to.
-fn slow_to_end(name: &str, last: &str) -> Task {
+/// A task that prints `ready`, and runs `last` when it gets its kill signal.
+fn slow_to_stop(name: &str, last: &str) -> Task {
     let mut task = script(name, &format!("trap '{last}; exit' INT; echo ready; while :; do sleep 0.01; done"));
     task.kill_timeout = Duration::from_secs(25);
     task
@@ -30,16 +30,16 @@ async fn a_batch_task_runs_and_completes() {
     let id = server.assign(allocation(JobType::Batch, vec![script("say", "echo $NOMAD_TASK_NAME $NOMAD_ALLOC_INDEX")]));
     let update = server.wait_status(id, ClientStatus::Complete).await;
     let expected = ["Task received by client", "Building Task Directory", "Task started by client", "Exit Code: 0"];
-    let said: Vec<String> =
+    let events: Vec<String> =
         messages(&update, "say").into_iter().filter(|message| !message.starts_with("not enforced")).collect();
-    assert_eq!(said, expected);
+    assert_eq!(events, expected);
     assert_eq!(update.client_description.as_str(), "All tasks have completed");
     assert_eq!(log(&dir, id, "say.stdout.0"), "say 0\n");
     agent.crash().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_service_runs_until_servers_want_it_no_more() {
+async fn a_service_runs_until_the_servers_stop_it() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
     let id = server.assign(allocation(JobType::Service, vec![script("web", "exec sleep 1000")]));
@@ -48,14 +48,14 @@ async fn a_service_runs_until_servers_want_it_no_more() {
     assert_eq!(agent.client.heartbeat_ttl(), Duration::from_secs(1), "what the server says");
     server.stop(id);
     let update = server.wait_status(id, ClientStatus::Complete).await;
-    let said = messages(&update, "web");
+    let events = messages(&update, "web");
     assert!(
-        said.ends_with(&[
+        events.ends_with(&[
             "Sent interrupt. Waiting 5s before force killing".to_owned(),
             "Exit Code: 130, Signal: 2".to_owned(),
             "Task successfully killed".to_owned(),
         ]),
-        "{said:?}"
+        "{events:?}"
     );
     agent.crash().await;
 }
@@ -64,10 +64,10 @@ async fn a_service_runs_until_servers_want_it_no_more() {
 async fn a_task_that_ignores_its_signal_is_killed_after_its_timeout() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
-    let traps = |name: &str, trap: &str, patience: Duration| {
+    let traps = |name: &str, trap: &str, kill_timeout: Duration| {
         let mut task = script(name, &format!("trap '{trap}' TERM; echo ready; while :; do sleep 0.1; done"));
         task.kill_signal = "SIGTERM".to_owned();
-        task.kill_timeout = patience;
+        task.kill_timeout = kill_timeout;
         task
     };
     let stubborn = traps("stubborn", "", Duration::from_millis(300));
@@ -78,7 +78,7 @@ async fn a_task_that_ignores_its_signal_is_killed_after_its_timeout() {
     }
     server.stop(id);
     let update = server.wait_status(id, ClientStatus::Complete).await;
-    let late = "Exit Code: 137, Signal: 9, Exit Message: \"killed: it did not end within its kill_timeout\"";
+    let late = "Exit Code: 137, Signal: 9, Exit Message: \"killed: it did not exit within its kill_timeout\"";
     assert!(messages(&update, "stubborn").contains(&late.to_owned()));
     assert_eq!(log(&dir, id, "obedient.stdout.0"), "ready\ngot TERM\n");
     agent.crash().await;
@@ -101,24 +101,24 @@ async fn a_failing_task_is_restarted_as_its_policy_says() {
     let update = server.wait_status(id, ClientStatus::Failed).await;
     let state = &update.task_states["boom"];
     assert_eq!((state.restarts, state.failed), (1, true));
-    let said = messages(&update, "boom");
-    assert_eq!(said.last().unwrap(), "Exceeded allowed attempts 1 in interval 1m0s and mode is \"fail\"");
+    let events = messages(&update, "boom");
+    assert_eq!(events.last().unwrap(), "Exceeded allowed attempts 1 in interval 1m0s and mode is \"fail\"");
     assert_eq!(log(&dir, id, "boom.stdout.0"), "x\nx\n");
     agent.crash().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restart_is_answered_when_the_old_process_has_ended() {
+async fn a_restart_returns_when_the_old_process_has_exited() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
-    let slow = slow_to_end("t", "sleep 0.3; echo ended");
+    let slow = slow_to_stop("t", "sleep 0.3; echo ended");
     let id = server.assign(allocation(JobType::Service, vec![slow]));
-    // The task may speak before the agent has heard that it runs, and only what runs is restarted.
+    // The task may print before the agent knows that it runs, and only running tasks are restarted.
     server.wait_status(id, ClientStatus::Running).await;
     until("the trap", || log(&dir, id, "t.stdout.0") == "ready\n").await;
     agent.client.restart(id, None).await.unwrap();
-    let said = log(&dir, id, "t.stdout.0");
-    assert!(said.starts_with("ready\nended\n"), "{said}");
+    let events = log(&dir, id, "t.stdout.0");
+    assert!(events.starts_with("ready\nended\n"), "{events}");
     server.stop(id);
     server.wait_status(id, ClientStatus::Complete).await;
     agent.crash().await;
@@ -167,7 +167,7 @@ async fn hooks_run_around_the_main_task() {
     let update = server.wait_status(id, ClientStatus::Complete).await;
     let order = fs::read_to_string(dir.path().join(format!("alloc/{id}/alloc/order"))).unwrap();
     let mut lines: Vec<&str> = order.lines().filter(|line| *line != "side").collect();
-    // Both run at the same time, and either may speak first.
+    // Both run concurrently, and either may print first.
     lines[1..3].sort_unstable();
     assert_eq!(lines, ["init", "after", "main", "cleanup"]);
     let begun = |task: &str| update.task_states[task].started_at;
@@ -177,7 +177,7 @@ async fn hooks_run_around_the_main_task() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_task_goes_on_over_the_death_of_the_agent_and_loses_no_line() {
+async fn a_task_survives_an_agent_crash_and_loses_no_output() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
     let count = "i=0; while :; do echo $i; i=$((i+1)); sleep 0.01; done";
@@ -203,7 +203,7 @@ async fn a_task_goes_on_over_the_death_of_the_agent_and_loses_no_line() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_exit_code_of_a_task_that_ended_while_no_agent_looked_is_known() {
+async fn the_exit_code_of_a_task_that_exited_while_the_agent_was_down_is_known() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
     let go = dir.path().join("go");
@@ -221,7 +221,7 @@ async fn the_exit_code_of_a_task_that_ended_while_no_agent_looked_is_known() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_task_whose_beginning_the_agent_could_not_note_does_not_begin_again() {
+async fn a_task_whose_start_was_not_persisted_does_not_start_twice() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
     let (go, runs) = (dir.path().join("go"), dir.path().join("runs"));
@@ -236,7 +236,7 @@ async fn a_task_whose_beginning_the_agent_could_not_note_does_not_begin_again() 
     let before = fs::read(&kept).unwrap();
     fs::write(&go, "").unwrap();
     let earlier = running("main").await;
-    until("it has said so", || fs::read(&runs).is_ok_and(|said| said == b"x\n")).await;
+    until("it has said so", || fs::read(&runs).is_ok_and(|events| events == b"x\n")).await;
     agent.crash().await;
     fs::write(&kept, before).unwrap();
     let agent = Agent::start(&server, &dir).await;
@@ -257,7 +257,7 @@ async fn a_port_that_is_held_while_an_allocation_runs_keeps_none_of_its_tasks_fr
         update.task_states.values().all(|task| task.state == TaskStatus::Running)
     };
     server.wait(id, "both to run", all_run).await;
-    // As by what `su` has started for the first: nothing of it says whose it is.
+    // Like a process that the first task started through `su`, this holder cannot be traced to its allocation.
     let socket = std::net::TcpListener::bind("127.0.0.78:0").unwrap();
     let value = i64::from(socket.local_addr().unwrap().port());
     server.change(id, |allocation| {
@@ -281,12 +281,12 @@ async fn a_port_that_is_held_while_an_allocation_runs_keeps_none_of_its_tasks_fr
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_task_whose_executor_does_not_answer_ends_in_order_when_nobody_wants_it() {
+async fn a_task_with_an_unresponsive_executor_is_stopped_gracefully() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
     let order = dir.path().join("order");
     let says = |what: &str| format!("echo {what} >> {}", order.display());
-    let id = server.assign(allocation(JobType::Service, vec![slow_to_end("web", &says("first"))]));
+    let id = server.assign(allocation(JobType::Service, vec![slow_to_stop("web", &says("first"))]));
     server.wait_status(id, ClientStatus::Running).await;
     until("the trap", || log(&dir, id, "web.stdout.0") == "ready\n").await;
     agent.crash().await;
@@ -298,31 +298,31 @@ async fn a_task_whose_executor_does_not_answer_ends_in_order_when_nobody_wants_i
     server.stop(id);
     let next = server.assign(allocation(JobType::Batch, vec![script("web", &says("second"))]));
     let waits = format!("Waiting for allocation {id} to stop");
-    let is_told = |update: &nomadd_rpc::AllocationUpdate| {
+    let is_reported = |update: &nomadd_rpc::AllocationUpdate| {
         messages(update, "web").iter().any(|message| message.starts_with(&waits))
     };
-    server.wait(next, "what it waits for", is_told).await;
+    server.wait(next, "what it waits for", is_reported).await;
     server.wait_status(id, ClientStatus::Complete).await;
     server.wait_status(next, ClientStatus::Complete).await;
     assert_eq!(fs::read_to_string(&order).unwrap(), "first\nsecond\n");
     agent.crash().await;
-    // Else it stays on the machine for ever.
+    // The stopped executor would otherwise never exit.
     drop(std::process::Command::new("kill").args(["-KILL", executor]).status());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_host_that_shuts_down_does_not_wait_for_what_cannot_end() {
+async fn a_host_shutdown_does_not_wait_for_unkillable_processes() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
     let tasks = vec![script("web", "sleep 1000 & echo $!; exec sleep 1000")];
     let id = server.assign(allocation(JobType::Service, tasks));
     until("the child says its id", || log(&dir, id, "web.stdout.0").ends_with('\n')).await;
     let child: i32 = log(&dir, id, "web.stdout.0").trim().parse().unwrap();
-    // Who is traced has not ended, even killed, before its tracer has heard of it or is gone.
+    // A traced process is not reaped, even after SIGKILL, until its tracer waits for it or exits.
     let (release, released) = std::sync::mpsc::channel::<()>();
     let (traces, is_traced) = std::sync::mpsc::channel();
     let tracer = std::thread::spawn(move || {
-        // SAFETY: seizing takes numbers only.
+        // SAFETY: PTRACE_SEIZE takes only integers and accesses no memory.
         traces.send(unsafe { libc::ptrace(libc::PTRACE_SEIZE, child, 0, 0) }).unwrap();
         released.recv().unwrap_err();
     });
@@ -331,7 +331,7 @@ async fn a_host_that_shuts_down_does_not_wait_for_what_cannot_end() {
     let stopped = agent.client.stop_with_host(&connection);
     tokio::time::timeout(std::time::Duration::from_secs(60), stopped).await.unwrap();
     let hangs = |update: &nomadd_rpc::AllocationUpdate| {
-        messages(update, "web").iter().any(|message| message.contains("hang in the kernel"))
+        messages(update, "web").iter().any(|message| message.contains("blocked in the kernel"))
     };
     let update = server.wait(id, "what it waits for", hangs).await;
     assert_eq!(update.client_status, ClientStatus::Running);
@@ -342,7 +342,7 @@ async fn a_host_that_shuts_down_does_not_wait_for_what_cannot_end() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_allocation_whose_directories_went_with_a_disk_begins_in_new_ones_when_its_host_is_back() {
+async fn missing_directories_are_recreated_after_a_reboot() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
     let id = server.assign(allocation(JobType::Service, vec![script("web", "exec sleep 1000")]));
@@ -361,13 +361,13 @@ async fn an_allocation_whose_directories_went_with_a_disk_begins_in_new_ones_whe
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn state_that_the_disk_did_not_take_is_kept_once_it_does_though_nothing_changes_any_more() {
+async fn a_failed_state_write_is_retried_without_a_further_change() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
     let id = server.assign(allocation(JobType::Service, vec![script("web", "exec sleep 1000")]));
     server.wait_status(id, ClientStatus::Running).await;
     let kept = dir.path().join(format!("client/allocations/{id}/progress"));
-    // A folder in its place, and nothing can be put there.
+    // A directory in its place makes the write fail.
     until("its place is taken", || {
         drop(fs::remove_file(&kept));
         fs::create_dir(&kept).is_ok()
@@ -382,7 +382,7 @@ async fn state_that_the_disk_did_not_take_is_kept_once_it_does_though_nothing_ch
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_health_of_an_allocation_is_told_to_its_deployment() {
+async fn deployment_health_is_reported() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
     let judged = |script: Task, min_healthy_time: Duration| {
@@ -403,10 +403,11 @@ async fn the_health_of_an_allocation_is_told_to_its_deployment() {
     server.wait(good, "health", |update| healthy(update) == Some(true)).await;
     let update = server.wait(bad, "health", |update| healthy(update) == Some(false)).await;
     assert!(messages(&update, "web").contains(&"Unhealthy because of failed task".to_owned()));
-    // A newer version that changes it in place is judged anew.
-    let told = server.told(good).len();
+    // An in-place update evaluates the health again.
+    let reported = server.updates(good).len();
     server.change(good, |allocation| allocation.deployment_id = nomadd_model::DeploymentId::from_random([8; 16]));
-    until("a new verdict", || server.told(good)[told..].iter().any(|update| healthy(update) == Some(true))).await;
+    until("a new verdict", || server.updates(good)[reported..].iter().any(|update| healthy(update) == Some(true)))
+        .await;
     server.stop(good);
     server.wait_status(good, ClientStatus::Complete).await;
     agent.crash().await;
@@ -426,20 +427,20 @@ async fn a_task_runs_as_its_user_in_its_directory() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_allocation_begins_when_those_are_over_whose_place_it_takes() {
+async fn an_allocation_starts_when_its_predecessors_are_terminal() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
     let order = dir.path().join("order");
     let order = order.display();
     let end = "until test -e $NOMAD_TASK_DIR/end; do sleep 0.01; done";
-    let slow = slow_to_end("t", &format!("{end}; echo first >> {order}"));
+    let slow = slow_to_stop("t", &format!("{end}; echo first >> {order}"));
     let first = server.assign(allocation(JobType::Service, vec![slow]));
     until("the trap", || log(&dir, first, "t.stdout.0") == "ready\n").await;
     let says = |what: &str| allocation(JobType::Batch, vec![script("t", &format!("echo {what} >> {order}"))]);
     server.stop(first);
     let second = server.assign(says("second"));
     server.stop(second);
-    // The node hears of this one only when it is stopped already.
+    // The node receives this allocation only after it was stopped.
     let mut late = says("late");
     late.allocation.desired_status = DesiredStatus::Stop;
     let late = server.assign(late);
@@ -448,8 +449,8 @@ async fn an_allocation_begins_when_those_are_over_whose_place_it_takes() {
     fs::write(dir.path().join(format!("alloc/{first}/t/local/end")), "").unwrap();
     server.wait_status(third, ClientStatus::Complete).await;
     assert_eq!(fs::read_to_string(dir.path().join("order")).unwrap(), "first\nthird\n");
-    // Servers give others the room of the second and of the late one, which the first had until then.
-    let ended = |id| server.told(id).last().map(|update| (update.client_status, update.time)).unwrap();
+    // Once the second and the late one are terminal, the servers reassign resources that the first used until its exit.
+    let ended = |id| server.updates(id).last().map(|update| (update.client_status, update.time)).unwrap();
     let [first, second, late] = [first, second, late].map(ended);
     assert_eq!([first.0, second.0, late.0], [ClientStatus::Complete; 3]);
     assert!(first.1 <= second.1 && first.1 <= late.1);
@@ -457,16 +458,16 @@ async fn an_allocation_begins_when_those_are_over_whose_place_it_takes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_allocation_that_cannot_begin_is_unhealthy_so_that_its_deployment_has_another_one_placed() {
+async fn an_allocation_that_cannot_start_is_unhealthy_so_that_its_deployment_replaces_it() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
     fs::create_dir_all(dir.path().join("alloc")).unwrap();
-    // What servers know of it stays so.
+    // Health that the servers already have is kept.
     for (healthy, expected) in [(None, Some(false)), (Some(true), Some(true))] {
         let known = Some(AllocDeploymentStatus { healthy, ..AllocDeploymentStatus::default() });
         let web = vec![script("web", "true")];
         let web = assigned(JobType::Service, web, |_, found| found.deployment_status = known);
-        // Something else is where its folder would be.
+        // A file blocks its directory.
         fs::write(dir.path().join(format!("alloc/{}", web.allocation.id)), "").unwrap();
         let id = server.assign(web);
         let failed = server.wait_status(id, ClientStatus::Failed).await;
@@ -476,26 +477,26 @@ async fn an_allocation_that_cannot_begin_is_unhealthy_so_that_its_deployment_has
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_has_volumes_begins_when_the_one_before_it_has_ended_on_its_node() {
+async fn an_allocation_with_volumes_waits_for_its_predecessor_on_another_node() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
-    server.others_run(true);
+    server.set_peers_running(true);
     let id = server.assign(assigned(JobType::Batch, vec![script("t", "true")], |group, allocation| {
         group.volumes.insert("data".into(), VolumeRequest::default());
         allocation.previous_allocation = nomadd_model::AllocationId([7; 16]);
     }));
-    until("it waits", || server.others_are_awaited()).await;
-    assert!(server.told(id).is_empty());
-    server.others_run(false);
+    until("it waits", || server.has_peer_waiters()).await;
+    assert!(server.updates(id).is_empty());
+    server.set_peers_running(false);
     server.wait_status(id, ClientStatus::Complete).await;
     agent.crash().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_has_volumes_waits_for_all_of_its_job_that_end_on_its_node() {
+async fn an_allocation_with_volumes_waits_for_all_stopping_allocations_of_its_job() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
-    // The job was stopped and is run again, with its numbers on other nodes than before.
+    // The job was stopped and run again, and its allocation indexes are now on other nodes.
     let numbered = |number: u64, task| {
         assigned(JobType::Service, vec![task], |group, allocation| {
             group.volumes.insert("data".into(), VolumeRequest::default());
@@ -503,10 +504,10 @@ async fn what_has_volumes_waits_for_all_of_its_job_that_end_on_its_node() {
         })
     };
     let end = "until test -e $NOMAD_TASK_DIR/end; do sleep 0.01; done";
-    let first = server.assign(numbered(0, slow_to_end("t", end)));
+    let first = server.assign(numbered(0, slow_to_stop("t", end)));
     until("the trap", || log(&dir, first, "t.stdout.0") == "ready\n").await;
     server.stop(first);
-    // What nobody wants any more is kept only while it waits for another.
+    // A stopped allocation gets a runner only while it waits for another.
     let mut second = numbered(1, script("t", "true"));
     second.allocation.desired_status = DesiredStatus::Stop;
     let second = server.assign(second);
@@ -517,11 +518,11 @@ async fn what_has_volumes_waits_for_all_of_its_job_that_end_on_its_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_allocation_waits_for_one_of_its_name_that_servers_have_forgotten() {
+async fn an_allocation_waits_for_a_deleted_one_with_the_same_name() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
     let order = dir.path().join("order");
-    let slow = slow_to_end("t", &format!("sleep 0.3; echo first >> {}", order.display()));
+    let slow = slow_to_stop("t", &format!("sleep 0.3; echo first >> {}", order.display()));
     let first = server.assign(allocation(JobType::Service, vec![slow]));
     until("the trap", || log(&dir, first, "t.stdout.0") == "ready\n").await;
     server.remove(first);
@@ -533,12 +534,12 @@ async fn an_allocation_waits_for_one_of_its_name_that_servers_have_forgotten() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_allocation_waits_for_memory_that_one_still_uses_whose_place_it_does_not_take() {
+async fn an_allocation_waits_for_memory_used_by_an_unrelated_stopping_one() {
     let (server, dir) = (Server::new(), TempDir::new());
     // Each has 64 MB.
     let agent = Agent::start_with(&server, &dir, |config| config.memory_total_mb = Some(100)).await;
     let order = dir.path().join("order");
-    let slow = slow_to_end("t", &format!("sleep 0.3; echo first >> {}", order.display()));
+    let slow = slow_to_stop("t", &format!("sleep 0.3; echo first >> {}", order.display()));
     let first = server.assign(allocation(JobType::Service, vec![slow]));
     until("the trap", || log(&dir, first, "t.stdout.0") == "ready\n").await;
     server.stop(first);

@@ -1,4 +1,4 @@
-//! A node and its servers: what each believes of the other, also when one was away, is new, or has lost something.
+//! Synchronisation between a node and its servers, including outages, new clusters and restored snapshots.
 
 use std::fs;
 
@@ -8,7 +8,7 @@ use nomadd_model::{ClientStatus, DeploymentId, Duration, JobType, Time, UpdateSt
 use nomadd_rpc::AllocationUpdate;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_servers_know_to_be_over_does_not_run_again_when_the_power_took_how_it_ended() {
+async fn a_terminal_allocation_does_not_rerun_after_a_power_loss_erased_its_exit() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
     let runs = dir.path().join("runs");
@@ -20,35 +20,35 @@ async fn what_servers_know_to_be_over_does_not_run_again_when_the_power_took_how
     fs::write(state.join(format!("allocations/{id}/progress")), "").unwrap();
     fs::remove_dir_all(state.join(format!("allocations/{id}/tasks"))).unwrap();
     fs::write(state.join("boot"), b"\x01\xa7another").unwrap();
-    let told = server.told(id).len();
+    let reported = server.updates(id).len();
     let agent = Agent::start(&server, &dir).await;
-    until("its end is told again", || server.told(id).len() > told).await;
-    assert_eq!(server.told(id).last().unwrap().client_status, ClientStatus::Complete);
+    until("its end is told again", || server.updates(id).len() > reported).await;
+    assert_eq!(server.updates(id).last().unwrap().client_status, ClientStatus::Complete);
     assert_eq!(fs::read_to_string(runs).unwrap(), "x\n");
     agent.crash().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn servers_that_have_lost_how_an_allocation_ended_are_told_again() {
+async fn a_terminal_status_is_resent_to_servers_that_lost_it() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
     let id = server.assign(allocation(JobType::Batch, vec![script("t", "exit 3")]));
     server.wait_status(id, ClientStatus::Failed).await;
     let kept = || agent.client.assigned()[0].allocation.allocated_resources.tasks.len();
     until("what only a running one needs to be let go of", || kept() == 0).await;
-    let told = server.told(id).len();
-    // They list it as they did before it began, like a state that was restored.
+    let reported = server.updates(id).len();
+    // The servers list it as pending again, as after a snapshot restore.
     server.reachable(false);
     server.reachable(true);
-    until("its end to be told again", || server.told(id).len() > told).await;
-    let again = server.told(id).pop().unwrap();
+    until("its end to be told again", || server.updates(id).len() > reported).await;
+    let again = server.updates(id).pop().unwrap();
     assert_eq!(again.client_status, ClientStatus::Failed);
     assert!(messages(&again, "t").contains(&"Exit Code: 3".to_owned()));
     agent.crash().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_servers_have_as_the_node_has_it_is_not_sent_again_and_goes_on() {
+async fn unchanged_allocations_are_not_resent_and_keep_running() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
     let service = || server.assign(allocation(JobType::Service, vec![script("web", "exec sleep 1000")]));
@@ -56,12 +56,12 @@ async fn what_servers_have_as_the_node_has_it_is_not_sent_again_and_goes_on() {
     server.wait_status(same, ClientStatus::Running).await;
     server.wait_status(forgotten, ClientStatus::Running).await;
     server.change(same, |allocation| allocation.client_status = ClientStatus::Running);
-    let told = server.told(forgotten).len();
+    let reported = server.updates(forgotten).len();
     server.reachable(false);
     server.reachable(true);
     until("the node to say what it has", || server.spared() == [same]).await;
-    until("what they have lost to be told again", || server.told(forgotten).len() > told).await;
-    // Messages are taken in their order.
+    until("what they have lost to be told again", || server.updates(forgotten).len() > reported).await;
+    // Messages are processed in order.
     let later = server.assign(allocation(JobType::Batch, vec![script("t", "true")]));
     server.wait_status(later, ClientStatus::Complete).await;
     assert_eq!(agent.client.allocation_status(same).unwrap(), ClientStatus::Running);
@@ -73,7 +73,7 @@ async fn what_servers_have_as_the_node_has_it_is_not_sent_again_and_goes_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn servers_that_have_lost_the_health_of_an_allocation_are_told_again_and_only_those() {
+async fn health_is_resent_only_to_servers_that_lost_it() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
     let web = vec![script("web", "exec sleep 1000")];
@@ -88,26 +88,26 @@ async fn servers_that_have_lost_the_health_of_an_allocation_are_told_again_and_o
     };
     server.wait(id, "health", is_healthy).await;
     server.reachable(false);
-    // As in a backup that was made when it ran already.
+    // As in a snapshot taken while it was running.
     server.change(id, |found| (found.client_status, found.alloc_modify_index) = (ClientStatus::Running, 5));
-    let told = server.told(id).len();
+    let reported = server.updates(id).len();
     server.reachable(true);
-    until("its health to be told again", || server.told(id)[told..].iter().any(is_healthy)).await;
+    until("its health to be told again", || server.updates(id)[reported..].iter().any(is_healthy)).await;
 
     server.reachable(false);
-    let told = server.told(id).len();
+    let reported = server.updates(id).len();
     server.reachable(true);
     until("the node to say what it has", || server.spared() == [id]).await;
-    // Messages are taken in their order.
+    // Messages are processed in order.
     let later = server.assign(allocation(JobType::Batch, vec![script("t", "true")]));
     server.wait_status(later, ClientStatus::Complete).await;
-    assert_eq!(server.told(id).len(), told);
+    assert_eq!(server.updates(id).len(), reported);
     agent.client.end_everything().await;
     agent.crash().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_unreachable_server_stops_nothing_and_hears_of_everything_later() {
+async fn an_unreachable_server_stops_nothing_and_gets_all_updates_later() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
     let service = server.assign(allocation(JobType::Service, vec![script("web", "exec sleep 1000")]));
@@ -129,7 +129,7 @@ async fn an_unreachable_server_stops_nothing_and_hears_of_everything_later() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn on_a_full_disk_files_go_before_servers_hear_that_their_allocation_is_over() {
+async fn on_a_full_disk_files_are_removed_before_the_terminal_status_is_reported() {
     let (server, dir) = (Server::new(), TempDir::new());
     let full = |config: &mut nomadd_client::ClientConfig| {
         config.gc.disk_usage_threshold = 0.0;
@@ -156,11 +156,11 @@ async fn on_a_full_disk_files_go_before_servers_hear_that_their_allocation_is_ov
     until("the wait for a restart", || agent.client.allocation_status(delayed) == Ok(ClientStatus::Pending)).await;
     let refused = loop {
         match agent.client.collect(sticky).await {
-            Err(RequestError::StillRuns(_)) => tokio::task::yield_now().await,
+            Err(RequestError::StillRunning(_)) => tokio::task::yield_now().await,
             refused => break refused,
         }
     };
-    assert_eq!(refused, Err(RequestError::Untold(sticky)));
+    assert_eq!(refused, Err(RequestError::NotReported(sticky)));
     agent.client.collect_garbage().await;
     assert!(exists(sticky) && exists(delayed), "the next one takes them over, or the next run");
     assert_eq!(agent.client.allocations().len(), 3);
@@ -174,29 +174,29 @@ async fn on_a_full_disk_files_go_before_servers_hear_that_their_allocation_is_ov
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_agent_that_is_heard_does_not_stand_in_its_own_way_when_it_registers_anew() {
+async fn an_agents_own_control_stream_does_not_block_its_registration() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
     agent.offer(&server);
-    until("it is heard", || server.hears()).await;
+    until("it is heard", || server.has_control_stream()).await;
     let before = server.registrations();
     let volume = HostVolume { path: "/".into(), read_only: true };
     agent.client.set_host_volumes([("root".to_owned(), volume)].into()).await.unwrap();
     until("it is registered anew", || server.registrations() > before).await;
-    until("it is heard again", || server.hears()).await;
+    until("it is heard again", || server.has_control_stream()).await;
     agent.crash().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_allocation_that_servers_no_longer_list_goes_with_its_files() {
+async fn an_unlisted_allocation_is_removed_with_its_files() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
-    let told = server.assign(allocation(JobType::Service, vec![script("web", "exec sleep 1000")]));
+    let reported = server.assign(allocation(JobType::Service, vec![script("web", "exec sleep 1000")]));
     let silent = server.assign(allocation(JobType::Service, vec![script("web", "exec sleep 1000")]));
-    server.wait_status(told, ClientStatus::Running).await;
+    server.wait_status(reported, ClientStatus::Running).await;
     server.wait_status(silent, ClientStatus::Running).await;
-    server.remove(told);
-    until("the files to go", || !dir.path().join(format!("alloc/{told}")).exists()).await;
+    server.remove(reported);
+    until("the files to go", || !dir.path().join(format!("alloc/{reported}")).exists()).await;
     agent.crash().await;
     server.forget(silent);
     let agent = Agent::start(&server, &dir).await;
@@ -207,7 +207,7 @@ async fn an_allocation_that_servers_no_longer_list_goes_with_its_files() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn new_servers_end_nothing_that_is_from_before_them() {
+async fn a_new_cluster_stops_no_older_allocation() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
     let web = vec![script("web", "exec sleep 1000")];
@@ -226,7 +226,7 @@ async fn new_servers_end_nothing_that_is_from_before_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn new_servers_that_wait_for_a_backup_end_nothing_however_old_it_is() {
+async fn a_new_cluster_awaiting_a_restore_stops_nothing() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
     let web = vec![script("web", "exec sleep 1000")];
@@ -248,7 +248,7 @@ async fn new_servers_that_wait_for_a_backup_end_nothing_however_old_it_is() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn servers_that_go_on_from_an_older_state_are_heeded() {
+async fn servers_restored_to_an_older_state_are_obeyed() {
     let (server, dir) = (Server::new(), TempDir::new());
     let agent = Agent::start(&server, &dir).await;
     let web = || vec![script("web", "exec sleep 1000")];

@@ -59,7 +59,7 @@ fn healthy(update: &AllocationUpdate) -> Option<bool> {
 
 /// Every set of instances that servers were sent.
 fn reports(server: &Server, id: AllocationId) -> Vec<Vec<ServiceInstance>> {
-    server.told(id).into_iter().filter_map(|update| update.services).collect()
+    server.updates(id).into_iter().filter_map(|update| update.services).collect()
 }
 
 async fn wait_for(
@@ -117,7 +117,7 @@ async fn a_group_service_follows_its_tcp_check_and_leaves_before_the_shutdown_de
     server.wait_status(id, ClientStatus::Running).await;
     server.stop(id);
     wait_for(&server, id, <[_]>::is_empty).await;
-    assert_eq!(server.told(id).pop().unwrap().task_states["web"].state, TaskStatus::Running);
+    assert_eq!(server.updates(id).pop().unwrap().task_states["web"].state, TaskStatus::Running);
     stop(&server, id, agent).await;
 }
 
@@ -130,7 +130,7 @@ async fn a_task_service_leaves_before_the_tasks_shutdown_delay() {
     assert_eq!(wait_state(&server, id, CheckState::Passing).await.provider, Provider::Consul);
     server.stop(id);
     server.wait_status(id, ClientStatus::Complete).await;
-    let left = server.told(id).into_iter().find(|update| update.services.as_ref().is_some_and(Vec::is_empty));
+    let left = server.updates(id).into_iter().find(|update| update.services.as_ref().is_some_and(Vec::is_empty));
     assert_eq!(left.unwrap().task_states["web"].state, TaskStatus::Running);
     agent.crash().await;
 }
@@ -141,7 +141,7 @@ async fn a_deployment_waits_for_a_script_check() {
     let agent = Agent::start(&server, &dir).await;
     let id = server.assign(deployed(web(service("web", vec![file_check(&dir)])), Duration::from_secs(1000)));
     assert_eq!(wait_state(&server, id, CheckState::Critical).await.checks[0].output.as_str(), "web is down\n");
-    assert!(server.told(id).iter().all(|update| healthy(update).is_none()));
+    assert!(server.updates(id).iter().all(|update| healthy(update).is_none()));
     set_up(&dir, true);
     server.wait(id, "health", |update| healthy(update) == Some(true)).await;
     stop(&server, id, agent).await;
@@ -241,10 +241,10 @@ async fn a_check_that_begins_under_an_adopted_task_does_not_restart_it_and_repor
     server.assign(assigned);
     let agent = Agent::start(&server, &dir).await;
     until("some runs of the check", || runs() >= 5).await;
-    let before = server.told(id).len();
+    let before = server.updates(id).len();
     until("more runs of the check", || runs() >= 10).await;
-    assert_eq!(server.told(id).len(), before, "a check that keeps its state is not reported");
-    let task = server.told(id).pop().unwrap().task_states["web"].clone();
+    assert_eq!(server.updates(id).len(), before, "a check that keeps its state is not reported");
+    let task = server.updates(id).pop().unwrap().task_states["web"].clone();
     assert_eq!((task.state, task.restarts), (TaskStatus::Running, 0));
     stop(&server, id, agent).await;
 }

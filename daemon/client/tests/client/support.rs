@@ -1,6 +1,4 @@
-//! A server that the tests hold in their hand, and what they need around a client: folders, jobs, waiting for conditions.
-//!
-//! Shared by the test files of this crate; not a test itself.
+//! Test support: a fake server, temporary directories, job builders and waiting helpers.
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -23,7 +21,7 @@ use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{mpsc, watch};
 
-/// A folder for one test.
+/// A directory that is removed when it is dropped.
 pub struct TempDir(PathBuf);
 
 impl TempDir {
@@ -51,12 +49,12 @@ impl Drop for TempDir {
     }
 }
 
-/// A server that does as it is told.
+/// A fake server that the test controls.
 #[derive(Default)]
 pub struct Server {
     state: Mutex<State>,
     changed: watch::Sender<u64>,
-    /// What other nodes answer who asks for files, one after the other; the last answer stays.
+    /// The responses of other nodes to snapshot requests, in order. The last one repeats.
     files: watch::Sender<Vec<Vec<u8>>>,
     /// Whether the allocations of other nodes still run.
     others: watch::Sender<bool>,
@@ -71,7 +69,7 @@ struct State {
     allocations: BTreeMap<AllocationId, AssignedAllocation>,
     updates: Vec<AllocationUpdate>,
     subscribers: Vec<mpsc::Sender<Vec<u8>>>,
-    /// What was not sent to the last of them, which had it.
+    /// The allocations omitted for the last subscriber, which already had them.
     spared: Vec<AllocationId>,
     /// Control streams.
     controls: Vec<mpsc::Sender<Vec<u8>>>,
@@ -81,7 +79,7 @@ struct State {
 }
 
 impl State {
-    fn hears(&self) -> bool {
+    fn has_control_stream(&self) -> bool {
         self.controls.iter().any(|control| !control.is_closed())
     }
 }
@@ -95,7 +93,7 @@ impl Server {
     }
     fn push(state: &mut State, message: &NodeAllocations) {
         let bytes = encode(&lean(message.clone())).unwrap();
-        // A node that does not read in time has to subscribe anew.
+        // A subscriber that falls behind is dropped and must resubscribe.
         state.subscribers.retain(|subscriber| subscriber.try_send(bytes.clone()).is_ok());
     }
     /// Assigns (or changes) an allocation.
@@ -112,7 +110,7 @@ impl Server {
         }
         Self::push(&mut state, &NodeAllocations { index: 1, changed, ..NodeAllocations::default() });
     }
-    /// Wants an allocation no more.
+    /// Sets an allocation's desired status to stop.
     pub fn stop(&self, id: AllocationId) {
         self.change(id, |allocation| allocation.desired_status = DesiredStatus::Stop);
     }
@@ -121,45 +119,45 @@ impl Server {
         change(&mut assigned.allocation);
         self.assign(assigned);
     }
-    /// Forgets an allocation.
+    /// Deletes an allocation.
     pub fn remove(&self, id: AllocationId) {
         let mut state = self.state.lock().unwrap();
         state.allocations.remove(&id);
         Self::push(&mut state, &NodeAllocations { index: 1, removed: vec![id], ..NodeAllocations::default() });
     }
-    /// Forgets an allocation without a word, as while the node was away.
+    /// Deletes an allocation without notifying the node, as while it was disconnected.
     pub fn forget(&self, id: AllocationId) {
         self.state.lock().unwrap().allocations.remove(&id);
     }
-    /// Other nodes have files of allocations from now on, and answer like this.
-    pub fn others_send(&self, answers: Vec<Vec<u8>>) {
+    /// Sets the responses of other nodes to snapshot requests.
+    pub fn set_peer_responses(&self, answers: Vec<Vec<u8>>) {
         self.files.send_replace(answers);
     }
-    /// The allocations of other nodes run from now on, or have ended.
-    pub fn others_run(&self, run: bool) {
+    /// Sets whether the allocations of other nodes are still running.
+    pub fn set_peers_running(&self, run: bool) {
         self.others.send_replace(run);
     }
-    /// One of another node was lost before it could replace the one before it there.
-    pub fn other_was_lost(&self, lost: AllocationId, before: AllocationId) {
+    /// Reports an allocation of another node as lost before it could replace `before`.
+    pub fn set_lost_peer_allocation(&self, lost: AllocationId, before: AllocationId) {
         *self.lost.lock().unwrap() = Some([lost, before]);
     }
-    /// Whether somebody waits for the end of one.
-    pub fn others_are_awaited(&self) -> bool {
+    /// Whether the client is waiting for an allocation of another node.
+    pub fn has_peer_waiters(&self) -> bool {
         self.others.receiver_count() > 0
     }
-    /// It is of a new cluster, which began then.
+    /// Sets the time at which the cluster was created.
     pub fn founded_at(&self, time: Time) {
         self.state.lock().unwrap().founded = time;
     }
-    /// Whether the node is told what changes.
+    /// Whether the node is subscribed to its allocations.
     pub fn is_subscribed(&self) -> bool {
         !self.state.lock().unwrap().subscribers.is_empty()
     }
-    /// Answers that it cannot store services, or that it can.
+    /// Sets whether responses say that services cannot be stored.
     pub fn defer_services(&self, defers: bool) {
         self.state.lock().unwrap().defers_services = defers;
     }
-    /// Refuses to answer from now on, or answers again.
+    /// Sets whether the server responds.
     pub fn reachable(&self, reachable: bool) {
         let mut state = self.state.lock().unwrap();
         state.unreachable = !reachable;
@@ -167,11 +165,11 @@ impl Server {
             state.subscribers.clear();
         }
     }
-    /// Everything that was told of an allocation.
-    pub fn told(&self, id: AllocationId) -> Vec<AllocationUpdate> {
+    /// All updates received for an allocation.
+    pub fn updates(&self, id: AllocationId) -> Vec<AllocationUpdate> {
         self.state.lock().unwrap().updates.iter().filter(|update| update.id == id).cloned().collect()
     }
-    /// Waits until what was told last of an allocation fulfils a condition.
+    /// Waits until the last update of an allocation satisfies a condition.
     pub async fn wait(
         &self,
         id: AllocationId,
@@ -181,7 +179,7 @@ impl Server {
         let mut changed = self.changed.subscribe();
         let look = async {
             loop {
-                if let Some(update) = self.told(id).last().filter(|update| condition(update)) {
+                if let Some(update) = self.updates(id).last().filter(|update| condition(update)) {
                     return update.clone();
                 }
                 changed.changed().await.unwrap();
@@ -189,13 +187,13 @@ impl Server {
         };
         match tokio::time::timeout(Duration::from_secs(60), look).await {
             Ok(update) => update,
-            Err(_) => panic!("waited in vain for {what}: {:#?}", self.told(id).last()),
+            Err(_) => panic!("waited in vain for {what}: {:#?}", self.updates(id).last()),
         }
     }
     pub async fn wait_status(&self, id: AllocationId, status: ClientStatus) -> AllocationUpdate {
         self.wait(id, status.as_str(), |update| update.client_status == status).await
     }
-    /// How many different allocations were told to be in a status.
+    /// The number of allocations whose last update has this status.
     pub fn count(&self, status: ClientStatus) -> usize {
         let state = self.state.lock().unwrap();
         let mut last = BTreeMap::new();
@@ -205,10 +203,10 @@ impl Server {
         last.values().filter(|known| **known == status).count()
     }
     /// Whether the node has a control stream open.
-    pub fn hears(&self) -> bool {
-        self.state.lock().unwrap().hears()
+    pub fn has_control_stream(&self) -> bool {
+        self.state.lock().unwrap().has_control_stream()
     }
-    /// The allocations that were not sent when the node last subscribed, because it had them.
+    /// The allocations omitted at the last subscription, because the node already had them.
     pub fn spared(&self) -> Vec<AllocationId> {
         self.state.lock().unwrap().spared.clone()
     }
@@ -232,8 +230,8 @@ impl Service for Server {
         let answer = match method {
             Method::NodeRegister => {
                 decode::<NodeRegisterRequest>(request)?;
-                // As servers do when the node seems to have moved.
-                if state.hears() {
+                // Real servers do this when the node appears to have moved.
+                if state.has_control_stream() {
                     return Err(RpcError::Refused("another agent is the node".to_owned()));
                 }
                 state.registrations += 1;
@@ -285,7 +283,8 @@ impl Service for Server {
         Ok(())
     }
 
-    /// Other agents' API: it says how their allocations are once they have ended, and files come when there are some.
+    /// Simulates other agents' API: allocation queries respond once the allocations have stopped, and snapshots once
+    /// responses are set.
     async fn tunnel(&self, _: &Peer, _: TunnelHello, mut stream: Tunnel) -> Result<(), RpcError> {
         let (files, mut others, lost) = (self.files.clone(), self.others.subscribe(), *self.lost.lock().unwrap());
         tokio::spawn(async move {
@@ -313,12 +312,12 @@ impl Service for Server {
     }
 }
 
-/// An answer of another agent.
+/// An HTTP response of another agent.
 pub fn http(body: &[u8]) -> Vec<u8> {
     [format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n", body.len()).as_bytes(), body].concat()
 }
 
-/// The form in which servers send it to a node that asks for the lean one.
+/// Converts a message to the lean form, which has each job once.
 fn lean(mut message: NodeAllocations) -> NodeAllocations {
     for job in message.changed.iter_mut().filter_map(|told| told.job.take()) {
         let encoded = Bytes(encode(&*job).unwrap());
@@ -329,7 +328,7 @@ fn lean(mut message: NodeAllocations) -> NodeAllocations {
     message
 }
 
-/// A client on folders of its own; `Agent::crash` leaves them to the next one.
+/// A client with its own directories, which `Agent::crash` leaves for the next one.
 pub struct Agent {
     pub client: Client,
     runtime: Runtime,
@@ -350,7 +349,7 @@ impl Agent {
             let service: Arc<dyn Service> = Arc::clone(server) as Arc<dyn Service>;
             let started = Client::start(config.clone(), Arc::new(InProcess::new(service)), runtime.clone()).await;
             match started {
-                // A process that another test starts holds the lock of the agent before, too, until it runs.
+                // A child that another test has forked shares the previous agent's lock until it execs.
                 Err(StartError::Identity(error)) if tokio::time::Instant::now() < deadline => {
                     assert!(error.to_string().contains("in use"), "{error}");
                     tokio::time::sleep(Duration::from_millis(5)).await;
@@ -361,13 +360,13 @@ impl Agent {
         client.registered().await;
         Self { client, runtime }
     }
-    /// Opens the node's way for servers, which hear it from then on.
+    /// Opens the control stream.
     pub fn offer(&self, server: &Arc<Server>) {
         let service: Arc<dyn Service> = Arc::clone(server) as Arc<dyn Service>;
         let serve: ServeTunnel = Arc::new(|_| Box::pin(async {}));
         self.client.offer(Arc::new(InProcess::new(service)), serve);
     }
-    /// Ends the agent as a kill would: nothing is said or written any more.
+    /// Stops the agent like SIGKILL: nothing more is sent or written.
     pub async fn crash(self) {
         self.runtime.tasks.shutdown().await;
         drop(self.client);
@@ -438,12 +437,12 @@ pub fn assigned(
     AssignedAllocation { allocation, job: Some(Arc::new(job)) }
 }
 
-/// What people read of a task's events.
+/// The display messages of a task's events.
 pub fn messages(update: &AllocationUpdate, task: &str) -> Vec<String> {
     update.task_states[task].events.iter().map(nomadd_model::TaskEvent::display_message).collect()
 }
 
-/// Waits for a condition that nobody announces.
+/// Polls until a condition holds.
 pub async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
     while !condition() {

@@ -1,4 +1,4 @@
-//! What is packed is there again; what a hostile node sends is refused and leaves nothing outside.
+//! Round trips of archives, and rejection of hostile ones without writing outside the target.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
@@ -10,18 +10,18 @@ fn tasks() -> Vec<String> {
     vec!["web".to_owned(), "db".to_owned()]
 }
 
-fn fresh(folder: &TempDir, name: &str) -> PathBuf {
-    let path = folder.path().join(name);
+fn fresh(test_dir: &TempDir, name: &str) -> PathBuf {
+    let path = test_dir.path().join(name);
     fs::create_dir(&path).unwrap();
     path
 }
 
-/// A stream of entries as they are given, whatever they are.
+/// Builds an archive from entries without validating them.
 fn stream(entries: &[(EntryType, &str, &str, &[u8])]) -> Vec<u8> {
     let mut builder = Builder::new(Vec::new());
     for (kind, name, target, content) in entries {
         let mut header = Header::new_gnu();
-        // The library would not write the names that are tried here.
+        // The library would reject these names.
         header.as_old_mut().name[..name.len()].copy_from_slice(name.as_bytes());
         header.as_old_mut().linkname[..target.len()].copy_from_slice(target.as_bytes());
         header.set_entry_type(*kind);
@@ -36,9 +36,9 @@ fn stream(entries: &[(EntryType, &str, &str, &[u8])]) -> Vec<u8> {
 }
 
 #[test]
-fn files_directories_and_links_come_over_and_nothing_else() {
-    let folder = TempDir::new("archive");
-    let (old, new) = (fresh(&folder, "old"), fresh(&folder, "new"));
+fn only_files_directories_and_symlinks_are_migrated() {
+    let test_dir = TempDir::new("archive");
+    let (old, new) = (fresh(&test_dir, "old"), fresh(&test_dir, "new"));
     for path in ["alloc/data/deep/er", "alloc/logs", "web/local", "web/secrets"] {
         fs::create_dir_all(old.join(path)).unwrap();
     }
@@ -66,16 +66,16 @@ fn files_directories_and_links_come_over_and_nothing_else() {
         assert!(!new.join(path).exists(), "{path}");
     }
     for cut in (0..bytes.len() - 1024).step_by(97) {
-        let new = fresh(&folder, &format!("cut{cut}"));
+        let new = fresh(&test_dir, &format!("cut{cut}"));
         let broken = bytes[..cut].chain(Broken);
         assert!(unpack(broken, &new, &tasks(), 1 << 20).is_err(), "cut at {cut}");
         fs::remove_dir_all(new).unwrap();
     }
 }
 
-/// Takes a stream, and does something to the files when it has got so many bytes.
-struct Meddling<F>(usize, Option<F>);
-impl<F: FnOnce()> Write for Meddling<F> {
+/// A writer that runs a closure once it has received a number of bytes.
+struct InterferingWriter<F>(usize, Option<F>);
+impl<F: FnOnce()> Write for InterferingWriter<F> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0 = self.0.saturating_sub(bytes.len());
         if self.0 == 0
@@ -91,11 +91,11 @@ impl<F: FnOnce()> Write for Meddling<F> {
 }
 
 #[test]
-fn files_that_go_while_they_are_packed_break_the_stream() {
+fn a_file_deleted_during_packing_fails_the_stream() {
     const HEADER: usize = 512;
-    let folder = TempDir::new("vanishing");
+    let test_dir = TempDir::new("vanishing");
     let data = |name: &str| {
-        let data = fresh(&folder, name).join("alloc/data");
+        let data = fresh(&test_dir, name).join("alloc/data");
         fs::create_dir_all(&data).unwrap();
         for file in ["a", "b"] {
             fs::write(data.join(file), file).unwrap();
@@ -103,15 +103,15 @@ fn files_that_go_while_they_are_packed_break_the_stream() {
         data
     };
     let (whole, parts) = (data("whole"), data("parts"));
-    let gone = Meddling(HEADER, Some(|| fs::remove_dir_all(&whole).unwrap()));
-    assert!(pack(&folder.path().join("whole"), &tasks(), gone).is_err());
-    // The first one is open by then.
+    let gone = InterferingWriter(HEADER, Some(|| fs::remove_dir_all(&whole).unwrap()));
+    assert!(pack(&test_dir.path().join("whole"), &tasks(), gone).is_err());
+    // The first file is already open by then.
     let gone = || ["a", "b"].into_iter().for_each(|file| fs::remove_file(parts.join(file)).unwrap());
-    let gone = Meddling(2 * HEADER, Some(gone));
-    assert!(pack(&folder.path().join("parts"), &tasks(), gone).is_err());
+    let gone = InterferingWriter(2 * HEADER, Some(gone));
+    assert!(pack(&test_dir.path().join("parts"), &tasks(), gone).is_err());
 }
 
-/// The end of a connection that broke off.
+/// A reader that fails like an interrupted connection.
 struct Broken;
 impl Read for Broken {
     fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
@@ -120,10 +120,10 @@ impl Read for Broken {
 }
 
 #[test]
-fn what_leads_out_is_refused_and_leaves_nothing_outside() {
+fn escaping_entries_are_rejected_and_write_nothing_outside() {
     use EntryType as Kind;
-    let folder = TempDir::new("hostile");
-    let outside = fresh(&folder, "outside");
+    let test_dir = TempDir::new("hostile");
+    let outside = fresh(&test_dir, "outside");
     let absolute = outside.join("x").display().to_string();
     let cases: Vec<(Vec<u8>, &str)> = vec![
         (stream(&[(Kind::Regular, &absolute, "", b"x")]), "not beneath"),
@@ -132,43 +132,43 @@ fn what_leads_out_is_refused_and_leaves_nothing_outside() {
         (stream(&[(Kind::Regular, "alloc/data/./../x", "", b"x")]), "not beneath"),
         (stream(&[(Kind::Regular, "web/secrets/x", "", b"x")]), "not beneath"),
         (stream(&[(Kind::Regular, "other/local/x", "", b"x")]), "not beneath"),
-        (stream(&[(Kind::Symlink, "web/local", "/etc", b"")]), "is a link"),
-        // A link within, and a file through it.
+        (stream(&[(Kind::Symlink, "web/local", "/etc", b"")]), "is a symbolic link"),
+        // A symlink inside the directory, and a file written through it.
         (
             stream(&[(Kind::Symlink, "alloc/data/l", "..", b""), (Kind::Regular, "alloc/data/l/x", "", b"x")]),
             "cannot open",
         ),
         (
             stream(&[(Kind::Symlink, "alloc/data/l", "deep", b""), (Kind::Regular, "alloc/data/l", "", b"x")]),
-            "cannot make",
+            "cannot create",
         ),
         (
             stream(&[(Kind::Symlink, "alloc/data/l", "/tmp", b""), (Kind::Regular, "alloc/data/l/x", "", b"x")]),
             "cannot open",
         ),
-        (stream(&[(Kind::Link, "alloc/data/l", "alloc/data/k", b"")]), "neither"),
-        (stream(&[(Kind::Char, "alloc/data/null", "", b"")]), "neither"),
-        (stream(&[(Kind::XHeader, "alloc/data/pax", "", b"x")]), "neither"),
+        (stream(&[(Kind::Link, "alloc/data/l", "alloc/data/k", b"")]), "not a regular file"),
+        (stream(&[(Kind::Char, "alloc/data/null", "", b"")]), "not a regular file"),
+        (stream(&[(Kind::XHeader, "alloc/data/pax", "", b"x")]), "not a regular file"),
         (stream(&[(Kind::GNULongName, "alloc/data/n", "", &[b'a'; 5000])]), "4096"),
         (stream(&[(Kind::Regular, "alloc/data/big", "", &[0; 70_000])]), "65536 bytes"),
-        (b"not a tar file at all, but long enough to look at".repeat(20), "broken"),
+        (b"not a tar file at all, but long enough to look at".repeat(20), "truncated or invalid"),
     ];
-    for (at, (bytes, told)) in cases.into_iter().enumerate() {
-        let new = fresh(&folder, &format!("new{at}"));
+    for (at, (bytes, expected)) in cases.into_iter().enumerate() {
+        let new = fresh(&test_dir, &format!("new{at}"));
         let error = unpack(bytes.as_slice(), &new, &tasks(), 65_536).unwrap_err().to_string();
-        assert!(error.contains(told), "case {at}: {error}");
+        assert!(error.contains(expected), "case {at}: {error}");
     }
     assert_eq!(fs::read_dir(&outside).unwrap().count(), 0);
 }
 
 #[test]
-fn no_file_lends_rights_and_an_endless_stream_ends() {
-    let folder = TempDir::new("modes");
-    let new = fresh(&folder, "new");
+fn setuid_bits_are_dropped_and_an_endless_stream_is_cut_off() {
+    let test_dir = TempDir::new("modes");
+    let new = fresh(&test_dir, "new");
     let bytes = stream(&[(EntryType::Regular, "alloc/data/tool", "", b"#!")]);
     unpack(bytes.as_slice(), &new, &tasks(), 1 << 20).unwrap();
     assert_eq!(fs::metadata(new.join("alloc/data/tool")).unwrap().permissions().mode() & 0o7777, 0o755);
     let endless = bytes[..1024].chain(io::repeat(0));
-    let error = unpack(endless, &fresh(&folder, "endless"), &tasks(), 1 << 20);
+    let error = unpack(endless, &fresh(&test_dir, "endless"), &tasks(), 1 << 20);
     assert!(error.is_err());
 }

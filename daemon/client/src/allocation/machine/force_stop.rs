@@ -6,7 +6,7 @@ use nomadd_model::Time;
 
 use super::{AllocationMachine, Stage, TaskAction};
 use crate::allocation::rules::Role;
-use crate::allocation::task::{Input, KillWish, TaskMachine};
+use crate::allocation::task::{Input, KillMode, TaskMachine};
 
 const REASON: &str = "Forced stop: the poststop task did not finish within its kill_timeout";
 
@@ -37,7 +37,7 @@ impl AllocationMachine {
             self.force = Force::Since(now);
         }
         for name in self.names(|_, task| self.deadline_of(task).is_some_and(|deadline| deadline <= now)) {
-            self.task(&name, Input::Kill { reason: REASON.to_owned(), wish: KillWish::AtOnce }, now, seed, actions);
+            self.task(&name, Input::Kill { reason: REASON.to_owned(), mode: KillMode::Immediate }, now, seed, actions);
         }
     }
 

@@ -6,7 +6,7 @@ use nomadd_model::{Text, Time};
 
 use super::{AllocationMachine, TaskAction};
 use crate::allocation::rules::Role;
-use crate::allocation::task::{Input, Phase, RestartWish};
+use crate::allocation::task::{Input, Phase, RestartMode};
 
 impl AllocationMachine {
     /// Restarts one task, or all running ones.
@@ -14,19 +14,19 @@ impl AllocationMachine {
         &mut self,
         which: Option<&Text>,
         reason: &str,
-        wish: RestartWish,
+        mode: RestartMode,
         now: Time,
         seed: u64,
         actions: &mut Vec<TaskAction>,
     ) {
         if let Some(name) = which {
-            return self.task(name, Input::Restart { reason: reason.to_owned(), wish }, now, seed, actions);
+            return self.task(name, Input::Restart { reason: reason.to_owned(), mode }, now, seed, actions);
         }
         let running = self.tasks.values().filter(|task| task.phase() == Phase::Running);
         let ranks: BTreeSet<u8> = running.map(|task| task.rules().stop_rank()).collect();
         // Tasks that stop in order also start in order. After a failure the restart policy of each decides instead.
-        let wish = if wish == RestartWish::Requested && ranks.len() > 1 { RestartWish::Again } else { wish };
-        self.tasks.values_mut().for_each(|task| task.queue_restart(reason, wish, now));
+        let mode = if mode == RestartMode::Requested && ranks.len() > 1 { RestartMode::Rerun } else { mode };
+        self.tasks.values_mut().for_each(|task| task.queue_restart(reason, mode, now));
     }
 
     /// Runs all tasks again in lifecycle order, including those that have finished.
@@ -34,7 +34,7 @@ impl AllocationMachine {
         let reason = "User requested all tasks to restart";
         for name in self.names(|_, task| task.rules().role != Role::Poststop) {
             match self.tasks.get_mut(&name) {
-                Some(task) if task.phase() == Phase::Running => task.queue_restart(reason, RestartWish::Again, now),
+                Some(task) if task.phase() == Phase::Running => task.queue_restart(reason, RestartMode::Rerun, now),
                 _ => self.task(&name, Input::Rerun { reason: reason.to_owned() }, now, seed, actions),
             }
         }
@@ -43,7 +43,7 @@ impl AllocationMachine {
     /// Begins the queued restarts that are next in the stop order.
     pub(super) fn advance_restarts(&mut self, now: Time, seed: u64, actions: &mut Vec<TaskAction>) {
         let restarting = self.tasks.values().filter(|task| task.is_restarting());
-        let next = restarting.map(|task| task.rules().stop_rank()).min().filter(|_| !self.is_ending());
+        let next = restarting.map(|task| task.rules().stop_rank()).min().filter(|_| !self.is_stopping());
         for name in self.names(|_, task| Some(task.rules().stop_rank()) == next) {
             self.task(&name, Input::RestartTurn, now, seed, actions);
         }

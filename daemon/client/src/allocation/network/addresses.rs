@@ -1,5 +1,5 @@
-//! Where the ports of an allocation are after its host got another address, from DHCP or from a provider who moved the
-//! machine. What servers noted with a port is the address that the host had when they gave it out.
+//! Moves an allocation's ports to the host's new address after DHCP or a provider has changed it. The servers store the
+//! address that the host had when the port was assigned.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use super::DEFAULT_ALIAS;
 use crate::context::Context;
 use crate::fingerprint;
 
-/// What an allocation holds, its ports at the addresses that the host has now.
+/// The allocation's resources, with its ports at the host's current addresses.
 pub fn present(context: &Context, assigned: &AssignedAllocation) -> Arc<AllocatedResources> {
     let (noted, node) = (&assigned.allocation.allocated_resources, context.node());
     let shared = noted.shared.ports.iter().map(|port| port.host_ip.as_str());
@@ -20,16 +20,16 @@ pub fn present(context: &Context, assigned: &AssignedAllocation) -> Arc<Allocate
     if shared.chain(own).all(|ip| ip.is_empty() || is_offered(&node, ip)) {
         return Arc::clone(noted);
     }
-    // What the node was known by may be from before DHCP had answered.
-    match fingerprint::look_again(context) {
+    // The last fingerprint may predate the DHCP lease.
+    match fingerprint::fingerprint_again(context) {
         Some((node, held)) => Arc::new(moved(noted, &node, &held)),
         None => Arc::clone(noted),
     }
 }
 
-/// Whether the network that a container has kept leads a port in from another address than it should, as from one that
-/// the host had. It stays as it is when the node does not have the wanted address, and when its ports are others:
-/// where a new version of the job names its tasks in another order, it is that of another task, which runs.
+/// Whether an existing container network maps a port from the wrong address, such as a former one. It is not outdated
+/// if the node lacks the wanted address, or if it has other ports: after a job version reorders its tasks, it belongs
+/// to another, running task.
 pub fn is_outdated(kept: &[PortMapping], wanted: &[PortMapping], node: &Node) -> bool {
     let has_moved = |(kept, wanted): (&PortMapping, &PortMapping)| {
         kept.host_port == wanted.host_port && kept.host_ip != wanted.host_ip && is_offered(node, &wanted.host_ip)
@@ -37,7 +37,7 @@ pub fn is_outdated(kept: &[PortMapping], wanted: &[PortMapping], node: &Node) ->
     kept.iter().zip(wanted).any(has_moved)
 }
 
-/// The addresses of a node on which ports are given out.
+/// The node's addresses on which ports are assigned.
 fn offered(node: &Node) -> impl Iterator<Item = &NodeNetworkAddress> {
     node.node_resources.node_networks.iter().flat_map(|network| &network.addresses)
 }
@@ -46,7 +46,7 @@ fn is_offered(node: &Node, ip: &str) -> bool {
     offered(node).any(|offer| offer.address == ip)
 }
 
-/// What is held, with the node's addresses in place of those that the host has lost. `held` are all that the host has.
+/// Replaces addresses that the host has lost with the node's current ones. `held` lists all addresses of the host.
 fn moved(noted: &AllocatedResources, node: &Node, held: &[IpAddr]) -> AllocatedResources {
     let mut resources = noted.clone();
     let asked = noted.shared.networks.iter();
@@ -68,8 +68,8 @@ fn moved(noted: &AllocatedResources, node: &Node, held: &[IpAddr]) -> AllocatedR
     resources
 }
 
-/// The address that takes the place of one that the host has lost: of the same host network and family, and no public
-/// one in place of a private one, so that nobody else reaches the port than before.
+/// The replacement for a lost address: same host network and family, and never a public address for a private one, so
+/// that the port is not exposed more widely.
 fn successor<'a>(noted: &str, host_network: &str, node: &'a Node, held: &[IpAddr]) -> Option<&'a str> {
     let noted: IpAddr = noted.parse().ok()?;
     if held.contains(&noted) {
@@ -114,10 +114,10 @@ mod tests {
             // No address of that family or network is left.
             ("six", "", "fd00::1", "fd00::1"),
             ("tunnel", "vpn", "10.8.0.1", "10.8.0.1"),
-            // What is left there is public.
+            // The only remaining address is public.
             ("db", "uplink", "10.9.0.1", "10.9.0.1"),
             ("web", "uplink", "203.0.113.1", "203.0.113.2"),
-            // The host has it still, though ports are given out elsewhere.
+            // The host still has it, although ports are assigned on another address.
             ("local", "", "127.0.0.1", "127.0.0.1"),
         ] {
             let (label, host_network) = (label.to_owned(), host_network.to_owned());
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_containers_network_is_outdated_when_its_ports_should_lead_in_from_another_address_of_the_node() {
+    fn a_containers_network_is_outdated_when_its_ports_are_mapped_on_the_wrong_address() {
         let port = |host_port: u16, host_ip: &str| {
             let (protocol, host_ip) = ("tcp".to_owned(), host_ip.to_owned());
             [PortMapping { host_port, container_port: 8080, protocol, host_ip }]

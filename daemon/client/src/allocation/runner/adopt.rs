@@ -1,4 +1,4 @@
-//! Finds the tasks of an allocation again that an earlier agent started, and tells the machine what became of each.
+//! Reattaches to the tasks that an earlier agent started, and reports their state to the machine.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,30 +16,30 @@ use crate::allocation::task_runner::driver::{self, Attempt};
 use crate::allocation::task_runner::process;
 use crate::hooks::{AllocOrigin, TaskOrigin, TaskStart};
 
-/// How long an executor may take to answer when its task is to end: longer than one that works ever does.
-const LAST_PATIENCE: Duration = Duration::from_secs(15);
+/// How long to wait for an executor when its task is to stop. A working executor responds much sooner.
+const STOP_ADOPTION_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl Runner {
     /// Finds the processes that an earlier agent started.
     pub(super) async fn adopt(&mut self, progress: &StoredProgress) {
-        // Of most that are kept nothing can run any more.
+        // Most persisted allocations are terminal.
         if progress.is_done() {
             return;
         }
         let found = self.find_all(progress).await;
-        if self.machine.is_put_off() && found.iter().any(|(.., adopted)| matches!(adopted, Adopted::Running(_))) {
-            // It has begun since the boot, which could not be noted: nothing of it ended with the host.
-            self.machine.goes_on();
+        if self.machine.is_suspended() && found.iter().any(|(.., adopted)| matches!(adopted, Adopted::Running(_))) {
+            // It resumed after the boot but that was not persisted, so it is not suspended.
+            self.machine.cancel_suspension();
             let _cancelled = self.prerun(AllocOrigin::Restored).await;
         }
-        let mut told = Vec::new();
+        let mut inputs = Vec::new();
         for (name, stored, adopted) in found {
-            self.adopted(name.clone(), stored, adopted, &mut told);
+            self.adopted(name.clone(), stored, adopted, &mut inputs);
         }
-        self.tell(told);
+        self.apply_adopted(inputs);
     }
 
-    /// What became of each task that may run.
+    /// Looks up each task that may be running.
     async fn find_all<'a>(&mut self, progress: &'a StoredProgress) -> Vec<(&'a Text, &'a StoredTask, Adopted)> {
         let (store, allocation) = (self.context.store.clone(), self.shared.id);
         let begun = self.context.pool.run(move || store.executors(allocation)).await.unwrap_or_default();
@@ -50,18 +50,18 @@ impl Runner {
                 continue;
             }
             let adopted = if driver::is_in_process(&self.assigned, name) {
-                Some(self.revive(name, stored).await)
+                Some(self.resume_in_process(name, stored).await)
             } else {
-                self.find_or_end(name, stored).await
+                self.adopt_or_kill(name, stored).await
             };
             found.extend(adopted.map(|adopted| (name, stored, adopted)));
         }
         found
     }
 
-    /// Resumes a task that lived in the earlier agent's own process, if it ran there.
-    async fn revive(&mut self, name: &Text, stored: &StoredTask) -> Adopted {
-        if self.machine.is_put_off() || matches!(stored.phase, Phase::Starting | Phase::Delaying) {
+    /// Resumes a task that ran inside the earlier agent's process.
+    async fn resume_in_process(&mut self, name: &Text, stored: &StoredTask) -> Adopted {
+        if self.machine.is_suspended() || matches!(stored.phase, Phase::Starting | Phase::Delaying) {
             return Adopted::Lost(LossReason::NeverStarted);
         }
         let attempt = Attempt { restarts: self.restarts(name), resumed_from: Some(stored.state.started_at) };
@@ -71,8 +71,8 @@ impl Runner {
         }
     }
 
-    /// Finds a task's process, or how it ended. Where nobody can say, ends what is left of it.
-    async fn find_or_end(&mut self, name: &Text, stored: &StoredTask) -> Option<Adopted> {
+    /// Finds a task's process or its exit status. If that fails, kills what is left of the task.
+    async fn adopt_or_kill(&mut self, name: &Text, stored: &StoredTask) -> Option<Adopted> {
         let id = TaskHandleId::new(self.shared.id.to_string(), name.as_str());
         let directory = self.context.store.executor(self.shared.id, name);
         match self.find(name, stored, &id, &directory).await {
@@ -84,9 +84,9 @@ impl Runner {
                 Some(ended)
             }
             Err(message) => {
-                tracing::error!(task = %id, error = message, "cannot find a task again; ending what is left of it");
+                tracing::error!(task = %id, error = message, "cannot reattach to a task; killing its remaining processes");
                 self.context.supervisor.remove_leftovers(&id, &directory).await;
-                // One that waits begins by itself, and must not do so twice.
+                // A waiting task starts by itself, and must not start twice.
                 if !matches!(stored.phase, Phase::Waiting | Phase::Delaying) {
                     self.held.push((name.clone(), Input::Vanished { message }));
                 }
@@ -95,8 +95,8 @@ impl Runner {
         }
     }
 
-    /// Finds a task's process. Its executor may not answer for long, and is waited for as long as the allocation is
-    /// wanted; then the task ends without it, with all the time that it has for that.
+    /// Reattaches to a task. An unresponsive executor is awaited until the allocation is stopped; then the task is
+    /// stopped without it, with its full kill timeout.
     async fn find(
         &mut self,
         name: &Text,
@@ -106,44 +106,44 @@ impl Runner {
     ) -> Result<Adopted, String> {
         let supervisor = Arc::clone(&self.context.supervisor);
         let mut found = supervisor.adopt(id, directory);
-        let found = match self.unless(Self::is_given_up, &mut found).await {
+        let found = match self.unless(Self::is_cancelled, &mut found).await {
             Some(found) => Ok(found),
-            None => tokio::time::timeout(LAST_PATIENCE, found).await,
+            None => tokio::time::timeout(STOP_ADOPTION_TIMEOUT, found).await,
         };
         if let Ok(found) = found {
             return found.map_err(|error| error_chain(&error));
         }
         let (signal, timeout) = self.kill_config(name);
-        // One that was stopping has its signal from the earlier agent, unless the executor hung even then. To some, as
-        // redis, a second one means to end without saving anything.
+        // A stopping task already got its signal from the earlier agent, unless the executor hung even then. Some
+        // programs, such as redis, exit without saving on a second signal.
         let signal = (stored.phase != Phase::Stopping).then_some(signal);
         self.unless(|_| false, supervisor.end_in_order(directory, signal, timeout)).await;
-        Err("its executor does not answer".to_owned())
+        Err("its executor does not respond".to_owned())
     }
 
-    /// What became of a task; `told` gets what its machine is to hear now.
-    fn adopted(&mut self, name: Text, stored: &StoredTask, adopted: Adopted, told: &mut Vec<(Text, Input)>) {
+    /// Converts an adoption result into inputs for the task's machine.
+    fn adopted(&mut self, name: Text, stored: &StoredTask, adopted: Adopted, inputs: &mut Vec<(Text, Input)>) {
         match adopted {
             Adopted::Running(handle) => {
                 let at = handle.started_at();
                 let running = Running { handle: handle.clone(), usage: None };
                 self.shared.lock().running.insert(name.clone(), running);
                 self.spawn_task_runner(&name, Some(handle));
-                told.push((name, Input::Adopted { at }));
+                inputs.push((name, Input::Adopted { at }));
             }
-            // The exit that was handled before: the run after it has not begun.
+            // This exit was already handled, and the next run has not started.
             Adopted::Exited(status) if status.finished_at == stored.last_exit => match stored.phase {
                 Phase::Starting => self.held.push((name, Input::NotStarted)),
                 Phase::Waiting | Phase::Delaying => {}
-                _ => told.push((name, Input::Exited(process::exit(status)))),
+                _ => inputs.push((name, Input::Exited(process::exit(status)))),
             },
-            // It may have ended with the host, and has its turn again.
-            Adopted::Exited(_) if stored.phase == Phase::Waiting && self.machine.is_put_off() => {}
+            // It may have exited with the host, and waits for its lifecycle turn again.
+            Adopted::Exited(_) if stored.phase == Phase::Waiting && self.machine.is_suspended() => {}
             Adopted::Exited(status) => {
                 if matches!(stored.phase, Phase::Waiting | Phase::Starting | Phase::Delaying) {
-                    told.push((name.clone(), Input::Adopted { at: status.finished_at }));
+                    inputs.push((name.clone(), Input::Adopted { at: status.finished_at }));
                 }
-                told.push((name, Input::Exited(process::exit(status))));
+                inputs.push((name, Input::Exited(process::exit(status))));
             }
             Adopted::Lost(LossReason::NeverStarted) if stored.phase == Phase::Starting => {
                 self.held.push((name, Input::NotStarted));
@@ -156,14 +156,14 @@ impl Runner {
         }
     }
 
-    /// Tells the machine what became of its tasks; of an allocation that is put off only when servers still want it.
-    fn tell(&mut self, told: Vec<(Text, Input)>) {
-        if self.machine.is_put_off() {
-            self.held.extend(told);
+    /// Feeds the adoption results to the machine. For a suspended allocation they wait until the servers confirm it.
+    fn apply_adopted(&mut self, inputs: Vec<(Text, Input)>) {
+        if self.machine.is_suspended() {
+            self.held.extend(inputs);
             return;
         }
         let (found, ended): (Vec<_>, Vec<_>) =
-            told.into_iter().partition(|(_, input)| matches!(input, Input::Adopted { .. }));
+            inputs.into_iter().partition(|(_, input)| matches!(input, Input::Adopted { .. }));
         self.input(AllocationInput::Found(found));
         for (name, input) in ended {
             self.input(AllocationInput::Task(name, input));
@@ -171,11 +171,11 @@ impl Runner {
     }
 }
 
-/// Whether a task that was kept in this phase may run.
+/// Whether a task that was persisted in this phase may have a process.
 fn may_run(phase: Phase, has_executor: bool) -> bool {
     match phase {
         Phase::Dead => false,
-        // The agent may have ended before it could note that the task had begun.
+        // The agent may have exited before it persisted the start.
         Phase::Waiting => has_executor,
         _ => true,
     }

@@ -8,9 +8,9 @@ use std::time::Duration;
 use nomadd_text::error_chain;
 
 use super::Runner;
-use super::host::Host;
+use super::host_shutdown::Host;
 use crate::allocation::machine::AllocationInput;
-use crate::allocation::shared::{Shared, group_of};
+use crate::allocation::shared::{SharedAlloc, group_of};
 use crate::context::Context;
 use crate::hooks::{self, AllocEnd, AllocHandle, AllocHook, AllocOrigin};
 
@@ -39,7 +39,7 @@ impl std::fmt::Debug for Hooks {
 }
 
 impl Hooks {
-    pub(super) fn new(context: &Arc<Context>, shared: &Arc<Shared>) -> Self {
+    pub(super) fn new(context: &Arc<Context>, shared: &Arc<SharedAlloc>) -> Self {
         let assigned = shared.assigned();
         let built = group_of(&assigned).map(|(_, group)| hooks::alloc::build(context, group)).unwrap_or_default();
         let list = built.into_iter().map(|hook| {
@@ -86,7 +86,7 @@ impl Runner {
             if let Err(error) = outcome {
                 let error = error_chain(&*error);
                 tracing::error!(id = %self.shared.id, hook = name, error, "cannot set up an allocation");
-                self.input(AllocationInput::NotSetUp(format!("failed to setup alloc: {error}")));
+                self.input(AllocationInput::SetupFailed(format!("failed to setup alloc: {error}")));
                 // Tasks that are already running still need what the later hooks restore.
                 if origin != AllocOrigin::Restored {
                     break;
@@ -106,13 +106,13 @@ impl Runner {
         {
             return Some(outcome);
         }
-        self.unless(Self::is_given_up, step).await
+        self.unless(Self::is_cancelled, step).await
     }
 
     /// Runs `pre_kill` once when the allocation begins to stop, and until then the calls for restarts and updates.
     pub(super) async fn run_due_hooks(&mut self) {
         let hooks = &mut self.hooks;
-        if self.machine.is_ending() {
+        if self.machine.is_stopping() {
             if !std::mem::replace(&mut hooks.pre_killed, true) {
                 for (hook, alloc) in hooks.list.iter_mut().rev() {
                     hook.pre_kill(alloc).await;
@@ -152,10 +152,10 @@ impl Runner {
         if matches!(self.unless(|_| false, tokio::time::timeout(REPORT_DELAY, &mut step)).await, Some(Ok(()))) {
             return;
         }
-        self.show();
+        self.publish_state();
         self.report();
         let is_shutting_down =
-            |runner: &Self| runner.host == Host::Stops || runner.agent_exits || runner.goes_with_agent();
+            |runner: &Self| runner.host == Host::Stops || runner.agent_exits || runner.is_agent_stopping();
         if self.unless(is_shutting_down, &mut step).await.is_none() {
             self.unless(|_| false, tokio::time::timeout(SHUTDOWN_GRACE, step)).await;
         }

@@ -1,5 +1,6 @@
-//! The memory of a node for a new allocation. Servers give away all that an ending one has as soon as something takes
-//! its place, however little that needs, and what one had whose node was out of contact. Its tasks use it to their end.
+//! Delays a new allocation until the node has memory for it. The servers release all memory of a stopping allocation as
+//! soon as its replacement is placed, and that of a disconnected node's allocations, but the tasks use it until they
+//! exit.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -8,55 +9,55 @@ use std::task::Poll;
 
 use nomadd_model::{AllocatedResources, AllocationId, Node};
 
-use crate::allocation::shared::Shared;
+use crate::allocation::shared::SharedAlloc;
 
-/// Those that were on a node before a new allocation, where it has too little memory for all of them and that.
+/// The existing allocations of a node that has too little memory for them and a new one.
 #[derive(Debug)]
-pub struct Crowd {
+pub struct MemoryGate {
     /// Each with its memory in MB.
-    others: Vec<(Arc<Shared>, i64)>,
-    /// How much they may have together when the new one begins, in MB.
-    most: i64,
+    others: Vec<(Arc<SharedAlloc>, i64)>,
+    /// How much memory they may use together when the new allocation starts.
+    available_mb: i64,
 }
 
-impl Crowd {
-    /// `None` where there is memory for all.
+impl MemoryGate {
+    /// Returns `None` if there is enough memory for all.
     pub fn around<'a>(
         node: &Node,
         new: &AllocatedResources,
-        others: impl Iterator<Item = &'a Arc<Shared>>,
+        others: impl Iterator<Item = &'a Arc<SharedAlloc>>,
     ) -> Option<Self> {
         let (has, keeps) = (node.node_resources.memory.memory_mb, node.reserved_resources.memory.memory_mb);
-        let most = has.saturating_sub(i64::try_from(keeps).unwrap_or(i64::MAX)).saturating_sub(memory(new));
+        let available_mb = has.saturating_sub(i64::try_from(keeps).unwrap_or(i64::MAX)).saturating_sub(memory(new));
         let here = others.filter(|one| !one.runner.is_closed());
         let others = here.map(|one| (Arc::clone(one), memory(&one.lock().assigned.allocation.allocated_resources)));
-        let crowd = Self { others: others.collect(), most };
-        (!crowd.leaves_enough()).then_some(crowd)
+        let gate = Self { others: others.collect(), available_mb };
+        (!gate.fits()).then_some(gate)
     }
 
-    /// Those that end, one of which has to be over first. None where there is enough, and none where all go on: the
-    /// node has less than servers count on then, and to wait is of no use.
-    pub fn ending(&self) -> Vec<&Shared> {
-        if self.leaves_enough() {
+    /// The stopping allocations, one of which must exit first. Empty if there is enough memory, or if none is stopping:
+    /// then the node has less than the servers assume, and waiting would not help.
+    pub fn stopping(&self) -> Vec<&SharedAlloc> {
+        if self.fits() {
             return Vec::new();
         }
-        self.here().map(|(one, _)| &**one).filter(|one| ends(one)).collect()
+        self.active().map(|(one, _)| &**one).filter(|one| is_stopping(one)).collect()
     }
 
-    fn leaves_enough(&self) -> bool {
-        let here: BTreeMap<AllocationId, i64> = self.here().map(|(one, held)| (one.id, *held)).collect();
-        self.here().fold(0i64, |sum, (one, held)| sum.saturating_add(needs(one, *held, &here))) <= self.most
+    fn fits(&self) -> bool {
+        let here: BTreeMap<AllocationId, i64> = self.active().map(|(one, held)| (one.id, *held)).collect();
+        self.active().fold(0i64, |sum, (one, held)| sum.saturating_add(needs(one, *held, &here))) <= self.available_mb
     }
 
-    /// Those that are not over.
-    fn here(&self) -> impl Iterator<Item = &(Arc<Shared>, i64)> {
+    /// The allocations that are not terminal.
+    fn active(&self) -> impl Iterator<Item = &(Arc<SharedAlloc>, i64)> {
         self.others.iter().filter(|(one, _)| !one.runner.is_closed())
     }
 }
 
-/// What an allocation needs beside those that are `here`. One that has not begun waits for those whose place it takes, and
-/// has their memory then; one that nobody wants any more never begins.
-fn needs(one: &Shared, held: i64, here: &BTreeMap<AllocationId, i64>) -> i64 {
+/// The memory that an allocation needs in addition to those in `here`. One that has not started reuses the memory of
+/// its predecessors, and needs none if it was stopped.
+fn needs(one: &SharedAlloc, held: i64, here: &BTreeMap<AllocationId, i64>) -> i64 {
     let view = one.lock();
     let own = &view.assigned.allocation;
     if view.built {
@@ -70,14 +71,15 @@ fn needs(one: &Shared, held: i64, here: &BTreeMap<AllocationId, i64>) -> i64 {
     held.saturating_sub(given).max(0)
 }
 
-/// Whether an allocation ends and may still use memory: servers do not want it, or know that it has failed while other
-/// tasks of it still run.
-fn ends(one: &Shared) -> bool {
+/// Whether an allocation is stopping and may still use memory: the servers stopped it, or know that it failed while
+/// other tasks still run.
+fn is_stopping(one: &SharedAlloc) -> bool {
     let view = one.lock();
-    view.built && (view.assigned.allocation.desired_status.is_terminal() || view.said.client_status.is_terminal())
+    view.built
+        && (view.assigned.allocation.desired_status.is_terminal() || view.client_state.client_status.is_terminal())
 }
 
-/// The memory of an allocation in MB, as servers count it: tasks that do not run at the same time share.
+/// The memory of an allocation in MB, as the servers count it: tasks that never run together share it.
 fn memory(resources: &AllocatedResources) -> i64 {
     let [mut sidecars, mut before, mut main, mut after] = [0i64; 4];
     for (name, task) in &resources.tasks {
@@ -92,8 +94,8 @@ fn memory(resources: &AllocatedResources) -> i64 {
     before.max(main).max(after).saturating_add(sidecars)
 }
 
-/// Waits until one of them is over.
-pub async fn one_is_over(all: &[&Shared]) {
+/// Waits until one of the allocations is terminal.
+pub async fn wait_for_any(all: &[&SharedAlloc]) {
     let mut ends: Vec<_> = all.iter().map(|one| Box::pin(one.runner.closed())).collect();
     poll_fn(|context| match ends.iter_mut().any(|end| end.as_mut().poll(context).is_ready()) {
         true => Poll::Ready(()),
@@ -125,59 +127,59 @@ mod tests {
         held
     }
 
-    /// An allocation of a node; it is over when the other half is dropped.
-    fn on_node(number: u8, memory_mb: i64, desired: DesiredStatus) -> (Arc<Shared>, mpsc::Receiver<Message>) {
+    /// An allocation that becomes terminal when the returned receiver is dropped.
+    fn on_node(number: u8, memory_mb: i64, desired: DesiredStatus) -> (Arc<SharedAlloc>, mpsc::Receiver<Message>) {
         let id = AllocationId([number; 16]);
         let allocated_resources = Arc::new(resources(&[("t", memory_mb)]));
         let allocation = Allocation { id, desired_status: desired, allocated_resources, ..Allocation::default() };
         let (runner, inbox) = mpsc::channel(1);
         let directory = AllocationDirectory::new(Path::new("/nowhere"), id);
-        let shared = Shared::new(directory, Arc::new(AssignedAllocation { allocation, job: None }), runner);
+        let shared = SharedAlloc::new(directory, Arc::new(AssignedAllocation { allocation, job: None }), runner);
         shared.lock().built = true;
         (Arc::new(shared), inbox)
     }
 
     #[test]
-    fn a_new_allocation_waits_for_those_that_end_until_there_is_memory_for_it() {
+    fn a_new_allocation_waits_for_stopping_ones_until_there_is_enough_memory() {
         let node = |memory_mb| {
             let mut node = Node::default();
             node.node_resources.memory.memory_mb = memory_mb;
             node.reserved_resources.memory.memory_mb = 100;
             node
         };
-        let (goes_on, _inbox) = on_node(1, 300, DesiredStatus::Run);
+        let (cancel_suspension, _inbox) = on_node(1, 300, DesiredStatus::Run);
         let (evicted, evicted_inbox) = on_node(2, 400, DesiredStatus::Evict);
         let (failed, failed_inbox) = on_node(3, 300, DesiredStatus::Run);
-        failed.lock().said.client_status = ClientStatus::Failed;
-        let others = [goes_on, evicted, failed];
+        failed.lock().client_state.client_status = ClientStatus::Failed;
+        let others = [cancel_suspension, evicted, failed];
         let new = resources(&[("t", 200)]);
-        assert!(Crowd::around(&node(1300), &new, others.iter()).is_none(), "there is memory for all");
+        assert!(MemoryGate::around(&node(1300), &new, others.iter()).is_none(), "there is memory for all");
 
-        let crowd = Crowd::around(&node(1000), &new, others.iter()).unwrap();
-        let small = Crowd::around(&node(500), &new, others.iter()).unwrap();
-        let ending = |crowd: &Crowd| crowd.ending().iter().map(|one| one.id.0[0]).collect::<Vec<_>>();
-        assert_eq!(ending(&crowd), [2, 3]);
+        let gate = MemoryGate::around(&node(1000), &new, others.iter()).unwrap();
+        let small = MemoryGate::around(&node(500), &new, others.iter()).unwrap();
+        let stopping = |gate: &MemoryGate| gate.stopping().iter().map(|one| one.id.0[0]).collect::<Vec<_>>();
+        assert_eq!(stopping(&gate), [2, 3]);
         drop(failed_inbox);
-        assert_eq!((ending(&crowd), ending(&small)), (vec![], vec![2]), "one is enough where there is memory then");
+        assert_eq!((stopping(&gate), stopping(&small)), (vec![], vec![2]), "one is enough where there is memory then");
         drop(evicted_inbox);
-        assert_eq!(ending(&small), [0u8; 0], "it does not wait for one that goes on");
+        assert_eq!(stopping(&small), [0u8; 0], "it does not wait for one that goes on");
     }
 
     #[test]
-    fn one_that_waits_for_the_place_of_another_needs_no_memory_beside_it() {
+    fn a_waiting_successor_needs_no_memory_beyond_its_predecessors() {
         let mut node = Node::default();
         node.node_resources.memory.memory_mb = 1000;
         let (old, _old_inbox) = on_node(1, 400, DesiredStatus::Stop);
         let (next, _next_inbox) = on_node(2, 400, DesiredStatus::Run);
         let others = [old, Arc::clone(&next)];
         let new = resources(&[("t", 300)]);
-        assert!(Crowd::around(&node, &new, others.iter()).is_some(), "both run");
+        assert!(MemoryGate::around(&node, &new, others.iter()).is_some(), "both run");
         {
             let mut view = next.lock();
             view.built = false;
             Arc::make_mut(&mut view.assigned).allocation.previous_allocation = AllocationId([1; 16]);
         }
-        assert!(Crowd::around(&node, &new, others.iter()).is_none());
+        assert!(MemoryGate::around(&node, &new, others.iter()).is_none());
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! What comes before an allocation begins: those whose place it takes are over, the files it keeps are here, and its directories are
-//! made.
+//! The steps before a new allocation starts: waiting for its predecessors, taking over their ephemeral disk, and
+//! creating its directories.
 
 use std::error::Error;
 use std::future::Future;
@@ -13,52 +13,53 @@ use nomadd_rpc::AssignedAllocation;
 use nomadd_text::error_chain;
 
 use super::Runner;
-use super::memory_gate::{self, Crowd};
+use super::memory_gate::{self, MemoryGate};
+use crate::allocation::disk_migration::{self, Fetch, MigrationError};
 use crate::allocation::machine::AllocationInput;
-use crate::allocation::previous;
-use crate::allocation::remote::{self, Fetch, RemoteError};
 use crate::allocation::rules::Role;
-use crate::allocation::shared::{Hold, Message, RequestError, Shared, group_of};
+use crate::allocation::shared::{Hold, Message, RequestError, SharedAlloc, group_of};
+use crate::allocation::sticky_disk;
 use crate::context::Context;
-use crate::directory::{AllocationDirectory, Reach};
+use crate::directory::{AllocationDirectory, DirAccess};
 
 const MIB: u64 = 1 << 20;
-/// How long an allocation that waits for room on the disk waits before it tries again.
-const ROOM: Duration = Duration::from_secs(5);
-/// How long an allocation waits for the end of another one before it says so.
-const LONG: Duration = Duration::from_secs(2);
-/// How many allocations people are told at most that one waits for.
-const MOST_NAMED: usize = 5;
+/// The delay between attempts while the disk is full.
+const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// How long an allocation waits for another before a task event reports it.
+const WAIT_EVENT_DELAY: Duration = Duration::from_secs(2);
+/// The maximum number of allocations named in such an event.
+const MAX_NAMED_ALLOCATIONS: usize = 5;
 
-/// Why an allocation cannot begin.
-type Unready = Box<dyn Error + Send + Sync>;
+/// Why an allocation's directories or state cannot be created.
+type PrepareError = Box<dyn Error + Send + Sync>;
 
-/// What an allocation waits for.
+/// What a new allocation waits for before it starts.
 #[derive(Debug, Default)]
-pub struct Before {
-    /// Allocations of this node that end: their ports and their memory are this one's when they are over.
-    pub ends: Vec<Arc<Shared>>,
-    /// All that were here before it, where there is too little memory for them and it.
-    pub crowd: Option<Crowd>,
-    /// The one that it replaces, where that is on another node and still has the volumes.
+pub struct StartBarrier {
+    /// Stopping allocations on this node whose ports and memory the new one gets.
+    pub stopping: Vec<Arc<SharedAlloc>>,
+    /// Set if the node has too little memory for the existing allocations and the new one.
+    pub gate: Option<MemoryGate>,
+    /// The predecessor, if it is on another node and may still write to the volumes.
     pub elsewhere: Option<AllocationId>,
-    /// The one whose files it keeps.
+    /// The predecessor whose ephemeral disk is taken over.
     pub files: Option<Previous>,
 }
 
 /// The allocation that another one replaces.
 #[derive(Debug)]
 pub enum Previous {
-    /// On this node; also among those that end. Behind it stand those before it.
-    Here(Vec<(Arc<Shared>, Hold)>),
-    /// On another one, or removed.
+    /// On this node, followed by its own predecessors. It is also in [`StartBarrier::stopping`].
+    Here(Vec<(Arc<SharedAlloc>, Hold)>),
+    /// On another node, or garbage collected.
     Elsewhere(AllocationId),
 }
 
-/// Whether a new allocation begins only when another one of its node is over. Servers give it the room of the one that it
-/// replaces, of those that it pushes out, and of those of its job that they end in the same plan. And of one name never two run.
-/// `share_volumes`: both write to volumes. Those stay on their node; numbers do not, as when a job is run again.
-pub fn is_in_the_way(old: &Allocation, new: &Allocation, share_volumes: bool) -> bool {
+/// Whether `new` must wait for `old` on the same node to stop. The servers give it the resources of its predecessor, of
+/// allocations that it preempts, and of those of its job that stop in the same plan. Two allocations with one name
+/// never run together. `share_volumes` means that both write to volumes, which stay on their node while allocation
+/// indexes do not, as when a job is run again.
+pub fn must_wait_for(old: &Allocation, new: &Allocation, share_volumes: bool) -> bool {
     let of_its_job = (&old.namespace, &old.job_id) == (&new.namespace, &new.job_id);
     let ends = old.desired_status.is_terminal();
     old.id != new.id
@@ -67,18 +68,18 @@ pub fn is_in_the_way(old: &Allocation, new: &Allocation, share_volumes: bool) ->
             || ends
                 && of_its_job
                 && (share_volumes || old.alloc_modify_index >= new.create_index || old.name == new.name)
-            || ends && hold_the_same(&old.allocated_resources, &new.allocated_resources))
+            || ends && share_ports_or_cores(&old.allocated_resources, &new.allocated_resources))
 }
 
-/// Whether two have a port or a core in common. Servers hand over all that one has which ends; what its successor does not need, such as
-/// the port of the version before, they give to others at once.
-fn hold_the_same(one: &AllocatedResources, other: &AllocatedResources) -> bool {
+/// Whether two allocations share a port or a core. The servers release all resources of a stopping allocation, so a
+/// port that its successor does not need can go to another job at once.
+fn share_ports_or_cores(one: &AllocatedResources, other: &AllocatedResources) -> bool {
     let mut cores = one.tasks.values().flat_map(|task| &task.cpu.reserved_cores);
     ports(one).any(|port| ports(other).any(|held| held == port))
         || cores.any(|core| other.tasks.values().any(|task| task.cpu.reserved_cores.contains(core)))
 }
 
-/// The ports of an allocation, each with its address: those of the group, and those that old job files give to a task.
+/// The addresses and ports of an allocation: the group's, and those of legacy task-level networks.
 fn ports(resources: &AllocatedResources) -> impl Iterator<Item = (&str, i64)> {
     let shared = resources.shared.ports.iter().map(|port| (port.host_ip.as_str(), port.value));
     let own = resources.tasks.values().flat_map(|task| &task.networks).flat_map(|network| {
@@ -88,30 +89,34 @@ fn ports(resources: &AllocatedResources) -> impl Iterator<Item = (&str, i64)> {
     shared.chain(own)
 }
 
-/// Whether the tasks of a group write to volumes: hosts may have them in common, as with a network folder, and two must not write to one.
+/// Whether the tasks of a group write to volumes. Hosts may share these, as with NFS, and two writers must not overlap.
 pub fn has_volumes(group: &TaskGroup) -> bool {
     let of_driver = |task: &Task| ["volumes", "mounts", "mount"].iter().any(|key| task.config.contains_key(*key));
     group.volumes.values().any(|volume| !volume.read_only) || group.tasks.iter().any(of_driver)
 }
 
-/// How the tasks of an allocation reach their files.
-pub(super) fn reach(assigned: &AssignedAllocation) -> Reach {
+/// How the tasks of an allocation access their directories.
+pub(super) fn dir_access(assigned: &AssignedAllocation) -> DirAccess {
     let tasks = group_of(assigned).map(|(_, group)| group.tasks.as_slice()).unwrap_or_default();
     let on_host = |task: &&Task| Registry::runs_on_host(&task.driver);
     match tasks.iter().find(on_host) {
-        None => Reach::Mounts,
-        Some(first) if tasks.iter().all(|task| on_host(&task) && task.user == first.user) => Reach::Host,
-        Some(_) => Reach::SeveralUsers,
+        None => DirAccess::Mounts,
+        Some(first) if tasks.iter().all(|task| on_host(&task) && task.user == first.user) => DirAccess::Host,
+        Some(_) => DirAccess::SeveralUsers,
     }
 }
 
 impl Runner {
-    /// Waits until the allocation may begin; the directory whose files are to be taken over.
-    pub(super) async fn inherit(&mut self, before: &mut Before) -> Option<AllocationDirectory> {
-        // Also when nobody wants it any more: as soon as it is over, servers give others the room that those still have.
-        for one in &before.ends {
+    /// Waits until the allocation may start, and returns the directory whose files it takes over.
+    pub(super) async fn wait_for_predecessors(&mut self, before: &mut StartBarrier) -> Option<AllocationDirectory> {
+        // A stopped allocation waits too: once it is terminal, the servers reassign resources that these still use.
+        for one in &before.stopping {
             let mut reported = String::new();
-            while self.unless(Self::goes_with_host, tokio::time::timeout(LONG, one.runner.closed())).await?.is_err() {
+            while self
+                .unless(Self::is_host_stopping, tokio::time::timeout(WAIT_EVENT_DELAY, one.runner.closed()))
+                .await?
+                .is_err()
+            {
                 let message = waiting_message(one);
                 if message != reported {
                     reported.clone_from(&message);
@@ -119,119 +124,127 @@ impl Runner {
                 }
             }
         }
-        if let Some(crowd) = before.crowd.take() {
-            self.wait_for_memory(&crowd).await;
+        if let Some(gate) = before.gate.take() {
+            self.wait_for_memory(&gate).await;
         }
         if let Some(previous) = before.elsewhere {
             let context = Arc::clone(&self.context);
-            // Again also when nobody wants it any more: the one that replaces it waits for this one only. What servers do not know, or
-            // hear nothing of, has ended as far as anybody can tell.
-            let mut ended = Box::pin(remote::wait_for_end(&context, previous));
-            if self.unless(Self::goes_with_agent, tokio::time::timeout(LONG, &mut ended)).await?.is_err() {
+            // A stopped allocation waits too, because its successor waits only for it. An allocation that the servers
+            // do not know, or whose node is lost, counts as stopped.
+            let mut ended = Box::pin(disk_migration::wait_for_end(&context, previous));
+            if self.unless(Self::is_agent_stopping, tokio::time::timeout(WAIT_EVENT_DELAY, &mut ended)).await?.is_err()
+            {
                 self.note(format!(
                     "Waiting for allocation {previous} to stop on its node, because it may write to the same volumes"
                 ));
-                drop(self.unless(Self::goes_with_agent, ended).await?);
+                drop(self.unless(Self::is_agent_stopping, ended).await?);
             }
         }
-        let afar = match before.files.as_mut()? {
+        let remote_previous = match before.files.as_mut()? {
             Previous::Here(line) => {
-                // Also when nobody wants it any more: the one that replaces it looks for them here.
+                // A stopped allocation takes the files too, because its successor looks for them here.
                 if let Some(keeper) = line.iter().position(|(one, _)| one.lock().built) {
-                    // Those before it may go: this one may have to wait for their room.
+                    // Release the older predecessors for garbage collection; this one may need their disk space.
                     line.truncate(keeper + 1);
-                    // Whatever folders an earlier agent has made for it: that has the files until `prepare` brings them here.
+                    // Even if an earlier agent created directories, the predecessor has the files until `prepare` moves
+                    // them.
                     self.shared.lock().built = false;
                     return line.last().map(|(previous, _)| previous.directory.clone());
                 }
-                // None of them has begun: the files are still where the first one would have taken them from.
+                // None of them started, so the files are still with the predecessor of the oldest.
                 line.last()?.0.lock().assigned.allocation.previous_allocation
             }
             Previous::Elsewhere(previous) => *previous,
         };
-        if afar.is_none() || self.is_given_up() { None } else { self.inherit_from_afar(afar).await }
+        if remote_previous.is_none() || self.is_cancelled() {
+            None
+        } else {
+            self.migrate_from_other_node(remote_previous).await
+        }
     }
 
-    /// Waits until there is memory for it beside the others, as long as it is wanted. Others wait only for the end of what
-    /// is not, so that nobody waits for himself in the end.
-    async fn wait_for_memory(&mut self, crowd: &Crowd) {
-        let mut is_told = false;
+    /// Waits for enough memory, unless the allocation is stopped. Only stopping allocations are waited for, so this
+    /// cannot deadlock.
+    async fn wait_for_memory(&mut self, gate: &MemoryGate) {
+        let mut is_reported = false;
         loop {
-            let ending = crowd.ending();
+            let ending = gate.stopping();
             if ending.is_empty() {
                 return;
             }
-            // Others may begin to end meanwhile.
-            let soon = tokio::time::timeout(LONG, memory_gate::one_is_over(&ending));
-            let Some(over) = self.unless(Self::is_given_up, soon).await else { return };
-            if over.is_err() && !std::mem::replace(&mut is_told, true) {
-                let ids: Vec<String> = ending.iter().take(MOST_NAMED).map(|one| one.id.to_string()).collect();
+            // The timeout also picks up allocations that begin to stop meanwhile.
+            let soon = tokio::time::timeout(WAIT_EVENT_DELAY, memory_gate::wait_for_any(&ending));
+            let Some(over) = self.unless(Self::is_cancelled, soon).await else { return };
+            if over.is_err() && !std::mem::replace(&mut is_reported, true) {
+                let ids: Vec<String> =
+                    ending.iter().take(MAX_NAMED_ALLOCATIONS).map(|one| one.id.to_string()).collect();
                 let ids = ids.join(", ");
-                self.note(format!("The task waits for memory that allocations still use while they end: {ids}"));
+                self.note(format!("Waiting for memory that is still used by stopping allocations: {ids}"));
             }
         }
     }
 
-    /// Directories and local state, before anything starts. Where files are taken over a full disk is waited for: who fails leaves them
-    /// with an allocation that servers soon forget, and they would go with it before another one comes for them.
+    /// Creates the directories and the local state. When files are taken over, a full disk is waited out: a failure
+    /// would leave them with an allocation that is garbage collected before the next replacement arrives.
     pub(super) async fn prepare(&mut self, inherited: Option<AllocationDirectory>) -> Result<(), String> {
-        let mut is_told = false;
-        while let Err(error) = self.try_to_prepare(inherited.clone()).await {
+        let mut is_reported = false;
+        while let Err(error) = self.try_prepare(inherited.clone()).await {
             let reason = error_chain(&*error);
-            if inherited.is_none() || !needs_room(&*error) {
+            if inherited.is_none() || !is_disk_full(&*error) {
                 return Err(reason);
             }
-            if !std::mem::replace(&mut is_told, true) {
-                tracing::warn!(id = %self.shared.id, reason, "an allocation waits for room on the disk");
+            if !std::mem::replace(&mut is_reported, true) {
+                tracing::warn!(id = %self.shared.id, reason, "an allocation is waiting for free disk space");
                 self.note(format!(
-                    "The task waits for room on the disk, with the files of the previous allocation: {reason}"
+                    "Waiting for free disk space to take over the files of the previous allocation: {reason}"
                 ));
             }
-            if self.unless(Self::is_given_up, tokio::time::sleep(ROOM)).await.is_none() {
+            if self.unless(Self::is_cancelled, tokio::time::sleep(DISK_FULL_RETRY_INTERVAL)).await.is_none() {
                 return Err(reason);
             }
         }
         Ok(())
     }
 
-    /// Tells people what it waits for before it begins.
+    /// Emits and reports a task event before the start.
     fn note(&mut self, text: String) {
         self.input(AllocationInput::Note(text));
-        self.show();
+        self.publish_state();
         self.report();
     }
 
-    async fn try_to_prepare(&mut self, inherited: Option<AllocationDirectory>) -> Result<(), Unready> {
+    async fn try_prepare(&mut self, inherited: Option<AllocationDirectory>) -> Result<(), PrepareError> {
         let (shared, store) = (Arc::clone(&self.shared), self.context.store.clone());
         let (assigned, progress) = (Arc::clone(&self.assigned), self.machine.stored());
-        self.kept = Some(progress.clone());
-        let reach = reach(&assigned);
-        // One that nobody wants and that got no files has no folders either: the next one would look for its files in them.
-        let begins = inherited.is_some() || !self.is_given_up();
-        let made = self.context.pool.run(move || -> Result<(), Unready> {
+        self.persisted = Some(progress.clone());
+        let access = dir_access(&assigned);
+        // A stopped allocation without inherited files gets no directories, or its successor would look for the files
+        // there.
+        let begins = inherited.is_some() || !self.is_cancelled();
+        let made = self.context.pool.run(move || -> Result<(), PrepareError> {
             let directory = &shared.directory;
             if begins {
-                directory.build(reach)?;
+                directory.build(access)?;
             }
             if let (Some(previous), Some((_, group))) = (&inherited, group_of(&assigned))
-                && let Err(error) = previous::take_over(previous, directory, group)
+                && let Err(error) = sticky_disk::take_over(previous, directory, group)
             {
-                if needs_room(&error) {
+                if is_disk_full(&error) {
                     return Err(error.into());
                 }
-                // As in Nomad it begins without them.
-                tracing::error!(id = %assigned.allocation.id, error = error_chain(&error), "the files of the previous allocation stay behind");
+                // As in Nomad, the allocation starts without them.
+                tracing::error!(id = %assigned.allocation.id, error = error_chain(&error), "cannot migrate the files of the previous allocation");
             }
-            // Now the next one finds the files here.
+            // From now on a successor finds the files here.
             shared.lock().built |= begins;
-            remote::clear(directory);
+            disk_migration::clear(directory);
             Ok(store.begin(&assigned, &progress)?)
         });
         made.await?
     }
 
-    async fn inherit_from_afar(&mut self, previous: AllocationId) -> Option<AllocationDirectory> {
-        if let Some(left) = left_here(&self.context, previous).await {
+    async fn migrate_from_other_node(&mut self, previous: AllocationId) -> Option<AllocationDirectory> {
+        if let Some(left) = orphaned_directory(&self.context, previous).await {
             return Some(left);
         }
         let (_, group) = group_of(&self.assigned)?;
@@ -241,98 +254,99 @@ impl Runner {
             successor: self.shared.id,
             directory: self.shared.directory.clone(),
             tasks: group.tasks.iter().map(|task| task.name.to_string()).collect(),
-            most: u64::try_from(group.ephemeral_disk.size_mb).unwrap_or_default().saturating_mul(MIB),
+            max_bytes: u64::try_from(group.ephemeral_disk.size_mb).unwrap_or_default().saturating_mul(MIB),
         };
         let fetched = if migrates {
             let context = self.context.clone();
-            let mut fetched = Box::pin(remote::fetch(&context, fetch));
-            match self.unless(Self::is_given_up, tokio::time::timeout(LONG, &mut fetched)).await? {
+            let mut fetched = Box::pin(disk_migration::fetch(&context, fetch));
+            match self.unless(Self::is_cancelled, tokio::time::timeout(WAIT_EVENT_DELAY, &mut fetched)).await? {
                 Ok(fetched) => fetched,
                 Err(_) => {
                     self.note(format!(
                         "Waiting for allocation {previous} to stop and for its ephemeral disk to be migrated"
                     ));
-                    self.unless(Self::is_given_up, fetched).await?
+                    self.unless(Self::is_cancelled, fetched).await?
                 }
             }
         } else {
-            Err(RemoteError::NotHere)
+            Err(MigrationError::NotHere)
         };
         let error = match fetched {
             Ok(directory) => return Some(directory),
             Err(error) => error,
         };
         let reason = error_chain(&error);
-        tracing::warn!(id = %self.shared.id, %previous, reason, "the files of the previous allocation stay behind");
+        tracing::warn!(id = %self.shared.id, %previous, reason, "cannot migrate the files of the previous allocation");
         let text = format!(
-            "The files of the previous allocation {previous} stay behind, and the task begins without them: {reason}"
+            "The files of the previous allocation {previous} could not be migrated, and the task starts without \
+             them: {reason}"
         );
         self.input(AllocationInput::Note(text));
         None
     }
 
-    /// Waits for something, unless that is of no use (any more); what is said meanwhile is put off.
+    /// Awaits a future unless `is_aborted` becomes true. Messages that arrive meanwhile are deferred.
     pub(super) async fn unless<T>(
         &mut self,
-        useless: fn(&Self) -> bool,
+        is_aborted: fn(&Self) -> bool,
         awaited: impl Future<Output = T>,
     ) -> Option<T> {
         tokio::pin!(awaited);
-        while !useless(self) {
+        while !is_aborted(self) {
             tokio::select! {
                 biased;
                 done = &mut awaited => return Some(done),
-                message = self.inbox.recv() => self.put_off(message?),
+                message = self.inbox.recv() => self.defer(message?),
             }
         }
         None
     }
 
-    fn put_off(&mut self, message: Message) {
+    fn defer(&mut self, message: Message) {
         match message {
             Message::Event(..) | Message::ServicesChanged => {
                 self.message(message);
-                self.show();
+                self.publish_state();
                 self.report();
             }
             Message::Restart(_, reply) if self.machine.is_done() => drop(reply.send(Err(RequestError::ShouldNotRun))),
-            // Nothing of it runs; who asked may have gone.
+            // No task is running. The caller may have disconnected.
             Message::Restart(_, reply) | Message::Signal(_, _, reply) if self.shared.is_settled() => {
                 drop(reply.send(Err(RequestError::NotRunning)));
             }
             message => {
-                // Of each kind the last one counts, however long this takes.
+                // Only the last message of each kind is kept, which bounds the list.
                 let kind = std::mem::discriminant(&message);
-                self.early.retain(|earlier| std::mem::discriminant(earlier) != kind);
-                self.early.push(message);
+                self.deferred.retain(|earlier| std::mem::discriminant(earlier) != kind);
+                self.deferred.push(message);
             }
         }
     }
 
-    /// Whether the host was shut down before the allocation began.
-    pub(super) fn goes_with_host(&self) -> bool {
-        self.early.iter().any(|message| matches!(message, Message::HostStops))
+    /// Whether a host shutdown arrived before the allocation started.
+    pub(super) fn is_host_stopping(&self) -> bool {
+        self.deferred.iter().any(|message| matches!(message, Message::HostShutdown))
     }
 
-    /// Whether the agent goes with all that it runs, and waits for no other node.
-    pub(super) fn goes_with_agent(&self) -> bool {
-        self.goes_with_host() || self.early.iter().any(|message| matches!(message, Message::End))
+    /// Whether the agent is exiting with all its tasks, and so must not wait for other nodes.
+    pub(super) fn is_agent_stopping(&self) -> bool {
+        self.is_host_stopping() || self.deferred.iter().any(|message| matches!(message, Message::End))
     }
 
-    /// Whether nobody wants the allocation any more.
-    pub(super) fn is_given_up(&self) -> bool {
+    /// Whether the allocation was told to stop, for any reason.
+    pub(super) fn is_cancelled(&self) -> bool {
         let ends = |message: &Message| {
-            matches!(message, Message::OutOfContact | Message::End | Message::HostStops | Message::Remove)
+            matches!(message, Message::OutOfContact | Message::End | Message::HostShutdown | Message::Remove)
         };
-        self.shared.lock().assigned.allocation.desired_status.is_terminal() || self.early.iter().any(ends)
+        self.shared.lock().assigned.allocation.desired_status.is_terminal() || self.deferred.iter().any(ends)
     }
 }
 
 /// The task event of an allocation that waits for `other` to stop. Only poststop tasks have no time limit, so they are named.
-fn waiting_message(other: &Shared) -> String {
+fn waiting_message(other: &SharedAlloc) -> String {
     let view = other.lock();
     let is_poststop = |name: &Text| view.task(name).is_some_and(|task| Role::of(task) == Role::Poststop);
-    let mut running = view.said.task_states.iter().filter(|(_, task)| task.state == TaskStatus::Running);
+    let mut running = view.client_state.task_states.iter().filter(|(_, task)| task.state == TaskStatus::Running);
     let message = format!("Waiting for allocation {} to stop", other.id);
     match running.find(|(name, _)| is_poststop(name)) {
         Some((name, _)) => format!(
@@ -343,16 +357,16 @@ fn waiting_message(other: &Shared) -> String {
     }
 }
 
-/// Whether something failed because the disk is full. One that can only be read is broken: to wait for it is of no use.
-fn needs_room(error: &(dyn Error + 'static)) -> bool {
+/// Whether an error is caused by a full disk. A read-only disk is broken, and is not worth waiting for.
+fn is_disk_full(error: &(dyn Error + 'static)) -> bool {
     let causes = std::iter::successors(Some(error), |&error| error.source());
     causes
         .filter_map(|cause| cause.downcast_ref::<io::Error>())
         .any(|error| matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded))
 }
 
-/// The directory of an allocation of this node of which nothing else is left: a loss of power has torn its state.
-async fn left_here(context: &Context, previous: AllocationId) -> Option<AllocationDirectory> {
+/// The directory of a local allocation whose state was corrupted by a power loss.
+async fn orphaned_directory(context: &Context, previous: AllocationId) -> Option<AllocationDirectory> {
     let left = AllocationDirectory::new(&context.config.alloc_dir, previous);
     let (store, shared) = (context.store.clone(), left.shared());
     let is_left = context.pool.run(move || shared.is_dir() && !store.has(previous)).await;
@@ -366,7 +380,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_allocation_waits_for_those_whose_room_it_has_and_for_its_own_name() {
+    fn an_allocation_waits_for_those_with_its_resources_or_its_name() {
         let id = |number| AllocationId::from_random([number; 16]);
         let of = |number, name: &str| Allocation { id: id(number), name: name.into(), ..Allocation::default() };
         let with_port = |one: Allocation| {
@@ -390,22 +404,22 @@ mod tests {
             (of(9, "web.g[0]"), false),
             (ended(20, "web.g[1]"), true),
             (ended(10, "web.g[0]"), true),
-            // It was ended before, and keeps its room until it is over.
+            // It was stopped in an earlier plan, and keeps its resources until it is terminal.
             (ended(10, "web.g[1]"), false),
             // Its successor has another port.
             (with_port(other_job.clone()), true),
-            // They share it.
+            // Both run and share the port.
             (with_port(of(9, "web.g[1]")), false),
             (other_job, false),
         ] {
-            assert_eq!(is_in_the_way(&old, &new, false), waits, "{old:?}");
+            assert_eq!(must_wait_for(&old, &new, false), waits, "{old:?}");
         }
         for (old, waits) in [
             (ended(10, "web.g[1]"), true),
             (of(9, "web.g[1]"), false),
             (Allocation { job_id: "other".into(), ..ended(10, "web.g[1]") }, false),
         ] {
-            assert_eq!(is_in_the_way(&old, &new, true), waits, "with volumes: {old:?}");
+            assert_eq!(must_wait_for(&old, &new, true), waits, "with volumes: {old:?}");
         }
     }
 
@@ -434,7 +448,7 @@ mod tests {
             (of_task(&[8080], &[23_000]), of_task(&[8081], &[23_001]), false),
             (of_task(&[8080], &[]), of_group(8081), false),
         ] {
-            assert_eq!(hold_the_same(&one, &other), expected, "{one:?} {other:?}");
+            assert_eq!(share_ports_or_cores(&one, &other), expected, "{one:?} {other:?}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What others are told of an allocation: people who ask, and servers when that changes.
+//! Publishes an allocation's state to the API, and reports changes to the servers.
 
 use nomadd_model::{AllocNetworkStatus, AllocationId, ClientStatus, TaskStatus, Time};
 use nomadd_rpc::AllocationUpdate;
@@ -10,10 +10,10 @@ use crate::environment::has_own_network;
 use crate::updates::Urgency;
 
 impl Runner {
-    /// Shows others how the allocation is.
-    pub(super) fn show(&mut self) {
+    /// Updates the state that other parts of the client read.
+    pub(super) fn publish_state(&mut self) {
         let (client_status, description) = self.machine.status();
-        let said = AllocationUpdate {
+        let client_state = AllocationUpdate {
             id: self.shared.id,
             client_status,
             client_description: description.into(),
@@ -23,22 +23,23 @@ impl Runner {
             services: None,
             time: Time(0),
         };
-        self.shared.lock().said = said;
+        self.shared.lock().client_state = client_state;
     }
 
-    /// Tells servers what changed since they were told last. They may know better of one that waits for their word.
+    /// Queues an update if the state has changed. A suspended allocation reports nothing, because the servers may know
+    /// better.
     pub(super) fn report(&mut self) {
-        if self.machine.is_put_off() && self.reported.is_none() {
+        if self.machine.is_suspended() && self.reported.is_none() {
             return;
         }
-        let update = self.shared.lock().said.clone();
+        let update = self.shared.lock().client_state.clone();
         let status = update.client_status;
         let services = self.changed_services();
         let urgency = match &self.reported {
             _ if services.is_some() => Urgency::Now,
             Some(reported) if *reported == update => return,
-            Some(reported) if same_for_servers(reported, &update) => Urgency::Soon,
-            None if status == ClientStatus::Pending && self.believed() == status => Urgency::Soon,
+            Some(reported) if is_equivalent_for_scheduling(reported, &update) => Urgency::Soon,
+            None if status == ClientStatus::Pending && self.server_status() == status => Urgency::Soon,
             _ => Urgency::Now,
         };
         let time = self.context.runtime.clock.now();
@@ -53,14 +54,14 @@ impl Runner {
         own.or_else(|| uses_host.then(AllocNetworkStatus::default))
     }
 
-    /// What servers believed when they last sent the allocation.
-    pub(super) fn believed(&self) -> ClientStatus {
+    /// The client status that the servers had when they last sent the allocation.
+    pub(super) fn server_status(&self) -> ClientStatus {
         self.assigned.allocation.client_status
     }
 }
 
-/// What is said of an allocation that cannot run.
-pub fn refusal(id: AllocationId, error: &str, time: Time) -> AllocationUpdate {
+/// The update for an allocation that cannot be added.
+pub fn failure_update(id: AllocationId, error: &str, time: Time) -> AllocationUpdate {
     AllocationUpdate {
         id,
         client_status: ClientStatus::Failed,
@@ -70,8 +71,8 @@ pub fn refusal(id: AllocationId, error: &str, time: Time) -> AllocationUpdate {
     }
 }
 
-/// Whether two updates make no difference for what servers do.
-fn same_for_servers(earlier: &AllocationUpdate, later: &AllocationUpdate) -> bool {
+/// Whether two updates differ only in ways that the servers do not act on.
+fn is_equivalent_for_scheduling(earlier: &AllocationUpdate, later: &AllocationUpdate) -> bool {
     let healthy = |update: &AllocationUpdate| update.deployment_status.as_ref().and_then(|status| status.healthy);
     let running = |update: &AllocationUpdate| {
         update.task_states.values().filter(|state| state.state == TaskStatus::Running).count()

@@ -1,4 +1,4 @@
-//! What people ask of an allocation that runs: restarts and signals.
+//! Restart and signal requests to a running allocation.
 
 use nomadd_model::{TaskEvent, TaskEventKind, Text, detail};
 use nomadd_runtime::TaskKind;
@@ -20,7 +20,7 @@ impl Runner {
             Restart::Running | Restart::ByHook(..) => delay.0 > 0,
             Restart::Task(_) => false,
         });
-        let Some(delay) = delay.filter(|_| !self.machine.is_ending()) else { return self.restart(which, reply) };
+        let Some(delay) = delay.filter(|_| !self.machine.is_stopping()) else { return self.restart(which, reply) };
         if delay.0 > 0 {
             let event = TaskEvent::new(TaskEventKind::ShutdownDelay, self.now()).with(detail::DELAY, delay.as_nanos());
             self.input(AllocationInput::Event(None, event));
@@ -38,13 +38,13 @@ impl Runner {
         });
     }
 
-    /// Restarts tasks. The answer comes when the old processes have ended: scripts restart one allocation after the other by it, and
-    /// would take an old process for the new one.
+    /// Restarts tasks, and replies when the old processes have exited. Scripts use that for rolling restarts, and would
+    /// otherwise mistake an old process for the new one.
     pub(super) fn restart(&mut self, which: Restart, mut reply: Reply) {
         let tasks = self.machine.tasks();
         let refused = match &which {
             Restart::Task(task) if !tasks.contains_key(task) => Some(RequestError::UnknownTask(task.to_string())),
-            _ if self.machine.is_ending() => Some(RequestError::ShouldNotRun),
+            _ if self.machine.is_stopping() => Some(RequestError::ShouldNotRun),
             Restart::Task(task) if tasks.get(task).is_none_or(|task| !is_up(task)) => Some(RequestError::NotRunning),
             _ => None,
         };
@@ -56,7 +56,7 @@ impl Runner {
         self.input(match which {
             Restart::Running => AllocationInput::Restart(None),
             Restart::Task(task) => AllocationInput::Restart(Some(task)),
-            Restart::ByHook(reason, wish) => AllocationInput::HookRestart(None, reason, wish),
+            Restart::ByHook(reason, mode) => AllocationInput::HookRestart(None, reason, mode),
             Restart::All => AllocationInput::RestartAll,
         });
         self.tasks.spawn(TaskKind::Request, async move {
@@ -72,7 +72,7 @@ impl Runner {
         });
     }
 
-    /// The processes of those tasks that are wanted.
+    /// The processes of the tasks that match the filter.
     fn running(&self, wanted: impl Fn(&Text) -> bool) -> Vec<(Text, Handle)> {
         let view = self.shared.lock();
         let running = view.running.iter().filter(|(name, _)| wanted(name));
@@ -107,7 +107,7 @@ impl Runner {
     }
 }
 
-/// Whether a task runs, or is just being restarted: a restart that is asked for then has its wish already.
+/// Whether a task is running or being restarted. In the latter case a restart request is already satisfied.
 fn is_up(task: &TaskMachine) -> bool {
     match task.phase() {
         Phase::Running | Phase::ShuttingDown | Phase::Stopping => true,

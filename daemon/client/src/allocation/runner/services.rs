@@ -9,18 +9,18 @@ use crate::services::registry::SavedChecks;
 use crate::services::spec::{self, Owner};
 use crate::store::HookKey;
 
-/// What servers and the disk have of the registry.
+/// The state of the registry that was last reported and persisted.
 #[derive(Debug, Default)]
 pub(super) struct ServicesSync {
     reported_revision: u64,
-    /// `None` if servers may have anything.
+    /// `None` if the servers' state is unknown.
     reported: Option<Vec<ServiceInstance>>,
     saved_revision: u64,
     saved: SavedChecks,
 }
 
 impl ServicesSync {
-    /// Has the services sent with the next report, if there ever were any.
+    /// Makes the next report include the services, if there ever were any.
     pub(super) fn resend(&mut self) {
         (self.reported_revision, self.reported) = (0, None);
     }

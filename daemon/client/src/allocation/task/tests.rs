@@ -1,4 +1,4 @@
-//! Stories of one task: starts, ends, restarts, kills, and what people read of them.
+//! Tests of the task state machine: starts, exits, restarts, kills and their events.
 
 use nomadd_model::RestartPolicy;
 
@@ -27,8 +27,8 @@ fn at(seconds: i64) -> Time {
 fn exit(code: i32) -> Input {
     Input::Exited(Exit { code, ..Exit::default() })
 }
-fn kill(wish: KillWish) -> Input {
-    Input::Kill { reason: String::new(), wish }
+fn kill(mode: KillMode) -> Input {
+    Input::Kill { reason: String::new(), mode }
 }
 fn running(rules: Rules) -> TaskMachine {
     let mut task = TaskMachine::new(rules, at(0));
@@ -67,7 +67,7 @@ fn a_task_that_fails_is_restarted_and_then_has_failed() {
 #[test]
 fn a_killed_task_waits_for_its_shutdown_delay_and_does_not_restart() {
     let mut task = running(Rules { shutdown_delay: Duration::from_secs(3), ..rules() });
-    assert_eq!(task.handle(kill(KillWish::Delayed), at(1), 0), None);
+    assert_eq!(task.handle(kill(KillMode::Delayed), at(1), 0), None);
     assert_eq!(task.deadline(), Some(at(4)));
     assert_eq!(task.handle(Input::Tick, at(4), 0), Some(Action::Stop));
     assert_eq!(task.handle(exit(0), at(5), 0), None);
@@ -82,30 +82,30 @@ fn a_killed_task_waits_for_its_shutdown_delay_and_does_not_restart() {
 }
 
 #[test]
-fn a_hurried_kill_skips_the_shutdown_delay() {
+fn an_immediate_kill_skips_the_shutdown_delay() {
     let mut task = running(Rules { shutdown_delay: Duration::from_secs(3), ..rules() });
-    assert_eq!(task.handle(kill(KillWish::AtOnce), at(1), 0), Some(Action::Stop));
+    assert_eq!(task.handle(kill(KillMode::Immediate), at(1), 0), Some(Action::Stop));
     let mut task = running(Rules { shutdown_delay: Duration::from_secs(3), ..rules() });
-    task.handle(kill(KillWish::Delayed), at(1), 0);
-    assert_eq!(task.handle(kill(KillWish::AtOnce), at(2), 0), Some(Action::Stop));
+    task.handle(kill(KillMode::Delayed), at(1), 0);
+    assert_eq!(task.handle(kill(KillMode::Immediate), at(2), 0), Some(Action::Stop));
 }
 
 #[test]
 fn a_kill_during_the_start_takes_effect_after_it() {
     let mut task = TaskMachine::new(rules(), at(0));
     task.handle(Input::Begin, at(0), 0);
-    assert_eq!(task.handle(kill(KillWish::Delayed), at(0), 0), None);
+    assert_eq!(task.handle(kill(KillMode::Delayed), at(0), 0), None);
     assert_eq!(task.handle(Input::Started { at: at(1), notes: vec![] }, at(1), 0), Some(Action::Stop));
 }
 
 #[test]
 fn a_kill_before_the_start_or_between_restarts_ends_the_task_at_once() {
     let mut task = TaskMachine::new(rules(), at(0));
-    task.handle(kill(KillWish::Delayed), at(0), 0);
+    task.handle(kill(KillMode::Delayed), at(0), 0);
     assert!(task.has_succeeded());
     let mut task = running(rules());
     task.handle(exit(1), at(1), 0);
-    task.handle(kill(KillWish::Delayed), at(1), 0);
+    task.handle(kill(KillMode::Delayed), at(1), 0);
     assert!(task.has_succeeded());
 }
 
@@ -114,7 +114,7 @@ fn a_requested_restart_is_immediate_and_does_not_count() {
     let mut task = running(rules());
     for round in 0..5 {
         let reason = "User requested task to restart".to_owned();
-        let restart = Input::Restart { reason, wish: RestartWish::Requested };
+        let restart = Input::Restart { reason, mode: RestartMode::Requested };
         assert_eq!(task.handle(restart, at(round), 0), Some(Action::Stop));
         assert_eq!(task.handle(exit(1), at(round), 0), Some(Action::Start));
         task.handle(Input::Started { at: at(round), notes: vec![] }, at(round), 0);
@@ -127,20 +127,20 @@ fn a_requested_restart_is_immediate_and_does_not_count() {
 fn a_start_that_cannot_succeed_fails_the_task() {
     let mut task = TaskMachine::new(rules(), at(0));
     task.handle(Input::Begin, at(0), 0);
-    let failure = StartFailure { step: Step::Driver, message: "no such file".to_owned(), retry: Retry::Useless };
+    let failure = StartFailure { step: Step::Driver, message: "no such file".to_owned(), retry: Recoverability::Fatal };
     assert_eq!(task.handle(Input::StartFailed(failure), at(1), 0), None);
     assert!(task.has_failed());
     assert_eq!(messages(&task)[2..], ["no such file", "Error was unrecoverable"]);
 }
 
 #[test]
-fn an_event_has_the_beginning_of_what_is_too_long_for_a_message() {
+fn long_event_details_are_truncated() {
     let long = format!("x{}", "ü".repeat(1 << 20));
-    // The limit is in the middle of a letter.
+    // The limit falls inside a multi-byte character.
     let expected = format!("x{}…", "ü".repeat(999));
     let mut task = TaskMachine::new(rules(), at(0));
     task.handle(Input::Begin, at(0), 0);
-    let failure = StartFailure { step: Step::Driver, message: long.clone(), retry: Retry::Useless };
+    let failure = StartFailure { step: Step::Driver, message: long.clone(), retry: Recoverability::Fatal };
     task.handle(Input::StartFailed(failure), at(1), 0);
     assert_eq!(messages(&task)[2], expected);
     let mut stored = task.stored().clone();
@@ -160,7 +160,7 @@ fn after_a_restart_of_the_agent_a_task_is_where_it_was() {
     let vanished = Input::Vanished { message: "the host was restarted".to_owned() };
     assert_eq!(task.handle(vanished.clone(), at(9), 0), Some(Action::Start));
     let mut task = TaskMachine::restored(rules(), stored);
-    task.handle(kill(KillWish::Delayed), at(9), 0);
+    task.handle(kill(KillMode::Delayed), at(9), 0);
     assert_eq!(task.handle(Input::Adopted { at: at(0) }, at(9), 0), Some(Action::Stop));
     assert_eq!(task.handle(vanished, at(9), 0), None);
     assert!(task.is_dead());
@@ -175,7 +175,7 @@ fn a_task_killed_for_memory_says_so() {
 }
 
 #[test]
-fn a_task_that_is_run_anew_waits_for_its_turn() {
+fn a_rerun_task_waits_for_its_lifecycle_turn() {
     let mut task = running(rules());
     let again = Input::Rerun { reason: "User requested all tasks to restart".to_owned() };
     assert_eq!(task.handle(again.clone(), at(1), 0), Some(Action::Stop));
@@ -190,26 +190,26 @@ fn a_task_that_is_run_anew_waits_for_its_turn() {
 }
 
 #[test]
-fn a_start_that_came_to_nothing_is_made_again_unless_the_task_is_to_end() {
+fn an_interrupted_start_is_repeated_unless_the_task_is_being_killed() {
     let mut task = TaskMachine::new(rules(), at(0));
     task.handle(Input::Begin, at(0), 0);
     let stored = task.stored().clone();
     let mut task = TaskMachine::restored(rules(), stored.clone());
     assert_eq!(task.handle(Input::NotStarted, at(1), 0), Some(Action::Start));
     let mut task = TaskMachine::restored(rules(), stored);
-    task.handle(kill(KillWish::Delayed), at(1), 0);
+    task.handle(kill(KillMode::Delayed), at(1), 0);
     assert_eq!(task.handle(Input::NotStarted, at(1), 0), None);
     assert!(task.is_dead());
 }
 
 #[test]
 fn every_kind_of_restart_waits_for_the_shutdown_delay() {
-    let restart = |wish| Input::Restart { reason: String::new(), wish };
+    let restart = |mode| Input::Restart { reason: String::new(), mode };
     let rerun = Input::Rerun { reason: String::new() };
-    for input in [restart(RestartWish::Requested), restart(RestartWish::Failure), rerun] {
+    for input in [restart(RestartMode::Requested), restart(RestartMode::Failure), rerun] {
         let mut task = running(Rules { shutdown_delay: Duration::from_secs(3), ..rules() });
         assert_eq!(task.handle(input, at(1), 0), None);
-        assert_eq!(task.clone().handle(kill(KillWish::AtOnce), at(2), 0), Some(Action::Stop));
+        assert_eq!(task.clone().handle(kill(KillMode::Immediate), at(2), 0), Some(Action::Stop));
         assert_eq!(task.handle(Input::Tick, at(4), 0), Some(Action::Stop));
         task.handle(exit(0), at(5), 0);
         assert_eq!((task.state().restarts, task.is_dead()), (1, false));

@@ -7,15 +7,14 @@ use nomadd_driver::docker::Notice;
 use nomadd_driver::{Launch, Registry, SignalOf, TaskContext};
 use nomadd_model::{Text, Time};
 use nomadd_rpc::AssignedAllocation;
-use nomadd_supervisor::start::Again;
 use nomadd_supervisor::{Handle, Labels, LogSpec, TaskHandleId, users};
 use nomadd_text::error_chain;
 use serde_json::Value;
 
 use super::process;
 use crate::allocation::limits::{allowed_cores, cpu_shares, kill_signal, limits};
-use crate::allocation::shared::{Shared, group_of, task_of};
-use crate::allocation::task::{Exit, Retry, StartFailure, Step};
+use crate::allocation::shared::{SharedAlloc, group_of, task_of};
+use crate::allocation::task::{Exit, Recoverability, StartFailure, Step};
 use crate::allocation::{network, task_env};
 use crate::context::Context;
 use crate::directory::{AllocationDirectory, Owner};
@@ -36,7 +35,7 @@ pub struct Attempt {
 /// Starts the process of a task. The notes say what the host does not provide or enforce.
 pub async fn start(
     context: &Arc<Context>,
-    shared: &Shared,
+    shared: &SharedAlloc,
     name: &Text,
     mut start: TaskStart,
     attempt: Attempt,
@@ -53,9 +52,9 @@ pub async fn start(
     let (preparing, driver) = (Arc::clone(context), driver_of(&assigned, name).to_owned());
     notes.extend(context.drivers.warnings(&driver, &task));
     let (directory, task_name) = (shared.directory.clone(), name.clone());
-    let prepared = context.starts.run(move || {
+    let prepared = context.start_pool.run(move || {
         let launch = preparing.drivers.prepare(&driver, task)?;
-        let chowned = owner(&launch).map_or(Ok(()), |owner| directory.give(&task_name, owner));
+        let chowned = owner(&launch).map_or(Ok(()), |owner| directory.chown_task_dirs(&task_name, owner));
         Ok((launch, chowned))
     });
     let mut launch = match prepared.await {
@@ -65,7 +64,7 @@ pub async fn start(
             return Err(StartFailure::recoverable(error_chain(&error)));
         }
         Ok(Err(error)) => return Err(StartFailure::of_driver(&error)),
-        Err(error) => return Err(StartFailure::new(Step::Driver, error, Retry::Useful)),
+        Err(error) => return Err(StartFailure::new(Step::Driver, error, Recoverability::Recoverable)),
     };
     // This follows the driver, whose configuration may ask for more limits.
     if let Launch::Process(process) | Launch::Machine(process) | Launch::Container(process, _) = &mut launch {
@@ -84,10 +83,7 @@ pub async fn start(
             Ok(handle) => Ok((handle, notes)),
             Err(error) => {
                 destroy_task(context, &assigned, name).await;
-                let retry = match error.again() {
-                    Again::Worthwhile => Retry::Useful,
-                    Again::Pointless => Retry::Useless,
-                };
+                let retry = if error.is_recoverable() { Recoverability::Recoverable } else { Recoverability::Fatal };
                 Err(StartFailure::new(Step::Driver, error.chain(), retry))
             }
         },
@@ -97,7 +93,7 @@ pub async fn start(
 /// Everything that the driver is given.
 fn task_context(
     context: &Context,
-    shared: &Shared,
+    shared: &SharedAlloc,
     name: &Text,
     start: TaskStart,
     restarts: u64,
@@ -157,14 +153,20 @@ fn owner(launch: &Launch) -> Option<Owner> {
 }
 
 /// Wraps the handle of an adopted process as the task's driver would have.
-pub fn recover_task(context: &Context, shared: &Shared, name: &str, handle: Handle) -> Handle {
+pub fn recover_task(context: &Context, shared: &SharedAlloc, name: &str, handle: Handle) -> Handle {
     let assigned = shared.assigned();
     let id = handle_id(&assigned, name);
     context.drivers.again(driver_of(&assigned, name), &id, handle, &shared.directory.task(name).root)
 }
 
 /// Waits for a task to exit, while its driver monitors it.
-pub async fn wait_exit(context: &Context, shared: &Shared, name: &str, handle: &Handle, emit: impl Fn(Notice)) -> Exit {
+pub async fn wait_exit(
+    context: &Context,
+    shared: &SharedAlloc,
+    name: &str,
+    handle: &Handle,
+    emit: impl Fn(Notice),
+) -> Exit {
     let (driver, id) = {
         let assigned = shared.assigned();
         (driver_of(&assigned, name).to_owned(), handle_id(&assigned, name))
@@ -189,7 +191,7 @@ pub async fn explain_exit(context: &Context, directory: &AllocationDirectory, ex
     });
     if matches!(tokio::time::timeout(Duration::from_secs(1), is_full).await, Ok(Ok(true))) {
         let separator = if exit.message.is_empty() { "" } else { "; " };
-        exit.message += &format!("{separator}the disk of the allocations is full");
+        exit.message += &format!("{separator}the disk of the allocation directory is full");
     }
 }
 
@@ -198,7 +200,7 @@ pub async fn destroy_task(context: &Arc<Context>, assigned: &AssignedAllocation,
     if task_of(assigned, name).is_some_and(|task| Registry::leaves(&task.driver)) {
         let (cleaning, id) = (Arc::clone(context), handle_id(assigned, name));
         // The pool ends with the agent, and the next agent removes what is left.
-        drop(context.ends.run(move || cleaning.drivers.ended(&id)).await);
+        drop(context.cleanup_pool.run(move || cleaning.drivers.ended(&id)).await);
     }
 }
 

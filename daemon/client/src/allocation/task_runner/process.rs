@@ -8,26 +8,26 @@ use nomadd_supervisor::{ExitStatus, Handle, SignalError, Trouble};
 
 use crate::allocation::task::Exit;
 
-/// How long a process may take to end once it was killed.
+/// How long a process may take to exit after SIGKILL.
 const KILL_GRACE: Duration = Duration::from_secs(15);
 
 /// Stops a process, and emits a task event if it has not exited after its kill timeout.
 pub async fn stop(handle: &Handle, signal: i32, timeout: Duration, emit: impl Fn(Notice)) {
     let left = request_stop(handle, signal, timeout).await;
     if tokio::time::timeout(left + KILL_GRACE, handle.wait()).await.is_err() {
-        // An executor that hangs keeps no time.
+        // A hung executor does not enforce the timeout.
         drop(handle.kill().await);
         let process = handle.pid().map_or_else(|| "its process".to_owned(), |pid| format!("process {pid}"));
         let message = format!(
-            "Its time to end is over, and it is not gone: {process} or the executor beside it hangs in the kernel, as \
-             while a disk does not answer; it ends when that is back, or with a reboot of the host"
+            "Task did not exit after kill_timeout and SIGKILL: {process} or its executor is blocked in the kernel, \
+             for example on an unresponsive disk; it exits when the disk recovers or the host reboots"
         );
         emit(Notice { message, image: String::new() });
     }
 }
 
-/// Tells a process to end; tries again when that fails. An executor that does not answer waits for the disk of the log files,
-/// for nobody knows how long: its task is killed once it has had its time. Returns how much of that is left.
+/// Asks the executor to stop a process, with retries, and returns the remaining kill timeout. An unresponsive executor
+/// may be blocked on the log disk indefinitely, so its task is killed directly after the timeout.
 async fn request_stop(handle: &Handle, signal: i32, timeout: Duration) -> Duration {
     const TRIES: u32 = 5;
     let mut backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(120));
@@ -36,48 +36,49 @@ async fn request_stop(handle: &Handle, signal: i32, timeout: Duration) -> Durati
             Ok(()) => return timeout,
             Err(SignalError::Ended) => return Duration::ZERO,
             Err(error @ SignalError::NoAnswer) => {
-                tracing::warn!(%error, "a task is ended without its executor; it is killed after its kill_timeout");
+                tracing::warn!(%error, "the executor does not respond; the task is killed after its kill_timeout");
                 if tokio::time::timeout(timeout, handle.wait()).await.is_ok() {
                     return Duration::ZERO;
                 }
                 break;
             }
             Err(error) => {
-                tracing::warn!(%error, attempt, "cannot stop a task; trying again");
+                tracing::warn!(%error, attempt, "cannot stop a task; retrying");
                 backoff.sleep().await;
             }
         }
     }
     match handle.kill().await {
-        // Without an answer it is killed all the same; its end is told when the disk is back.
+        // The task is killed even without a response; its exit is reported when the disk recovers.
         Ok(()) | Err(SignalError::Ended | SignalError::NoAnswer) => {}
         Err(error) => tracing::error!(%error, "cannot kill a task"),
     }
     Duration::ZERO
 }
 
-/// Waits for a process to end; tells meanwhile what is wrong with it.
+/// Waits for a process to exit, and emits events for its problems meanwhile.
 pub async fn wait_exit(handle: &Handle, emit: impl Fn(Notice)) -> Exit {
-    let mut told = handle.trouble();
+    let mut receiver = handle.trouble();
     let mut before = Trouble::default();
     loop {
         tokio::select! {
             status = handle.wait() => return exit(status),
-            Ok(()) = told.changed() => {
-                let trouble = *told.borrow_and_update();
+            Ok(()) = receiver.changed() => {
+                let trouble = *receiver.borrow_and_update();
                 let hangs = (trouble.remains && !before.remains).then(|| {
-                    "Its main process has ended, and others of it hang in the kernel, as while a disk does not answer; the task \
-                     has ended when they have, which a reboot of the host brings about"
+                    "The main process has exited, but other processes are blocked in the kernel, for example on an \
+                     unresponsive disk; the task stops when they exit or the host reboots"
                         .to_owned()
                 });
                 let lost = trouble.log_loss;
                 let lost = (lost != before.log_loss).then(|| {
                     format!(
-                        "{lost} of output could not be written to the log files so far: the disk is full, or their folder gone"
+                        "{lost} of output could not be written to the log files so far: the disk is full, or the \
+                         log directory is missing"
                     )
                 });
                 let crowded = (trouble.is_crowded && !before.is_crowded).then(|| {
-                    "It has as many processes and threads as it may, and cannot start more: see pids_limit in its config block"
+                    "The task has reached its limit of processes and threads: see pids_limit in its config block"
                         .to_owned()
                 });
                 before = trouble;
@@ -87,10 +88,10 @@ pub async fn wait_exit(handle: &Handle, emit: impl Fn(Notice)) -> Exit {
     }
 }
 
-/// How a task ended, as its machine and people are told it.
+/// Converts an exit status for the state machine and the task event.
 pub fn exit(status: ExitStatus) -> Exit {
     let ExitStatus { exit_code, signal, oom_killed, finished_at, timed_out, error, log_loss, .. } = status;
-    let late = timed_out.then(|| "killed: it did not end within its kill_timeout".to_owned());
+    let late = timed_out.then(|| "killed: it did not exit within its kill_timeout".to_owned());
     let lost = (log_loss.bytes > 0).then(|| format!("{log_loss} of output could not be written to the log files"));
     let message = late.into_iter().chain(error).chain(lost).collect::<Vec<_>>().join("; ");
     Exit { code: exit_code, signal, out_of_memory: oom_killed, message, at: finished_at }
@@ -105,7 +106,7 @@ mod tests {
 
     use super::*;
 
-    /// A task that ends only when it is killed, and what its executor answers to a stop.
+    /// A process that exits only when it is killed, and its executor's response to a stop.
     struct Hung(watch::Sender<Option<ExitStatus>>, Result<(), SignalError>);
 
     #[async_trait]
@@ -142,7 +143,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_task_whose_executor_hangs_is_killed_once_it_has_had_its_time() {
+    async fn a_task_whose_executor_hangs_is_killed_after_its_kill_timeout() {
         let (exit, ended) = watch::channel(None);
         let (begun, timeout) = (tokio::time::Instant::now(), Duration::from_secs(5));
         let hung = Handle::new(Hung(exit, Err(SignalError::NoAnswer)));
@@ -152,14 +153,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_process_that_is_not_gone_after_its_time_is_killed_and_people_are_told() {
-        let said = std::cell::RefCell::new(String::new());
-        // Its executor hangs since it was told to end it.
+    async fn a_process_that_outlives_its_kill_timeout_is_killed_and_reported() {
+        let reported = std::cell::RefCell::new(String::new());
+        // The executor hangs after it has accepted the stop.
         let (exit, ended) = watch::channel(None);
         let hung = Handle::new(Hung(exit, Ok(())));
         let (begun, timeout) = (tokio::time::Instant::now(), Duration::from_secs(100));
-        stop(&hung, 15, timeout, |notice| *said.borrow_mut() = notice.message).await;
-        assert!(said.borrow().contains("not gone: process 7 "), "{}", said.borrow());
+        stop(&hung, 15, timeout, |notice| *reported.borrow_mut() = notice.message).await;
+        assert!(reported.borrow().contains("SIGKILL: process 7 "), "{}", reported.borrow());
         assert!(begun.elapsed() > timeout && ended.borrow().is_some());
     }
 }

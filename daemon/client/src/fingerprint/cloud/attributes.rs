@@ -1,4 +1,4 @@
-//! From what a platform says to attributes with Nomad's names. Those that begin with `unique.` no other node has.
+//! Converts cloud metadata to attributes with Nomad's names. Those that start with `unique.` differ on every node.
 
 use std::collections::BTreeMap;
 
@@ -6,15 +6,16 @@ use serde_json::Value;
 
 use super::Cloud;
 
-/// The longest value, in bytes, of what people gave a machine: that may be a whole script, too.
-const LONGEST: usize = 256;
-/// How many attributes may come from what people gave a machine.
-const MOST: usize = 256;
+/// The size limit of a user-defined value, which can be a whole script.
+const MAX_VALUE_BYTES: usize = 256;
+/// The maximum number of user-defined attributes.
+const MAX_USER_ATTRIBUTES: usize = 256;
 
-/// Attributes, and where their values are: for AWS a path below `/latest/meta-data/`, for others a JSON pointer.
-type Places = &'static [(&'static str, &'static str)];
+/// Attribute names with the location of their values: a path below `/latest/meta-data/` for AWS, a JSON pointer for the
+/// others.
+type AttributePaths = &'static [(&'static str, &'static str)];
 
-pub(super) const AWS: Places = &[
+pub(super) const AWS: AttributePaths = &[
     ("platform.aws.ami-id", "ami-id"),
     ("platform.aws.instance-life-cycle", "instance-life-cycle"),
     ("platform.aws.instance-type", "instance-type"),
@@ -29,7 +30,7 @@ pub(super) const AWS: Places = &[
     ("unique.platform.aws.public-ipv6", "ipv6"),
 ];
 
-const AZURE: Places = &[
+const AZURE: AttributePaths = &[
     ("platform.azure.location", "/compute/location"),
     ("platform.azure.resource-group", "/compute/resourceGroupName"),
     ("platform.azure.scale-set", "/compute/vmScaleSetName"),
@@ -44,7 +45,7 @@ const AZURE: Places = &[
     ("unique.platform.azure.public-ipv6", "/network/interface/0/ipv6/ipAddress/0/publicIpAddress"),
 ];
 
-const DIGITAL_OCEAN: Places = &[
+const DIGITAL_OCEAN: AttributePaths = &[
     ("platform.digitalocean.region", "/region"),
     ("unique.platform.digitalocean.hostname", "/hostname"),
     ("unique.platform.digitalocean.id", "/droplet_id"),
@@ -55,7 +56,7 @@ const DIGITAL_OCEAN: Places = &[
     ("unique.platform.digitalocean.public-ipv6", "/interfaces/public/0/ipv6/ip_address"),
 ];
 
-const GCE: Places = &[
+const GCE: AttributePaths = &[
     ("platform.gce.cpu-platform", "/cpuPlatform"),
     ("platform.gce.machine-type", "/machineType"),
     ("platform.gce.scheduling.automatic-restart", "/scheduling/automaticRestart"),
@@ -65,8 +66,9 @@ const GCE: Places = &[
     ("unique.platform.gce.id", "/id"),
 ];
 
-/// The attributes of a machine. What AWS says is an object of texts by path, what others say is their document.
-pub(super) fn of(cloud: Cloud, told: &Value) -> BTreeMap<String, String> {
+/// The attributes of an instance. For AWS the input is an object of strings by path; for the others it is their
+/// metadata document.
+pub(super) fn of(cloud: Cloud, metadata: &Value) -> BTreeMap<String, String> {
     let places = match cloud {
         Cloud::Aws => AWS,
         Cloud::Azure => AZURE,
@@ -74,16 +76,17 @@ pub(super) fn of(cloud: Cloud, told: &Value) -> BTreeMap<String, String> {
         Cloud::Gce => GCE,
     };
     let known = places.iter().filter_map(|&(name, place)| {
-        let value = if cloud == Cloud::Aws { told.get(place) } else { told.pointer(place) };
+        let value = if cloud == Cloud::Aws { metadata.get(place) } else { metadata.pointer(place) };
         Some((name.to_owned(), text(value?)?))
     });
-    let given = given(cloud, told).into_iter();
-    let given = given.filter(|(_, value)| value.len() <= LONGEST && !value.contains('\n')).take(MOST);
+    let given = user_attributes(cloud, metadata).into_iter();
+    let given =
+        given.filter(|(_, value)| value.len() <= MAX_VALUE_BYTES && !value.contains('\n')).take(MAX_USER_ATTRIBUTES);
     known.chain(given).filter(|(_, value)| !value.is_empty()).collect()
 }
 
-/// What people gave the machine: tags, metadata, networks.
-fn given(cloud: Cloud, told: &Value) -> Vec<(String, String)> {
+/// The user-defined attributes: tags, metadata and networks.
+fn user_attributes(cloud: Cloud, metadata: &Value) -> Vec<(String, String)> {
     match cloud {
         Cloud::Aws | Cloud::DigitalOcean => Vec::new(),
         Cloud::Azure => {
@@ -91,13 +94,13 @@ fn given(cloud: Cloud, told: &Value) -> Vec<(String, String)> {
                 let (name, value) = (tag.get("name")?.as_str()?, tag.get("value")?.as_str()?);
                 Some((named("azure.tag", name), value.to_owned()))
             };
-            list(told.pointer("/compute/tagsList")).iter().filter_map(tag).collect()
+            list(metadata.pointer("/compute/tagsList")).iter().filter_map(tag).collect()
         }
         Cloud::Gce => {
-            let tags = list(told.get("tags")).iter().filter_map(Value::as_str);
+            let tags = list(metadata.get("tags")).iter().filter_map(Value::as_str);
             let mut found: Vec<_> = tags.map(|tag| (named("gce.tag", tag), "true".to_owned())).collect();
-            found.extend(list(told.get("networkInterfaces")).iter().flat_map(network));
-            for (name, value) in told.get("attributes").and_then(Value::as_object).into_iter().flatten() {
+            found.extend(list(metadata.get("networkInterfaces")).iter().flat_map(network));
+            for (name, value) in metadata.get("attributes").and_then(Value::as_object).into_iter().flatten() {
                 found.extend(value.as_str().map(|value| (named("gce.attr", name), value.trim().to_owned())));
             }
             found
@@ -105,7 +108,7 @@ fn given(cloud: Cloud, told: &Value) -> Vec<(String, String)> {
     }
 }
 
-/// The attributes of an interface of GCE: that the machine is in its network, and with which addresses.
+/// The attributes of a GCE interface: its network and addresses.
 fn network(interface: &Value) -> Vec<(String, String)> {
     let Some(name) = interface.get("network").and_then(text) else { return Vec::new() };
     let name = format!("platform.gce.network.{name}");
@@ -119,7 +122,7 @@ fn network(interface: &Value) -> Vec<(String, String)> {
     found
 }
 
-/// The attribute for a name that people chose; one that begins with `unique.` says that no other node has the same.
+/// The attribute for a user-defined name. A `unique.` prefix moves to the front.
 fn named(kind: &str, name: &str) -> String {
     match name.strip_prefix("unique.") {
         Some(name) => format!("unique.platform.{kind}.{name}"),
@@ -131,7 +134,8 @@ fn list(value: Option<&Value>) -> &[Value] {
     value.and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default()
 }
 
-/// A text or a number. GCE names zones, types and networks by their paths in a project, of which the last part counts.
+/// A string or number as text. GCE names zones, types and networks by project paths, of which only the last part is
+/// used.
 fn text(value: &Value) -> Option<String> {
     match value {
         Value::String(text) => {
@@ -150,13 +154,13 @@ mod tests {
 
     use super::*;
 
-    fn pairs(cloud: Cloud, told: &Value) -> Vec<String> {
-        of(cloud, told).iter().map(|(name, value)| format!("{name}={value}")).collect()
+    fn pairs(cloud: Cloud, metadata: &Value) -> Vec<String> {
+        of(cloud, metadata).iter().map(|(name, value)| format!("{name}={value}")).collect()
     }
 
     #[test]
-    fn gce_names_zones_by_path_and_people_name_tags() {
-        let told = json!({
+    fn gce_zones_are_paths_and_tags_are_user_defined() {
+        let metadata = json!({
             "attributes": { "role": "db", "startup-script": "#!/bin/sh\nreboot", "unique.rack": "r1" },
             "cpuPlatform": "AMD Milan",
             "id": 7_015_181_712_655_481_713_u64,
@@ -171,7 +175,7 @@ mod tests {
             "zone": "projects/12/zones/europe-west1-b",
         });
         assert_eq!(
-            pairs(Cloud::Gce, &told),
+            pairs(Cloud::Gce, &metadata),
             [
                 "platform.gce.attr.role=db",
                 "platform.gce.cpu-platform=AMD Milan",
@@ -190,8 +194,8 @@ mod tests {
     }
 
     #[test]
-    fn azure_and_digitalocean_leave_out_what_a_machine_has_not() {
-        let told = json!({
+    fn azure_and_digitalocean_omit_missing_values() {
+        let metadata = json!({
             "compute": {
                 "location": "westeurope",
                 "tagsList": [{ "name": "tier", "value": "gold" }],
@@ -213,8 +217,8 @@ mod tests {
             "unique.platform.azure.local-ipv4=10.0.0.4",
             "unique.platform.azure.mac=000D3AF806EC",
         ];
-        assert_eq!(pairs(Cloud::Azure, &told), expected);
-        let told = json!({
+        assert_eq!(pairs(Cloud::Azure, &metadata), expected);
+        let metadata = json!({
             "droplet_id": 2_756_294,
             "interfaces": { "private": [], "public": [{ "ipv4": { "ip_address": "104.0.0.1" }, "mac": "04:01" }] },
             "region": "nyc3",
@@ -225,6 +229,6 @@ mod tests {
             "unique.platform.digitalocean.mac=04:01",
             "unique.platform.digitalocean.public-ipv4=104.0.0.1",
         ];
-        assert_eq!(pairs(Cloud::DigitalOcean, &told), expected);
+        assert_eq!(pairs(Cloud::DigitalOcean, &metadata), expected);
     }
 }

@@ -1,4 +1,4 @@
-//! Asks the metadata service of a platform, in the platform's own way. Answers are bounded in size and time.
+//! Queries a cloud's metadata service in that cloud's protocol, with limits on size and time.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -12,34 +12,34 @@ use tokio::net::TcpStream;
 
 use super::{Cloud, attributes};
 
-/// How long an answer may take.
-const PATIENCE: Duration = Duration::from_secs(if cfg!(test) { 60 } else { 2 });
-/// The most bytes of an answer: GCE sends all that people gave the machine, at most 512 KB before it is JSON.
-const MOST: usize = 2 << 20;
+/// The timeout of a request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 60 } else { 2 });
+/// The size limit of a response. GCE includes all user metadata, up to 512 KB before JSON encoding.
+const MAX_RESPONSE_BYTES: usize = 2 << 20;
 
-/// Why a platform says nothing.
+/// Why the metadata cannot be read.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum AskError {
-    /// It cannot be reached, or does not say what it should.
-    #[error("its metadata service gives no usable answer")]
+pub(super) enum QueryError {
+    /// The service is unreachable, or its response is invalid.
+    #[error("the metadata service gave no usable response")]
     Unusable(#[source] Box<dyn std::error::Error + Send + Sync>),
-    /// It does not let this machine ask.
-    #[error("its metadata service answers {status} to {path}")]
+    /// The service rejected the request.
+    #[error("the metadata service responded with {status} to {path}")]
     Refused {
         /// The HTTP status.
         status: StatusCode,
-        /// What was asked for.
+        /// The requested path.
         path: String,
     },
-    /// Nothing came.
-    #[error("its metadata service has not answered within {0:?}")]
-    Late(Duration),
+    /// No response arrived in time.
+    #[error("the metadata service did not respond within {0:?}")]
+    Timeout(Duration),
 }
 
-/// What the platform says of this machine, as `attributes::of` takes it.
-pub(super) async fn ask(cloud: Cloud, service: SocketAddr) -> Result<Value, AskError> {
+/// Reads this instance's metadata, in the form that `attributes::of` takes.
+pub(super) async fn query(cloud: Cloud, service: SocketAddr) -> Result<Value, QueryError> {
     let (path, header) = match cloud {
-        Cloud::Aws => return ask_aws(service).await,
+        Cloud::Aws => return query_aws(service).await,
         Cloud::Azure => ("/metadata/instance?api-version=2019-06-04&format=json", Some(("metadata", "true"))),
         Cloud::DigitalOcean => ("/metadata/v1.json", None),
         Cloud::Gce => ("/computeMetadata/v1/instance/?recursive=true&alt=json", Some(("metadata-flavor", "Google"))),
@@ -48,34 +48,34 @@ pub(super) async fn ask(cloud: Cloud, service: SocketAddr) -> Result<Value, AskE
     serde_json::from_str(&document).map_err(unusable)
 }
 
-/// AWS has a path for each value, and wants a token with each request, unless the machine was set up to do without.
-async fn ask_aws(service: SocketAddr) -> Result<Value, AskError> {
+/// AWS has one path per value, and requires a token unless the instance allows IMDSv1.
+async fn query_aws(service: SocketAddr) -> Result<Value, QueryError> {
     let lifetime = Some(("x-aws-ec2-metadata-token-ttl-seconds", "60"));
-    // Like AWS' own programs, it asks without a token where it gets none.
+    // Like the AWS SDKs, fall back to requests without a token.
     let token = value(service, Method::PUT, "/latest/api/token", lifetime).await.ok().flatten();
     let header = token.as_deref().map(|token| ("x-aws-ec2-metadata-token", token));
-    let mut told = Map::new();
+    let mut metadata = Map::new();
     for &(_, place) in attributes::AWS {
         let path = format!("/latest/meta-data/{place}");
         if let Some(text) = value(service, Method::GET, &path, header).await? {
-            told.insert(place.to_owned(), Value::String(text));
+            metadata.insert(place.to_owned(), Value::String(text));
         }
     }
-    Ok(Value::Object(told))
+    Ok(Value::Object(metadata))
 }
 
-/// The text at a path; `None`: this machine has no such thing.
+/// The text at a path; `None` if the instance has no such value.
 async fn value(
     service: SocketAddr,
     method: Method,
     path: &str,
     header: Option<(&str, &str)>,
-) -> Result<Option<String>, AskError> {
-    let answered = tokio::time::timeout(PATIENCE, exchange(service, method, path, header)).await;
-    match answered.map_err(|_| AskError::Late(PATIENCE))?? {
+) -> Result<Option<String>, QueryError> {
+    let answered = tokio::time::timeout(REQUEST_TIMEOUT, exchange(service, method, path, header)).await;
+    match answered.map_err(|_| QueryError::Timeout(REQUEST_TIMEOUT))?? {
         (StatusCode::OK, text) => Ok(Some(text)),
         (StatusCode::NOT_FOUND, _) => Ok(None),
-        (status, _) => Err(AskError::Refused { status, path: path.to_owned() }),
+        (status, _) => Err(QueryError::Refused { status, path: path.to_owned() }),
     }
 }
 
@@ -85,7 +85,7 @@ async fn exchange(
     method: Method,
     path: &str,
     header: Option<(&str, &str)>,
-) -> Result<(StatusCode, String), AskError> {
+) -> Result<(StatusCode, String), QueryError> {
     let mut request = Request::builder().method(method).uri(path).header("host", service.ip().to_string());
     if let Some((name, value)) = header {
         request = request.header(name, value);
@@ -94,12 +94,12 @@ async fn exchange(
     let stream = TcpStream::connect(service).await.map_err(unusable)?;
     let response = nomadd_http1::send(stream, request, Options::default()).await.map_err(unusable)?;
     let status = response.status();
-    let body = Limited::new(response.into_body(), MOST).collect().await.map_err(AskError::Unusable)?;
+    let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect().await.map_err(QueryError::Unusable)?;
     Ok((status, String::from_utf8_lossy(&body.to_bytes()).trim().to_owned()))
 }
 
-fn unusable(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> AskError {
-    AskError::Unusable(error.into())
+fn unusable(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> QueryError {
+    QueryError::Unusable(error.into())
 }
 
 #[cfg(test)]
@@ -152,11 +152,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn aws_is_asked_with_a_token_and_without_one_where_it_gives_none() {
+    async fn aws_is_queried_with_a_token_and_falls_back_to_none() {
         let answers: [Answer; 2] = [with_tokens, without_tokens];
         for answer in answers {
-            let told = ask(Cloud::Aws, serve(answer).await).await.unwrap();
-            let found = attributes::of(Cloud::Aws, &told);
+            let metadata = query(Cloud::Aws, serve(answer).await).await.unwrap();
+            let found = attributes::of(Cloud::Aws, &metadata);
             let found: Vec<_> = found.iter().map(|(name, value)| format!("{name}={value}")).collect();
             let expected = [
                 "platform.aws.instance-life-cycle=spot",
@@ -168,9 +168,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_service_that_lets_nobody_in_is_no_machine_without_attributes() {
+    async fn a_rejected_request_is_an_error_and_not_an_empty_result() {
         let service = serve(|_| (StatusCode::UNAUTHORIZED, "")).await;
-        let refused = ask(Cloud::Aws, service).await.unwrap_err().to_string();
-        assert_eq!(refused, "its metadata service answers 401 Unauthorized to /latest/meta-data/ami-id");
+        let refused = query(Cloud::Aws, service).await.unwrap_err().to_string();
+        assert_eq!(refused, "the metadata service responded with 401 Unauthorized to /latest/meta-data/ami-id");
     }
 }

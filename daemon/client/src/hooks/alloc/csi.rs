@@ -102,7 +102,7 @@ impl AllocHook for CsiHook {
     }
 }
 
-/// How far the allocation's volumes have come, for a restarted agent.
+/// The persisted progress of the allocation's volumes.
 #[derive(PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 enum State {
     Ready,
@@ -120,7 +120,7 @@ impl CsiHook {
         if let Some(path) = publisher.restore(allocation, label).await? {
             return Ok(MountedVolume { path, read_only });
         }
-        // Each attempt claims again, so that nothing is mounted on the strength of a claim that has been taken away since.
+        // Each attempt claims again, so that nothing is mounted under a claim that has since been revoked.
         loop {
             let VolumeClaimResponse { volume, usage, publish_context, .. } = self.claim(label, retry).await?;
             let message = "the server granted the claim without describing the volume".to_owned();

@@ -41,6 +41,6 @@ impl AllocHook for NetworkHook {
     }
 
     async fn destroy(&mut self, alloc: &AllocHandle) {
-        network::take_down(&self.0, &alloc.id().to_string()).await;
+        network::tear_down(&self.0, &alloc.id().to_string()).await;
     }
 }

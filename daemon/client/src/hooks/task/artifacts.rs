@@ -8,7 +8,7 @@ use futures_util::{StreamExt as _, stream};
 use nomadd_driver::artifact::{self, Artifact};
 use nomadd_model::{Task, TaskArtifact, TaskEvent, TaskEventKind};
 
-use crate::allocation::task::{Retry, Step};
+use crate::allocation::task::{Recoverability, Step};
 use crate::context::Context;
 use crate::hooks::{StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart, task_files};
 
@@ -76,7 +76,7 @@ async fn resolve(task: &TaskHandle, block: TaskArtifact) -> Result<Artifact, Sta
         StartFailure::new(
             Step::Artifact,
             format!("artifact with destination {relative_dest:?}: {problem}"),
-            Retry::Useless,
+            Recoverability::Fatal,
         )
     };
     let destination = sandbox.destination(&task_files::host_environment(task).interpolate(&relative_dest));
@@ -98,7 +98,7 @@ async fn download(context: &Context, task: &TaskHandle, artifact: &Artifact) -> 
     let source = artifact.display_source();
     let progress = |progress| task.try_emit(TaskEventKind::HookMessage, format!("Downloading {source}: {progress}"));
     artifact::fetch(artifact, &context.config.artifact, progress).await.map_err(|error| {
-        let retry = if error.recoverable { Retry::Useful } else { Retry::Useless };
+        let retry = if error.recoverable { Recoverability::Recoverable } else { Recoverability::Fatal };
         StartFailure::new(Step::Artifact, error, retry)
     })
 }

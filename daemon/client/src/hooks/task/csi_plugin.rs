@@ -114,7 +114,7 @@ impl TaskHook for CsiPluginHook {
     async fn stop(&mut self, task: &TaskHandle) {
         self.exited(task).await;
         if let Err(error) = self.storage.remove_socket_dir(&instance(task)).await {
-            tracing::warn!(%error, plugin = self.config.id, "a CSI plugin's socket directory stays");
+            tracing::warn!(%error, plugin = self.config.id, "cannot remove a CSI plugin's socket directory");
         }
     }
 }

@@ -86,7 +86,7 @@ async fn renew(task: TaskHandle, block: WorkloadIdentity, mut renew_at: Option<T
     }
 }
 
-/// Has servers sign an identity of the task, and waits for as long as they cannot.
+/// Requests a signed identity from the servers, and retries until it succeeds.
 pub(super) async fn sign(task: &TaskHandle, name: &str) -> Redacted<String> {
     let mut retry = Retry::new();
     loop {

@@ -41,7 +41,7 @@ impl TaskHook for PortsHook {
         let (held, node, id) = (network::present(context, &assigned), context.node(), task.alloc().id().to_string());
         network::release_agent_ports(context, &held).await;
         let probe = move || (network::taken(&held, &id, &node, &[Protocol::Tcp]), network::held_for_udp(&held, &id));
-        match context.starts.run(probe).await {
+        match context.start_pool.run(probe).await {
             // A sibling task may be the holder, since a process started through `su` or `docker run` does not show its allocation.
             Ok((Some(taken), _)) if !task.alloc().has_running_tasks() => return Err(StartFailure::recoverable(taken)),
             Ok((_, note)) => start.notes.extend(note),

@@ -76,7 +76,7 @@ fn bind(directory: &Path) -> io::Result<std::os::unix::net::UnixListener> {
     if !socket.metadata()?.file_type().is_socket() {
         return Err(io::Error::other("the socket was replaced"));
     }
-    // The directory decides who gets here, and every request needs a token.
+    // The directory's permissions restrict access, and every request needs a token.
     std::fs::set_permissions(format!("/proc/self/fd/{}", socket.as_raw_fd()), Permissions::from_mode(0o666))?;
     listener.set_nonblocking(true)?;
     Ok(listener)

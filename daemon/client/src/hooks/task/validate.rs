@@ -5,7 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 
 use crate::allocation::limits::{kill_signal, lost_cores};
-use crate::allocation::task::{Retry, Step};
+use crate::allocation::task::{Recoverability, Step};
 use crate::context::Context;
 use crate::hooks::{StartFailure, TaskHandle, TaskHook, TaskOrigin, TaskStart};
 
@@ -39,7 +39,7 @@ impl TaskHook for ValidateHook {
                     "running as user {user:?} is disallowed for driver {:?} (client.options of the node: user.denylist, user.checked_drivers)",
                     definition.driver
                 );
-                return Err(StartFailure::new(Step::Validation, message, Retry::Useless));
+                return Err(StartFailure::new(Step::Validation, message, Recoverability::Fatal));
             }
         }
         let assigned = task.alloc().assigned();

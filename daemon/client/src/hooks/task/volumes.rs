@@ -79,8 +79,8 @@ fn of_task(
         } else {
             let found = host.get(&source).ok_or_else(|| {
                 StartFailure::recoverable(format!(
-                    "volume {volume:?}: this node offers no host_volume {source:?}: its configuration has none, or the file system \
-                     does not answer, which the agent's log says"
+                    "volume {volume:?}: this node offers no host_volume {source:?}: it is not configured, its path \
+                     is missing, or its file system does not respond; see the agent's log"
                 ))
             })?;
             MountedVolume { path: found.path.as_str().into(), read_only: found.read_only }
@@ -108,7 +108,7 @@ mod tests {
     use nomadd_model::spec::VolumeRequest;
 
     use super::*;
-    use crate::allocation::task::Retry;
+    use crate::allocation::task::Recoverability;
 
     fn mounts(
         change: impl Fn(&mut VolumeRequest, &mut VolumeMount, &mut HostVolumeInfo),
@@ -143,7 +143,7 @@ mod tests {
         assert!(mounts(|asked, _, _| asked.per_alloc = true).is_ok());
         let error = mounts(|asked, _, _| (asked.source, asked.per_alloc) = ("x".into(), true)).unwrap_err();
         assert!(error.message.starts_with("volume \"v\": this node offers no host_volume \"x[7]\""), "{error:?}");
-        assert_eq!(error.retry, Retry::Useful, "its file system may answer later");
+        assert_eq!(error.retry, Recoverability::Recoverable, "its file system may answer later");
     }
 
     #[test]
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_there_is_named() {
+    fn a_missing_volume_is_named_in_the_error() {
         let message =
             |change: fn(&mut VolumeRequest, &mut VolumeMount, &mut HostVolumeInfo)| mounts(change).unwrap_err().message;
         assert!(message(|_, mount, _| mount.volume = "w".into()).contains("no volume \"w\""));

@@ -8,7 +8,7 @@ use super::error::Problem;
 use crate::hooks::files::Permissions;
 
 impl Permissions {
-    /// A setuid file that the agent writes would give a task the rights of root, so those bits are refused.
+    /// A setuid file written by the agent would give a task root privileges, so those bits are rejected.
     pub(super) fn of(template: &Template) -> Result<Self, Problem> {
         let text = if template.perms.is_empty() { "644" } else { &template.perms };
         let mode = u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o1777);

@@ -99,7 +99,7 @@ impl Instance {
         self.written.is_some()
     }
 
-    /// Has the next output compared with the file itself.
+    /// Makes the next output be compared with the file on disk.
     pub fn reset(&mut self) {
         self.written = None;
         self.due = Some(Instant::now());
@@ -253,7 +253,8 @@ impl Instance {
     }
 }
 
-/// Parses an env file. Whoever dispatches a job chooses its meta, and must not get to set other variables with a newline in it.
+/// Parses an env file. A user who dispatches a job chooses its meta, and must not be able to set other variables with a
+/// newline in it.
 fn parse_variables(content: &[u8], request: &Request) -> Result<Vec<(String, String)>, Problem> {
     let text = String::from_utf8_lossy(content);
     let mut meta = request.env.iter().filter(|(name, _)| name.starts_with("NOMAD_META_"));

@@ -63,7 +63,7 @@ pub(super) async fn render(runtime: &Runtime, request: &Request, inputs: Inputs)
     timeout(ANSWER_TIMEOUT, pass).await.unwrap_or(Err(io::ErrorKind::TimedOut.into())).map_err(Problem::Worker)
 }
 
-/// Has a worker run one pass. Cancelling this kills the worker.
+/// Runs one pass in a worker. Cancelling this kills the worker.
 async fn exchange(runtime: &Runtime, frame: &[u8]) -> io::Result<Rendered> {
     let mut child = take_idle().map_or_else(spawn, Ok)?;
     match converse(&mut child, frame).await {

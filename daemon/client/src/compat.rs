@@ -1,5 +1,5 @@
-//! What a node of each release left in its state directory is read by this one: what it was assigned and how far it was, what
-//! operators set, who it is. `tests/kept/*.json` says what it is.
+//! Compatibility test: this release reads the state directory of every earlier one (assignment, progress, metadata,
+//! identity). `tests/kept/*.json` has the expected values.
 
 use nomadd_kept::Kept;
 use nomadd_model::CheckState;
@@ -9,10 +9,10 @@ use crate::allocation::machine::StoredProgress;
 use crate::identity;
 use crate::metadata::Changes;
 use crate::services::registry::{SavedCheck, SavedChecks};
-use crate::store::{HookKey, Kept as Restored, Store};
+use crate::store::{HookKey, Store, StoredAllocation as Restored};
 use crate::testing::TempDir;
 
-/// The files below a state directory, each as `name`, line feed, bytes, with its length before it.
+/// Packs files into one buffer: for each, its name and length on a line each, then its bytes.
 fn packed(files: &[(&str, Vec<u8>)]) -> Vec<u8> {
     files.iter().flat_map(|(name, bytes)| [format!("{name}\n{}\n", bytes.len()).as_bytes(), bytes].concat()).collect()
 }
@@ -34,20 +34,20 @@ fn unpack(mut packed: &[u8], into: &std::path::Path) {
 }
 
 #[test]
-fn what_nodes_of_every_release_left_is_read_as_it_was_meant() {
+fn the_state_of_every_release_is_read_correctly() {
     let mut kept = Kept::of(env!("CARGO_MANIFEST_DIR"), env!("CARGO_PKG_VERSION"));
     let assigned: AssignedAllocation = serde_json::from_str(include_str!("../tests/kept/assigned.json")).unwrap();
     let progress: StoredProgress = serde_json::from_str(include_str!("../tests/kept/progress.json")).unwrap();
     let changes = Changes::from([("rack".into(), None), ("tier".into(), Some("gold".into()))]);
     let id = assigned.allocation.id;
-    let folder = format!("allocations/{id}");
-    let names = ["node", "metadata", &format!("{folder}/allocation"), &format!("{folder}/progress")];
+    let subdirectory = format!("allocations/{id}");
+    let names = ["node", "metadata", &format!("{subdirectory}/allocation"), &format!("{subdirectory}/progress")];
     let node = "nomadd-node-1\n00000002-0000-4000-8000-000000000002\n09090909090909090909090909090909\n";
     let read = |directory: &std::path::Path| {
         let (identity, _lock) = identity::open(directory).unwrap();
         let store = Store::open(directory).unwrap();
         let mut restored = store.restore().unwrap();
-        let Some(Restored::Whole(assigned, progress)) = restored.pop() else { panic!("it is torn: {restored:?}") };
+        let Some(Restored::Intact(assigned, progress)) = restored.pop() else { panic!("it is torn: {restored:?}") };
         (format!("{} {:?}", identity.id, identity.secret.0), store.metadata().unwrap(), *assigned, progress)
     };
     let secret = [9_u8; 16];
@@ -68,7 +68,7 @@ fn what_nodes_of_every_release_left_is_read_as_it_was_meant() {
             let dir = TempDir::new("kept");
             unpack(bytes, dir.path());
             let found = read(dir.path());
-            // What was passed over in silence would be missing from what is written again.
+            // A silently ignored field would be missing when the state is written again.
             let store = Store::open(dir.path()).unwrap();
             store.put_assigned(&found.2).unwrap();
             store.put_progress(id, &found.3).unwrap();
@@ -79,13 +79,14 @@ fn what_nodes_of_every_release_left_is_read_as_it_was_meant() {
     );
     let state = SavedCheck { state: Some(CheckState::Warning), output: "HTTP 429".into() };
     let states = [("a".to_owned(), state), ("b".to_owned(), SavedCheck::default())].into();
-    let (key, file) = (HookKey { allocation: id, task: None, hook: "checks" }, format!("{folder}/hooks/alloc/checks"));
+    let (key, file) =
+        (HookKey { allocation: id, task: None, hook: "checks" }, format!("{subdirectory}/hooks/alloc/checks"));
     kept.check(
         "checks",
         &[SavedChecks { states, unproven: vec!["b".to_owned()] }],
         |checks| {
             let dir = TempDir::new("kept");
-            std::fs::create_dir_all(dir.path().join(&folder)).unwrap();
+            std::fs::create_dir_all(dir.path().join(&subdirectory)).unwrap();
             Store::open(dir.path()).unwrap().put_hook_state(&key, checks).unwrap();
             packed(&[(file.as_str(), std::fs::read(dir.path().join(&file)).unwrap())])
         },

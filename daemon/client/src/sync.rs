@@ -1,5 +1,5 @@
-//! The node's side of the connection with servers: it registers, sends heartbeats, takes assignments and tells what became
-//! of allocations. Never gives up; an unreachable server changes nothing on this node.
+//! The client's RPC loops: registration, heartbeats, the allocation watch and allocation updates. They retry forever,
+//! and tasks keep running while the servers are unreachable.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -24,54 +24,55 @@ fn backoff(inner: &Inner, max: Duration) -> Backoff {
     Backoff::new(Duration::from_millis(5), max).with_jitter(&inner.context.runtime.seeds, 0.25)
 }
 
-const LONGEST_REGISTER: Duration = Duration::from_secs(15);
-const LONGEST_UPDATE: Duration = Duration::from_secs(5);
-const LONGEST_SUBSCRIBE: Duration = Duration::from_secs(5);
-/// How long a call may take before it counts as lost.
-const CALL_LIMIT: Duration = Duration::from_secs(30);
+const MAX_REGISTER_BACKOFF: Duration = Duration::from_secs(15);
+const MAX_UPDATE_BACKOFF: Duration = Duration::from_secs(5);
+const MAX_SUBSCRIBE_BACKOFF: Duration = Duration::from_secs(5);
+/// The timeout of one RPC.
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long services that servers could not store wait before they are sent again.
-const RESEND_SERVICES: Duration = Duration::from_secs(10);
+const RESEND_SERVICES_DELAY: Duration = Duration::from_secs(10);
 
-/// How often the time without contact is looked at.
-const CONTACT_LOOK: Duration = Duration::from_secs(1);
-/// How long the first registration waits for what a cloud platform says of the host.
-const PLATFORM: Duration = Duration::from_secs(1);
-/// How long a stop waits until servers know of it.
-const TELLING: Duration = Duration::from_millis(500);
+/// How often the time since the last server contact is checked.
+const CONTACT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the first registration waits for the cloud metadata.
+const CLOUD_FINGERPRINT_WAIT: Duration = Duration::from_secs(1);
+/// The timeout for reporting a node event during a shutdown.
+const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 
-async fn limited<T>(future: impl Future<Output = Result<T, RpcError>>) -> Result<T, RpcError> {
-    tokio::time::timeout(CALL_LIMIT, future).await.unwrap_or(Err(RpcError::Unreachable))
+async fn with_timeout<T>(future: impl Future<Output = Result<T, RpcError>>) -> Result<T, RpcError> {
+    tokio::time::timeout(CALL_TIMEOUT, future).await.unwrap_or(Err(RpcError::Unreachable))
 }
 
-/// Resolves when servers take another agent for the node.
+/// Resolves when the servers accept another agent as this node.
 pub async fn displaced(inner: &Inner) {
     let mut registered = inner.registered.subscribe();
     // The sender lives as long as the client.
     drop(registered.wait_for(|count| *count == 0).await);
 }
 
-/// Registers, then sends heartbeats; registers anew when a server does not know the node.
-pub async fn keep_registered(inner: Arc<Inner>, connection: Arc<dyn Connection>) {
+/// Registers the node and sends heartbeats. Registers again when a server does not know the node.
+pub async fn heartbeat_loop(inner: Arc<Inner>, connection: Arc<dyn Connection>) {
     let mut changed = inner.context.metadata.changed();
-    // Jobs are kept off machines by what a platform says of them: it has a moment to do so before the node is there.
-    let told = fingerprint::cloud(Arc::clone(&inner.context));
-    let told = inner.context.runtime.tasks.spawn(TaskKind::Background, told);
-    drop(tokio::time::timeout(PLATFORM, told).await);
+    // Constraints use cloud attributes to exclude nodes, so these get a moment to arrive before the node is
+    // schedulable.
+    let reported = fingerprint::cloud(Arc::clone(&inner.context));
+    let reported = inner.context.runtime.tasks.spawn(TaskKind::Background, reported);
+    drop(tokio::time::timeout(CLOUD_FINGERPRINT_WAIT, reported).await);
     loop {
         changed.mark_unchanged();
         let mut ttl = register(&inner, &*connection).await;
         inner.registered.send_modify(|count| *count += 1);
         let mut failures = 0_u32;
         loop {
-            // Half of what is allowed, with jitter, so that one lost heartbeat does no harm.
+            // Half the TTL, with jitter, so that one lost heartbeat does no harm.
             let rest = ttl / 2;
             let pause = if failures > 0 { (rest / 4).min(Duration::from_secs(5)) } else { rest };
             let pause = pause + inner.context.runtime.seeds.jitter(pause / 8);
-            // What the node tells of itself has changed: it is registered with that.
+            // A change of the fingerprint leads to a new registration.
             tokio::select! {
                 _ = changed.changed() => break,
-                () = inner.beat.notified() => {}
+                () = inner.heartbeat_now.notified() => {}
                 () = tokio::time::sleep(pause) => {}
             }
             let request = NodeHeartbeatRequest {
@@ -79,23 +80,24 @@ pub async fn keep_registered(inner: Arc<Inner>, connection: Arc<dyn Connection>)
                 secret: inner.context.identity.secret,
                 status: inner.status(),
             };
-            let answer = limited(call::<_, NodeHeartbeatResponse>(&*connection, Method::NodeHeartbeat, &request)).await;
+            let answer =
+                with_timeout(call::<_, NodeHeartbeatResponse>(&*connection, Method::NodeHeartbeat, &request)).await;
             match answer {
                 Ok(answer) if answer.unknown => {
-                    tracing::info!("the servers do not know this node any more: registering anew");
+                    tracing::info!("the servers no longer know this node; registering again");
                     break;
                 }
                 Ok(answer) => {
                     if failures > 0 {
-                        tracing::info!("servers can be reached again");
+                        tracing::info!("servers are reachable again");
                     }
                     failures = 0;
                     inner.contact();
-                    ttl = inner.granted(answer.heartbeat_ttl);
+                    ttl = inner.update_heartbeat_ttl(answer.heartbeat_ttl);
                 }
                 Err(error) => {
                     if failures == 0 {
-                        tracing::warn!(%error, "a heartbeat did not reach a server; the tasks go on");
+                        tracing::warn!(%error, "a heartbeat did not reach a server; tasks keep running");
                     }
                     failures += 1;
                 }
@@ -105,12 +107,12 @@ pub async fn keep_registered(inner: Arc<Inner>, connection: Arc<dyn Connection>)
 }
 
 async fn register(inner: &Inner, connection: &dyn Connection) -> Duration {
-    let mut backoff = backoff(inner, LONGEST_REGISTER);
-    let mut told = String::new();
+    let mut backoff = backoff(inner, MAX_REGISTER_BACKOFF);
+    let mut reported = String::new();
     loop {
         let node = Node { status: inner.status(), ..(*inner.context.node()).clone() };
         let request = NodeRegisterRequest { node, secret: inner.context.identity.secret };
-        match limited(call::<_, NodeRegisterResponse>(connection, Method::NodeRegister, &request)).await {
+        match with_timeout(call::<_, NodeRegisterResponse>(connection, Method::NodeRegister, &request)).await {
             Ok(answer) => {
                 // Later registrations only update the node's attributes.
                 if *inner.registered.borrow() == 0 {
@@ -118,19 +120,19 @@ async fn register(inner: &Inner, connection: &dyn Connection) -> Duration {
                 }
                 inner.contact();
                 inner.context.updates.numbered(answer.reported);
-                return inner.granted(answer.heartbeat_ttl);
+                return inner.update_heartbeat_ttl(answer.heartbeat_ttl);
             }
             Err(error) => {
                 if !error.is_transient() {
-                    // A server must not take this agent's own connection for that of another one.
+                    // Close the streams, so that a server does not take them for another agent's.
                     inner.registered.send_replace(0);
                     let reason = error.to_string();
-                    if reason != told {
-                        tracing::error!(%error, "the servers refuse this node; it goes on asking");
-                        told = reason;
+                    if reason != reported {
+                        tracing::error!(%error, "the servers reject this node; retrying");
+                        reported = reason;
                     }
                 } else if backoff.is_at_max() {
-                    tracing::warn!(%error, "cannot register this node; trying again");
+                    tracing::warn!(%error, "cannot register this node; retrying");
                 }
                 backoff.sleep().await;
                 inner.check_contact();
@@ -139,10 +141,10 @@ async fn register(inner: &Inner, connection: &dyn Connection) -> Duration {
     }
 }
 
-/// Holds the subscription to the node's allocations.
-pub async fn keep_subscribed(inner: Arc<Inner>, connection: Arc<dyn Connection>) {
+/// Keeps the subscription to the node's allocations open, and applies its messages.
+pub async fn alloc_watch_loop(inner: Arc<Inner>, connection: Arc<dyn Connection>) {
     let mut registered = inner.registered.subscribe();
-    let mut backoff = backoff(&inner, LONGEST_SUBSCRIBE);
+    let mut backoff = backoff(&inner, MAX_SUBSCRIBE_BACKOFF);
     loop {
         if registered.wait_for(|count| *count > 0).await.is_err() {
             return;
@@ -155,7 +157,7 @@ pub async fn keep_subscribed(inner: Arc<Inner>, connection: Arc<dyn Connection>)
             known: inner.known(),
         };
         let opened = match nomadd_rpc::encode(&request) {
-            Ok(request) => limited(connection.subscribe(Method::NodeAllocations, request)).await,
+            Ok(request) => with_timeout(connection.subscribe(Method::NodeAllocations, request)).await,
             Err(error) => Err(error.into()),
         };
         match opened {
@@ -168,58 +170,58 @@ pub async fn keep_subscribed(inner: Arc<Inner>, connection: Arc<dyn Connection>)
                             inner.apply(allocations);
                         }
                         Err(error) => {
-                            tracing::error!(%error, "a message of a server cannot be read; subscribing anew");
+                            tracing::error!(%error, "cannot decode a message from a server; resubscribing");
                             break;
                         }
                     }
                 }
             }
             Err(error @ RpcError::Refused(_)) => {
-                tracing::debug!(%error, "servers do not take this agent for the node any more; registering anew");
-                // First this: the registration that follows sets it again.
+                tracing::debug!(%error, "the servers no longer accept this agent as the node; registering again");
+                // Reset this first; the following registration sets it again.
                 inner.registered.send_replace(0);
-                inner.context.metadata.register_anew();
+                inner.context.metadata.request_registration();
             }
-            Err(error) => tracing::debug!(%error, "cannot subscribe to this node's allocations; trying again"),
+            Err(error) => tracing::debug!(%error, "cannot subscribe to this node's allocations; retrying"),
         }
         backoff.sleep().await;
     }
 }
 
-/// Ends what must not run without contact, for ever; a call that hangs delays nothing.
-pub async fn keep_checking_contact(inner: Arc<Inner>) {
+/// Enforces `stop_on_client_after`. It is a separate loop, so that a hanging RPC cannot delay it.
+pub async fn disconnect_loop(inner: Arc<Inner>) {
     loop {
-        tokio::time::sleep(CONTACT_LOOK).await;
+        tokio::time::sleep(CONTACT_CHECK_INTERVAL).await;
         inner.check_contact();
     }
 }
 
-/// Keeps on disk when servers last answered, as long as a job here wants its tasks to end after a silence: the next agent goes
-/// on counting from there. Not every answer is worth a write: by a tenth of the time that a job allows they may end too early.
-pub async fn keep_noting_contact(inner: Arc<Inner>) {
+/// Persists the time of the last server contact while a job has `stop_on_client_after`, so that the next agent
+/// continues from it. To save writes it may lag by a tenth of that duration, by which tasks may stop early.
+pub async fn persist_contact_loop(inner: Arc<Inner>) {
     let mut noted = Duration::ZERO;
     loop {
-        tokio::time::sleep(CONTACT_LOOK).await;
-        let (limits, heard) = (inner.needing_contact(), inner.contact.last());
+        tokio::time::sleep(CONTACT_CHECK_INTERVAL).await;
+        let (limits, heard) = (inner.with_disconnect_limit(), inner.contact.last());
         let Some(shortest) = limits.into_iter().map(|(_, limit)| limit).min() else { continue };
         if heard.saturating_sub(noted) <= shortest / 10 {
             continue;
         }
         let store = inner.context.store.clone();
         if let Ok(Err(error)) = inner.context.pool.run(move || store.put_contact(heard)).await {
-            tracing::warn!(error = error_chain(&error), "the next agent will not know how long servers were silent");
+            tracing::warn!(error = error_chain(&error), "cannot persist the time of the last server contact");
         }
         noted = heard;
     }
 }
 
-/// Tells servers that this agent stops in order, so that they wait for it.
-pub async fn tell_stopping(inner: &Inner, connection: &dyn Connection) {
-    tell_event(inner, connection, AGENT_STOPS).await;
+/// Reports that this agent is stopping gracefully, so that the servers wait for it.
+pub async fn report_stopping(inner: &Inner, connection: &dyn Connection) {
+    report_event(inner, connection, AGENT_STOPS).await;
 }
 
-/// Tells servers what happens to the node, if one can be reached at once.
-pub async fn tell_event(inner: &Inner, connection: &dyn Connection, message: &str) {
+/// Reports a node event, if a server is reachable right now.
+pub async fn report_event(inner: &Inner, connection: &dyn Connection, message: &str) {
     let event = NodeEvent {
         message: message.to_owned(),
         subsystem: "Cluster".to_owned(),
@@ -228,16 +230,16 @@ pub async fn tell_event(inner: &Inner, connection: &dyn Connection, message: &st
     };
     let identity = inner.context.identity;
     let request = NodeEventsRequest { node_id: identity.id, secret: identity.secret, events: vec![event] };
-    let told = call::<_, Acknowledged>(connection, Method::NodeEvents, &request);
-    if !matches!(tokio::time::timeout(TELLING, told).await, Ok(Ok(_))) {
-        tracing::debug!(message, "no server was told what happens to this node");
+    let reported = call::<_, Acknowledged>(connection, Method::NodeEvents, &request);
+    if !matches!(tokio::time::timeout(REPORT_TIMEOUT, reported).await, Ok(Ok(_))) {
+        tracing::debug!(message, "cannot report a node event to the servers");
     }
 }
 
-/// Tells servers what became of allocations, one batch at a time.
-pub async fn keep_telling(inner: Arc<Inner>, connection: Arc<dyn Connection>) {
+/// Sends allocation updates to the servers, one batch at a time.
+pub async fn alloc_sync_loop(inner: Arc<Inner>, connection: Arc<dyn Connection>) {
     let mut registered = inner.registered.subscribe();
-    let mut backoff = backoff(&inner, LONGEST_UPDATE);
+    let mut backoff = backoff(&inner, MAX_UPDATE_BACKOFF);
     loop {
         if registered.wait_for(|count| *count > 0).await.is_err() {
             return;
@@ -250,15 +252,15 @@ pub async fn keep_telling(inner: Arc<Inner>, connection: Arc<dyn Connection>) {
             number: inner.context.updates.number(inner.context.runtime.clock.now()),
         };
         let method = Method::NodeUpdateAllocations;
-        match limited(call::<_, NodeAllocationUpdateResponse>(&*connection, method, &request)).await {
+        match with_timeout(call::<_, NodeAllocationUpdateResponse>(&*connection, method, &request)).await {
             Ok(answer) if answer.reported > request.number => {
-                // A batch of before a restart of this agent, numbered by a clock that was ahead, came later.
+                // The servers have a higher batch number from before an agent restart, when the clock was ahead.
                 inner.context.updates.numbered(answer.reported);
                 inner.context.updates.retry();
                 inner.contact();
             }
             Ok(answer) => {
-                tracing::trace!(index = answer.index, count = batch.updates.len(), "told what became of allocations");
+                tracing::trace!(index = answer.index, count = batch.updates.len(), "sent allocation updates");
                 backoff.reset();
                 inner.context.updates.acknowledge(&batch);
                 if answer.services_deferred {
@@ -268,7 +270,7 @@ pub async fn keep_telling(inner: Arc<Inner>, connection: Arc<dyn Connection>) {
             }
             Err(error) => {
                 if !error.is_transient() {
-                    tracing::warn!(%error, "a server refuses what became of allocations; trying again");
+                    tracing::warn!(%error, "a server rejected allocation updates; retrying");
                 }
                 inner.context.updates.retry();
                 backoff.sleep().await;
@@ -282,7 +284,7 @@ fn resend_services_later(inner: &Inner, updates: &[AllocationUpdate]) {
     let dropped = updates.iter().filter(|update| update.services.as_ref().is_some_and(|all| !all.is_empty()));
     let runners: Vec<_> = dropped.filter_map(|update| Some(inner.shared(update.id).ok()?.runner.clone())).collect();
     inner.context.runtime.tasks.spawn(TaskKind::Background, async move {
-        tokio::time::sleep(RESEND_SERVICES).await;
+        tokio::time::sleep(RESEND_SERVICES_DELAY).await;
         for runner in runners {
             // An allocation whose runner is gone has no services.
             drop(runner.send(Message::ResendServices).await);
@@ -291,19 +293,19 @@ fn resend_services_later(inner: &Inner, updates: &[AllocationUpdate]) {
 }
 
 impl Inner {
-    /// What the node says of itself. A host that shuts down keeps what it has and takes nothing new.
+    /// The status that the node reports. During a host shutdown it keeps its allocations and accepts no new ones.
     fn status(&self) -> NodeStatus {
-        if self.host_stops.load(Ordering::Acquire) { NodeStatus::Initializing } else { NodeStatus::Ready }
+        if self.host_shutdown.load(Ordering::Acquire) { NodeStatus::Initializing } else { NodeStatus::Ready }
     }
 
-    /// Notes how long servers wait for the next heartbeat. None wants them without a pause.
-    fn granted(&self, ttl: nomadd_model::Duration) -> Duration {
+    /// Stores the heartbeat TTL, and returns it with a lower bound that prevents a busy loop.
+    fn update_heartbeat_ttl(&self, ttl: nomadd_model::Duration) -> Duration {
         self.heartbeat_ttl.store(ttl.0, Ordering::Relaxed);
         ttl.to_std().max(Duration::from_millis(100))
     }
 
-    /// Notes that a server answered which is in contact with the leader: one that is cut off together with this node does not
-    /// count.
+    /// Records a response from a server that is in contact with the leader. One that is partitioned together with this
+    /// node does not count.
     pub fn contact(&self) {
         self.last_contact.store(self.context.runtime.clock.now().0, Ordering::Relaxed);
         self.contact.renew();

@@ -1,7 +1,7 @@
-//! What an allocation takes over from the one that it replaces on this node: the files of a sticky `ephemeral_disk`.
+//! Moves a sticky `ephemeral_disk` from the previous allocation on this node.
 //!
-//! The shared `alloc/data` and each task's `local` move; nothing is copied. Waits until the previous one is over. Called by
-//! `runner` before anything is started.
+//! The shared `alloc/data` and each task's `local` are renamed; nothing is copied. `runner` calls this after the
+//! previous allocation has stopped and before any task starts.
 
 use std::fs;
 use std::io;
@@ -11,8 +11,8 @@ use nomadd_model::TaskGroup;
 
 use crate::directory::{AllocationDirectory, DirectoryError, is_usable};
 
-/// Moves what the tasks of a group have kept in `from` to `to`, whose shared directories are made. What is not there, or is no
-/// real directory, stays behind.
+/// Moves the data directories from `from` to `to`, whose shared directories must exist. Missing directories and
+/// symlinks are skipped.
 pub fn take_over(
     from: &AllocationDirectory,
     to: &AllocationDirectory,
@@ -20,24 +20,24 @@ pub fn take_over(
 ) -> Result<(), DirectoryError> {
     let names = group.tasks.iter().map(|task| &task.name).filter(|name| is_usable(name));
     let tasks: Vec<_> = names.filter(|name| is_directory(&from.task(name).local)).collect();
-    // First what needs room: on a full disk all files stay together.
+    // Create directories first, so that on a full disk no file has moved yet.
     for name in &tasks {
         to.build_task_root(name)?;
     }
-    hand_over(&from.shared().join("data"), &to.shared().join("data"))?;
+    rename_directory(&from.shared().join("data"), &to.shared().join("data"))?;
     for name in tasks {
-        hand_over(&from.task(name).local, &to.task(name).local)?;
+        rename_directory(&from.task(name).local, &to.task(name).local)?;
     }
     Ok(())
 }
 
 fn is_directory(path: &Path) -> bool {
-    // Not through links: a task may have put one there.
+    // Symlinks are not followed, because a task may have created one.
     fs::symlink_metadata(path).is_ok_and(|found| found.is_dir())
 }
 
-/// Renames a directory into the place of an empty one.
-fn hand_over(from: &Path, to: &Path) -> Result<(), DirectoryError> {
+/// Renames a directory over an empty one.
+fn rename_directory(from: &Path, to: &Path) -> Result<(), DirectoryError> {
     if !is_directory(from) {
         return Ok(());
     }
@@ -59,8 +59,8 @@ mod tests {
 
     #[test]
     fn data_and_local_files_move_and_links_do_not() {
-        let folder = TempDir::new("previous");
-        let of = |id: u8| AllocationDirectory::new(folder.path(), AllocationId::from_random([id; 16]));
+        let test_dir = TempDir::new("previous");
+        let of = |id: u8| AllocationDirectory::new(test_dir.path(), AllocationId::from_random([id; 16]));
         let (old, new) = (of(1), of(2));
         old.build(Reach::Host).unwrap();
         new.build(Reach::Host).unwrap();
@@ -87,9 +87,9 @@ mod tests {
     }
 
     #[test]
-    fn where_one_folder_cannot_be_made_all_files_stay_together() {
-        let folder = TempDir::new("previous");
-        let of = |id: u8| AllocationDirectory::new(folder.path(), AllocationId::from_random([id; 16]));
+    fn no_file_moves_if_a_directory_cannot_be_created() {
+        let test_dir = TempDir::new("previous");
+        let of = |id: u8| AllocationDirectory::new(test_dir.path(), AllocationId::from_random([id; 16]));
         let (old, new) = (of(1), of(2));
         old.build(Reach::Host).unwrap();
         new.build(Reach::Host).unwrap();

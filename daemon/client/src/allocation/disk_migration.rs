@@ -1,8 +1,8 @@
-//! The files of the previous allocation when that was on another node: waits until it is over there, and fetches them through a
-//! server, over a tunnel that speaks the agents' HTTP.
+//! Migrates the ephemeral disk of a previous allocation on another node: waits until that has stopped, then downloads
+//! its files over an HTTP tunnel through a server.
 //!
-//! Called by `runner` before anything is started. Whatever goes wrong, the allocation begins without the files, and its tasks
-//! have an event that says why.
+//! `runner` calls this before any task starts. After any failure the allocation starts without the files, and a task
+//! event gives the reason.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -30,64 +30,64 @@ use crate::context::Context;
 use crate::directory::AllocationDirectory;
 use crate::node::DEFAULT_IDENTITY;
 
-/// How many bytes of an archive are passed on at a time.
+/// The size of one chunk of an archive.
 const CHUNK: usize = 64 << 10;
-/// How long a server may wait for a change before it answers, in the words of the API.
-const WAIT: &str = "60s";
-/// How long an answer may take in all, or the next piece of a stream.
-const PATIENCE: Duration = Duration::from_secs(90);
-/// A stream that stands still for so long has broken off.
-const STALL: Duration = Duration::from_secs(30);
-/// How long it may take until it is a stream's turn: nodes send and take those of a few allocations at a time, which may be large.
-const TURN: Duration = Duration::from_secs(3600);
-/// The pause before a server is asked again that could not answer.
-const PAUSE: Duration = Duration::from_secs(1);
-/// The longest pause before files are asked for again that did not come: by then an agent that was restarted is back.
-const LONGEST_PAUSE: Duration = Duration::from_secs(8);
-/// Over how many allocations that never began files are found again.
-pub const LONGEST_LINE: usize = 16;
-/// How servers begin to say that they do not reach a node at the moment.
+/// The `wait` parameter of a blocking query.
+const BLOCKING_QUERY_WAIT: &str = "60s";
+/// The timeout of one request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
+/// A stream without progress for this long counts as interrupted.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a stream may wait to start. Nodes transfer only a few disks at a time, and these can be large.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(3600);
+/// The first delay before a failed request is retried.
+const MIN_BACKOFF: Duration = Duration::from_secs(1);
+/// The last delay before a download is retried. It is long enough for the other agent to restart.
+const MAX_BACKOFF: Duration = Duration::from_secs(8);
+/// How many allocations that never started are searched backwards for the files.
+pub const MAX_PREDECESSORS: usize = 16;
+/// The prefix of the error with which a server reports an unreachable node. It crosses HTTP, so it has no type.
 const NO_PATH: &str = "No path to node";
-/// The most bytes of an answer that describes an allocation.
-const MOST_ANSWER: usize = 16 << 20;
-/// How many pieces of a stream may wait to be written.
-const WAITING: usize = 8;
-/// The folder in the new allocation's directory that the files come into first.
+/// The size limit of a response that describes an allocation.
+const MAX_RESPONSE_BYTES: usize = 16 << 20;
+/// How many chunks of a stream are buffered.
+const CHANNEL_CAPACITY: usize = 8;
+/// The staging directory inside the new allocation's directory.
 const STAGING: &str = ".previous";
 
-/// Why the files stay behind.
+/// Why a migration failed.
 #[derive(Debug, thiserror::Error)]
-pub enum RemoteError {
-    /// They are not to leave their node.
+pub enum MigrationError {
+    /// The files are on another node and `migrate` is off.
     #[error("they are not on this node, and ephemeral_disk has no migrate = true")]
     NotHere,
     /// The previous allocation is no longer known.
-    #[error("the servers do not know it any more")]
+    #[error("the servers no longer know the allocation")]
     Gone,
-    /// Its node is out of reach.
+    /// The previous allocation's node is unreachable.
     #[error("its node is {0}")]
-    Away(&'static str),
-    /// The other agent said no.
-    #[error("its node answers {status}: {text}")]
+    NodeDown(&'static str),
+    /// The other agent returned an error.
+    #[error("its node responded with {status}: {text}")]
     Refused {
         /// The HTTP status.
         status: StatusCode,
-        /// The reason that came with it.
+        /// The response body.
         text: String,
     },
-    /// The previous allocation never began.
+    /// The previous allocation never started; this earlier one has the files.
     #[error("they are still with allocation {0}")]
     LeftWith(AllocationId),
-    /// No server passes the request on.
+    /// No server forwarded the request.
     #[error("no server can be reached")]
     Rpc(#[from] RpcError),
     /// The connection broke.
-    #[error("the connection broke off")]
+    #[error("the connection was interrupted")]
     Http(#[source] Box<dyn std::error::Error + Send + Sync>),
-    /// Nothing came for too long.
-    #[error("nothing came for {0:?}")]
-    Late(Duration),
-    /// What came cannot be used.
+    /// No data arrived within the timeout.
+    #[error("no data was received for {0:?}")]
+    Timeout(Duration),
+    /// The archive is invalid or cannot be unpacked.
     #[error(transparent)]
     Archive(#[from] ArchiveError),
     /// The agent is stopping.
@@ -95,16 +95,18 @@ pub enum RemoteError {
     Stopping,
 }
 
-impl RemoteError {
-    /// Whether the same may succeed a little later: a connection broke, or an agent on the way is just being restarted.
-    fn may_pass(&self) -> bool {
+impl MigrationError {
+    /// Whether a retry may succeed, as after a broken connection or while an agent restarts.
+    fn is_transient(&self) -> bool {
         match self {
             Self::Rpc(error) => error.is_transient(),
-            Self::Http(_) | Self::Late(_) => true,
+            Self::Http(_) | Self::Timeout(_) => true,
             Self::Refused { status, text } => status.is_server_error() || text.starts_with(NO_PATH),
-            // An error that has a number is this host's own, such as a full disk.
+            // An OS error is local, such as a full disk.
             Self::Archive(ArchiveError::Stream(error)) => error.raw_os_error().is_none(),
-            Self::NotHere | Self::Gone | Self::Away(_) | Self::LeftWith(_) | Self::Archive(_) | Self::Stopping => false,
+            Self::NotHere | Self::Gone | Self::NodeDown(_) | Self::LeftWith(_) | Self::Archive(_) | Self::Stopping => {
+                false
+            }
         }
     }
     /// Whether a node that was reached does not know the allocation.
@@ -113,36 +115,36 @@ impl RemoteError {
     }
 }
 
-/// What is asked for.
+/// The parameters of a migration.
 pub struct Fetch {
     /// The allocation that takes the files over.
     pub successor: AllocationId,
     /// The allocation that is replaced.
     pub previous: AllocationId,
-    /// The directory of the new one; its shared directories are made.
+    /// The directory of the new allocation.
     pub directory: AllocationDirectory,
     /// The tasks of the group.
     pub tasks: Vec<String>,
-    /// The most bytes that are taken over.
-    pub most: u64,
+    /// The size limit of the content.
+    pub max_bytes: u64,
 }
 
-/// Waits until the previous allocation is over, and brings its files into a directory of their own beside the new ones.
-/// The caller puts them in their place, or removes them. Files that stay behind are lost, so it is tried more than once.
-pub async fn fetch(context: &Arc<Context>, mut what: Fetch) -> Result<AllocationDirectory, RemoteError> {
+/// Waits until the previous allocation has stopped, and downloads its files into a staging directory, which the caller
+/// moves or removes. Transient errors are retried, because files that are not migrated are lost.
+pub async fn fetch(context: &Arc<Context>, mut what: Fetch) -> Result<AllocationDirectory, MigrationError> {
     // Gives up once the delay has passed the maximum.
-    let mut backoff = Backoff::new(PAUSE, LONGEST_PAUSE * 2).with_jitter(&context.runtime.seeds, 1.0);
+    let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF * 2).with_jitter(&context.runtime.seeds, 1.0);
     let mut line = 1;
     loop {
-        match bring(context, &what).await {
-            // It was stopped before it had them, as when its node was drained, too.
-            Err(RemoteError::LeftWith(before)) if line < LONGEST_LINE => {
+        match download(context, &what).await {
+            // It was stopped before it got the files, as when its node was also drained.
+            Err(MigrationError::LeftWith(before)) if line < MAX_PREDECESSORS => {
                 (what.previous, line) = (before, line + 1);
                 continue;
             }
-            Err(error) if error.may_pass() && !backoff.is_at_max() => {
+            Err(error) if error.is_transient() && !backoff.is_at_max() => {
                 let (previous, reason) = (what.previous, error_chain(&error));
-                tracing::warn!(%previous, reason, "the files of an allocation did not come; asking again");
+                tracing::warn!(%previous, reason, "ephemeral disk migration failed; retrying");
             }
             done => return done,
         }
@@ -150,25 +152,25 @@ pub async fn fetch(context: &Arc<Context>, mut what: Fetch) -> Result<Allocation
     }
 }
 
-async fn bring(context: &Arc<Context>, what: &Fetch) -> Result<AllocationDirectory, RemoteError> {
+async fn download(context: &Arc<Context>, what: &Fetch) -> Result<AllocationDirectory, MigrationError> {
     let staging = staging(&what.directory, what.previous);
     let before = wait_for_end(context, what.previous).await?;
-    let mut answer = ask_for_files(context, what, what.previous).await;
-    let is_unknown = answer.as_ref().is_err_and(RemoteError::is_unknown);
+    let mut answer = request_snapshot(context, what, what.previous).await;
+    let is_unknown = answer.as_ref().is_err_and(MigrationError::is_unknown);
     if let Some(before) = before.filter(|_| is_unknown) {
-        // Its node was lost before it heard of it, and is back.
-        answer = ask_for_files(context, what, before).await;
+        // Its node was lost before it received that allocation, and has come back.
+        answer = request_snapshot(context, what, before).await;
     }
     let response = answer?;
-    let (root, tasks, most) = (staging.root().to_owned(), what.tasks.clone(), what.most);
-    take(response.into_body(), &context.transfers, move |stream| {
-        // Left by an attempt that was cut short.
+    let (root, tasks, max_bytes) = (staging.root().to_owned(), what.tasks.clone(), what.max_bytes);
+    take(response.into_body(), &context.import_pool, move |stream| {
+        // An interrupted attempt may have left it.
         let _none = std::fs::remove_dir_all(&root);
-        // Nobody else of this host reads the files, or changes them, while they come.
+        // Other local users must not read or change the files during the download.
         let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&root);
-        made.map_err(|source| ArchiveError::System { what: "make", path: root.clone(), source })?;
-        archive::unpack(stream, &root, &tasks, most)?;
-        // Nobody brings them again: after a power cut they would be empty for good.
+        made.map_err(|source| ArchiveError::System { what: "create", path: root.clone(), source })?;
+        archive::unpack(stream, &root, &tasks, max_bytes)?;
+        // The files are never downloaded again, so a power loss must not leave them empty.
         let synced = std::fs::File::open(&root).and_then(|open| rustix::fs::syncfs(open).map_err(io::Error::from));
         synced.map_err(|source| ArchiveError::System { what: "sync", path: root, source })
     })
@@ -177,39 +179,39 @@ async fn bring(context: &Arc<Context>, what: &Fetch) -> Result<AllocationDirecto
 }
 
 /// With ACLs on, the other node gets an identity of the successor, because this node's own credential must not reach it.
-async fn ask_for_files(
+async fn request_snapshot(
     context: &Arc<Context>,
     what: &Fetch,
     id: AllocationId,
-) -> Result<Response<ResponseBody>, RemoteError> {
+) -> Result<Response<ResponseBody>, MigrationError> {
     let path = format!("/v1/client/allocation/{id}/snapshot");
-    match (ask(context, &path, None).await, what.tasks.first()) {
-        (Err(RemoteError::Refused { status: StatusCode::FORBIDDEN, .. }), Some(task)) => {
+    match (send_request(context, &path, None).await, what.tasks.first()) {
+        (Err(MigrationError::Refused { status: StatusCode::FORBIDDEN, .. }), Some(task)) => {
             let token = context.node.sign_identity(what.successor, &task.as_str().into(), DEFAULT_IDENTITY).await?;
-            ask(context, &path, Some(token)).await
+            send_request(context, &path, Some(token)).await
         }
         (answer, _) => answer,
     }
 }
 
-/// Where the files come into first.
+/// The staging directory of a migration.
 pub fn staging(directory: &AllocationDirectory, previous: AllocationId) -> AllocationDirectory {
     AllocationDirectory::new(&directory.root().join(STAGING), previous)
 }
 
-/// Removes what is left of a fetch. Blocking.
+/// Removes the staging directory. Blocking.
 pub fn clear(directory: &AllocationDirectory) {
     let path = directory.root().join(STAGING);
     if let Err(error) = std::fs::remove_dir_all(&path)
         && error.kind() != io::ErrorKind::NotFound
     {
-        tracing::warn!(%error, path = %path.display(), "cannot remove what is left of the previous allocation's files");
+        tracing::warn!(%error, path = %path.display(), "cannot remove the staging directory of a disk migration");
     }
 }
 
-/// What is looked at of an allocation.
+/// The fields of an API allocation that are needed here.
 #[derive(Deserialize)]
-struct Seen {
+struct RemoteAllocation {
     #[serde(rename = "NodeID", default)]
     node: NodeId,
     #[serde(rename = "ClientStatus")]
@@ -217,91 +219,91 @@ struct Seen {
     #[serde(rename = "PreviousAllocation", default)]
     previous: AllocationId,
     #[serde(rename = "TaskStates", default)]
-    tasks: Option<BTreeMap<String, SeenTask>>,
+    tasks: Option<BTreeMap<String, RemoteTask>>,
 }
 
-/// What is looked at of a task.
+/// The fields of an API task state that are needed here.
 #[derive(Deserialize)]
-struct SeenTask {
+struct RemoteTask {
     #[serde(rename = "StartedAt", default)]
     started: Option<Time>,
     #[serde(rename = "Events", default)]
-    events: Option<Vec<SeenEvent>>,
+    events: Option<Vec<RemoteEvent>>,
 }
 
-/// What is looked at of an event.
+/// The fields of an API task event that are needed here.
 #[derive(Deserialize)]
-struct SeenEvent {
+struct RemoteEvent {
     #[serde(rename = "Type")]
     kind: String,
 }
 
-impl Seen {
-    /// Whether it is over, and its files can be had; `None`: it is not over yet.
-    fn end(&self) -> Option<Result<(), RemoteError>> {
-        // One that ended with its host waits to begin again, and has no time of its start.
-        let has_run = |task: &SeenTask| {
+impl RemoteAllocation {
+    /// Whether its files are available; `None` while it has not stopped.
+    fn end(&self) -> Option<Result<(), MigrationError>> {
+        // A task that was suspended by a host shutdown has no start time.
+        let has_run = |task: &RemoteTask| {
             let mut events = task.events.iter().flatten();
             task.started.is_some() || events.any(|event| matches!(event.kind.as_str(), "Started" | "Terminated"))
         };
         let has_begun = self.tasks.iter().flatten().any(|(_, task)| has_run(task));
         match self.status {
             ClientStatus::Complete | ClientStatus::Failed => Some(Ok(())),
-            // What it was to take over is still where it was.
+            // The files are still with its predecessor.
             ClientStatus::Lost if !has_begun && self.previous.is_some() => {
-                Some(Err(RemoteError::LeftWith(self.previous)))
+                Some(Err(MigrationError::LeftWith(self.previous)))
             }
-            ClientStatus::Lost => Some(Err(RemoteError::Away("lost"))),
-            ClientStatus::Unknown => Some(Err(RemoteError::Away("disconnected"))),
+            ClientStatus::Lost => Some(Err(MigrationError::NodeDown("lost"))),
+            ClientStatus::Unknown => Some(Err(MigrationError::NodeDown("disconnected"))),
             ClientStatus::Pending | ClientStatus::Running => None,
         }
     }
 }
 
-/// Waits until an allocation is over on its node. Servers that cannot answer are asked again: only they know. Of one
-/// that was lost before it began, answers the one before it if that was on the same node: one of the two has the files.
-pub async fn wait_for_end(context: &Arc<Context>, id: AllocationId) -> Result<Option<AllocationId>, RemoteError> {
+/// Waits until an allocation has stopped on its node, retrying while no server responds. For one that was lost before
+/// it started, returns its predecessor if that was on the same node: one of the two has the files.
+pub async fn wait_for_end(context: &Arc<Context>, id: AllocationId) -> Result<Option<AllocationId>, MigrationError> {
     let mut index = 0;
     loop {
-        let path = format!("/v1/allocation/{id}?stale&wait={WAIT}&index={index}");
-        match look(context, &path).await {
+        let path = format!("/v1/allocation/{id}?stale&wait={BLOCKING_QUERY_WAIT}&index={index}");
+        match query_allocation(context, &path).await {
             Ok((seen, at)) => match seen.end() {
-                Some(Err(RemoteError::LeftWith(before))) => {
-                    return match look(context, &format!("/v1/allocation/{before}?stale")).await {
-                        // Their node may be back, or come back soon.
+                Some(Err(MigrationError::LeftWith(before))) => {
+                    return match query_allocation(context, &format!("/v1/allocation/{before}?stale")).await {
+                        // Their node may have come back, or may soon.
                         Ok((earlier, _)) if earlier.node == seen.node => Ok(Some(before)),
-                        _ => Err(RemoteError::LeftWith(before)),
+                        _ => Err(MigrationError::LeftWith(before)),
                     };
                 }
                 Some(end) => return end.map(|()| None),
                 None => index = at,
             },
-            Err(RemoteError::Refused { status: StatusCode::NOT_FOUND, .. }) => return Err(RemoteError::Gone),
+            Err(MigrationError::Refused { status: StatusCode::NOT_FOUND, .. }) => return Err(MigrationError::Gone),
             Err(error) => {
-                tracing::debug!(previous = %id, error = error_chain(&error), "no server says how the previous allocation is; asking again");
-                tokio::time::sleep(PAUSE + context.runtime.seeds.jitter(PAUSE)).await;
+                tracing::debug!(previous = %id, error = error_chain(&error), "cannot query the status of the previous allocation; retrying");
+                tokio::time::sleep(MIN_BACKOFF + context.runtime.seeds.jitter(MIN_BACKOFF)).await;
             }
         }
     }
 }
 
-async fn look(context: &Arc<Context>, path: &str) -> Result<(Seen, u64), RemoteError> {
-    let response = ask(context, path, Some(context.node.api_token())).await?;
+async fn query_allocation(context: &Arc<Context>, path: &str) -> Result<(RemoteAllocation, u64), MigrationError> {
+    let response = send_request(context, path, Some(context.node.api_token())).await?;
     let index = response.headers().get("x-nomad-index").and_then(|index| index.to_str().ok()?.parse().ok());
-    let body = Limited::new(response.into_body(), MOST_ANSWER).collect();
-    let body = tokio::time::timeout(STALL, body).await.map_err(|_| RemoteError::Late(STALL))?;
-    let body = body.map_err(RemoteError::Http)?.to_bytes();
-    let seen = serde_json::from_slice(&body).map_err(|error| RemoteError::Http(error.into()))?;
+    let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect();
+    let body = tokio::time::timeout(STALL_TIMEOUT, body).await.map_err(|_| MigrationError::Timeout(STALL_TIMEOUT))?;
+    let body = body.map_err(MigrationError::Http)?.to_bytes();
+    let seen = serde_json::from_slice(&body).map_err(|error| MigrationError::Http(error.into()))?;
     Ok((seen, index.unwrap_or(0)))
 }
 
-/// Asks a server over a tunnel of its own, which ends with the answer's body.
-async fn ask(
+/// Sends a request to a server over a new tunnel, which closes with the response body.
+async fn send_request(
     context: &Arc<Context>,
     path: &str,
     token: Option<Redacted<String>>,
-) -> Result<Response<ResponseBody>, RemoteError> {
-    let http = |error: hyper::Error| RemoteError::Http(error.into());
+) -> Result<Response<ResponseBody>, MigrationError> {
+    let http = |error: hyper::Error| MigrationError::Http(error.into());
     let asked = async {
         let tunnel = context.connection.tunnel(TunnelHello::Http).await?;
         let mut request = Request::get(path).header("host", "nomadd");
@@ -309,78 +311,79 @@ async fn ask(
             request = request.header("x-nomad-token", token);
         }
         let request = request.body(Empty::<Bytes>::new());
-        let request = request.map_err(|error| RemoteError::Http(error.into()))?;
+        let request = request.map_err(|error| MigrationError::Http(error.into()))?;
         nomadd_http1::send(tunnel, request, Options::default()).await.map_err(http)
     };
-    let response = tokio::time::timeout(PATIENCE, asked).await.map_err(|_| RemoteError::Late(PATIENCE))??;
+    let response =
+        tokio::time::timeout(REQUEST_TIMEOUT, asked).await.map_err(|_| MigrationError::Timeout(REQUEST_TIMEOUT))??;
     if response.status() == StatusCode::OK {
         return Ok(response);
     }
     if let Some(before) = left_with(&response) {
-        return Err(RemoteError::LeftWith(before));
+        return Err(MigrationError::LeftWith(before));
     }
     let status = response.status();
     let text = Limited::new(response.into_body(), 4096).collect();
-    let text = tokio::time::timeout(STALL, text).await.ok().and_then(Result::ok).map(|text| text.to_bytes());
+    let text = tokio::time::timeout(STALL_TIMEOUT, text).await.ok().and_then(Result::ok).map(|text| text.to_bytes());
     let text = String::from_utf8_lossy(&text.unwrap_or_default()).trim().to_owned();
-    Err(RemoteError::Refused { status, text })
+    Err(MigrationError::Refused { status, text })
 }
 
-/// The allocation to which a node sends who asks for the files of another one.
+/// The allocation to which a snapshot request is redirected.
 fn left_with(response: &Response<ResponseBody>) -> Option<AllocationId> {
     let place = response.headers().get(LOCATION)?.to_str().ok()?;
     place.strip_prefix("/v1/client/allocation/")?.strip_suffix("/snapshot")?.parse().ok()
 }
 
-/// The next piece of a body; `None` at its end.
-async fn next(body: &mut ResponseBody, patience: Duration) -> Option<io::Result<Bytes>> {
+/// The next chunk of a body; `None` at its end.
+async fn next(body: &mut ResponseBody, timeout: Duration) -> Option<io::Result<Bytes>> {
     loop {
-        return match tokio::time::timeout(patience, body.frame()).await {
+        return match tokio::time::timeout(timeout, body.frame()).await {
             Ok(None) => None,
             Ok(Some(Ok(frame))) => match frame.into_data() {
                 Ok(data) => Some(Ok(data)),
                 Err(_trailers) => continue,
             },
             Ok(Some(Err(error))) => Some(Err(io::Error::other(error))),
-            Err(_) => Some(Err(io::Error::new(io::ErrorKind::TimedOut, "nothing came any more"))),
+            Err(_) => Some(Err(io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for data"))),
         };
     }
 }
 
-/// Hands a body to blocking work, piece by piece.
+/// Feeds a body to blocking work, chunk by chunk.
 async fn take(
     mut body: ResponseBody,
     pool: &Pool,
-    work: impl FnOnce(Pieces) -> Result<(), ArchiveError> + Send + 'static,
-) -> Result<(), RemoteError> {
-    let (sender, pieces) = mpsc::channel::<io::Result<Bytes>>(WAITING);
-    // Before it is this one's turn there, it takes nobody's place here.
-    let mut coming = next(&mut body, TURN).await;
-    // The writer sees the end when the sender is gone.
+    work: impl FnOnce(ChunkReader) -> Result<(), ArchiveError> + Send + 'static,
+) -> Result<(), MigrationError> {
+    let (sender, chunks) = mpsc::channel::<io::Result<Bytes>>(CHANNEL_CAPACITY);
+    // Wait for the first chunk before taking a pool thread, because the sender may have a queue.
+    let mut coming = next(&mut body, QUEUE_TIMEOUT).await;
+    // Dropping the sender signals the end to the reader.
     let feed = async move {
         while let Some(piece) = coming {
             let last = piece.is_err();
             if sender.send(piece).await.is_err() || last {
                 return;
             }
-            coming = next(&mut body, STALL).await;
+            coming = next(&mut body, STALL_TIMEOUT).await;
         }
     };
-    let written = pool.run(move || work(Pieces { pieces, rest: Bytes::new() }));
+    let written = pool.run(move || work(ChunkReader { chunks, rest: Bytes::new() }));
     let (written, ()) = tokio::join!(written, feed);
-    Ok(written.map_err(|_| RemoteError::Stopping)??)
+    Ok(written.map_err(|_| MigrationError::Stopping)??)
 }
 
-/// A body as something to read from. Blocking.
-struct Pieces {
-    pieces: mpsc::Receiver<io::Result<Bytes>>,
+/// A blocking reader of a response body.
+struct ChunkReader {
+    chunks: mpsc::Receiver<io::Result<Bytes>>,
     rest: Bytes,
 }
 
-impl Read for Pieces {
+impl Read for ChunkReader {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         while self.rest.is_empty() {
-            match self.pieces.blocking_recv() {
+            match self.chunks.blocking_recv() {
                 Some(piece) => self.rest = piece?,
                 None => return Ok(0),
             }
@@ -392,13 +395,13 @@ impl Read for Pieces {
     }
 }
 
-/// Streams the files of an allocation to who replaces it, in pieces of which few wait; an error is the last one.
+/// Streams an allocation's archive through a bounded channel. An error is the last item.
 pub fn serve(context: &Context, root: PathBuf, tasks: Vec<String>, hold: Hold) -> mpsc::Receiver<io::Result<Bytes>> {
-    let (sender, pieces) = mpsc::channel(WAITING);
-    let (pool, reactor) = (context.departures.clone(), Handle::current());
+    let (sender, chunks) = mpsc::channel(CHANNEL_CAPACITY);
+    let (pool, reactor) = (context.export_pool.clone(), Handle::current());
     context.runtime.tasks.spawn(TaskKind::Request, async move {
         let failing = sender.clone();
-        let out = Out { sender, reactor, held: Vec::with_capacity(CHUNK) };
+        let out = ChunkWriter { sender, reactor, held: Vec::with_capacity(CHUNK) };
         let packed = pool.run(move || archive::pack(&root, &tasks, out)).await;
         drop(hold);
         let failed = match packed {
@@ -409,17 +412,17 @@ pub fn serve(context: &Context, root: PathBuf, tasks: Vec<String>, hold: Hold) -
         // The receiver may be what failed.
         let _gone = failing.send(Err(io::Error::other(failed))).await;
     });
-    pieces
+    chunks
 }
 
-/// Where a stream is written to. Blocking; a receiver that stands still ends it.
-struct Out {
+/// A blocking writer into the channel. It fails if the receiver stalls.
+struct ChunkWriter {
     sender: mpsc::Sender<io::Result<Bytes>>,
     reactor: Handle,
     held: Vec<u8>,
 }
 
-impl Write for Out {
+impl Write for ChunkWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let count = bytes.len().min(CHUNK - self.held.len());
         self.held.extend_from_slice(&bytes[..count]);
@@ -434,11 +437,11 @@ impl Write for Out {
         }
         let piece = std::mem::replace(&mut self.held, Vec::with_capacity(CHUNK));
         let sender = &self.sender;
-        let sent = async move { tokio::time::timeout(TURN, sender.send(Ok(piece.into()))).await };
+        let sent = async move { tokio::time::timeout(QUEUE_TIMEOUT, sender.send(Ok(piece.into()))).await };
         match self.reactor.block_on(sent) {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) => Err(io::ErrorKind::BrokenPipe.into()),
-            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the receiver takes nothing any more")),
+            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the receiver stopped reading")),
         }
     }
 }
@@ -450,24 +453,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_files_of_one_that_was_lost_before_it_began_are_with_the_one_before_it() {
+    fn the_files_of_an_allocation_lost_before_its_start_are_with_its_predecessor() {
         let before = AllocationId([7; 16]);
         let end = |tasks: &str| {
             let text = format!(r#"{{"ClientStatus":"lost","PreviousAllocation":"{before}","TaskStates":{tasks}}}"#);
-            serde_json::from_str::<Seen>(&text).unwrap().end()
+            serde_json::from_str::<RemoteAllocation>(&text).unwrap().end()
         };
         for tasks in ["null", r#"{"t":{"StartedAt":null}}"#] {
             let end = end(tasks);
-            assert!(matches!(end, Some(Err(RemoteError::LeftWith(found))) if found == before), "{end:?}");
+            assert!(matches!(end, Some(Err(MigrationError::LeftWith(found))) if found == before), "{end:?}");
         }
         for task in [r#""StartedAt":"2026-11-21T03:11:00Z""#, r#""StartedAt":null,"Events":[{"Type":"Terminated"}]"#] {
             let end = end(&format!(r#"{{"t":{{{task}}}}}"#));
-            assert!(matches!(end, Some(Err(RemoteError::Away("lost")))), "{end:?}");
+            assert!(matches!(end, Some(Err(MigrationError::NodeDown("lost")))), "{end:?}");
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn files_come_also_when_it_is_their_turn_only_later() {
+    async fn a_queued_download_does_not_time_out_as_stalled() {
         let (ours, mut theirs) = tokio::io::duplex(1024);
         let asked = nomadd_http1::send(ours, Request::new(Empty::<Bytes>::new()), Options::default());
         let answered = async {
@@ -483,7 +486,7 @@ mod tests {
             Ok(())
         });
         let sent = async {
-            tokio::time::advance(2 * STALL).await;
+            tokio::time::advance(2 * STALL_TIMEOUT).await;
             theirs.write_all(b"kept").await.unwrap();
         };
         let (taken, ()) = tokio::join!(taken, sent);

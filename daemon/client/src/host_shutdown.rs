@@ -1,0 +1,67 @@
+//! Host shutdown: every allocation stops gracefully and resumes after the boot.
+//!
+//! The agent calls this. It distinguishes a host shutdown from its own stop, and knows how long the host waits.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use nomadd_rpc::Connection;
+
+use crate::allocation::shared::{Message, SharedAlloc};
+use crate::client::Client;
+use crate::sync;
+
+/// How long to wait until the final task states are reported.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often that is checked.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How often an allocation is checked for processes that are blocked in the kernel.
+const HANG_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The message of the node event.
+const HOST_SHUTDOWN_EVENT: &str = "Host shuts down";
+
+impl Client {
+    /// Stops all tasks by their jobs' rules, including poststop tasks, and reports the allocations as pending. Resolves
+    /// when every task that can exit has done so and the servers know, or are unreachable.
+    pub async fn stop_with_host(&self, connection: &dyn Connection) {
+        let inner = &self.0;
+        inner.host_shutdown.store(true, Ordering::Release);
+        // The next heartbeat stops further placements on this node.
+        inner.heartbeat_now.notify_one();
+        sync::report_event(inner, connection, HOST_SHUTDOWN_EVENT).await;
+        for wave in inner.shutdown_waves() {
+            suspend_all(&wave).await;
+        }
+        let reported = async {
+            while inner.context.updates.waiting() > 0 {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        if tokio::time::timeout(REPORT_TIMEOUT, reported).await.is_err() {
+            tracing::warn!("the final task states were not reported to the servers; they are reported after the boot");
+        }
+    }
+
+    /// The number of allocations that are not terminal.
+    pub fn running(&self) -> usize {
+        self.0.lock().values().filter(|shared| !shared.runner.is_closed()).count()
+    }
+}
+
+/// Stops allocations until the next boot, and waits for those that can exit.
+async fn suspend_all(all: &[Arc<SharedAlloc>]) {
+    for shared in all {
+        // A terminal allocation has no runner.
+        drop(shared.runner.send(Message::HostShutdown).await);
+    }
+    for shared in all {
+        while tokio::time::timeout(HANG_CHECK_INTERVAL, shared.runner.closed()).await.is_err() {
+            if shared.lock().hangs() {
+                tracing::warn!(id = %shared.id, "processes of an allocation are blocked in the kernel; continuing the shutdown without them");
+                break;
+            }
+        }
+    }
+}
