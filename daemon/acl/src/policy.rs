@@ -74,6 +74,9 @@ pub struct Policy {
 impl Policy {
     /// Parses rules. A text without any rule is refused, as in Nomad.
     pub fn parse(text: &str) -> Result<Self, PolicyError> {
+        if text.is_empty() {
+            return Ok(Self::default());
+        }
         let root = data::parse("policy", text).map_err(|problem| error(&problem.place, problem.sentence))?;
         let mut policy = Self::default();
         for (name, entry) in &root {
@@ -261,6 +264,11 @@ mod tests {
         for text in [json.to_owned(), hcl.replace('\n', "\r\n"), format!("\u{feff}{hcl}")] {
             assert_eq!(Policy::parse(&text).unwrap(), expected, "{text}");
         }
+    }
+
+    #[test]
+    fn empty_rules_are_a_policy_that_grants_nothing() {
+        assert_eq!(Policy::parse("").unwrap(), Policy::default());
     }
 
     #[test]

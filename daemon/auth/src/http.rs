@@ -39,10 +39,10 @@ impl Client {
     pub(crate) async fn get_json<T: DeserializeOwned>(&self, url: &str) -> Result<T, Error> {
         let response = self.send(self.0.get(url).build().map_err(failed)?).await?;
         if !response.status().is_success() {
-            return Err(Error::Provider(format!("the provider answered {}", response.status())));
+            return Err(Error::Provider(format!("the provider returned {}", response.status())));
         }
         serde_json::from_slice(response.body())
-            .map_err(|error| Error::Provider(format!("the provider's answer is not the expected JSON: {error}")))
+            .map_err(|error| Error::Provider(format!("the provider's response is not the expected JSON: {error}")))
     }
 
     async fn send(&self, request: reqwest::Request) -> Result<HttpResponse, Error> {
@@ -52,7 +52,7 @@ impl Client {
         *response.headers_mut() = received.headers().clone();
         while let Some(chunk) = received.chunk().await.map_err(failed)? {
             if response.body().len() + chunk.len() > MAX_RESPONSE_BYTES {
-                return Err(Error::Provider(format!("the provider's answer is over {MAX_RESPONSE_BYTES} bytes")));
+                return Err(Error::Provider(format!("the provider's response exceeds {MAX_RESPONSE_BYTES} bytes")));
             }
             response.body_mut().extend_from_slice(&chunk);
         }

@@ -140,7 +140,7 @@ fn check_times(config: &AclAuthMethodConfig, claims: &Claims, now: Time) -> Resu
     let time = |name: &str| match claims.get(name) {
         None => Ok(None),
         Some(value) => {
-            value.as_f64().map(Some).ok_or_else(|| Error::Rejected(format!("the {name} claim is no number")))
+            value.as_f64().map(Some).ok_or_else(|| Error::Rejected(format!("the {name} claim is not a number")))
         }
     };
     let (issued, not_before, expires) = (time("iat")?, time("nbf")?, time("exp")?);

@@ -56,7 +56,7 @@ pub async fn complete(
     issuer: &str,
 ) -> Result<Claims, Error> {
     if !issuer.is_empty() && issuer != config.oidc_discovery_url {
-        return Err(Error::Rejected("the redirect came from another issuer than OIDCDiscoveryURL".to_owned()));
+        return Err(Error::Rejected("the redirect came from an issuer other than OIDCDiscoveryURL".to_owned()));
     }
     let (http, client) = discover(config, &session).await?;
     let mut request =
@@ -70,7 +70,7 @@ pub async fn complete(
         }
         RequestTokenError::Request(error) => error,
         // The parser's message may quote the tokens.
-        _ => Error::Provider("the provider's answer to the code cannot be read".to_owned()),
+        _ => Error::Provider("the provider's token response cannot be parsed".to_owned()),
     })?;
     let id_token = tokens.id_token().ok_or_else(|| Error::Provider("the provider sent no ID token".to_owned()))?;
     let (subject, mut claims) = {

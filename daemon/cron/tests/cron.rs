@@ -65,7 +65,7 @@ fn the_corpus_has_the_launch_times_of_nomad() {
 }
 
 #[test]
-fn a_time_that_the_clocks_skip_or_repeat_launches_once() {
+fn a_time_that_daylight_saving_skips_or_repeats_launches_once() {
     for (input, expected) in DAYLIGHT_SAVING {
         let (config, after) = case(input);
         assert_eq!(launches(&config, after, 3), expected.map(time), "{input}");

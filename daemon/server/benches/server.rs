@@ -41,13 +41,14 @@ fn main() {
 }
 
 async fn run(jobs: usize, count: usize, nodes: usize) -> (f64, usize) {
-    let folder = tempfile::tempdir_in(std::env::var("NOMADD_BENCH_DIR").unwrap_or_else(|_| "/var/tmp".into())).unwrap();
+    let directory =
+        tempfile::tempdir_in(std::env::var("NOMADD_BENCH_DIR").unwrap_or_else(|_| "/var/tmp".into())).unwrap();
     let threads = std::thread::available_parallelism().map_or(2, usize::from);
     let runtime = Runtime::real(threads);
     let name = nomadd_raft::Server { name: "server.global".into(), address: "127.0.0.1:4647".into() };
-    let config = nomadd_raft::Config::new(folder.path().join("raft"), name, Durability::Sync, runtime.clone());
+    let config = nomadd_raft::Config::new(directory.path().join("raft"), name, Durability::Sync, runtime.clone());
     let (raft, _) = Raft::open(config).await.unwrap();
-    let mut config = Config::new(folder.path().join("server"));
+    let mut config = Config::new(directory.path().join("server"));
     config.job_max_priority = 100;
     if let Ok(schedulers) = std::env::var("SCHEDULERS") {
         config.schedulers = schedulers.parse().unwrap();

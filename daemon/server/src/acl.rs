@@ -25,7 +25,7 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 use serde::Serialize;
 use tokio::sync::{Mutex, MutexGuard};
 
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 use crate::server::Server;
 
 pub use auth_methods::{delete_auth_method, put_auth_method, redacted};
@@ -53,7 +53,7 @@ pub(crate) struct AclState {
 }
 
 /// Refuses with Nomad's answer while ACLs are off.
-pub fn require_enabled(server: &Server) -> Answer<()> {
+pub fn require_enabled(server: &Server) -> EndpointResult<()> {
     if server.config().acl.enabled { Ok(()) } else { Err(EndpointError::bad_request("ACL support disabled")) }
 }
 
@@ -63,29 +63,29 @@ pub(crate) fn upstream(server: &Server) -> Option<&str> {
     Some(config.acl.authoritative_region.as_str()).filter(|region| !region.is_empty() && config.region != *region)
 }
 
-fn require_authority(server: &Server) -> Answer<()> {
+fn require_authority(server: &Server) -> EndpointResult<()> {
     require_enabled(server)?;
     upstream(server).map_or(Ok(()), |region| Err(EndpointError::new(MISDIRECTED, region)))
 }
 
 /// Holds off other ACL writes, and gives a state that has all earlier ones.
-async fn begin_write(server: &Server) -> Answer<(MutexGuard<'_, ()>, Arc<State>)> {
+async fn begin_write(server: &Server) -> EndpointResult<(MutexGuard<'_, ()>, Arc<State>)> {
     require_enabled(server)?;
     let guard = server.acl().writes.lock().await;
     server.barrier().await?;
     Ok((guard, server.state()))
 }
 
-async fn upsert(server: &Server, objects: AclUpsert) -> Answer<u64> {
+async fn upsert(server: &Server, objects: AclUpsert) -> EndpointResult<u64> {
     Ok(server.commit(Command::AclUpsert(objects)).await?.index)
 }
 
-async fn delete(server: &Server, objects: AclDelete) -> Answer<u64> {
+async fn delete(server: &Server, objects: AclDelete) -> EndpointResult<u64> {
     Ok(server.commit(Command::AclDelete(objects)).await?.index)
 }
 
 /// From the system's random source: the runtime's seeds can be predicted, and these IDs include secrets.
-fn random_id() -> Answer<ObjectId> {
+fn random_id() -> EndpointResult<ObjectId> {
     let mut bytes = [0; 16];
     SystemRandom::new().fill(&mut bytes).map_err(|_| EndpointError::refused("the system's random source failed"))?;
     Ok(ObjectId::from_random(bytes))
@@ -129,15 +129,16 @@ impl Problems {
     }
 
     /// Nomad's answer, which numbers the object because its RPC takes several.
-    fn finish(self, kind: &str) -> Answer<()> {
+    fn finish(self, kind: &str) -> EndpointResult<()> {
+        self.finish_with(&format!("{kind} 0 invalid"))
+    }
+
+    fn finish_with(self, prefix: &str) -> EndpointResult<()> {
         if self.0.is_empty() {
             return Ok(());
         }
         let count = if self.0.len() == 1 { "1 error".to_owned() } else { format!("{} errors", self.0.len()) };
-        Err(EndpointError::bad_request(format!(
-            "{kind} 0 invalid: {count} occurred:\n\t* {}\n\n",
-            self.0.join("\n\t* ")
-        )))
+        Err(EndpointError::bad_request(format!("{prefix}: {count} occurred:\n\t* {}\n\n", self.0.join("\n\t* "))))
     }
 }
 

@@ -6,7 +6,7 @@ use nomadd_model::{AllocStopResponse, Allocation, AllocationId, DesiredTransitio
 use nomadd_state::{AllocationDesiredTransitions, AllocationTransition, Command, CommandSet, State};
 
 use crate::caller::Caller;
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 use crate::evaluation;
 use crate::server::Server;
 
@@ -34,7 +34,7 @@ pub async fn stop(
     caller: &Caller,
     id: AllocationId,
     delay: ShutdownDelay,
-) -> Answer<(u64, AllocStopResponse)> {
+) -> EndpointResult<(u64, AllocStopResponse)> {
     stop_with(server, caller, id, StopOptions { no_shutdown_delay: delay == ShutdownDelay::Skip, reschedule: false })
         .await
 }
@@ -45,7 +45,7 @@ pub async fn stop_with(
     _caller: &Caller,
     id: AllocationId,
     options: StopOptions,
-) -> Answer<(u64, AllocStopResponse)> {
+) -> EndpointResult<(u64, AllocStopResponse)> {
     let state = server.state();
     let allocation = state.allocation(id).ok_or_else(|| EndpointError::not_found("allocation not found"))?;
     // What is left of a purged job is ending, and may be told to hurry.

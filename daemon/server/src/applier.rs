@@ -30,10 +30,10 @@ pub(crate) struct Plans {
 
 impl Batched for Plans {
     type Item = Submission;
-    type Answer = PlanResult;
-    type Memo = usize;
-    const IN_FLIGHT: usize = 4;
-    const WEIGHT: usize = 4096;
+    type Output = PlanResult;
+    type Metadata = usize;
+    const MAX_IN_FLIGHT: usize = 4;
+    const MAX_WEIGHT: usize = 4096;
 
     fn weigh(item: &Submission) -> usize {
         let placements: usize = item.plan.placements.iter().map(|batch| batch.placements.len() * weight(batch)).sum();
@@ -41,7 +41,7 @@ impl Batched for Plans {
     }
 
     /// A plan for a version of the job that is no longer the newest would be dropped by apply as a whole.
-    fn refuse(&mut self, item: &Submission) -> Option<PlanResult> {
+    fn reject_early(&mut self, item: &Submission) -> Option<PlanResult> {
         let (plan, state) = (&item.plan, self.raft.state());
         let job = state.job(&plan.namespace, &plan.job_id)?;
         if (job.create_index, job.version) == (plan.job_create_index, plan.job_version) {
@@ -74,7 +74,7 @@ impl Batched for Plans {
         (Command::PlanResults(PlanResults { plans, evaluations }), count)
     }
 
-    fn answers(&mut self, index: u64, response: Response, count: usize) -> Vec<PlanResult> {
+    fn outputs(&mut self, index: u64, response: Response, count: usize) -> Vec<PlanResult> {
         match response {
             Response::Plans(results) => results,
             // Only a command of plans is written here; anything else means that nothing of them was taken.
@@ -92,11 +92,11 @@ fn weight(batch: &PlacementBatch) -> usize {
 /// Takes out of a plan what is too much for one entry of the log: placements, and what makes room for them. They are the plan of the
 /// next entries.
 pub(crate) fn split(plan: &mut Plan) -> Option<Plan> {
-    let (mut room, mut left) = (Plans::WEIGHT, Vec::new());
+    let (mut room, mut left) = (Plans::MAX_WEIGHT, Vec::new());
     for batch in &mut plan.placements {
         let each = weight(batch);
         // However large the first one is, without it nothing goes on.
-        let fitting = (room / each).max(usize::from(room == Plans::WEIGHT)).min(batch.placements.len());
+        let fitting = (room / each).max(usize::from(room == Plans::MAX_WEIGHT)).min(batch.placements.len());
         room = room.saturating_sub(fitting * each);
         if fitting < batch.placements.len() {
             left.push(PlacementBatch {
@@ -144,8 +144,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_too_much_for_an_entry_follows_with_all_that_makes_room_for_it() {
-        const COUNT: usize = Plans::WEIGHT + 10;
+    fn an_oversized_plan_is_split_and_stops_stay_with_their_placements() {
+        const COUNT: usize = Plans::MAX_WEIGHT + 10;
         let id = |number: usize| AllocationId((number as u128).to_be_bytes());
         let (mut placements, mut stops, mut preemptions) = (Vec::new(), Vec::new(), Vec::new());
         for number in 1..=COUNT {
@@ -165,7 +165,7 @@ mod tests {
             let placed: usize = plan.placements.iter().map(|batch| batch.placements.len()).sum();
             [placed, plan.preemptions.len(), plan.stops.len()]
         };
-        assert_eq!(counts(&plan), [Plans::WEIGHT, Plans::WEIGHT, Plans::WEIGHT + 1]);
+        assert_eq!(counts(&plan), [Plans::MAX_WEIGHT, Plans::MAX_WEIGHT, Plans::MAX_WEIGHT + 1]);
         assert_eq!((counts(&rest), &*rest.job_id), ([10, 10, 9], "web"));
         assert_eq!(split(&mut plan), None, "now it fits");
     }

@@ -136,20 +136,22 @@ pub fn healthy(known: &Known, settings: &Settings) -> bool {
         return false;
     }
     let heard = seat.leader
-        || seat.last_contact.is_some_and(|since| since <= settings.last_contact_threshold.to_std().max(LEAST_CONTACT));
+        || seat
+            .last_contact
+            .is_some_and(|since| since <= settings.last_contact_threshold.to_std().max(MIN_CONTACT_THRESHOLD));
     heard && seat.lag <= settings.max_trailing_logs
 }
 
 /// Heartbeats are rarer than the threshold may be: contact this recent always counts.
-const LEAST_CONTACT: std::time::Duration = std::time::Duration::from_millis(200);
+const MIN_CONTACT_THRESHOLD: std::time::Duration = std::time::Duration::from_millis(200);
 /// A server that gossip does not know is dead after so long: when all hosts start again, some take a minute longer.
-const UNKNOWN: Duration = Duration::from_secs(60);
+const UNKNOWN_SERVER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Looks at all servers and says what to do next. One change of the voters at a time. All times are of one clock, which nobody
 /// should set: a host that has just started may be given another time of day.
 pub fn decide(known: &BTreeMap<ServerId, Known>, settings: &Settings, memory: &mut Memory, now: Time) -> Vec<Action> {
-    note_since(&mut memory.healthy, known, now, |known| healthy(known, settings));
-    note_since(&mut memory.missing, known, now, |known| known.presence != Some(Presence::Alive));
+    track_since(&mut memory.healthy, known, now, |known| healthy(known, settings));
+    track_since(&mut memory.missing, known, now, |known| known.presence != Some(Presence::Alive));
     let mut actions = Vec::new();
     for (id, server) in known {
         match (&server.seat, server.presence) {
@@ -171,7 +173,7 @@ pub fn decide(known: &BTreeMap<ServerId, Known>, settings: &Settings, memory: &m
 }
 
 /// Keeps since when something is so, for the servers of which it is so.
-fn note_since(
+fn track_since(
     since: &mut BTreeMap<ServerId, Time>,
     known: &BTreeMap<ServerId, Known>,
     now: Time,
@@ -190,7 +192,7 @@ fn voters(known: &BTreeMap<ServerId, Known>, settings: &Settings, memory: &Memor
     for (id, server, seat) in seated().filter(|(_, _, seat)| !seat.leader) {
         let left = server.presence == Some(Presence::Left);
         if left && (!seat.voter || voting > 1) {
-            return Some(Action::Remove(id, "it left"));
+            return Some(Action::Remove(id, "it left the cluster"));
         }
     }
     let promoted = seated().find(|(id, server, seat)| {
@@ -208,12 +210,12 @@ fn voters(known: &BTreeMap<ServerId, Known>, settings: &Settings, memory: &Memor
     let long = settings.server_stabilization_time;
     let dead = |id: ServerId, server: &Known, seat: &Seat| {
         // Not at once: it may only be restarting.
-        let patience = match server.presence {
+        let timeout = match server.presence {
             Some(Presence::Alive | Presence::Left) => return false,
             Some(Presence::Failed) => long,
-            None => long.max(UNKNOWN),
+            None => long.max(UNKNOWN_SERVER_TIMEOUT),
         };
-        let long_gone = memory.missing.get(&id).is_some_and(|since| now.since(*since) >= patience);
+        let long_gone = memory.missing.get(&id).is_some_and(|since| now.since(*since) >= timeout);
         // And not one that still takes entries from the leader: after a broken link gossip may be the last to notice that it
         // is back.
         long_gone && seat.last_contact.is_none_or(|silent| silent >= long.to_std())
@@ -262,7 +264,7 @@ mod tests {
     const LONG_AGO: Option<std::time::Duration> = Some(std::time::Duration::from_secs(10));
 
     #[test]
-    fn a_newcomer_is_taken_in_and_votes_once_it_was_healthy_for_a_while() {
+    fn a_new_server_is_added_and_promoted_after_the_stabilization_time() {
         let mut known = BTreeMap::from([(id(1), seated(1, true))]);
         known.insert(id(2), Known { server: server(2), presence: Some(Presence::Alive), seat: None });
         let mut memory = Memory::default();
@@ -280,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_server_goes_after_a_while_but_never_the_majority() {
+    fn a_dead_server_is_removed_after_a_delay_unless_that_costs_quorum() {
         let mut known: BTreeMap<_, _> = (1..=3).map(|number| (id(number), seated(number, true))).collect();
         let mut memory = Memory::default();
         assert_eq!(look(&known, &mut memory, 0), []);
@@ -298,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_server_that_was_back_meanwhile_is_waited_for_anew() {
+    fn the_removal_delay_restarts_when_a_dead_server_returns() {
         let mut known: BTreeMap<_, _> = (1..=3).map(|number| (id(number), seated(number, true))).collect();
         let mut memory = Memory::default();
         for (seconds, presence) in [(0, Presence::Failed), (9, Presence::Alive), (10, Presence::Failed)] {
@@ -310,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_server_that_gossip_has_forgotten_goes_after_a_longer_while() {
+    fn a_server_unknown_to_gossip_is_removed_after_a_longer_delay() {
         let mut known: BTreeMap<_, _> = (1..=3).map(|number| (id(number), seated(number, true))).collect();
         let mut memory = Memory::default();
         see(&mut known, 3, None, JUST_NOW);
@@ -324,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn the_leader_notes_its_own_new_address_before_it_takes_others_in() {
+    fn the_leader_updates_its_own_address_before_it_adds_servers() {
         let mut known = BTreeMap::from([(id(1), seated(1, true))]);
         known.insert(id(0), Known { server: server(0), presence: Some(Presence::Alive), seat: None });
         if let Some(seat) = known.get_mut(&id(1)).and_then(|known| known.seat.as_mut()) {
@@ -335,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn who_left_is_removed_first_and_a_new_address_is_noted() {
+    fn a_server_that_left_is_removed_first_and_a_changed_address_is_updated() {
         let mut known: BTreeMap<_, _> = (1..=3).map(|number| (id(number), seated(number, true))).collect();
         if let Some(known) = known.get_mut(&id(2)) {
             known.presence = Some(Presence::Left);

@@ -1,5 +1,5 @@
 //! Group commit: what arrives while a write is on its way goes into the next one, without any delay of its own. Where much
-//! arrives, some kinds wait a moment for more (`GATHER`).
+//! arrives, some kinds wait a moment for more (`LINGER`).
 //!
 //! Used for plans, evaluations and what clients report. Each is answered when it is durable. A few writes may be on their
 //! way at a time; their order is kept, unless a majority is late with its answers. Bounded: who sends waits while the queue is full.
@@ -13,40 +13,40 @@ use nomadd_raft::{Committed, ProposeError, Raft};
 use nomadd_state::{Command, Response};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 
 /// Things of one kind that are written together.
 pub(crate) trait Batched: Send + 'static {
     /// One of them.
     type Item: Send + 'static;
     /// What its sender gets.
-    type Answer: Send + 'static;
+    type Output: Send + 'static;
     /// What `answers` needs besides the response.
-    type Memo: Send + 'static;
+    type Metadata: Send + 'static;
     /// Answers an item that need not be written.
-    fn refuse(&mut self, item: &Self::Item) -> Option<Self::Answer> {
+    fn reject_early(&mut self, item: &Self::Item) -> Option<Self::Output> {
         let _ = item;
         None
     }
     /// How many writes may be on their way.
-    const IN_FLIGHT: usize;
+    const MAX_IN_FLIGHT: usize;
     /// A batch is closed when the weights of its items reach this.
-    const WEIGHT: usize;
-    /// How long the next batch waits for more after one of at least a sixteenth of `WEIGHT`: as much will come again, and costs every
+    const MAX_WEIGHT: usize;
+    /// How long the next batch waits for more after one of at least a sixteenth of `MAX_WEIGHT`: as much will come again, and costs every
     /// server less together. Not after a full one: then more is there already.
-    const GATHER: Duration = Duration::ZERO;
+    const LINGER: Duration = Duration::ZERO;
     /// How much an item adds to a batch.
     fn weigh(item: &Self::Item) -> usize;
     /// The command that writes a batch.
-    fn command(&mut self, items: Vec<Self::Item>) -> (Command, Self::Memo);
+    fn command(&mut self, items: Vec<Self::Item>) -> (Command, Self::Metadata);
     /// One answer per item, in order.
-    fn answers(&mut self, index: u64, response: Response, memo: Self::Memo) -> Vec<Self::Answer>;
+    fn outputs(&mut self, index: u64, response: Response, metadata: Self::Metadata) -> Vec<Self::Output>;
 }
 
-type Waiting<A> = oneshot::Sender<Answer<A>>;
+type Responder<A> = oneshot::Sender<EndpointResult<A>>;
 
 /// The sending end.
-pub(crate) struct Batch<B: Batched>(mpsc::Sender<(B::Item, Waiting<B::Answer>)>);
+pub(crate) struct Batch<B: Batched>(mpsc::Sender<(B::Item, Responder<B::Output>)>);
 
 impl<B: Batched> Clone for Batch<B> {
     fn clone(&self) -> Self {
@@ -56,18 +56,18 @@ impl<B: Batched> Clone for Batch<B> {
 
 impl<B: Batched> Batch<B> {
     /// A queue for `most` items, and the loop that writes them.
-    pub(crate) fn new(batched: B, raft: Raft, most: usize) -> (Self, impl Future<Output = ()> + Send) {
-        let (sender, receiver) = mpsc::channel(most);
+    pub(crate) fn new(batched: B, raft: Raft, capacity: usize) -> (Self, impl Future<Output = ()> + Send) {
+        let (sender, receiver) = mpsc::channel(capacity);
         (Self(sender), run(batched, raft, receiver))
     }
 
     /// Writes an item; returns when it is durable.
-    pub(crate) async fn write(&self, item: B::Item) -> Answer<B::Answer> {
+    pub(crate) async fn write(&self, item: B::Item) -> EndpointResult<B::Output> {
         self.send(item).await?.await.unwrap_or_else(|_| Err(stopping()))
     }
 
     /// Hands an item over; the receiver gets the answer.
-    pub(crate) async fn send(&self, item: B::Item) -> Answer<oneshot::Receiver<Answer<B::Answer>>> {
+    pub(crate) async fn send(&self, item: B::Item) -> EndpointResult<oneshot::Receiver<EndpointResult<B::Output>>> {
         let (sender, receiver) = oneshot::channel();
         self.0.send((item, sender)).await.map_err(|_| stopping())?;
         Ok(receiver)
@@ -83,26 +83,26 @@ fn stopping() -> EndpointError {
     EndpointError::new(503, "the server is shutting down")
 }
 
-struct Flight<B: Batched> {
+struct PendingWrite<B: Batched> {
     write: Pin<Box<dyn Future<Output = Result<Committed, ProposeError>> + Send>>,
-    waiting: Vec<Waiting<B::Answer>>,
-    memo: B::Memo,
+    waiting: Vec<Responder<B::Output>>,
+    metadata: B::Metadata,
 }
 
-async fn run<B: Batched>(mut batched: B, raft: Raft, mut receiver: mpsc::Receiver<(B::Item, Waiting<B::Answer>)>) {
-    let mut flights: VecDeque<Flight<B>> = VecDeque::new();
+async fn run<B: Batched>(mut batched: B, raft: Raft, mut receiver: mpsc::Receiver<(B::Item, Responder<B::Output>)>) {
+    let mut in_flight: VecDeque<PendingWrite<B>> = VecDeque::new();
     let mut pause = Duration::ZERO;
     loop {
-        if flights.is_empty() && !pause.is_zero() {
+        if in_flight.is_empty() && !pause.is_zero() {
             tokio::time::sleep(std::mem::take(&mut pause)).await;
         }
-        let first = if flights.len() >= B::IN_FLIGHT {
+        let first = if in_flight.len() >= B::MAX_IN_FLIGHT {
             None
-        } else if let Some(flight) = flights.front_mut() {
+        } else if let Some(oldest) = in_flight.front_mut() {
             tokio::select! {
                 biased;
-                outcome = &mut flight.write => {
-                    land(&mut batched, &mut flights, outcome);
+                outcome = &mut oldest.write => {
+                    complete_oldest(&mut batched, &mut in_flight, outcome);
                     continue;
                 }
                 item = receiver.recv() => item,
@@ -115,15 +115,15 @@ async fn run<B: Batched>(mut batched: B, raft: Raft, mut receiver: mpsc::Receive
         };
         let Some((item, waiting)) = first else {
             // All places are taken, or nobody sends any more: wait for the oldest.
-            let Some(flight) = flights.front_mut() else { return };
-            let outcome = (&mut flight.write).await;
-            land(&mut batched, &mut flights, outcome);
+            let Some(oldest) = in_flight.front_mut() else { return };
+            let outcome = (&mut oldest.write).await;
+            complete_oldest(&mut batched, &mut in_flight, outcome);
             continue;
         };
         let (mut weight, mut items, mut waiters) = (0, Vec::new(), Vec::new());
         let mut next = Some((item, waiting));
         while let Some((item, waiting)) = next {
-            match batched.refuse(&item) {
+            match batched.reject_early(&item) {
                 // A sender that went away does not need its answer.
                 Some(answer) => drop(waiting.send(Ok(answer))),
                 None => {
@@ -132,19 +132,19 @@ async fn run<B: Batched>(mut batched: B, raft: Raft, mut receiver: mpsc::Receive
                     waiters.push(waiting);
                 }
             }
-            next = if weight < B::WEIGHT { receiver.try_recv().ok() } else { None };
+            next = if weight < B::MAX_WEIGHT { receiver.try_recv().ok() } else { None };
         }
         if items.is_empty() {
             continue;
         }
-        pause = if (B::WEIGHT / 16..B::WEIGHT).contains(&weight) { B::GATHER } else { Duration::ZERO };
-        let (command, memo) = batched.command(items);
+        pause = if (B::MAX_WEIGHT / 16..B::MAX_WEIGHT).contains(&weight) { B::LINGER } else { Duration::ZERO };
+        let (command, metadata) = batched.command(items);
         let raft = raft.clone();
         let mut write: Pin<Box<dyn Future<Output = _> + Send>> = Box::pin(async move { raft.propose(command).await });
         // The first poll hands it to the log: that keeps the order of the writes.
         match poll_once(&mut write).await {
-            None => flights.push_back(Flight { write, waiting: waiters, memo }),
-            Some(outcome) => settle(&mut batched, outcome, waiters, memo),
+            None => in_flight.push_back(PendingWrite { write, waiting: waiters, metadata }),
+            Some(outcome) => respond(&mut batched, outcome, waiters, metadata),
         }
     }
 }
@@ -157,23 +157,27 @@ async fn poll_once<T>(future: &mut Pin<Box<dyn Future<Output = T> + Send>>) -> O
     .await
 }
 
-fn land<B: Batched>(batched: &mut B, flights: &mut VecDeque<Flight<B>>, outcome: Result<Committed, ProposeError>) {
-    if let Some(flight) = flights.pop_front() {
-        settle(batched, outcome, flight.waiting, flight.memo);
+fn complete_oldest<B: Batched>(
+    batched: &mut B,
+    in_flight: &mut VecDeque<PendingWrite<B>>,
+    outcome: Result<Committed, ProposeError>,
+) {
+    if let Some(oldest) = in_flight.pop_front() {
+        respond(batched, outcome, oldest.waiting, oldest.metadata);
     }
 }
 
-fn settle<B: Batched>(
+fn respond<B: Batched>(
     batched: &mut B,
     outcome: Result<Committed, ProposeError>,
-    waiting: Vec<Waiting<B::Answer>>,
-    memo: B::Memo,
+    waiting: Vec<Responder<B::Output>>,
+    metadata: B::Metadata,
 ) {
     let refused = match outcome {
         Ok(Committed { index, response, .. }) => match response {
             Response::Refused(reason) => EndpointError::from(reason),
             response => {
-                let answers = batched.answers(index, response, memo);
+                let answers = batched.outputs(index, response, metadata);
                 for (answer, waiting) in answers.into_iter().zip(waiting) {
                     // A sender that went away does not need its answer.
                     let _ = waiting.send(Ok(answer));

@@ -12,14 +12,14 @@ use nomadd_state::JobKey;
 use crate::broker::key_of;
 
 /// How long a change is remembered.
-const REMEMBERED: Duration = Duration::from_secs(15 * 60);
+const CHANGE_RETENTION: Duration = Duration::from_secs(15 * 60);
 /// How long an evaluation waits whose plans were refused too often, the first time; twice as long each time after. Who took
 /// the room is done after a moment, mostly; and who always loses shall not keep the servers busy.
-const FIRST_WAIT: Duration = Duration::from_secs(1);
+const MIN_CONFLICT_BACKOFF: Duration = Duration::from_secs(1);
 /// The longest such wait.
-const LONGEST_WAIT: Duration = Duration::from_secs(60);
+const MAX_CONFLICT_BACKOFF: Duration = Duration::from_secs(60);
 /// How often old changes are forgotten.
-const LOOK_THROUGH: Duration = Duration::from_secs(60);
+const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// What the shell has to do.
 #[derive(Clone, Debug, PartialEq)]
@@ -57,7 +57,7 @@ pub struct Blocked {
     classes: BTreeMap<Text, (u64, Time)>,
     nodes: BTreeMap<NodeId, (u64, Time)>,
     conflicts: BTreeMap<JobKey, Conflict>,
-    looked_through: Time,
+    last_pruned: Time,
 }
 
 impl Blocked {
@@ -73,7 +73,7 @@ impl Blocked {
         // An evaluation of a system job is about one node; others are about the job as a whole.
         let key = (key_of(&evaluation), evaluation.node_id);
         if let Some(existing) = self.by_job.get(&key).and_then(|id| self.captured.get(id)).cloned() {
-            if newness(&existing) > newness(&evaluation) {
+            if seen_index(&existing) > seen_index(&evaluation) {
                 return vec![Action::Cancel(evaluation)];
             }
             self.remove(existing.id);
@@ -84,7 +84,7 @@ impl Blocked {
         }
         if evaluation.triggered_by == Trigger::MaxPlans {
             let before = self.conflicts.get(&key.0).map(|conflict| conflict.wait.0.saturating_mul(2));
-            let wait = Duration(before.map_or(FIRST_WAIT.0, |twice| twice.min(LONGEST_WAIT.0)));
+            let wait = Duration(before.map_or(MIN_CONFLICT_BACKOFF.0, |twice| twice.min(MAX_CONFLICT_BACKOFF.0)));
             self.conflicts.insert(key.0.clone(), Conflict { wait, due: now.plus(wait) });
         }
         self.by_job.insert(key, evaluation.id);
@@ -94,26 +94,26 @@ impl Blocked {
 
     /// A node of this class came, became ready or has room again, by the change at `index`.
     pub fn unblock(&mut self, node: NodeId, class: &Text, index: u64, now: Time) -> Vec<Action> {
-        self.forget_old(now);
+        self.prune(now);
         remember(&mut self.classes, class.clone(), index, now);
         remember(&mut self.nodes, node, index, now);
         if self.captured.is_empty() {
             return Vec::new();
         }
-        let helped = self.captured.values().filter(|evaluation| {
+        let unblocked = self.captured.values().filter(|evaluation| {
             if evaluation.node_id.is_some() {
                 return evaluation.node_id == node;
             }
             evaluation.escaped_computed_class
                 || evaluation.class_eligibility.get(class.as_str()).copied().unwrap_or(true)
         });
-        let helped: Vec<_> = helped.map(|evaluation| evaluation.id).collect();
-        self.release(&helped)
+        let unblocked: Vec<_> = unblocked.map(|evaluation| evaluation.id).collect();
+        self.release(&unblocked)
     }
 
     /// Evaluations whose plans were refused too often are tried again when they have waited.
     pub fn unblock_conflicts(&mut self, now: Time) -> Vec<Action> {
-        self.forget_old(now);
+        self.prune(now);
         if self.conflicts.is_empty() {
             return Vec::new();
         }
@@ -176,13 +176,13 @@ impl Blocked {
         })
     }
 
-    fn forget_old(&mut self, now: Time) {
+    fn prune(&mut self, now: Time) {
         // Many nodes change all the time: looked through only now and then.
-        if now.since(self.looked_through) < LOOK_THROUGH {
+        if now.since(self.last_pruned) < PRUNE_INTERVAL {
             return;
         }
-        self.looked_through = now;
-        let oldest = Time(now.0.saturating_sub(REMEMBERED.0));
+        self.last_pruned = now;
+        let oldest = Time(now.0.saturating_sub(CHANGE_RETENTION.0));
         self.classes.retain(|_, (_, time)| *time >= oldest);
         self.nodes.retain(|_, (_, time)| *time >= oldest);
         self.conflicts.retain(|_, conflict| conflict.due >= oldest);
@@ -196,7 +196,7 @@ fn remember<K: Ord>(changes: &mut BTreeMap<K, (u64, Time)>, key: K, index: u64, 
 }
 
 /// How recent the state is that an evaluation has seen.
-fn newness(evaluation: &Evaluation) -> u64 {
+fn seen_index(evaluation: &Evaluation) -> u64 {
     evaluation.create_index.max(evaluation.snapshot_index)
 }
 
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn an_escaped_evaluation_is_helped_by_any_node() {
+    fn an_escaped_evaluation_is_unblocked_by_any_node() {
         let mut blocked = Blocked::default();
         let mut a = evaluation(1, "a", 5);
         a.escaped_computed_class = true;
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn an_evaluation_that_missed_a_change_goes_on_at_once() {
+    fn an_evaluation_that_missed_a_change_is_unblocked_at_once() {
         let mut blocked = Blocked::default();
         blocked.unblock(NODE, &"v1:x".into(), 10, Time(1));
         let early = with_class(evaluation(1, "a", 9), "v1:x", true);
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_for_a_job_the_one_that_saw_more_stays() {
+    fn of_two_blocked_evaluations_of_a_job_the_newer_one_stays() {
         let mut blocked = Blocked::default();
         let old = Arc::new(evaluation(1, "a", 5));
         let new = Arc::new(evaluation(2, "a", 8));
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn refused_plans_are_tried_again_after_a_while_that_doubles_until_the_job_is_satisfied() {
+    fn rejected_plans_are_retried_with_exponential_backoff() {
         let mut blocked = Blocked::default();
         let conflict = Arc::new(Evaluation { triggered_by: Trigger::MaxPlans, ..evaluation(1, "a", 5) });
         let mut now = Time(1);
@@ -301,7 +301,7 @@ mod tests {
         }
         blocked.untrack(&key_of(&conflict));
         blocked.block(Arc::clone(&conflict), now);
-        assert_eq!(blocked.unblock_conflicts(now.plus(FIRST_WAIT)), [Action::Enqueue(conflict)]);
+        assert_eq!(blocked.unblock_conflicts(now.plus(MIN_CONFLICT_BACKOFF)), [Action::Enqueue(conflict)]);
         assert_eq!(blocked.stats().blocked, 1, "what waits for room does so still");
     }
 }

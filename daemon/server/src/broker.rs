@@ -70,7 +70,7 @@ pub enum Action {
 
 /// The acknowledgement is of a delivery that is over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the evaluation was not delivered with this token, or its time has run out")]
+#[error("the evaluation's delivery token is stale or has expired")]
 pub struct StaleDelivery;
 
 /// How much waits where.
@@ -87,7 +87,7 @@ pub struct Stats {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Place {
+enum Stage {
     /// Until this time of the steady clock.
     Delayed(Time),
     Pending,
@@ -97,10 +97,10 @@ enum Place {
 }
 
 #[derive(Debug)]
-struct Known {
+struct Tracked {
     evaluation: Arc<Evaluation>,
     deliveries: u32,
-    place: Place,
+    stage: Stage,
     /// It came in again while a worker had it.
     again: Option<Arc<Evaluation>>,
 }
@@ -119,7 +119,7 @@ type ReadyKey = (bool, Reverse<i64>, u64, EvaluationId);
 #[derive(Debug)]
 pub struct Broker {
     limits: Limits,
-    known: BTreeMap<EvaluationId, Known>,
+    known: BTreeMap<EvaluationId, Tracked>,
     jobs: BTreeMap<JobKey, Slot>,
     ready: BTreeSet<ReadyKey>,
     delayed: BTreeSet<(Time, EvaluationId)>,
@@ -147,7 +147,7 @@ impl Broker {
 
     /// Forgets everything but which tokens it gave: a worker of before must not hold one that is given again, also when this server
     /// has lost a majority for a while and leads on in the same term.
-    pub fn begin_anew(&mut self) {
+    pub fn reset(&mut self) {
         *self = Self { last_token: self.last_token, ..Self::new(self.limits) };
     }
 
@@ -155,15 +155,15 @@ impl Broker {
     pub fn enqueue(&mut self, evaluation: Arc<Evaluation>, now: Now) -> Vec<Action> {
         let id = evaluation.id;
         if let Some(known) = self.known.get_mut(&id) {
-            if matches!(known.place, Place::InFlight(..)) {
+            if matches!(known.stage, Stage::InFlight(..)) {
                 known.again = Some(evaluation);
             }
             return Vec::new();
         }
-        let until = now.steady.plus(still_waits(&evaluation, now.wall));
+        let until = now.steady.plus(remaining_delay(&evaluation, now.wall));
         let waits = until > now.steady;
-        let place = if waits { Place::Delayed(until) } else { Place::Pending };
-        self.known.insert(id, Known { evaluation, deliveries: 0, place, again: None });
+        let stage = if waits { Stage::Delayed(until) } else { Stage::Pending };
+        self.known.insert(id, Tracked { evaluation, deliveries: 0, stage, again: None });
         if waits {
             self.delayed.insert((until, id));
             return Vec::new();
@@ -192,7 +192,7 @@ impl Broker {
         let deadline = now.steady.plus(self.limits.nack_timeout);
         let known = self.known.get_mut(&id)?;
         known.deliveries += 1;
-        known.place = Place::InFlight(token, Some(deadline));
+        known.stage = Stage::InFlight(token, Some(deadline));
         self.timeouts.insert((deadline, id));
         self.in_flight += 1;
         Some(Delivery { evaluation: Arc::clone(&known.evaluation), token })
@@ -210,7 +210,7 @@ impl Broker {
     }
 
     /// The worker could not finish it: it comes again later, or has failed for good.
-    pub fn refuse(&mut self, id: EvaluationId, token: Token, now: Now) -> Result<Vec<Action>, StaleDelivery> {
+    pub fn nack(&mut self, id: EvaluationId, token: Token, now: Now) -> Result<Vec<Action>, StaleDelivery> {
         self.end_flight(id, token)?;
         Ok(self.redeliver(id, now))
     }
@@ -218,9 +218,9 @@ impl Broker {
     /// Stops the clock of a delivery while the worker waits for something that is not its own (a plan being written).
     pub fn pause(&mut self, id: EvaluationId, token: Token) -> Result<(), StaleDelivery> {
         let known = self.known.get_mut(&id).ok_or(StaleDelivery)?;
-        match known.place {
-            Place::InFlight(held, deadline) if held == token => {
-                known.place = Place::InFlight(token, None);
+        match known.stage {
+            Stage::InFlight(held, deadline) if held == token => {
+                known.stage = Stage::InFlight(token, None);
                 if let Some(deadline) = deadline {
                     self.timeouts.remove(&(deadline, id));
                 }
@@ -235,7 +235,7 @@ impl Broker {
         self.pause(id, token)?;
         let deadline = now.steady.plus(self.limits.nack_timeout);
         if let Some(known) = self.known.get_mut(&id) {
-            known.place = Place::InFlight(token, Some(deadline));
+            known.stage = Stage::InFlight(token, Some(deadline));
             self.timeouts.insert((deadline, id));
         }
         Ok(())
@@ -245,7 +245,7 @@ impl Broker {
     pub fn tick(&mut self, now: Now) -> Vec<Action> {
         let mut actions = Vec::new();
         while let Some(id) = pop_due(&mut self.timeouts, now.steady) {
-            if let Some(Known { place: Place::InFlight(token, _), .. }) = self.known.get(&id) {
+            if let Some(Tracked { stage: Stage::InFlight(token, _), .. }) = self.known.get(&id) {
                 let token = *token;
                 if self.end_flight(id, token).is_ok() {
                     actions.extend(self.redeliver(id, now));
@@ -270,21 +270,21 @@ impl Broker {
         for &id in ids {
             let Some(known) = self.known.remove(&id) else { continue };
             let key = key_of(&known.evaluation);
-            match known.place {
-                Place::Delayed(until) => {
+            match known.stage {
+                Stage::Delayed(until) => {
                     self.delayed.remove(&(until, id));
                 }
-                Place::Ready => {
+                Stage::Ready => {
                     self.ready.remove(&ready_key(&known.evaluation));
                 }
-                Place::Pending => {
+                Stage::Pending => {
                     if let Some(slot) = self.jobs.get_mut(&key)
                         && slot.pending.remove(&pending_key(&known.evaluation))
                     {
                         self.pending -= 1;
                     }
                 }
-                Place::InFlight(_, deadline) => {
+                Stage::InFlight(_, deadline) => {
                     self.in_flight -= 1;
                     if let Some(deadline) = deadline {
                         self.timeouts.remove(&(deadline, id));
@@ -298,7 +298,7 @@ impl Broker {
 
     /// Whether it is with a worker now.
     pub fn is_in_flight(&self, id: EvaluationId) -> bool {
-        matches!(self.known.get(&id), Some(Known { place: Place::InFlight(..), .. }))
+        matches!(self.known.get(&id), Some(Tracked { stage: Stage::InFlight(..), .. }))
     }
 
     /// How much waits where.
@@ -321,17 +321,17 @@ impl Broker {
     /// looks for room again.
     fn admit(&mut self, id: EvaluationId) -> Vec<Action> {
         let Some(known) = self.known.get(&id) else { return Vec::new() };
-        let is_news = !looks_again(&known.evaluation);
+        let is_news = !is_unblocked(&known.evaluation);
         let slot = self.jobs.entry(key_of(&known.evaluation)).or_default();
         if is_news
             && let Some(current) = slot.current
             && let Some(before) = self.known.get_mut(&current)
-            && before.place == Place::Ready
-            && looks_again(&before.evaluation)
+            && before.stage == Stage::Ready
+            && is_unblocked(&before.evaluation)
         {
             // News of a job, such as its end, must not wait until it is its turn to look for room again.
             self.ready.remove(&ready_key(&before.evaluation));
-            before.place = Place::Pending;
+            before.stage = Stage::Pending;
             slot.pending.insert(pending_key(&before.evaluation));
             self.pending += 1;
             slot.current = None;
@@ -339,7 +339,7 @@ impl Broker {
         let Some(known) = self.known.get_mut(&id) else { return Vec::new() };
         match slot.current {
             Some(current) if current != id => {
-                known.place = Place::Pending;
+                known.stage = Stage::Pending;
                 if slot.pending.insert(pending_key(&known.evaluation)) {
                     self.pending += 1;
                 }
@@ -347,7 +347,7 @@ impl Broker {
             }
             _ => {
                 slot.current = Some(id);
-                known.place = Place::Ready;
+                known.stage = Stage::Ready;
                 self.ready.insert(ready_key(&known.evaluation));
                 vec![Action::Wake]
             }
@@ -356,7 +356,7 @@ impl Broker {
 
     fn end_flight(&mut self, id: EvaluationId, token: Token) -> Result<(), StaleDelivery> {
         match self.known.get(&id) {
-            Some(Known { place: Place::InFlight(held, deadline), .. }) if *held == token => {
+            Some(Tracked { stage: Stage::InFlight(held, deadline), .. }) if *held == token => {
                 if let Some(deadline) = deadline {
                     self.timeouts.remove(&(*deadline, id));
                 }
@@ -384,7 +384,7 @@ impl Broker {
             more => Duration(self.limits.later_delay.0.saturating_mul(i64::from(more - 1))),
         };
         let until = now.steady.plus(delay);
-        known.place = Place::Delayed(until);
+        known.stage = Stage::Delayed(until);
         self.delayed.insert((until, id));
         Vec::new()
     }
@@ -434,7 +434,7 @@ impl Broker {
 
 /// For how long an evaluation still waits. One for later was made to wait a certain while: a clock that was set back since, or that
 /// is behind the one it was made by, makes that no longer.
-fn still_waits(evaluation: &Evaluation, now: Time) -> Duration {
+fn remaining_delay(evaluation: &Evaluation, now: Time) -> Duration {
     match evaluation.wait_until {
         Time(0) => evaluation.wait,
         until => until.since(now).min(until.since(Time(evaluation.create_time))),
@@ -456,11 +456,11 @@ pub fn key_of(evaluation: &Evaluation) -> JobKey {
 }
 /// Whether it has found no room before. All that wait for room are woken up whenever there is some, mostly in vain: were there
 /// thousands of them before what is new, that would never have its turn while a cluster is busy.
-fn looks_again(evaluation: &Evaluation) -> bool {
+fn is_unblocked(evaluation: &Evaluation) -> bool {
     evaluation.status == EvaluationStatus::Blocked
 }
 fn ready_key(evaluation: &Evaluation) -> ReadyKey {
-    (looks_again(evaluation), Reverse(evaluation.priority), evaluation.create_index, evaluation.id)
+    (is_unblocked(evaluation), Reverse(evaluation.priority), evaluation.create_index, evaluation.id)
 }
 fn pending_key(evaluation: &Evaluation) -> (i64, u64, EvaluationId) {
     (evaluation.priority, evaluation.modify_index, evaluation.id)

@@ -23,9 +23,9 @@ use crate::peers::{Company, within};
 use crate::server::Server;
 
 /// How often the servers are looked at without anything having changed.
-const LOOK: Duration = Duration::from_millis(500);
+const RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a server may take to introduce itself, or a change of the members to be written.
-const ANSWER: Duration = Duration::from_secs(5);
+const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The cluster as this server sees it; a clone is the same one.
 #[derive(Clone, Debug)]
@@ -36,14 +36,14 @@ struct Inner {
     server: Server,
     gossip: Gossip,
     memory: Mutex<Memory>,
-    complaint: Mutex<String>,
+    last_message: Mutex<String>,
     /// The error of the last gossip join, if it failed.
     join_failure: Mutex<Option<String>>,
 }
 
 /// A server as gossip tells it.
 #[derive(Clone, Debug)]
-pub struct Told {
+pub struct GossipServer {
     /// The id of its raft folder.
     pub id: ServerId,
     /// `NAME.REGION`.
@@ -59,7 +59,7 @@ pub struct Told {
 }
 
 /// What a member of the pool says of itself, when it is a server.
-pub fn told(member: &Member) -> Option<Told> {
+pub fn parse_server(member: &Member) -> Option<GossipServer> {
     let tag = |name: &str| member.tags.get(name).map(Text::as_ref);
     if tag("role") != Some("nomad") {
         return None;
@@ -67,7 +67,7 @@ pub fn told(member: &Member) -> Option<Told> {
     let host = tag("rpc_addr")?;
     let rpc =
         if host.contains(':') { format!("[{host}]:{}", tag("port")?) } else { format!("{host}:{}", tag("port")?) };
-    Some(Told {
+    Some(GossipServer {
         id: ServerId(tag("id")?.parse().ok()?),
         name: member.name.clone(),
         region: tag("region")?.into(),
@@ -85,12 +85,12 @@ impl Cluster {
             server,
             gossip,
             memory: Mutex::default(),
-            complaint: Mutex::default(),
+            last_message: Mutex::default(),
             join_failure: Mutex::default(),
         }));
-        cluster.0.server.note_cluster(cluster.clone());
+        cluster.0.server.set_cluster(cluster.clone());
         let follower = cluster.clone();
-        runtime.tasks.spawn_restarting(TaskKind::LeaderDuty, "autopilot", move || follower.clone().follow());
+        runtime.tasks.spawn_restarting(TaskKind::LeaderDuty, "autopilot", move || follower.clone().run());
         cluster
     }
 
@@ -105,7 +105,7 @@ impl Cluster {
         let voters: Vec<&Known> =
             known.values().filter(|known| known.seat.as_ref().is_some_and(|seat| seat.voter)).collect();
         if voters.is_empty() {
-            let last = self.0.complaint.lock().unwrap_or_else(PoisonError::into_inner);
+            let last = self.0.last_message.lock().unwrap_or_else(PoisonError::into_inner);
             return Some(last.clone()).filter(|last| !last.is_empty());
         }
         let is_gone = |known: &&&Known| matches!(known.presence, Some(Presence::Failed | Presence::Left));
@@ -126,20 +126,20 @@ impl Cluster {
     }
 
     /// Every server that gossip knows, of all regions.
-    pub fn servers(&self) -> Vec<Told> {
-        self.0.gossip.members().iter().filter_map(told).collect()
+    pub fn servers(&self) -> Vec<GossipServer> {
+        self.0.gossip.members().iter().filter_map(parse_server).collect()
     }
 
     /// The servers of a region that are there.
-    pub fn alive_in(&self, region: &str) -> Vec<Told> {
+    pub fn alive_in(&self, region: &str) -> Vec<GossipServer> {
         let mut servers = self.servers();
-        servers.retain(|told| told.status == Status::Alive && told.region == region);
+        servers.retain(|peer| peer.status == Status::Alive && peer.region == region);
         servers
     }
 
     /// All regions.
     pub fn regions(&self) -> Vec<String> {
-        let mut regions: Vec<String> = self.servers().into_iter().map(|told| told.region.to_string()).collect();
+        let mut regions: Vec<String> = self.servers().into_iter().map(|peer| peer.region.to_string()).collect();
         regions.push(self.0.server.config().region.to_string());
         regions.sort();
         regions.dedup();
@@ -162,14 +162,14 @@ impl Cluster {
             };
             known.insert(member.id, Known { server: member.server, presence: None, seat: Some(seat) });
         }
-        for told in self.servers().into_iter().filter(|told| told.region == server.config().region) {
-            let presence = match told.status {
+        for peer in self.servers().into_iter().filter(|peer| peer.region == server.config().region) {
+            let presence = match peer.status {
                 Status::Alive => Presence::Alive,
                 Status::Failed => Presence::Failed,
                 Status::Leaving | Status::Left => Presence::Left,
             };
-            let of_gossip = nomadd_raft::Server { name: told.name.to_string(), address: told.rpc };
-            let entry = known.entry(told.id).or_insert(Known { server: of_gossip.clone(), presence: None, seat: None });
+            let of_gossip = nomadd_raft::Server { name: peer.name.to_string(), address: peer.rpc };
+            let entry = known.entry(peer.id).or_insert(Known { server: of_gossip.clone(), presence: None, seat: None });
             // A server that came back under another name leaves its old one behind as failed or left.
             if entry.presence != Some(Presence::Alive) {
                 entry.server = of_gossip;
@@ -185,7 +185,7 @@ impl Cluster {
         known
     }
 
-    async fn follow(self) {
+    async fn run(self) {
         let mut changes = self.0.gossip.changes();
         let mut failed = BTreeSet::new();
         loop {
@@ -196,13 +196,13 @@ impl Cluster {
                 // What it saw when it led before is out of date when it leads again.
                 *self.memory() = Memory::default();
                 if !server.raft().knows_leader() {
-                    self.find_moved().await;
+                    self.find_moved_servers().await;
                 }
             } else if server.leads() {
-                failed = self.keep(&failed).await;
+                failed = self.reconcile(&failed).await;
             }
             // Whether something changed or time passed, the servers are looked at.
-            let _either = tokio::time::timeout(LOOK, changes.changed()).await;
+            let _either = tokio::time::timeout(RECONCILE_INTERVAL, changes.changed()).await;
             if changes.has_changed().is_err() {
                 return;
             }
@@ -212,7 +212,7 @@ impl Cluster {
 
     /// Looks for the members where gossip sees them. Only a leader notes that some have moved, and there is none after most of them
     /// have, as when all hosts got other addresses, before they reach each other.
-    async fn find_moved(&self) {
+    async fn find_moved_servers(&self) {
         let raft = self.0.server.raft();
         for (id, Known { server, presence, seat }) in self.known() {
             let is_there = seat.is_some() && presence == Some(Presence::Alive) && id != raft.id();
@@ -221,26 +221,26 @@ impl Cluster {
                 && let Err(error) = raft.reach_at(id, server).await
                 && !matches!(error, MembershipError::Unknown { .. })
             {
-                self.complain(error.to_string());
+                self.log_error_once(error.to_string());
             }
         }
     }
 
     /// Says something to the operator, once.
-    fn complain(&self, sentence: String) {
-        if self.is_news(&sentence) {
-            tracing::error!("{sentence}");
+    fn log_error_once(&self, message: String) {
+        if self.is_new_message(&message) {
+            tracing::error!("{message}");
         }
     }
 
     /// Whether this was not said just before.
-    fn is_news(&self, sentence: &str) -> bool {
-        let mut last = self.0.complaint.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_news = *last != sentence;
-        if is_news {
-            *last = sentence.to_owned();
+    fn is_new_message(&self, message: &str) -> bool {
+        let mut last = self.0.last_message.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_new_message = *last != message;
+        if is_new_message {
+            *last = message.to_owned();
         }
-        is_news
+        is_new_message
     }
 
     async fn hello(&self, address: &str, bootstrap: bool) -> Result<ServerHelloResponse, RpcError> {
@@ -248,7 +248,7 @@ impl Cluster {
         let connection = server.dial(address)?;
         let request =
             ServerHelloRequest { id: server.raft().id().0, region: server.config().region.clone(), bootstrap };
-        within(ANSWER, call(&*connection, Method::ServerHello, &request)).await
+        within(RPC_TIMEOUT, call(&*connection, Method::ServerHello, &request)).await
     }
 
     /// Makes the log of a new cluster, when all servers that are expected are there and none of them has one.
@@ -262,39 +262,40 @@ impl Cluster {
             self.explain_waiting();
             return;
         }
-        let mut there = self.alive_in(&server.config().region);
-        there.sort_by_key(|told| told.id);
+        let mut alive = self.alive_in(&server.config().region);
+        alive.sort_by_key(|peer| peer.id);
         // Who needs nobody else goes by no other number, and must not begin a second cluster beside one that is there, nor over a log
         // that was lost.
-        if expect == 1 && (server.raft().refused().is_some() || self.may_be_taken_in().await) {
+        if expect == 1 && (server.raft().refused().is_some() || self.cluster_may_exist().await) {
             return;
         }
-        if let Some(told) = there.iter().find(|told| expect > 1 && told.expect != 0 && told.expect != expect) {
+        if let Some(peer) = alive.iter().find(|peer| expect > 1 && peer.expect != 0 && peer.expect != expect) {
             // Where there is a cluster, how many it began with does not matter any more.
-            if self.may_be_taken_in().await {
+            if self.cluster_may_exist().await {
                 return;
             }
-            self.complain(format!(
-                "{} has bootstrap_expect = {}, and this server has {expect}: no cluster is formed before both have the same; change one of the two and restart it",
-                told.name, told.expect
+            self.log_error_once(format!(
+                "{} has bootstrap_expect = {}, and this server has {expect}: the cluster cannot bootstrap until \
+                 both match; change one of them and restart that server",
+                peer.name, peer.expect
             ));
             return;
         }
-        there.retain(|told| told.expect == expect);
-        if there.len() < expect as usize {
+        alive.retain(|peer| peer.expect == expect);
+        if alive.len() < expect as usize {
             let join_failure = self.0.join_failure.lock().unwrap_or_else(PoisonError::into_inner).clone();
             let cause =
                 diagnosis::missing_servers(&self.servers(), &server.config().region, expect, join_failure.as_deref());
             let waits = format!("no cluster yet: {cause}");
-            if self.is_news(&waits) {
+            if self.is_new_message(&waits) {
                 tracing::info!("{waits}");
             }
             return;
         }
-        if let Some(first) = there.first().filter(|first| first.id != own) {
+        if let Some(first) = alive.first().filter(|first| first.id != own) {
             // That server bootstraps. It is called only so that this one can report a broken RPC path, too.
             match self.hello(&first.rpc, false).await {
-                Ok(_) => self.0.complaint.lock().unwrap_or_else(PoisonError::into_inner).clear(),
+                Ok(_) => self.0.last_message.lock().unwrap_or_else(PoisonError::into_inner).clear(),
                 Err(error) => self.warn_unreachable(first, &error),
             }
             return;
@@ -303,37 +304,37 @@ impl Cluster {
             return;
         }
         let mut servers = Vec::new();
-        for told in &there {
-            let address = nomadd_raft::Server { name: told.name.to_string(), address: told.rpc.clone() };
-            servers.push((told.id, address));
-            if told.id == own {
+        for peer in &alive {
+            let address = nomadd_raft::Server { name: peer.name.to_string(), address: peer.rpc.clone() };
+            servers.push((peer.id, address));
+            if peer.id == own {
                 continue;
             }
-            match self.hello(&told.rpc, true).await {
+            match self.hello(&peer.rpc, true).await {
                 Ok(answer) if answer.bootstrapped => {
-                    tracing::info!(server = %told.name, "there is a cluster already; waiting to be taken in");
+                    tracing::info!(server = %peer.name, "a cluster already exists; waiting for its leader to add this server");
                     return;
                 }
-                Ok(answer) if answer.id != told.id.0 => {
-                    self.complain(format!(
-                        "{} answers at the address of {}: see advertise.rpc of both",
-                        answer.name, told.name
+                Ok(answer) if answer.id != peer.id.0 => {
+                    self.log_error_once(format!(
+                        "{} responds at the address of {}: check advertise.rpc on both",
+                        answer.name, peer.name
                     ));
                     return;
                 }
                 Ok(answer) if !answer.promised => return,
                 Ok(_) => {}
                 Err(error) => {
-                    self.warn_unreachable(told, &error);
+                    self.warn_unreachable(peer, &error);
                     return;
                 }
             }
         }
         match server.raft().bootstrap(servers).await {
             Ok(()) => {
-                tracing::info!(servers = there.len(), "the servers that were expected are there: the cluster is formed")
+                tracing::info!(servers = alive.len(), "all expected servers have joined; cluster bootstrapped")
             }
-            Err(error) => tracing::error!(%error, "the cluster was not formed"),
+            Err(error) => tracing::error!(%error, "failed to bootstrap the cluster"),
         }
     }
 
@@ -342,35 +343,36 @@ impl Cluster {
         let join_failure = self.0.join_failure.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let cause = diagnosis::not_added(&self.servers(), &self.0.server.config().region, join_failure.as_deref());
         let message = format!("no cluster yet: {cause}");
-        if self.is_news(&message) {
+        if self.is_new_message(&message) {
             tracing::info!("{message}");
         }
     }
 
-    fn warn_unreachable(&self, server: &Told, error: &RpcError) {
+    fn warn_unreachable(&self, server: &GossipServer, error: &RpcError) {
         let message = format!("no cluster yet: {}", diagnosis::unreachable_rpc(server, error));
-        if self.is_news(&message) {
+        if self.is_new_message(&message) {
             tracing::warn!("{message}");
         }
     }
 
     /// Whether another server of this region is in a cluster, or does not say. One that has failed may be back in a moment.
-    async fn may_be_taken_in(&self) -> bool {
+    async fn cluster_may_exist(&self) -> bool {
         let server = &self.0.server;
-        for told in self.servers() {
-            let is_there = matches!(told.status, Status::Alive | Status::Failed);
-            if !is_there || told.region != server.config().region || told.id == server.raft().id() {
+        for peer in self.servers() {
+            let is_there = matches!(peer.status, Status::Alive | Status::Failed);
+            if !is_there || peer.region != server.config().region || peer.id == server.raft().id() {
                 continue;
             }
-            let name = &told.name;
-            let reason = match self.hello(&told.rpc, false).await {
+            let name = &peer.name;
+            let reason = match self.hello(&peer.rpc, false).await {
                 Ok(answer) if !answer.bootstrapped => continue,
-                Ok(_) => format!("{name} is in a cluster already: this server waits to be taken in"),
+                Ok(_) => format!("{name} is in a cluster already; waiting for its leader to add this server"),
                 Err(_) => format!(
-                    "{name} does not say whether it is in a cluster, and this server begins none before it does; if it is gone for good: nomadctl server force-leave {name}"
+                    "{name} is unreachable and may be in a cluster, so this server does not bootstrap a new one; if \
+                     it is permanently gone, run: nomadctl server force-leave {name}"
                 ),
             };
-            if self.is_news(&reason) {
+            if self.is_new_message(&reason) {
                 tracing::warn!("{reason}");
             }
             return true;
@@ -384,41 +386,44 @@ impl Cluster {
 
     /// Brings the raft configuration up to what gossip says. Returns what failed and why; of that, what failed in the same way
     /// the last time is not said again.
-    async fn keep(&self, before: &BTreeSet<String>) -> BTreeSet<String> {
+    async fn reconcile(&self, before: &BTreeSet<String>) -> BTreeSet<String> {
         let server = &self.0.server;
         let (settings, now) = (server.autopilot(), server.steady());
         let known = self.known();
         let actions = decide(&known, &settings, &mut self.memory(), now);
         let mut failed = BTreeSet::new();
         for action in actions {
-            let done = tokio::time::timeout(ANSWER, self.perform(action.clone())).await;
-            let Err(reason) = done.unwrap_or_else(|_| Err(format!("not done within {} s", ANSWER.as_secs()))) else {
+            let done = tokio::time::timeout(RPC_TIMEOUT, self.perform(action.clone())).await;
+            let Err(reason) = done.unwrap_or_else(|_| Err(format!("timed out after {} s", RPC_TIMEOUT.as_secs())))
+            else {
                 continue;
             };
             let failure = format!("{action:?}: {reason}");
             if !before.contains(&failure) {
-                tracing::warn!(?action, %reason, "the servers were not changed; it is tried again until it succeeds");
+                tracing::warn!(?action, %reason, "failed to change the Raft configuration; retrying");
             }
             failed.insert(failure);
         }
-        if let Some(Told { name, rpc, .. }) = self.copy().await {
-            let sentence = format!(
-                "{name} at {rpc} has the same id as this server: the data folder of one was copied to the other, and neither takes the other in; on the copy stop the agent, move DATA_DIR/server away, and start it without bootstrap_expect and with the address of the other in server_join"
+        if let Some(GossipServer { name, rpc, .. }) = self.find_duplicate().await {
+            let message = format!(
+                "{name} at {rpc} has the same ID as this server: the data directory of one was copied to the other, \
+                 so they cannot form a cluster; on the copy, stop the agent, move DATA_DIR/server away, and start it \
+                 without bootstrap_expect and with the other server's address in server_join"
             );
-            if !before.contains(&sentence) {
-                tracing::error!("{sentence}");
+            if !before.contains(&message) {
+                tracing::error!("{message}");
             }
-            failed.insert(sentence);
+            failed.insert(message);
         }
         failed
     }
 
     /// Another server that has the id of this one. Who leads alone asks nobody for votes, so only gossip shows them to each other.
-    async fn copy(&self) -> Option<Told> {
+    async fn find_duplicate(&self) -> Option<GossipServer> {
         let server = &self.0.server;
         let (own, config) = (server.raft().id(), server.config());
         let name = format!("{}.{}", config.name, config.region);
-        let is_copy = |told: &Told| told.id == own && *told.name != *name;
+        let is_copy = |peer: &GossipServer| peer.id == own && *peer.name != *name;
         let copy = self.alive_in(&config.region).into_iter().find(is_copy)?;
         // One that was renamed is shown by its old name, too, for a while.
         let answer = self.hello(&copy.rpc, false).await.ok()?;
@@ -430,13 +435,13 @@ impl Cluster {
         match action {
             Action::Add(id, address) => {
                 let answer = self.hello(&address.address, false).await.map_err(|error| error.to_string())?;
-                if let Some(reason) = self.foreign(id, &answer) {
-                    self.complain(reason);
+                if let Some(reason) = self.rejection_reason(id, &answer) {
+                    self.log_error_once(reason);
                     return Ok(());
                 }
-                server.note_company(Company::Others);
+                server.set_cluster_mode(Company::Others);
                 raft.add_learner(id, address.clone()).await.map_err(|error| error.to_string())?;
-                tracing::info!(name = %address.name, address = %address.address, "took a server in");
+                tracing::info!(name = %address.name, address = %address.address, "added a server as a non-voter");
                 Ok(())
             }
             Action::Move(id, address) => {
@@ -444,19 +449,19 @@ impl Cluster {
                 if id != raft.id() {
                     let answer = self.hello(&address.address, false).await.map_err(|error| error.to_string())?;
                     if answer.id != id.0 {
-                        return Err(format!("another server answers at {}", address.address));
+                        return Err(format!("another server responds at {}", address.address));
                     }
                 }
                 raft.update_address(id, address).await.map_err(|error| error.to_string())
             }
             Action::Promote(id) => {
                 raft.promote(&[id]).await.map_err(|error| error.to_string())?;
-                tracing::info!(%id, "a server is healthy: it votes from now on");
+                tracing::info!(%id, "promoted a server to voter");
                 Ok(())
             }
             Action::Remove(id, reason) => {
                 let removed = raft.remove(id).await.map_err(|error| error.to_string());
-                server.look_for_company();
+                server.refresh_cluster_mode();
                 removed?;
                 tracing::info!(%id, reason, "removed a server");
                 Ok(())
@@ -465,25 +470,27 @@ impl Cluster {
     }
 
     /// Why a server is not taken in.
-    fn foreign(&self, id: ServerId, answer: &ServerHelloResponse) -> Option<String> {
+    fn rejection_reason(&self, id: ServerId, answer: &ServerHelloResponse) -> Option<String> {
         let server = &self.0.server;
         let name = &answer.name;
         if answer.id != id.0 {
-            return Some(format!("{name} answers at the address of another server: see advertise.rpc of both"));
+            return Some(format!("{name} responds at the address of another server: check advertise.rpc on both"));
         }
         let used = server.state().command_set();
         if CommandSet::of(answer.commands) < used {
             return Some(format!(
-                "{name} runs an older release, which knows commands up to set {}, and this cluster uses set {used}: it is not taken in; run the release of the others on it",
+                "{name} runs an older release, which supports Raft commands up to set {}, and this cluster uses set \
+                 {used}: it is not added; upgrade it to the release of the other servers",
                 CommandSet::of(answer.commands)
             ));
         }
         let own: Vec<NodeId> = server.raft().configuration().members.iter().map(|member| member.id.0).collect();
-        let strangers = answer.members.iter().any(|member| !own.contains(&member.id));
+        let has_unknown_members = answer.members.iter().any(|member| !own.contains(&member.id));
         let knows_us = answer.members.iter().any(|member| own.contains(&member.id));
-        if answer.bootstrapped && strangers && !knows_us {
+        if answer.bootstrapped && has_unknown_members && !knows_us {
             return Some(format!(
-                "{name} belongs to another cluster already and is not taken in: if it should join this one, stop it, move its data_dir away and start it again with the address of this one in server_join"
+                "{name} belongs to another cluster and is not added: to join it to this one, stop it, move its \
+                 data_dir away, and start it with this server's address in server_join"
             ));
         }
         None

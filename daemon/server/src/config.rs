@@ -35,7 +35,7 @@ pub struct Config {
     /// Opens connections with other servers; without it there are none.
     pub dial: Option<Arc<dyn Dial>>,
     /// The folder for what only this server keeps (its keystore); made when absent.
-    pub folder: PathBuf,
+    pub directory: PathBuf,
     /// How many evaluations are worked on at a time; 0: none here.
     pub schedulers: usize,
     /// The scheduler types that this server's workers run; empty for all.
@@ -43,9 +43,9 @@ pub struct Config {
     /// The limits of fuzzy search.
     pub search: SearchConfig,
     /// How nodes are watched.
-    pub heartbeats: Heartbeats,
+    pub heartbeats: HeartbeatConfig,
     /// When what is over is removed.
-    pub collection: Collection,
+    pub collection: GcConfig,
     /// How evaluations are delivered.
     pub broker: crate::broker::Limits,
     /// The highest priority of a job.
@@ -153,7 +153,7 @@ impl Default for VaultIdentity {
 
 /// How nodes are watched.
 #[derive(Clone, Copy, Debug)]
-pub struct Heartbeats {
+pub struct HeartbeatConfig {
     /// How long a node may be late.
     pub grace: Duration,
     /// The shortest time between two heartbeats of a node.
@@ -164,7 +164,7 @@ pub struct Heartbeats {
     pub failover_ttl: Duration,
 }
 
-impl Default for Heartbeats {
+impl Default for HeartbeatConfig {
     fn default() -> Self {
         Self {
             grace: Duration::from_secs(10),
@@ -177,7 +177,7 @@ impl Default for Heartbeats {
 
 /// When what is over is removed.
 #[derive(Clone, Copy, Debug)]
-pub struct Collection {
+pub struct GcConfig {
     /// How often evaluations, deployments and nodes are looked through.
     pub interval: Duration,
     /// How often jobs are looked through.
@@ -194,7 +194,7 @@ pub struct Collection {
     pub node_age: Duration,
 }
 
-impl Default for Collection {
+impl Default for GcConfig {
     fn default() -> Self {
         const HOUR: i64 = 3600;
         Self {
@@ -218,7 +218,7 @@ pub fn default_scheduler_configuration() -> SchedulerConfiguration {
 
 impl Config {
     /// Nomad's defaults for a server that keeps its own things in `folder`.
-    pub fn new(folder: PathBuf) -> Self {
+    pub fn new(directory: PathBuf) -> Self {
         Self {
             region: "global".into(),
             datacenter: "dc1".into(),
@@ -229,12 +229,12 @@ impl Config {
             expect: 1,
             autopilot: Settings::default(),
             dial: None,
-            folder,
+            directory,
             schedulers: std::thread::available_parallelism().map_or(1, usize::from),
             enabled_schedulers: Vec::new(),
             search: SearchConfig::default(),
-            heartbeats: Heartbeats::default(),
-            collection: Collection::default(),
+            heartbeats: HeartbeatConfig::default(),
+            collection: GcConfig::default(),
             broker: crate::broker::Limits::default(),
             job_max_priority: 100,
             job_default_priority: 50,

@@ -14,8 +14,8 @@ use nomadd_state::{Command, DeploymentAllocHealth, DeploymentPromote, Deployment
 
 use self::auto_revert::Rollback;
 use crate::caller::Caller;
-use crate::duty::evaluation_of_deployment;
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
+use crate::leader::evaluation_of_deployment;
 use crate::server::Server;
 
 /// What is wanted of a running deployment.
@@ -33,7 +33,7 @@ pub async fn set_progress(
     _caller: &Caller,
     id: DeploymentId,
     progress: Progress,
-) -> Answer<(u64, DeploymentUpdateResponse)> {
+) -> EndpointResult<(u64, DeploymentUpdateResponse)> {
     let state = server.state();
     let deployment = find(&state, id)?;
     let (status, description, evaluation) = match progress {
@@ -51,7 +51,11 @@ pub async fn set_progress(
 }
 
 /// Fails a deployment; the job reverts to its newest stable version if any group has `auto_revert`.
-pub async fn fail(server: &Server, _caller: &Caller, id: DeploymentId) -> Answer<(u64, DeploymentUpdateResponse)> {
+pub async fn fail(
+    server: &Server,
+    _caller: &Caller,
+    id: DeploymentId,
+) -> EndpointResult<(u64, DeploymentUpdateResponse)> {
     let state = server.state();
     let deployment = find(&state, id)?;
     active(deployment, "fail")?;
@@ -67,7 +71,7 @@ pub async fn promote(
     _caller: &Caller,
     id: DeploymentId,
     groups: Option<Vec<Text>>,
-) -> Answer<(u64, DeploymentUpdateResponse)> {
+) -> EndpointResult<(u64, DeploymentUpdateResponse)> {
     let state = server.state();
     let deployment = find(&state, id)?;
     active(deployment, "promote")?;
@@ -82,7 +86,11 @@ pub async fn promote(
 }
 
 /// Completes a deployment that waits for other regions. Only multiregion deployments block, so any other one is refused.
-pub async fn unblock(server: &Server, _caller: &Caller, id: DeploymentId) -> Answer<(u64, DeploymentUpdateResponse)> {
+pub async fn unblock(
+    server: &Server,
+    _caller: &Caller,
+    id: DeploymentId,
+) -> EndpointResult<(u64, DeploymentUpdateResponse)> {
     let state = server.state();
     let deployment = find(&state, id)?;
     active(deployment, "unblock")?;
@@ -102,7 +110,7 @@ pub async fn set_health(
     id: DeploymentId,
     healthy: Vec<AllocationId>,
     unhealthy: Vec<AllocationId>,
-) -> Answer<(u64, DeploymentUpdateResponse)> {
+) -> EndpointResult<(u64, DeploymentUpdateResponse)> {
     if healthy.is_empty() && unhealthy.is_empty() {
         return Err(EndpointError::bad_request("must specify at least one healthy/unhealthy allocation ID"));
     }
@@ -149,7 +157,7 @@ async fn set_status(
     description: &str,
     evaluation: Option<Evaluation>,
     rollback: Rollback,
-) -> Answer<(u64, DeploymentUpdateResponse)> {
+) -> EndpointResult<(u64, DeploymentUpdateResponse)> {
     let eval_id = id_of(evaluation.as_ref());
     let update = DeploymentStatusUpdate { deployment_id: id, status, description: rollback.describe(description) };
     let reverted_job_version = rollback.version();
@@ -171,11 +179,11 @@ fn response(index: u64, eval_id: EvaluationId) -> DeploymentUpdateResponse {
     }
 }
 
-fn find(state: &State, id: DeploymentId) -> Answer<&Arc<Deployment>> {
+fn find(state: &State, id: DeploymentId) -> EndpointResult<&Arc<Deployment>> {
     state.deployment(id).ok_or_else(|| EndpointError::not_found("deployment not found"))
 }
 
-fn active(deployment: &Deployment, what: &str) -> Answer<()> {
+fn active(deployment: &Deployment, what: &str) -> EndpointResult<()> {
     if deployment.status.is_active() {
         return Ok(());
     }

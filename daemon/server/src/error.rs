@@ -15,7 +15,7 @@ pub struct EndpointError {
 }
 
 /// What an endpoint answers.
-pub type Answer<T> = Result<T, EndpointError>;
+pub type EndpointResult<T> = Result<T, EndpointError>;
 
 impl EndpointError {
     /// An error with a status.
@@ -41,10 +41,6 @@ impl EndpointError {
     /// Whether this is [`Self::no_leader`].
     pub fn is_no_leader(&self) -> bool {
         *self == Self::no_leader()
-    }
-    /// 501: this build cannot do it.
-    pub fn not_there_yet(message: impl Into<String>) -> Self {
-        Self::new(501, message)
     }
 }
 

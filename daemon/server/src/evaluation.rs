@@ -74,7 +74,7 @@ fn runs_on_new_nodes(job: &Job) -> bool {
 }
 
 /// What has something on nodes that are down, and is not about to be looked at.
-pub fn of_forgotten(state: &State, seeds: &Seeds) -> Vec<Evaluation> {
+pub fn for_down_nodes(state: &State, seeds: &Seeds) -> Vec<Evaluation> {
     let down = state.nodes().filter(|node| node.status == NodeStatus::Down);
     let on_them = down.flat_map(|node| state.allocations_by_node(node.id));
     let left = on_them.filter(|found| !found.client_status.is_terminal());
@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_concerns_the_system_jobs_of_its_datacenter_however_many_stars_others_have() {
+    fn node_evaluations_include_system_jobs_of_its_datacenter_despite_many_globs() {
         let mut state = State::new();
         for (index, id, datacenter) in [(2, "agent", "a*".to_owned()), (3, "stars", "*a".repeat(70))] {
             let (id, namespace, datacenters) = (id.into(), "default".into(), vec![Text::from(datacenter)]);
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follow_up_asks_the_same_later() {
+    fn a_follow_up_repeats_the_evaluation_after_a_delay() {
         let failed = Evaluation { job_id: "a".into(), priority: 70, kind: "batch".into(), ..Evaluation::default() };
         let made = follow_up(&failed, EvaluationId([3; 16]), Duration::from_secs(60), Time(5));
         assert_eq!((made.priority, &made.kind, made.wait_until), (70, &Text::from("batch"), Time(60_000_000_005)));

@@ -4,14 +4,18 @@ use nomadd_model::{EvalDeleteResponse, EvaluationId};
 use nomadd_state::{Command, EvaluationDelete};
 
 use crate::caller::Caller;
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 use crate::server::Server;
 
 /// How many one entry of the log removes at most.
 const CHUNK: usize = 2048;
 
 /// Deletes evaluations. Only those whose allocations are over, and only while nobody works on evaluations.
-pub async fn delete(server: &Server, _caller: &Caller, ids: &[EvaluationId]) -> Answer<(u64, EvalDeleteResponse)> {
+pub async fn delete(
+    server: &Server,
+    _caller: &Caller,
+    ids: &[EvaluationId],
+) -> EndpointResult<(u64, EvalDeleteResponse)> {
     let state = server.state();
     if !state.scheduler_configuration().pause_eval_broker {
         return Err(EndpointError::refused("eval broker is enabled; eval broker must be paused to delete evals"));

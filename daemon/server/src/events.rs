@@ -12,15 +12,15 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 use tokio::sync::{broadcast, watch};
 
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 use crate::server::Server;
 
 /// What the events that are kept may weigh, in bytes: for subscribers that lag, and those who resume.
-const MOST_WEIGHT: usize = 4 << 20;
+const MAX_BUFFER_BYTES: usize = 4 << 20;
 /// So many batches are kept whatever they weigh: who keeps up must not lose a large one because the next came with it.
-const FEWEST: usize = 4;
+const MIN_BATCHES: usize = 4;
 /// Of so many batches, the newest, the JSON is kept: who listens is about there. It takes several times the room of its event.
-const LISTENED: usize = 16;
+const JSON_CACHE_BATCHES: usize = 16;
 
 /// What happened at one index.
 #[derive(Debug)]
@@ -55,7 +55,7 @@ fn weight(event: &Event) -> usize {
 }
 
 #[derive(Debug, Default)]
-struct Kept {
+struct Buffer {
     batches: VecDeque<Arc<Batch>>,
     /// The number of the first batch that is kept; batches are numbered as they come.
     first: u64,
@@ -66,20 +66,20 @@ struct Kept {
 /// The events of this server. A clone is the same one.
 #[derive(Clone, Debug)]
 pub struct Events {
-    kept: Arc<Mutex<Kept>>,
+    buffer: Arc<Mutex<Buffer>>,
     /// The number of the next batch.
     next: Arc<watch::Sender<u64>>,
 }
 
 impl Default for Events {
     fn default() -> Self {
-        Self { kept: Arc::default(), next: Arc::new(watch::Sender::new(0)) }
+        Self { buffer: Arc::default(), next: Arc::new(watch::Sender::new(0)) }
     }
 }
 
 /// Which topics and keys somebody wants: `None` is every one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Wanted {
+struct TopicFilter {
     topic: Option<String>,
     key: Option<String>,
 }
@@ -87,23 +87,24 @@ struct Wanted {
 /// Which events somebody wants.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Filter {
-    wanted: Vec<Wanted>,
+    wanted: Vec<TopicFilter>,
     namespace: Option<String>,
 }
 
 /// Why a subscription ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Ended {
+pub enum SubscriptionError {
     /// The events that come next are no longer kept.
     #[error(
-        "subscription closed by server, client should resubscribe: it read too slowly, and the events after index {after} are no longer kept"
+        "subscription closed by server, client should resubscribe: it read too slowly, and the events after index \
+         {after} are no longer buffered"
     )]
     TooSlow {
         /// The index of the last batch that was looked at for this subscriber.
         after: u64,
     },
     /// This server stops.
-    #[error("subscription closed by server, client should resubscribe: the server stops")]
+    #[error("subscription closed by server, client should resubscribe: the server is shutting down")]
     Stopped,
 }
 
@@ -121,21 +122,21 @@ impl Filter {
     /// From texts `TOPIC` and `TOPIC:KEY` (`*` is every one; none at all is everything) and a namespace (`*` is every one).
     pub fn new<'a>(topics: impl IntoIterator<Item = &'a str>, namespace: &str) -> Self {
         let any = |text: &str| Some(text.to_owned()).filter(|text| text != "*");
-        let mut wanted: Vec<Wanted> = topics
+        let mut wanted: Vec<TopicFilter> = topics
             .into_iter()
             .map(|text| {
                 let (topic, key) = text.split_once(':').unwrap_or((text, "*"));
-                Wanted { topic: any(topic), key: any(key) }
+                TopicFilter { topic: any(topic), key: any(key) }
             })
             .collect();
         if wanted.is_empty() {
-            wanted.push(Wanted { topic: None, key: None });
+            wanted.push(TopicFilter { topic: None, key: None });
         }
         Self { wanted, namespace: any(namespace) }
     }
 
     /// [`Self::new`], but rejects a topic with more than one colon, as Nomad does.
-    pub fn parse<'a>(topics: impl IntoIterator<Item = &'a str>, namespace: &str) -> Answer<Self> {
+    pub fn parse<'a>(topics: impl IntoIterator<Item = &'a str>, namespace: &str) -> EndpointResult<Self> {
         let topics: Vec<&str> = topics.into_iter().collect();
         match topics.iter().find(|topic| topic.matches(':').count() > 1) {
             Some(topic) => Err(EndpointError::bad_request(format!(
@@ -145,7 +146,7 @@ impl Filter {
         }
     }
 
-    fn passes(&self, event: &Event) -> bool {
+    fn matches(&self, event: &Event) -> bool {
         let of = event.namespace();
         if self.namespace.as_deref().is_some_and(|namespace| !of.is_empty() && of != namespace) {
             return false;
@@ -165,7 +166,7 @@ fn has_key(event: &Event, key: &str) -> bool {
 /// An event as Nomad writes it, names in order.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Written<'a> {
+struct ApiEvent<'a> {
     filter_keys: Option<Vec<String>>,
     index: u64,
     key: String,
@@ -206,7 +207,15 @@ fn write(index: u64, event: &Event) -> serde_json::Result<String> {
     payload.insert(name.into(), thing);
     let kind = event.kind.as_str();
     let (filter_keys, key, namespace) = (event.filter_keys(), event.key(), event.namespace());
-    serde_json::to_string(&Written { filter_keys, index, key, namespace, payload, topic: event.topic().as_str(), kind })
+    serde_json::to_string(&ApiEvent {
+        filter_keys,
+        index,
+        key,
+        namespace,
+        payload,
+        topic: event.topic().as_str(),
+        kind,
+    })
 }
 
 impl Batch {
@@ -216,7 +225,7 @@ impl Batch {
     }
 
     /// The same without its JSON.
-    fn unwritten(&self) -> Self {
+    fn without_json(&self) -> Self {
         Self { index: self.index, events: Arc::clone(&self.events), written: OnceLock::new(), weight: self.weight }
     }
 
@@ -231,7 +240,7 @@ impl Batch {
     /// The line for a subscriber, without its end; `None` when nothing here is wanted.
     fn line(&self, filter: &Filter, is_visible: impl Fn(&Event) -> bool) -> Option<String> {
         let mut line = String::new();
-        for (at, _) in self.events.iter().enumerate().filter(|(_, event)| filter.passes(event) && is_visible(event)) {
+        for (at, _) in self.events.iter().enumerate().filter(|(_, event)| filter.matches(event) && is_visible(event)) {
             line.push_str(if line.is_empty() { "{\"Events\":[" } else { "," });
             line.push_str(self.json(at));
         }
@@ -244,8 +253,8 @@ impl Batch {
 }
 
 impl Events {
-    fn kept(&self) -> MutexGuard<'_, Kept> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    fn buffer(&self) -> MutexGuard<'_, Buffer> {
+        self.buffer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn take(&self, happened: Happened) {
@@ -263,22 +272,22 @@ impl Events {
         // What leaves the buffer is let go of outside the lock.
         let mut gone = Vec::new();
         let next = {
-            let mut kept = self.kept();
-            kept.weight += batch.weight;
-            kept.batches.push_back(Arc::new(batch));
-            if let Some(read) = kept.batches.iter_mut().nth_back(LISTENED)
+            let mut buffer = self.buffer();
+            buffer.weight += batch.weight;
+            buffer.batches.push_back(Arc::new(batch));
+            if let Some(read) = buffer.batches.iter_mut().nth_back(JSON_CACHE_BATCHES)
                 && read.written.get().is_some()
             {
-                let unwritten = Arc::new(read.unwritten());
+                let unwritten = Arc::new(read.without_json());
                 gone.push(std::mem::replace(read, unwritten));
             }
-            while kept.weight > MOST_WEIGHT && kept.batches.len() > FEWEST {
-                let Some(oldest) = kept.batches.pop_front() else { break };
-                kept.weight -= oldest.weight;
-                kept.first += 1;
+            while buffer.weight > MAX_BUFFER_BYTES && buffer.batches.len() > MIN_BATCHES {
+                let Some(oldest) = buffer.batches.pop_front() else { break };
+                buffer.weight -= oldest.weight;
+                buffer.first += 1;
                 gone.push(oldest);
             }
-            kept.first + kept.batches.len() as u64
+            buffer.first + buffer.batches.len() as u64
         };
         self.next.send_replace(next);
     }
@@ -286,12 +295,12 @@ impl Events {
     /// Forgets everything: events were missed, or the whole state was replaced. Who listens is told to come again.
     pub(crate) fn forget(&self) {
         let next = {
-            let mut kept = self.kept();
+            let mut buffer = self.buffer();
             // One number is left out: nobody's place is before a gap unseen.
-            kept.first += kept.batches.len() as u64 + 1;
-            kept.batches.clear();
-            kept.weight = 0;
-            kept.first
+            buffer.first += buffer.batches.len() as u64 + 1;
+            buffer.batches.clear();
+            buffer.weight = 0;
+            buffer.first
         };
         self.next.send_replace(next);
     }
@@ -300,9 +309,9 @@ impl Events {
     /// oldest that is kept, as in Nomad; 0, too.
     pub fn subscribe(&self, filter: Filter, from: u64) -> Subscription {
         let changed = self.next.subscribe();
-        let kept = self.kept();
-        let before = kept.batches.partition_point(|batch| batch.index < from) as u64;
-        Subscription { events: self.clone(), filter, next: kept.first + before, index: from, changed }
+        let buffer = self.buffer();
+        let before = buffer.batches.partition_point(|batch| batch.index < from) as u64;
+        Subscription { events: self.clone(), filter, next: buffer.first + before, index: from, changed }
     }
 }
 
@@ -310,12 +319,15 @@ impl Subscription {
     /// The next line with events that are wanted: `{"Events":[…],"Index":N}`, without a line end.
     ///
     /// Waits as long as there is none. May be dropped and called again: nothing is lost.
-    pub async fn next(&mut self) -> Result<String, Ended> {
+    pub async fn next(&mut self) -> Result<String, SubscriptionError> {
         self.next_where(&|_| true).await
     }
 
     /// [`Self::next`] with only the events that the subscriber may see.
-    pub async fn next_where(&mut self, is_visible: &(dyn Fn(&Event) -> bool + Sync)) -> Result<String, Ended> {
+    pub async fn next_where(
+        &mut self,
+        is_visible: &(dyn Fn(&Event) -> bool + Sync),
+    ) -> Result<String, SubscriptionError> {
         loop {
             let seen = *self.changed.borrow_and_update();
             while let Some(batch) = self.take()? {
@@ -326,19 +338,21 @@ impl Subscription {
                 tokio::task::consume_budget().await;
             }
             if self.changed.wait_for(|next| *next != seen).await.is_err() {
-                return Err(Ended::Stopped);
+                return Err(SubscriptionError::Stopped);
             }
         }
     }
 
-    fn take(&mut self) -> Result<Option<Arc<Batch>>, Ended> {
-        let kept = self.events.kept();
-        let Some(at) = self.next.checked_sub(kept.first) else { return Err(Ended::TooSlow { after: self.index }) };
+    fn take(&mut self) -> Result<Option<Arc<Batch>>, SubscriptionError> {
+        let buffer = self.events.buffer();
+        let Some(at) = self.next.checked_sub(buffer.first) else {
+            return Err(SubscriptionError::TooSlow { after: self.index });
+        };
         let at = usize::try_from(at).unwrap_or(usize::MAX);
         // Who is far behind is alone there, and leaves no JSON behind.
-        let is_alone = at.saturating_add(LISTENED) < kept.batches.len();
-        let found = kept.batches.get(at);
-        let found = found.map(|batch| if is_alone { Arc::new(batch.unwritten()) } else { Arc::clone(batch) });
+        let is_alone = at.saturating_add(JSON_CACHE_BATCHES) < buffer.batches.len();
+        let found = buffer.batches.get(at);
+        let found = found.map(|batch| if is_alone { Arc::new(batch.without_json()) } else { Arc::clone(batch) });
         if let Some(batch) = &found {
             self.next += 1;
             self.index = batch.index;
@@ -354,10 +368,7 @@ pub(crate) async fn follow(server: Server) {
         match happened.recv().await {
             Ok(batch) => server.events().take(batch),
             Err(broadcast::error::RecvError::Lagged(missed)) => {
-                tracing::warn!(
-                    missed,
-                    "the event stream was too slow for the log: who listens is told to subscribe again"
-                );
+                tracing::warn!(missed, "event stream lagged behind the Raft log; subscribers must resubscribe");
                 server.events().forget();
             }
             Err(broadcast::error::RecvError::Closed) => return,

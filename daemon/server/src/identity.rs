@@ -8,7 +8,7 @@ use nomadd_rpc::{NodeIdentityRequest, NodeIdentityResponse};
 use nomadd_state::State;
 use serde_json::{Value, json};
 
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 use crate::keyring::{self, signing_key};
 use crate::server::Server;
 
@@ -16,7 +16,7 @@ pub(crate) use claims::Claims;
 
 /// The public keys. Vault refuses a JWKS without a usable key, so the first call waits for the RSA key; without a leader it
 /// answers what there is.
-pub async fn jwks(server: &Server) -> Answer<Value> {
+pub async fn jwks(server: &Server) -> EndpointResult<Value> {
     if let Err(error) = signing_key::wait(server).await {
         tracing::debug!(%error, "the JWKS is served without a key for workload identities");
     }
@@ -24,7 +24,7 @@ pub async fn jwks(server: &Server) -> Answer<Value> {
 }
 
 /// The OIDC discovery document.
-pub fn discovery(server: &Server) -> Answer<Value> {
+pub fn discovery(server: &Server) -> EndpointResult<Value> {
     let issuer = &server.config().identity.oidc_issuer;
     if issuer.is_empty() {
         return Err(EndpointError::not_found("OIDC Discovery endpoint disabled: set server.oidc_issuer"));
@@ -39,7 +39,7 @@ pub fn discovery(server: &Server) -> Answer<Value> {
 }
 
 /// Signs an identity for an authenticated node.
-pub(crate) async fn sign(server: &Server, request: NodeIdentityRequest) -> Answer<NodeIdentityResponse> {
+pub(crate) async fn sign(server: &Server, request: NodeIdentityRequest) -> EndpointResult<NodeIdentityResponse> {
     let NodeIdentityRequest { node_id, secret: _, allocation: id, task, name } = request;
     let state = server.state();
     let allocation =

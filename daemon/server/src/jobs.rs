@@ -3,12 +3,12 @@
 //! Every call returns the index for the response beside its answer. Lists and reads are made by `http` from the state.
 
 mod admit;
+mod attribute_warnings;
 mod dispatch;
 mod periodic;
 mod plan;
 mod revert;
 mod scale;
-mod targets;
 
 use nomadd_model::spec::JobVersionTag;
 use nomadd_model::update::specification_changed;
@@ -25,7 +25,7 @@ use std::sync::Arc;
 
 use crate::allocations;
 use crate::caller::Caller;
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 use crate::evaluation;
 use crate::reschedule;
 use crate::server::Server;
@@ -42,7 +42,7 @@ pub async fn register(
     server: &Server,
     caller: &Caller,
     request: JobRegisterRequest,
-) -> Answer<(u64, JobRegisterResponse)> {
+) -> EndpointResult<(u64, JobRegisterResponse)> {
     let JobRegisterRequest {
         enforce_index,
         eval_priority,
@@ -66,7 +66,7 @@ pub async fn register(
         preserve(&mut job, existing, preserve_counts, preserve_resources);
     }
     let inherited = if submission.is_none() { submission_of_stopped(&state, &job) } else { None };
-    name_policies(server, &mut job);
+    assign_policy_ids(server, &mut job);
     let submission = keep_submission(server, submission, &mut warnings).or(inherited);
     let evaluation = evaluation_of(server, &job, Trigger::JobRegister, eval_priority);
     let eval_id = evaluation.as_ref().map_or(EvaluationId::NONE, |evaluation| evaluation.id);
@@ -77,16 +77,16 @@ pub async fn register(
         enforce_index: enforce_index.then_some(job_modify_index),
         tracked_versions: server.config().job_tracked_versions,
     };
-    registered(server, register, eval_id, nomadd_admission::warning_text(&warnings)).await
+    commit_registration(server, register, eval_id, nomadd_admission::warning_text(&warnings)).await
 }
 
 /// Writes a registration and answers it.
-async fn registered(
+async fn commit_registration(
     server: &Server,
     register: JobRegister,
     eval_id: EvaluationId,
     warnings: String,
-) -> Answer<(u64, JobRegisterResponse)> {
+) -> EndpointResult<(u64, JobRegisterResponse)> {
     let begun = std::time::Instant::now();
     let committed = server.commit(Command::JobRegister(register)).await?;
     metrics::histogram!("nomad.nomad.fsm.register_job").record(begun.elapsed().as_secs_f64() * 1e3);
@@ -97,7 +97,7 @@ async fn registered(
 }
 
 /// Checks a job without registering it.
-pub fn validate(server: &Server, _caller: &Caller, request: JobValidateRequest) -> Answer<JobValidateResponse> {
+pub fn validate(server: &Server, _caller: &Caller, request: JobValidateRequest) -> EndpointResult<JobValidateResponse> {
     let JobValidateRequest { job, namespace, region: _ } = request;
     let written = job.ok_or_else(|| EndpointError::bad_request("Job must be specified"))?;
     let (errors, warnings) = match admit::admit(server, &server.state(), written, &namespace) {
@@ -130,7 +130,7 @@ pub async fn deregister(
     namespace: &str,
     id: &str,
     options: StopOptions,
-) -> Answer<(u64, JobDeregisterResponse)> {
+) -> EndpointResult<(u64, JobDeregisterResponse)> {
     let state = server.state();
     let Some(job) = state.job(namespace, id) else {
         // The allocations of a purged job may still be stopping.
@@ -166,7 +166,7 @@ pub async fn evaluate(
     namespace: &str,
     id: &str,
     options: EvalOptions,
-) -> Answer<(u64, JobRegisterResponse)> {
+) -> EndpointResult<(u64, JobRegisterResponse)> {
     let state = server.state();
     let job = find(&state, namespace, id)?;
     if job.periodic.is_some() {
@@ -201,7 +201,7 @@ pub async fn evaluate(
 }
 
 /// Marks a version as stable or not.
-pub async fn set_stable(server: &Server, _caller: &Caller, request: JobStabilityRequest) -> Answer<u64> {
+pub async fn set_stable(server: &Server, _caller: &Caller, request: JobStabilityRequest) -> EndpointResult<u64> {
     let JobStabilityRequest { job_id, job_version, namespace, region: _, stable } = request;
     let command = JobStability { namespace: or_default(namespace), id: job_id.into(), version: job_version, stable };
     Ok(server.commit(Command::JobStability(command)).await?.index)
@@ -216,7 +216,7 @@ pub async fn tag_version(
     version: Option<u64>,
     name: &str,
     description: &str,
-) -> Answer<(u64, JobVersionTag)> {
+) -> EndpointResult<(u64, JobVersionTag)> {
     if name.is_empty() {
         return Err(EndpointError::bad_request("missing tag name"));
     }
@@ -239,7 +239,13 @@ pub async fn tag_version(
 }
 
 /// Takes the name of a version away.
-pub async fn untag_version(server: &Server, _caller: &Caller, namespace: &str, id: &str, name: &str) -> Answer<u64> {
+pub async fn untag_version(
+    server: &Server,
+    _caller: &Caller,
+    namespace: &str,
+    id: &str,
+    name: &str,
+) -> EndpointResult<u64> {
     let state = server.state();
     find(&state, namespace, id)?;
     let tagged = state
@@ -269,12 +275,12 @@ pub fn why(state: &State, job: &Job) -> Vec<serde_json::Value> {
         .collect()
 }
 
-pub(crate) fn find<'a>(state: &'a State, namespace: &str, id: &str) -> Answer<&'a Arc<Job>> {
+pub(crate) fn find<'a>(state: &'a State, namespace: &str, id: &str) -> EndpointResult<&'a Arc<Job>> {
     state.job(namespace, id).ok_or_else(|| EndpointError::not_found("job not found"))
 }
 
 /// While the scheduler configuration rejects registrations, a management token still gets through, as in Nomad.
-pub(crate) fn may_register(server: &Server, caller: &Caller, state: &State) -> Answer<()> {
+pub(crate) fn may_register(server: &Server, caller: &Caller, state: &State) -> EndpointResult<()> {
     if state.scheduler_configuration().reject_job_registration && !caller.has_management_token(server) {
         return Err(EndpointError::new(
             403,
@@ -323,7 +329,7 @@ fn preserve(job: &mut Job, existing: &Job, counts: bool, resources: bool) {
 }
 
 /// Gives an id to each scaling policy that has none: scalers ask for a policy by its id.
-fn name_policies(server: &Server, job: &mut Job) {
+fn assign_policy_ids(server: &Server, job: &mut Job) {
     for group in &mut job.task_groups {
         let of_tasks = group.tasks.iter_mut().flat_map(|task| &mut task.scaling_policies);
         for policy in group.scaling.iter_mut().chain(of_tasks).filter(|policy| policy.id.is_none()) {
@@ -349,9 +355,9 @@ fn keep_submission(
     let submission = submission.filter(|submission| !submission.source.is_empty())?;
     let JobSubmission { format: _, source, variable_flags, variables } = &submission;
     let flags: usize = variable_flags.iter().map(|(name, value)| name.len() + value.len()).sum();
-    let (size, most) = (source.len() + variables.len() + flags, server.config().job_max_source_size);
-    if size > most {
-        warnings.push(format!("job source size of {size} B exceeds maximum of {most} B and will be discarded"));
+    let (size, limit) = (source.len() + variables.len() + flags, server.config().job_max_source_size);
+    if size > limit {
+        warnings.push(format!("job source size of {size} B exceeds maximum of {limit} B and will be discarded"));
         return None;
     }
     Some(submission)

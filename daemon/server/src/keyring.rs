@@ -4,10 +4,10 @@
 //! server's keystore file; in the clear they are only in this process' memory. Public parts are for everyone (`jwks`).
 
 mod cipher;
-pub(crate) mod handover;
 mod keystore;
 mod manage;
 pub(crate) mod rekey;
+pub(crate) mod replication;
 mod restore;
 pub(crate) mod signing_key;
 
@@ -22,16 +22,16 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use serde_json::{Value, json};
 
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 use crate::server::Server;
 
 pub(crate) use cipher::{Owner, decrypt, decrypt_bytes, encrypt, encrypt_bytes};
 pub use keystore::{Keystore, KeystoreError};
 pub use manage::{Rotation, delete, export, import, rotate};
-pub(crate) use restore::{Held, carry_over};
+pub(crate) use restore::{HeldKeys, carry_over};
 
 /// What new keys are.
-const ALGORITHM: &str = "aes256-gcm,ed25519";
+const ALGORITHM: &str = "aes256-gcm";
 
 /// The state of the one key that new data is encrypted with.
 const ACTIVE: &str = "active";
@@ -57,7 +57,7 @@ noun! {
 }
 
 impl PrivateKey {
-    fn encode(&self) -> Answer<Vec<u8>> {
+    fn encode(&self) -> EndpointResult<Vec<u8>> {
         rmp_serde::to_vec_named(&self.parts).map_err(|error| EndpointError::refused(error.to_string()))
     }
 }
@@ -117,11 +117,11 @@ fn open(keystore: &Keystore, key: &RootKey) -> Result<PrivateKey, &'static str> 
         .open_wrapping(&key.meta.key_id, wrapping)
         .and_then(|plain| rmp_serde::from_slice(&plain).ok())
         .map(|parts| PrivateKey { parts })
-        .ok_or("it was encrypted by another keystore than this server's; put the old keystore file back")
+        .ok_or("it was encrypted with a different keystore; restore this server's old keystore file")
 }
 
 /// Makes the first root key, or a new active one when this server cannot open the active one.
-pub(crate) async fn ensure(server: &Server) -> Answer<()> {
+pub(crate) async fn ensure(server: &Server) -> EndpointResult<()> {
     let _lock = server.peers().keyring.lock().await;
     let state = server.state();
     for key in state.root_keys() {
@@ -133,7 +133,7 @@ pub(crate) async fn ensure(server: &Server) -> Answer<()> {
         return Ok(());
     }
     let key = generate(server)?;
-    tracing::info!(key = %key.meta.key_id, "made a root key");
+    tracing::info!(key = %key.meta.key_id, "generated a root key");
     server.commit(Command::RootKeyUpsert(RootKeyUpsert { key })).await.map(|_| ())
 }
 
@@ -147,13 +147,13 @@ fn active(state: &State) -> Option<&RootKey> {
     state.root_keys().find(|key| key.meta.state == ACTIVE).map(AsRef::as_ref)
 }
 
-fn generate(server: &Server) -> Answer<RootKey> {
+fn generate(server: &Server) -> EndpointResult<RootKey> {
     let failed = |what: &str| EndpointError::refused(format!("the system's random source failed while {what}"));
     let random = SystemRandom::new();
-    let signing = Ed25519KeyPair::generate_pkcs8(&random).map_err(|_| failed("making a signing key"))?;
+    let signing = Ed25519KeyPair::generate_pkcs8(&random).map_err(|_| failed("generating a signing key"))?;
     let pair = Ed25519KeyPair::from_pkcs8(signing.as_ref()).map_err(|_| failed("reading a signing key"))?;
     let mut encryption = vec![0; 32];
-    random.fill(&mut encryption).map_err(|_| failed("making an encryption key"))?;
+    random.fill(&mut encryption).map_err(|_| failed("generating an encryption key"))?;
     // What everyone may know comes from the runtime's seeds, as all ids do: a simulation repeats it.
     let id = KeyId::from_random(server.runtime().seeds.id());
     let parts = PrivateParts { signing: Bytes(signing.as_ref().to_vec()), encryption: Bytes(encryption) };
@@ -173,7 +173,7 @@ fn generate(server: &Server) -> Answer<RootKey> {
 }
 
 /// Adds this server's wrapping to a key, in place of one that it cannot open.
-fn with_own_wrapping(server: &Server, mut key: RootKey, private: &PrivateKey) -> Answer<RootKey> {
+fn with_own_wrapping(server: &Server, mut key: RootKey, private: &PrivateKey) -> EndpointResult<RootKey> {
     let keystore = server.keystore();
     let wrapping = keystore.wrap(&key.meta.key_id, private.encode()?);
     let wrapping =

@@ -5,23 +5,28 @@ pub(crate) mod service;
 use nomadd_model::{Bytes, KvEntry, KvOperation, KvWrite, MAX_KV_KEY_BYTES, MAX_KV_VALUE_BYTES, Redacted};
 use nomadd_state::{Command, KvDelete, KvSet, Refused, State, StoredKv};
 
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 use crate::keyring::{self, Owner};
 use crate::server::Server;
 
 /// Reads one entry.
-pub fn read(server: &Server, state: &State, key: &str) -> Answer<Option<KvEntry>> {
+pub fn read(server: &Server, state: &State, key: &str) -> EndpointResult<Option<KvEntry>> {
     state.kv(key).map(|stored| decrypted(server, state, stored)).transpose()
 }
 
 /// Reads the entries whose key starts with a prefix and is visible, in order.
-pub fn list(server: &Server, state: &State, prefix: &str, visible: impl Fn(&str) -> bool) -> Answer<Vec<KvEntry>> {
+pub fn list(
+    server: &Server,
+    state: &State,
+    prefix: &str,
+    visible: impl Fn(&str) -> bool,
+) -> EndpointResult<Vec<KvEntry>> {
     let found = state.kv_by_prefix(prefix).filter(|stored| visible(&stored.key));
     found.map(|stored| decrypted(server, state, stored)).collect()
 }
 
 /// Applies a write. The flag is false if its check-and-set index did not match.
-pub async fn write(server: &Server, write: KvWrite) -> Answer<(u64, bool)> {
+pub async fn write(server: &Server, write: KvWrite) -> EndpointResult<(u64, bool)> {
     check(&write)?;
     let KvWrite { operation, key, flags, value, cas: check_index } = write;
     let command = match operation {
@@ -40,7 +45,7 @@ pub async fn write(server: &Server, write: KvWrite) -> Answer<(u64, bool)> {
     }
 }
 
-fn check(write: &KvWrite) -> Answer<()> {
+fn check(write: &KvWrite) -> EndpointResult<()> {
     let KvWrite { operation, key, value, cas, .. } = write;
     let size = value.0.0.len();
     let problem = match operation {
@@ -60,7 +65,7 @@ fn check(write: &KvWrite) -> Answer<()> {
     Err(EndpointError::bad_request(problem))
 }
 
-fn decrypted(server: &Server, state: &State, stored: &StoredKv) -> Answer<KvEntry> {
+fn decrypted(server: &Server, state: &State, stored: &StoredKv) -> EndpointResult<KvEntry> {
     let StoredKv { key, flags, value, create_index, modify_index } = stored;
     Ok(KvEntry {
         lock_index: 0,

@@ -15,20 +15,20 @@ use nomadd_model::{
 use nomadd_rpc::AGENT_STOPS;
 use nomadd_state::State;
 
-use crate::config::Heartbeats;
+use crate::config::HeartbeatConfig;
 use crate::reschedule;
 pub use outage::Outage;
-pub use suspects::{Contact, Report, Suspects, Verdict};
+pub use suspects::{Contact, ProbeResult, Report, Suspects};
 
 /// The event of a node that was missed.
-pub const MISSED: &str = "Node heartbeat missed";
+pub const HEARTBEAT_MISSED: &str = "Node heartbeat missed";
 
 /// Downs within this time belong together: the node flaps.
-const FLAPS_WITHIN: Duration = Duration::from_secs(600);
+const FLAP_WINDOW: Duration = Duration::from_secs(600);
 /// How long a node is held back after its second down in a row; twice as long after each further one.
-const HOLD: Duration = Duration::from_secs(10);
+const MIN_FLAP_HOLD: Duration = Duration::from_secs(10);
 /// The longest that a node is held back.
-const LONGEST_HOLD: Duration = Duration::from_secs(300);
+const MAX_FLAP_HOLD: Duration = Duration::from_secs(300);
 
 /// The timers of the nodes, and those that somebody misses.
 #[derive(Debug, Default)]
@@ -42,7 +42,7 @@ pub struct Liveness {
 
 impl Liveness {
     /// A new leader gives every node that is not down, and that it has not heard of itself, the failover time.
-    pub fn restore(&mut self, state: &State, config: &Heartbeats, now: Time) {
+    pub fn restore(&mut self, state: &State, config: &HeartbeatConfig, now: Time) {
         for node in state.nodes().filter(|node| node.status != NodeStatus::Down) {
             if !self.due.contains_key(&node.id) {
                 self.set(node.id, now.plus(config.failover_ttl));
@@ -56,7 +56,7 @@ impl Liveness {
     }
 
     /// A node was heard of. Returns how long until it should be heard of again; `jitter` is between 0 and 1.
-    pub fn heard(&mut self, id: NodeId, config: &Heartbeats, jitter: f64, now: Time) -> Duration {
+    pub fn heard(&mut self, id: NodeId, config: &HeartbeatConfig, jitter: f64, now: Time) -> Duration {
         let ttl = self.ttl(config, jitter);
         self.set(id, now.plus(ttl).plus(config.grace));
         self.suspects.heard(id);
@@ -79,7 +79,7 @@ impl Liveness {
     }
 
     /// Looks at a node again after `span`, whatever is heard of it until then.
-    pub fn look_again(&mut self, id: NodeId, span: Duration, now: Time) {
+    pub fn extend_deadline(&mut self, id: NodeId, span: Duration, now: Time) {
         self.set(id, now.plus(span));
     }
 
@@ -98,7 +98,7 @@ impl Liveness {
     }
 
     /// The nodes whose heartbeats are missing for too long; each is told once.
-    pub fn silent(&mut self, now: Time) -> Vec<NodeId> {
+    pub fn take_expired(&mut self, now: Time) -> Vec<NodeId> {
         let mut silent = Vec::new();
         while let Some(&(due, id)) = self.order.first() {
             if due > now {
@@ -128,7 +128,7 @@ impl Liveness {
     }
 
     /// The more nodes, the rarer their heartbeats; spread, so that they do not come at once.
-    fn ttl(&self, config: &Heartbeats, jitter: f64) -> Duration {
+    fn ttl(&self, config: &HeartbeatConfig, jitter: f64) -> Duration {
         let nodes = self.due.len() as f64;
         let spread = if config.max_per_second > 0.0 { nodes / config.max_per_second } else { 0.0 };
         let base = config.min_ttl.0.max((spread * 1e9) as i64);
@@ -144,33 +144,33 @@ impl Liveness {
 }
 
 /// For how much longer a node that is down stays so although it is heard of again: one that flaps is held back, each time longer.
-pub fn held_for(node: &Node, now: Time) -> Option<Duration> {
+pub fn flap_hold(node: &Node, now: Time) -> Option<Duration> {
     let downs: Vec<Time> =
-        node.events.iter().filter(|event| event.message == MISSED).map(|event| event.timestamp).collect();
+        node.events.iter().filter(|event| event.message == HEARTBEAT_MISSED).map(|event| event.timestamp).collect();
     let last = *downs.last()?;
-    let in_a_row = downs.iter().filter(|at| at.plus(FLAPS_WITHIN) > last).count();
+    let in_a_row = downs.iter().filter(|at| at.plus(FLAP_WINDOW) > last).count();
     let doublings = u32::try_from(in_a_row.checked_sub(2)?).unwrap_or(u32::MAX).min(16);
-    let hold = Duration(HOLD.0.saturating_mul(1 << doublings)).min(LONGEST_HOLD);
+    let hold = Duration(MIN_FLAP_HOLD.0.saturating_mul(1 << doublings)).min(MAX_FLAP_HOLD);
     let left = last.plus(hold).since(now);
     // More than the longest is left only where the clock was set back since: it does not tell for how long the node has been down.
-    (left.0 > 0 && left <= LONGEST_HOLD).then_some(left)
+    (left.0 > 0 && left <= MAX_FLAP_HOLD).then_some(left)
 }
 
 /// How long a node whose agent may be restarting is waited for: the grace, and after a stop that was announced the time
 /// between two heartbeats as well.
-pub fn patience(node: &Node, config: &Heartbeats, now: Time) -> Duration {
+pub fn grace_period(node: &Node, config: &HeartbeatConfig, now: Time) -> Duration {
     let announced = node.events.iter().rev().find(|event| event.message == AGENT_STOPS);
     announced.and_then(|event| left_to_return(event, config, now)).map_or(config.grace, |left| left.max(config.grace))
 }
 
 /// Whether a node's agent announced its stop so short a while ago that even its silence is no sign.
-pub fn is_announced(node: &Node, config: &Heartbeats, now: Time) -> bool {
+pub fn is_announced(node: &Node, config: &HeartbeatConfig, now: Time) -> bool {
     let last = node.events.last().filter(|event| event.message == AGENT_STOPS);
     last.is_some_and(|event| left_to_return(event, config, now).is_some())
 }
 
 /// For how much longer an agent that announced its stop may be away.
-fn left_to_return(announced: &NodeEvent, config: &Heartbeats, now: Time) -> Option<Duration> {
+fn left_to_return(announced: &NodeEvent, config: &HeartbeatConfig, now: Time) -> Option<Duration> {
     let whole = Duration(config.min_ttl.0.saturating_add(config.grace.0));
     let left = announced.timestamp.plus(whole).since(now);
     // The clocks of two leaders differ a little. Far more is left only where the clock was set back since: it does not tell when
@@ -211,21 +211,21 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_silent_after_its_time_and_the_grace_and_is_told_once() {
-        let config = Heartbeats::default();
+    fn a_heartbeat_expires_once_after_its_ttl_and_grace() {
+        let config = HeartbeatConfig::default();
         let mut liveness = Liveness::default();
         assert_eq!(liveness.heard(A, &config, 0.0, at(100)), Duration::from_secs(10));
         liveness.heard(B, &config, 0.0, at(105));
         assert_eq!(liveness.next_due(), Some(at(120)));
-        assert_eq!(liveness.silent(at(119)), []);
-        assert_eq!(liveness.silent(at(120)), [A]);
-        assert_eq!(liveness.silent(at(121)), []);
+        assert_eq!(liveness.take_expired(at(119)), []);
+        assert_eq!(liveness.take_expired(at(120)), [A]);
+        assert_eq!(liveness.take_expired(at(121)), []);
         assert_eq!(liveness.active(), 1);
     }
 
     #[test]
-    fn a_heartbeat_moves_the_time_on() {
-        let config = Heartbeats::default();
+    fn a_heartbeat_extends_the_deadline() {
+        let config = HeartbeatConfig::default();
         let mut liveness = Liveness::default();
         liveness.heard(A, &config, 0.5, at(100));
         assert_eq!(liveness.next_due(), Some(at(125)), "10 s, half of it again, and the grace");
@@ -236,34 +236,38 @@ mod tests {
     }
 
     #[test]
-    fn how_long_a_node_is_back_counts_anew_after_each_loss() {
+    fn the_time_since_reconnecting_restarts_after_each_loss() {
         let mut liveness = Liveness::default();
         assert_eq!([10, 15].map(|now| liveness.back_for(A, at(now))), [Duration(0), Duration::from_secs(5)]);
         liveness.forget(A);
         assert_eq!(liveness.back_for(A, at(20)), Duration(0));
-        liveness.look_again(A, Duration(0), at(30));
-        assert_eq!((liveness.silent(at(30)), liveness.back_for(A, at(40))), (vec![A], Duration(0)));
+        liveness.extend_deadline(A, Duration(0), at(30));
+        assert_eq!((liveness.take_expired(at(30)), liveness.back_for(A, at(40))), (vec![A], Duration(0)));
     }
 
     #[test]
-    fn a_process_that_stood_still_makes_nobody_late() {
-        let config = Heartbeats::default();
+    fn a_stalled_server_expires_no_heartbeats() {
+        let config = HeartbeatConfig::default();
         let mut liveness = Liveness::default();
         liveness.heard(A, &config, 0.0, at(100));
         liveness.shift(Duration::from_secs(3600));
-        assert_eq!(liveness.silent(at(3719)), []);
-        assert_eq!(liveness.silent(at(3720)), [A]);
+        assert_eq!(liveness.take_expired(at(3719)), []);
+        assert_eq!(liveness.take_expired(at(3720)), [A]);
     }
 
     #[test]
     fn a_node_that_flaps_is_held_back_each_time_longer() {
-        let down = |seconds| NodeEvent { message: MISSED.to_owned(), timestamp: at(seconds), ..NodeEvent::default() };
+        let down = |seconds| NodeEvent {
+            message: HEARTBEAT_MISSED.to_owned(),
+            timestamp: at(seconds),
+            ..NodeEvent::default()
+        };
         let of = |downs: &[i64]| Node {
             events: downs.iter().map(|seconds| down(*seconds).into()).collect(),
             ..Node::default()
         };
         let check = |downs: &[i64], now: i64, left: Option<i64>| {
-            assert_eq!(held_for(&of(downs), at(now)), left.map(Duration::from_secs), "{downs:?} at {now}");
+            assert_eq!(flap_hold(&of(downs), at(now)), left.map(Duration::from_secs), "{downs:?} at {now}");
         };
         check(&[], 1, None);
         check(&[100], 101, None);
@@ -279,22 +283,22 @@ mod tests {
 
     #[test]
     fn an_announced_stop_is_waited_for() {
-        let config = Heartbeats::default();
+        let config = HeartbeatConfig::default();
         let stops = NodeEvent { message: AGENT_STOPS.to_owned(), timestamp: at(100), ..NodeEvent::default() };
         let node = Node { events: vec![stops.into()], ..Node::default() };
         assert!(is_announced(&node, &config, at(119)) && !is_announced(&node, &config, at(120)));
-        assert_eq!(patience(&node, &config, at(105)), Duration::from_secs(15));
-        assert_eq!(patience(&node, &config, at(500)), config.grace);
-        assert_eq!(patience(&Node::default(), &config, at(500)), config.grace);
+        assert_eq!(grace_period(&node, &config, at(105)), Duration::from_secs(15));
+        assert_eq!(grace_period(&node, &config, at(500)), config.grace);
+        assert_eq!(grace_period(&Node::default(), &config, at(500)), config.grace);
         // The next leader's clock is behind, and one that was set back by much.
         assert!(is_announced(&node, &config, at(97)) && !is_announced(&node, &config, at(40)));
-        assert_eq!(patience(&node, &config, at(97)), Duration::from_secs(20));
-        assert_eq!(patience(&node, &config, at(40)), config.grace);
+        assert_eq!(grace_period(&node, &config, at(97)), Duration::from_secs(20));
+        assert_eq!(grace_period(&node, &config, at(40)), config.grace);
     }
 
     #[test]
-    fn many_nodes_are_asked_less_often() {
-        let config = Heartbeats::default();
+    fn the_heartbeat_ttl_grows_with_the_number_of_nodes() {
+        let config = HeartbeatConfig::default();
         let mut liveness = Liveness::default();
         for number in 0..1000_u16 {
             let mut id = [0; 16];

@@ -10,7 +10,7 @@ use nomadd_gossip::{Gossip, GossipKey, KeyringError, KeyringReport, Member, Prun
 use nomadd_model::AgentMember;
 
 use crate::caller::Caller;
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 use crate::server::Server;
 
 /// A change of the gossip keyring.
@@ -37,19 +37,19 @@ pub struct Keys {
     pub nodes: usize,
 }
 
-fn gossip(server: &Server) -> Answer<&Gossip> {
-    let none = || EndpointError::refused("this agent has no gossip: it runs for development (-dev)");
+fn gossip(server: &Server) -> EndpointResult<&Gossip> {
+    let none = || EndpointError::refused("this agent has no gossip, because it runs with -dev");
     server.cluster().map(super::cluster::Cluster::gossip).ok_or_else(none)
 }
 
 /// Every server that gossip knows; none where this agent has no gossip.
 pub fn list(server: &Server) -> Option<Vec<AgentMember>> {
-    let mut members: Vec<AgentMember> = gossip(server).ok()?.members().iter().map(shown).collect();
+    let mut members: Vec<AgentMember> = gossip(server).ok()?.members().iter().map(to_api).collect();
     members.sort_by(|a, b| a.name.cmp(&b.name));
     Some(members)
 }
 
-fn shown(member: &Member) -> AgentMember {
+fn to_api(member: &Member) -> AgentMember {
     let tags = member.tags.iter().filter(|(key, _)| ***key != *ADDRESS_TAG);
     AgentMember {
         name: member.name.to_string(),
@@ -67,7 +67,7 @@ fn shown(member: &Member) -> AgentMember {
 }
 
 /// Joins servers, `HOST` or `HOST:PORT` of their gossip each. How many answered, and what went wrong with the others.
-pub async fn join(server: &Server, _caller: &Caller, addresses: &[String]) -> Answer<(usize, Vec<String>)> {
+pub async fn join(server: &Server, _caller: &Caller, addresses: &[String]) -> EndpointResult<(usize, Vec<String>)> {
     let report = gossip(server)?.join(addresses).await;
     let errors: Vec<String> = report.errors.into_iter().map(|(_, error)| error.to_string()).collect();
     if let Some(cluster) = server.cluster() {
@@ -77,7 +77,7 @@ pub async fn join(server: &Server, _caller: &Caller, addresses: &[String]) -> An
 }
 
 /// Makes a failed server leave, and with `prune` vanish. A name that nobody has is no error, as in Nomad.
-pub async fn force_leave(server: &Server, _caller: &Caller, name: &str, prune: bool) -> Answer<()> {
+pub async fn force_leave(server: &Server, _caller: &Caller, name: &str, prune: bool) -> EndpointResult<()> {
     let gossip = gossip(server)?;
     let region = &server.config().region;
     let full = format!("{name}.{region}");
@@ -88,12 +88,12 @@ pub async fn force_leave(server: &Server, _caller: &Caller, name: &str, prune: b
 }
 
 /// The keys of gossip, on every server.
-pub async fn keys(server: &Server, _caller: &Caller) -> Answer<Keys> {
+pub async fn keys(server: &Server, _caller: &Caller) -> EndpointResult<Keys> {
     of_report(gossip(server)?.keyring_list().await)
 }
 
 /// Changes the keyring of gossip on every server.
-pub async fn change_keys(server: &Server, _caller: &Caller, change: KeyringChange, key: &str) -> Answer<Keys> {
+pub async fn change_keys(server: &Server, _caller: &Caller, change: KeyringChange, key: &str) -> EndpointResult<Keys> {
     let gossip = gossip(server)?;
     GossipKey::from_base64(key).map_err(|error| EndpointError::bad_request(error.to_string()))?;
     let report = match change {
@@ -104,7 +104,7 @@ pub async fn change_keys(server: &Server, _caller: &Caller, change: KeyringChang
     let keys = of_report(report)?;
     match keys.messages.iter().next() {
         Some((name, reason)) => Err(EndpointError::refused(format!(
-            "{} of {} servers did not do it; {name}: {reason}",
+            "{} of {} servers failed; {name}: {reason}",
             keys.messages.len(),
             keys.nodes
         ))),
@@ -112,14 +112,14 @@ pub async fn change_keys(server: &Server, _caller: &Caller, change: KeyringChang
     }
 }
 
-fn of_report(report: Result<KeyringReport, KeyringError>) -> Answer<Keys> {
+fn of_report(report: Result<KeyringReport, KeyringError>) -> EndpointResult<Keys> {
     let report = report.map_err(|error| EndpointError::refused(error.to_string()))?;
-    let shown =
+    let encode =
         |keys: BTreeMap<GossipKey, usize>| keys.into_iter().map(|(key, count)| (key.to_base64(), count)).collect();
     Ok(Keys {
         messages: report.errors.into_iter().map(|(name, text)| (name.to_string(), text)).collect(),
-        keys: shown(report.keys),
-        primary: shown(report.primary),
+        keys: encode(report.keys),
+        primary: encode(report.primary),
         nodes: report.nodes,
     })
 }

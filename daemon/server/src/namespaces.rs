@@ -4,7 +4,7 @@ use nomadd_model::{Namespace, Text};
 use nomadd_state::{Command, NamespaceDelete, NamespaceUpsert, State};
 
 use crate::caller::Caller;
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 use crate::server::Server;
 
 /// Extra claims go into every identity of the namespace, which must fit into an HTTP header.
@@ -14,7 +14,7 @@ const MAX_EXTRA_CLAIM_BYTES: usize = 8 << 10;
 pub(crate) const MAX_DESCRIPTION: usize = 256;
 
 /// Writes namespaces; returns the index.
-pub async fn upsert(server: &Server, _caller: &Caller, namespaces: Vec<Namespace>) -> Answer<u64> {
+pub async fn upsert(server: &Server, _caller: &Caller, namespaces: Vec<Namespace>) -> EndpointResult<u64> {
     if namespaces.is_empty() {
         return Err(EndpointError::bad_request("must specify at least one namespace"));
     }
@@ -29,7 +29,7 @@ pub async fn upsert(server: &Server, _caller: &Caller, namespaces: Vec<Namespace
 }
 
 /// Deletes namespaces, all or none; returns the index.
-pub async fn delete(server: &Server, _caller: &Caller, names: Vec<Text>) -> Answer<u64> {
+pub async fn delete(server: &Server, _caller: &Caller, names: Vec<Text>) -> EndpointResult<u64> {
     if names.is_empty() {
         return Err(EndpointError::bad_request("must specify at least one namespace to delete"));
     }
@@ -107,13 +107,13 @@ fn problems(namespace: &Namespace) -> Vec<String> {
         }
     }
     if !quota.is_empty() {
-        problems.push(format!("quotas are not there yet: quota {quota:?} would not be in force"));
+        problems.push(format!("quotas are not supported: quota {quota:?} would not be enforced"));
     }
     if vault_configuration.is_some() {
-        problems.push("a vault block cannot be in force: each task names its Vault cluster itself".to_owned());
+        problems.push("a vault block is not supported: each task names its Vault cluster itself".to_owned());
     }
     if consul_configuration.is_some() {
-        problems.push("a consul block cannot be in force: an agent has at most one Consul cluster".to_owned());
+        problems.push("a consul block is not supported: an agent has at most one Consul cluster".to_owned());
     }
     let claims = required_extra_claims.iter().chain(optional_extra_claims);
     if claims.map(|(name, value)| name.len() + value.len()).sum::<usize>() > MAX_EXTRA_CLAIM_BYTES {
@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_cannot_be_in_force_is_refused_and_named() {
+    fn unsupported_settings_are_rejected_by_name() {
         let sound = Namespace { name: "team-a".into(), ..Namespace::default() };
         assert_eq!(problems(&sound), [] as [String; 0]);
         let pools = |default: &str, allowed: Option<&[&str]>, denied: &[&str]| Namespace {

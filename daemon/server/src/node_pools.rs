@@ -4,7 +4,7 @@ use nomadd_model::{Duration, JobStatus, NodePool, Text};
 use nomadd_state::{Command, NodePoolDelete, NodePoolUpsert, State};
 
 use crate::caller::Caller;
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 use crate::namespaces::MAX_DESCRIPTION;
 use crate::server::Server;
 
@@ -12,7 +12,7 @@ use crate::server::Server;
 const IDENTITY_TTL: Duration = Duration::from_secs(24 * 3600);
 
 /// Writes node pools; returns the index.
-pub async fn upsert(server: &Server, _caller: &Caller, mut pools: Vec<NodePool>) -> Answer<u64> {
+pub async fn upsert(server: &Server, _caller: &Caller, mut pools: Vec<NodePool>) -> EndpointResult<u64> {
     if pools.is_empty() {
         return Err(EndpointError::bad_request("must specify at least one node pool"));
     }
@@ -33,7 +33,7 @@ pub async fn upsert(server: &Server, _caller: &Caller, mut pools: Vec<NodePool>)
 }
 
 /// Deletes node pools, all or none; returns the index.
-pub async fn delete(server: &Server, _caller: &Caller, names: Vec<Text>) -> Answer<u64> {
+pub async fn delete(server: &Server, _caller: &Caller, names: Vec<Text>) -> EndpointResult<u64> {
     if names.is_empty() {
         return Err(EndpointError::bad_request("must specify node pools names to delete"));
     }
@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pool_has_a_sound_name_and_a_known_algorithm() {
+    fn a_pool_needs_a_valid_name_and_a_known_algorithm() {
         let sound = NodePool { name: "gpu_1".into(), ..NodePool::default() };
         assert_eq!(problems(&sound), [] as [String; 0]);
         let scheduler = |algorithm: &str| NodePool {

@@ -4,15 +4,15 @@
 //! allocations, told by `inbox` which; `silence` and `inquiry` find out that one is gone; `copies` keeps two agents from being one node; `drain` is what
 //! operators ask for before they take a node away.
 
-mod copies;
 pub(crate) mod drain;
+mod duplicate_id;
+pub(crate) mod event_batch;
 pub(crate) mod inbox;
-pub(crate) mod inquiry;
+pub(crate) mod keepalive;
 pub(crate) mod log;
-pub(crate) mod notes;
+pub(crate) mod probe;
 pub(crate) mod registration;
 mod service;
-pub(crate) mod silence;
 mod subscription;
 pub(crate) mod updates;
 
@@ -26,7 +26,7 @@ use std::sync::Arc;
 
 use crate::broker::key_of;
 use crate::caller::Caller;
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 use crate::evaluation;
 use crate::server::Server;
 
@@ -39,7 +39,7 @@ pub async fn set_eligibility(
     _caller: &Caller,
     id: NodeId,
     eligibility: &str,
-) -> Answer<(u64, NodeEligibilityUpdateResponse)> {
+) -> EndpointResult<(u64, NodeEligibilityUpdateResponse)> {
     let wanted: Eligibility = eligibility
         .parse()
         .map_err(|_| EndpointError::bad_request(format!("invalid scheduling eligibility {eligibility:?}")))?;
@@ -67,7 +67,7 @@ pub async fn set_eligibility(
 }
 
 /// Evaluates every job that a node concerns again.
-pub async fn evaluate(server: &Server, _caller: &Caller, id: NodeId) -> Answer<(u64, NodePurgeResponse)> {
+pub async fn evaluate(server: &Server, _caller: &Caller, id: NodeId) -> EndpointResult<(u64, NodePurgeResponse)> {
     let state = server.state();
     let node = find(&state, id)?;
     let evaluations = evaluation::of_node(&state, node, &server.runtime().seeds);
@@ -100,7 +100,7 @@ pub fn cluster_info(server: &Server) -> Map<String, Value> {
 }
 
 /// Removes a node; what ran there is placed elsewhere.
-pub async fn purge(server: &Server, _caller: &Caller, id: NodeId) -> Answer<(u64, NodePurgeResponse)> {
+pub async fn purge(server: &Server, _caller: &Caller, id: NodeId) -> EndpointResult<(u64, NodePurgeResponse)> {
     let state = server.state();
     let node = state.node(id).ok_or_else(|| EndpointError::refused("node not found"))?;
     let change = |evaluations| Command::NodeDeregister(NodeDeregister { ids: vec![id], evaluations });
@@ -118,7 +118,7 @@ pub(crate) async fn write(
     server: &Server,
     concerned: Option<&Node>,
     change: impl FnOnce(Vec<Evaluation>) -> Command,
-) -> Answer<(u64, Vec<EvaluationId>)> {
+) -> EndpointResult<(u64, Vec<EvaluationId>)> {
     let look = || match concerned {
         Some(node) => evaluation::of_node(&server.state(), node, &server.runtime().seeds),
         None => Vec::new(),
@@ -138,7 +138,7 @@ pub(crate) fn event(server: &Server, subsystem: &str, message: &str) -> NodeEven
     NodeEvent { message: message.into(), subsystem: subsystem.into(), timestamp: server.now(), ..NodeEvent::default() }
 }
 
-fn find(state: &nomadd_state::State, id: NodeId) -> Answer<&Arc<Node>> {
+fn find(state: &nomadd_state::State, id: NodeId) -> EndpointResult<&Arc<Node>> {
     state.node(id).ok_or_else(|| EndpointError::not_found("node not found"))
 }
 

@@ -9,17 +9,17 @@ use nomadd_state::{AutopilotConfigurationSet, Command, Refused, Rehearsal, Sched
 
 use crate::autopilot::{self, Presence};
 use crate::caller::Caller;
-use crate::duty;
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 use crate::keyring;
+use crate::leader;
 use crate::queue::Paused;
 use crate::server::Server;
 
 /// Does something in a task of its own: what is written is taken notice of here, too, when whoever asked for it has gone away.
-pub(crate) async fn to_its_end<T: Send + 'static>(
+pub(crate) async fn run_to_completion<T: Send + 'static>(
     server: &Server,
-    work: impl Future<Output = Answer<T>> + Send + 'static,
-) -> Answer<T> {
+    work: impl Future<Output = EndpointResult<T>> + Send + 'static,
+) -> EndpointResult<T> {
     let done = server.runtime().tasks.spawn(TaskKind::Request, work).await;
     done.ok().flatten().unwrap_or_else(|| Err(ProposeError::Stopped.into()))
 }
@@ -30,7 +30,7 @@ pub async fn set_scheduler_configuration(
     _caller: &Caller,
     mut config: SchedulerConfiguration,
     check_index: Option<u64>,
-) -> Answer<(u64, bool)> {
+) -> EndpointResult<(u64, bool)> {
     if config.scheduler_algorithm.is_empty() {
         config.scheduler_algorithm = "binpack".to_owned();
     }
@@ -40,17 +40,17 @@ pub async fn set_scheduler_configuration(
             config.scheduler_algorithm
         )));
     }
-    to_its_end(server, set_and_pause(server.clone(), SchedulerConfigurationSet { config, check_index })).await
+    run_to_completion(server, set_and_pause(server.clone(), SchedulerConfigurationSet { config, check_index })).await
 }
 
-async fn set_and_pause(server: Server, set: SchedulerConfigurationSet) -> Answer<(u64, bool)> {
+async fn set_and_pause(server: Server, set: SchedulerConfigurationSet) -> EndpointResult<(u64, bool)> {
     let paused = if set.config.pause_eval_broker { Paused::Yes } else { Paused::No };
     let committed = server.raft().propose(Command::SchedulerConfigurationSet(set)).await?;
     match committed.response.refused() {
         None => {
             server.queue().set_paused(paused);
             // What waits for room may push others out now.
-            duty::unblock_all(&server, &server.state());
+            leader::unblock_all(&server, &server.state());
             Ok((committed.index, true))
         }
         Some(Refused::Changed { .. }) => Ok((committed.index, false)),
@@ -59,12 +59,12 @@ async fn set_and_pause(server: Server, set: SchedulerConfigurationSet) -> Answer
 }
 
 /// Keeps a note with the command of the next release (tests of upgrades). The index at which it counts.
-pub async fn rehearse(server: &Server, _caller: &Caller, note: String) -> Answer<u64> {
+pub async fn rehearse(server: &Server, _caller: &Caller, note: String) -> EndpointResult<u64> {
     Ok(server.commit(Command::Rehearsal(Rehearsal { note: note.into() })).await?.index)
 }
 
 /// The servers of the cluster, as raft knows them.
-pub fn raft_configuration(server: &Server, _caller: &Caller) -> Answer<RaftConfiguration> {
+pub fn raft_configuration(server: &Server, _caller: &Caller) -> EndpointResult<RaftConfiguration> {
     let configuration = server.raft().configuration();
     let servers = configuration.members.into_iter().map(|member| RaftServer {
         address: member.server.address,
@@ -86,7 +86,7 @@ pub enum Named<'a> {
     Address(&'a str),
 }
 
-fn find(server: &Server, named: Named<'_>) -> Answer<nomadd_raft::Member> {
+fn find(server: &Server, named: Named<'_>) -> EndpointResult<nomadd_raft::Member> {
     let members = server.raft().configuration().members;
     let (what, value) = match named {
         Named::Id(id) => ("id", id),
@@ -100,7 +100,7 @@ fn find(server: &Server, named: Named<'_>) -> Answer<nomadd_raft::Member> {
 }
 
 /// Removes a server that will not come back.
-pub async fn remove_peer(server: &Server, _caller: &Caller, named: Named<'_>) -> Answer<()> {
+pub async fn remove_peer(server: &Server, _caller: &Caller, named: Named<'_>) -> EndpointResult<()> {
     let member = find(server, named)?;
     let voters = server.raft().configuration().members.iter().filter(|member| member.voter).count();
     if member.voter && voters == 1 {
@@ -108,16 +108,16 @@ pub async fn remove_peer(server: &Server, _caller: &Caller, named: Named<'_>) ->
     }
     if member.leader {
         return Err(EndpointError::refused(
-            "the leader cannot be removed while it leads: transfer the leadership first (operator raft transfer-leadership)",
+            "the leader cannot be removed: transfer the leadership first (operator raft transfer-leadership)",
         ));
     }
     server.raft().remove(member.id).await.map_err(|error| EndpointError::refused(error.to_string()))?;
-    server.look_for_company();
+    server.refresh_cluster_mode();
     Ok(())
 }
 
 /// Makes another server the leader.
-pub async fn transfer_leadership(server: &Server, _caller: &Caller, named: Named<'_>) -> Answer<()> {
+pub async fn transfer_leadership(server: &Server, _caller: &Caller, named: Named<'_>) -> EndpointResult<()> {
     let member = find(server, named)?;
     if member.leader {
         return Ok(());
@@ -131,7 +131,7 @@ pub async fn set_autopilot(
     _caller: &Caller,
     config: AutopilotConfiguration,
     check_index: Option<u64>,
-) -> Answer<(u64, bool)> {
+) -> EndpointResult<(u64, bool)> {
     let set = AutopilotConfigurationSet { config, check_index };
     let committed = server.raft().propose(Command::AutopilotConfigurationSet(set)).await?;
     match committed.response.refused() {
@@ -165,7 +165,7 @@ pub struct ServerHealth {
 }
 
 /// How each server is, as the leader sees it.
-pub fn health(server: &Server, _caller: &Caller) -> Answer<Vec<ServerHealth>> {
+pub fn health(server: &Server, _caller: &Caller) -> EndpointResult<Vec<ServerHealth>> {
     let index = server.state().index();
     let Some(cluster) = server.cluster() else {
         let members = server.raft().configuration().members.into_iter();
@@ -212,7 +212,7 @@ pub async fn save_snapshot(
     server: &Server,
     _caller: &Caller,
     out: impl Write + Send + 'static,
-) -> Answer<SnapshotHeader> {
+) -> EndpointResult<SnapshotHeader> {
     server.raft().snapshot_save(out).await.map_err(|error| of_snapshot(&error))
 }
 
@@ -226,7 +226,11 @@ pub enum MissingKeys {
 }
 
 /// Puts the state of a snapshot in the place of this cluster's. All of it is checked first, also that its data can be decrypted.
-pub async fn restore_snapshot(server: &Server, caller: &Caller, from: impl Read + Send + 'static) -> Answer<u64> {
+pub async fn restore_snapshot(
+    server: &Server,
+    caller: &Caller,
+    from: impl Read + Send + 'static,
+) -> EndpointResult<u64> {
     restore_snapshot_with(server, caller, from, MissingKeys::Refuse).await
 }
 
@@ -236,19 +240,19 @@ pub async fn restore_snapshot_with(
     _caller: &Caller,
     from: impl Read + Send + 'static,
     missing: MissingKeys,
-) -> Answer<u64> {
-    to_its_end(server, restore(server.clone(), from, missing)).await
+) -> EndpointResult<u64> {
+    run_to_completion(server, restore(server.clone(), from, missing)).await
 }
 
-async fn restore(server: Server, from: impl Read + Send + 'static, missing: MissingKeys) -> Answer<u64> {
+async fn restore(server: Server, from: impl Read + Send + 'static, missing: MissingKeys) -> EndpointResult<u64> {
     server.await_command_set(server.raft().commands()).await;
-    let keys = keyring::Held::of(&server);
+    let keys = keyring::HeldKeys::of(&server);
     let check = |restored: &State| match missing {
         MissingKeys::Refuse => keys.check_restore(&server, restored),
         MissingKeys::Force => Ok(()),
     };
     let index = server.raft().snapshot_restore_checked(from, check).await.map_err(|error| of_snapshot(&error))?;
-    duty::begin_anew(&server, keys).await?;
+    leader::rebuild_after_restore(&server, keys).await?;
     Ok(index)
 }
 

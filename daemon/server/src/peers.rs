@@ -23,17 +23,17 @@ use crate::members::witnesses::Witnesses;
 use crate::server::Server;
 
 /// A server that was not heard for so long is not in contact.
-pub(crate) const IN_CONTACT: Duration = Duration::from_secs(2);
+pub(crate) const CONTACT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a server may take to answer a small question.
-const QUESTION: Duration = Duration::from_secs(2);
+const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a server keeps to whom it forms a cluster with.
-const PROMISE: Span = Span::from_secs(30);
+const BOOTSTRAP_PROMISE_TTL: Span = Span::from_secs(30);
 /// How long a read waits until this server has applied what it must show.
-const CATCHING_UP: Duration = Duration::from_secs(5);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Another server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Other {
+pub struct Peer {
     /// Its id.
     pub id: ServerId,
     /// `NAME.REGION`.
@@ -62,7 +62,7 @@ pub(crate) struct Peers {
 /// Consistent reads that wait for an index: all that come while one question is under way share the next.
 #[derive(Debug, Default)]
 struct Reads {
-    asking: bool,
+    in_flight: bool,
     waiting: Vec<oneshot::Sender<Option<u64>>>,
 }
 
@@ -82,7 +82,7 @@ impl Peers {
 
 /// Whether what answers at an address is the host that gave it: at a loopback address this server finds its own, unless its
 /// whole cluster lives there.
-fn tells_of_its_host(address: &str, own: &str) -> bool {
+fn is_probe_meaningful(address: &str, own: &str) -> bool {
     let is_loopback = |text: &str| text.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback());
     !address.is_empty() && (!is_loopback(address) || is_loopback(own))
 }
@@ -98,12 +98,12 @@ pub enum Company {
 
 impl Server {
     /// The other servers of the raft configuration.
-    pub fn others(&self) -> Vec<Other> {
+    pub fn others(&self) -> Vec<Peer> {
         let own = self.raft().id();
         let members = self.raft().configuration().members.into_iter();
         members
             .filter(|member| member.id != own)
-            .map(|member| Other {
+            .map(|member| Peer {
                 id: member.id,
                 name: member.server.name,
                 address: member.server.address,
@@ -113,9 +113,9 @@ impl Server {
     }
 
     /// The leader, when it is another server.
-    pub fn leader(&self) -> Option<Other> {
+    pub fn leader(&self) -> Option<Peer> {
         let (id, server) = self.raft().leader().filter(|(id, _)| *id != self.raft().id())?;
-        Some(Other { id, name: server.name, address: server.address, leader: true })
+        Some(Peer { id, name: server.name, address: server.address, leader: true })
     }
 
     /// A connection with the server at `HOST:PORT`.
@@ -126,7 +126,7 @@ impl Server {
     /// Whether the host of `HOST:PORT` answers to a bare connection, refuses it, or is silent.
     pub(crate) async fn probe(&self, address: &str) -> Reach {
         match &self.peers().dial {
-            Some(dial) if tells_of_its_host(address, &self.config().rpc_address) => dial.probe(address).await,
+            Some(dial) if is_probe_meaningful(address, &self.config().rpc_address) => dial.probe(address).await,
             _ => Reach::Unknown,
         }
     }
@@ -142,12 +142,12 @@ impl Server {
         if self.peers().alone.load(Ordering::Acquire) { Company::Alone } else { Company::Others }
     }
     /// Notes whether there are other servers. The leader says so before it takes the first one in.
-    pub(crate) fn note_company(&self, company: Company) {
+    pub(crate) fn set_cluster_mode(&self, company: Company) {
         self.peers().alone.store(company == Company::Alone, Ordering::Release);
     }
     /// Looks at the raft configuration.
-    pub(crate) fn look_for_company(&self) {
-        self.note_company(if self.others().is_empty() { Company::Alone } else { Company::Others });
+    pub(crate) fn refresh_cluster_mode(&self) {
+        self.set_cluster_mode(if self.others().is_empty() { Company::Alone } else { Company::Others });
     }
 
     /// Waits until everything that was acknowledged before the call is applied here.
@@ -156,13 +156,13 @@ impl Server {
         let ask = {
             let mut reads = self.peers().reads.lock().unwrap_or_else(PoisonError::into_inner);
             reads.waiting.push(sender);
-            !std::mem::replace(&mut reads.asking, true)
+            !std::mem::replace(&mut reads.in_flight, true)
         };
         if ask {
-            self.runtime().tasks.spawn(TaskKind::Request, keep_asking(self.clone()));
+            self.runtime().tasks.spawn(TaskKind::Request, serve_read_index_waiters(self.clone()));
         }
         let index = receiver.await.ok().flatten().ok_or(RpcError::NoLeader)?;
-        match tokio::time::timeout(CATCHING_UP, self.raft().wait_for(index)).await {
+        match tokio::time::timeout(CATCH_UP_TIMEOUT, self.raft().wait_for(index)).await {
             Ok(_) => Ok(()),
             Err(_) => Err(RpcError::Busy),
         }
@@ -175,7 +175,7 @@ impl Server {
         }
         let connection = self.leader_connection()?;
         let asked = call::<_, ReadIndexResponse>(&*connection, Method::ReadIndex, &ReadIndexRequest {});
-        Ok(within(QUESTION, asked).await?.index)
+        Ok(within(RPC_TIMEOUT, asked).await?.index)
     }
 
     /// Promises to form a new cluster with one server only; whether the promise is given.
@@ -189,7 +189,7 @@ impl Server {
         match *promised {
             Some((other, until)) if other != id && until > now => false,
             _ => {
-                *promised = Some((id, now.plus(PROMISE)));
+                *promised = Some((id, now.plus(BOOTSTRAP_PROMISE_TTL)));
                 true
             }
         }
@@ -206,7 +206,7 @@ impl Server {
     pub(crate) fn witnesses(&self) -> &Witnesses {
         &self.peers().witnesses
     }
-    pub(crate) fn note_cluster(&self, cluster: Cluster) {
+    pub(crate) fn set_cluster(&self, cluster: Cluster) {
         // An agent has one gossip.
         let _twice = self.peers().cluster.set(cluster);
     }
@@ -217,7 +217,7 @@ impl Server {
     }
 
     /// The server that holds the control stream of a node, when another one does.
-    pub async fn who_holds(&self, node_id: NodeId) -> Option<Other> {
+    pub async fn who_holds(&self, node_id: NodeId) -> Option<Peer> {
         let (sender, mut answers) = tokio::sync::mpsc::channel(1);
         for other in self.others() {
             let (server, sender) = (self.clone(), sender.clone());
@@ -225,7 +225,7 @@ impl Server {
                 let Ok(connection) = server.dial(&other.address) else { return };
                 let request = NodeHereRequest { node_id, ..NodeHereRequest::default() };
                 let asked = call::<_, NodeHereResponse>(&*connection, Method::NodeHere, &request);
-                if matches!(within(QUESTION, asked).await, Ok(answer) if answer.here) {
+                if matches!(within(RPC_TIMEOUT, asked).await, Ok(answer) if answer.here) {
                     // Only the first answer counts.
                     let _late = sender.try_send(other);
                 }
@@ -237,12 +237,12 @@ impl Server {
 }
 
 /// Asks as long as somebody waits; who came while a question was under way is answered by the next.
-async fn keep_asking(server: Server) {
+async fn serve_read_index_waiters(server: Server) {
     loop {
         let waiting = {
             let mut reads = server.peers().reads.lock().unwrap_or_else(PoisonError::into_inner);
             let waiting = std::mem::take(&mut reads.waiting);
-            reads.asking = !waiting.is_empty();
+            reads.in_flight = !waiting.is_empty();
             waiting
         };
         if waiting.is_empty() {
@@ -272,22 +272,26 @@ mod tests {
     use crate::testing;
 
     #[tokio::test]
-    async fn a_promise_is_kept_for_its_time_though_the_clock_is_set() {
-        let (_folder, server) = testing::open(|log, _| log.bootstrap = Bootstrap::Wait).await;
+    async fn a_bootstrap_promise_is_unaffected_by_clock_changes() {
+        let (_directory, server) = testing::open(|log, _| log.bootstrap = Bootstrap::Wait).await;
         let (one, other, clock) = (NodeId([1; 16]), NodeId([2; 16]), &server.runtime().clock);
         assert!(server.promise(one));
         clock.set(clock.now().plus(Span::from_secs(3600)));
         assert!(server.promise(one) && !server.promise(other), "an hour ahead, but no time has passed");
         clock.set(clock.now().plus(Span::from_secs(-3600)));
-        clock.advance(PROMISE);
+        clock.advance(BOOTSTRAP_PROMISE_TTL);
         assert!(server.promise(other), "the clock went back, but the time is over");
     }
 
     #[test]
-    fn what_answers_at_a_loopback_address_is_no_sign_of_life_of_another_host() {
-        assert!(!tells_of_its_host("127.0.0.1:4646", "10.0.0.1:4647") && !tells_of_its_host("[::1]:4646", "s1:4647"));
-        assert!(tells_of_its_host("10.0.0.7:4646", "10.0.0.1:4647") && tells_of_its_host("n7:4646", "10.0.0.1:4647"));
-        assert!(tells_of_its_host("127.0.0.7:4646", "127.0.0.1:4647"), "a cluster on one host");
-        assert!(!tells_of_its_host("", "10.0.0.1:4647"));
+    fn a_probe_of_a_loopback_address_says_nothing_about_another_host() {
+        assert!(
+            !is_probe_meaningful("127.0.0.1:4646", "10.0.0.1:4647") && !is_probe_meaningful("[::1]:4646", "s1:4647")
+        );
+        assert!(
+            is_probe_meaningful("10.0.0.7:4646", "10.0.0.1:4647") && is_probe_meaningful("n7:4646", "10.0.0.1:4647")
+        );
+        assert!(is_probe_meaningful("127.0.0.7:4646", "127.0.0.1:4647"), "a cluster on one host");
+        assert!(!is_probe_meaningful("", "10.0.0.1:4647"));
     }
 }

@@ -15,7 +15,7 @@ use crate::broker::{self, Broker, Delivery, Limits, Now, StaleDelivery, Token, k
 
 /// Something to be written, found while evaluations were moved about.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Ended {
+pub enum OutboxEntry {
     /// A newer evaluation of the job was processed.
     Superseded(EvaluationId),
     /// Another evaluation blocks for the same job.
@@ -25,7 +25,7 @@ pub enum Ended {
 }
 
 /// More workers than all servers of a cluster have.
-const MOST_WORKERS: usize = 1024;
+const MAX_REMOTE_WORKERS: usize = 1024;
 
 /// How much waits where.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -44,10 +44,10 @@ struct Inner {
     paused: bool,
     broker: Broker,
     blocked: Blocked,
-    outbox: Vec<Ended>,
+    outbox: Vec<OutboxEntry>,
     /// What workers on other servers were given last.
     given: BTreeMap<u64, (EvaluationId, Token)>,
-    /// When `keep_time` looks again, on the steady clock; never, when nothing is due.
+    /// When `run_timers` looks again, on the steady clock; never, when nothing is due.
     planned: Option<Time>,
 }
 
@@ -90,17 +90,17 @@ impl Queue {
     pub fn restore<'a>(
         &self,
         open: impl Iterator<Item = &'a Arc<Evaluation>>,
-        helpful: &[(NodeId, Text, u64)],
+        schedulable_nodes: &[(NodeId, Text, u64)],
         paused: Paused,
     ) {
         let mut inner = self.lock();
         inner.leading = true;
         inner.paused = paused == Paused::Yes;
-        inner.broker.begin_anew();
+        inner.broker.reset();
         inner.blocked = Blocked::default();
         inner.outbox.clear();
         inner.given.clear();
-        for (node, class, index) in helpful {
+        for (node, class, index) in schedulable_nodes {
             // Nothing waits yet: this is remembered for those that come now.
             inner.blocked.unblock(*node, class, *index, self.clock.steady());
         }
@@ -116,7 +116,7 @@ impl Queue {
     pub fn clear(&self) {
         let mut inner = self.lock();
         inner.leading = false;
-        inner.broker.begin_anew();
+        inner.broker.reset();
         inner.blocked = Blocked::default();
         inner.outbox.clear();
         inner.given.clear();
@@ -180,7 +180,7 @@ impl Queue {
                     && !inner.paused
                     && let Some(delivery) = inner.broker.dequeue_of(kinds, self.now())
                 {
-                    self.plan(&inner);
+                    self.reschedule_timer(&inner);
                     return delivery;
                 }
             }
@@ -193,13 +193,13 @@ impl Queue {
     pub async fn take_for(&self, worker: u64, kinds: &[Text]) -> Delivery {
         let before = self.lock().given.remove(&worker);
         if let Some((id, token)) = before
-            && self.refuse(id, token).is_ok()
+            && self.nack(id, token).is_ok()
         {
-            tracing::debug!(evaluation = %id, "a worker lost an evaluation on the way; it will be tried again");
+            tracing::debug!(evaluation = %id, "a follower worker lost an evaluation in transit; redelivering it");
         }
         let delivery = self.take_of(kinds).await;
         let mut inner = self.lock();
-        if inner.given.len() >= MOST_WORKERS {
+        if inner.given.len() >= MAX_REMOTE_WORKERS {
             inner.given.clear();
         }
         inner.given.insert(worker, (delivery.evaluation.id, delivery.token));
@@ -215,11 +215,11 @@ impl Queue {
     }
 
     /// The worker could not finish it.
-    pub fn refuse(&self, id: EvaluationId, token: Token) -> Result<(), StaleDelivery> {
+    pub fn nack(&self, id: EvaluationId, token: Token) -> Result<(), StaleDelivery> {
         let mut inner = self.lock();
-        let actions = inner.broker.refuse(id, token, self.now())?;
+        let actions = inner.broker.nack(id, token, self.now())?;
         self.perform_broker(&mut inner, actions);
-        self.plan(&inner);
+        self.reschedule_timer(&inner);
         Ok(())
     }
 
@@ -229,9 +229,9 @@ impl Queue {
     }
 
     /// Pauses a delivery until the guard is let go, also by a call that is given up in the middle.
-    pub fn pausing(&self, id: EvaluationId, token: Token) -> Result<Pausing<'_>, StaleDelivery> {
+    pub fn pausing(&self, id: EvaluationId, token: Token) -> Result<PauseGuard<'_>, StaleDelivery> {
         self.pause(id, token)?;
-        Ok(Pausing { queue: self, id, token, over: false })
+        Ok(PauseGuard { queue: self, id, token, over: false })
     }
 
     /// The worker goes on.
@@ -240,7 +240,7 @@ impl Queue {
     }
 
     /// What has to be written; waits for something.
-    pub async fn ended(&self) -> Vec<Ended> {
+    pub async fn ended(&self) -> Vec<OutboxEntry> {
         loop {
             let notified = self.outbox.notified();
             tokio::pin!(notified);
@@ -254,7 +254,7 @@ impl Queue {
     }
 
     /// Lets time pass for delayed evaluations and silent workers, for ever.
-    pub async fn keep_time(&self) {
+    pub async fn run_timers(&self) {
         loop {
             let due = self.due.notified();
             tokio::pin!(due);
@@ -302,7 +302,7 @@ impl Queue {
                 inner.blocked.forget(&[evaluation.id]);
                 let actions = inner.broker.enqueue(evaluation, self.now());
                 self.perform_broker(inner, actions);
-                self.plan(inner);
+                self.reschedule_timer(inner);
             }
             // It waits for a dependency, not for capacity, and `apply` makes it pending when that changes.
             EvaluationStatus::Blocked if !evaluation.waiting_groups.is_empty() => {
@@ -334,8 +334,8 @@ impl Queue {
                     self.ready.notify_one();
                     self.ready_filtered.notify_waiters();
                 }
-                broker::Action::Cancel(ids) => self.put_out(inner, ids.into_iter().map(Ended::Superseded)),
-                broker::Action::GiveUp(evaluation) => self.put_out(inner, [Ended::GaveUp(evaluation)]),
+                broker::Action::Cancel(ids) => self.push_outbox(inner, ids.into_iter().map(OutboxEntry::Superseded)),
+                broker::Action::GiveUp(evaluation) => self.push_outbox(inner, [OutboxEntry::GaveUp(evaluation)]),
             }
         }
     }
@@ -346,15 +346,15 @@ impl Queue {
                 blocked::Action::Enqueue(evaluation) => {
                     let actions = inner.broker.enqueue(evaluation, self.now());
                     self.perform_broker(inner, actions);
-                    self.plan(inner);
+                    self.reschedule_timer(inner);
                 }
-                blocked::Action::Cancel(evaluation) => self.put_out(inner, [Ended::Duplicate(evaluation)]),
+                blocked::Action::Cancel(evaluation) => self.push_outbox(inner, [OutboxEntry::Duplicate(evaluation)]),
             }
         }
     }
 
-    /// Wakes `keep_time` when something is due before it would look by itself; what is due later than planned it finds then.
-    fn plan(&self, inner: &Inner) {
+    /// Wakes `run_timers` when something is due before it would look by itself; what is due later than planned it finds then.
+    fn reschedule_timer(&self, inner: &Inner) {
         if let Some(next) = inner.broker.next_due()
             && inner.planned.is_none_or(|planned| next < planned)
         {
@@ -362,7 +362,7 @@ impl Queue {
         }
     }
 
-    fn put_out(&self, inner: &mut Inner, ended: impl IntoIterator<Item = Ended>) {
+    fn push_outbox(&self, inner: &mut Inner, ended: impl IntoIterator<Item = OutboxEntry>) {
         inner.outbox.extend(ended);
         self.outbox.notify_one();
     }
@@ -378,14 +378,14 @@ impl Queue {
 
 /// A delivery whose time stands still.
 #[derive(Debug)]
-pub struct Pausing<'q> {
+pub struct PauseGuard<'q> {
     queue: &'q Queue,
     id: EvaluationId,
     token: Token,
     over: bool,
 }
 
-impl Pausing<'_> {
+impl PauseGuard<'_> {
     /// The worker goes on; refused when the delivery is in other hands by now.
     pub fn end(mut self) -> Result<(), StaleDelivery> {
         self.over = true;
@@ -393,7 +393,7 @@ impl Pausing<'_> {
     }
 }
 
-impl Drop for Pausing<'_> {
+impl Drop for PauseGuard<'_> {
     fn drop(&mut self) {
         if !self.over {
             // A stale delivery is in somebody else's hands already.
@@ -426,14 +426,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_was_lost_on_the_way_to_a_worker_comes_again_when_it_asks() {
+    async fn an_evaluation_lost_in_transit_is_redelivered_at_the_workers_next_request() {
         let (queue, id) = queue();
         let lost = queue.take_for(5, &[]).await;
         assert_eq!(lost.evaluation.id, id);
         let timely = tokio::time::timeout(std::time::Duration::from_secs(60), async {
             tokio::select! {
                 again = queue.take_for(5, &[]) => again,
-                () = queue.keep_time() => unreachable!("it keeps time for ever"),
+                () = queue.run_timers() => unreachable!("it keeps time for ever"),
             }
         });
         let again = timely.await.expect("it comes before the time of a delivery is over");
@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_time_of_a_delivery_goes_on_when_a_call_is_given_up() {
+    async fn the_nack_timer_resumes_when_a_call_is_cancelled() {
         let (queue, id) = queue();
         let delivery = queue.take().await;
         let due = |queue: &Queue| queue.lock().broker.next_due();

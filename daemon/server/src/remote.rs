@@ -14,12 +14,12 @@ use crate::broker::{StaleDelivery, Token};
 use crate::error::EndpointError;
 use crate::keyring;
 use crate::server::Server;
-use crate::worker::goes_on_waiting;
+use crate::worker::reblock_if_unchanged;
 
 /// The longest wait for an evaluation.
-const LONGEST: Duration = Duration::from_secs(5);
+const MAX_DEQUEUE_WAIT: Duration = Duration::from_secs(5);
 /// A token on the wire holds the term above these bits: a token of another leadership does not count.
-const TERM: u32 = 40;
+const TERM_SHIFT: u32 = 40;
 
 /// A message of the consensus.
 pub(crate) async fn raft(server: &Server, method: Method, request: &[u8]) -> Result<Vec<u8>, RpcError> {
@@ -34,8 +34,8 @@ pub(crate) async fn scheduling(server: &Server, method: Method, request: &[u8]) 
     }
     let term = leadership.term;
     let token = |wire: u64| {
-        if wire >> TERM == term & (u64::MAX >> TERM) {
-            Ok(Token(wire & ((1 << TERM) - 1)))
+        if wire >> TERM_SHIFT == term & (u64::MAX >> TERM_SHIFT) {
+            Ok(Token(wire & ((1 << TERM_SHIFT) - 1)))
         } else {
             Err(stale(StaleDelivery))
         }
@@ -49,14 +49,14 @@ pub(crate) async fn scheduling(server: &Server, method: Method, request: &[u8]) 
                     worker => server.queue().take_for(worker, &schedulers).await,
                 }
             };
-            let taken = tokio::time::timeout(wait.to_std().min(LONGEST), next).await;
+            let taken = tokio::time::timeout(wait.to_std().min(MAX_DEQUEUE_WAIT), next).await;
             let answer = match taken {
                 Ok(delivery) => {
                     // This server may have lost the leadership and won it again while the worker waited.
                     let term = server.raft().leadership().borrow().term;
                     EvaluationDequeueResponse {
                         evaluation: Some(nomadd_model::Evaluation::clone(&delivery.evaluation)),
-                        token: (term << TERM) | delivery.token.0,
+                        token: (term << TERM_SHIFT) | delivery.token.0,
                         now: server.now(),
                     }
                 }
@@ -71,7 +71,7 @@ pub(crate) async fn scheduling(server: &Server, method: Method, request: &[u8]) 
         }
         Method::EvaluationRefuse => {
             let EvaluationDoneRequest { id, token: wire } = decode(request)?;
-            server.queue().refuse(id, token(wire)?).map_err(stale)?;
+            server.queue().nack(id, token(wire)?).map_err(stale)?;
             Ok(encode(&Acknowledged::default())?)
         }
         Method::PlanSubmit => {
@@ -90,13 +90,13 @@ pub(crate) async fn scheduling(server: &Server, method: Method, request: &[u8]) 
                 0 => None,
                 wire => Some(server.queue().pausing(id, token(wire)?).map_err(stale)?),
             };
-            if goes_on_waiting(server, &evaluations) {
+            if reblock_if_unchanged(server, &evaluations) {
                 return Ok(encode(&Acknowledged { index: server.state().index() })?);
             }
             let index = server.evaluations().write(evaluations).await.map_err(of_endpoint)?;
             Ok(encode(&Acknowledged { index })?)
         }
-        other => Err(RpcError::Refused(format!("{other} is not about scheduling"))),
+        other => Err(RpcError::Refused(format!("{other} is not a scheduling method"))),
     }
 }
 
@@ -107,7 +107,7 @@ pub(crate) async fn keyring(server: &Server, request: &[u8]) -> Result<Vec<u8>, 
     if !request.wrapped.is_empty() && !server.leads() {
         return Err(RpcError::NoLeader);
     }
-    let answer = keyring::handover::answer(server, request).await.map_err(of_endpoint)?;
+    let answer = keyring::replication::serve(server, request).await.map_err(of_endpoint)?;
     Ok(encode(&answer)?)
 }
 

@@ -5,7 +5,7 @@ mod fuzzy;
 use nomadd_model::{SearchRequest, SearchResponse};
 use nomadd_state::State;
 
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 
 pub use fuzzy::{fuzzy, fuzzy_where, fuzzy_with};
 
@@ -58,7 +58,7 @@ impl Scope<'_> {
 }
 
 /// Ids that begin with a text, of one kind or of all. `namespace` may be `*`.
-pub fn prefix(state: &State, namespace: &str, request: &SearchRequest) -> Answer<SearchResponse> {
+pub fn prefix(state: &State, namespace: &str, request: &SearchRequest) -> EndpointResult<SearchResponse> {
     prefix_where(state, namespace, request, &|_| true)
 }
 
@@ -68,7 +68,7 @@ pub fn prefix_where(
     namespace: &str,
     request: &SearchRequest,
     visible: Visible<'_>,
-) -> Answer<SearchResponse> {
+) -> EndpointResult<SearchResponse> {
     let contexts = contexts(&request.context)?;
     let mut response = SearchResponse::default();
     for context in contexts {
@@ -80,7 +80,7 @@ pub fn prefix_where(
 }
 
 /// The contexts that a request names.
-fn contexts(context: &str) -> Answer<Vec<&'static str>> {
+fn contexts(context: &str) -> EndpointResult<Vec<&'static str>> {
     if matches!(context, "" | "all") {
         return Ok(CONTEXTS.to_vec());
     }
@@ -206,7 +206,7 @@ mod tests {
         state
     }
 
-    fn ask(context: &str, text: &str) -> Answer<SearchResponse> {
+    fn ask(context: &str, text: &str) -> EndpointResult<SearchResponse> {
         let request = SearchRequest { context: context.into(), prefix: text.into(), ..SearchRequest::default() };
         prefix(&state(), "default", &request)
     }

@@ -16,16 +16,16 @@ use crate::acl::AclState;
 use crate::applier::Plans;
 use crate::batch::Batch;
 use crate::config::Config;
-use crate::duty;
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 use crate::events::{self, Events};
 use crate::jobs::Dispatches;
 use crate::keyring::signing_key::Demand;
 use crate::keyring::{self, Keystore, KeystoreError};
+use crate::leader;
 use crate::liveness::{Liveness, Outage};
+use crate::nodes::event_batch::NodeEventBatch;
 use crate::nodes::inbox::{self, Inboxes};
-use crate::nodes::notes::Notes;
-use crate::nodes::silence;
+use crate::nodes::keepalive;
 use crate::nodes::updates::ClientUpdates;
 use crate::peers::Peers;
 use crate::queue::Queue;
@@ -36,7 +36,7 @@ use crate::worker::pool::WorkerConfig;
 use crate::worker::{self, Evaluations};
 
 /// How many writes of each kind may wait.
-const WAITING: usize = 4096;
+const BATCH_QUEUE_CAPACITY: usize = 4096;
 
 /// How often, and how many times, a write checks whether the command set was raised.
 const COMMAND_SET_CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_millis(5);
@@ -52,9 +52,9 @@ pub enum StartError {
 
 /// A server. A clone is the same one.
 #[derive(Clone)]
-pub struct Server(Arc<Shared>);
+pub struct Server(Arc<ServerInner>);
 
-struct Shared {
+struct ServerInner {
     config: Config,
     raft: Raft,
     runtime: Runtime,
@@ -63,12 +63,12 @@ struct Shared {
     plans: Batch<Plans>,
     evaluations: Batch<Evaluations>,
     client_updates: Batch<ClientUpdates>,
-    notes: Batch<Notes>,
+    node_events: Batch<NodeEventBatch>,
     dispatches: Batch<Dispatches>,
     liveness: Mutex<Liveness>,
     outage: Mutex<Outage>,
     /// Wakes the watch over nodes.
-    suspicion: Notify,
+    liveness_wake: Notify,
     keystore: Keystore,
     signing_key_demand: Demand,
     acl: AclState,
@@ -78,11 +78,11 @@ struct Shared {
     inboxes: Inboxes,
     lock_renewals: Renewals,
     volumes: Coordinator,
-    duties: ArcSwap<Tasks>,
+    leader_tasks: ArcSwap<Tasks>,
     /// Held shared while a plan is made and written, alone by who had one refused.
-    lane: RwLock<()>,
+    plan_retry_lock: RwLock<()>,
     /// The servers that cannot apply all commands that this one can, as the leader last found them.
-    behind: ArcSwap<Vec<String>>,
+    outdated_servers: ArcSwap<Vec<String>>,
     /// Counts how often the whole state was replaced.
     replaced: watch::Sender<u64>,
 }
@@ -90,25 +90,25 @@ struct Shared {
 impl Server {
     /// Starts a server over an open log. It begins to lead when the log says so.
     pub fn start(config: Config, raft: Raft, runtime: Runtime) -> Result<Self, StartError> {
-        let keystore = Keystore::open(&config.folder, config.id.clone())?;
+        let keystore = Keystore::open(&config.directory, config.id.clone())?;
         let plans = Plans { raft: raft.clone(), seeds: runtime.seeds.clone() };
-        let (plans, write_plans) = Batch::new(plans, raft.clone(), WAITING);
-        let (evaluations, write_evaluations) = Batch::new(Evaluations, raft.clone(), WAITING);
+        let (plans, write_plans) = Batch::new(plans, raft.clone(), BATCH_QUEUE_CAPACITY);
+        let (evaluations, write_evaluations) = Batch::new(Evaluations, raft.clone(), BATCH_QUEUE_CAPACITY);
         let updates = ClientUpdates { raft: raft.clone(), runtime: runtime.clone() };
-        let (client_updates, write_updates) = Batch::new(updates, raft.clone(), WAITING);
-        let (notes, write_notes) = Batch::new(Notes, raft.clone(), WAITING);
-        let (dispatches, write_dispatches) = Batch::new(Dispatches, raft.clone(), WAITING);
-        let server = Self(Arc::new(Shared {
+        let (client_updates, write_updates) = Batch::new(updates, raft.clone(), BATCH_QUEUE_CAPACITY);
+        let (node_events, write_node_events) = Batch::new(NodeEventBatch, raft.clone(), BATCH_QUEUE_CAPACITY);
+        let (dispatches, write_dispatches) = Batch::new(Dispatches, raft.clone(), BATCH_QUEUE_CAPACITY);
+        let server = Self(Arc::new(ServerInner {
             queue: Queue::new(config.broker, runtime.clock.clone()),
             workers: watch::Sender::new(WorkerConfig::new(&config)),
             plans,
             evaluations,
             client_updates,
-            notes,
+            node_events,
             dispatches,
             liveness: Mutex::default(),
             outage: Mutex::default(),
-            suspicion: Notify::new(),
+            liveness_wake: Notify::new(),
             keystore,
             signing_key_demand: Demand::default(),
             acl: AclState::default(),
@@ -118,10 +118,10 @@ impl Server {
             inboxes: Inboxes::default(),
             lock_renewals: Renewals::default(),
             volumes: Coordinator::default(),
-            lane: RwLock::new(()),
-            behind: ArcSwap::default(),
+            plan_retry_lock: RwLock::new(()),
+            outdated_servers: ArcSwap::default(),
             replaced: watch::Sender::new(0),
-            duties: ArcSwap::from_pointee(runtime.tasks.child()),
+            leader_tasks: ArcSwap::from_pointee(runtime.tasks.child()),
             config,
             raft,
             runtime: runtime.clone(),
@@ -129,14 +129,14 @@ impl Server {
         runtime.tasks.spawn(TaskKind::PlanApplier, write_plans);
         runtime.tasks.spawn(TaskKind::PlanApplier, write_evaluations);
         runtime.tasks.spawn(TaskKind::PlanApplier, write_updates);
-        runtime.tasks.spawn(TaskKind::PlanApplier, write_notes);
+        runtime.tasks.spawn(TaskKind::PlanApplier, write_node_events);
         runtime.tasks.spawn(TaskKind::PlanApplier, write_dispatches);
         server.start_loop("event-buffer", events::follow);
         server.start_loop("node-inboxes", inbox::fill);
-        runtime.tasks.spawn_critical(TaskKind::LeaderDuty, "leadership", duty::lead(server.clone()));
+        runtime.tasks.spawn_critical(TaskKind::LeaderDuty, "leadership", leader::follow_leadership(server.clone()));
         if server.config().dial.is_some() {
-            server.start_loop("silent-nodes", silence::watch);
-            server.start_loop("root-key-replication", keyring::handover::keep_asking);
+            server.start_loop("silent-nodes", keepalive::watch);
+            server.start_loop("root-key-replication", keyring::replication::run);
             runtime.tasks.spawn_critical(
                 TaskKind::Worker,
                 "follower-workers",
@@ -219,7 +219,7 @@ impl Server {
     }
 
     /// Writes a command; a refusal of `apply` is an error with Nomad's text.
-    pub(crate) async fn commit(&self, command: Command) -> Answer<Committed> {
+    pub(crate) async fn commit(&self, command: Command) -> EndpointResult<Committed> {
         let committed = self.propose(command).await?;
         match committed.response.refused() {
             Some(refused) => Err(refused.clone().into()),
@@ -228,9 +228,9 @@ impl Server {
     }
 
     /// Writes a command, and leaves a refusal of `apply` in the response.
-    pub(crate) async fn propose(&self, command: Command) -> Answer<Committed> {
+    pub(crate) async fn propose(&self, command: Command) -> EndpointResult<Committed> {
         self.await_command_set(command.since()).await;
-        self.0.raft.propose(command).await.map_err(|error| self.not_yet(error))
+        self.0.raft.propose(command).await.map_err(|error| self.explain_command_set_error(error))
     }
 
     /// Waits while the leader is about to raise the command set: in a new cluster, and when `needed` is not in use yet although no
@@ -240,7 +240,7 @@ impl Server {
             let (state, own) = (self.state(), self.0.raft.commands());
             state.command_set() < own
                 && (state.cluster_id().is_none() || (state.command_set() < needed && needed <= own))
-                && self.0.behind.load().is_empty()
+                && self.0.outdated_servers.load().is_empty()
                 && self.leads()
         };
         for _ in 0..COMMAND_SET_CHECKS {
@@ -252,23 +252,23 @@ impl Server {
     }
 
     /// Names the servers that have to be upgraded before a command can be used.
-    fn not_yet(&self, error: ProposeError) -> EndpointError {
-        let behind = self.0.behind.load();
+    fn explain_command_set_error(&self, error: ProposeError) -> EndpointError {
+        let outdated_servers = self.0.outdated_servers.load();
         match error {
-            ProposeError::NotYet { .. } if !behind.is_empty() => EndpointError::new(
+            ProposeError::NotYet { .. } if !outdated_servers.is_empty() => EndpointError::new(
                 503,
-                format!("{error}: upgrade the servers that do not ({}), then ask again", behind.join("; ")),
+                format!("{error}: upgrade the servers that do not ({}), then retry", outdated_servers.join("; ")),
             ),
             other => other.into(),
         }
     }
     /// Notes which servers cannot apply all commands that this one can.
-    pub(crate) fn note_behind(&self, behind: Vec<String>) {
-        self.0.behind.store(Arc::new(behind));
+    pub(crate) fn set_outdated_servers(&self, outdated_servers: Vec<String>) {
+        self.0.outdated_servers.store(Arc::new(outdated_servers));
     }
 
     /// Waits until everything that was committed before is applied here.
-    pub(crate) async fn barrier(&self) -> Answer<u64> {
+    pub(crate) async fn barrier(&self) -> EndpointResult<u64> {
         Ok(self.0.raft.read_barrier().await?)
     }
 
@@ -287,8 +287,8 @@ impl Server {
     pub(crate) fn client_updates(&self) -> &Batch<ClientUpdates> {
         &self.0.client_updates
     }
-    pub(crate) fn notes(&self) -> &Batch<Notes> {
-        &self.0.notes
+    pub(crate) fn node_events(&self) -> &Batch<NodeEventBatch> {
+        &self.0.node_events
     }
     pub(crate) fn dispatches(&self) -> &Batch<Dispatches> {
         &self.0.dispatches
@@ -315,7 +315,7 @@ impl Server {
         self.0.outage.lock().unwrap_or_else(PoisonError::into_inner)
     }
     /// Notes that there is a leader.
-    pub(crate) fn note_leader(&self) {
+    pub(crate) fn record_leader(&self) {
         let (index, now) = (self.state().index(), self.steady());
         self.outage().led(index, now);
     }
@@ -323,8 +323,8 @@ impl Server {
     pub(crate) fn awaited(&self) -> u64 {
         self.outage().awaited(self.0.config.heartbeats.failover_ttl, self.steady())
     }
-    pub(crate) fn suspicion(&self) -> &Notify {
-        &self.0.suspicion
+    pub(crate) fn liveness_wake(&self) -> &Notify {
+        &self.0.liveness_wake
     }
     pub(crate) fn restore_liveness(&self) {
         let (state, now) = (self.state(), self.steady());
@@ -336,23 +336,23 @@ impl Server {
         self.liveness().heard(id, &self.0.config.heartbeats, jitter, self.steady())
     }
     /// Tells the duties that the whole state was replaced.
-    pub(crate) fn tell_replaced(&self) {
+    pub(crate) fn notify_state_replaced(&self) {
         self.0.replaced.send_modify(|count| *count += 1);
     }
-    pub(crate) fn lane(&self) -> &RwLock<()> {
-        &self.0.lane
+    pub(crate) fn plan_retry_lock(&self) -> &RwLock<()> {
+        &self.0.plan_retry_lock
     }
     pub(crate) fn replaced(&self) -> watch::Receiver<u64> {
         self.0.replaced.subscribe()
     }
     /// The tasks of the present leadership.
-    pub(crate) fn duties(&self) -> Arc<Tasks> {
-        self.0.duties.load_full()
+    pub(crate) fn leader_tasks(&self) -> Arc<Tasks> {
+        self.0.leader_tasks.load_full()
     }
-    pub(crate) fn new_duties(&self) -> Tasks {
-        let duties = self.0.runtime.tasks.child();
-        self.0.duties.store(Arc::new(duties.clone()));
-        duties
+    pub(crate) fn new_leader_tasks(&self) -> Tasks {
+        let leader_tasks = self.0.runtime.tasks.child();
+        self.0.leader_tasks.store(Arc::new(leader_tasks.clone()));
+        leader_tasks
     }
 }
 

@@ -3,11 +3,11 @@
 use nomadd_state::{Command, Refused, ServiceDelete};
 
 use crate::caller::Caller;
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 use crate::server::Server;
 
 /// Removes one instance from the registry; it comes back when its client next reports a change of the allocation's services.
-pub async fn delete(server: &Server, _caller: &Caller, namespace: &str, name: &str, id: &str) -> Answer<u64> {
+pub async fn delete(server: &Server, _caller: &Caller, namespace: &str, name: &str, id: &str) -> EndpointResult<u64> {
     let delete = ServiceDelete { namespace: namespace.into(), name: name.into(), id: id.into() };
     let committed = server.propose(Command::ServiceDelete(delete)).await?;
     match committed.response.refused() {

@@ -17,22 +17,22 @@ use tokio::time::Instant;
 pub(crate) use operations::{OPERATION_TIMEOUT, OperationResult};
 
 /// How long a node may take to open a tunnel.
-const OPENING: Duration = Duration::from_secs(10);
+const TUNNEL_OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many tunnels may be ordered at a time.
-const ORDERED: usize = 4096;
+const MAX_PENDING_TUNNELS: usize = 4096;
 
 /// After this long without a word a node is missed; it says something each second.
-const QUIET: Duration = Duration::from_millis(1900);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_millis(1900);
 /// A node that closed its stream is missed when it has not opened another by then.
-const REOPENS: Duration = Duration::from_millis(1500);
+const REOPEN_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How often a node that is missed is told.
-const AGAIN: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a node is missed after its stream has ended.
-const REMEMBERED: Duration = Duration::from_secs(30);
+const LOST_RETENTION: Duration = Duration::from_secs(30);
 
 /// A node of this server that is missed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Missed {
+pub(crate) struct SilentNode {
     pub node: NodeId,
     /// How long ago it was heard.
     pub quiet: Duration,
@@ -44,14 +44,14 @@ struct Open {
     number: u64,
     orders: mpsc::Sender<Vec<u8>>,
     link: Link,
-    told: Option<Instant>,
+    last_reported: Option<Instant>,
 }
 
 struct Lost {
     end: LinkEnd,
     heard: Instant,
     ended: Instant,
-    told: Option<Instant>,
+    last_reported: Option<Instant>,
 }
 
 /// The streams of this server.
@@ -67,20 +67,20 @@ struct Inner {
     /// Nodes whose API could be reached from here when they opened their stream.
     reachable: BTreeSet<NodeId>,
     /// This process stood still until then: quiet before that is its own.
-    deaf_until: Option<Instant>,
-    ordered: BTreeMap<[u8; 16], (NodeId, oneshot::Sender<Tunnel>)>,
+    stalled_until: Option<Instant>,
+    pending_tunnels: BTreeMap<[u8; 16], (NodeId, oneshot::Sender<Tunnel>)>,
     operations: BTreeMap<[u8; 16], (NodeId, oneshot::Sender<OperationResult>)>,
 }
 
 /// A tunnel that somebody waits for: the order ends with the wait, also when who waits goes away before the node answers.
-struct Ordered<'a> {
+struct PendingTunnel<'a> {
     streams: &'a Streams,
     id: [u8; 16],
 }
 
-impl Drop for Ordered<'_> {
+impl Drop for PendingTunnel<'_> {
     fn drop(&mut self) {
-        self.streams.lock().ordered.remove(&self.id);
+        self.streams.lock().pending_tunnels.remove(&self.id);
     }
 }
 
@@ -100,7 +100,7 @@ impl Streams {
         let mut inner = self.lock();
         inner.last += 1;
         let number = inner.last;
-        inner.nodes.insert(node, Open { number, orders, link, told: None });
+        inner.nodes.insert(node, Open { number, orders, link, last_reported: None });
         inner.lost.remove(&node);
         number
     }
@@ -121,12 +121,12 @@ impl Streams {
         if !inner.nodes.contains_key(&node) {
             let ended = Instant::now();
             let heard = ended.checked_sub(quiet).unwrap_or(ended);
-            inner.lost.insert(node, Lost { end, heard, ended, told: None });
+            inner.lost.insert(node, Lost { end, heard, ended, last_reported: None });
         }
     }
 
     /// Notes whether a node's API can be reached from here: only then its silence there says something.
-    pub(crate) fn note_reach(&self, node: NodeId, reach: Reach) {
+    pub(crate) fn set_reachability(&self, node: NodeId, reach: Reach) {
         let mut inner = self.lock();
         match reach {
             Reach::Answers => inner.reachable.insert(node),
@@ -144,34 +144,37 @@ impl Streams {
     }
 
     /// Notes that this process stood still: nobody could be heard.
-    pub(crate) fn was_deaf(&self) {
-        self.lock().deaf_until = Some(Instant::now());
+    pub(crate) fn record_stall(&self) {
+        self.lock().stalled_until = Some(Instant::now());
     }
 
     /// The nodes that are missed and have to be told of now, `most` of them.
-    pub(crate) fn missed(&self, most: usize) -> Vec<Missed> {
+    pub(crate) fn missed(&self, limit: usize) -> Vec<SilentNode> {
         let now = Instant::now();
         let mut inner = self.lock();
-        let Inner { nodes, lost, deaf_until, .. } = &mut *inner;
-        let hearing = deaf_until.map_or(Duration::MAX, |until| now.duration_since(until));
-        let again = |told: Option<Instant>| told.is_none_or(|told| now.duration_since(told) >= AGAIN);
-        lost.retain(|_, lost| now.duration_since(lost.ended) < REMEMBERED);
+        let Inner { nodes, lost, stalled_until, .. } = &mut *inner;
+        let hearing = stalled_until.map_or(Duration::MAX, |until| now.duration_since(until));
+        let again = |last_reported: Option<Instant>| {
+            last_reported.is_none_or(|last_reported| now.duration_since(last_reported) >= REPORT_INTERVAL)
+        };
+        lost.retain(|_, lost| now.duration_since(lost.ended) < LOST_RETENTION);
         let open = nodes.iter_mut().filter_map(|(node, open)| {
             let quiet = open.link.quiet();
-            let missed = Missed { node: *node, quiet, end: open.link.end() };
-            (quiet.min(hearing) >= QUIET && again(open.told)).then_some((missed, &mut open.told))
+            let missed = SilentNode { node: *node, quiet, end: open.link.end() };
+            (quiet.min(hearing) >= KEEPALIVE_TIMEOUT && again(open.last_reported))
+                .then_some((missed, &mut open.last_reported))
         });
         let ended = lost.iter_mut().filter_map(|(node, lost)| {
-            let waits = lost.end == LinkEnd::Closed && now.duration_since(lost.ended) < REOPENS;
-            let missed = Missed { node: *node, quiet: now.duration_since(lost.heard), end: Some(lost.end) };
-            (!waits && again(lost.told)).then_some((missed, &mut lost.told))
+            let waits = lost.end == LinkEnd::Closed && now.duration_since(lost.ended) < REOPEN_TIMEOUT;
+            let missed = SilentNode { node: *node, quiet: now.duration_since(lost.heard), end: Some(lost.end) };
+            (!waits && again(lost.last_reported)).then_some((missed, &mut lost.last_reported))
         });
         let mut missed: Vec<_> = open.chain(ended).collect();
         // Who was never told of comes first: of many that stay missed each has its turn.
-        missed.sort_by_key(|(_, told)| **told);
-        missed.truncate(most);
-        let tell = |(missed, told): (Missed, &mut Option<Instant>)| {
-            *told = Some(now);
+        missed.sort_by_key(|(_, last_reported)| **last_reported);
+        missed.truncate(limit);
+        let tell = |(missed, last_reported): (SilentNode, &mut Option<Instant>)| {
+            *last_reported = Some(now);
             missed
         };
         missed.into_iter().map(tell).collect()
@@ -188,12 +191,17 @@ impl Streams {
     }
     /// Whether a node is connected here and says something.
     pub(crate) fn hears(&self, node: NodeId) -> bool {
-        self.quiet(node).is_some_and(|quiet| quiet < QUIET)
+        self.quiet(node).is_some_and(|quiet| quiet < KEEPALIVE_TIMEOUT)
     }
 
     /// The nodes that are connected here and say something.
     pub(crate) fn heard(&self) -> Vec<NodeId> {
-        self.lock().nodes.iter().filter(|(_, open)| open.link.quiet() < QUIET).map(|(node, _)| *node).collect()
+        self.lock()
+            .nodes
+            .iter()
+            .filter(|(_, open)| open.link.quiet() < KEEPALIVE_TIMEOUT)
+            .map(|(node, _)| *node)
+            .collect()
     }
 
     /// Has a node open a tunnel on which it serves its API. `id` is fresh and secret.
@@ -204,28 +212,28 @@ impl Streams {
             let mut inner = self.lock();
             let Some(open) = inner.nodes.get(&node) else { return Err(RpcError::Unreachable) };
             let orders = open.orders.clone();
-            if inner.ordered.len() >= ORDERED {
+            if inner.pending_tunnels.len() >= MAX_PENDING_TUNNELS {
                 return Err(RpcError::Busy);
             }
-            inner.ordered.insert(id, (node, sender));
+            inner.pending_tunnels.insert(id, (node, sender));
             orders
         };
-        let _ordered = Ordered { streams: self, id };
+        let _ordered = PendingTunnel { streams: self, id };
         let waited = async {
             orders.send(order).await.map_err(|_| RpcError::Unreachable)?;
             receiver.await.map_err(|_| RpcError::Unreachable)
         };
-        tokio::time::timeout(OPENING, waited).await.unwrap_or(Err(RpcError::Unreachable))
+        tokio::time::timeout(TUNNEL_OPEN_TIMEOUT, waited).await.unwrap_or(Err(RpcError::Unreachable))
     }
 
     /// A node opened the tunnel that was ordered.
     pub(crate) fn arrived(&self, node: NodeId, id: [u8; 16], tunnel: Tunnel) -> Result<(), RpcError> {
-        let unknown = || RpcError::Refused("nobody has ordered this tunnel, or it comes too late".to_owned());
+        let unknown = || RpcError::Refused("this tunnel was not requested, or the request has timed out".to_owned());
         let mut inner = self.lock();
-        if inner.ordered.get(&id).is_none_or(|(of, _)| *of != node) {
+        if inner.pending_tunnels.get(&id).is_none_or(|(of, _)| *of != node) {
             return Err(unknown());
         }
-        let (_, waiting) = inner.ordered.remove(&id).ok_or_else(unknown)?;
+        let (_, waiting) = inner.pending_tunnels.remove(&id).ok_or_else(unknown)?;
         waiting.send(tunnel).map_err(|_| unknown())
     }
 }
@@ -241,7 +249,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_opens_the_tunnel_that_was_ordered_and_nobody_else_can() {
+    async fn only_the_requested_node_can_open_a_tunnel() {
         let streams = std::sync::Arc::new(Streams::default());
         assert!(matches!(streams.order(NODE, [1; 16]).await, Err(RpcError::Unreachable)));
         let (sender, mut orders) = mpsc::channel(4);
@@ -262,16 +270,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_order_ends_when_who_waits_for_it_goes_away() {
+    async fn a_tunnel_request_is_removed_when_its_caller_is_cancelled() {
         let streams = Streams::default();
         let (sender, _orders) = mpsc::channel(4);
         streams.open(NODE, sender, link());
         tokio::select! {
             biased;
             _ = streams.order(NODE, [1; 16]) => panic!("the node does not open it"),
-            () = async { assert_eq!(streams.lock().ordered.len(), 1) } => {}
+            () = async { assert_eq!(streams.lock().pending_tunnels.len(), 1) } => {}
         }
-        assert!(streams.lock().ordered.is_empty());
+        assert!(streams.lock().pending_tunnels.is_empty());
     }
 
     #[test]
@@ -284,26 +292,26 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_node_is_missed_when_its_connection_fell_silent_and_a_closed_one_when_it_does_not_come_back() {
+    async fn a_silent_connection_is_reported_and_a_closed_one_if_it_is_not_reopened() {
         let streams = Streams::default();
         let missed = || streams.missed(8).into_iter().map(|missed| missed.end).collect::<Vec<_>>();
         let number = streams.open(NODE, mpsc::channel(1).0, link());
         assert_eq!(missed(), []);
         assert!(streams.hears(NODE) && streams.close(NODE, number));
-        streams.lose(NODE, LinkEnd::Silent, QUIET);
+        streams.lose(NODE, LinkEnd::Silent, KEEPALIVE_TIMEOUT);
         assert_eq!(missed(), [Some(LinkEnd::Silent)]);
         assert_eq!(missed(), [], "not all the time");
-        tokio::time::advance(AGAIN).await;
+        tokio::time::advance(REPORT_INTERVAL).await;
         assert_eq!(missed(), [Some(LinkEnd::Silent)]);
         let number = streams.open(NODE, mpsc::channel(1).0, link());
-        tokio::time::advance(AGAIN).await;
+        tokio::time::advance(REPORT_INTERVAL).await;
         assert_eq!(missed(), [], "it is back");
         streams.close(NODE, number);
         streams.lose(NODE, LinkEnd::Closed, Duration::ZERO);
         assert_eq!(missed(), []);
-        tokio::time::advance(REOPENS).await;
+        tokio::time::advance(REOPEN_TIMEOUT).await;
         assert_eq!(missed(), [Some(LinkEnd::Closed)]);
-        tokio::time::advance(REMEMBERED).await;
+        tokio::time::advance(LOST_RETENTION).await;
         assert_eq!(missed(), []);
     }
 }

@@ -10,13 +10,13 @@ use crate::server::Server;
 /// Opens a server in simulated surroundings; `change` alters what its log and the server itself are told. The folder of
 /// both is there until the `TempDir` is dropped.
 pub(crate) async fn open(change: impl FnOnce(&mut nomadd_raft::Config, &mut Config)) -> (TempDir, Server) {
-    let (folder, runtime) = (tempfile::tempdir().unwrap(), Runtime::simulated(1));
+    let (directory, runtime) = (tempfile::tempdir().unwrap(), Runtime::simulated(1));
     let name = nomadd_raft::Server { name: "server.global".into(), address: "127.0.0.1:4647".into() };
-    let path = folder.path().join("raft");
+    let path = directory.path().join("raft");
     let mut log = nomadd_raft::Config::new(path, name, Durability::NoSync, runtime.clone());
-    let mut config = Config::new(folder.path().join("server"));
+    let mut config = Config::new(directory.path().join("server"));
     change(&mut log, &mut config);
     let (raft, _) = Raft::open(log).await.unwrap();
     let server = Server::start(config, raft, runtime).unwrap();
-    (folder, server)
+    (directory, server)
 }

@@ -7,7 +7,7 @@ use nomadd_model::{Text, Variable, VariableMetadata};
 use nomadd_state::{Command, Refused, Response, State, VariableDelete, VariableSet};
 
 use crate::caller::Caller;
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 use crate::keyring::{self, Owner};
 use crate::server::Server;
 
@@ -33,12 +33,18 @@ pub enum Written {
 }
 
 /// Reads a variable with its items.
-pub fn read(server: &Server, _caller: &Caller, state: &State, namespace: &str, path: &str) -> Answer<Option<Variable>> {
+pub fn read(
+    server: &Server,
+    _caller: &Caller,
+    state: &State,
+    namespace: &str,
+    path: &str,
+) -> EndpointResult<Option<Variable>> {
     decrypted(server, state, namespace, path)
 }
 
 /// Creates a variable or replaces all its items. With `cas` it must have that modify index, and 0 means that it must not exist.
-pub async fn put(server: &Server, _caller: &Caller, variable: Variable, cas: Option<u64>) -> Answer<Written> {
+pub async fn put(server: &Server, _caller: &Caller, variable: Variable, cas: Option<u64>) -> EndpointResult<Written> {
     validate::location(&server.state(), &variable)?;
     if variable.items.is_empty() {
         return Err(EndpointError::bad_request("empty variables are invalid"));
@@ -57,21 +63,26 @@ pub async fn delete(
     namespace: &str,
     path: &str,
     cas: Option<u64>,
-) -> Answer<Written> {
+) -> EndpointResult<Written> {
     let (namespace, path) = (Text::from(namespace), Text::from(path));
     let variable = Variable { namespace: namespace.clone(), path: path.clone(), ..Variable::default() };
     let delete = VariableDelete { namespace, path, check_index: cas, lock_id: Text::default() };
     write(server, Command::VariableDelete(delete), variable).await
 }
 
-pub(crate) fn decrypted(server: &Server, state: &State, namespace: &str, path: &str) -> Answer<Option<Variable>> {
+pub(crate) fn decrypted(
+    server: &Server,
+    state: &State,
+    namespace: &str,
+    path: &str,
+) -> EndpointResult<Option<Variable>> {
     let Some(stored) = state.variable(namespace, path) else { return Ok(None) };
     let items = keyring::decrypt(server, state, Owner::Variable { namespace, path }, stored.items.as_ref())?;
     Ok(Some(Variable::new(stored.meta.clone(), items)))
 }
 
 /// Commits a command about the variable of a request.
-async fn write(server: &Server, command: Command, request: Variable) -> Answer<Written> {
+async fn write(server: &Server, command: Command, request: Variable) -> EndpointResult<Written> {
     let committed = server.propose(command).await?;
     let index = committed.index;
     match committed.response {
@@ -85,7 +96,7 @@ async fn write(server: &Server, command: Command, request: Variable) -> Answer<W
     }
 }
 
-fn conflict(server: &Server, index: u64, request: Variable) -> Answer<Written> {
+fn conflict(server: &Server, index: u64, request: Variable) -> EndpointResult<Written> {
     let Variable { namespace, path, .. } = request;
     let current = decrypted(server, &server.state(), &namespace, &path)?.filter(|current| current.lock.is_none());
     Ok(Written::Conflict { index, current: current.unwrap_or(Variable { namespace, path, ..Variable::default() }) })

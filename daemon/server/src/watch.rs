@@ -11,7 +11,7 @@ use ring::digest::{SHA256, digest};
 use tokio::sync::mpsc;
 
 use crate::acl::resolve;
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 use crate::server::Server;
 use crate::{kv, variables};
 
@@ -36,7 +36,7 @@ impl Subscription {
     }
 
     /// Subscribes to a key for an authenticated node.
-    pub(crate) fn for_node(server: Server, node: NodeId, key: DataKey) -> Answer<Self> {
+    pub(crate) fn for_node(server: Server, node: NodeId, key: DataKey) -> EndpointResult<Self> {
         let denied = |what: String| EndpointError::new(403, format!("Permission denied: node {node} {what}"));
         let state = server.state();
         let is_limited = server.config().acl.enabled && is_encrypted(&key);
@@ -83,7 +83,7 @@ impl Subscription {
         }
     }
 
-    fn read_change(&mut self) -> Answer<Option<DataValue>> {
+    fn read_change(&mut self) -> EndpointResult<Option<DataValue>> {
         let state = self.server.state();
         let is_grant = matches!(self.key, DataKey::Token { .. } | DataKey::Workload { .. });
         let index = if is_grant { state.index().max(1) } else { state.data_index(&self.key) };
@@ -108,7 +108,7 @@ impl Subscription {
     }
 
     /// Locks are left out, because the ID of a lock is its holder's credential.
-    fn read(&self, state: &State, rules: &[Arc<Acl>]) -> Answer<DataValue> {
+    fn read(&self, state: &State, rules: &[Arc<Acl>]) -> EndpointResult<DataValue> {
         let server = &self.server;
         let allows = |check: &dyn Fn(&Acl) -> bool| self.node.is_none() || rules.iter().any(|acl| check(acl));
         let mut value = DataValue::default();
@@ -163,7 +163,7 @@ pub(crate) async fn push(mut subscription: Subscription, updates: mpsc::Sender<V
         };
         match nomadd_rpc::encode(&value) {
             Ok(message) => slot.send(message),
-            Err(error) => tracing::error!(key = ?subscription.key, %error, "a value cannot be sent to a node"),
+            Err(error) => tracing::error!(key = ?subscription.key, %error, "failed to send a value to a node"),
         }
     }
 }

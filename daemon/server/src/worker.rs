@@ -26,27 +26,27 @@ use tokio::time::timeout;
 use crate::applier::{Submission, split};
 use crate::batch::Batched;
 use crate::broker::Delivery;
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 use crate::peers::within;
 use crate::server::Server;
 
 /// How long the leader may take to answer a worker.
-const CALL: Duration = Duration::from_secs(30);
+const RPC_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a worker on a follower rests while there is nobody to work for.
-const REST: Duration = Duration::from_secs(1);
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after something went wrong with the leader.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Writes evaluations.
 pub(crate) struct Evaluations;
 
 impl Batched for Evaluations {
     type Item = Vec<Evaluation>;
-    type Answer = u64;
-    type Memo = usize;
+    type Output = u64;
+    type Metadata = usize;
     // Nobody waits for these but the next evaluation of the same job: what ends while a write is on its way goes into one.
-    const IN_FLIGHT: usize = 1;
-    const WEIGHT: usize = 1024;
+    const MAX_IN_FLIGHT: usize = 1;
+    const MAX_WEIGHT: usize = 1024;
 
     fn weigh(item: &Vec<Evaluation>) -> usize {
         item.len().max(1)
@@ -56,7 +56,7 @@ impl Batched for Evaluations {
         let evaluations = items.into_iter().flatten().collect();
         (Command::EvaluationUpsert(EvaluationUpsert { evaluations }), count)
     }
-    fn answers(&mut self, index: u64, _: Response, count: usize) -> Vec<u64> {
+    fn outputs(&mut self, index: u64, _: Response, count: usize) -> Vec<u64> {
         vec![index; count]
     }
 }
@@ -65,7 +65,7 @@ impl Batched for Evaluations {
 pub(crate) async fn run_leader_pool(server: Server, tasks: Tasks) {
     pool::grow(&server, |slot| {
         let server = server.clone();
-        tasks.spawn_restarting(TaskKind::Worker, "scheduler-worker", move || work(server.clone(), slot));
+        tasks.spawn_restarting(TaskKind::Worker, "scheduler-worker", move || run_leader_worker(server.clone(), slot));
     })
     .await;
 }
@@ -74,13 +74,13 @@ pub(crate) async fn run_leader_pool(server: Server, tasks: Tasks) {
 pub(crate) async fn run_follower_pool(server: Server) {
     pool::grow(&server, |slot| {
         let (tasks, server) = (&server.runtime().tasks, server.clone());
-        tasks.spawn_restarting(TaskKind::Worker, "follower-worker", move || help(server.clone(), slot));
+        tasks.spawn_restarting(TaskKind::Worker, "follower-worker", move || run_follower_worker(server.clone(), slot));
     })
     .await;
 }
 
 /// Works on the leader, for ever.
-async fn work(server: Server, slot: usize) {
+async fn run_leader_worker(server: Server, slot: usize) {
     let mut scheduler = Scheduler::default();
     let mut config = server.workers().subscribe();
     loop {
@@ -93,8 +93,8 @@ async fn work(server: Server, slot: usize) {
         };
         metrics::histogram!("nomad.nomad.worker.dequeue_eval").record(waited.elapsed().as_secs_f64() * 1e3);
         let id = delivery.evaluation.id;
-        let written = match process(&server, &Desk::Here, &mut scheduler, &delivery).await {
-            Ok(evaluations) if evaluations.is_empty() || goes_on_waiting(&server, &evaluations) => {
+        let written = match process(&server, &PlanTarget::Local, &mut scheduler, &delivery).await {
+            Ok(evaluations) if evaluations.is_empty() || reblock_if_unchanged(&server, &evaluations) => {
                 let _ = server.queue().acknowledge(id, delivery.token);
                 continue;
             }
@@ -109,12 +109,12 @@ async fn work(server: Server, slot: usize) {
             Ok(written) => {
                 let server_of_task = server.clone();
                 let finish = finish(server_of_task, delivery, written);
-                server.duties().spawn(TaskKind::LeaderDuty, finish);
+                server.leader_tasks().spawn(TaskKind::LeaderDuty, finish);
             }
             Err(error) => {
-                tracing::warn!(evaluation = %id, %error, "an evaluation was not finished; it will be tried again");
+                tracing::warn!(evaluation = %id, %error, "failed to process an evaluation; retrying");
                 // A stale delivery is in somebody else's hands already.
-                let _ = server.queue().refuse(id, delivery.token);
+                let _ = server.queue().nack(id, delivery.token);
             }
         }
     }
@@ -122,42 +122,42 @@ async fn work(server: Server, slot: usize) {
 
 /// The number of a worker: the same after a restart of its server, so that what the one before had in hand comes back when
 /// the new one asks, and not when the time of that delivery is over.
-fn number(server: ServerId, place: usize) -> u64 {
+fn worker_id(server: ServerId, slot: usize) -> u64 {
     let [a, b, c, d, e, f, g, h, ..] = server.0.0;
-    u64::from_le_bytes([a, b, c, d, e, f, g, h]).wrapping_add(place as u64).max(1)
+    u64::from_le_bytes([a, b, c, d, e, f, g, h]).wrapping_add(slot as u64).max(1)
 }
 
 /// Works on a follower for the leader, for ever; rests while this server leads itself.
-async fn help(server: Server, place: usize) {
+async fn run_follower_worker(server: Server, slot: usize) {
     let mut scheduler = Scheduler::default();
-    let worker = number(server.raft().id(), place);
+    let worker = worker_id(server.raft().id(), slot);
     let mut leadership = server.raft().leadership();
     let mut is_current = false;
     let mut config = server.workers().subscribe();
     loop {
-        let kinds = pool::wait_until_active(&mut config, place).await;
+        let kinds = pool::wait_until_active(&mut config, slot).await;
         let waits = { leadership.borrow_and_update().leading || server.leader().is_none() };
         if waits {
             is_current = false;
             // The membership is no part of the leadership: look again after a while.
-            let _either = timeout(REST, leadership.changed()).await;
+            let _either = timeout(IDLE_INTERVAL, leadership.changed()).await;
             continue;
         }
         // What a server takes that is behind waits until it has caught up, and with it all else of the job.
         let helped = match is_current {
-            true => help_once(&server, worker, kinds, &mut scheduler).await,
+            true => process_for_leader(&server, worker, kinds, &mut scheduler).await,
             false => server.catch_up().await,
         };
         is_current = helped.is_ok();
         if let Err(error) = helped {
-            tracing::debug!(%error, "an evaluation of the leader was not finished here");
-            tokio::time::sleep(PAUSE + server.runtime().seeds.jitter(PAUSE)).await;
+            tracing::debug!(%error, "follower worker failed to process an evaluation");
+            tokio::time::sleep(RETRY_INTERVAL + server.runtime().seeds.jitter(RETRY_INTERVAL)).await;
         }
     }
 }
 
 /// One evaluation of the leader, when it has one.
-async fn help_once(
+async fn process_for_leader(
     server: &Server,
     worker: u64,
     schedulers: Vec<Text>,
@@ -166,65 +166,66 @@ async fn help_once(
     let leader = server.leader_connection()?;
     let request = EvaluationDequeueRequest { wait: Span::from_secs(2), worker, schedulers };
     let asked = call::<_, EvaluationDequeueResponse>(&*leader, Method::EvaluationDequeue, &request);
-    let EvaluationDequeueResponse { evaluation, token, now } = within(CALL, asked).await?;
+    let EvaluationDequeueResponse { evaluation, token, now } = within(RPC_TIMEOUT, asked).await?;
     let Some(evaluation) = evaluation else { return Ok(()) };
     let id = evaluation.id;
-    let desk = Desk::Leader { connection: Arc::clone(&leader), token, ahead: ahead(now, server.now()) };
+    let target =
+        PlanTarget::Leader { connection: Arc::clone(&leader), token, clock_offset: clock_offset(now, server.now()) };
     // The token of the leader's broker stays there; the one on the wire counts.
     let delivery = Delivery { evaluation: Arc::new(evaluation), token: crate::broker::Token(0) };
     let done = EvaluationDoneRequest { id, token };
-    let written = match process(server, &desk, scheduler, &delivery).await {
+    let written = match process(server, &target, scheduler, &delivery).await {
         Ok(evaluations) if evaluations.is_empty() => Ok(()),
         Ok(evaluations) => {
             let request = EvaluationsWriteRequest { evaluations, id, token };
             let asked = call::<_, Acknowledged>(&*leader, Method::EvaluationsWrite, &request);
-            within(CALL, asked).await.map(|_| ())
+            within(RPC_TIMEOUT, asked).await.map(|_| ())
         }
         Err(error) => Err(RpcError::Refused(error.message)),
     };
     let method = if written.is_ok() { Method::EvaluationAcknowledge } else { Method::EvaluationRefuse };
-    let told = within(CALL, call::<_, Acknowledged>(&*leader, method, &done)).await;
+    let told = within(RPC_TIMEOUT, call::<_, Acknowledged>(&*leader, method, &done)).await;
     written.and(told.map(|_| ()))
 }
 
 /// Where plans are written: here, or by the leader.
-enum Desk {
-    Here,
+enum PlanTarget {
+    Local,
     Leader {
         connection: Arc<dyn Connection>,
         token: u64,
         /// By how much its clock is ahead of this server's.
-        ahead: Span,
+        clock_offset: Span,
     },
 }
 
 /// By how much the leader's clock is ahead of this server's, if it says what it shows.
-fn ahead(leader: Time, own: Time) -> Span {
+fn clock_offset(leader: Time, own: Time) -> Span {
     if leader == Time::default() { Span::default() } else { leader.since(own) }
 }
 
 /// Acknowledges an evaluation once its outcome is durable.
-async fn finish(server: Server, delivery: Delivery, written: oneshot::Receiver<Answer<u64>>) {
+async fn finish(server: Server, delivery: Delivery, written: oneshot::Receiver<EndpointResult<u64>>) {
     let id = delivery.evaluation.id;
     let outcome = match written.await {
         Ok(Ok(_)) => server.queue().acknowledge(id, delivery.token),
         Ok(Err(error)) => {
-            tracing::warn!(evaluation = %id, %error, "the outcome of an evaluation was not written; it will be tried again");
-            server.queue().refuse(id, delivery.token)
+            tracing::warn!(evaluation = %id, %error, "failed to commit the outcome of an evaluation; retrying");
+            server.queue().nack(id, delivery.token)
         }
-        Err(_) => server.queue().refuse(id, delivery.token),
+        Err(_) => server.queue().nack(id, delivery.token),
     };
     if let Err(stale) = outcome {
-        tracing::debug!(evaluation = %id, %stale, "a late acknowledgement");
+        tracing::debug!(evaluation = %id, %stale, "stale acknowledgement");
     }
 }
 
 /// Gives an evaluation back to the queue that has looked for room again and has nothing new to say; answers whether it was one.
 /// Thousands look whenever there is some: written, that would push all else out of the event stream before anybody has read it.
-pub(crate) fn goes_on_waiting(server: &Server, found: &[Evaluation]) -> bool {
+pub(crate) fn reblock_if_unchanged(server: &Server, found: &[Evaluation]) -> bool {
     let [found] = found else { return false };
     let state = server.state();
-    let waits = state.evaluation(found.id).is_some_and(|known| waits_as_before(known, found));
+    let waits = state.evaluation(found.id).is_some_and(|known| is_blocked_unchanged(known, found));
     if waits {
         // As if it were written: whoever looks next has to know at least as much as this server.
         server.queue().feed(Arc::new(Evaluation { modify_index: state.index(), ..found.clone() }));
@@ -232,13 +233,13 @@ pub(crate) fn goes_on_waiting(server: &Server, found: &[Evaluation]) -> bool {
     waits
 }
 
-fn waits_as_before(known: &Evaluation, found: &Evaluation) -> bool {
+fn is_blocked_unchanged(known: &Evaluation, found: &Evaluation) -> bool {
     let both_wait = [known, found].iter().all(|one| one.status == EvaluationStatus::Blocked);
-    both_wait && lacks(known).eq(lacks(found))
+    both_wait && placement_failures(known).eq(placement_failures(found))
 }
 
 /// How many found no room, and what there is too little of, by group.
-fn lacks(evaluation: &Evaluation) -> impl Iterator<Item = (&Text, i64, Vec<&String>)> {
+fn placement_failures(evaluation: &Evaluation) -> impl Iterator<Item = (&Text, i64, Vec<&String>)> {
     evaluation.failed_tg_allocs.iter().map(|(group, metric)| {
         let reasons = metric.constraint_filtered.keys().chain(metric.dimension_exhausted.keys());
         (group, metric.coalesced_failures, reasons.collect())
@@ -248,10 +249,10 @@ fn lacks(evaluation: &Evaluation) -> impl Iterator<Item = (&Text, i64, Vec<&Stri
 /// Processes one evaluation. Returns what is to be written of it; nothing when it was over already.
 async fn process(
     server: &Server,
-    desk: &Desk,
+    target: &PlanTarget,
     scheduler: &mut Scheduler,
     delivery: &Delivery,
-) -> Answer<Vec<Evaluation>> {
+) -> EndpointResult<Vec<Evaluation>> {
     let evaluation = &delivery.evaluation;
     let limit = nomadd_scheduler::attempts(evaluation.kind.parse().unwrap_or_default());
     let (mut failed, mut wanted) = (0, evaluation.modify_index.max(evaluation.snapshot_index));
@@ -265,12 +266,12 @@ async fn process(
         metrics::histogram!("nomad.nomad.worker.wait_for_index").record(begun.elapsed().as_secs_f64() * 1e3);
         // Workers agree on which nodes are best and may take the last room from each other again and again: who had a plan
         // refused without any progress makes the next one while nobody else does.
-        let _lane = if failed == 0 {
-            Lane::Shared(server.lane().read().await)
+        let _retry_guard = if failed == 0 {
+            PlanRetryGuard::Shared(server.plan_retry_lock().read().await)
         } else {
-            Lane::Alone(server.lane().write().await)
+            PlanRetryGuard::Exclusive(server.plan_retry_lock().write().await)
         };
-        let outcome = schedule(server, desk, scheduler, evaluation).await?;
+        let outcome = schedule(server, target, scheduler, evaluation).await?;
         let updated = outcome.evaluation;
         let (later, mut written): (Vec<_>, Vec<_>) =
             outcome.created.into_iter().partition(|created| created.wait_until.0 != 0);
@@ -281,7 +282,7 @@ async fn process(
         };
         // All or nothing cannot come in parts.
         let mut rest = if plan.all_at_once { None } else { split(&mut plan) };
-        let mut result = submit(server, desk, delivery, Submission { plan, evaluations: later }).await?;
+        let mut result = submit(server, target, delivery, Submission { plan, evaluations: later }).await?;
         let mut placed = result.placed;
         while result.refresh_index == 0
             && let Some(mut plan) = rest.take()
@@ -289,7 +290,7 @@ async fn process(
             // Nobody else had changed the job until then. Who does so from now on has it refused and made anew.
             plan.snapshot_index = result.index;
             rest = split(&mut plan);
-            result = submit(server, desk, delivery, Submission { plan, evaluations: Vec::new() }).await?;
+            result = submit(server, target, delivery, Submission { plan, evaluations: Vec::new() }).await?;
             placed += result.placed;
         }
         if result.refresh_index == 0 {
@@ -299,7 +300,7 @@ async fn process(
         metrics::counter!("nomad.nomad.plan.node_rejected").increment(result.rejected_nodes.len() as u64);
         failed = if placed > 0 { 0 } else { failed + 1 };
         if failed >= limit {
-            let context = context(server, desk);
+            let context = context(server, target);
             let Outcome { evaluation: failed, mut created, .. } =
                 nomadd_scheduler::out_of_attempts(&updated, limit, &context);
             created.insert(0, failed);
@@ -310,30 +311,30 @@ async fn process(
 }
 
 /// How a worker holds the lane; only kept to be let go.
-enum Lane<'a> {
+enum PlanRetryGuard<'a> {
     Shared(#[expect(dead_code, reason = "held, not read")] RwLockReadGuard<'a, ()>),
-    Alone(#[expect(dead_code, reason = "held, not read")] RwLockWriteGuard<'a, ()>),
+    Exclusive(#[expect(dead_code, reason = "held, not read")] RwLockWriteGuard<'a, ()>),
 }
 
 /// The time is the leader's: by its clock what is made for later waits, such as the successor of a database that its client has yet
 /// to stop.
-fn context(server: &Server, desk: &Desk) -> Context {
-    let ahead = match desk {
-        Desk::Here => Span::default(),
-        Desk::Leader { ahead, .. } => *ahead,
+fn context(server: &Server, target: &PlanTarget) -> Context {
+    let clock_offset = match target {
+        PlanTarget::Local => Span::default(),
+        PlanTarget::Leader { clock_offset, .. } => *clock_offset,
     };
-    Context { now: server.now().plus(ahead), seed: server.runtime().seeds.seed() }
+    Context { now: server.now().plus(clock_offset), seed: server.runtime().seeds.seed() }
 }
 
 /// Computes on the pool, unless there is next to nothing to do. The scheduler goes there and comes back: it remembers the nodes.
 /// A panic costs that memory only.
 async fn schedule(
     server: &Server,
-    desk: &Desk,
+    target: &PlanTarget,
     scheduler: &mut Scheduler,
     evaluation: &Arc<Evaluation>,
-) -> Answer<Outcome> {
-    let (context, state, evaluation_of_run) = (context(server, desk), server.state(), Arc::clone(evaluation));
+) -> EndpointResult<Outcome> {
+    let (context, state, evaluation_of_run) = (context(server, target), server.state(), Arc::clone(evaluation));
     let mut taken = std::mem::take(scheduler);
     let begun = tokio::time::Instant::now();
     let idle = nomadd_scheduler::is_idle(&state, &evaluation.namespace, &evaluation.job_id);
@@ -348,7 +349,7 @@ async fn schedule(
     let (mut outcome, taken) = computed.map_err(|unfinished| EndpointError::refused(unfinished.to_string()))?;
     *scheduler = taken;
     let took = begun.elapsed();
-    tell_time(&mut outcome, took);
+    set_allocation_time(&mut outcome, took);
     let millis = took.as_secs_f64() * 1e3;
     metrics::histogram!(format!("nomad.nomad.worker.invoke_scheduler.{}", evaluation.kind)).record(millis);
     Ok(outcome)
@@ -356,7 +357,7 @@ async fn schedule(
 
 /// Says in every metric how long one allocation took: the run's time, shared among those it looked for. The scheduler
 /// has no clock.
-fn tell_time(outcome: &mut Outcome, took: Duration) {
+fn set_allocation_time(outcome: &mut Outcome, took: Duration) {
     let failed = outcome.evaluation.failed_tg_allocs.len();
     let batches = outcome.plan.as_ref().map_or(&[][..], |plan| &plan.placements);
     let count = failed + batches.iter().map(|batch| batch.placements.len()).sum::<usize>();
@@ -373,12 +374,17 @@ fn tell_time(outcome: &mut Outcome, took: Duration) {
 }
 
 /// Has a plan written. The worker's time stands still meanwhile.
-async fn submit(server: &Server, desk: &Desk, delivery: &Delivery, submission: Submission) -> Answer<PlanResult> {
-    if let Desk::Leader { connection, token, .. } = desk {
+async fn submit(
+    server: &Server,
+    target: &PlanTarget,
+    delivery: &Delivery,
+    submission: Submission,
+) -> EndpointResult<PlanResult> {
+    if let PlanTarget::Leader { connection, token, .. } = target {
         let Submission { plan, evaluations } = submission;
         let request = PlanSubmitRequest { id: delivery.evaluation.id, token: *token, plan, evaluations };
         let asked = call::<_, PlanResult>(&**connection, Method::PlanSubmit, &request);
-        return within(CALL, asked).await.map_err(|error| EndpointError::refused(error.to_string()));
+        return within(RPC_TIMEOUT, asked).await.map_err(|error| EndpointError::refused(error.to_string()));
     }
     let (queue, id) = (server.queue(), delivery.evaluation.id);
     let stale = |stale: crate::broker::StaleDelivery| EndpointError::refused(stale.to_string());
@@ -397,16 +403,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_helps_the_leader_goes_by_its_clock() {
+    fn a_follower_worker_uses_the_leaders_clock() {
         let [five, ten] = [300, 600].map(|seconds| Time(seconds * 1_000_000_000));
         for (leader, own) in [(ten, five), (five, ten)] {
-            assert_eq!(own.plus(ahead(leader, own)), leader);
+            assert_eq!(own.plus(clock_offset(leader, own)), leader);
         }
-        assert_eq!(ahead(Time::default(), five), Span::default(), "an earlier release does not say");
+        assert_eq!(clock_offset(Time::default(), five), Span::default(), "an earlier release does not say");
     }
 
     #[test]
-    fn who_looks_for_room_again_is_heard_only_with_news() {
+    fn a_reblocked_evaluation_is_written_only_if_it_changed() {
         let waits = |dimension: &str, nodes, coalesced_failures| {
             let dimension_exhausted = [(dimension.to_owned(), nodes)].into();
             let metric = AllocationMetric { dimension_exhausted, coalesced_failures, ..AllocationMetric::default() };
@@ -417,7 +423,7 @@ mod tests {
         let placed = Evaluation { status: EvaluationStatus::Complete, ..Evaluation::default() };
         let (alike, fewer, other) = (waits("memory", 499, 9), waits("memory", 500, 4), waits("cpu", 500, 9));
         for (found, is_known) in [(alike, true), (fewer, false), (other, false), (placed, false)] {
-            assert_eq!(waits_as_before(&known, &found), is_known, "{found:?}");
+            assert_eq!(is_blocked_unchanged(&known, &found), is_known, "{found:?}");
         }
     }
 
@@ -438,7 +444,7 @@ mod tests {
         let shared = Arc::new(AllocationMetric::default());
         outcome.evaluation.failed_tg_allocs.insert("g".into(), Arc::clone(&shared));
         outcome.created[0].failed_tg_allocs.insert("g".into(), shared);
-        tell_time(&mut outcome, Duration::from_nanos(300));
+        set_allocation_time(&mut outcome, Duration::from_nanos(300));
         let batch = &outcome.plan.as_ref().unwrap().placements[0];
         assert_eq!(batch.metrics.as_ref().unwrap().allocation_time, Span(100));
         assert_eq!(batch.placements[0].metrics.as_ref().unwrap().allocation_time, Span(100));

@@ -52,9 +52,9 @@ impl Session {
         let expires = verified.and_then(|(id, _)| Some((id, id.split_once('.')?.0.parse().ok()?)));
         match expires {
             Some((id, expires)) if now < Time(expires) => Ok(binding.session(id)),
-            Some(_) => Err(Error::Rejected("the sign-in took more than 10 minutes: begin it again".into())),
+            Some(_) => Err(Error::Rejected("the sign-in took more than 10 minutes: start it again".into())),
             None => Err(Error::Rejected(
-                "no sign-in was begun with this state, client nonce and redirect URI: begin it again".into(),
+                "no sign-in was started with this state, client nonce and redirect URI: start it again".into(),
             )),
         }
     }

@@ -5,7 +5,7 @@ use nomadd_state::{AclDelete, AclUpsert};
 
 use super::{Problems, begin_write, delete, hash, login, require_authority, upsert};
 use crate::config::AclConfig;
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 use crate::server::Server;
 
 pub(super) const JWT: &str = "JWT";
@@ -16,7 +16,7 @@ const DEFAULT_TOKEN_NAME_FORMAT: &str = "${auth_method_type}-${auth_method_name}
 const REDACTED: &str = "redacted";
 
 /// Creates an auth method, or updates the one with its name. An update keeps the fields that it leaves empty.
-pub async fn put_auth_method(server: &Server, mut method: AclAuthMethod) -> Answer<(u64, AclAuthMethod)> {
+pub async fn put_auth_method(server: &Server, mut method: AclAuthMethod) -> EndpointResult<(u64, AclAuthMethod)> {
     require_authority(server)?;
     let (_guard, state) = begin_write(server).await?;
     let existing = state.acl_auth_method(&method.name);
@@ -43,7 +43,7 @@ pub async fn put_auth_method(server: &Server, mut method: AclAuthMethod) -> Answ
 }
 
 /// Deletes an auth method with its binding rules. The tokens that it gave stay until they expire.
-pub async fn delete_auth_method(server: &Server, name: &str) -> Answer<u64> {
+pub async fn delete_auth_method(server: &Server, name: &str) -> EndpointResult<u64> {
     require_authority(server)?;
     let (_guard, state) = begin_write(server).await?;
     state.acl_auth_method(name).ok_or_else(|| EndpointError::not_found("ACL auth method not found"))?;
@@ -91,10 +91,14 @@ fn check(method: &AclAuthMethod, limits: &AclConfig) -> Problems {
         problems.push(format!("invalid MaxTokenTTL value '{ttl}' (should be between {min} and {max})"));
     }
     let Some(config) = &method.config else {
-        problems.push("missing auth method Config");
+        problems.push("invalid config: missing auth method Config");
         return problems;
     };
-    check_config(&method.kind, config, &mut problems);
+    let mut of_config = Problems::default();
+    check_config(&method.kind, config, &mut of_config);
+    for problem in of_config.0 {
+        problems.push(format!("invalid config: {problem}"));
+    }
     let is_mapped =
         |name: &str| config.claim_mappings.values().any(|mapped| name.strip_prefix("value.") == Some(mapped));
     problems.push_if(

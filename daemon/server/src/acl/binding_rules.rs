@@ -8,7 +8,7 @@ use nomadd_model::{AclAuthMethod, AclBindingRule, ObjectId, Text};
 use nomadd_state::{AclDelete, AclUpsert, State};
 
 use super::{Problems, begin_write, delete, hash, is_name, random_id, require_authority, upsert};
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 use crate::server::Server;
 
 const ROLE: &str = "role";
@@ -24,7 +24,7 @@ pub(super) struct Bindings {
 }
 
 /// Creates a binding rule, or updates the one with its ID. An update keeps the method, type and name that it leaves empty.
-pub async fn put_binding_rule(server: &Server, mut rule: AclBindingRule) -> Answer<(u64, AclBindingRule)> {
+pub async fn put_binding_rule(server: &Server, mut rule: AclBindingRule) -> EndpointResult<(u64, AclBindingRule)> {
     require_authority(server)?;
     let (_guard, state) = begin_write(server).await?;
     let existing = state.acl_binding_rule(rule.id);
@@ -35,6 +35,9 @@ pub async fn put_binding_rule(server: &Server, mut rule: AclBindingRule) -> Answ
         }
         None => rule.id = random_id()?,
     }
+    let mut problems = Problems::default();
+    problems.push_if(rule.auth_method.is_empty(), "auth method is missing");
+    problems.finish("binding rule")?;
     let method = state.acl_auth_method(&rule.auth_method);
     let method =
         method.ok_or_else(|| EndpointError::bad_request(format!("ACL auth method {} not found", rule.auth_method)))?;
@@ -48,7 +51,7 @@ pub async fn put_binding_rule(server: &Server, mut rule: AclBindingRule) -> Answ
 }
 
 /// Deletes a binding rule.
-pub async fn delete_binding_rule(server: &Server, id: ObjectId) -> Answer<u64> {
+pub async fn delete_binding_rule(server: &Server, id: ObjectId) -> EndpointResult<u64> {
     require_authority(server)?;
     let (_guard, state) = begin_write(server).await?;
     state.acl_binding_rule(id).ok_or_else(|| EndpointError::not_found("ACL binding rule not found"))?;
@@ -74,7 +77,7 @@ pub(super) fn bind(state: &State, method: &str, claims: &Mapped) -> Bindings {
     bindings
 }
 
-fn merge(rule: &mut AclBindingRule, old: &AclBindingRule) -> Answer<()> {
+fn merge(rule: &mut AclBindingRule, old: &AclBindingRule) -> EndpointResult<()> {
     if !rule.auth_method.is_empty() && rule.auth_method != old.auth_method {
         return Err(EndpointError::bad_request("cannot update auth method for binding rule, create a new rule"));
     }

@@ -7,14 +7,14 @@ use nomadd_model::{AclToken, BootstrapRequest};
 use nomadd_state::{AclBootstrap, Command};
 
 use super::{begin_write, is_uuid, require_authority, tokens};
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 use crate::server::Server;
 
 const RESET_FILE: &str = "acl-bootstrap-reset";
 const MAX_RESET_FILE_BYTES: u64 = 256;
 
 /// Makes the first management token. It works again when the leader's reset file holds the index of the last bootstrap.
-pub async fn bootstrap(server: &Server, request: BootstrapRequest) -> Answer<(u64, AclToken)> {
+pub async fn bootstrap(server: &Server, request: BootstrapRequest) -> EndpointResult<(u64, AclToken)> {
     require_authority(server)?;
     let (_guard, state) = begin_write(server).await?;
     let reset_index = state.acl_bootstrap_index();
@@ -51,7 +51,7 @@ pub async fn bootstrap(server: &Server, request: BootstrapRequest) -> Answer<(u6
 
 fn reset_file(server: &Server) -> PathBuf {
     let config = server.config();
-    config.acl.bootstrap_reset_file.clone().unwrap_or_else(|| config.folder.join(RESET_FILE))
+    config.acl.bootstrap_reset_file.clone().unwrap_or_else(|| config.directory.join(RESET_FILE))
 }
 
 /// Only ASCII is kept, which reads the file the same with a byte order mark or in UTF-16.

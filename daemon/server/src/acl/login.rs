@@ -13,14 +13,14 @@ use nomadd_model::{
 use super::auth_methods::{JWT, OIDC};
 use super::binding_rules::{Bindings, bind};
 use super::{require_authority, require_enabled, tokens, with_role_names};
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 use crate::keyring;
 use crate::server::Server;
 
 const SESSION_KEY_PURPOSE: &[u8] = b"nomadd oidc sessions 1";
 
 /// Exchanges a JWT for a token.
-pub async fn login(server: &Server, request: AclLoginRequest) -> Answer<(u64, AclToken)> {
+pub async fn login(server: &Server, request: AclLoginRequest) -> EndpointResult<(u64, AclToken)> {
     let AclLoginRequest { auth_method_name, login_token } = request;
     require_fields(server, "login", &[("auth method name", &auth_method_name), ("login token", &login_token)])?;
     let (method, config) = find(server, &auth_method_name, JWT)?;
@@ -34,7 +34,7 @@ pub async fn login(server: &Server, request: AclLoginRequest) -> Answer<(u64, Ac
 }
 
 /// Begins an OIDC sign-in.
-pub async fn oidc_auth_url(server: &Server, request: OidcAuthUrlRequest) -> Answer<OidcAuthUrlResponse> {
+pub async fn oidc_auth_url(server: &Server, request: OidcAuthUrlRequest) -> EndpointResult<OidcAuthUrlResponse> {
     let OidcAuthUrlRequest { auth_method_name: method, client_nonce, redirect_uri } = &request;
     let fields = [("auth method name", &**method), ("client nonce", client_nonce), ("redirect URI", redirect_uri)];
     require_fields(server, "OIDC auth-url", &fields)?;
@@ -45,7 +45,7 @@ pub async fn oidc_auth_url(server: &Server, request: OidcAuthUrlRequest) -> Answ
 }
 
 /// Ends an OIDC sign-in with the code that the provider sent back.
-pub async fn oidc_complete_auth(server: &Server, request: OidcCompleteAuthRequest) -> Answer<(u64, AclToken)> {
+pub async fn oidc_complete_auth(server: &Server, request: OidcCompleteAuthRequest) -> EndpointResult<(u64, AclToken)> {
     let OidcCompleteAuthRequest { auth_method_name: name, client_nonce, code, iss, redirect_uri, state } = &request;
     let fields = [
         ("auth method name", &**name),
@@ -71,16 +71,14 @@ pub(super) fn token_name(method: &AclAuthMethod, claim: impl Fn(&str) -> Option<
     })
 }
 
-fn require_fields(server: &Server, request: &str, fields: &[(&str, &str)]) -> Answer<()> {
+fn require_fields(server: &Server, request: &str, fields: &[(&str, &str)]) -> EndpointResult<()> {
     require_enabled(server)?;
-    match fields.iter().find(|(_, value)| value.is_empty()) {
-        Some((name, _)) => Err(EndpointError::bad_request(format!("invalid {request} request: missing {name}"))),
-        None => Ok(()),
-    }
+    let missing = fields.iter().filter(|(_, value)| value.is_empty()).map(|(name, _)| format!("missing {name}"));
+    super::Problems(missing.collect()).finish_with(&format!("invalid {request} request"))
 }
 
 /// A method that gives global tokens is used in the authoritative region from the first request on, since a code works once.
-fn find(server: &Server, name: &str, kind: &str) -> Answer<(Arc<AclAuthMethod>, AclAuthMethodConfig)> {
+fn find(server: &Server, name: &str, kind: &str) -> EndpointResult<(Arc<AclAuthMethod>, AclAuthMethodConfig)> {
     let method = server.state().acl_auth_method(name).cloned();
     let method = method.ok_or_else(|| EndpointError::bad_request(format!("auth-method {name:?} not found")))?;
     if method.kind != kind {
@@ -93,7 +91,7 @@ fn find(server: &Server, name: &str, kind: &str) -> Answer<(Arc<AclAuthMethod>, 
     Ok((method, config))
 }
 
-fn session_key(server: &Server) -> Answer<[u8; 32]> {
+fn session_key(server: &Server) -> EndpointResult<[u8; 32]> {
     keyring::derive(server, SESSION_KEY_PURPOSE)
         .ok_or_else(|| EndpointError::new(503, "this server does not have the active root key yet: try again"))
 }
@@ -103,7 +101,7 @@ async fn issue(
     method: &AclAuthMethod,
     config: &AclAuthMethodConfig,
     claims: Claims,
-) -> Answer<(u64, AclToken)> {
+) -> EndpointResult<(u64, AclToken)> {
     if config.verbose_logging {
         tracing::info!(method = %method.name, claims = %serde_json::json!(claims), "the verified claims of a login");
     }

@@ -4,13 +4,13 @@ use nomadd_model::{AclToken, Duration, OneTimeToken, Redacted, TokenRefusal};
 use nomadd_state::{AclDelete, AclUpsert, Command};
 
 use super::{begin_write, delete, random_id, with_role_names};
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 use crate::server::Server;
 
 const LIFETIME: Duration = Duration::from_secs(600);
 
 /// Makes a one-time token for a token. It replaces that token's earlier one, so their number is bounded.
-pub async fn create_one_time_token(server: &Server, accessor: &str) -> Answer<(u64, OneTimeToken)> {
+pub async fn create_one_time_token(server: &Server, accessor: &str) -> EndpointResult<(u64, OneTimeToken)> {
     let (_guard, state) = begin_write(server).await?;
     let token = state.acl_token(accessor).ok_or_else(|| denied(TokenRefusal::NotFound.message()))?;
     let made = OneTimeToken {
@@ -30,7 +30,7 @@ pub async fn create_one_time_token(server: &Server, accessor: &str) -> Answer<(u
 }
 
 /// Deletes a one-time token and answers the token that it stands for.
-pub async fn exchange_one_time_token(server: &Server, secret: &str) -> Answer<(u64, AclToken)> {
+pub async fn exchange_one_time_token(server: &Server, secret: &str) -> EndpointResult<(u64, AclToken)> {
     let (_guard, state) = begin_write(server).await?;
     let found = state.one_time_token(secret).filter(|found| found.expires_at > server.now());
     let found = found.ok_or_else(|| denied("Permission denied: the one-time token is unknown, used or expired"))?;

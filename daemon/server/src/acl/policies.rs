@@ -5,11 +5,11 @@ use nomadd_model::AclPolicy;
 use nomadd_state::{AclDelete, AclUpsert};
 
 use super::{Problems, delete, hash, require_authority, upsert};
-use crate::error::Answer;
+use crate::error::EndpointResult;
 use crate::server::Server;
 
 /// Creates or replaces a policy.
-pub async fn put_policy(server: &Server, mut policy: AclPolicy) -> Answer<u64> {
+pub async fn put_policy(server: &Server, mut policy: AclPolicy) -> EndpointResult<u64> {
     require_authority(server)?;
     // The CLI of Nomad sends an empty block for a policy that is attached to nothing.
     policy.job_acl = policy.job_acl.filter(|attached| *attached != Default::default());
@@ -21,7 +21,7 @@ pub async fn put_policy(server: &Server, mut policy: AclPolicy) -> Answer<u64> {
     }
     if let Some(attached) = &policy.job_acl {
         let (has_job, has_group) = (!attached.job_id.is_empty(), !attached.group.is_empty());
-        problems.push_if(attached.namespace.is_empty(), "namespace must be set to attach a policy to workloads");
+        problems.push_if(attached.namespace.is_empty(), "namespace must be set to set job ID");
         problems.push_if(has_group && !has_job, "job ID must be set to set group");
         problems.push_if(!attached.task.is_empty() && !has_group, "group must be set to set task");
     }
@@ -31,7 +31,7 @@ pub async fn put_policy(server: &Server, mut policy: AclPolicy) -> Answer<u64> {
 }
 
 /// Deletes a policy; one that does not exist is no error. Tokens and roles that name it lose what it granted.
-pub async fn delete_policy(server: &Server, name: &str) -> Answer<u64> {
+pub async fn delete_policy(server: &Server, name: &str) -> EndpointResult<u64> {
     require_authority(server)?;
     delete(server, AclDelete { policies: vec![name.into()], ..AclDelete::default() }).await
 }

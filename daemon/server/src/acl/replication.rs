@@ -73,7 +73,7 @@ pub(crate) async fn follow(server: Server) {
     loop {
         if let Err(error) = copy(&server, &mut backoff).await {
             let region = upstream(&server).unwrap_or_default();
-            tracing::warn!(%error, region, "ACLs are not replicated from the authoritative region; it will be tried again");
+            tracing::warn!(%error, region, "failed to replicate ACLs from the authoritative region; retrying");
         }
         backoff.sleep().await;
     }

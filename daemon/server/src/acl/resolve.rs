@@ -12,7 +12,7 @@ use nomadd_model::{
 };
 use nomadd_state::{State, Table, WatchKey};
 
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 use crate::identity;
 use crate::server::Server;
 
@@ -69,7 +69,7 @@ pub(crate) fn workload(state: &State, allocation: &Allocation, task: &str) -> Op
 }
 
 /// The rules of the holder of a secret, or the 403 for it.
-pub(crate) fn rules_of_secret(server: &Server, state: &State, secret: &str) -> Answer<Arc<Acl>> {
+pub(crate) fn rules_of_secret(server: &Server, state: &State, secret: &str) -> EndpointResult<Arc<Acl>> {
     let grant = of_secret(server, state, if server.config().acl.enabled { secret } else { "" });
     match grant.refusal {
         Some(refusal) => Err(EndpointError::new(403, refusal.message())),

@@ -6,11 +6,11 @@ use nomadd_model::{AclRole, ObjectId};
 use nomadd_state::{AclDelete, AclUpsert};
 
 use super::{MAX_LINKS, Problems, begin_write, delete, hash, random_id, require_authority, upsert};
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 use crate::server::Server;
 
 /// Creates a role, or replaces the one with its ID.
-pub async fn put_role(server: &Server, mut role: AclRole) -> Answer<(u64, AclRole)> {
+pub async fn put_role(server: &Server, mut role: AclRole) -> EndpointResult<(u64, AclRole)> {
     require_authority(server)?;
     let mut problems = Problems::default();
     problems.check_name(&role.name);
@@ -41,7 +41,7 @@ pub async fn put_role(server: &Server, mut role: AclRole) -> Answer<(u64, AclRol
 }
 
 /// Deletes a role. Tokens that link it lose what it granted.
-pub async fn delete_role(server: &Server, id: ObjectId) -> Answer<u64> {
+pub async fn delete_role(server: &Server, id: ObjectId) -> EndpointResult<u64> {
     require_authority(server)?;
     let (_guard, state) = begin_write(server).await?;
     state.acl_role(id).ok_or_else(|| EndpointError::not_found("ACL role not found"))?;

@@ -9,13 +9,13 @@ use super::{
     MAX_LINKS, MAX_NAME_BYTES, Problems, begin_write, delete, hash, is_uuid, random_id, require_authority, upsert,
 };
 use crate::config::AclConfig;
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 use crate::server::Server;
 
 pub(super) const MAX_TOKEN_NAME_BYTES: usize = 256;
 
 /// Creates a token, or updates the one with its accessor. A new client token may bring its accessor and secret.
-pub async fn put_token(server: &Server, mut token: AclToken) -> Answer<(u64, AclToken)> {
+pub async fn put_token(server: &Server, mut token: AclToken) -> EndpointResult<(u64, AclToken)> {
     let (_guard, state) = begin_write(server).await?;
     let existing = state.acl_token(&token.accessor_id).map(AsRef::as_ref);
     if token.global || existing.is_some_and(|old| old.global) {
@@ -35,7 +35,7 @@ pub async fn put_token(server: &Server, mut token: AclToken) -> Answer<(u64, Acl
 }
 
 /// Deletes a token.
-pub async fn delete_token(server: &Server, accessor: &str) -> Answer<u64> {
+pub async fn delete_token(server: &Server, accessor: &str) -> EndpointResult<u64> {
     let (_guard, state) = begin_write(server).await?;
     let token = state.acl_token(accessor);
     // One that is unknown here may be a global token that has not been copied yet.
@@ -56,7 +56,7 @@ pub fn with_role_names(state: &State, token: &AclToken) -> AclToken {
 }
 
 /// A token with a new accessor and secret, and nothing else.
-pub(super) fn fresh(now: Time) -> Answer<AclToken> {
+pub(super) fn fresh(now: Time) -> EndpointResult<AclToken> {
     let (accessor_id, secret_id) = (random_id()?.to_string().into(), Redacted(random_id()?.to_string()));
     Ok(AclToken { accessor_id, secret_id, create_time: now, ..AclToken::default() })
 }
@@ -65,7 +65,11 @@ pub(super) fn with_hash(token: AclToken) -> AclToken {
     AclToken { hash: hash(&(&token.name, &token.kind, &token.policies, &token.roles, token.global)), ..token }
 }
 
-pub(super) async fn store(server: &Server, token: AclToken, create_index: Option<u64>) -> Answer<(u64, AclToken)> {
+pub(super) async fn store(
+    server: &Server,
+    token: AclToken,
+    create_index: Option<u64>,
+) -> EndpointResult<(u64, AclToken)> {
     let token = with_hash(token);
     let index = upsert(server, AclUpsert { tokens: vec![token.clone()], ..AclUpsert::default() }).await?;
     Ok((index, AclToken { create_index: create_index.unwrap_or(index), modify_index: index, ..token }))
@@ -102,7 +106,7 @@ fn keep_fixed_fields(token: &mut AclToken, old: &AclToken, problems: &mut Proble
     token.expiration_time = old.expiration_time;
 }
 
-fn give_ids(token: &mut AclToken, state: &State, problems: &mut Problems) -> Answer<()> {
+fn give_ids(token: &mut AclToken, state: &State, problems: &mut Problems) -> EndpointResult<()> {
     match (token.accessor_id.is_empty(), token.secret_id.is_empty()) {
         (true, true) => {
             let fresh = fresh(Time::default())?;
@@ -148,7 +152,7 @@ fn set_expiry(token: &mut AclToken, config: &AclConfig, now: Time, problems: &mu
 }
 
 /// Finds each role by its ID, or by its name if the link has no ID.
-fn link_roles(state: &State, links: &[AclRoleLink]) -> Answer<Vec<AclRoleLink>> {
+fn link_roles(state: &State, links: &[AclRoleLink]) -> EndpointResult<Vec<AclRoleLink>> {
     let (mut linked, mut seen) = (Vec::new(), BTreeSet::new());
     for link in links {
         let (role, wanted) = if link.id.is_some() {

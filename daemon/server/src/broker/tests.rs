@@ -46,7 +46,7 @@ fn higher_priority_comes_first_and_then_the_older() {
 }
 
 #[test]
-fn what_is_new_and_what_looks_for_room_again_take_turns() {
+fn new_and_unblocked_evaluations_alternate() {
     let mut broker = Broker::new(Limits::default());
     let woken = |number, job, priority| {
         let status = EvaluationStatus::Blocked;
@@ -67,7 +67,7 @@ fn what_is_new_and_what_looks_for_room_again_take_turns() {
 }
 
 #[test]
-fn a_job_has_one_evaluation_in_flight_and_only_the_newest_of_the_rest_goes_on() {
+fn a_job_has_one_evaluation_in_flight_and_only_the_newest_pending_one_follows() {
     let mut broker = Broker::new(Limits::default());
     for number in 1..=4 {
         add(&mut broker, evaluation(number, "a", 50), 1);
@@ -82,7 +82,7 @@ fn a_job_has_one_evaluation_in_flight_and_only_the_newest_of_the_rest_goes_on() 
 }
 
 #[test]
-fn an_older_but_more_important_evaluation_sees_what_the_newer_ones_were_made_for() {
+fn an_older_evaluation_of_higher_priority_waits_for_the_index_of_those_it_supersedes() {
     let mut broker = Broker::new(Limits::default());
     for (number, priority) in [(1, 50), (2, 80), (3, 50)] {
         add(&mut broker, evaluation(number, "a", priority), 1);
@@ -94,11 +94,11 @@ fn an_older_but_more_important_evaluation_sees_what_the_newer_ones_were_made_for
 }
 
 #[test]
-fn a_token_of_before_is_not_given_again_when_it_begins_anew() {
+fn tokens_are_not_reused_after_a_reset() {
     let mut broker = Broker::new(Limits::default());
     add(&mut broker, evaluation(1, "a", 50), 1);
     let (_, before) = take(&mut broker, 1).unwrap();
-    broker.begin_anew();
+    broker.reset();
     assert_eq!((take(&mut broker, 1), broker.stats()), (None, Stats::default()));
     add(&mut broker, evaluation(1, "a", 50), 2);
     let (_, after) = take(&mut broker, 2).unwrap();
@@ -116,7 +116,7 @@ fn the_same_job_id_in_another_namespace_is_another_job() {
 }
 
 #[test]
-fn an_evaluation_for_later_is_ready_at_its_time() {
+fn a_delayed_evaluation_is_ready_at_its_time() {
     let mut broker = Broker::new(Limits::default());
     assert_eq!(add(&mut broker, Evaluation { wait_until: at(10), ..evaluation(1, "a", 50) }, 1), []);
     assert_eq!(broker.next_due(), Some(at(10)));
@@ -140,7 +140,7 @@ fn a_clock_that_is_set_back_makes_nothing_wait_longer() {
     assert_eq!(broker.tick(back_by_an_hour(7300)), [Action::Wake]);
     let (first, token) = take(&mut broker, 7300).unwrap();
     assert_eq!(first, 1);
-    broker.refuse(id(1), token, back_by_an_hour(7300)).unwrap();
+    broker.nack(id(1), token, back_by_an_hour(7300)).unwrap();
     assert_eq!(broker.tick(back_by_an_hour(7301)), [Action::Wake]);
     assert_eq!(take(&mut broker, 7301).unwrap().0, 1);
     assert_eq!(broker.next_due(), Some(at(7350)));
@@ -149,7 +149,7 @@ fn a_clock_that_is_set_back_makes_nothing_wait_longer() {
 }
 
 #[test]
-fn what_was_made_for_later_is_not_superseded() {
+fn a_delayed_evaluation_is_not_superseded() {
     let mut broker = Broker::new(Limits::default());
     add(&mut broker, evaluation(1, "a", 50), 0);
     let (_, token) = take(&mut broker, 0).unwrap();
@@ -165,26 +165,26 @@ fn what_was_made_for_later_is_not_superseded() {
 }
 
 #[test]
-fn a_refused_evaluation_comes_again_later_and_fails_after_the_limit() {
+fn a_nacked_evaluation_is_redelivered_and_fails_at_the_delivery_limit() {
     let mut broker = Broker::new(Limits::default());
     add(&mut broker, evaluation(1, "a", 50), 0);
     add(&mut broker, evaluation(2, "a", 50), 0);
     let (_, token) = take(&mut broker, 0).unwrap();
-    assert_eq!(broker.refuse(id(1), token, clocks(0)).unwrap(), []);
+    assert_eq!(broker.nack(id(1), token, clocks(0)).unwrap(), []);
     assert_eq!(take(&mut broker, 0), None, "its place is kept while it waits");
     assert_eq!(broker.tick(clocks(1)), [Action::Wake]);
     let (_, token) = take(&mut broker, 1).unwrap();
-    assert_eq!(broker.refuse(id(1), token, clocks(1)).unwrap(), []);
+    assert_eq!(broker.nack(id(1), token, clocks(1)).unwrap(), []);
     assert_eq!(broker.next_due(), Some(at(21)));
     broker.tick(clocks(21));
     let (_, token) = take(&mut broker, 21).unwrap();
-    let actions = broker.refuse(id(1), token, clocks(21)).unwrap();
+    let actions = broker.nack(id(1), token, clocks(21)).unwrap();
     assert!(matches!(&actions[..], [Action::GiveUp(failed), Action::Wake] if failed.id == id(1)));
     assert_eq!(take(&mut broker, 21).unwrap().0, 2);
 }
 
 #[test]
-fn a_silent_worker_loses_its_evaluation_and_its_late_word_does_not_count() {
+fn a_delivery_times_out_and_its_late_acknowledgement_is_rejected() {
     let mut broker = Broker::new(Limits::default());
     add(&mut broker, evaluation(1, "a", 50), 0);
     let (_, token) = take(&mut broker, 0).unwrap();
@@ -209,7 +209,7 @@ fn waiting_for_a_plan_does_not_cost_the_worker_its_evaluation() {
 }
 
 #[test]
-fn what_comes_in_again_while_it_is_worked_on_is_worked_on_again() {
+fn an_evaluation_enqueued_while_in_flight_is_delivered_again() {
     let mut broker = Broker::new(Limits::default());
     add(&mut broker, evaluation(1, "a", 50), 0);
     let (_, token) = take(&mut broker, 0).unwrap();

@@ -2,15 +2,21 @@
 
 use nomadd_gossip::Status;
 
-use super::Told;
+use super::GossipServer;
 
 /// How many servers a message lists by name.
 const MAX_NAMED: usize = 5;
 
 /// Why fewer than `expect` servers of `region` are ready to bootstrap. `join_failure` is the last error of a gossip join.
-pub(super) fn missing_servers(servers: &[Told], region: &str, expect: u32, join_failure: Option<&str>) -> String {
-    let (local, foreign): (Vec<&Told>, Vec<&Told>) = servers.iter().partition(|server| server.region == region);
-    let is_alive = |server: &Told| server.status == Status::Alive;
+pub(super) fn missing_servers(
+    servers: &[GossipServer],
+    region: &str,
+    expect: u32,
+    join_failure: Option<&str>,
+) -> String {
+    let (local, foreign): (Vec<&GossipServer>, Vec<&GossipServer>) =
+        servers.iter().partition(|server| server.region == region);
+    let is_alive = |server: &GossipServer| server.status == Status::Alive;
     let ready = local.iter().filter(|server| is_alive(server) && server.expect == expect).count();
     let mut causes = Vec::new();
     let elsewhere = foreign.iter().filter(|server| is_alive(server));
@@ -41,7 +47,7 @@ pub(super) fn missing_servers(servers: &[Told], region: &str, expect: u32, join_
 }
 
 /// Why a server without `bootstrap_expect` is in no cluster. `servers` includes that server.
-pub(super) fn not_added(servers: &[Told], region: &str, join_failure: Option<&str>) -> String {
+pub(super) fn not_added(servers: &[GossipServer], region: &str, join_failure: Option<&str>) -> String {
     let alive = || servers.iter().filter(|server| server.status == Status::Alive);
     let foreign = list(alive().filter(|server| server.region != region).map(|server| server.name.to_string()));
     let cause = match (foreign, join_failure) {
@@ -56,7 +62,7 @@ pub(super) fn not_added(servers: &[Told], region: &str, join_failure: Option<&st
 }
 
 /// Why a server that gossip reports alive does not answer an RPC.
-pub(super) fn unreachable_rpc(server: &Told, error: &impl std::fmt::Display) -> String {
+pub(super) fn unreachable_rpc(server: &GossipServer, error: &impl std::fmt::Display) -> String {
     format!(
         "{} is alive in gossip, but RPC to {} fails ({error}); check that both servers have the same `tls` settings and CA, and check its advertise.rpc and the firewall",
         server.name, server.rpc
@@ -80,8 +86,8 @@ mod tests {
 
     use super::*;
 
-    fn server(name: &str, region: &str, expect: u32) -> Told {
-        Told {
+    fn server(name: &str, region: &str, expect: u32) -> GossipServer {
+        GossipServer {
             id: ServerId(NodeId([1; 16])),
             name: format!("{name}.{region}").into(),
             region: region.into(),
@@ -102,7 +108,7 @@ mod tests {
 
     #[test]
     fn servers_without_bootstrap_expect_failed_servers_and_join_errors_are_named() {
-        let failed = Told { status: Status::Failed, ..server("c", "global", 3) };
+        let failed = GossipServer { status: Status::Failed, ..server("c", "global", 3) };
         let servers = [server("a", "global", 3), server("b", "global", 0), failed];
         let text = missing_servers(&servers, "global", 3, Some("wrong gossip key"));
         for cause in ["without bootstrap_expect do not count: b.global", "do not count: c.global", "wrong gossip key"] {

@@ -31,10 +31,10 @@ fn node(number: u8) -> Event {
 
 /// How many events of nodes are kept.
 fn most() -> u64 {
-    (MOST_WEIGHT / weight(&node(1))) as u64
+    (MAX_BUFFER_BYTES / weight(&node(1))) as u64
 }
 
-fn next(subscription: &mut Subscription) -> Option<Result<Value, Ended>> {
+fn next(subscription: &mut Subscription) -> Option<Result<Value, SubscriptionError>> {
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
     match std::pin::pin!(subscription.next()).poll(&mut context) {
         std::task::Poll::Ready(line) => Some(line.map(|line| serde_json::from_str(&line).unwrap())),
@@ -86,7 +86,7 @@ fn a_line_has_the_fields_that_clients_of_nomad_read() {
 }
 
 #[test]
-fn who_comes_back_with_an_index_goes_on_there_or_with_the_oldest_that_is_kept() {
+fn a_subscriber_resumes_at_its_index_or_at_the_oldest_buffered_event() {
     let events = Events::default();
     (1..=most() + 10).for_each(|index| events.push(index, [node(1)].into()));
     let last = most() + 10;
@@ -96,13 +96,13 @@ fn who_comes_back_with_an_index_goes_on_there_or_with_the_oldest_that_is_kept() 
 }
 
 #[test]
-fn a_subscriber_that_reads_too_slowly_is_told_and_dropped() {
+fn a_slow_subscriber_gets_an_error_and_is_dropped() {
     let events = Events::default();
     events.push(1, [node(1)].into());
     let mut slow = events.subscribe(Filter::new([], "*"), 0);
     assert!(next(&mut slow).unwrap().is_ok());
     (2..=most() + 2).for_each(|index| events.push(index, [node(1)].into()));
-    assert_eq!(next(&mut slow), Some(Err(Ended::TooSlow { after: 1 })));
+    assert_eq!(next(&mut slow), Some(Err(SubscriptionError::TooSlow { after: 1 })));
     let mut there = events.subscribe(Filter::new([], "*"), u64::MAX);
     events.forget();
     assert!(next(&mut there).unwrap().is_err(), "a gap is never passed in silence");
@@ -125,15 +125,15 @@ fn the_buffer_is_bounded_by_what_its_events_weigh() {
     let events = Events::default();
     let many: Arc<[Event]> = (0..most() / 8).map(|_| node(1)).collect();
     (1..=100).for_each(|index| events.push(index, Arc::clone(&many)));
-    let kept = events.kept();
-    assert!(kept.weight <= MOST_WEIGHT && kept.batches.len() == 8, "{}", kept.weight);
-    drop(kept);
+    let buffer = events.buffer();
+    assert!(buffer.weight <= MAX_BUFFER_BYTES && buffer.batches.len() == 8, "{}", buffer.weight);
+    drop(buffer);
     events.push(101, (0..100_000).map(|_| node(1)).collect());
-    assert_eq!(events.kept().batches.len(), FEWEST, "the newest are kept however large");
+    assert_eq!(events.buffer().batches.len(), MIN_BATCHES, "the newest are kept however large");
 }
 
 #[test]
-fn an_event_weighs_more_the_more_it_tells() {
+fn a_larger_event_has_a_higher_weight() {
     let told = |events: usize| {
         let event = TaskEvent::new(TaskEventKind::Terminated, Time(1)).with(detail::EXIT_CODE, 3);
         let state = TaskState { events: vec![event; events], ..TaskState::default() };
@@ -156,25 +156,25 @@ fn an_event_weighs_more_the_more_it_tells() {
 }
 
 #[test]
-fn json_is_kept_only_where_those_are_who_listen() {
+fn json_is_cached_only_for_the_newest_batches() {
     let events = Events::default();
     let mut listening = events.subscribe(Filter::new([], "*"), 0);
-    let all: Vec<u64> = (1..=LISTENED as u64 + 5).collect();
+    let all: Vec<u64> = (1..=JSON_CACHE_BATCHES as u64 + 5).collect();
     for &index in &all {
         events.push(index, [node(1)].into());
         assert!(next(&mut listening).unwrap().is_ok());
     }
-    let written = || events.kept().batches.iter().filter(|batch| batch.written.get().is_some()).count();
-    assert_eq!(written(), LISTENED);
+    let written = || events.buffer().batches.iter().filter(|batch| batch.written.get().is_some()).count();
+    assert_eq!(written(), JSON_CACHE_BATCHES);
     assert_eq!(indexes(&events, &[], "*", 0), all, "who resumes gets everything");
-    assert_eq!(written(), LISTENED);
+    assert_eq!(written(), JSON_CACHE_BATCHES);
 }
 
 #[test]
 fn the_json_of_an_event_is_made_once_for_all() {
     let events = Events::default();
     events.push(1, [node(1)].into());
-    let batch = events.kept().batches[0].clone();
+    let batch = events.buffer().batches[0].clone();
     assert!(batch.written.get().is_none(), "not before somebody wants it");
     let first = batch.json(0).as_ptr();
     assert_eq!(indexes(&events, &[], "*", 0), [1]);

@@ -5,7 +5,7 @@ use nomadd_model::{Namespace, Node, NodePool, spec};
 use nomadd_state::State;
 use serde_json::{Map, Value};
 
-use super::{periodic, targets};
+use super::{attribute_warnings, periodic};
 use crate::config::{DriverCheck, IdentityConfig};
 use crate::server::Server;
 
@@ -73,6 +73,6 @@ pub(super) fn admit(
         Ok(warnings) => admitted.warnings.extend(warnings),
         Err(error) => return Err(AdmissionError { errors: vec![error], warnings: admitted.warnings }),
     }
-    admitted.warnings.extend(targets::warnings(state, &admitted.job));
+    admitted.warnings.extend(attribute_warnings::warnings(state, &admitted.job));
     Ok(admitted)
 }

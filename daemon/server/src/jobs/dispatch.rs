@@ -8,7 +8,7 @@ use nomadd_state::{Command, CommandSet, JobDispatch, Refused, Response};
 use super::may_register;
 use crate::batch::Batched;
 use crate::caller::Caller;
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 use crate::evaluation;
 use crate::server::Server;
 
@@ -25,7 +25,7 @@ pub async fn dispatch(
     namespace: &str,
     request: JobDispatchRequest,
     idempotency_token: &str,
-) -> Answer<(u64, JobDispatchResponse)> {
+) -> EndpointResult<(u64, JobDispatchResponse)> {
     may_register(server, caller, &server.state())?;
     for _ in 0..MAX_ATTEMPTS {
         let command = prepare(server, namespace, &request, idempotency_token)?;
@@ -41,7 +41,7 @@ pub async fn dispatch(
             }
             Response::Refused(Refused::JobModified { .. } | Refused::JobExists | Refused::NotFound { .. }) => {}
             Response::Refused(refused) => return Err(refused.into()),
-            _ => return Err(EndpointError::refused("the dispatch was applied, but its answer names no child")),
+            _ => return Err(EndpointError::refused("the dispatch was applied, but the response names no child job")),
         }
     }
     Err(EndpointError::new(503, format!("job {:?} kept changing during the dispatch: try again", request.job_id)))
@@ -56,7 +56,7 @@ fn answer(id: &str, create_index: u64, eval_id: EvaluationId) -> JobDispatchResp
     }
 }
 
-fn prepare(server: &Server, namespace: &str, request: &JobDispatchRequest, token: &str) -> Answer<JobDispatch> {
+fn prepare(server: &Server, namespace: &str, request: &JobDispatchRequest, token: &str) -> EndpointResult<JobDispatch> {
     let state = server.state();
     let parent =
         state.job(namespace, &request.job_id).ok_or_else(|| EndpointError::refused("parameterized job not found"))?;
@@ -84,11 +84,11 @@ pub(crate) struct Dispatches;
 
 impl Batched for Dispatches {
     type Item = JobDispatch;
-    type Answer = Response;
-    type Memo = ();
-    const IN_FLIGHT: usize = 2;
+    type Output = Response;
+    type Metadata = ();
+    const MAX_IN_FLIGHT: usize = 2;
     /// In KiB, with one more for each dispatch.
-    const WEIGHT: usize = 512;
+    const MAX_WEIGHT: usize = 512;
 
     fn weigh(item: &JobDispatch) -> usize {
         1 + (item.payload.0.len() + validate::meta_bytes(&item.meta)) / 1024
@@ -98,7 +98,7 @@ impl Batched for Dispatches {
         (Command::Batch(items.into_iter().map(Command::JobDispatch).collect()), ())
     }
 
-    fn answers(&mut self, _: u64, response: Response, (): ()) -> Vec<Response> {
+    fn outputs(&mut self, _: u64, response: Response, (): ()) -> Vec<Response> {
         match response {
             Response::Batch(responses) => responses,
             _ => Vec::new(),

@@ -5,7 +5,7 @@ use nomadd_state::{ChildOutcome, Command, PeriodicLaunch, Response};
 
 use super::find;
 use crate::caller::Caller;
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 use crate::evaluation;
 use crate::server::Server;
 
@@ -16,7 +16,7 @@ pub async fn force_periodic(
     _caller: &Caller,
     namespace: &str,
     id: &str,
-) -> Answer<(u64, EvaluationId)> {
+) -> EndpointResult<(u64, EvaluationId)> {
     if find(&server.state(), namespace, id)?.periodic.is_none() {
         return Err(EndpointError::refused("can't force launch non-periodic job"));
     }
@@ -34,7 +34,7 @@ pub async fn force_periodic(
             let first = state.evaluations_by_job(namespace, &id).min_by_key(|found| found.create_index);
             Ok((index, first.map_or(EvaluationId::NONE, |found| found.id)))
         }
-        _ => Err(EndpointError::refused("the launch was applied, but its answer names no child")),
+        _ => Err(EndpointError::refused("the launch was applied, but the response names no child job")),
     }
 }
 

@@ -9,12 +9,16 @@ use nomadd_state::{Command, JobRegister, State};
 
 use super::{admit, preserve};
 use crate::caller::Caller;
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 use crate::evaluation;
 use crate::server::Server;
 
 /// What registering a job would do. Changes nothing.
-pub async fn plan(server: &Server, _caller: &Caller, request: JobPlanRequest) -> Answer<(u64, JobPlanResponse)> {
+pub async fn plan(
+    server: &Server,
+    _caller: &Caller,
+    request: JobPlanRequest,
+) -> EndpointResult<(u64, JobPlanResponse)> {
     let JobPlanRequest {
         diff: wants_diff,
         job,
@@ -56,7 +60,7 @@ pub async fn plan(server: &Server, _caller: &Caller, request: JobPlanRequest) ->
     let (outcome, diff, dependencies) = runtime
         .pool
         .run(move || {
-            let tried = try_out(&state, context.now, &register);
+            let tried = state_with_job(&state, context.now, &register);
             let evaluation = tried.evaluation(evaluation.id).cloned().unwrap_or_else(|| Arc::new(evaluation));
             let outcome = nomadd_scheduler::process(&tried, &evaluation, &context);
             let diff = wants_diff.then(|| {
@@ -86,13 +90,13 @@ pub async fn plan(server: &Server, _caller: &Caller, request: JobPlanRequest) ->
 }
 
 /// The zero time if the schedule has no launch left.
-fn next_launch(periodic: &PeriodicConfig, now: Time) -> Answer<Time> {
+fn next_launch(periodic: &PeriodicConfig, now: Time) -> EndpointResult<Time> {
     let next = nomadd_cron::next_time(periodic, now).map_err(|error| EndpointError::refused(error.to_string()))?;
     Ok(next.unwrap_or_default())
 }
 
 /// The state as if the job were registered.
-fn try_out(state: &State, now: Time, register: &JobRegister) -> State {
+fn state_with_job(state: &State, now: Time, register: &JobRegister) -> State {
     let mut tried = state.clone();
     let next = tried.index() + 1;
     tried.apply(next, now, Command::JobRegister(register.clone()));

@@ -5,13 +5,17 @@ use std::sync::Arc;
 use nomadd_model::{EvaluationId, Job, JobRegisterResponse, JobRevertRequest, Trigger, spec};
 use nomadd_state::JobRegister;
 
-use super::{admit, evaluation_of, find, may_register, name_policies, or_default, registered};
+use super::{admit, assign_policy_ids, commit_registration, evaluation_of, find, may_register, or_default};
 use crate::caller::Caller;
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 use crate::server::Server;
 
 /// Registers an earlier version of a job again.
-pub async fn revert(server: &Server, caller: &Caller, request: JobRevertRequest) -> Answer<(u64, JobRegisterResponse)> {
+pub async fn revert(
+    server: &Server,
+    caller: &Caller,
+    request: JobRevertRequest,
+) -> EndpointResult<(u64, JobRegisterResponse)> {
     let JobRevertRequest { enforce_prior_version, job_id, job_version, namespace, region: _ } = request;
     let namespace = or_default(namespace);
     let state = server.state();
@@ -39,7 +43,7 @@ pub async fn revert(server: &Server, caller: &Caller, request: JobRevertRequest)
     let admitted = admit::admit(server, &state, spec::Job::from(&**earlier), &namespace)
         .map_err(|refused| EndpointError::refused(refused.to_string()))?;
     let mut job = Job { stop: false, ..admitted.job };
-    name_policies(server, &mut job);
+    assign_policy_ids(server, &mut job);
     let evaluation = evaluation_of(server, &job, Trigger::JobRegister, 0);
     let eval_id = evaluation.as_ref().map_or(EvaluationId::NONE, |evaluation| evaluation.id);
     let register = JobRegister {
@@ -49,5 +53,5 @@ pub async fn revert(server: &Server, caller: &Caller, request: JobRevertRequest)
         enforce_index: Some(current.job_modify_index),
         tracked_versions: server.config().job_tracked_versions,
     };
-    registered(server, register, eval_id, nomadd_admission::warning_text(&admitted.warnings)).await
+    commit_registration(server, register, eval_id, nomadd_admission::warning_text(&admitted.warnings)).await
 }

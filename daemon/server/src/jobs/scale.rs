@@ -8,7 +8,7 @@ use nomadd_state::{Command, JobScale, State};
 
 use super::{job_modify_index, may_register};
 use crate::caller::Caller;
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 use crate::evaluation;
 use crate::server::Server;
 
@@ -19,7 +19,7 @@ pub async fn scale(
     namespace: &str,
     id: &str,
     request: ScalingRequest,
-) -> Answer<(u64, JobRegisterResponse)> {
+) -> EndpointResult<(u64, JobRegisterResponse)> {
     let ScalingRequest {
         count,
         error,

@@ -9,7 +9,7 @@ use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::rand::{SecureRandom as _, SystemRandom};
 
 use super::{PrivateKey, active, open};
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 use crate::server::Server;
 
 /// How long a write waits for a new key to reach a majority of the servers.
@@ -48,14 +48,14 @@ impl std::fmt::Display for Owner<'_> {
 }
 
 /// [`encrypt_bytes`] for the MessagePack of a map.
-pub(crate) async fn encrypt(server: &Server, owner: Owner<'_>, items: &SecretMap) -> Answer<Sealed> {
+pub(crate) async fn encrypt(server: &Server, owner: Owner<'_>, items: &SecretMap) -> EndpointResult<Sealed> {
     let bytes = rmp_serde::to_vec(items).map_err(|_| EndpointError::refused(format!("cannot encode {owner}")))?;
     encrypt_bytes(server, owner, bytes).await
 }
 
 /// Encrypts with the active key. It waits until a majority of the servers has that key: otherwise the loss of one server could
 /// make an acknowledged write unreadable.
-pub(crate) async fn encrypt_bytes(server: &Server, owner: Owner<'_>, bytes: Vec<u8>) -> Answer<Sealed> {
+pub(crate) async fn encrypt_bytes(server: &Server, owner: Owner<'_>, bytes: Vec<u8>) -> EndpointResult<Sealed> {
     let watcher = server.watch([WatchKey::Table(Table::RootKeys)]);
     let usable = || {
         let state = server.state();
@@ -78,14 +78,24 @@ pub(crate) async fn encrypt_bytes(server: &Server, owner: Owner<'_>, bytes: Vec<
 }
 
 /// Decrypts; nothing stored is an empty map.
-pub(crate) fn decrypt(server: &Server, state: &State, owner: Owner<'_>, sealed: Option<&Sealed>) -> Answer<SecretMap> {
+pub(crate) fn decrypt(
+    server: &Server,
+    state: &State,
+    owner: Owner<'_>,
+    sealed: Option<&Sealed>,
+) -> EndpointResult<SecretMap> {
     let Some(sealed) = sealed else { return Ok(SecretMap::default()) };
     rmp_serde::from_slice(&decrypt_bytes(server, state, owner, sealed)?)
         .map_err(|_| EndpointError::refused(format!("cannot decode {owner}")))
 }
 
 /// Decrypts with the root key that the ciphertext names.
-pub(crate) fn decrypt_bytes(server: &Server, state: &State, owner: Owner<'_>, sealed: &Sealed) -> Answer<Vec<u8>> {
+pub(crate) fn decrypt_bytes(
+    server: &Server,
+    state: &State,
+    owner: Owner<'_>,
+    sealed: &Sealed,
+) -> EndpointResult<Vec<u8>> {
     let Sealed { key_id, data } = sealed;
     let key = state.root_key(*key_id).and_then(|key| open(server.keystore(), key).ok()).ok_or_else(|| {
         EndpointError::new(503, format!(

@@ -40,14 +40,15 @@ pub enum KeystoreError {
     },
     /// It is no keystore.
     #[error(
-        "the keystore {path} is damaged: put it back from a backup, or move it away and lose the root keys that only it can open"
+        "the keystore {path} is damaged: restore it from a backup, or move it away and lose the root keys that only \
+         it can decrypt"
     )]
     Damaged {
         /// The file.
         path: PathBuf,
     },
     /// There is no randomness.
-    #[error("the system's random source failed while making the keystore {path}")]
+    #[error("the system's random source failed while creating the keystore {path}")]
     Random {
         /// The file.
         path: PathBuf,
@@ -69,17 +70,17 @@ impl std::fmt::Debug for Keystore {
 
 impl Keystore {
     /// Opens the keystore in a folder, or makes folder and keystore.
-    pub fn open(folder: &Path, server_id: Text) -> Result<Self, KeystoreError> {
-        let path = folder.join(FILE);
+    pub fn open(directory: &Path, server_id: Text) -> Result<Self, KeystoreError> {
+        let path = directory.join(FILE);
         let io = |what| {
             let path = path.clone();
             move |source| KeystoreError::Io { what, path, source }
         };
-        std::fs::create_dir_all(folder).map_err(io("make the folder of"))?;
+        std::fs::create_dir_all(directory).map_err(io("create the directory of"))?;
         let random = SystemRandom::new();
         let bytes = match File::open(&path) {
             Ok(file) => {
-                let mode = file.metadata().map_err(io("look at"))?.mode() & 0o777;
+                let mode = file.metadata().map_err(io("stat"))?.mode() & 0o777;
                 if mode & 0o077 != 0 {
                     return Err(KeystoreError::Open { path, mode });
                 }
@@ -149,14 +150,14 @@ mod tests {
     #[test]
     fn a_keystore_that_others_may_read_or_that_is_damaged_is_refused() {
         use std::os::unix::fs::PermissionsExt as _;
-        let folder = tempfile::tempdir().unwrap();
-        Keystore::open(folder.path(), "a".into()).unwrap();
-        let path = folder.path().join(FILE);
+        let directory = tempfile::tempdir().unwrap();
+        Keystore::open(directory.path(), "a".into()).unwrap();
+        let path = directory.path().join(FILE);
         assert_eq!(std::fs::metadata(&path).unwrap().mode() & 0o777, 0o600);
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).unwrap();
-        assert!(matches!(Keystore::open(folder.path(), "a".into()), Err(KeystoreError::Open { mode: 0o644, .. })));
+        assert!(matches!(Keystore::open(directory.path(), "a".into()), Err(KeystoreError::Open { mode: 0o644, .. })));
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).unwrap();
         std::fs::write(&path, b"nomaddK\x01short").unwrap();
-        assert!(matches!(Keystore::open(folder.path(), "a".into()), Err(KeystoreError::Damaged { .. })));
+        assert!(matches!(Keystore::open(directory.path(), "a".into()), Err(KeystoreError::Damaged { .. })));
     }
 }

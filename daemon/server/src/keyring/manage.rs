@@ -6,7 +6,7 @@ use ring::signature::{Ed25519KeyPair, KeyPair as _};
 
 use super::{ACTIVE, INACTIVE, PrivateKey, PrivateParts, REKEYING, generate, open, users, with_own_wrapping};
 use crate::caller::Caller;
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 use crate::server::Server;
 
 /// The most keys in one import.
@@ -22,7 +22,7 @@ pub enum Rotation {
 }
 
 /// Makes a new key the active one.
-pub async fn rotate(server: &Server, _caller: &Caller, rotation: Rotation) -> Answer<(u64, RootKeyMeta)> {
+pub async fn rotate(server: &Server, _caller: &Caller, rotation: Rotation) -> EndpointResult<(u64, RootKeyMeta)> {
     let _lock = server.peers().keyring.lock().await;
     let key = generate(server)?;
     let meta = key.meta.clone();
@@ -39,7 +39,7 @@ pub async fn rotate(server: &Server, _caller: &Caller, rotation: Rotation) -> An
 }
 
 /// Deletes a key that is not active and that no data is encrypted with.
-pub async fn delete(server: &Server, _caller: &Caller, id: KeyId) -> Answer<u64> {
+pub async fn delete(server: &Server, _caller: &Caller, id: KeyId) -> EndpointResult<u64> {
     let _lock = server.peers().keyring.lock().await;
     let state = server.state();
     let key = state.root_key(id).ok_or_else(|| EndpointError::not_found(format!("root key {id} not found")))?;
@@ -54,14 +54,15 @@ pub async fn delete(server: &Server, _caller: &Caller, id: KeyId) -> Answer<u64>
     let holders = super::signing_key::holders(&state, key);
     if holders > 0 {
         return Err(EndpointError::bad_request(format!(
-            "root key {id} may have signed the identities of {holders} running allocations: replace those that began before the rotation, then delete it"
+            "root key {id} may have signed the identities of {holders} running allocations: replace those that \
+             started before the rotation, then delete it"
         )));
     }
     Ok(server.commit(Command::RootKeyDelete(RootKeyDelete { id })).await?.index)
 }
 
 /// Every key that this server can open, in the clear. It is an error if a key that encrypts data would be left out.
-pub fn export(server: &Server, _caller: &Caller) -> Answer<Vec<ExportedRootKey>> {
+pub fn export(server: &Server, _caller: &Caller) -> EndpointResult<Vec<ExportedRootKey>> {
     let state = server.state();
     let in_use = users(&state);
     let mut exported = Vec::new();
@@ -85,7 +86,7 @@ pub fn export(server: &Server, _caller: &Caller) -> Answer<Vec<ExportedRootKey>>
 }
 
 /// Adds exported keys, all or none. A key that is new here becomes inactive: it decrypts, and the active key stays the same.
-pub async fn import(server: &Server, _caller: &Caller, exported: Vec<ExportedRootKey>) -> Answer<u64> {
+pub async fn import(server: &Server, _caller: &Caller, exported: Vec<ExportedRootKey>) -> EndpointResult<u64> {
     if !(1..=MAX_IMPORTED_KEYS).contains(&exported.len()) {
         let count = exported.len();
         return Err(EndpointError::bad_request(format!(
@@ -126,7 +127,7 @@ fn decode(bytes: &[u8], public_key: &Bytes) -> Option<PrivateKey> {
 }
 
 /// Writes keys at one index. The caller holds the keyring lock, because each write replaces a whole key.
-pub(super) async fn upsert(server: &Server, keys: Vec<RootKey>) -> Answer<u64> {
+pub(super) async fn upsert(server: &Server, keys: Vec<RootKey>) -> EndpointResult<u64> {
     if keys.is_empty() {
         return Ok(server.state().index());
     }

@@ -9,7 +9,7 @@ use nomadd_state::{Command, Reseal, Resealed, RootKey, State, Table, WatchKey};
 
 use super::cipher::ciphertexts;
 use super::{INACTIVE, Owner, REKEYING, decrypt_bytes, encrypt_bytes, manage, open};
-use crate::error::Answer;
+use crate::error::EndpointResult;
 use crate::server::Server;
 
 /// A log entry is closed when it has this many bytes, counting 1 KiB more for each object.
@@ -23,7 +23,7 @@ pub(crate) async fn run(server: Server) {
         if keys.is_empty() {
             watcher.changed().await;
         } else if let Err(error) = rekey(&server, &keys).await {
-            tracing::warn!(%error, "data was not re-encrypted with the active root key; it will be tried again");
+            tracing::warn!(%error, "failed to re-encrypt data with the active root key; retrying");
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
@@ -36,7 +36,7 @@ fn pending(server: &Server, state: &State) -> BTreeSet<KeyId> {
     state.root_keys().filter(|key| key.meta.state == REKEYING && can_retire(key)).map(|key| key.meta.key_id).collect()
 }
 
-async fn rekey(server: &Server, keys: &BTreeSet<KeyId>) -> Answer<()> {
+async fn rekey(server: &Server, keys: &BTreeSet<KeyId>) -> EndpointResult<()> {
     let state = server.state();
     let stale: Vec<_> = ciphertexts(&state).filter(|(_, _, sealed)| keys.contains(&sealed.key_id)).collect();
     let (mut command, mut bytes) = (Reseal::default(), 0);

@@ -8,13 +8,13 @@ use nomadd_model::KeyId;
 use nomadd_state::{RootKey, State};
 
 use super::{INACTIVE, PrivateKey, active, manage, open, users, with_own_wrapping};
-use crate::error::Answer;
+use crate::error::EndpointResult;
 use crate::server::Server;
 
 /// The keys that this server could open before a restore.
-pub(crate) struct Held(BTreeMap<KeyId, (Arc<RootKey>, PrivateKey)>);
+pub(crate) struct HeldKeys(BTreeMap<KeyId, (Arc<RootKey>, PrivateKey)>);
 
-impl Held {
+impl HeldKeys {
     pub(crate) fn of(server: &Server) -> Self {
         let opened =
             |key: &Arc<RootKey>| Some((key.meta.key_id, (Arc::clone(key), open(server.keystore(), key).ok()?)));
@@ -39,7 +39,7 @@ impl Held {
 }
 
 /// Writes the keys from before a restore into the restored state.
-pub(crate) async fn carry_over(server: &Server, held: Held) -> Answer<()> {
+pub(crate) async fn carry_over(server: &Server, held: HeldKeys) -> EndpointResult<()> {
     let _lock = server.peers().keyring.lock().await;
     let state = server.state();
     let is_usable = |key: &RootKey| held.0.contains_key(&key.meta.key_id) || open(server.keystore(), key).is_ok();

@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 
 use super::cipher::{seal, unseal};
 use super::{Owner, active, manage, open};
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 use crate::peers::within;
 use crate::server::Server;
 
@@ -49,7 +49,7 @@ pub(crate) fn id(key: &RootKey) -> String {
 }
 
 /// The newest key that this server can open, with its `kid`.
-pub(crate) async fn get(server: &Server) -> Answer<(String, Vec<u8>)> {
+pub(crate) async fn get(server: &Server) -> EndpointResult<(String, Vec<u8>)> {
     wait_for(server, |state| {
         let opened = |key: &Arc<RootKey>| {
             let private = unseal(&open(server.keystore(), key).ok()?, Owner::SigningKey, &key.rsa_private_key.0)?;
@@ -61,11 +61,11 @@ pub(crate) async fn get(server: &Server) -> Answer<(String, Vec<u8>)> {
 }
 
 /// Waits until the cluster has a key.
-pub(crate) async fn wait(server: &Server) -> Answer<()> {
+pub(crate) async fn wait(server: &Server) -> EndpointResult<()> {
     wait_for(server, |state| all(state).next().map(drop)).await
 }
 
-async fn wait_for<T>(server: &Server, find: impl Fn(&State) -> Option<T>) -> Answer<T> {
+async fn wait_for<T>(server: &Server, find: impl Fn(&State) -> Option<T>) -> EndpointResult<T> {
     let watcher = server.watch([WatchKey::Table(Table::RootKeys)]);
     let found = async {
         loop {
@@ -80,7 +80,7 @@ async fn wait_for<T>(server: &Server, find: impl Fn(&State) -> Option<T>) -> Ans
     tokio::time::timeout(WAIT, found).await.unwrap_or_else(|_| Err(not_ready("it is still being generated")))
 }
 
-async fn demand(server: &Server) -> Answer<()> {
+async fn demand(server: &Server) -> EndpointResult<()> {
     server.await_command_set(CommandSet::SECOND).await;
     if server.state().command_set() < CommandSet::SECOND {
         return Err(not_ready("not all servers are upgraded"));
@@ -109,7 +109,7 @@ pub(crate) async fn run(server: Server) {
         } else if server.state().command_set() < CommandSet::SECOND {
             tokio::time::sleep(RETRY_INTERVAL).await;
         } else if let Err(error) = add(&server).await {
-            tracing::warn!(%error, "no key for workload identities was made; it will be tried again");
+            tracing::warn!(%error, "failed to generate the signing key for workload identities; retrying");
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
@@ -124,7 +124,7 @@ fn is_needed(server: &Server, state: &State) -> bool {
     is_used && active(state).is_some_and(|key| key.rsa_public_key.0.is_empty() && open(server.keystore(), key).is_ok())
 }
 
-async fn add(server: &Server) -> Answer<()> {
+async fn add(server: &Server) -> EndpointResult<()> {
     let failed = |error: &dyn std::fmt::Display| EndpointError::refused(error.to_string());
     let pair = server.runtime().pool.run(signing::generate).await.map_err(|error| failed(&error))?;
     let pair = pair.map_err(|error| failed(&error))?;

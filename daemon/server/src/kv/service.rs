@@ -7,7 +7,7 @@ use nomadd_state::{State, WatchKey};
 use tokio::sync::mpsc;
 
 use crate::acl::resolve;
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 use crate::server::Server;
 
 /// Applies a write on the leader.
@@ -40,7 +40,7 @@ pub(crate) async fn push(server: Server, request: KvReadRequest, updates: mpsc::
                 error: None,
             });
             let too_large =
-                |_| EndpointError::new(413, "the entries are too large for one answer: read a longer prefix");
+                |_| EndpointError::new(413, "the entries are too large for one response: read a longer prefix");
             response.as_ref().map(encode).transpose().map_err(too_large)
         });
         drop(state);
@@ -62,7 +62,7 @@ pub(crate) async fn push(server: Server, request: KvReadRequest, updates: mpsc::
     }
 }
 
-fn read(server: &Server, state: &State, request: &KvReadRequest) -> Answer<Vec<KvEntry>> {
+fn read(server: &Server, state: &State, request: &KvReadRequest) -> EndpointResult<Vec<KvEntry>> {
     let acl = resolve::rules_of_secret(server, state, &request.token)?;
     if request.recurse && acl.allows_some_kv() {
         super::list(server, state, &request.key, |key| acl.allows_kv(key, Level::Read))
@@ -73,7 +73,7 @@ fn read(server: &Server, state: &State, request: &KvReadRequest) -> Answer<Vec<K
     }
 }
 
-fn authorize(server: &Server, token: &str, write: &KvWrite) -> Answer<()> {
+fn authorize(server: &Server, token: &str, write: &KvWrite) -> EndpointResult<()> {
     let acl = resolve::rules_of_secret(server, &server.state(), token)?;
     let is_allowed = match write.operation {
         KvOperation::DeleteTree => acl.allows_kv_tree_write(&write.key),

@@ -7,7 +7,7 @@
 use nomadd_model::{Duration, Time};
 
 /// No election takes so long.
-const OUTAGE: Duration = Duration::from_secs(10);
+const OUTAGE_THRESHOLD: Duration = Duration::from_secs(10);
 
 /// When there was no leader.
 #[derive(Debug, Default)]
@@ -22,7 +22,7 @@ impl Outage {
     /// There is a leader.
     pub fn led(&mut self, index: u64, now: Time) {
         let before = self.led.replace(now);
-        if before.is_none_or(|before| now.since(before) > OUTAGE) {
+        if before.is_none_or(|before| now.since(before) > OUTAGE_THRESHOLD) {
             self.end(index, now);
         }
     }
@@ -34,10 +34,10 @@ impl Outage {
 
     /// Up to which index of its last change a node that nobody hears is still waited for, up to `patience`; 0: none is. One of which
     /// something is known since was back already.
-    pub fn awaited(&self, patience: Duration, now: Time) -> u64 {
+    pub fn awaited(&self, grace_period: Duration, now: Time) -> u64 {
         match self.over {
             None => u64::MAX,
-            Some((since, index)) if now < since.plus(patience) => index,
+            Some((since, index)) if now < since.plus(grace_period) => index,
             Some(_) => 0,
         }
     }
@@ -49,17 +49,17 @@ mod tests {
 
     #[test]
     fn nodes_are_waited_for_after_a_time_without_a_leader_and_not_after_an_election() {
-        let (mut outage, patience) = (Outage::default(), Duration::from_secs(300));
+        let (mut outage, grace_period) = (Outage::default(), Duration::from_secs(300));
         let at = |seconds: i64| Time(seconds * 1_000_000_000);
-        assert_eq!(outage.awaited(patience, at(0)), u64::MAX, "nobody leads yet");
+        assert_eq!(outage.awaited(grace_period, at(0)), u64::MAX, "nobody leads yet");
         outage.led(7, at(60));
-        assert_eq!([359, 360].map(|second| outage.awaited(patience, at(second))), [7, 0]);
+        assert_eq!([359, 360].map(|second| outage.awaited(grace_period, at(second))), [7, 0]);
         (61..1000).for_each(|second| outage.led(9, at(second)));
         outage.led(9, at(1003));
-        assert_eq!(outage.awaited(patience, at(1004)), 0, "only the leader went");
+        assert_eq!(outage.awaited(grace_period, at(1004)), 0, "only the leader went");
         outage.led(9, at(1100));
-        assert_eq!(outage.awaited(patience, at(1101)), 9);
+        assert_eq!(outage.awaited(grace_period, at(1101)), 9);
         outage.end(0, at(1102));
-        assert_eq!(outage.awaited(patience, at(1103)), 0, "the leader says that only this server was away");
+        assert_eq!(outage.awaited(grace_period, at(1103)), 0, "the leader says that only this server was away");
     }
 }

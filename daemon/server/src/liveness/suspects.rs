@@ -9,13 +9,13 @@ use std::collections::{BTreeMap, VecDeque};
 use nomadd_model::{Duration, NodeId, Time};
 
 /// The least that is condemned per second, in nodes.
-const LEAST_RATE: f64 = 3.0;
+const MIN_DOWN_RATE: f64 = 3.0;
 /// The part of all nodes that is condemned per second.
-const RATE: f64 = 0.05;
+const DOWN_RATE_FRACTION: f64 = 0.05;
 /// Nodes that vanish within this time vanish together.
-const TOGETHER: Duration = Duration::from_secs(10);
+const MASS_FAILURE_WINDOW: Duration = Duration::from_secs(10);
 /// Fewer than this many are never a mass.
-const MASS: usize = 3;
+const MIN_MASS_FAILURE: usize = 3;
 
 /// What a server says of a node whose stream it holds or held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +28,7 @@ pub enum Report {
 
 /// What asking around has shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum ProbeResult {
     /// A server has a living stream of it.
     Connected,
     /// Its API takes connections.
@@ -49,26 +49,26 @@ pub struct Contact {
 }
 
 /// An agent that takes connections and says nothing is looked at again after this long: its host may vanish, too.
-const LOOK_AGAIN: Duration = Duration::from_secs(2);
+const REPROBE_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     /// Its agent closed the stream; it has had its grace then.
     Closed { until: Time },
     /// To be asked about from then on; `patient`: it has had its grace by then.
-    Due { from: Time, patient: bool },
+    Due { from: Time, grace_elapsed: bool },
     /// A question is under way.
-    Asking { patient: bool },
+    Probing { grace_elapsed: bool },
     /// Gone; it waits for its turn.
-    Condemned,
+    Dead,
 }
 
 /// The nodes that somebody misses.
 #[derive(Debug, Default)]
 pub struct Suspects {
     phases: BTreeMap<NodeId, Phase>,
-    asking: usize,
-    condemned: VecDeque<(Time, NodeId)>,
+    probing: usize,
+    dead: VecDeque<(Time, NodeId)>,
     /// When nodes vanished, lately.
     vanished: VecDeque<Time>,
     /// How many may be condemned now, as of then.
@@ -77,10 +77,10 @@ pub struct Suspects {
 
 impl Suspects {
     /// A server misses a node. `patience`: how long a node that may be restarting is waited for.
-    pub fn report(&mut self, id: NodeId, report: Report, patience: Duration, now: Time) {
+    pub fn report(&mut self, id: NodeId, report: Report, grace_period: Duration, now: Time) {
         let phase = match report {
-            Report::Silent => Phase::Due { from: now, patient: false },
-            Report::Closed => Phase::Closed { until: now.plus(patience) },
+            Report::Silent => Phase::Due { from: now, grace_elapsed: false },
+            Report::Closed => Phase::Closed { until: now.plus(grace_period) },
         };
         // What is known already is not begun anew: servers repeat themselves. But one that went to another server and fell
         // silent there is not waited for as one whose agent restarts.
@@ -93,57 +93,57 @@ impl Suspects {
     /// A node was heard of.
     pub fn heard(&mut self, id: NodeId) {
         match self.phases.remove(&id) {
-            Some(Phase::Asking { .. }) => self.asking -= 1,
-            Some(Phase::Condemned) => self.condemned.retain(|(_, condemned)| *condemned != id),
+            Some(Phase::Probing { .. }) => self.probing -= 1,
+            Some(Phase::Dead) => self.dead.retain(|(_, dead)| *dead != id),
             Some(Phase::Closed { .. } | Phase::Due { .. }) | None => {}
         }
     }
 
     /// The nodes to ask about now, so that no more than `most` questions are under way. Who has waited longest comes first:
     /// nodes that are asked about again and again hold up nobody.
-    pub fn questions(&mut self, most: usize, now: Time) -> Vec<NodeId> {
+    pub fn due_probes(&mut self, limit: usize, now: Time) -> Vec<NodeId> {
         let due = self.phases.iter().filter_map(|(id, phase)| match *phase {
             Phase::Closed { until } => Some((until, *id, true)),
-            Phase::Due { from, patient } => Some((from, *id, patient)),
-            Phase::Asking { .. } | Phase::Condemned => None,
+            Phase::Due { from, grace_elapsed } => Some((from, *id, grace_elapsed)),
+            Phase::Probing { .. } | Phase::Dead => None,
         });
         let mut due: Vec<_> = due.filter(|(from, ..)| *from <= now).collect();
         due.sort_unstable();
-        due.truncate(most.saturating_sub(self.asking));
-        self.asking += due.len();
-        for (_, id, patient) in &due {
-            self.phases.insert(*id, Phase::Asking { patient: *patient });
+        due.truncate(limit.saturating_sub(self.probing));
+        self.probing += due.len();
+        for (_, id, grace_elapsed) in &due {
+            self.phases.insert(*id, Phase::Probing { grace_elapsed: *grace_elapsed });
         }
         due.into_iter().map(|(_, id, _)| id).collect()
     }
 
     /// The answer to a question.
-    pub fn answered(&mut self, id: NodeId, verdict: Verdict, patience: Duration, now: Time) {
+    pub fn record_probe(&mut self, id: NodeId, verdict: ProbeResult, grace_period: Duration, now: Time) {
         // Heard of meanwhile: the answer is old.
-        let Some(Phase::Asking { patient }) = self.phases.get(&id).copied() else { return };
-        self.asking -= 1;
+        let Some(Phase::Probing { grace_elapsed }) = self.phases.get(&id).copied() else { return };
+        self.probing -= 1;
         self.phases.remove(&id);
-        match (verdict, patient) {
-            (Verdict::Connected, _) => {}
-            (Verdict::Silent, _) | (Verdict::Refuses, true) => self.condemn(id, now),
+        match (verdict, grace_elapsed) {
+            (ProbeResult::Connected, _) => {}
+            (ProbeResult::Silent, _) | (ProbeResult::Refuses, true) => self.mark_dead(id, now),
             // An agent that takes connections may be slow or stopped: its heartbeats decide.
-            (Verdict::Answers, _) => {
-                self.phases.insert(id, Phase::Due { from: now.plus(LOOK_AGAIN), patient: false });
+            (ProbeResult::Answers, _) => {
+                self.phases.insert(id, Phase::Due { from: now.plus(REPROBE_INTERVAL), grace_elapsed: false });
             }
-            (Verdict::Refuses, false) => {
-                self.phases.insert(id, Phase::Due { from: now.plus(patience), patient: true });
+            (ProbeResult::Refuses, false) => {
+                self.phases.insert(id, Phase::Due { from: now.plus(grace_period), grace_elapsed: true });
             }
         }
     }
 
     /// A node is gone as far as can be known; it is told when its turn comes.
-    pub fn condemn(&mut self, id: NodeId, now: Time) {
-        match self.phases.insert(id, Phase::Condemned) {
-            Some(Phase::Condemned) => return,
-            Some(Phase::Asking { .. }) => self.asking = self.asking.saturating_sub(1),
+    pub fn mark_dead(&mut self, id: NodeId, now: Time) {
+        match self.phases.insert(id, Phase::Dead) {
+            Some(Phase::Dead) => return,
+            Some(Phase::Probing { .. }) => self.probing = self.probing.saturating_sub(1),
             Some(Phase::Closed { .. } | Phase::Due { .. }) | None => {}
         }
-        self.condemned.push_back((now, id));
+        self.dead.push_back((now, id));
         self.vanished.push_back(now);
     }
 
@@ -151,22 +151,22 @@ impl Suspects {
     ///
     /// When a third of the nodes vanishes while the leader itself misses servers, more likely the leader is cut off: then
     /// they wait, up to `patience`.
-    pub fn gone(&mut self, nodes: usize, contact: Contact, patience: Duration, now: Time) -> Vec<NodeId> {
-        while self.vanished.front().is_some_and(|at| at.plus(TOGETHER) < now) {
+    pub fn take_dead(&mut self, nodes: usize, contact: Contact, grace_period: Duration, now: Time) -> Vec<NodeId> {
+        while self.vanished.front().is_some_and(|at| at.plus(MASS_FAILURE_WINDOW) < now) {
             self.vanished.pop_front();
         }
-        let rate = (nodes as f64 * RATE).max(LEAST_RATE);
+        let rate = (nodes as f64 * DOWN_RATE_FRACTION).max(MIN_DOWN_RATE);
         let (left, since) = self.allowance.unwrap_or((rate, now));
         let mut left = (left + rate * now.since(since).as_secs_f64().max(0.0)).min(rate);
         let vanished = self.vanished.len();
-        let doubtful = contact.heard < contact.others && vanished >= MASS && vanished * 3 > nodes;
+        let doubtful = contact.heard < contact.others && vanished >= MIN_MASS_FAILURE && vanished * 3 > nodes;
         let mut gone = Vec::new();
-        while let Some(&(at, id)) = self.condemned.front() {
-            if left < 1.0 || (doubtful && at.plus(patience) > now) {
+        while let Some(&(at, id)) = self.dead.front() {
+            if left < 1.0 || (doubtful && at.plus(grace_period) > now) {
                 break;
             }
             left -= 1.0;
-            self.condemned.pop_front();
+            self.dead.pop_front();
             self.phases.remove(&id);
             gone.push(id);
         }
@@ -181,7 +181,7 @@ impl Suspects {
                 *due = due.plus(by);
             }
         }
-        for (at, _) in &mut self.condemned {
+        for (at, _) in &mut self.dead {
             *at = at.plus(by);
         }
         self.vanished.clear();
@@ -214,79 +214,79 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_node_is_asked_about_at_once_and_goes_when_nobody_hears_it() {
+    fn a_silent_node_is_probed_at_once_and_is_dead_if_unreachable() {
         let mut suspects = Suspects::default();
         suspects.report(A, Report::Silent, GRACE, at(0));
-        assert_eq!(suspects.questions(8, at(0)), [A]);
+        assert_eq!(suspects.due_probes(8, at(0)), [A]);
         suspects.report(A, Report::Silent, GRACE, at(100));
-        assert_eq!(suspects.questions(8, at(100)), [], "one question at a time");
-        suspects.answered(A, Verdict::Silent, GRACE, at(600));
-        assert_eq!(suspects.gone(10, TOGETHER_WITH_ALL, GRACE, at(600)), [A]);
-        assert_eq!(suspects.gone(10, TOGETHER_WITH_ALL, GRACE, at(700)), []);
+        assert_eq!(suspects.due_probes(8, at(100)), [], "one question at a time");
+        suspects.record_probe(A, ProbeResult::Silent, GRACE, at(600));
+        assert_eq!(suspects.take_dead(10, TOGETHER_WITH_ALL, GRACE, at(600)), [A]);
+        assert_eq!(suspects.take_dead(10, TOGETHER_WITH_ALL, GRACE, at(700)), []);
         assert!(suspects.is_empty());
     }
 
     #[test]
-    fn a_host_that_refuses_gets_the_grace_and_is_asked_about_once_more() {
+    fn a_host_that_refuses_connections_gets_the_grace_and_one_more_probe() {
         let mut suspects = Suspects::default();
         suspects.report(A, Report::Silent, GRACE, at(0));
-        suspects.questions(8, at(0));
-        suspects.answered(A, Verdict::Refuses, GRACE, at(0));
-        assert_eq!(suspects.questions(8, at(9_999)), []);
-        assert_eq!(suspects.questions(8, at(10_000)), [A]);
-        suspects.answered(A, Verdict::Refuses, GRACE, at(10_000));
-        assert_eq!(suspects.gone(10, TOGETHER_WITH_ALL, GRACE, at(10_000)), [A]);
+        suspects.due_probes(8, at(0));
+        suspects.record_probe(A, ProbeResult::Refuses, GRACE, at(0));
+        assert_eq!(suspects.due_probes(8, at(9_999)), []);
+        assert_eq!(suspects.due_probes(8, at(10_000)), [A]);
+        suspects.record_probe(A, ProbeResult::Refuses, GRACE, at(10_000));
+        assert_eq!(suspects.take_dead(10, TOGETHER_WITH_ALL, GRACE, at(10_000)), [A]);
     }
 
     #[test]
     fn a_closed_stream_is_a_restart_until_the_grace_is_over() {
         let mut suspects = Suspects::default();
         suspects.report(A, Report::Closed, GRACE, at(0));
-        assert_eq!(suspects.questions(8, at(9_000)), []);
+        assert_eq!(suspects.due_probes(8, at(9_000)), []);
         suspects.heard(A);
-        assert_eq!(suspects.questions(8, at(20_000)), []);
+        assert_eq!(suspects.due_probes(8, at(20_000)), []);
         suspects.report(A, Report::Closed, GRACE, at(20_000));
-        assert_eq!(suspects.questions(8, at(30_000)), [A]);
-        suspects.answered(A, Verdict::Connected, GRACE, at(30_000));
+        assert_eq!(suspects.due_probes(8, at(30_000)), [A]);
+        suspects.record_probe(A, ProbeResult::Connected, GRACE, at(30_000));
         assert!(suspects.is_empty());
     }
 
     #[test]
-    fn an_agent_that_takes_connections_and_says_nothing_is_left_to_its_heartbeats() {
+    fn a_silent_agent_that_accepts_connections_is_left_to_heartbeat_expiry() {
         let mut suspects = Suspects::default();
         suspects.report(A, Report::Silent, GRACE, at(0));
         for round in 0..5 {
-            assert_eq!(suspects.questions(8, at(round * 10_000)), [A]);
-            suspects.answered(A, Verdict::Answers, GRACE, at(round * 10_000));
+            assert_eq!(suspects.due_probes(8, at(round * 10_000)), [A]);
+            suspects.record_probe(A, ProbeResult::Answers, GRACE, at(round * 10_000));
         }
-        assert_eq!(suspects.gone(10, TOGETHER_WITH_ALL, GRACE, at(50_000)), []);
-        suspects.condemn(A, at(50_000));
-        assert_eq!(suspects.gone(10, TOGETHER_WITH_ALL, GRACE, at(50_000)), [A]);
+        assert_eq!(suspects.take_dead(10, TOGETHER_WITH_ALL, GRACE, at(50_000)), []);
+        suspects.mark_dead(A, at(50_000));
+        assert_eq!(suspects.take_dead(10, TOGETHER_WITH_ALL, GRACE, at(50_000)), [A]);
     }
 
     #[test]
-    fn a_host_that_vanishes_soon_after_it_was_missed_for_another_reason_is_down_as_soon_as_any() {
+    fn an_earlier_suspicion_does_not_delay_detecting_a_dead_host() {
         // Missed for a moment, its agent was slow.
         let mut suspects = Suspects::default();
         suspects.report(A, Report::Silent, GRACE, at(0));
-        suspects.questions(8, at(0));
-        suspects.answered(A, Verdict::Answers, GRACE, at(100));
-        assert_eq!(suspects.questions(8, at(2_099)), [], "not without a pause");
-        assert_eq!(suspects.questions(8, at(2_100)), [A]);
-        suspects.answered(A, Verdict::Silent, GRACE, at(2_700));
-        assert_eq!(suspects.gone(5_000, TOGETHER_WITH_ALL, GRACE, at(2_700)), [A]);
+        suspects.due_probes(8, at(0));
+        suspects.record_probe(A, ProbeResult::Answers, GRACE, at(100));
+        assert_eq!(suspects.due_probes(8, at(2_099)), [], "not without a pause");
+        assert_eq!(suspects.due_probes(8, at(2_100)), [A]);
+        suspects.record_probe(A, ProbeResult::Silent, GRACE, at(2_700));
+        assert_eq!(suspects.take_dead(5_000, TOGETHER_WITH_ALL, GRACE, at(2_700)), [A]);
         // It went from one server to another, which the first took for a restart.
         suspects.report(A, Report::Closed, GRACE, at(10_000));
-        assert_eq!(suspects.questions(8, at(11_000)), []);
+        assert_eq!(suspects.due_probes(8, at(11_000)), []);
         suspects.report(A, Report::Silent, GRACE, at(12_000));
         suspects.report(A, Report::Closed, GRACE, at(12_000));
-        assert_eq!(suspects.questions(8, at(12_000)), [A]);
-        suspects.answered(A, Verdict::Silent, GRACE, at(12_600));
-        assert_eq!(suspects.gone(5_000, TOGETHER_WITH_ALL, GRACE, at(12_600)), [A]);
+        assert_eq!(suspects.due_probes(8, at(12_000)), [A]);
+        suspects.record_probe(A, ProbeResult::Silent, GRACE, at(12_600));
+        assert_eq!(suspects.take_dead(5_000, TOGETHER_WITH_ALL, GRACE, at(12_600)), [A]);
     }
 
     #[test]
-    fn many_agents_that_hang_hold_up_no_question_about_another() {
+    fn many_hung_agents_do_not_delay_the_probe_of_another_node() {
         let mut suspects = Suspects::default();
         for number in 0..100 {
             suspects.report(node(number), Report::Silent, GRACE, at(0));
@@ -296,11 +296,11 @@ mod tests {
         let mut now = 1;
         let asked = (0..20).find(|_| {
             now += 3_000;
-            let questions = suspects.questions(8, at(now));
-            for id in &questions {
-                suspects.answered(*id, Verdict::Answers, GRACE, at(now));
+            let due_probes = suspects.due_probes(8, at(now));
+            for id in &due_probes {
+                suspects.record_probe(*id, ProbeResult::Answers, GRACE, at(now));
             }
-            questions.contains(&last)
+            due_probes.contains(&last)
         });
         assert_eq!(asked, Some(12), "after the hundred that came before it");
     }
@@ -309,18 +309,18 @@ mod tests {
     fn a_leader_that_is_cut_off_does_not_take_the_nodes_down_with_it() {
         let mut suspects = Suspects::default();
         for number in 0..4 {
-            suspects.condemn(node(number), at(0));
+            suspects.mark_dead(node(number), at(0));
         }
         let alone = Contact { others: 2, heard: 1 };
-        assert_eq!(suspects.gone(9, alone, GRACE, at(100)), []);
+        assert_eq!(suspects.take_dead(9, alone, GRACE, at(100)), []);
         suspects.heard(node(0));
-        assert_eq!(suspects.gone(9, TOGETHER_WITH_ALL, GRACE, at(200)).len(), 3, "it hears the others again");
+        assert_eq!(suspects.take_dead(9, TOGETHER_WITH_ALL, GRACE, at(200)).len(), 3, "it hears the others again");
         for number in 0..4 {
-            suspects.condemn(node(number), at(300));
+            suspects.mark_dead(node(number), at(300));
         }
-        assert_eq!(suspects.gone(9, alone, GRACE, at(5_000)), []);
+        assert_eq!(suspects.take_dead(9, alone, GRACE, at(5_000)), []);
         assert_eq!(
-            suspects.gone(9, alone, GRACE, at(10_300)).len(),
+            suspects.take_dead(9, alone, GRACE, at(10_300)).len(),
             3,
             "a server that is lost for good holds nobody up"
         );
@@ -330,7 +330,7 @@ mod tests {
     enum Step {
         Report(usize, bool),
         Heard(usize),
-        Answer(usize, u8),
+        EndpointResult(usize, u8),
         Expire(usize),
         Wait(i64),
     }
@@ -339,7 +339,7 @@ mod tests {
         let one = prop_oneof![
             (0..40_usize, any::<bool>()).prop_map(|(node, silent)| Step::Report(node, silent)),
             (0..40_usize).prop_map(Step::Heard),
-            (0..40_usize, 0..4_u8).prop_map(|(node, verdict)| Step::Answer(node, verdict)),
+            (0..40_usize, 0..4_u8).prop_map(|(node, verdict)| Step::EndpointResult(node, verdict)),
             (0..40_usize).prop_map(Step::Expire),
             (0..3_000_i64).prop_map(Step::Wait),
         ];
@@ -350,7 +350,7 @@ mod tests {
         /// Nobody goes who was heard of after the last evidence; nobody goes twice for one reason; never more than the rate
         /// and one full allowance within a second; no question is lost count of.
         #[test]
-        fn only_who_is_missed_goes_and_not_all_at_once(steps in steps()) {
+        fn only_suspects_are_marked_dead_and_within_the_rate_limit(steps in steps()) {
             let mut suspects = Suspects::default();
             let mut evidence = std::collections::BTreeSet::new();
             let mut asked = std::collections::BTreeSet::new();
@@ -367,26 +367,26 @@ mod tests {
                         evidence.remove(&node(number));
                         asked.remove(&node(number));
                     }
-                    Step::Answer(number, verdict) => {
-                        let verdict = [Verdict::Connected, Verdict::Answers, Verdict::Refuses, Verdict::Silent][verdict as usize];
-                        if asked.remove(&node(number)) && matches!(verdict, Verdict::Silent | Verdict::Refuses) {
+                    Step::EndpointResult(number, verdict) => {
+                        let verdict = [ProbeResult::Connected, ProbeResult::Answers, ProbeResult::Refuses, ProbeResult::Silent][verdict as usize];
+                        if asked.remove(&node(number)) && matches!(verdict, ProbeResult::Silent | ProbeResult::Refuses) {
                             evidence.insert(node(number));
                         }
-                        suspects.answered(node(number), verdict, GRACE, at(now));
+                        suspects.record_probe(node(number), verdict, GRACE, at(now));
                     }
                     Step::Expire(number) => {
                         evidence.insert(node(number));
                         asked.remove(&node(number));
-                        suspects.condemn(node(number), at(now));
+                        suspects.mark_dead(node(number), at(now));
                     }
                     Step::Wait(milliseconds) => now += milliseconds,
                 }
-                for id in suspects.questions(5, at(now)) {
+                for id in suspects.due_probes(5, at(now)) {
                     prop_assert!(asked.insert(id), "one question at a time");
                 }
-                prop_assert!(suspects.asking <= 5);
-                prop_assert_eq!(suspects.asking, asked.len());
-                for id in suspects.gone(40, TOGETHER_WITH_ALL, GRACE, at(now)) {
+                prop_assert!(suspects.probing <= 5);
+                prop_assert_eq!(suspects.probing, asked.len());
+                for id in suspects.take_dead(40, TOGETHER_WITH_ALL, GRACE, at(now)) {
                     prop_assert!(evidence.remove(&id), "without evidence");
                     went.push_back(now);
                 }

@@ -117,7 +117,7 @@ pub(crate) async fn call(server: &Server, method: Method, request: &[u8]) -> Res
             Ok(encode(&list(server))?)
         }
         Method::WitnessRelay => Ok(encode(&witnesses::ask_local(server, &decode(request)?).await)?),
-        other => Err(RpcError::Refused(format!("{other} is not a call about the host pool"))),
+        other => Err(RpcError::Refused(format!("{other} is not a host pool method"))),
     }
 }
 

@@ -20,7 +20,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::hosts::node_address;
-use crate::nodes::inquiry::{self, LOOKING, LOOKS, SEEN_WITHIN};
+use crate::nodes::probe::{self, MIN_PROBE_TIMEOUT, PROBE_OFFSETS, PROBE_TIMEOUT};
 use crate::peers::{Other, within};
 use crate::server::Server;
 
@@ -124,13 +124,13 @@ impl Witnesses {
 pub(crate) async fn find_observers(server: &Server, target: NodeId) {
     let found = async {
         let address = node_address(server.state().node(target)?)?;
-        match timeout(SEEN_WITHIN, server.probe(&address.to_string())).await {
+        match timeout(MIN_PROBE_TIMEOUT, server.probe(&address.to_string())).await {
             Ok(Reach::Answers) => return Some(Observers::ThisServer(address)),
             // The address says nothing about that host, as a loopback address does not.
             Ok(Reach::Unknown) => return None,
             _ => {}
         }
-        let probe = probe(address, &[Duration::ZERO], SEEN_WITHIN);
+        let probe = probe(address, &[Duration::ZERO], MIN_PROBE_TIMEOUT);
         let observations = ask_everywhere(server, WitnessRequest { target, probe, witnesses: None }).await;
         let reached = observations.into_iter().filter(|seen| seen.sighting == Sighting::Answers);
         let witnesses: Vec<NodeId> = reached.map(|seen| seen.witness).take(MAX_WITNESSES).collect();
@@ -152,9 +152,13 @@ pub(crate) async fn confirm_silence(server: &Server, target: NodeId) -> bool {
     let observers = server.witnesses().lock().observers.get(&target).cloned();
     match observers {
         None => false,
-        Some(Observers::ThisServer(address)) => inquiry::look(server, &address.to_string()).await == Reach::Silent,
+        Some(Observers::ThisServer(address)) => probe::probe_host(server, &address.to_string()).await == Reach::Silent,
         Some(Observers::Nodes(address, witnesses)) => {
-            let request = WitnessRequest { target, probe: probe(address, &LOOKS, LOOKING), witnesses: Some(witnesses) };
+            let request = WitnessRequest {
+                target,
+                probe: probe(address, &PROBE_OFFSETS, PROBE_TIMEOUT),
+                witnesses: Some(witnesses),
+            };
             is_gone(&ask_everywhere(server, request).await)
         }
     }
@@ -225,7 +229,7 @@ mod tests {
             witnesses.add(node, sender);
             receiver
         });
-        let probe = probe(([10, 0, 0, 1], 4649).into(), &LOOKS, LOOKING);
+        let probe = probe(([10, 0, 0, 1], 4649).into(), &PROBE_OFFSETS, PROBE_TIMEOUT);
         let mut orders = witnesses.order(&WitnessRequest { target: TARGET, probe, witnesses: None }, 7);
         assert!(of_target.try_recv().is_err());
         let Ok(Push::Probe { id, .. }) = nomadd_rpc::decode(&of_witness.try_recv().unwrap()) else {

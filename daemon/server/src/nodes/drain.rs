@@ -9,7 +9,7 @@ use nomadd_state::{Command, NodeDrainSet};
 use super::{event, find, write};
 use crate::allocations;
 use crate::caller::Caller;
-use crate::error::Answer;
+use crate::error::EndpointResult;
 use crate::server::Server;
 
 /// How a drain ended, or that it has not.
@@ -24,7 +24,7 @@ pub(crate) enum Stage {
 }
 
 impl Stage {
-    const fn word(self) -> &'static str {
+    const fn as_str(self) -> &'static str {
         match self {
             Self::Draining => "draining",
             Self::Complete => "complete",
@@ -39,7 +39,7 @@ pub async fn drain(
     caller: &Caller,
     id: NodeId,
     request: NodeUpdateDrainRequest,
-) -> Answer<(u64, NodeDrainUpdateResponse)> {
+) -> EndpointResult<(u64, NodeDrainUpdateResponse)> {
     // The path says which node; what the body says of that is not looked at, as in Nomad.
     let NodeUpdateDrainRequest { drain_spec, mark_eligible, meta, node_id: _ } = request;
     let state = server.state();
@@ -58,7 +58,7 @@ pub async fn drain(
     let transition = DesiredTransition { force_stop, ..DesiredTransition::default() };
     let forced = allocations::mark_stopping(state.allocations_by_node(id), &transition);
     let stage = if strategy.is_some() { Stage::Draining } else { Stage::Canceled };
-    let last_drain = message.map(|_| told(node, strategy.as_ref(), stage, now)).map(|told| DrainMetadata {
+    let last_drain = message.map(|_| drain_metadata(node, strategy.as_ref(), stage, now)).map(|told| DrainMetadata {
         accessor_id: caller.identity(server),
         meta: if meta.is_empty() { told.meta.clone() } else { meta },
         ..told
@@ -89,12 +89,12 @@ fn strategy(old: Option<&DrainStrategy>, spec: &DrainSpec, now: Time) -> DrainSt
 }
 
 /// What a node tells of its last drain when that is now at a stage. Whole seconds, as Nomad tells them.
-pub(crate) fn told(node: &Node, strategy: Option<&DrainStrategy>, stage: Stage, now: Time) -> DrainMetadata {
+pub(crate) fn drain_metadata(node: &Node, strategy: Option<&DrainStrategy>, stage: Stage, now: Time) -> DrainMetadata {
     let second = |time: Time| Time(time.0 - time.0.rem_euclid(1_000_000_000));
     let goes_on = node.drain_strategy.as_ref().and(node.last_drain.clone());
     let begun = node.drain_strategy.as_ref().or(strategy).map_or(now, |strategy| strategy.started_at);
     let last = goes_on.unwrap_or_else(|| DrainMetadata { started_at: second(begun), ..DrainMetadata::default() });
-    DrainMetadata { updated_at: second(now), status: stage.word().to_owned(), ..last }
+    DrainMetadata { updated_at: second(now), status: stage.as_str().to_owned(), ..last }
 }
 
 #[cfg(test)]
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_drain_keeps_its_beginning_and_gets_a_new_deadline() {
+    fn a_changed_drain_keeps_its_start_time_and_gets_a_new_deadline() {
         let minute = DrainSpec { deadline: Duration::from_secs(60), ignore_system_jobs: false };
         let first = strategy(None, &minute, at(100));
         assert_eq!((first.started_at, first.force_deadline), (at(100), at(160)));
@@ -120,20 +120,20 @@ mod tests {
     }
 
     #[test]
-    fn what_is_told_of_a_drain_goes_on_until_it_ends_and_begins_anew_with_the_next() {
+    fn drain_metadata_persists_until_the_next_drain_starts() {
         let strategy = DrainStrategy { started_at: at(100), ..DrainStrategy::default() };
         let mut node = Node::default();
-        let begun = told(&node, Some(&strategy), Stage::Draining, at(100));
+        let begun = drain_metadata(&node, Some(&strategy), Stage::Draining, at(100));
         assert_eq!((begun.started_at.0, begun.status.as_str()), (100_000_000_000, "draining"));
         node.last_drain = Some(DrainMetadata { meta: [("who".into(), "me".into())].into(), ..begun });
         node.drain_strategy = Some(strategy);
-        let over = told(&node, None, Stage::Complete, at(130));
+        let over = drain_metadata(&node, None, Stage::Complete, at(130));
         assert_eq!((over.started_at.0, over.updated_at.0), (100_000_000_000, 130_000_000_000));
         assert_eq!((over.status.as_str(), over.meta.len()), ("complete", 1));
         node.drain_strategy = None;
         node.last_drain = Some(over);
         let again = DrainStrategy { started_at: at(200), ..DrainStrategy::default() };
-        let next = told(&node, Some(&again), Stage::Draining, at(200));
+        let next = drain_metadata(&node, Some(&again), Stage::Draining, at(200));
         assert_eq!((next.started_at.0, next.meta.len()), (200_000_000_000, 0));
     }
 }

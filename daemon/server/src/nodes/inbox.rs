@@ -18,12 +18,12 @@ use super::subscription::jobs::EncodedJobs;
 use crate::server::Server;
 
 /// More changes than this are not told one by one.
-const MOST: usize = 4096;
+const MAX_PENDING_CHANGES: usize = 4096;
 /// So many messages in a second go at once. When there are more, thousands of tasks are being started, and each costs its
 /// nodes and servers less when it goes with others.
-const AT_ONCE: u64 = 500;
+const MAX_UNDELAYED_PER_SECOND: u64 = 500;
 /// How long changes are collected then.
-const COLLECT: Duration = Duration::from_millis(1500);
+const COALESCE_DELAY: Duration = Duration::from_millis(1500);
 
 /// The inboxes of the subscriptions of a server.
 #[derive(Debug)]
@@ -32,7 +32,7 @@ pub(crate) struct Inboxes {
     rate: Mutex<Rate>,
     next: AtomicU64,
     jobs: EncodedJobs,
-    looks: Semaphore,
+    scan_permits: Semaphore,
 }
 
 impl Default for Inboxes {
@@ -44,7 +44,7 @@ impl Default for Inboxes {
             rate: Mutex::default(),
             next: AtomicU64::default(),
             jobs: EncodedJobs::default(),
-            looks: Semaphore::new((cores / 2).max(1)),
+            scan_permits: Semaphore::new((cores / 2).max(1)),
         }
     }
 }
@@ -87,7 +87,7 @@ impl Inbox {
         let mut changed = self.lock();
         if !changed.everything {
             changed.ids.extend(ids);
-            if changed.ids.len() > MOST {
+            if changed.ids.len() > MAX_PENDING_CHANGES {
                 (changed.ids, changed.everything) = (Vec::new(), true);
             }
         }
@@ -140,9 +140,9 @@ impl Inboxes {
     }
 
     /// Waits for one's turn to look at everything that a node has; the turn is over when what is returned is dropped.
-    pub(crate) async fn look(&self) -> Option<SemaphorePermit<'_>> {
+    pub(crate) async fn acquire_scan_permit(&self) -> Option<SemaphorePermit<'_>> {
         // It is never closed.
-        self.looks.acquire().await.ok()
+        self.scan_permits.acquire().await.ok()
     }
 
     /// The subscription is over.
@@ -182,7 +182,7 @@ impl Inboxes {
     }
 
     /// How long a message that is about to be made should wait for more.
-    pub(crate) fn patience(&self, now: Time) -> Duration {
+    pub(crate) fn coalesce_delay(&self, now: Time) -> Duration {
         let second = now.unix_nanos() / 1_000_000_000;
         let mut rate = self.rate();
         if rate.second != second {
@@ -190,7 +190,7 @@ impl Inboxes {
             *rate = Rate { second, before, ..Rate::default() };
         }
         rate.messages += 1;
-        if rate.messages.max(rate.before) > AT_ONCE { COLLECT } else { Duration::ZERO }
+        if rate.messages.max(rate.before) > MAX_UNDELAYED_PER_SECOND { COALESCE_DELAY } else { Duration::ZERO }
     }
 }
 
@@ -227,10 +227,10 @@ mod tests {
     }
 
     #[test]
-    fn an_inbox_that_is_behind_says_that_everything_has_to_be_looked_at() {
+    fn an_overflowing_inbox_requests_a_rescan() {
         let inboxes = Inboxes::default();
         let inbox = inboxes.open(NODE);
-        (0..=MOST).for_each(|_| inboxes.put(&[(NODE, ONE)]));
+        (0..=MAX_PENDING_CHANGES).for_each(|_| inboxes.put(&[(NODE, ONE)]));
         let changed = inbox.take();
         assert!(changed.everything && changed.ids.is_empty());
         assert!(!inbox.take().everything);
@@ -240,26 +240,30 @@ mod tests {
     }
 
     #[test]
-    fn an_inbox_says_that_the_state_is_another_one_whatever_comes_after_that() {
+    fn an_inbox_reports_a_replaced_state_despite_later_changes() {
         let inboxes = Inboxes::default();
         let inbox = inboxes.open(NODE);
         inboxes.replace();
-        (0..=MOST).for_each(|_| inboxes.put(&[(NODE, ONE)]));
+        (0..=MAX_PENDING_CHANGES).for_each(|_| inboxes.put(&[(NODE, ONE)]));
         inboxes.put_everything();
         assert!(inbox.take().replaced);
         assert!(!inbox.take().replaced);
     }
 
     #[test]
-    fn messages_go_at_once_until_there_are_many_in_a_second() {
+    fn messages_are_coalesced_only_at_a_high_rate() {
         let inboxes = Inboxes::default();
         let _open = inboxes.open(NODE);
         let at = |second: i64| Time(second * 1_000_000_000);
-        assert!((0..AT_ONCE).all(|_| inboxes.patience(at(7)) == Duration::ZERO));
-        assert_eq!(inboxes.patience(at(7)), COLLECT);
-        assert_eq!(inboxes.patience(at(8)), Duration::ZERO);
-        (0..=AT_ONCE).for_each(|_| inboxes.put(&[(NODE, ONE)]));
-        assert_eq!(inboxes.patience(at(9)), COLLECT, "few were made before, and there was as much to tell");
-        assert_eq!(inboxes.patience(at(10)), Duration::ZERO);
+        assert!((0..MAX_UNDELAYED_PER_SECOND).all(|_| inboxes.coalesce_delay(at(7)) == Duration::ZERO));
+        assert_eq!(inboxes.coalesce_delay(at(7)), COALESCE_DELAY);
+        assert_eq!(inboxes.coalesce_delay(at(8)), Duration::ZERO);
+        (0..=MAX_UNDELAYED_PER_SECOND).for_each(|_| inboxes.put(&[(NODE, ONE)]));
+        assert_eq!(
+            inboxes.coalesce_delay(at(9)),
+            COALESCE_DELAY,
+            "few were made before, and there was as much to tell"
+        );
+        assert_eq!(inboxes.coalesce_delay(at(10)), Duration::ZERO);
     }
 }

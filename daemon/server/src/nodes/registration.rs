@@ -5,24 +5,24 @@ use std::sync::Arc;
 use nomadd_model::{ClientStatus, Duration, Eligibility, Node, NodeEvent, NodeId, NodeStatus, SecretId};
 use nomadd_state::{Command, NodeEventEntry, NodeRegister, NodeStatusSet};
 
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 use crate::evaluation;
-use crate::liveness::held_for;
-use crate::nodes::{copies, event, log, write};
+use crate::liveness::flap_hold;
+use crate::nodes::{duplicate_id, event, log, write};
 use crate::server::Server;
 
 /// A node that is held back asks again not sooner.
-const SHORTEST_HOLD: Duration = Duration::from_millis(500);
+const MIN_HOLD: Duration = Duration::from_millis(500);
 /// How long a node that is back may take to say what became of its work: longer than clients wait between two tries.
-const TELLING: Duration = Duration::from_secs(10);
+const RECONNECT_REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a node is not late whose word is being written: a slow disk may take half a minute, and on a full one the node asks in vain.
 /// Longer than clients wait for an answer and until they ask again.
-const WRITING: Duration = Duration::from_secs(60);
+const COMMIT_GRACE: Duration = Duration::from_secs(60);
 
 /// Registers a node, or what changed on it. Returns the index and the time to its next heartbeat.
-pub(crate) async fn register(server: &Server, mut node: Node, secret: SecretId) -> Answer<(u64, Duration)> {
+pub(crate) async fn register(server: &Server, mut node: Node, secret: SecretId) -> EndpointResult<(u64, Duration)> {
     check(server, &node, secret)?;
-    copies::refuse(server, &node).await?;
+    duplicate_id::reject_duplicate(server, &node).await?;
     if node.node_pool.is_empty() {
         node.node_pool = "default".into();
     }
@@ -32,16 +32,16 @@ pub(crate) async fn register(server: &Server, mut node: Node, secret: SecretId) 
     server.heard(node.id);
     let state = server.state();
     let old = state.node(node.id);
-    let held = old.and_then(|old| held(server, old));
+    let held = old.and_then(|old| remaining_hold(server, old));
     if let Some(old) = old.filter(|_| held.is_some()) {
         node.status = old.status;
     }
     let changed = old.is_none_or(|old| differs(old, &node));
     let id = node.id;
     if changed {
-        server.liveness().look_again(id, WRITING, server.steady());
+        server.liveness().extend_deadline(id, COMMIT_GRACE, server.steady());
         let node = Arc::new(node);
-        let concerned = is_interesting(old.map(AsRef::as_ref), &node).then_some(&*node);
+        let concerned = needs_evaluation(old.map(AsRef::as_ref), &node).then_some(&*node);
         let change = |evaluations| Command::NodeRegister(NodeRegister { node: node.clone(), secret, evaluations });
         write(server, concerned, change).await?;
         log::status_reported(&node, old.map(|old| old.status), node.status);
@@ -52,34 +52,38 @@ pub(crate) async fn register(server: &Server, mut node: Node, secret: SecretId) 
 
 /// For how long a node that is out of contact stays so although it is heard of: it went down several times in a row, or
 /// has work to tell of.
-fn held(server: &Server, node: &Node) -> Option<Duration> {
-    if !is_away(node) {
+fn remaining_hold(server: &Server, node: &Node) -> Option<Duration> {
+    if !is_down_or_disconnected(node) {
         return None;
     }
     // Where something outlasts the silence, it goes on as soon as the node is back.
-    let flaps = held_for(node, server.now()).filter(|_| node.status == NodeStatus::Down);
-    let left = flaps.or_else(|| has_to_tell(server, node.id).then_some(SHORTEST_HOLD))?;
-    Some(left.max(SHORTEST_HOLD))
+    let flaps = flap_hold(node, server.now()).filter(|_| node.status == NodeStatus::Down);
+    let left = flaps.or_else(|| has_unreported_batch_work(server, node.id).then_some(MIN_HOLD))?;
+    Some(left.max(MIN_HOLD))
 }
 
-fn is_away(node: &Node) -> bool {
+fn is_down_or_disconnected(node: &Node) -> bool {
     matches!(node.status, NodeStatus::Down | NodeStatus::Disconnected)
 }
 
 /// Whether a node that is back has yet to say what became of batch work that nobody else has taken over. It may have been done
 /// meanwhile, and would be done again if the node were ready before that is known.
-fn has_to_tell(server: &Server, id: NodeId) -> bool {
+fn has_unreported_batch_work(server: &Server, id: NodeId) -> bool {
     let state = server.state();
-    let is_untold = state.allocations_by_node(id).any(|found| {
+    let is_unreported = state.allocations_by_node(id).any(|found| {
         found.client_status == ClientStatus::Lost
             && found.next_allocation.is_none()
             && state.job(&found.namespace, &found.job_id).is_some_and(|job| job.kind.is_batch() && !job.stop)
     });
-    is_untold && server.liveness().back_for(id, server.steady()) < TELLING
+    is_unreported && server.liveness().back_for(id, server.steady()) < RECONNECT_REPORT_TIMEOUT
 }
 
 /// A node is still here. `None`: it is not known (any more).
-pub(crate) async fn heartbeat(server: &Server, id: NodeId, status: NodeStatus) -> Answer<Option<(u64, Duration)>> {
+pub(crate) async fn heartbeat(
+    server: &Server,
+    id: NodeId,
+    status: NodeStatus,
+) -> EndpointResult<Option<(u64, Duration)>> {
     if server.state().node(id).is_none() {
         return Ok(None);
     }
@@ -87,12 +91,12 @@ pub(crate) async fn heartbeat(server: &Server, id: NodeId, status: NodeStatus) -
     let ttl = server.heard(id);
     let state = server.state();
     let Some(node) = state.node(id) else { return Ok(None) };
-    if let Some(left) = held(server, node).filter(|_| status == NodeStatus::Ready) {
+    if let Some(left) = remaining_hold(server, node).filter(|_| status == NodeStatus::Ready) {
         return Ok(Some((state.index(), left.min(ttl))));
     }
     if node.status != status && matches!(status, NodeStatus::Ready | NodeStatus::Initializing | NodeStatus::Down) {
-        server.liveness().look_again(id, WRITING, server.steady());
-        let back = is_away(node) && status == NodeStatus::Ready;
+        server.liveness().extend_deadline(id, COMMIT_GRACE, server.steady());
+        let back = is_down_or_disconnected(node) && status == NodeStatus::Ready;
         let event = back.then(|| event(server, "Cluster", "Node reregistered by heartbeat"));
         let concerned = evaluation::status_matters(node.status, status).then_some(&**node);
         let change = |evaluations| {
@@ -109,27 +113,27 @@ pub(crate) async fn heartbeat(server: &Server, id: NodeId, status: NodeStatus) -
 }
 
 /// Whether servers take a node for out of contact.
-pub(crate) fn is_missed(server: &Server, id: NodeId) -> bool {
-    server.state().node(id).is_some_and(|node| is_away(node))
+pub(crate) fn is_out_of_contact(server: &Server, id: NodeId) -> bool {
+    server.state().node(id).is_some_and(|node| is_down_or_disconnected(node))
 }
 
 /// A node has told what became of its allocations: it is here. If that cannot be written, its next heartbeat says so.
-pub(crate) async fn bring_back(server: &Server, id: NodeId) {
-    if is_missed(server, id) {
+pub(crate) async fn mark_ready(server: &Server, id: NodeId) {
+    if is_out_of_contact(server, id) {
         drop(heartbeat(server, id, NodeStatus::Ready).await);
     }
 }
 
 /// Notes what happened on a node.
-pub(crate) async fn note(server: &Server, id: NodeId, events: Vec<NodeEvent>) -> Answer<u64> {
+pub(crate) async fn append_events(server: &Server, id: NodeId, events: Vec<NodeEvent>) -> EndpointResult<u64> {
     let events: Vec<_> = events.into_iter().take(10).map(|event| NodeEventEntry { id, event }).collect();
     if events.is_empty() {
         return Ok(server.state().index());
     }
-    server.notes().write(events).await
+    server.node_events().write(events).await
 }
 
-fn check(server: &Server, node: &Node, secret: SecretId) -> Answer<()> {
+fn check(server: &Server, node: &Node, secret: SecretId) -> EndpointResult<()> {
     let missing = |what: &str| EndpointError::bad_request(format!("missing {what} for client registration"));
     if node.id.is_none() {
         return Err(missing("node ID"));
@@ -170,7 +174,7 @@ fn differs(old: &Node, new: &Node) -> bool {
 
 /// System jobs and what waited for this node look at it when it is ready, new, of another class than before, or has other volumes,
 /// networks or metadata: a class leaves those out, or what is unique of them.
-fn is_interesting(old: Option<&Node>, new: &Node) -> bool {
+fn needs_evaluation(old: Option<&Node>, new: &Node) -> bool {
     match old {
         None => new.status == NodeStatus::Ready,
         Some(old) => {

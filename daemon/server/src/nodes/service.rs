@@ -12,7 +12,7 @@ use nomadd_state::CommandSet;
 use tokio::sync::mpsc;
 
 use super::updates::{Report, Stored};
-use super::{copies, registration, subscription};
+use super::{duplicate_id, registration, subscription};
 use crate::error::EndpointError;
 use crate::server::Server;
 use crate::volumes::claims;
@@ -30,7 +30,7 @@ impl NodeService {
     fn authenticate(&self, id: NodeId, secret: SecretId) -> Result<(), RpcError> {
         match self.0.state().node_secret(id) {
             Some(known) if known == secret => Ok(()),
-            Some(_) => Err(RpcError::Refused(format!("node {id} proved another identity: its secret does not match"))),
+            Some(_) => Err(RpcError::Refused(format!("node {id} failed to authenticate: its secret does not match"))),
             None => Err(RpcError::Refused(format!("node {id} is not registered: register first"))),
         }
     }
@@ -87,7 +87,7 @@ impl Service for NodeService {
                 }
                 let report = Report { node_id, updates, number };
                 // As it comes: it says nothing of a node that went while this was written.
-                let is_back = !report.is_late(&self.0.state()) && registration::is_missed(&self.0, node_id);
+                let is_back = !report.is_late(&self.0.state()) && registration::is_out_of_contact(&self.0, node_id);
                 let has_services = report.updates.iter().any(|update| update.services.is_some());
                 if has_services {
                     self.0.await_command_set(CommandSet::SECOND).await;
@@ -95,7 +95,7 @@ impl Service for NodeService {
                 let Stored { index, is_downgraded } = self.0.client_updates().write(report).await.map_err(rpc_error)?;
                 if is_back {
                     // Not before: what has ended would be done again if the node were ready before that is known.
-                    Box::pin(registration::bring_back(&self.0, node_id)).await;
+                    Box::pin(registration::mark_ready(&self.0, node_id)).await;
                 }
                 encode(&NodeAllocationUpdateResponse {
                     index,
@@ -119,10 +119,10 @@ impl Service for NodeService {
             Method::NodeEvents => {
                 let NodeEventsRequest { node_id, secret, events } = decode(request)?;
                 self.authenticate(node_id, SecretId(secret.0))?;
-                let index = registration::note(&self.0, node_id, events).await.map_err(rpc_error)?;
+                let index = registration::append_events(&self.0, node_id, events).await.map_err(rpc_error)?;
                 encode(&Acknowledged { index })?
             }
-            other => return Err(RpcError::Refused(format!("a server does not answer {other} as a call"))),
+            other => return Err(RpcError::Refused(format!("{other} is not a call that a server handles"))),
         };
         Ok(answer)
     }
@@ -141,7 +141,7 @@ impl Service for NodeService {
         // What a server that is behind, or cut off, tells a node to run may be over long ago.
         self.0.catch_up().await?;
         self.authenticate(node_id, SecretId(secret.0))?;
-        if copies::is_another(&self.0.state(), node_id, &address) {
+        if duplicate_id::is_other_agent(&self.0.state(), node_id, &address) {
             return Err(RpcError::Refused(format!("node {node_id} is not the agent at {address}: register first")));
         }
         let push = subscription::push(self.0.clone(), node_id, address, lean, known, updates);
@@ -150,6 +150,6 @@ impl Service for NodeService {
     }
 
     async fn tunnel(&self, _: &Peer, _: TunnelHello, _: Tunnel) -> Result<(), RpcError> {
-        Err(RpcError::Refused("the surface for nodes opens no tunnels".to_owned()))
+        Err(RpcError::Refused("the node RPC service opens no tunnels".to_owned()))
     }
 }

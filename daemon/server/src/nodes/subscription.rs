@@ -14,24 +14,24 @@ use nomadd_rpc::{AssignedAllocation, CodecError, KnownAllocation, NodeAllocation
 use nomadd_state::State;
 use tokio::sync::mpsc;
 
-use super::copies;
+use super::duplicate_id;
 use super::inbox::{Changed, Inbox};
 use crate::server::Server;
 
 /// So many allocations fit into a message, whatever is told of them.
-const FITTING: usize = 4096;
+const MAX_ALLOCATIONS_PER_MESSAGE: usize = 4096;
 /// More bytes of jobs than this go in several messages.
-const MOST_JOBS: usize = 16 << 20;
+const MAX_JOB_BYTES_PER_MESSAGE: usize = 16 << 20;
 
 /// What the node was told of an allocation; by default nothing yet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Told {
+struct SentVersion {
     modify_index: u64,
     job_create_index: u64,
     job_version: u64,
 }
 
-impl Told {
+impl SentVersion {
     fn of(allocation: &Allocation) -> Self {
         Self {
             modify_index: allocation.alloc_modify_index,
@@ -48,9 +48,9 @@ struct Subscriber<'s> {
     /// Of its agent's HTTP API.
     address: Text,
     lean: bool,
-    told: BTreeMap<AllocationId, Told>,
+    sent: BTreeMap<AllocationId, SentVersion>,
     /// Whether the last message had no room for everything.
-    is_cut: bool,
+    is_truncated: bool,
 }
 
 /// Pushes until the node is gone, or is another agent, or the state is another one. `lean` is the form of the messages, as the node
@@ -64,15 +64,15 @@ pub(super) async fn push(
     updates: mpsc::Sender<Vec<u8>>,
 ) {
     let inbox = server.inboxes().open(id);
-    let subscriber = Subscriber { server: &server, id, address, lean, told: BTreeMap::new(), is_cut: false };
-    if let Err(error) = subscriber.keep_pushing(known, &inbox, updates).await {
-        tracing::error!(node = %id, %error, "the allocations of a node cannot be sent");
+    let subscriber = Subscriber { server: &server, id, address, lean, sent: BTreeMap::new(), is_truncated: false };
+    if let Err(error) = subscriber.run(known, &inbox, updates).await {
+        tracing::error!(node = %id, %error, "failed to send a node its allocations");
     }
     server.inboxes().close(id, &inbox);
 }
 
 impl Subscriber<'_> {
-    async fn keep_pushing(
+    async fn run(
         mut self,
         known: Vec<KnownAllocation>,
         inbox: &Inbox,
@@ -90,14 +90,14 @@ impl Subscriber<'_> {
             {
                 return Ok(());
             }
-            if !self.is_cut {
+            if !self.is_truncated {
                 tokio::select! {
                     () = inbox.filled() => {}
                     () = updates.closed() => return Ok(()),
                 }
-                let patience = self.server.inboxes().patience(self.server.now());
-                if !patience.is_zero() {
-                    tokio::time::sleep(patience).await;
+                let coalesce_delay = self.server.inboxes().coalesce_delay(self.server.now());
+                if !coalesce_delay.is_zero() {
+                    tokio::time::sleep(coalesce_delay).await;
                 }
             }
             // First what changed, then the state: it has all of that.
@@ -106,13 +106,13 @@ impl Subscriber<'_> {
                 // The other state may have lost what the node said last. When it subscribes again, that shows.
                 return Ok(());
             }
-            message = if self.is_cut || changed.everything { self.everything().await? } else { self.part(changed)? };
+            message = if self.is_truncated || changed.everything { self.rescan().await? } else { self.delta(changed)? };
         }
     }
 
     /// Whether another agent is the node by now.
     fn is_superseded(&self) -> bool {
-        copies::is_another(&self.server.state(), self.id, &self.address)
+        duplicate_id::is_other_agent(&self.server.state(), self.id, &self.address)
     }
 
     /// Nodes keep what is newer than the index of a full message: servers that are new may still get a backup that has it. Once
@@ -128,12 +128,13 @@ impl Subscriber<'_> {
     /// and after a day of short ones they would fill more than a message. The oldest comes whole: it shows how far back this state goes.
     async fn all(&mut self, known: Vec<KnownAllocation>) -> Result<Option<Vec<u8>>, CodecError> {
         let known: BTreeMap<AllocationId, KnownAllocation> = known.into_iter().map(|known| (known.id, known)).collect();
-        let _turn = self.server.inboxes().look().await;
+        let _turn = self.server.inboxes().acquire_scan_permit().await;
         let state = &*self.server.state();
         let mut message = Self::message(state, true);
         let mut jobs = Vec::new();
         // An earlier release names nothing, and removes what it is not sent.
-        let may_pass_over = !known.is_empty() || state.allocations_by_node(self.id).count() > FITTING;
+        let may_pass_over =
+            !known.is_empty() || state.allocations_by_node(self.id).count() > MAX_ALLOCATIONS_PER_MESSAGE;
         let oldest = state.allocations_by_node(self.id).min_by_key(|found| found.create_time).map(|found| found.id);
         for allocation in state.allocations_by_node(self.id) {
             let now = KnownAllocation::of(allocation, allocation.client_status);
@@ -141,36 +142,36 @@ impl Subscriber<'_> {
             let is_passed_over = may_pass_over && is_past && Some(allocation.id) != oldest;
             let is_alike = |known: &KnownAllocation| *known == now && !awaits_health(state, allocation);
             let is_same = known.get(&allocation.id).map_or(is_passed_over, is_alike);
-            let before = is_same.then(|| Told::of(allocation));
-            self.tell(state, allocation, before, &mut message, &mut jobs);
+            let before = is_same.then(|| SentVersion::of(allocation));
+            self.add_allocation(state, allocation, before, &mut message, &mut jobs);
         }
         self.finish(message, jobs)
     }
 
     /// What the node does not know yet of all that it has, encoded. After a message without room for everything this one lists all, too.
-    async fn everything(&mut self) -> Result<Option<Vec<u8>>, CodecError> {
-        let _turn = self.server.inboxes().look().await;
+    async fn rescan(&mut self) -> Result<Option<Vec<u8>>, CodecError> {
+        let _turn = self.server.inboxes().acquire_scan_permit().await;
         let state = &*self.server.state();
-        let mut message = Self::message(state, std::mem::take(&mut self.is_cut));
+        let mut message = Self::message(state, std::mem::take(&mut self.is_truncated));
         let mut jobs = Vec::new();
-        let mut gone = std::mem::take(&mut self.told);
+        let mut gone = std::mem::take(&mut self.sent);
         for allocation in state.allocations_by_node(self.id) {
             let before = gone.remove(&allocation.id);
-            self.tell(state, allocation, before, &mut message, &mut jobs);
+            self.add_allocation(state, allocation, before, &mut message, &mut jobs);
         }
         message.removed.extend(gone.into_keys());
         self.finish(message, jobs)
     }
 
     /// What the node does not know yet of what changed, encoded.
-    fn part(&mut self, changed: Changed) -> Result<Option<Vec<u8>>, CodecError> {
+    fn delta(&mut self, changed: Changed) -> Result<Option<Vec<u8>>, CodecError> {
         let state = &*self.server.state();
         let mut message = Self::message(state, false);
         let mut jobs = Vec::new();
         for id in changed.ids {
-            let before = self.told.remove(&id);
+            let before = self.sent.remove(&id);
             match state.allocation(id).filter(|allocation| allocation.node_id == self.id) {
-                Some(allocation) => self.tell(state, allocation, before, &mut message, &mut jobs),
+                Some(allocation) => self.add_allocation(state, allocation, before, &mut message, &mut jobs),
                 None if before.is_some() => message.removed.push(id),
                 None => {}
             }
@@ -179,32 +180,32 @@ impl Subscriber<'_> {
     }
 
     /// Adds an allocation to a message unless the node knows it as it is.
-    fn tell(
+    fn add_allocation(
         &mut self,
         state: &State,
         allocation: &Allocation,
-        before: Option<Told>,
+        before: Option<SentVersion>,
         message: &mut NodeAllocations,
         jobs: &mut Vec<Arc<Job>>,
     ) {
-        let now = Told::of(allocation);
-        self.told.insert(allocation.id, now);
+        let now = SentVersion::of(allocation);
+        self.sent.insert(allocation.id, now);
         if before.is_some_and(|before| before.modify_index == now.modify_index) {
             message.same.extend(message.full.then_some(allocation.id));
             return;
         }
         let job = state.job_of(allocation);
-        let mut told = AssignedAllocation { allocation: allocation.clone(), job: None };
+        let mut sent = AssignedAllocation { allocation: allocation.clone(), job: None };
         if self.lean {
-            told.allocation.metrics = None;
+            sent.allocation.metrics = None;
             let has_job = before.is_some_and(|before| {
                 (before.job_create_index, before.job_version) == (now.job_create_index, now.job_version)
             });
             jobs.extend(job.filter(|_| !has_job).cloned());
         } else {
-            told.job = job.cloned();
+            sent.job = job.cloned();
         }
-        message.changed.push(told);
+        message.changed.push(sent);
     }
 
     /// The message with its jobs, encoded; nothing when it would say nothing. What has no room in it comes with the next one.
@@ -216,29 +217,31 @@ impl Subscriber<'_> {
         jobs.sort_unstable_by_key(order);
         jobs.dedup_by_key(|job| order(job));
         let encoded = |job: Arc<Job>| {
-            let allocations = message.changed.iter().map(|told| &told.allocation).filter(|found| found.is_of(&job));
+            let allocations = message.changed.iter().map(|sent| &sent.allocation).filter(|found| found.is_of(&job));
             let encoded = self.server.inboxes().jobs().encoded_for(&job, allocations.map(|found| &found.task_group))?;
             Ok((encoded, job))
         };
         let mut jobs = jobs.into_iter().map(encoded).collect::<Result<Vec<(Bytes, Arc<Job>)>, CodecError>>()?;
-        while message.changed.len() > 1 && jobs.iter().map(|(job, _)| job.0.len()).sum::<usize>() > MOST_JOBS {
-            self.leave_half(&mut message);
-            jobs.retain(|(_, job)| message.changed.iter().any(|told| told.allocation.is_of(job)));
+        while message.changed.len() > 1
+            && jobs.iter().map(|(job, _)| job.0.len()).sum::<usize>() > MAX_JOB_BYTES_PER_MESSAGE
+        {
+            self.defer_newer_half(&mut message);
+            jobs.retain(|(_, job)| message.changed.iter().any(|sent| sent.allocation.is_of(job)));
         }
         message.jobs = jobs.into_iter().map(|(encoded, _)| encoded).collect();
         encode(&message).map(Some)
     }
 
     /// Leaves the newer half for the next message: an allocation that begins waits for older ones that end.
-    fn leave_half(&mut self, message: &mut NodeAllocations) {
-        message.changed.sort_by_key(|told| told.allocation.create_index);
+    fn defer_newer_half(&mut self, message: &mut NodeAllocations) {
+        message.changed.sort_by_key(|sent| sent.allocation.create_index);
         for left in message.changed.split_off(message.changed.len() / 2) {
             let id = left.allocation.id;
-            self.told.insert(id, Told::default());
+            self.sent.insert(id, SentVersion::default());
             // What a full message does not list is gone.
             message.same.extend(message.full.then_some(id));
         }
-        self.is_cut = true;
+        self.is_truncated = true;
     }
 }
 

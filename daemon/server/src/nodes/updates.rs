@@ -48,20 +48,20 @@ pub(crate) struct ClientUpdates {
 
 impl Batched for ClientUpdates {
     type Item = Report;
-    type Answer = Stored;
+    type Output = Stored;
     /// The number of reports, and whether they were downgraded.
-    type Memo = (usize, bool);
+    type Metadata = (usize, bool);
     // A node that waits for its answer collects what it will tell next.
-    const IN_FLIGHT: usize = 1;
-    const WEIGHT: usize = 2048;
-    const GATHER: Duration = Duration::from_millis(50);
+    const MAX_IN_FLIGHT: usize = 1;
+    const MAX_WEIGHT: usize = 2048;
+    const LINGER: Duration = Duration::from_millis(50);
 
     fn weigh(item: &Report) -> usize {
         let services = item.updates.iter().filter_map(|update| update.services.as_ref()).map(Vec::len);
         item.updates.len().max(1) + services.sum::<usize>()
     }
 
-    fn command(&mut self, items: Vec<Report>) -> (Command, Self::Memo) {
+    fn command(&mut self, items: Vec<Report>) -> (Command, Self::Metadata) {
         let count = items.len();
         let state = self.raft.state();
         let is_downgraded = state.command_set() < CommandSet::SECOND;
@@ -99,16 +99,16 @@ impl Batched for ClientUpdates {
         (Command::AllocationClientUpdate(AllocationClientUpdates { updates, evaluations }), (count, is_downgraded))
     }
 
-    fn answers(&mut self, index: u64, _: Response, (count, is_downgraded): Self::Memo) -> Vec<Stored> {
+    fn outputs(&mut self, index: u64, _: Response, (count, is_downgraded): Self::Metadata) -> Vec<Stored> {
         vec![Stored { index, is_downgraded }; count]
     }
 }
 
 /// What servers take for the status of an allocation. One that was out of contact and begins anew, as after a boot of its host, is back
 /// when it runs: until then what may have taken its place counts, and else both would.
-fn status(state: &State, known: &Allocation, said: ClientStatus) -> ClientStatus {
-    let begins_anew = (known.client_status, said) == (ClientStatus::Unknown, ClientStatus::Pending);
-    if begins_anew && disconnect_rules(state, known).replace { ClientStatus::Unknown } else { said }
+fn status(state: &State, known: &Allocation, reported: ClientStatus) -> ClientStatus {
+    let is_restarting = (known.client_status, reported) == (ClientStatus::Unknown, ClientStatus::Pending);
+    if is_restarting && disconnect_rules(state, known).replace { ClientStatus::Unknown } else { reported }
 }
 
 fn written(known: &Allocation, update: AllocationUpdate, number: u64) -> AllocationClientUpdate {
@@ -144,23 +144,23 @@ fn written(known: &Allocation, update: AllocationUpdate, number: u64) -> Allocat
 /// Whether an allocation is over and servers have all of this already. An agent that starts tells of its finished
 /// work again; if that were written, the event stream would tell of it as of something new, and its age would begin
 /// anew. The number of such a report need not be kept: an earlier one that is late says nothing else of what is over.
-fn is_known(known: &Allocation, said: &AllocationClientUpdate) -> bool {
+fn is_known(known: &Allocation, reported: &AllocationClientUpdate) -> bool {
     let health = |status: Option<&AllocDeploymentStatus>| status.and_then(|status| status.healthy);
-    let healthy = health(said.deployment_status.as_ref());
+    let healthy = health(reported.deployment_status.as_ref());
     known.client_status.is_terminal()
-        && said.client_status == known.client_status
-        && said.client_description == known.client_description
-        && (said.task_states.is_empty() || said.task_states == known.task_states)
+        && reported.client_status == known.client_status
+        && reported.client_description == known.client_description
+        && (reported.task_states.is_empty() || reported.task_states == known.task_states)
         && (healthy.is_none() || healthy == health(known.deployment_status.as_ref()))
-        && (said.network_status.is_none() || said.network_status == known.network_status)
+        && (reported.network_status.is_none() || reported.network_status == known.network_status)
 }
 
 /// Why the job of an allocation has to be looked at after this report, if it has.
 fn trigger(state: &State, known: &Allocation, update: &AllocationUpdate) -> Option<Trigger> {
     // One that was to begin anew is noted as back when it runs, and only where it might have been lost.
-    let begins_anew = known.client_status == ClientStatus::Pending && needs_reconnect(known);
+    let is_restarting = known.client_status == ClientStatus::Pending && needs_reconnect(known);
     let is_away = known.client_status == ClientStatus::Unknown
-        || begins_anew && disconnect_rules(state, known).lost_after.is_some();
+        || is_restarting && disconnect_rules(state, known).lost_after.is_some();
     if is_away && update.client_status != known.client_status {
         return Some(Trigger::Reconnect);
     }
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_is_looked_at_whatever_was_planned_for_the_allocation_before() {
+    fn a_failure_triggers_an_evaluation_whatever_was_planned_before() {
         let reschedule_policy = Some(ReschedulePolicy { unlimited: true, ..ReschedulePolicy::default() });
         let group = TaskGroup { name: "g".into(), reschedule_policy, ..TaskGroup::default() };
         let (state, mut known) = running(JobType::Service, group);
@@ -222,8 +222,8 @@ mod tests {
     }
 
     #[test]
-    fn what_was_out_of_contact_is_back_when_it_runs_and_before_where_nothing_takes_its_place() {
-        for (replace, before, said, expected) in [
+    fn a_disconnected_allocation_stays_unknown_until_it_runs_if_it_may_be_replaced() {
+        for (replace, before, reported, expected) in [
             (true, ClientStatus::Unknown, ClientStatus::Pending, ClientStatus::Unknown),
             (true, ClientStatus::Unknown, ClientStatus::Running, ClientStatus::Running),
             (true, ClientStatus::Unknown, ClientStatus::Failed, ClientStatus::Failed),
@@ -234,13 +234,13 @@ mod tests {
             let group = TaskGroup { name: "g".into(), disconnect, ..TaskGroup::default() };
             let (state, mut known) = running(JobType::Service, group);
             known.client_status = before;
-            assert_eq!(status(&state, &known, said), expected, "{said} after {before}, replace: {replace}");
+            assert_eq!(status(&state, &known, reported), expected, "{reported} after {before}, replace: {replace}");
         }
     }
 
     #[test]
-    fn what_begins_anew_after_a_loss_of_contact_is_looked_at_when_it_is_heard_of_and_when_it_runs() {
-        let said = |client_status| AllocationUpdate { client_status, ..AllocationUpdate::default() };
+    fn a_restart_after_a_disconnect_is_evaluated_when_reported_and_when_running() {
+        let reported = |client_status| AllocationUpdate { client_status, ..AllocationUpdate::default() };
         let minute = Some(nomadd_model::Duration::from_secs(60));
         for (lost_after, before, now, expected) in [
             (minute, ClientStatus::Unknown, ClientStatus::Pending, Some(Trigger::Reconnect)),
@@ -254,24 +254,25 @@ mod tests {
             let (state, mut known) = running(JobType::Service, group);
             known.alloc_states = vec![AllocState { value: "unknown".into(), ..AllocState::default() }];
             known.client_status = before;
-            assert_eq!(trigger(&state, &known, &said(now)), expected, "{now} after {before}, {lost_after:?}");
+            assert_eq!(trigger(&state, &known, &reported(now)), expected, "{now} after {before}, {lost_after:?}");
         }
     }
 
     #[test]
-    fn what_a_node_says_is_dated_by_the_servers() {
+    fn client_updates_get_server_timestamps() {
         let healthy = |at| AllocDeploymentStatus { healthy: Some(true), timestamp: Time(at), ..Default::default() };
         for (known, since) in [(None, 0), (Some(healthy(3)), 3)] {
             let known = Allocation { deployment_status: known, ..Allocation::default() };
-            let said = AllocationUpdate { time: Time(7), deployment_status: Some(healthy(7)), ..Default::default() };
-            let written = written(&known, said, 1);
+            let reported =
+                AllocationUpdate { time: Time(7), deployment_status: Some(healthy(7)), ..Default::default() };
+            let written = written(&known, reported, 1);
             // Zero: when it is applied.
             assert_eq!((written.time, written.deployment_status), (Time(0), Some(healthy(since))));
         }
     }
 
     #[test]
-    fn only_what_is_over_and_told_again_without_a_difference_is_known() {
+    fn only_an_unchanged_report_of_a_terminal_allocation_is_a_duplicate() {
         let task = |restarts| TaskState { restarts, ..TaskState::default() };
         let health = |healthy, at| {
             Some(AllocDeploymentStatus { healthy: Some(healthy), timestamp: Time(at), ..Default::default() })
@@ -283,7 +284,7 @@ mod tests {
             deployment_status: health(false, 3),
             ..Allocation::default()
         };
-        let said = AllocationUpdate {
+        let reported = AllocationUpdate {
             client_status: ClientStatus::Failed,
             client_description: "Failed tasks".into(),
             task_states: [("t".into(), task(1))].into(),
@@ -291,24 +292,25 @@ mod tests {
             time: Time(7),
             ..AllocationUpdate::default()
         };
-        let nothing_else = AllocationUpdate { task_states: BTreeMap::new(), deployment_status: None, ..said.clone() };
+        let nothing_else =
+            AllocationUpdate { task_states: BTreeMap::new(), deployment_status: None, ..reported.clone() };
         for (update, expected) in [
-            (said.clone(), true),
+            (reported.clone(), true),
             (nothing_else, true),
-            (AllocationUpdate { client_status: ClientStatus::Complete, ..said.clone() }, false),
-            (AllocationUpdate { client_description: "".into(), ..said.clone() }, false),
-            (AllocationUpdate { task_states: [("t".into(), task(2))].into(), ..said.clone() }, false),
-            (AllocationUpdate { deployment_status: health(true, 7), ..said.clone() }, false),
+            (AllocationUpdate { client_status: ClientStatus::Complete, ..reported.clone() }, false),
+            (AllocationUpdate { client_description: "".into(), ..reported.clone() }, false),
+            (AllocationUpdate { task_states: [("t".into(), task(2))].into(), ..reported.clone() }, false),
+            (AllocationUpdate { deployment_status: health(true, 7), ..reported.clone() }, false),
         ] {
             assert_eq!(is_known(&known, &written(&known, update.clone(), 1)), expected, "{update:?}");
         }
         let running = Allocation { client_status: ClientStatus::Running, ..known };
-        let same = AllocationUpdate { client_status: ClientStatus::Running, ..said };
+        let same = AllocationUpdate { client_status: ClientStatus::Running, ..reported };
         assert!(!is_known(&running, &written(&running, same, 1)));
     }
 
     #[test]
-    fn what_its_client_has_ended_though_it_is_wanted_is_looked_at() {
+    fn a_wanted_allocation_that_its_client_stopped_triggers_an_evaluation() {
         let ended = AllocationUpdate { client_status: ClientStatus::Complete, ..AllocationUpdate::default() };
         let after = |events: &[TaskEventKind]| {
             let events = events.iter().map(|kind| TaskEvent::new(*kind, Time(1))).collect();

@@ -7,7 +7,7 @@ use nomadd_state::State;
 
 use super::{Scope, Visible, contexts, of_context, storage};
 use crate::config::SearchConfig;
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 
 /// Contexts whose ids are UUIDs: searched by prefix.
 const BY_PREFIX: [&str; 3] = ["evals", "deployment", "scaling_policy"];
@@ -28,7 +28,7 @@ impl Found {
 }
 
 /// Names that contain a text, of one kind or of all. `namespace` may be `*`.
-pub fn fuzzy(state: &State, namespace: &str, request: &FuzzySearchRequest) -> Answer<FuzzySearchResponse> {
+pub fn fuzzy(state: &State, namespace: &str, request: &FuzzySearchRequest) -> EndpointResult<FuzzySearchResponse> {
     fuzzy_where(state, namespace, request, &|_| true)
 }
 
@@ -38,7 +38,7 @@ pub fn fuzzy_where(
     namespace: &str,
     request: &FuzzySearchRequest,
     visible: Visible<'_>,
-) -> Answer<FuzzySearchResponse> {
+) -> EndpointResult<FuzzySearchResponse> {
     fuzzy_with(&SearchConfig::default(), state, namespace, request, visible)
 }
 
@@ -49,7 +49,7 @@ pub fn fuzzy_with(
     namespace: &str,
     request: &FuzzySearchRequest,
     visible: Visible<'_>,
-) -> Answer<FuzzySearchResponse> {
+) -> EndpointResult<FuzzySearchResponse> {
     if !config.fuzzy_enabled {
         return Err(EndpointError::refused("fuzzy search is not enabled"));
     }

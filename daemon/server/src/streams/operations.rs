@@ -39,7 +39,7 @@ impl Streams {
             let mut inner = self.lock();
             let orders = inner.nodes.get(&node).ok_or_else(|| failed("is not connected"))?.orders.clone();
             if inner.operations.len() >= MAX_OPERATIONS {
-                return Err(failed("was not asked: too many volume operations are under way"));
+                return Err(failed("was not called: too many volume operations are in progress"));
             }
             inner.operations.insert(id, (node, sender));
             orders

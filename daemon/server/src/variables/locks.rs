@@ -9,7 +9,7 @@ use nomadd_state::{Command, State, Table, VariableLockAcquire, VariableLockRelea
 
 use super::{Written, conflict, lock_id, owner, validate, write};
 use crate::caller::Caller;
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 use crate::keyring;
 use crate::server::Server;
 
@@ -70,7 +70,7 @@ impl Timers {
 }
 
 /// Takes the lock on a variable, which is created if it does not exist. Items in the request replace the stored ones.
-pub async fn acquire_lock(server: &Server, _caller: &Caller, request: Variable) -> Answer<Written> {
+pub async fn acquire_lock(server: &Server, _caller: &Caller, request: Variable) -> EndpointResult<Written> {
     validate::location(&server.state(), &request)?;
     validate::items(&request.items)?;
     let (ttl, delay) = validate::lock_times(&request.lock.clone().unwrap_or_default())?;
@@ -86,7 +86,7 @@ pub async fn acquire_lock(server: &Server, _caller: &Caller, request: Variable) 
 }
 
 /// Frees a lock at once and keeps the variable.
-pub async fn release_lock(server: &Server, _caller: &Caller, request: Variable) -> Answer<Written> {
+pub async fn release_lock(server: &Server, _caller: &Caller, request: Variable) -> EndpointResult<Written> {
     require_lock_id(&request)?;
     if !request.items.is_empty() {
         return Err(EndpointError::bad_request("lock release operation doesn't take variable items"));
@@ -100,7 +100,7 @@ pub async fn release_lock(server: &Server, _caller: &Caller, request: Variable) 
 }
 
 /// Restarts the time of a lock. Nothing is written.
-pub async fn renew_lock(server: &Server, _caller: &Caller, request: Variable) -> Answer<Written> {
+pub async fn renew_lock(server: &Server, _caller: &Caller, request: Variable) -> EndpointResult<Written> {
     require_lock_id(&request)?;
     // A deposed leader must not confirm a lock that its successor may free.
     server.barrier().await?;
@@ -130,7 +130,7 @@ pub(crate) async fn expire(server: Server) {
         let mut pause = next.map_or(IDLE_INTERVAL, |next| next.since(server.steady()));
         for release in expired {
             if let Err(error) = server.propose(Command::VariableLockRelease(release)).await {
-                tracing::warn!(%error, "an expired lock was not freed; it will be tried again");
+                tracing::warn!(%error, "failed to release an expired lock; retrying");
                 pause = RETRY_INTERVAL;
                 break;
             }
@@ -139,7 +139,7 @@ pub(crate) async fn expire(server: Server) {
     }
 }
 
-fn require_lock_id(request: &Variable) -> Answer<()> {
+fn require_lock_id(request: &Variable) -> EndpointResult<()> {
     if lock_id(request).is_empty() {
         return Err(EndpointError::bad_request("missing lock ID: pass the Lock.ID that acquiring the lock returned"));
     }

@@ -3,7 +3,7 @@
 use nomadd_model::{Duration, MAX_VARIABLE_BYTES, SecretMap, Variable, VariableLock};
 use nomadd_state::State;
 
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 
 const MAX_PATH: usize = 128;
 const DEFAULT_LOCK_TIME: Duration = Duration::from_secs(15);
@@ -11,7 +11,7 @@ const MIN_LOCK_TTL: Duration = Duration::from_secs(10);
 const MAX_LOCK_TIME: Duration = Duration::from_secs(24 * 3600);
 
 /// Checks that a variable may be written at its namespace and path.
-pub(super) fn location(state: &State, variable: &Variable) -> Answer<()> {
+pub(super) fn location(state: &State, variable: &Variable) -> EndpointResult<()> {
     path(&variable.path)?;
     match variable.namespace.as_str() {
         "*" => Err(EndpointError::bad_request("can not target wildcard (\"*\") namespace")),
@@ -22,7 +22,7 @@ pub(super) fn location(state: &State, variable: &Variable) -> Answer<()> {
     }
 }
 
-fn path(path: &str) -> Answer<()> {
+fn path(path: &str) -> EndpointResult<()> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_~/".contains(&byte);
     if !(1..=MAX_PATH).contains(&path.len()) || !path.bytes().all(is_allowed) {
         let shown: String = path.chars().take(MAX_PATH + 1).collect();
@@ -46,7 +46,7 @@ fn path(path: &str) -> Answer<()> {
     Err(EndpointError::bad_request(reason))
 }
 
-pub(super) fn items(items: &SecretMap) -> Answer<()> {
+pub(super) fn items(items: &SecretMap) -> EndpointResult<()> {
     let size: usize = items.iter().map(|(key, value)| key.len() + value.len()).sum();
     if size > MAX_VARIABLE_BYTES {
         return Err(EndpointError::bad_request(format!(
@@ -57,7 +57,7 @@ pub(super) fn items(items: &SecretMap) -> Answer<()> {
 }
 
 /// The TTL and the delay of a lock; an empty or zero time is the default.
-pub(super) fn lock_times(lock: &VariableLock) -> Answer<(Duration, Duration)> {
+pub(super) fn lock_times(lock: &VariableLock) -> EndpointResult<(Duration, Duration)> {
     let parse = |name: &str, text: &str, min: Duration| {
         let time = match Duration::parse(text) {
             _ if text.is_empty() => Some(DEFAULT_LOCK_TIME),

@@ -104,7 +104,7 @@ fn find_request(server: &Server, node: NodeId, id: AllocationId, label: &str) ->
 fn start(server: &Server, allocation: Allocation, request: VolumeRequest) -> Progress {
     let (sender, progress) = watch::channel(None);
     let owned = server.clone();
-    server.duties().spawn(TaskKind::Request, async move {
+    server.leader_tasks().spawn(TaskKind::Request, async move {
         let source = request.source_for(allocation_index(&allocation));
         let answer = if request.is_csi() {
             claim_csi(&owned, &allocation, &request, source).await

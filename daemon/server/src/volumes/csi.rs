@@ -10,9 +10,9 @@ use nomadd_state::{
 use super::release::{self, ClaimKey};
 use super::{Attempt, Force, commit, controller, dispatch, key_of, permanent, retryable, validate, with_secrets};
 use crate::caller::Caller;
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 use crate::keyring::{self, Owner};
-use crate::operator::to_its_end;
+use crate::operator::run_to_completion;
 use crate::server::Server;
 
 /// The most volumes in one request.
@@ -28,31 +28,47 @@ pub(super) enum Origin {
 }
 
 /// A volume as the API shows it: with counts and claims, and without secrets.
-pub fn read(_: &Server, state: &State, namespace: &str, id: &str) -> Answer<Option<CSIVolume>> {
+pub fn read(_: &Server, state: &State, namespace: &str, id: &str) -> EndpointResult<Option<CSIVolume>> {
     Ok(state.csi_volume(namespace, id).map(|stored| state.csi_volume_view(stored)))
 }
 
 /// Registers volumes that exist at their provider, or updates them.
-pub async fn register(server: &Server, caller: &Caller, volumes: Vec<CSIVolume>) -> Answer<u64> {
+pub async fn register(server: &Server, caller: &Caller, volumes: Vec<CSIVolume>) -> EndpointResult<u64> {
     Ok(define_all(server, caller, volumes, Origin::Register).await?.0)
 }
 
 /// Has plugins create volumes, or updates them.
-pub async fn create(server: &Server, caller: &Caller, volumes: Vec<CSIVolume>) -> Answer<(u64, Vec<CSIVolume>)> {
+pub async fn create(
+    server: &Server,
+    caller: &Caller,
+    volumes: Vec<CSIVolume>,
+) -> EndpointResult<(u64, Vec<CSIVolume>)> {
     define_all(server, caller, volumes, Origin::Create).await
 }
 
 /// Removes a volume from the state and leaves its data alone.
-pub async fn deregister(server: &Server, _caller: &Caller, namespace: &str, id: &str, force: Force) -> Answer<u64> {
+pub async fn deregister(
+    server: &Server,
+    _caller: &Caller,
+    namespace: &str,
+    id: &str,
+    force: Force,
+) -> EndpointResult<u64> {
     find(&server.state(), namespace, id)?;
     let deregister = CsiVolumeDeregister { namespace: namespace.into(), id: id.into(), force: force == Force::Yes };
     Ok(server.commit(Command::CsiVolumeDeregister(deregister)).await?.index)
 }
 
 /// Deletes a volume and its data. It is first marked in the state, which fails while it has claims and keeps new ones away.
-pub async fn delete(server: &Server, _caller: &Caller, namespace: &str, id: &str, secrets: SecretMap) -> Answer<u64> {
+pub async fn delete(
+    server: &Server,
+    _caller: &Caller,
+    namespace: &str,
+    id: &str,
+    secrets: SecretMap,
+) -> EndpointResult<u64> {
     let (key, owned) = (key_of(namespace, id), server.clone());
-    to_its_end(server, async move {
+    run_to_completion(server, async move {
         let _lock = owned.volumes().csi_volumes.lock(key.clone()).await;
         find(&owned.state(), &key.namespace, &key.id)?;
         mark_deleting(&owned, &key, true).await?;
@@ -77,7 +93,7 @@ pub async fn detach(
     id: &str,
     node: NodeId,
     force: Force,
-) -> Answer<u64> {
+) -> EndpointResult<u64> {
     let state = server.state();
     let stored = find(&state, namespace, id)?;
     let mut claims: Vec<_> = stored.claims.iter().filter(|claim| claim.node_id == node).collect();
@@ -88,7 +104,7 @@ pub async fn detach(
     let claims: Vec<_> =
         claims.map(|claim| ClaimKey { volume: key_of(namespace, id), alloc_id: claim.alloc_id }).collect();
     let owned = server.clone();
-    to_its_end(server, async move {
+    run_to_completion(server, async move {
         for claim in claims {
             release::on_request(&owned, &claim, force).await?;
         }
@@ -98,7 +114,7 @@ pub async fn detach(
 }
 
 /// Plugins are computed from the nodes and jobs that run them, so one that exists is in use, and an unused one is already gone.
-pub async fn delete_plugin(server: &Server, _caller: &Caller, id: &str) -> Answer<u64> {
+pub async fn delete_plugin(server: &Server, _caller: &Caller, id: &str) -> EndpointResult<u64> {
     let index = server.barrier().await?;
     if server.state().csi_plugin(id).is_some() {
         return Err(EndpointError::refused(format!(
@@ -108,7 +124,7 @@ pub async fn delete_plugin(server: &Server, _caller: &Caller, id: &str) -> Answe
     Ok(index)
 }
 
-pub(super) fn find(state: &State, namespace: &str, id: &str) -> Answer<Arc<StoredCsiVolume>> {
+pub(super) fn find(state: &State, namespace: &str, id: &str) -> EndpointResult<Arc<StoredCsiVolume>> {
     state.csi_volume(namespace, id).cloned().ok_or_else(|| EndpointError::not_found(format!("volume not found: {id}")))
 }
 
@@ -117,14 +133,14 @@ async fn define_all(
     _caller: &Caller,
     volumes: Vec<CSIVolume>,
     origin: Origin,
-) -> Answer<(u64, Vec<CSIVolume>)> {
+) -> EndpointResult<(u64, Vec<CSIVolume>)> {
     if !(1..=MAX_VOLUMES).contains(&volumes.len()) {
         return Err(EndpointError::bad_request(format!("a request must define 1 to {MAX_VOLUMES} volumes")));
     }
     let volumes =
-        volumes.into_iter().map(|volume| validate::csi(&server.state(), volume)).collect::<Answer<Vec<_>>>()?;
+        volumes.into_iter().map(|volume| validate::csi(&server.state(), volume)).collect::<EndpointResult<Vec<_>>>()?;
     let owned = server.clone();
-    to_its_end(server, async move {
+    run_to_completion(server, async move {
         let (mut index, mut views) = (0, Vec::new());
         for volume in volumes {
             let key = key_of(&volume.namespace, &volume.id);

@@ -11,20 +11,20 @@ use tokio::sync::OwnedMutexGuard;
 
 use super::{Attempt, Force, commit, dispatch, key_of, permanent, validate};
 use crate::caller::Caller;
-use crate::error::{Answer, EndpointError};
-use crate::operator::to_its_end;
+use crate::error::{EndpointError, EndpointResult};
+use crate::operator::run_to_completion;
 use crate::server::Server;
 
 /// The plugin that every client has.
 const DEFAULT_PLUGIN: &str = "mkdir";
 
 /// Has a plugin create a volume on a node that fits; with an ID, updates that volume.
-pub async fn create(server: &Server, _caller: &Caller, volume: HostVolume) -> Answer<(u64, HostVolume)> {
+pub async fn create(server: &Server, _caller: &Caller, volume: HostVolume) -> EndpointResult<(u64, HostVolume)> {
     define(server, to_create(volume)).await
 }
 
 /// Makes a directory that exists on a node a volume; with an ID, updates that volume.
-pub async fn register(server: &Server, _caller: &Caller, volume: HostVolume) -> Answer<(u64, HostVolume)> {
+pub async fn register(server: &Server, _caller: &Caller, volume: HostVolume) -> EndpointResult<(u64, HostVolume)> {
     if volume.node_id.is_empty() && volume.id.is_empty() {
         return Err(EndpointError::bad_request("cannot register volume: node ID is required"));
     }
@@ -35,10 +35,10 @@ pub async fn register(server: &Server, _caller: &Caller, volume: HostVolume) -> 
 }
 
 /// Deletes a volume that no allocation uses. With `force` its record goes even if its node cannot delete it.
-pub async fn delete(server: &Server, _caller: &Caller, namespace: &str, id: &str, force: Force) -> Answer<u64> {
+pub async fn delete(server: &Server, _caller: &Caller, namespace: &str, id: &str, force: Force) -> EndpointResult<u64> {
     let volume = find(&server.state(), namespace, id)?;
     let owned = server.clone();
-    to_its_end(server, async move {
+    run_to_completion(server, async move {
         let _lock = lock(&owned, &volume).await;
         // A creation may have finished while this waited for the lock.
         let volume = find(&owned.state(), &volume.namespace, &volume.id)?;
@@ -57,7 +57,7 @@ pub async fn delete(server: &Server, _caller: &Caller, namespace: &str, id: &str
 }
 
 /// Ends the bond between a group and its sticky volume.
-pub async fn delete_claim(server: &Server, _caller: &Caller, namespace: &str, id: &str) -> Answer<u64> {
+pub async fn delete_claim(server: &Server, _caller: &Caller, namespace: &str, id: &str) -> EndpointResult<u64> {
     if !server.state().sticky_claims().any(|claim| claim.namespace == namespace && claim.id == id) {
         return Err(EndpointError::not_found(format!("task group volume claim not found: {id}")));
     }
@@ -108,7 +108,7 @@ fn to_create(volume: HostVolume) -> HostVolume {
     HostVolume { plugin_id, host_path: String::new(), capacity_bytes: 0, ..volume }
 }
 
-async fn define(server: &Server, volume: HostVolume) -> Answer<(u64, HostVolume)> {
+async fn define(server: &Server, volume: HostVolume) -> EndpointResult<(u64, HostVolume)> {
     let state = server.state();
     let mut volume = validate::host(&state, volume)?;
     if volume.id.is_empty() {
@@ -119,7 +119,7 @@ async fn define(server: &Server, volume: HostVolume) -> Answer<(u64, HostVolume)
     }
     drop(state);
     let owned = server.clone();
-    to_its_end(server, async move {
+    run_to_completion(server, async move {
         let _lock = lock(&owned, &volume).await;
         Ok(provision(&owned, volume).await?)
     })
@@ -127,7 +127,7 @@ async fn define(server: &Server, volume: HostVolume) -> Answer<(u64, HostVolume)
 }
 
 /// Checks an update, and completes it from the stored volume.
-fn inherit(volume: &mut HostVolume, old: &HostVolume) -> Answer<()> {
+fn inherit(volume: &mut HostVolume, old: &HostVolume) -> EndpointResult<()> {
     let refuse =
         |text: &str| Err(EndpointError::bad_request(format!("validating volume {:?} update failed: {text}", old.id)));
     if !volume.node_id.is_empty() && volume.node_id != old.node_id {
@@ -147,7 +147,7 @@ fn inherit(volume: &mut HostVolume, old: &HostVolume) -> Answer<()> {
 }
 
 /// The first node that is ready, has the plugin, meets pool and constraints, and has no volume of that name.
-fn place(state: &State, volume: &HostVolume) -> Answer<NodeId> {
+fn place(state: &State, volume: &HostVolume) -> EndpointResult<NodeId> {
     let is_named = |node: &Node| volume.node_id.is_empty() || volume.node_id == node.id.to_string();
     let (mut existing, mut infeasible) = (0, 0);
     for node in state.nodes().filter(|node| is_named(node)) {
@@ -262,7 +262,7 @@ fn node_of<'a>(state: &'a State, volume: &HostVolume) -> Attempt<&'a Node> {
     }
 }
 
-fn find(state: &State, namespace: &str, id: &str) -> Answer<HostVolume> {
+fn find(state: &State, namespace: &str, id: &str) -> EndpointResult<HostVolume> {
     let stored = state.host_volume(namespace, id);
     stored.map(|stored| stored.volume.clone()).ok_or_else(|| EndpointError::not_found(format!("no such volume: {id}")))
 }

@@ -66,7 +66,9 @@ pub(crate) async fn run(server: Server) {
         drop(state);
         for work in due {
             running.entry(work).or_insert_with_key(|work| {
-                server.duties().spawn(TaskKind::LeaderDuty, perform(server.clone(), work.clone(), finished.clone()))
+                server
+                    .leader_tasks()
+                    .spawn(TaskKind::LeaderDuty, perform(server.clone(), work.clone(), finished.clone()))
             });
         }
         let pause = next.map_or(MAX_SLEEP, |next| next.since(server.now()).to_std().min(MAX_SLEEP));
@@ -89,7 +91,7 @@ async fn perform(server: Server, work: Work, finished: mpsc::Sender<Work>) {
     let mut logged = None;
     while let Err(error) = attempt(&server, &work).await {
         if logged.as_ref() != Some(&error) {
-            tracing::warn!(?work, %error, "a volume operation failed; it will be tried again");
+            tracing::warn!(?work, %error, "a volume operation failed; retrying");
             logged = Some(error);
         }
         backoff.sleep().await;

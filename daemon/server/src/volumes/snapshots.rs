@@ -4,7 +4,7 @@ use nomadd_model::{CSISnapshot, CSISnapshots, CSIVolumeListExternalResponse, Sec
 
 use super::{controller, csi, with_secrets};
 use crate::caller::Caller;
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 use crate::server::Server;
 
 /// The most snapshots in one request.
@@ -16,7 +16,7 @@ pub async fn create(
     _caller: &Caller,
     namespace: &str,
     requests: Vec<CSISnapshot>,
-) -> Answer<CSISnapshots> {
+) -> EndpointResult<CSISnapshots> {
     if !(1..=MAX_SNAPSHOTS).contains(&requests.len()) {
         return Err(EndpointError::bad_request(format!("a request must define 1 to {MAX_SNAPSHOTS} snapshots")));
     }
@@ -58,7 +58,7 @@ pub async fn create(
 }
 
 /// Deletes a snapshot at its provider.
-pub async fn delete(server: &Server, _caller: &Caller, snapshot: CSISnapshot) -> Answer<()> {
+pub async fn delete(server: &Server, _caller: &Caller, snapshot: CSISnapshot) -> EndpointResult<()> {
     if snapshot.id.is_empty() {
         return Err(EndpointError::bad_request("missing snapshot ID"));
     }
@@ -75,7 +75,7 @@ pub async fn list(
     secrets: SecretMap,
     per_page: i32,
     next_token: &str,
-) -> Answer<CSISnapshots> {
+) -> EndpointResult<CSISnapshots> {
     let operation = VolumeOperation::ListSnapshots {
         plugin_id: require_plugin(plugin_id)?,
         secrets,
@@ -94,7 +94,7 @@ pub async fn list_external(
     plugin_id: &str,
     per_page: i32,
     next_token: &str,
-) -> Answer<CSIVolumeListExternalResponse> {
+) -> EndpointResult<CSIVolumeListExternalResponse> {
     let operation = VolumeOperation::ListVolumes {
         plugin_id: require_plugin(plugin_id)?,
         per_page,
@@ -104,7 +104,7 @@ pub async fn list_external(
     Ok(CSIVolumeListExternalResponse { volumes: outcome.volumes, next_token: outcome.next_token })
 }
 
-fn require_plugin(plugin_id: &str) -> Answer<String> {
+fn require_plugin(plugin_id: &str) -> EndpointResult<String> {
     if plugin_id.is_empty() {
         return Err(EndpointError::bad_request("missing plugin ID"));
     }

@@ -3,7 +3,7 @@
 use nomadd_model::{CSIVolume, CSIVolumeCapability, HostVolume, HostVolumeCapability};
 use nomadd_state::State;
 
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 
 /// The longest ID or name of a volume, in bytes; the CSI specification's limit for strings.
 const MAX_NAME: usize = 128;
@@ -21,7 +21,7 @@ const HOST_ACCESS_MODES: [&str; 4] =
     ["single-node-reader-only", "single-node-writer", "single-node-single-writer", "single-node-multi-writer"];
 
 /// Returns what the operator may define of a CSI volume; all that servers compute is reset.
-pub(super) fn csi(state: &State, request: CSIVolume) -> Answer<CSIVolume> {
+pub(super) fn csi(state: &State, request: CSIVolume) -> EndpointResult<CSIVolume> {
     let mut problems = Vec::new();
     size(&request, &mut problems)?;
     let mut capabilities = request.requested_capabilities;
@@ -71,7 +71,7 @@ pub(super) fn csi(state: &State, request: CSIVolume) -> Answer<CSIVolume> {
 }
 
 /// Checks a host volume, and gives it the default capability if it has none.
-pub(super) fn host(state: &State, mut volume: HostVolume) -> Answer<HostVolume> {
+pub(super) fn host(state: &State, mut volume: HostVolume) -> EndpointResult<HostVolume> {
     let mut problems = Vec::new();
     volume.allocations.clear();
     size(&volume, &mut problems)?;
@@ -112,7 +112,7 @@ fn or_default(namespace: String) -> String {
 }
 
 /// A definition that is too large is refused at once, so that no message repeats it.
-fn size(definition: &impl serde::Serialize, problems: &mut Vec<String>) -> Answer<()> {
+fn size(definition: &impl serde::Serialize, problems: &mut Vec<String>) -> EndpointResult<()> {
     let size = rmp_serde::to_vec(definition).map_or(usize::MAX, |bytes| bytes.len());
     if size > MAX_DEFINITION {
         problems.push(format!("the definition has {size} bytes, and at most {MAX_DEFINITION} are allowed"));
@@ -147,7 +147,7 @@ fn mode(what: &str, mode: &str, known: &[&str], problems: &mut Vec<String>) {
     }
 }
 
-fn finish(problems: &[String]) -> Answer<()> {
+fn finish(problems: &[String]) -> EndpointResult<()> {
     if problems.is_empty() {
         return Ok(());
     }

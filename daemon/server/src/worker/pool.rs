@@ -6,7 +6,7 @@ use nomadd_model::Text;
 use tokio::sync::watch;
 
 use crate::config::Config;
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 use crate::server::Server;
 
 /// The same bound as `server.num_schedulers` has.
@@ -60,7 +60,7 @@ impl Server {
     }
 
     /// Changes the scheduler workers of this server until it restarts.
-    pub fn set_worker_config(&self, count: i64, enabled: Vec<String>) -> Answer<WorkerConfig> {
+    pub fn set_worker_config(&self, count: i64, enabled: Vec<String>) -> EndpointResult<WorkerConfig> {
         // Nomad's clients match this text exactly.
         let config =
             WorkerConfig::validated(count, enabled).ok_or_else(|| EndpointError::bad_request("Invalid request"))?;

@@ -40,7 +40,7 @@ async fn bootstrap_works_once_and_again_with_the_reset_file() {
     let (index, first) = bootstrap().await.unwrap();
     assert!(host.server.resolve_token(&first.secret_id).management);
     assert_eq!(bootstrap().await.unwrap_err().message, format!("ACL bootstrap already done (reset index: {index})"));
-    let file = host.folder().join("server/acl-bootstrap-reset");
+    let file = host.directory().join("server/acl-bootstrap-reset");
     std::fs::write(&file, format!("\u{feff}{index}\r\n")).unwrap();
     assert_ne!(bootstrap().await.unwrap().1.secret_id, first.secret_id);
     assert!(bootstrap().await.unwrap_err().message.starts_with("Invalid bootstrap reset index"));
@@ -94,6 +94,19 @@ async fn invalid_objects_are_refused_with_their_reason() {
         assert!(refused.contains(reason), "{refused}");
     }
     assert_eq!((server.state().acl_tokens().count(), server.state().acl_policies().count()), (1, 1));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn missing_fields_are_reported_as_nomad_reports_them() {
+    let host = secured().await;
+    let login = acl::login(&host.server, object(json!({}))).await.unwrap_err().message;
+    assert_eq!(
+        login,
+        "invalid login request: 2 errors occurred:\n\t* missing auth method name\n\t* missing login token\n\n"
+    );
+    let rule = object(json!({"BindType": "role", "BindName": "r"}));
+    let error = acl::put_binding_rule(&host.server, rule).await.unwrap_err().message;
+    assert_eq!(error, "binding rule 0 invalid: 1 error occurred:\n\t* auth method is missing\n\n");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -39,7 +39,7 @@ fn told(node: &Node) -> Vec<&str> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_runs_on_a_drained_node_moves_to_another_one() {
+async fn allocations_of_a_drained_node_migrate_to_another_node() {
     let host = Host::start(|_| ()).await;
     let first = FakeNode::start(&host, 1, Behaviour::Run).await;
     let move_two = json!({ "MaxParallel": 2, "HealthCheck": "task_states",
@@ -114,7 +114,7 @@ async fn without_another_node_the_rest_goes_at_the_deadline_and_the_job_says_why
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_deadline_is_noticed_soon_after_the_clock_was_set_right() {
+async fn a_deadline_is_noticed_soon_after_the_clock_is_corrected() {
     let host = Host::simulated().await;
     let only = FakeNode::start(&host, 1, Behaviour::Run).await;
     host.register(job("sums", |job| job["Type"] = "batch".into())).await;
@@ -154,7 +154,7 @@ async fn a_drain_can_be_changed_and_cancelled() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_drain_of_a_node_that_goes_down_is_over() {
+async fn the_drain_of_a_node_that_goes_down_completes() {
     let host = Host::simulated().await;
     let only = FakeNode::start(&host, 1, Behaviour::Run).await;
     host.register(job("sums", |job| job["Type"] = "batch".into())).await;

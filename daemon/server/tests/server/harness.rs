@@ -24,7 +24,7 @@ use nomadd_state::{Command, JobRegister, PlanResults, State, Table, WatchKey};
 use tempfile::TempDir;
 
 /// How long a story may take to come true.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct Host {
     pub server: Server,
@@ -33,7 +33,7 @@ pub struct Host {
     pub faults: Arc<Faults>,
     raft: Raft,
     runtime: Runtime,
-    folder: TempDir,
+    directory: TempDir,
 }
 
 impl Host {
@@ -41,8 +41,8 @@ impl Host {
         Self::open(tempfile::tempdir().unwrap(), change).await
     }
 
-    pub async fn open(folder: TempDir, change: impl FnOnce(&mut Config)) -> Self {
-        Self::open_in(Runtime::real(2), folder, change).await
+    pub async fn open(directory: TempDir, change: impl FnOnce(&mut Config)) -> Self {
+        Self::open_in(Runtime::real(2), directory, change).await
     }
 
     /// A host in virtual time, for tests that begin with time paused.
@@ -53,41 +53,41 @@ impl Host {
         Self::open_in(runtime, tempfile::tempdir().unwrap(), |_| ()).await
     }
 
-    async fn open_in(runtime: Runtime, folder: TempDir, change: impl FnOnce(&mut Config)) -> Self {
-        Self::open_with(runtime, folder, |_| (), change).await
+    async fn open_in(runtime: Runtime, directory: TempDir, change: impl FnOnce(&mut Config)) -> Self {
+        Self::open_with(runtime, directory, |_| (), change).await
     }
 
     /// A host whose Raft configuration is changed, too.
     pub async fn open_with(
         runtime: Runtime,
-        folder: TempDir,
+        directory: TempDir,
         change_raft: impl FnOnce(&mut nomadd_raft::Config),
         change: impl FnOnce(&mut Config),
     ) -> Self {
         let name = nomadd_raft::Server { name: "server.global".into(), address: "127.0.0.1:4647".into() };
         let mut config =
-            nomadd_raft::Config::new(folder.path().join("raft"), name, Durability::NoSync, runtime.clone());
+            nomadd_raft::Config::new(directory.path().join("raft"), name, Durability::NoSync, runtime.clone());
         let faults = Arc::new(Faults::default());
         config.disk = Arc::new(FaultyDisk::new(Arc::clone(&config.disk), Arc::clone(&faults)));
         change_raft(&mut config);
         let (raft, _) = Raft::open(config).await.unwrap();
-        let mut config = Config::new(folder.path().join("server"));
+        let mut config = Config::new(directory.path().join("server"));
         config.id = raft.id().to_string().into();
         change(&mut config);
         let server = Server::start(config, raft.clone(), runtime.clone()).unwrap();
         let connection = Arc::new(InProcess::new(Arc::new(Surface::new(server.clone()))));
-        Self { server, connection, faults, raft, runtime, folder }
+        Self { server, connection, faults, raft, runtime, directory }
     }
 
     /// Stops everything and leaves the folder.
     pub async fn stop(self) -> TempDir {
         self.runtime.tasks.cancel();
         self.raft.shutdown().await;
-        self.folder
+        self.directory
     }
 
-    pub fn folder(&self) -> &Path {
-        self.folder.path()
+    pub fn directory(&self) -> &Path {
+        self.directory.path()
     }
 
     /// Somebody sets the clock of a simulated host back by an hour, and right again after a while.
@@ -111,7 +111,7 @@ impl Host {
                 watcher.changed().await;
             }
         };
-        match tokio::time::timeout(PATIENCE, waiting).await {
+        match tokio::time::timeout(TIMEOUT, waiting).await {
             Ok(found) => found,
             Err(_) => {
                 let state = self.server.state();
@@ -283,8 +283,8 @@ impl FakeNode {
     }
 
     /// Says something of allocations.
-    pub async fn tell(&self, updates: Vec<AllocationUpdate>) {
-        self.clone_parts().tell(updates).await;
+    pub async fn report(&self, updates: Vec<AllocationUpdate>) {
+        self.clone_parts().report(updates).await;
     }
 }
 
@@ -311,7 +311,7 @@ impl Parts {
         }
     }
 
-    async fn tell(&self, updates: Vec<AllocationUpdate>) {
+    async fn report(&self, updates: Vec<AllocationUpdate>) {
         let request = NodeAllocationUpdateRequest { node_id: self.id, secret: self.secret, updates, number: 0 };
         let _: NodeAllocationUpdateResponse =
             call(&*self.connection, Method::NodeUpdateAllocations, &request).await.unwrap();
@@ -347,7 +347,7 @@ impl Parts {
                 })
                 .collect();
             if !updates.is_empty() {
-                self.tell(updates).await;
+                self.report(updates).await;
             }
         }
     }

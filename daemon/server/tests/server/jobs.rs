@@ -51,7 +51,7 @@ async fn a_job_is_placed_runs_is_deployed_and_stops() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_job_is_placed_whose_allocations_are_too_much_for_one_entry_of_the_log() {
+async fn a_job_whose_plan_exceeds_one_log_entry_is_placed() {
     const COUNT: usize = 700;
     let host = Host::start(|_| ()).await;
     let fake = FakeNode::start(&host, 1, Behaviour::Run).await;
@@ -79,7 +79,7 @@ async fn a_job_is_placed_whose_allocations_are_too_much_for_one_entry_of_the_log
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_runs_of_a_purged_job_is_looked_at_again_when_its_evaluation_has_failed() {
+async fn a_purged_job_is_reevaluated_when_its_evaluation_fails() {
     let host = Host::start(|config| {
         config.schedulers = 0;
         config.broker.delivery_limit = 1;
@@ -114,7 +114,7 @@ async fn given(leader: &InProcess) -> EvaluationDequeueResponse {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_late_worker_found_is_not_written() {
+async fn the_result_of_a_stale_delivery_is_not_written() {
     let host = Host::start(|config| config.schedulers = 0).await;
     let id = host.register(job("web", |_| ())).await.eval_id;
     let leader = InProcess::new(Arc::new(Surface::new(host.server.clone())));
@@ -169,7 +169,7 @@ async fn a_job_without_a_node_waits_until_one_comes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_job_that_waits_for_room_gets_it_when_preemption_is_switched_on() {
+async fn a_blocked_job_is_placed_when_preemption_is_enabled() {
     let host = Host::start(|_| ()).await;
     let _node = FakeNode::start(&host, 1, Behaviour::Run).await;
     // The node has room for one.
@@ -242,7 +242,7 @@ async fn an_unhealthy_allocation_that_may_not_be_placed_again_fails_the_deployme
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_deployment_without_progress_fails_soon_after_the_clock_was_set_right() {
+async fn a_deployment_without_progress_fails_soon_after_the_clock_is_corrected() {
     let host = Host::simulated().await;
     let node = FakeNode::start(&host, 1, Behaviour::Run).await;
     // It is there and says nothing of its allocations.
@@ -300,7 +300,7 @@ async fn a_rolling_update_goes_on_as_allocations_become_healthy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_may_not_be_run_is_not_reverted_to_either() {
+async fn a_revert_passes_admission_again() {
     let host = Host::start(|_| ()).await;
     for count in [1, 2] {
         host.register(job("web", |job| job["TaskGroups"][0]["Count"] = count.into())).await;
@@ -343,7 +343,7 @@ async fn a_version_of_a_purged_job_is_not_reverted_to() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn scaling_keeps_its_bounds_and_notes_what_was_said() {
+async fn scaling_enforces_its_bounds_and_records_events() {
     let host = Host::start(|_| ()).await;
     let _node = FakeNode::start(&host, 1, Behaviour::Run).await;
     host.register(job("web", |job| {
@@ -395,7 +395,7 @@ async fn a_scaling_policy_has_an_id_of_its_own_that_stays() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_plan_tells_what_would_happen_and_changes_nothing() {
+async fn a_plan_reports_the_changes_and_writes_nothing() {
     let host = Host::start(|_| ()).await;
     let _node = FakeNode::start(&host, 1, Behaviour::Run).await;
     host.register(job("web", |_| ())).await;
@@ -416,7 +416,7 @@ async fn a_plan_tells_what_would_happen_and_changes_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_wrong_with_a_job_is_told_and_nothing_is_written() {
+async fn an_invalid_job_is_rejected_and_nothing_is_written() {
     let host = Host::simulated().await;
     // A new leader has written all that it writes by itself.
     tokio::time::sleep(std::time::Duration::from_secs(5)).await;

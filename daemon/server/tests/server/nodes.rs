@@ -23,7 +23,7 @@ use crate::harness::{Behaviour, FakeNode, Host, job, live, node, running, update
 const HOUR: i64 = 3_600_000_000_000;
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_node_is_down_and_what_ran_there_is_placed_elsewhere() {
+async fn a_silent_node_is_marked_down_and_its_allocations_are_replaced() {
     let host = Host::simulated().await;
     let first = FakeNode::start(&host, 1, Behaviour::Run).await;
     host.register(job("web", |job| job["TaskGroups"][0]["Count"] = 2.into())).await;
@@ -44,12 +44,12 @@ async fn a_silent_node_is_down_and_what_ran_there_is_placed_elsewhere() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_batch_job_did_while_its_node_was_out_of_contact_is_not_done_again() {
+async fn batch_work_completed_on_a_down_node_is_not_repeated() {
     end_out_of_contact(NodeStatus::Down).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_batch_job_did_is_not_done_again_where_another_job_waits_for_the_node() {
+async fn batch_work_completed_on_a_disconnected_node_is_not_repeated() {
     end_out_of_contact(NodeStatus::Disconnected).await;
 }
 
@@ -75,7 +75,7 @@ async fn end_out_of_contact(status: NodeStatus) {
     only.register(node(1)).await;
     assert_eq!(host.server.state().node(only.id).unwrap().status, status, "it has yet to tell how its work ended");
     let told = async {
-        only.tell(vec![update(id, ClientStatus::Complete, None)]).await;
+        only.report(vec![update(id, ClientStatus::Complete, None)]).await;
         host.until("the node is back and the job is over", |state| {
             let is_over = state.job("default", "backup")?.status == JobStatus::Dead;
             (is_over && state.node(only.id)?.status == NodeStatus::Ready).then_some(())
@@ -90,29 +90,29 @@ async fn end_out_of_contact(status: NodeStatus) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_tells_of_its_allocations_is_back_and_they_go_on() {
+async fn an_allocation_report_makes_a_node_ready_and_its_allocations_continue() {
     let host = Host::simulated().await;
     let first = FakeNode::start(&host, 1, Behaviour::Run).await;
     let disconnect = serde_json::json!({ "LostAfter": HOUR, "Reconcile": "keep_original" });
     host.register(job("web", |job| job["TaskGroups"][0]["Disconnect"] = disconnect)).await;
     let id = host.until("it runs", |state| (running(state, "web") == 1).then(|| live(state, "web")[0].id)).await;
     let _second = FakeNode::start(&host, 2, Behaviour::Run).await;
-    let tell = async |number: u64| {
+    let report = async |number: u64| {
         let updates = vec![update(id, ClientStatus::Running, Some(true))];
         let request = NodeAllocationUpdateRequest { node_id: first.id, secret: first.secret, updates, number };
         let method = Method::NodeUpdateAllocations;
         let _: NodeAllocationUpdateResponse = call(&*host.connection, method, &request).await.unwrap();
     };
-    tell(7).await;
+    report(7).await;
     first.stop();
     host.until("another runs, too", |state| {
         (running(state, "web") == 1 && live(state, "web").len() == 2).then_some(())
     })
     .await;
-    tell(7).await;
+    report(7).await;
     let status = host.server.state().node(first.id).unwrap().status;
     assert_eq!(status, NodeStatus::Disconnected, "what comes late says nothing of now");
-    tell(8).await;
+    report(8).await;
     assert_eq!(host.server.state().node(first.id).unwrap().status, NodeStatus::Ready);
     host.until("its word was looked at", |state| {
         let mut evaluations = state.evaluations_by_job("default", "web");
@@ -124,7 +124,7 @@ async fn a_node_that_tells_of_its_allocations_is_back_and_they_go_on() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_whose_word_cannot_be_written_is_not_lost_for_that() {
+async fn a_node_whose_registration_cannot_be_committed_is_not_marked_down() {
     let host = Host::simulated().await;
     let only = FakeNode::start(&host, 1, Behaviour::Run).await;
     // From now on it asks to be registered with what is new of it, as after a restart of its agent, and sends no heartbeats.
@@ -146,7 +146,7 @@ async fn a_node_whose_word_cannot_be_written_is_not_lost_for_that() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_is_heard_of_while_others_are_written_as_lost_is_not_lost() {
+async fn a_node_that_heartbeats_while_others_are_marked_down_stays_ready() {
     let host = Host::start(|_| ()).await;
     for number in 1..=4 {
         let request = NodeRegisterRequest { node: node(number), secret: NodeSecret([number; 16]) };
@@ -171,7 +171,7 @@ async fn a_node_that_is_heard_of_while_others_are_written_as_lost_is_not_lost() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_placed_on_a_node_while_it_goes_is_not_forgotten_there() {
+async fn an_allocation_placed_during_a_node_purge_is_evaluated() {
     let host = Host::simulated().await;
     let only = FakeNode::start(&host, 1, Behaviour::Run).await;
     only.stop();
@@ -186,7 +186,7 @@ async fn what_is_placed_on_a_node_while_it_goes_is_not_forgotten_there() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_left_on_a_lost_node_is_looked_at_though_the_leader_ended_before_it_was() {
+async fn a_new_leader_evaluates_allocations_left_on_down_nodes() {
     let host = Host::start(|_| ()).await;
     let request = NodeRegisterRequest { node: node(1), secret: NodeSecret([1; 16]) };
     let _: NodeRegisterResponse = call(&*host.connection, Method::NodeRegister, &request).await.unwrap();
@@ -270,7 +270,7 @@ async fn a_system_job_runs_on_a_node_that_gets_what_it_lacked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_with_another_secret_is_turned_away_and_an_unknown_one_is_told_so() {
+async fn a_wrong_node_secret_and_an_unknown_node_get_distinct_errors() {
     let host = Host::start(|_| ()).await;
     let fake = FakeNode::start(&host, 1, Behaviour::Run).await;
     let mut request = NodeHeartbeatRequest { node_id: fake.id, secret: NodeSecret([9; 16]), status: NodeStatus::Ready };
@@ -282,18 +282,18 @@ async fn a_node_with_another_secret_is_turned_away_and_an_unknown_one_is_told_so
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_speaks_only_of_its_own_allocations() {
+async fn a_node_can_update_only_its_own_allocations() {
     let host = Host::start(|_| ()).await;
     let _first = FakeNode::start(&host, 1, Behaviour::Run).await;
     host.register(job("web", |_| ())).await;
     let id = host.until("it runs", |state| (running(state, "web") == 1).then(|| live(state, "web")[0].id)).await;
     let second = FakeNode::start(&host, 2, Behaviour::Run).await;
-    second.tell(vec![update(id, ClientStatus::Failed, None)]).await;
+    second.report(vec![update(id, ClientStatus::Failed, None)]).await;
     assert_eq!(host.server.state().allocation(id).unwrap().client_status, ClientStatus::Running);
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_job_says_what_goes_on_when_a_node_is_back_in_contact() {
+async fn the_reconcile_setting_picks_the_survivor_after_a_reconnect() {
     let host = Host::simulated().await;
     let first = FakeNode::start(&host, 1, Behaviour::Run).await;
     // When the original started, in hours from now, and whether it is what goes on.
@@ -322,7 +322,7 @@ async fn the_job_says_what_goes_on_when_a_node_is_back_in_contact() {
             told.task_states.values_mut().for_each(|task| task.started_at.0 += hours * HOUR);
             told
         });
-        first.tell(told.collect()).await;
+        first.report(told.collect()).await;
         host.until("one of each goes on", |state| all(state, 1)).await;
     };
     tokio::select! {
@@ -390,14 +390,14 @@ async fn garbage_collection_takes_nodes_that_are_down_and_empty_and_no_others() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_many_nodes_tell_at_once_is_written_together_and_all_of_it() {
+async fn simultaneous_node_events_are_batched_and_none_is_lost() {
     let host = Host::simulated().await;
     let mut nodes = Vec::new();
     for number in 1..=20 {
         nodes.push(FakeNode::start(&host, number, Behaviour::Run).await);
     }
     let before = host.server.state().index();
-    let tell = |id: NodeId, secret: NodeSecret, number: usize| {
+    let report = |id: NodeId, secret: NodeSecret, number: usize| {
         let (server, connection) = (host.server.clone(), Arc::clone(&host.connection));
         tokio::spawn(async move {
             let event = NodeEvent { message: format!("event {number}"), ..NodeEvent::default() };
@@ -410,7 +410,7 @@ async fn what_many_nodes_tell_at_once_is_written_together_and_all_of_it() {
     };
     let told: Vec<_> = (0..100)
         .map(|number| (&nodes[number % 20], number))
-        .map(|(node, number)| tell(node.id, node.secret, number))
+        .map(|(node, number)| report(node.id, node.secret, number))
         .collect();
     for one in told {
         one.await.unwrap();

@@ -10,7 +10,7 @@ use nomadd_server::{Caller, operator, system};
 use crate::harness::{Behaviour, FakeNode, Host, job, node, running, update};
 
 /// How long a message may take to come.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn listen(host: &Host, node: &FakeNode) -> Updates {
     listen_with(host, node, Vec::new()).await
@@ -24,7 +24,7 @@ async fn listen_with(host: &Host, node: &FakeNode, known: Vec<KnownAllocation>) 
 }
 
 async fn next(updates: &mut Updates) -> NodeAllocations {
-    tokio::time::timeout(PATIENCE, updates.next()).await.unwrap().unwrap().unwrap()
+    tokio::time::timeout(TIMEOUT, updates.next()).await.unwrap().unwrap().unwrap()
 }
 
 fn ids(message: &NodeAllocations) -> Vec<AllocationId> {
@@ -32,7 +32,7 @@ fn ids(message: &NodeAllocations) -> Vec<AllocationId> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_hears_of_what_servers_change_with_each_job_once_and_nothing_of_its_own_reports() {
+async fn a_node_receives_server_changes_with_each_job_once_and_not_its_own_updates() {
     let host = Host::start(|_| ()).await;
     let caller = Caller::anonymous();
     let node = FakeNode::start(&host, 1, Behaviour::Run).await;
@@ -84,7 +84,7 @@ fn known(host: &Host, node: &FakeNode) -> Vec<KnownAllocation> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_says_what_it_has_is_sent_only_what_is_not_so() {
+async fn a_node_that_lists_its_allocations_receives_only_the_differences() {
     let host = Host::start(|_| ()).await;
     let node = FakeNode::start(&host, 1, Behaviour::Run).await;
     let four = |job: &mut serde_json::Value| {
@@ -111,7 +111,7 @@ async fn a_node_that_says_what_it_has_is_sent_only_what_is_not_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_what_is_over_and_a_node_does_not_name_it_is_sent_the_ids_and_the_oldest() {
+async fn unlisted_terminal_allocations_are_sent_as_ids_except_the_oldest() {
     let host = Host::start(|_| ()).await;
     let node = FakeNode::start(&host, 1, Behaviour::Complete).await;
     for id in ["first", "second", "third"] {
@@ -154,28 +154,28 @@ async fn jobs_that_are_too_large_for_a_message_come_one_after_the_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_is_asked_again_for_what_a_restored_state_has_lost() {
+async fn a_restore_makes_a_node_resend_lost_updates() {
     let host = Host::start(|_| ()).await;
-    let (caller, path) = (Caller::anonymous(), host.folder().join("snapshot"));
+    let (caller, path) = (Caller::anonymous(), host.directory().join("snapshot"));
     let node = FakeNode::start(&host, 1, Behaviour::Run).await;
     host.register(job("once", |job| job["Type"] = "batch".into())).await;
     host.until("it runs", |state| (running(state, "once") == 1).then_some(())).await;
     operator::save_snapshot(&host.server, &caller, std::fs::File::create(&path).unwrap()).await.unwrap();
 
     let id = known(&host, &node)[0].id;
-    node.tell(vec![update(id, ClientStatus::Complete, None)]).await;
+    node.report(vec![update(id, ClientStatus::Complete, None)]).await;
     let over = known(&host, &node);
     let mut updates = listen_with(&host, &node, over.clone()).await;
     assert_eq!(next(&mut updates).await.same, [id]);
     operator::restore_snapshot(&host.server, &caller, std::fs::File::open(&path).unwrap()).await.unwrap();
-    let ended = tokio::time::timeout(PATIENCE, updates.next::<NodeAllocations>()).await.unwrap();
+    let ended = tokio::time::timeout(TIMEOUT, updates.next::<NodeAllocations>()).await.unwrap();
     assert!(ended.is_none(), "{ended:?}");
     let again = next(&mut listen_with(&host, &node, over).await).await;
     assert_eq!((ids(&again), again.changed[0].allocation.client_status), (vec![id], ClientStatus::Running));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_deployment_waits_for_is_sent_again_though_the_node_has_it() {
+async fn an_allocation_without_deployment_health_is_resent() {
     let host = Host::start(|_| ()).await;
     let fake = FakeNode::start(&host, 1, Behaviour::Run).await;
     host.register(job("healthy", |_| ())).await;
@@ -199,13 +199,13 @@ async fn what_a_deployment_waits_for_is_sent_again_though_the_node_has_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn new_servers_let_nothing_go_on_that_they_do_not_list_once_they_have_their_backup() {
+async fn after_a_restore_a_full_message_overrides_all_allocations_of_the_node() {
     let (caller, old) = (Caller::anonymous(), Host::start(|_| ()).await);
     // It counts further than the new one will.
     for number in 0..30 {
         old.register(job(&format!("job-{number}"), |_| ())).await;
     }
-    let path = old.folder().join("snapshot");
+    let path = old.directory().join("snapshot");
     operator::save_snapshot(&old.server, &caller, std::fs::File::create(&path).unwrap()).await.unwrap();
 
     let host = Host::start(|_| ()).await;

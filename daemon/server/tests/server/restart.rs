@@ -9,20 +9,20 @@ use nomadd_state::Command;
 use crate::harness::{Behaviour, FakeNode, Host, job, running};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn open_evaluations_are_worked_on_after_a_restart() {
+async fn open_evaluations_are_processed_after_a_restart() {
     // Nobody works on evaluations here.
     let host = Host::start(|config| config.schedulers = 0).await;
     let pending = host.register(job("pending", |_| ())).await;
-    let folder = host.stop().await;
-    let host = Host::open(folder, |_| ()).await;
+    let directory = host.stop().await;
+    let host = Host::open(directory, |_| ()).await;
     let blocked = host
         .until("the pending evaluation is done and another waits for a node", |state| {
             let done = state.evaluation(pending.eval_id)?;
             (done.status == EvaluationStatus::Complete).then_some(done.blocked_eval)
         })
         .await;
-    let folder = host.stop().await;
-    let host = Host::open(folder, |_| ()).await;
+    let directory = host.stop().await;
+    let host = Host::open(directory, |_| ()).await;
     let _node = FakeNode::start(&host, 1, Behaviour::Run).await;
     host.until("the job runs", |state| (running(state, "pending") == 1).then_some(())).await;
     host.until("the blocked evaluation is done", |state| {
@@ -32,32 +32,32 @@ async fn open_evaluations_are_worked_on_after_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_node_could_help_is_worked_on_though_the_leader_ended_before_it_was() {
+async fn a_new_leader_unblocks_evaluations_for_a_node_that_joined_earlier() {
     let host = Host::start(|_| ()).await;
     host.register(job("waiting", |_| ())).await;
     host.until("it waits for a node", |state| {
         state.evaluations().find(|found| found.status == EvaluationStatus::Blocked).map(|_| ())
     })
     .await;
-    let folder = host.stop().await;
+    let directory = host.stop().await;
     // The node comes while nobody works on evaluations.
-    let host = Host::open(folder, |config| config.schedulers = 0).await;
+    let host = Host::open(directory, |config| config.schedulers = 0).await;
     let node = FakeNode::start(&host, 1, Behaviour::Run).await;
     let id = node.id;
     host.until("the node is ready", |state| (state.node(id)?.status == NodeStatus::Ready).then_some(())).await;
-    let folder = host.stop().await;
-    let host = Host::open(folder, |_| ()).await;
+    let directory = host.stop().await;
+    let host = Host::open(directory, |_| ()).await;
     host.until("the job is placed", |state| state.allocations_by_job("default", "waiting").next().map(|_| ())).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_many_waiting_evaluations_of_a_job_only_the_newest_is_worked_on() {
+async fn only_the_newest_pending_evaluation_of_a_job_is_processed() {
     let host = Host::start(|config| config.schedulers = 0).await;
     let first = host.register(job("web", |_| ())).await;
     let second = host.register(job("web", |_| ())).await;
     let third = host.register(job("web", |_| ())).await;
-    let folder = host.stop().await;
-    let host = Host::open(folder, |_| ()).await;
+    let directory = host.stop().await;
+    let host = Host::open(directory, |_| ()).await;
     let status = |id| move |state: &nomadd_state::State| state.evaluation(id).map(|found| found.status);
     host.until("all three are over", |state| {
         let over =
@@ -97,8 +97,8 @@ async fn a_deployment_that_is_half_way_goes_on_after_a_restart() {
         (latest.job_version == 1 && latest.task_groups["g"].placed_allocs > 0).then_some(())
     })
     .await;
-    let folder = host.stop().await;
-    let host = Host::open(folder, |_| ()).await;
+    let directory = host.stop().await;
+    let host = Host::open(directory, |_| ()).await;
     let _node = FakeNode::start(&host, 1, Behaviour::Run).await;
     host.until("both are replaced", successful(1)).await;
 }
@@ -111,13 +111,13 @@ async fn a_node_is_waited_for_after_a_restart() {
     let host = Host::start(quick).await;
     let node = FakeNode::start(&host, 1, Behaviour::Run).await;
     let id = node.id;
-    let folder = host.stop().await;
-    let host = Host::open(folder, quick).await;
+    let directory = host.stop().await;
+    let host = Host::open(directory, quick).await;
     host.until("the node is down", |state| (state.node(id)?.status == NodeStatus::Down).then_some(())).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_restores_jobs_and_what_is_open() {
+async fn a_snapshot_restores_jobs_and_open_evaluations() {
     let host = Host::start(|_| ()).await;
     let caller = Caller::anonymous();
     host.register(job("kept", |_| ())).await;
@@ -125,7 +125,7 @@ async fn a_snapshot_restores_jobs_and_what_is_open() {
         state.evaluations().find(|found| found.status == EvaluationStatus::Blocked).map(|_| ())
     })
     .await;
-    let path = host.folder().join("snapshot");
+    let path = host.directory().join("snapshot");
     nomadd_server::operator::save_snapshot(&host.server, &caller, std::fs::File::create(&path).unwrap()).await.unwrap();
     // The queue is made anew at the end of a restore.
     let blocked = async |wanted: usize| {
@@ -162,7 +162,7 @@ async fn a_snapshot_restores_jobs_and_what_is_open() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_open_in_a_snapshot_is_known_though_nothing_can_be_written_after_the_restore() {
+async fn open_evaluations_of_a_snapshot_are_queued_even_if_writes_fail_after_the_restore() {
     let caller = Caller::anonymous();
     let old = Host::start(|_| ()).await;
     old.register(job("kept", |_| ())).await;
@@ -170,7 +170,7 @@ async fn what_is_open_in_a_snapshot_is_known_though_nothing_can_be_written_after
         state.evaluations().find(|found| found.status == EvaluationStatus::Blocked).map(|_| ())
     })
     .await;
-    let path = old.folder().join("snapshot");
+    let path = old.directory().join("snapshot");
     nomadd_server::operator::save_snapshot(&old.server, &caller, std::fs::File::create(&path).unwrap()).await.unwrap();
     // This one cannot open the root key of the other, and has to write a new one.
     let host = Host::start(|_| ()).await;

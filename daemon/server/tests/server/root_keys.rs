@@ -17,7 +17,7 @@ pub const SECRET: &str = "correct-horse-battery-staple";
 pub async fn backed_up() -> (Host, PathBuf) {
     let host = Host::start(|_| ()).await;
     put(&host, "db", SECRET).await;
-    let path = host.folder().join("saved");
+    let path = host.directory().join("saved");
     operator::save_snapshot(&host.server, &Caller::anonymous(), File::create(&path).unwrap()).await.unwrap();
     (host, path)
 }
@@ -26,9 +26,9 @@ pub async fn backed_up() -> (Host, PathBuf) {
 async fn a_value_is_in_no_file_in_the_clear_and_survives_a_restart() {
     let (host, _) = backed_up().await;
     put(&host, "findable-path", SECRET).await;
-    let folder = host.stop().await;
-    assert!(holds(folder.path(), b"findable-path") && !holds(folder.path(), SECRET.as_bytes()));
-    let host = Host::open(folder, |_| ()).await;
+    let directory = host.stop().await;
+    assert!(holds(directory.path(), b"findable-path") && !holds(directory.path(), SECRET.as_bytes()));
+    let host = Host::open(directory, |_| ()).await;
     host.until("the variable", |state| state.variable("default", "db").map(drop)).await;
     assert_eq!(value(&host, "db").unwrap().as_deref(), Some(SECRET));
 }

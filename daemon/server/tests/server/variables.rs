@@ -5,7 +5,7 @@ use std::time::Duration;
 use nomadd_model::{DataKey, DataValue, MAX_VARIABLE_BYTES, Redacted, Variable, VariableLock};
 use nomadd_rpc::{Method, NodeSecret, NodeWatchRequest, encode};
 use nomadd_server::variables::{self, Written};
-use nomadd_server::{Answer, Caller};
+use nomadd_server::{Caller, EndpointResult};
 
 use crate::harness::{Behaviour, FakeNode, Host};
 
@@ -19,19 +19,19 @@ pub async fn put(host: &Host, path: &str, value: &str) -> Variable {
     done(variables::put(&host.server, &Caller::anonymous(), variable(path, value), None).await)
 }
 
-pub fn value(host: &Host, path: &str) -> Answer<Option<String>> {
+pub fn value(host: &Host, path: &str) -> EndpointResult<Option<String>> {
     let found = variables::read(&host.server, &Caller::anonymous(), &host.server.state(), "default", path)?;
     Ok(found.map(|found| found.items["key"].clone()))
 }
 
-fn done(written: Answer<Written>) -> Variable {
+fn done(written: EndpointResult<Written>) -> Variable {
     match written.unwrap() {
         Written::Done { variable, .. } => variable,
         conflict @ Written::Conflict { .. } => unreachable!("{conflict:?}"),
     }
 }
 
-fn is_conflict(written: Answer<Written>) -> bool {
+fn is_conflict(written: EndpointResult<Written>) -> bool {
     matches!(written.unwrap(), Written::Conflict { .. })
 }
 

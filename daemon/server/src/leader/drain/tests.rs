@@ -150,7 +150,7 @@ fn marks(ids: impl IntoIterator<Item = AllocationId>) -> Decision {
 }
 
 #[test]
-fn no_more_go_at_a_time_than_the_group_says_and_the_next_go_once_replacements_are_healthy() {
+fn at_most_max_parallel_migrate_and_the_next_follow_once_replacements_are_healthy() {
     let mut world = World::new(2);
     world.job("web", JobType::Service, 3, 2);
     let ids: Vec<_> = (0..3).map(|_| world.run("web", 1)).collect();
@@ -168,7 +168,7 @@ fn no_more_go_at_a_time_than_the_group_says_and_the_next_go_once_replacements_ar
 }
 
 #[test]
-fn what_was_found_unhealthy_does_not_hold_up_the_others() {
+fn an_unhealthy_allocation_does_not_block_the_drain() {
     let mut world = World::new(2);
     world.job("web", JobType::Service, 2, 1);
     let (sick, well) = (world.place("web", 2), world.run("web", 1));
@@ -179,7 +179,7 @@ fn what_was_found_unhealthy_does_not_hold_up_the_others() {
 }
 
 #[test]
-fn who_is_out_of_contact_and_replaced_lets_no_other_go() {
+fn a_disconnected_and_replaced_allocation_adds_no_migration_budget() {
     let mut world = World::new(2);
     world.job("web", JobType::Service, 2, 1);
     let (away, here) = (world.run("web", 1), world.run("web", 2));
@@ -212,13 +212,13 @@ fn one_away(lost_after: Option<Duration>) -> (World, [AllocationId; 2]) {
 }
 
 #[test]
-fn who_may_be_out_of_contact_for_ever_does_not_hold_up_the_others() {
+fn a_disconnected_allocation_without_lost_after_does_not_block_the_drain() {
     let (world, [here, _]) = one_away(None);
     assert_eq!(world.decide(101).migrate, [here].into());
 }
 
 #[test]
-fn who_is_out_of_contact_and_may_come_back_lets_no_other_go() {
+fn a_disconnected_allocation_that_may_return_counts_as_unavailable() {
     let (mut world, [here, away]) = one_away(Some(Duration::from_secs(3_600)));
     assert_eq!(world.decide(101).migrate, BTreeSet::new(), "only one of three would be left");
     assert_eq!(world.decide(160).migrate, [here].into(), "the deadline of the drain holds all the same");
@@ -231,7 +231,7 @@ fn who_is_out_of_contact_and_may_come_back_lets_no_other_go() {
 }
 
 #[test]
-fn nobody_is_let_go_while_an_update_has_the_next_turn() {
+fn nothing_migrates_during_an_active_rollout() {
     let mut world = World::new(4);
     world.job("db", JobType::Service, 3, 2);
     let [first, second, third] = [1, 2, 3].map(|on| world.run("db", on));
@@ -284,7 +284,7 @@ fn two_drained_nodes_share_what_a_group_allows() {
     // The deadline of one node takes its allocations, and the other node's then have to stay.
     let late = world.decide(150);
     assert_eq!(late.migrate, [ids[2], ids[3]].into());
-    assert_eq!(late.over, [(node(2), Ending::Deadline)]);
+    assert_eq!(late.over, [(node(2), Completion::Deadline)]);
     world.write(&late);
     assert!(world.state.node(node(2)).unwrap().drain_strategy.is_none());
 }
@@ -298,10 +298,10 @@ fn batch_jobs_run_until_the_deadline_and_system_jobs_go_last() {
     world.drain(1, within(60));
     assert_eq!(world.decide(159), Decision { next: Some(at(160)), ..Decision::default() });
     let late = world.decide(160);
-    assert_eq!((late.migrate, late.over), ([sums, agent].into(), vec![(node(1), Ending::Deadline)]));
+    assert_eq!((late.migrate, late.over), ([sums, agent].into(), vec![(node(1), Completion::Deadline)]));
     world.report(sums, ClientStatus::Complete, None);
     let done = world.decide(120);
-    assert_eq!((done.migrate, done.over), ([agent].into(), vec![(node(1), Ending::Empty)]));
+    assert_eq!((done.migrate, done.over), ([agent].into(), vec![(node(1), Completion::Empty)]));
 }
 
 #[test]
@@ -312,7 +312,7 @@ fn ignored_system_jobs_stay_and_a_forced_drain_takes_everything_else_at_once() {
     let (one, two, _) = (world.run("web", 1), world.run("web", 1), world.run("agent", 1));
     world.drain(1, DrainStrategy { deadline: Duration(-1), ignore_system_jobs: true, ..DrainStrategy::default() });
     let forced = world.decide(100);
-    assert_eq!((forced.migrate, forced.over), ([one, two].into(), vec![(node(1), Ending::Deadline)]));
+    assert_eq!((forced.migrate, forced.over), ([one, two].into(), vec![(node(1), Completion::Deadline)]));
 }
 
 #[test]
@@ -323,7 +323,7 @@ fn a_drain_without_a_deadline_waits_and_ends_when_the_node_is_empty_or_lost() {
     world.drain(1, DrainStrategy { started_at: at(100), ..DrainStrategy::default() });
     world.drain(2, DrainStrategy { started_at: at(100), ..DrainStrategy::default() });
     let decision = world.decide(1_000_000);
-    assert_eq!(decision, Decision { over: vec![(node(2), Ending::Empty)], ..Decision::default() }, "one is empty");
+    assert_eq!(decision, Decision { over: vec![(node(2), Completion::Empty)], ..Decision::default() }, "one is empty");
     world.write(&decision);
     let down = NodeStatusSet { id: node(1), status: NodeStatus::Down, ..NodeStatusSet::default() };
     world.apply(Command::NodeStatus(down));
@@ -331,11 +331,11 @@ fn a_drain_without_a_deadline_waits_and_ends_when_the_node_is_empty_or_lost() {
     for id in ids {
         world.report(id, ClientStatus::Lost, None);
     }
-    assert_eq!(world.decide(200).over, [(node(1), Ending::Empty)]);
+    assert_eq!(world.decide(200).over, [(node(1), Completion::Empty)]);
 }
 
 #[test]
-fn a_drain_waits_until_another_node_has_the_files_that_move() {
+fn a_drain_waits_for_ephemeral_disk_migration() {
     let mut world = World::new(2);
     world.job("db", JobType::Service, 1, 1);
     let mut job = Job::clone(world.state.job("default", "db").unwrap());
@@ -358,20 +358,20 @@ fn a_drain_waits_until_another_node_has_the_files_that_move() {
     }
     world.report(previous, ClientStatus::Unknown, None);
     assert_eq!(world.decide(101).over, [], "its node is out of contact");
-    assert_eq!(world.decide(160).over, [(node(1), Ending::Deadline)]);
+    assert_eq!(world.decide(160).over, [(node(1), Completion::Deadline)]);
     world.report(previous, ClientStatus::Running, None);
-    assert_eq!(world.decide(101).over, [(node(1), Ending::Empty)]);
+    assert_eq!(world.decide(101).over, [(node(1), Completion::Empty)]);
     // It has run for so long that no event tells of its start any more.
     let task = TaskState { started_at: at(100), ..TaskState::default() };
     let (client_status, task_states) = (ClientStatus::Unknown, [("t".into(), task)].into());
     let update = AllocationClientUpdate { id: previous, client_status, task_states, ..Default::default() };
     let updates = AllocationClientUpdates { updates: vec![update], ..Default::default() };
     world.apply(Command::AllocationClientUpdate(updates));
-    assert_eq!(world.decide(101).over, [(node(1), Ending::Empty)]);
+    assert_eq!(world.decide(101).over, [(node(1), Completion::Empty)]);
 }
 
 #[test]
-fn a_stopped_job_is_the_schedulers_and_a_drain_that_changed_is_not_ended() {
+fn a_stopped_job_is_left_to_the_scheduler_and_a_changed_drain_is_not_completed() {
     let mut world = World::new(1);
     world.job("web", JobType::Service, 1, 1);
     world.run("web", 1);
@@ -389,7 +389,7 @@ fn a_stopped_job_is_the_schedulers_and_a_drain_that_changed_is_not_ended() {
 }
 
 #[test]
-fn the_loop_forgets_nodes_that_are_no_longer_drained_and_looks_when_something_may_matter() {
+fn the_loop_tracks_only_draining_nodes_and_wakes_on_relevant_events() {
     let mut world = World::new(2);
     let mut watched = Watched::new(&world.state, at(1));
     watched.due = None;
@@ -402,7 +402,7 @@ fn the_loop_forgets_nodes_that_are_no_longer_drained_and_looks_when_something_ma
     for subject in [Subject::Allocation(AllocationId([1; 16])), Subject::Deployment(DeploymentId([1; 16]))] {
         watched.due = None;
         watched.note(&world.state, &[event(subject)], at(3));
-        assert_eq!(watched.due, Some(at(3).plus(GATHER)));
+        assert_eq!(watched.due, Some(at(3).plus(DEBOUNCE)));
     }
     world.apply(Command::NodeDrain(NodeDrainSet { id: node(2), ..NodeDrainSet::default() }));
     watched.note(&world.state, &[event(Subject::Node(node(2)))], at(4));
@@ -410,7 +410,7 @@ fn the_loop_forgets_nodes_that_are_no_longer_drained_and_looks_when_something_ma
 }
 
 #[test]
-fn a_node_concerns_also_what_is_left_of_a_purged_job() {
+fn node_evaluations_include_purged_jobs_with_allocations_there() {
     let mut world = World::new(1);
     world.job("web", JobType::Service, 1, 1);
     world.run("web", 1);
@@ -452,7 +452,7 @@ proptest! {
     fn enough_stay_healthy_in_any_order_and_the_nodes_become_empty(
         count in 1..6_i64,
         parallel in 1..4_i64,
-        steps in prop::collection::vec(step(), 0..60),
+        steps in prop::gc::vec(step(), 0..60),
     ) {
         let mut world = World::new(4);
         world.job("web", JobType::Service, count, parallel);

@@ -13,23 +13,23 @@ use nomadd_runtime::TaskKind;
 use nomadd_state::{Command, NodeStatusSet, State};
 
 use crate::evaluation;
-use crate::liveness::{self, Contact, MISSED, status_of_silent};
-use crate::nodes::{self, inquiry, registration, silence};
-use crate::peers::IN_CONTACT;
+use crate::liveness::{self, Contact, HEARTBEAT_MISSED, status_of_silent};
+use crate::nodes::{self, keepalive, probe, registration};
+use crate::peers::CONTACT_TIMEOUT;
 use crate::server::Server;
 
 /// The longest time without a look at the clock.
-const LOOK: Duration = Duration::from_secs(1);
+const MAX_SLEEP: Duration = Duration::from_secs(1);
 /// The same while somebody is missed.
-const CLOSE_LOOK: Duration = Duration::from_millis(50);
+const SUSPECT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time that passes beyond what was waited for: this process stood still.
-const STALL: Duration = Duration::from_secs(2);
+const STALL_THRESHOLD: Duration = Duration::from_secs(2);
 /// How many nodes are asked about at a time.
-const QUESTIONS: usize = 128;
+const MAX_CONCURRENT_PROBES: usize = 128;
 /// A server that is not in contact for so long after that is lost.
-const LOST_FOR: Duration = Duration::from_millis(500);
+const LOST_SERVER_DELAY: Duration = Duration::from_millis(500);
 /// How often the nodes on the host of a lost server are looked for.
-const LOST_AGAIN: Duration = Duration::from_secs(5);
+const LOST_SERVER_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Looks for silent nodes, for ever.
 pub(super) async fn watch(server: Server) {
@@ -37,11 +37,11 @@ pub(super) async fn watch(server: Server) {
     let mut lost = LostServers::default();
     loop {
         let now = server.steady();
-        let contact = lost.look(&server, now);
+        let contact = lost.check(&server, now);
         for id in step(&server, contact, now) {
-            if let Err(error) = declare(&server, id).await {
-                tracing::warn!(node = %id, %error, "a silent node could not be marked; it will be tried again");
-                server.liveness().look_again(id, server.config().heartbeats.grace, server.steady());
+            if let Err(error) = mark_unresponsive(&server, id).await {
+                tracing::warn!(node = %id, %error, "failed to update the status of an unresponsive node; retrying");
+                server.liveness().extend_deadline(id, server.config().heartbeats.grace, server.steady());
             }
         }
         wait(&server).await;
@@ -50,15 +50,15 @@ pub(super) async fn watch(server: Server) {
 
 /// Has looked at once what is left on nodes that are down: the leader before may have ended between the loss of a node and the
 /// evaluations of what had come there meanwhile.
-pub(super) async fn look_back(server: Server) {
+pub(super) async fn evaluate_down_nodes(server: Server) {
     loop {
-        let evaluations = evaluation::of_forgotten(&server.state(), &server.runtime().seeds);
+        let evaluations = evaluation::for_down_nodes(&server.state(), &server.runtime().seeds);
         if evaluations.is_empty() {
             return;
         }
         let Err(error) = server.evaluations().write(evaluations).await else { return };
-        tracing::warn!(%error, "what is left on lost nodes could not be evaluated; it will be tried again");
-        tokio::time::sleep(LOOK.to_std()).await;
+        tracing::warn!(%error, "failed to create evaluations for allocations on down nodes; retrying");
+        tokio::time::sleep(MAX_SLEEP.to_std()).await;
     }
 }
 
@@ -67,13 +67,13 @@ async fn wait(server: &Server) {
     let before = server.steady();
     let wait = {
         let mut liveness = server.liveness();
-        let most = if liveness.suspects().is_empty() { LOOK } else { CLOSE_LOOK };
+        let most = if liveness.suspects().is_empty() { MAX_SLEEP } else { SUSPECT_POLL_INTERVAL };
         liveness.next_due().map_or(most, |due| due.since(before)).clamp(Duration::from_millis(1), most)
     };
-    let _either = tokio::time::timeout(wait.to_std(), server.suspicion().notified()).await;
+    let _either = tokio::time::timeout(wait.to_std(), server.liveness_wake().notified()).await;
     let beyond = Duration(server.steady().since(before).0.saturating_sub(wait.0));
-    if beyond > STALL {
-        tracing::warn!(by = %beyond, "this server stood still; nodes get that time");
+    if beyond > STALL_THRESHOLD {
+        tracing::warn!(by = %beyond, "this server was stalled; extending heartbeat deadlines by the same time");
         server.liveness().shift(beyond);
     }
 }
@@ -83,33 +83,34 @@ fn step(server: &Server, contact: Contact, now: Time) -> Vec<NodeId> {
     let state = server.state();
     let heartbeats = &server.config().heartbeats;
     let mut liveness = server.liveness();
-    for id in liveness.silent(now) {
-        liveness.suspects().condemn(id, now);
+    for id in liveness.take_expired(now) {
+        liveness.suspects().mark_dead(id, now);
     }
     let suspects = liveness.suspects();
     if suspects.is_empty() {
         return Vec::new();
     }
-    let questions = suspects.questions(QUESTIONS, now);
+    let due_probes = suspects.due_probes(MAX_CONCURRENT_PROBES, now);
     // Those that went long ago stay in the state for a day; those that have just gone still count.
     let lately = server.now().unix_nanos() / 1_000_000_000 - 60;
     let is_there = |node: &&Arc<Node>| node.status != NodeStatus::Down || node.status_updated_at >= lately;
     let there = state.nodes().filter(is_there).count();
-    let gone = suspects.gone(there, contact, heartbeats.grace, now);
+    let gone = suspects.take_dead(there, contact, heartbeats.grace, now);
     // They are written one after the other: whoever is heard of from now on is not gone.
     gone.iter().for_each(|id| liveness.forget(*id));
     drop(liveness);
-    for id in questions {
+    for id in due_probes {
         let server_of_task = server.clone();
-        server.duties().spawn(TaskKind::LeaderDuty, async move {
+        server.leader_tasks().spawn(TaskKind::LeaderDuty, async move {
             let server = server_of_task;
-            let verdict = inquiry::ask(&server, id).await;
+            let verdict = probe::probe_node(&server, id).await;
             let (state, now) = (server.state(), server.now());
             let heartbeats = &server.config().heartbeats;
-            let patience = state.node(id).map_or(heartbeats.grace, |node| liveness::patience(node, heartbeats, now));
-            tracing::debug!(node = %id, ?verdict, "asked around about a node that is missed");
-            server.liveness().suspects().answered(id, verdict, patience, server.steady());
-            server.suspicion().notify_one();
+            let grace_period =
+                state.node(id).map_or(heartbeats.grace, |node| liveness::grace_period(node, heartbeats, now));
+            tracing::debug!(node = %id, ?verdict, "probed a suspect node");
+            server.liveness().suspects().record_probe(id, verdict, grace_period, server.steady());
+            server.liveness_wake().notify_one();
         });
     }
     gone
@@ -125,12 +126,12 @@ struct LostServers {
 
 impl LostServers {
     /// From how many of the other servers the leader hears; nodes on the hosts of the others are missed.
-    fn look(&mut self, server: &Server, now: Time) -> Contact {
+    fn check(&mut self, server: &Server, now: Time) -> Contact {
         let own = server.raft().id();
         let health = server.raft().health();
         let others: Vec<_> = health.into_iter().filter(|peer| peer.id != own && peer.voter).collect();
-        tell_contact(&others);
-        let missing = others.iter().filter(|peer| peer.last_contact.is_none_or(|span| span >= IN_CONTACT));
+        record_last_contact(&others);
+        let missing = others.iter().filter(|peer| peer.last_contact.is_none_or(|span| span >= CONTACT_TIMEOUT));
         let missing: Vec<String> = missing.map(|peer| host(&peer.server.address).to_owned()).collect();
         let contact = Contact { others: others.len(), heard: others.len() - missing.len() };
         self.hosts.retain(|host, _| missing.contains(host));
@@ -139,7 +140,7 @@ impl LostServers {
         }
         for (missed, (since, looked)) in &mut self.hosts {
             // A new leader hears nobody in its first moment.
-            let due = looked.map_or_else(|| since.plus(LOST_FOR), |at| at.plus(LOST_AGAIN));
+            let due = looked.map_or_else(|| since.plus(LOST_SERVER_DELAY), |at| at.plus(LOST_SERVER_INTERVAL));
             if due > now {
                 continue;
             }
@@ -149,7 +150,7 @@ impl LostServers {
             for node in server.state().nodes().filter(is_missed) {
                 let closed = false;
                 let request = NodeSilentRequest { node_id: node.id, last_heard: *since, closed };
-                silence::note(server, &request);
+                keepalive::mark_suspect(server, &request);
             }
         }
         contact
@@ -157,7 +158,7 @@ impl LostServers {
 }
 
 /// Tells the metrics how long ago each of the other voters was heard.
-fn tell_contact(others: &[PeerHealth]) {
+fn record_last_contact(others: &[PeerHealth]) {
     for since in others.iter().filter_map(|peer| peer.last_contact) {
         metrics::histogram!("nomad.raft.leader.lastContact").record(since.as_secs_f64() * 1e3);
     }
@@ -168,7 +169,7 @@ fn host(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host)
 }
 
-async fn declare(server: &Server, id: NodeId) -> crate::error::Answer<()> {
+async fn mark_unresponsive(server: &Server, id: NodeId) -> crate::error::EndpointResult<()> {
     if server.liveness().awaits(id) {
         return Ok(());
     }
@@ -184,18 +185,23 @@ async fn declare(server: &Server, id: NodeId) -> crate::error::Answer<()> {
 }
 
 /// Writes what has become of a node that nobody hears.
-async fn invalidate(server: &Server, state: &State, node: &Node) -> crate::error::Answer<()> {
+async fn invalidate(server: &Server, state: &State, node: &Node) -> crate::error::EndpointResult<()> {
     let (id, now) = (node.id, server.now());
     let status = status_of_silent(state, id, now);
     let grace = server.config().heartbeats.grace;
     if status == node.status {
         // Still disconnected: look again when the shortest of its allocations may have run out.
-        server.liveness().look_again(id, grace, server.steady());
+        server.liveness().extend_deadline(id, grace, server.steady());
         return Ok(());
     }
     let details = BTreeMap::new();
-    let event =
-        NodeEvent { message: MISSED.into(), subsystem: "Cluster".into(), timestamp: now, details, create_index: 0 };
+    let event = NodeEvent {
+        message: HEARTBEAT_MISSED.into(),
+        subsystem: "Cluster".into(),
+        timestamp: now,
+        details,
+        create_index: 0,
+    };
     let change = |evaluations| {
         let (description, event) = ("heartbeat missed".into(), Some(event));
         Command::NodeStatus(NodeStatusSet { id, status, description, event, evaluations })
@@ -207,7 +213,7 @@ async fn invalidate(server: &Server, state: &State, node: &Node) -> crate::error
         registration::heartbeat(server, id, NodeStatus::Ready).await?;
     } else if status == NodeStatus::Disconnected {
         // The allocations' own deadlines are evaluations for later; the node itself is looked at again.
-        server.liveness().look_again(id, grace, server.steady());
+        server.liveness().extend_deadline(id, grace, server.steady());
     }
     Ok(())
 }
@@ -251,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_contact_with_each_voter_that_was_heard_is_told() {
+    fn last_contact_is_recorded_for_each_voter_that_has_one() {
         let peer = |last_contact| PeerHealth {
             id: ServerId(NodeId([2; 16])),
             server: nomadd_raft::Server::default(),
@@ -263,21 +269,21 @@ mod tests {
         };
         let times = Times::default();
         let peers = [peer(Some(std::time::Duration::from_millis(250))), peer(None)];
-        metrics::with_local_recorder(&times, || tell_contact(&peers));
+        metrics::with_local_recorder(&times, || record_last_contact(&peers));
         assert_eq!(*times.0.lock().unwrap(), [("nomad.raft.leader.lastContact".to_owned(), 250.0)]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn how_long_it_takes_to_give_a_node_up_is_told() {
+    async fn the_time_to_mark_a_node_down_is_recorded() {
         let times = Times::default();
         let _recorder = metrics::set_default_local_recorder(&times);
-        let (_folder, server) = testing::open(|_, _| ()).await;
+        let (_directory, server) = testing::open(|_, _| ()).await;
         // Who begins to lead waits for all nodes that are there.
         tokio::time::sleep(std::time::Duration::from_secs(5)).await;
         let id = NodeId([1; 16]);
         let node = Arc::new(Node { id, ..Node::default() });
         server.commit(Command::NodeRegister(NodeRegister { node, ..NodeRegister::default() })).await.unwrap();
-        declare(&server, id).await.unwrap();
+        mark_unresponsive(&server, id).await.unwrap();
         assert_eq!(server.state().node(id).unwrap().status, NodeStatus::Down);
         assert!(times.0.lock().unwrap().iter().any(|(name, _)| name == "nomad.nomad.heartbeat.invalidate"));
     }

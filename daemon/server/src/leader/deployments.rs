@@ -18,7 +18,7 @@ use nomadd_state::{
 };
 use tokio::sync::broadcast;
 
-use super::look_for;
+use super::wake_time;
 use crate::deployments::auto_revert::{self, Rollback};
 use crate::evaluation;
 use crate::liveness::disconnect_rules;
@@ -39,25 +39,25 @@ pub(crate) enum Decision {
 }
 
 /// The last change of an allocation's health that was acted on.
-type Seen = u64;
+type SeenIndex = u64;
 
 /// How long a deployment is left alone after a look, for each of its allocations: that is what a look costs, and the evaluation that
 /// may follow.
-const REST: Duration = Duration::from_millis(1);
+const THROTTLE_PER_ALLOCATION: Duration = Duration::from_millis(1);
 /// The same while a verdict lets the next allocations follow or ends the deployment, where every rest delays the rollout.
-const ROLLING_REST: Duration = Duration(25_000);
+const ROLLING_THROTTLE_PER_ALLOCATION: Duration = Duration(25_000);
 /// The longest rest.
-const LONGEST_REST: Duration = Duration::from_secs(1);
+const MAX_THROTTLE: Duration = Duration::from_secs(1);
 
 /// What has to happen to a deployment now, the health that is taken into account by that, and when to look again. `led_since`: before
 /// that there may have been nobody to tell of progress, so each has at least its whole time from then on.
 fn decide(
     state: &State,
     deployment: &Deployment,
-    seen: Seen,
+    seen: SeenIndex,
     led_since: Time,
     now: Time,
-) -> (Vec<Decision>, Seen, Option<Time>) {
+) -> (Vec<Decision>, SeenIndex, Option<Time>) {
     if !deployment.status.is_active() || deployment.status == DeploymentStatus::Paused {
         return (Vec::new(), seen, None);
     }
@@ -65,15 +65,15 @@ fn decide(
     // System jobs are never rescheduled, so their first unhealthy allocation decides.
     let is_system = job.is_some_and(|job| job.kind == JobType::System);
     let (mut newest, mut healthy_since, mut replace) = (seen, false, Vec::new());
-    let mut there: BTreeMap<&Text, i64> = BTreeMap::new();
+    let mut live: BTreeMap<&Text, i64> = BTreeMap::new();
     // Groups with an allocation that is not healthy: their counts keep who was and is gone, and do not tell.
     let mut waiting: BTreeSet<&Text> = BTreeSet::new();
     // Groups of which a client in contact says that they do not work: nobody's absence explains that.
     let mut broken: BTreeSet<&Text> = BTreeSet::new();
     for allocation in state.allocations_by_deployment(deployment.id) {
-        let is_there = matches!(allocation.client_status, ClientStatus::Pending | ClientStatus::Running)
+        let is_live = matches!(allocation.client_status, ClientStatus::Pending | ClientStatus::Running)
             && !allocation.desired_status.is_terminal();
-        *there.entry(&allocation.task_group).or_default() += i64::from(is_there);
+        *live.entry(&allocation.task_group).or_default() += i64::from(is_live);
         let is_over = allocation.desired_status.is_terminal() || is_succeeded(allocation);
         if !is_over && !is_healthy(allocation) {
             waiting.insert(&allocation.task_group);
@@ -115,7 +115,7 @@ fn decide(
         let unfinished = if canarying { &broken } else { &waiting };
         let done = group.healthy_allocs >= wanted && !unfinished.contains(name);
         all_done &= done && !canarying;
-        some_follow |= there.get(name).is_none_or(|there| *there < wanted);
+        some_follow |= live.get(name).is_none_or(|live| *live < wanted);
         // Apply restarts the deadline of a group when its dependencies hold again.
         if done || group.require_progress_by.0 == 0 || (held_back.contains(name) && !waiting.contains(name)) {
             continue;
@@ -167,7 +167,7 @@ fn in_contact_since(state: &State, deployment: &Deployment, group: &Text, now: T
 /// What the loop remembers.
 #[derive(Debug, Default)]
 struct Watched {
-    seen: BTreeMap<DeploymentId, Seen>,
+    seen: BTreeMap<DeploymentId, SeenIndex>,
     /// When each was last examined, on the steady clock.
     examined: BTreeMap<DeploymentId, Time>,
     /// When to look at each again, on the steady clock.
@@ -213,9 +213,9 @@ pub(super) async fn watch(server: Server) {
             tokio::select! {
                 batch = events.recv() => match batch {
                     Ok(batch) => {
-                        note(&batch.events, &mut dirty);
+                        mark_dirty(&batch.events, &mut dirty);
                         while let Ok(batch) = events.try_recv() {
-                            note(&batch.events, &mut dirty);
+                            mark_dirty(&batch.events, &mut dirty);
                         }
                     }
                     Err(broadcast::error::RecvError::Lagged(_)) => break,
@@ -236,7 +236,7 @@ pub(super) async fn watch(server: Server) {
 }
 
 /// Which deployments may have something to decide after these events.
-fn note(events: &[Event], dirty: &mut BTreeSet<DeploymentId>) {
+fn mark_dirty(events: &[Event], dirty: &mut BTreeSet<DeploymentId>) {
     for event in events {
         match (&event.subject, &event.payload) {
             (Subject::Deployment(id), _) => {
@@ -255,13 +255,13 @@ fn note(events: &[Event], dirty: &mut BTreeSet<DeploymentId>) {
 }
 
 /// How long a deployment is left alone after a look.
-fn rest(deployment: &Deployment) -> Duration {
+fn throttle(deployment: &Deployment) -> Duration {
     let placed: i64 = deployment.task_groups.values().map(|group| group.placed_allocs).sum();
     let groups = || deployment.task_groups.values().filter(|group| group.desired_total > 0);
     let is_rolling = groups().any(|group| group.placed_allocs < group.desired_total);
     let is_finished = groups().next().is_some() && groups().all(|group| group.healthy_allocs >= group.desired_total);
-    let each = if is_rolling || is_finished { ROLLING_REST } else { REST };
-    Duration(each.0.saturating_mul(placed)).min(LONGEST_REST)
+    let each = if is_rolling || is_finished { ROLLING_THROTTLE_PER_ALLOCATION } else { THROTTLE_PER_ALLOCATION };
+    Duration(each.0.saturating_mul(placed)).min(MAX_THROTTLE)
 }
 
 /// Looks at a deployment, and does what has to be done. `led_since` is on the steady clock.
@@ -274,7 +274,8 @@ async fn examine(server: &Server, watched: &mut Watched, led_since: Time, id: De
         watched.examined.remove(&id);
         return;
     };
-    if let Some(until) = watched.examined.get(&id).map(|last| last.plus(rest(deployment))).filter(|until| *until > now)
+    if let Some(until) =
+        watched.examined.get(&id).map(|last| last.plus(throttle(deployment))).filter(|until| *until > now)
     {
         watched.set_due(id, Some(until));
         return;
@@ -283,7 +284,7 @@ async fn examine(server: &Server, watched: &mut Watched, led_since: Time, id: De
     let seen = watched.seen.get(&id).copied().unwrap_or_default();
     let wall = server.now();
     let (decisions, newest, next) = decide(&state, deployment, seen, wall.plus(led_since.since(now)), wall);
-    watched.set_due(id, next.map(|due| look_for(server, due)));
+    watched.set_due(id, next.map(|due| wake_time(server, due)));
     let evaluated = |decision| {
         let fails = matches!(decision, Decision::Fail(_));
         let reverts = fails && auto_revert::is_wanted_by_failed_group(&state, deployment);
@@ -295,7 +296,7 @@ async fn examine(server: &Server, watched: &mut Watched, led_since: Time, id: De
     drop(state);
     for (decision, evaluation, rollback) in decisions {
         if let Err(error) = act(server, id, decision, evaluation, rollback).await {
-            tracing::warn!(deployment = %id, %error, "a decision about a deployment was not written; it will be tried again");
+            tracing::warn!(deployment = %id, %error, "failed to update a deployment; retrying");
             watched.set_due(id, Some(server.steady().plus(Duration::from_secs(1))));
             return;
         }
@@ -309,7 +310,7 @@ async fn act(
     decision: Decision,
     evaluation: Option<Evaluation>,
     rollback: Rollback,
-) -> crate::error::Answer<()> {
+) -> crate::error::EndpointResult<()> {
     let command = match decision {
         Decision::Fail(description) => Command::DeploymentStatus(DeploymentStatusSet {
             update: DeploymentStatusUpdate {

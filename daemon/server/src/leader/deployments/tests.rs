@@ -15,7 +15,7 @@ use crate::testing;
 const NODE: NodeId = NodeId([1; 16]);
 const DEPLOYMENT: DeploymentId = DeploymentId([2; 16]);
 
-struct Story {
+struct Fixture {
     state: State,
     index: u64,
 }
@@ -24,7 +24,7 @@ fn at(seconds: i64) -> Time {
     Time(seconds * 1_000_000_000)
 }
 
-impl Story {
+impl Fixture {
     /// A job with so many allocations in a deployment with a deadline of a minute, placed at second 100.
     fn new(count: u8, policy: ReschedulePolicy, deadline: Duration) -> Self {
         Self::disconnecting(None, count, policy, deadline)
@@ -32,10 +32,10 @@ impl Story {
 
     /// The same, whose allocations are lost after so long out of contact.
     fn disconnecting(lost_after: Option<Duration>, count: u8, policy: ReschedulePolicy, deadline: Duration) -> Self {
-        let mut story = Self { state: State::new(), index: 1 };
+        let mut fixture = Self { state: State::new(), index: 1 };
         let mut node = Node { id: NODE, status: NodeStatus::Ready, ..Node::default() };
         node.node_resources.cpu.cpu_shares = 1000;
-        story.apply(100, Command::NodeRegister(NodeRegister { node: Arc::new(node), ..Default::default() }));
+        fixture.apply(100, Command::NodeRegister(NodeRegister { node: Arc::new(node), ..Default::default() }));
         let group = TaskGroup {
             name: "g".into(),
             count: i64::from(count),
@@ -46,8 +46,8 @@ impl Story {
             ..TaskGroup::default()
         };
         let job = Job { id: "j".into(), namespace: "default".into(), task_groups: vec![group], ..Job::default() };
-        story.apply(100, Command::JobRegister(JobRegister { job: Arc::new(job), ..Default::default() }));
-        let job = story.state.job("default", "j").unwrap().clone();
+        fixture.apply(100, Command::JobRegister(JobRegister { job: Arc::new(job), ..Default::default() }));
+        let job = fixture.state.job("default", "j").unwrap().clone();
         let wanted =
             DeploymentState { desired_total: i64::from(count), progress_deadline: deadline, ..Default::default() };
         let deployment = Deployment {
@@ -77,9 +77,9 @@ impl Story {
             placements: vec![PlacementBatch { task_group: "g".into(), placements, ..Default::default() }],
             ..Plan::default()
         };
-        story.apply(100, Command::PlanResults(PlanResults { plans: vec![plan], ..Default::default() }));
-        assert_eq!(story.state.allocations().count(), usize::from(count));
-        story
+        fixture.apply(100, Command::PlanResults(PlanResults { plans: vec![plan], ..Default::default() }));
+        assert_eq!(fixture.state.allocations().count(), usize::from(count));
+        fixture
     }
 
     fn apply(&mut self, second: i64, command: Command) {
@@ -116,11 +116,11 @@ impl Story {
         self.apply(second, Command::PlanResults(PlanResults { plans: vec![plan], ..Default::default() }));
     }
 
-    fn decide(&self, seen: Seen, second: i64) -> (Vec<Decision>, Seen, Option<Time>) {
+    fn decide(&self, seen: SeenIndex, second: i64) -> (Vec<Decision>, SeenIndex, Option<Time>) {
         self.decide_led_since(0, seen, second)
     }
 
-    fn decide_led_since(&self, since: i64, seen: Seen, second: i64) -> (Vec<Decision>, Seen, Option<Time>) {
+    fn decide_led_since(&self, since: i64, seen: SeenIndex, second: i64) -> (Vec<Decision>, SeenIndex, Option<Time>) {
         decide(&self.state, self.state.deployment(DEPLOYMENT).unwrap(), seen, at(since), at(second))
     }
 }
@@ -134,153 +134,153 @@ fn unlimited() -> ReschedulePolicy {
 }
 
 #[test]
-fn each_newly_healthy_allocation_lets_others_follow_once() {
-    let mut story = Story::new(2, unlimited(), minute());
-    let decide = |story: &Story, seen, second| {
-        let mut deployment = Deployment::clone(story.state.deployment(DEPLOYMENT).unwrap());
+fn each_newly_healthy_allocation_triggers_one_evaluation() {
+    let mut fixture = Fixture::new(2, unlimited(), minute());
+    let decide = |fixture: &Fixture, seen, second| {
+        let mut deployment = Deployment::clone(fixture.state.deployment(DEPLOYMENT).unwrap());
         deployment.task_groups.get_mut("g").unwrap().desired_total = 3;
-        decide(&story.state, &deployment, seen, at(0), at(second))
+        decide(&fixture.state, &deployment, seen, at(0), at(second))
     };
-    let (decisions, seen, next) = decide(&story, 0, 101);
+    let (decisions, seen, next) = decide(&fixture, 0, 101);
     assert_eq!((decisions, seen, next), (vec![], 0, Some(at(160))));
-    story.report(110, 1, ClientStatus::Running, true);
-    let (decisions, seen, next) = decide(&story, seen, 110);
+    fixture.report(110, 1, ClientStatus::Running, true);
+    let (decisions, seen, next) = decide(&fixture, seen, 110);
     assert_eq!((decisions, next), (vec![Decision::Evaluate], Some(at(170))), "progress moves the deadline on");
-    assert_eq!(decide(&story, seen, 111).0, []);
-    story.report(120, 2, ClientStatus::Running, true);
-    assert_eq!(decide(&story, seen, 120).0, [Decision::Evaluate]);
+    assert_eq!(decide(&fixture, seen, 111).0, []);
+    fixture.report(120, 2, ClientStatus::Running, true);
+    assert_eq!(decide(&fixture, seen, 120).0, [Decision::Evaluate]);
 }
 
 #[test]
 fn when_all_are_placed_nothing_is_evaluated_until_the_last_one_is_healthy() {
-    let mut story = Story::new(2, unlimited(), minute());
-    story.report(110, 1, ClientStatus::Running, true);
-    let (decisions, seen, next) = story.decide(0, 110);
+    let mut fixture = Fixture::new(2, unlimited(), minute());
+    fixture.report(110, 1, ClientStatus::Running, true);
+    let (decisions, seen, next) = fixture.decide(0, 110);
     assert_eq!((decisions, next), (vec![], Some(at(170))));
-    story.report(120, 2, ClientStatus::Running, true);
-    assert_eq!(story.decide(seen, 120).0, [Decision::Evaluate]);
-    assert_eq!(story.decide(seen, 120).2, None, "all are healthy: no deadline is left");
+    fixture.report(120, 2, ClientStatus::Running, true);
+    assert_eq!(fixture.decide(seen, 120).0, [Decision::Evaluate]);
+    assert_eq!(fixture.decide(seen, 120).2, None, "all are healthy: no deadline is left");
 }
 
 #[test]
-fn who_was_healthy_and_is_gone_does_not_hide_one_that_is_not_healthy() {
-    let mut story = Story::new(2, unlimited(), minute());
-    story.report(110, 1, ClientStatus::Running, true);
-    let mut deployment = Deployment::clone(story.state.deployment(DEPLOYMENT).unwrap());
+fn a_replaced_healthy_allocation_does_not_mask_an_unhealthy_one() {
+    let mut fixture = Fixture::new(2, unlimited(), minute());
+    fixture.report(110, 1, ClientStatus::Running, true);
+    let mut deployment = Deployment::clone(fixture.state.deployment(DEPLOYMENT).unwrap());
     // The first took the place of another one that had been healthy, too.
     deployment.task_groups.get_mut("g").unwrap().healthy_allocs = 2;
-    let at_second = |second| decide(&story.state, &deployment, 0, at(0), at(second));
+    let at_second = |second| decide(&fixture.state, &deployment, 0, at(0), at(second));
     let (decisions, _, next) = at_second(110);
     assert_eq!((decisions, next), (vec![], Some(at(170))));
     assert_eq!(at_second(170).0, [Decision::Fail("Failed due to progress deadline")]);
 }
 
 #[test]
-fn what_takes_a_place_in_a_group_that_was_complete_does_not_end_the_update_of_another_one() {
-    let mut story = Story::new(2, unlimited(), minute());
-    story.report(110, 1, ClientStatus::Running, true);
-    let mut deployment = Deployment::clone(story.state.deployment(DEPLOYMENT).unwrap());
+fn a_replacement_in_a_complete_group_does_not_fail_another_groups_update() {
+    let mut fixture = Fixture::new(2, unlimited(), minute());
+    fixture.report(110, 1, ClientStatus::Running, true);
+    let mut deployment = Deployment::clone(fixture.state.deployment(DEPLOYMENT).unwrap());
     // The second took the place of one that had been healthy, too, and whose node is drained.
     deployment.task_groups.get_mut("g").unwrap().healthy_allocs = 2;
     let slow = DeploymentState { desired_total: 9, require_progress_by: at(1000), ..Default::default() };
     deployment.task_groups.insert("slow".into(), slow);
-    let at_second = |second| decide(&story.state, &deployment, 0, at(0), at(second));
+    let at_second = |second| decide(&fixture.state, &deployment, 0, at(0), at(second));
     let (decisions, _, next) = at_second(990);
     assert_eq!((decisions, next), (vec![Decision::Evaluate], Some(at(1000))));
     assert_eq!(at_second(1000).0, [Decision::Fail("Failed due to progress deadline")]);
 }
 
 #[test]
-fn a_large_deployment_is_looked_at_less_often() {
+fn a_large_deployment_is_examined_less_often() {
     let placed = |placed_allocs| {
         let group = DeploymentState { placed_allocs, ..Default::default() };
         Deployment { task_groups: [("g".into(), group)].into(), ..Deployment::default() }
     };
-    assert_eq!([0, 3, 100_000].map(|count| rest(&placed(count)).as_nanos()), [0, 3_000_000, 1_000_000_000]);
+    assert_eq!([0, 3, 100_000].map(|count| throttle(&placed(count)).as_nanos()), [0, 3_000_000, 1_000_000_000]);
 }
 
 #[test]
 fn a_deadline_without_progress_fails_it() {
-    let story = Story::new(2, unlimited(), minute());
-    assert_eq!(story.decide(0, 159).0, []);
-    assert_eq!(story.decide(0, 160).0, [Decision::Fail("Failed due to progress deadline")]);
+    let fixture = Fixture::new(2, unlimited(), minute());
+    assert_eq!(fixture.decide(0, 159).0, []);
+    assert_eq!(fixture.decide(0, 160).0, [Decision::Fail("Failed due to progress deadline")]);
 }
 
 #[test]
-fn time_out_of_contact_is_no_lack_of_progress() {
-    let mut story = Story::disconnecting(Some(Duration::from_secs(3_600)), 2, unlimited(), minute());
-    story.note(150, 1, ClientStatus::Unknown);
-    assert_eq!(story.decide(0, 500).0, []);
-    story.note(500, 1, ClientStatus::Running);
-    assert_eq!(story.decide(0, 559).0, []);
-    assert_eq!(story.decide(0, 560).0, [Decision::Fail("Failed due to progress deadline")]);
+fn time_disconnected_does_not_count_against_the_progress_deadline() {
+    let mut fixture = Fixture::disconnecting(Some(Duration::from_secs(3_600)), 2, unlimited(), minute());
+    fixture.note(150, 1, ClientStatus::Unknown);
+    assert_eq!(fixture.decide(0, 500).0, []);
+    fixture.note(500, 1, ClientStatus::Running);
+    assert_eq!(fixture.decide(0, 559).0, []);
+    assert_eq!(fixture.decide(0, 560).0, [Decision::Fail("Failed due to progress deadline")]);
 }
 
 #[test]
-fn what_does_not_work_fails_although_another_is_out_of_contact() {
-    let mut story = Story::disconnecting(Some(Duration::from_secs(3_600)), 2, unlimited(), minute());
-    story.report(110, 2, ClientStatus::Running, false);
-    story.note(150, 1, ClientStatus::Unknown);
-    assert_eq!(story.decide(0, 160).0, [Decision::Fail("Failed due to progress deadline")]);
+fn an_unhealthy_allocation_fails_the_deployment_while_another_is_disconnected() {
+    let mut fixture = Fixture::disconnecting(Some(Duration::from_secs(3_600)), 2, unlimited(), minute());
+    fixture.report(110, 2, ClientStatus::Running, false);
+    fixture.note(150, 1, ClientStatus::Unknown);
+    assert_eq!(fixture.decide(0, 160).0, [Decision::Fail("Failed due to progress deadline")]);
 }
 
 #[test]
-fn who_may_be_out_of_contact_for_ever_does_not_hold_up_the_deadline() {
-    let mut story = Story::new(2, unlimited(), minute());
-    story.note(150, 1, ClientStatus::Unknown);
-    assert_eq!(story.decide(0, 209).0, []);
-    assert_eq!(story.decide(0, 210).0, [Decision::Fail("Failed due to progress deadline")]);
+fn a_disconnected_allocation_without_lost_after_does_not_extend_the_deadline() {
+    let mut fixture = Fixture::new(2, unlimited(), minute());
+    fixture.note(150, 1, ClientStatus::Unknown);
+    assert_eq!(fixture.decide(0, 209).0, []);
+    assert_eq!(fixture.decide(0, 210).0, [Decision::Fail("Failed due to progress deadline")]);
 }
 
 #[test]
-fn time_without_a_leader_is_no_lack_of_progress() {
-    let story = Story::new(2, unlimited(), minute());
-    let (decisions, _, next) = story.decide_led_since(3600, 0, 3601);
+fn time_without_a_leader_does_not_count_against_the_progress_deadline() {
+    let fixture = Fixture::new(2, unlimited(), minute());
+    let (decisions, _, next) = fixture.decide_led_since(3600, 0, 3601);
     assert_eq!((decisions, next), (vec![], Some(at(3660))), "its nodes are just about to tell what has become of it");
-    assert_eq!(story.decide_led_since(3600, 0, 3660).0, [Decision::Fail("Failed due to progress deadline")]);
+    assert_eq!(fixture.decide_led_since(3600, 0, 3660).0, [Decision::Fail("Failed due to progress deadline")]);
 }
 
 #[test]
 fn a_failed_allocation_is_replaced_while_its_policy_allows_and_fails_it_then() {
-    let mut story = Story::new(1, unlimited(), minute());
-    story.report(110, 1, ClientStatus::Failed, false);
-    let (decisions, seen, _) = story.decide(0, 110);
+    let mut fixture = Fixture::new(1, unlimited(), minute());
+    fixture.report(110, 1, ClientStatus::Failed, false);
+    let (decisions, seen, _) = fixture.decide(0, 110);
     assert_eq!(decisions, [Decision::Replace(vec![AllocationId([1; 16])])]);
     assert!(seen > 0);
-    let mut strict = Story::new(1, ReschedulePolicy::default(), minute());
+    let mut strict = Fixture::new(1, ReschedulePolicy::default(), minute());
     strict.report(110, 1, ClientStatus::Failed, false);
     assert_eq!(strict.decide(0, 110).0, [Decision::Fail("Failed due to unhealthy allocations")]);
 }
 
 #[test]
 fn an_allocation_that_runs_and_is_unhealthy_waits_for_the_deadline() {
-    let mut story = Story::new(1, ReschedulePolicy::default(), minute());
-    story.report(110, 1, ClientStatus::Running, false);
-    assert_eq!(story.decide(0, 110).0, []);
-    assert_eq!(story.decide(0, 160).0, [Decision::Fail("Failed due to progress deadline")]);
+    let mut fixture = Fixture::new(1, ReschedulePolicy::default(), minute());
+    fixture.report(110, 1, ClientStatus::Running, false);
+    assert_eq!(fixture.decide(0, 110).0, []);
+    assert_eq!(fixture.decide(0, 160).0, [Decision::Fail("Failed due to progress deadline")]);
 }
 
 #[test]
 fn without_a_deadline_the_first_unhealthy_allocation_fails_it() {
-    let mut story = Story::new(2, unlimited(), Duration::default());
-    story.report(110, 1, ClientStatus::Running, false);
-    assert_eq!(story.decide(0, 110).0, [Decision::Fail("Failed due to unhealthy allocations")]);
+    let mut fixture = Fixture::new(2, unlimited(), Duration::default());
+    fixture.report(110, 1, ClientStatus::Running, false);
+    assert_eq!(fixture.decide(0, 110).0, [Decision::Fail("Failed due to unhealthy allocations")]);
 }
 
 #[test]
 fn a_paused_or_finished_deployment_is_left_alone() {
-    let mut story = Story::new(1, unlimited(), minute());
+    let mut fixture = Fixture::new(1, unlimited(), minute());
     for status in [DeploymentStatus::Paused, DeploymentStatus::Failed] {
         let update = DeploymentStatusUpdate { deployment_id: DEPLOYMENT, status, ..Default::default() };
         let set = DeploymentStatusSet { update, ..Default::default() };
-        story.apply(120, Command::DeploymentStatus(set));
-        assert_eq!(story.decide(0, 1000), (vec![], 0, None), "{status}");
+        fixture.apply(120, Command::DeploymentStatus(set));
+        assert_eq!(fixture.decide(0, 1000), (vec![], 0, None), "{status}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_watches_deployments_keeps_no_state_that_was_replaced() {
-    let (_folder, server) = testing::open(|_, _| ()).await;
+async fn the_watcher_holds_no_old_state_snapshot() {
+    let (_directory, server) = testing::open(|_, _| ()).await;
     let settled = || tokio::time::sleep(std::time::Duration::from_secs(5));
     settled().await;
     server.runtime().tasks.spawn(TaskKind::LeaderDuty, watch(server.clone()));
@@ -296,36 +296,36 @@ async fn who_watches_deployments_keeps_no_state_that_was_replaced() {
 fn a_rollout_in_progress_is_examined_promptly() {
     let group = |placed_allocs, healthy_allocs| {
         let group = DeploymentState { placed_allocs, healthy_allocs, desired_total: 1000, ..Default::default() };
-        rest(&Deployment { task_groups: [("g".into(), group)].into(), ..Deployment::default() })
+        throttle(&Deployment { task_groups: [("g".into(), group)].into(), ..Deployment::default() })
     };
     assert!(group(950, 900) < Duration::from_millis(25));
-    assert_eq!(group(1000, 500), LONGEST_REST, "nothing follows before the last verdict");
+    assert_eq!(group(1000, 500), MAX_THROTTLE, "nothing follows before the last verdict");
     assert_eq!(group(1000, 1000), Duration::from_millis(25));
 }
 
 #[test]
 fn the_first_unhealthy_allocation_of_a_system_job_fails_the_deployment() {
-    let mut story = Story::new(2, ReschedulePolicy::default(), minute());
-    let job = Job { kind: JobType::System, ..Job::clone(story.state.job("default", "j").unwrap()) };
-    story.apply(100, Command::JobRegister(JobRegister { job: Arc::new(job), ..Default::default() }));
-    story.report(110, 1, ClientStatus::Running, false);
-    assert_eq!(story.decide(0, 110).0, [Decision::Fail("Failed due to unhealthy allocations")]);
+    let mut fixture = Fixture::new(2, ReschedulePolicy::default(), minute());
+    let job = Job { kind: JobType::System, ..Job::clone(fixture.state.job("default", "j").unwrap()) };
+    fixture.apply(100, Command::JobRegister(JobRegister { job: Arc::new(job), ..Default::default() }));
+    fixture.report(110, 1, ClientStatus::Running, false);
+    assert_eq!(fixture.decide(0, 110).0, [Decision::Fail("Failed due to unhealthy allocations")]);
 }
 
 #[test]
 fn healthy_canaries_wait_for_ever_or_are_promoted_automatically() {
-    let mut story = Story::new(2, unlimited(), minute());
-    let decide = |story: &Story, auto_promote, second| {
-        let mut deployment = Deployment::clone(story.state.deployment(DEPLOYMENT).unwrap());
+    let mut fixture = Fixture::new(2, unlimited(), minute());
+    let decide = |fixture: &Fixture, auto_promote, second| {
+        let mut deployment = Deployment::clone(fixture.state.deployment(DEPLOYMENT).unwrap());
         let group = deployment.task_groups.get_mut("g").unwrap();
         (group.desired_total, group.desired_canaries, group.auto_promote) = (5, 2, auto_promote);
         group.placed_canaries = vec![AllocationId([1; 16]), AllocationId([2; 16])];
-        decide(&story.state, &deployment, 0, at(0), at(second)).0
+        decide(&fixture.state, &deployment, 0, at(0), at(second)).0
     };
-    story.report(110, 1, ClientStatus::Running, true);
-    assert_eq!(decide(&story, true, 111), []);
-    assert_eq!(decide(&story, true, 1000), [Decision::Fail("Failed due to progress deadline")]);
-    story.report(120, 2, ClientStatus::Running, true);
-    assert_eq!(decide(&story, false, 100_000), []);
-    assert_eq!(decide(&story, true, 121), [Decision::Promote]);
+    fixture.report(110, 1, ClientStatus::Running, true);
+    assert_eq!(decide(&fixture, true, 111), []);
+    assert_eq!(decide(&fixture, true, 1000), [Decision::Fail("Failed due to progress deadline")]);
+    fixture.report(120, 2, ClientStatus::Running, true);
+    assert_eq!(decide(&fixture, false, 100_000), []);
+    assert_eq!(decide(&fixture, true, 121), [Decision::Promote]);
 }

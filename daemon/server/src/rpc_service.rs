@@ -18,7 +18,7 @@ use nomadd_runtime::TaskKind;
 use tokio::sync::mpsc;
 
 use crate::members::hosts;
-use crate::nodes::{NodeService, inquiry, silence};
+use crate::nodes::{NodeService, keepalive, probe};
 use crate::server::Server;
 use crate::volumes::dispatch;
 use crate::{acl, identity, kv, remote, watch};
@@ -69,7 +69,7 @@ impl Surface {
                 let ServerHelloRequest { id, region, bootstrap } = decode(request)?;
                 let own = &server.config().region;
                 if bootstrap && region != *own {
-                    return Err(RpcError::Refused(format!("this server is of region {own}, not {region}")));
+                    return Err(RpcError::Refused(format!("this server is in region {own}, not {region}")));
                 }
                 let promised = bootstrap && server.promise(id);
                 Ok(encode(&ServerHelloResponse { promised, ..self.introduce() })?)
@@ -78,8 +78,8 @@ impl Surface {
                 let index = server.raft().read_barrier().await.map_err(|_| RpcError::NoLeader)?;
                 Ok(encode(&ReadIndexResponse { index })?)
             }
-            Method::NodeHere => Ok(encode(&inquiry::answer(server, decode(request)?).await?)?),
-            Method::NodeSilent => Ok(encode(&silence::take(server, &decode(request)?)?)?),
+            Method::NodeHere => Ok(encode(&probe::serve(server, decode(request)?).await?)?),
+            Method::NodeSilent => Ok(encode(&keepalive::take(server, &decode(request)?)?)?),
             Method::EvaluationDequeue
             | Method::EvaluationAcknowledge
             | Method::EvaluationRefuse
@@ -110,7 +110,7 @@ impl Surface {
             Method::KvWrite if server.leads() => Ok(encode(&kv::service::write(server, decode(request)?).await)?),
             Method::KvWrite => server.leader_connection()?.call(method, request.to_vec()).await,
             Method::KeyringWrap => remote::keyring(server, request).await,
-            other => Err(RpcError::Refused(format!("this server does not answer {other} as a call"))),
+            other => Err(RpcError::Refused(format!("{other} is not a call that this server handles"))),
         }
     }
 
@@ -118,7 +118,7 @@ impl Surface {
     fn authenticate(&self, id: NodeId, secret: SecretId) -> Result<(), RpcError> {
         match self.0.server.state().node_secret(id) {
             Some(known) if known == secret => Ok(()),
-            Some(_) => Err(RpcError::Refused(format!("node {id} proved another identity: its secret does not match"))),
+            Some(_) => Err(RpcError::Refused(format!("node {id} failed to authenticate: its secret does not match"))),
             None => Err(RpcError::Busy),
         }
     }
@@ -205,14 +205,14 @@ impl Service for Surface {
                 let server_of_task = server.clone();
                 server.runtime().tasks.spawn(TaskKind::ClientStream, async move {
                     let looking = async {
-                        silence::find_reach(&server_of_task, node_id).await;
+                        keepalive::probe_reachability(&server_of_task, node_id).await;
                         std::future::pending().await
                     };
                     tokio::select! {
                         () = updates.closed() => {}
                         () = looking => {}
                     }
-                    silence::ended(&server_of_task, node_id, number, link).await;
+                    keepalive::ended(&server_of_task, node_id, number, link).await;
                 });
                 Ok(())
             }

@@ -40,7 +40,7 @@ async fn garbage_collection_takes_stopped_jobs_whole_and_leaves_the_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_sysbatch_job_has_done_on_a_node_is_remembered() {
+async fn sysbatch_results_survive_garbage_collection() {
     let host = Host::start(|_| ()).await;
     let caller = Caller::anonymous();
     let _done = FakeNode::start(&host, 1, Behaviour::Complete).await;

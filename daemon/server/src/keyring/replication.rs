@@ -15,62 +15,61 @@ use ring::hkdf::{HKDF_SHA256, Salt};
 use ring::rand::{SecureRandom as _, SystemRandom};
 
 use super::{PrivateKey, open};
-use crate::error::{Answer, EndpointError};
+use crate::error::{EndpointError, EndpointResult};
 use crate::peers::within;
 use crate::server::Server;
 
 /// What the derived key is for.
 const PURPOSE: &[u8] = b"nomadd root keys for a new server 1";
 /// How often a server that lacks a key asks for it.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the leader may take.
-const CALL: Duration = Duration::from_secs(5);
+const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn failed(what: &str) -> EndpointError {
-    EndpointError::refused(format!("the keys cannot be handed over: {what}"))
+    EndpointError::refused(format!("cannot replicate root keys: {what}"))
 }
 
 /// One side of an agreement that is used once.
-struct Side {
+struct KeyAgreement {
     private: EphemeralPrivateKey,
     public: Vec<u8>,
 }
 
-impl Side {
-    fn new() -> Answer<Self> {
+impl KeyAgreement {
+    fn new() -> EndpointResult<Self> {
         let private = EphemeralPrivateKey::generate(&X25519, &SystemRandom::new());
         let private = private.map_err(|_| failed("the system's random source failed"))?;
-        let public = private.compute_public_key().map_err(|_| failed("no key was made"))?.as_ref().to_vec();
+        let public = private.compute_public_key().map_err(|_| failed("key derivation failed"))?.as_ref().to_vec();
         Ok(Self { private, public })
     }
     /// The key that both sides derive; `salt` is the same on both.
-    fn agree(self, theirs: &[u8], salt: &[u8]) -> Answer<LessSafeKey> {
+    fn agree(self, theirs: &[u8], salt: &[u8]) -> EndpointResult<LessSafeKey> {
         let key = agree_ephemeral(self.private, &UnparsedPublicKey::new(&X25519, theirs), |secret| {
             let mut bytes = [0; 32];
             let derived = Salt::new(HKDF_SHA256, salt).extract(secret);
             derived.expand(&[PURPOSE], HKDF_SHA256).and_then(|key| key.fill(&mut bytes)).ok()?;
             UnboundKey::new(&AES_256_GCM, &bytes).ok().map(LessSafeKey::new)
         });
-        key.ok().flatten().ok_or_else(|| failed("the other side's key is none"))
+        key.ok().flatten().ok_or_else(|| failed("the peer's public key is invalid"))
     }
 }
 
-fn seal(key: &LessSafeKey, id: KeyId, mut plain: Vec<u8>) -> Answer<WrappedKey> {
+fn seal(key: &LessSafeKey, id: KeyId, mut plain: Vec<u8>) -> EndpointResult<WrappedKey> {
     let mut nonce = [0; NONCE_LEN];
     SystemRandom::new().fill(&mut nonce).map_err(|_| failed("the system's random source failed"))?;
     key.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::from(id.0), &mut plain)
-        .map_err(|_| failed("a key was not encrypted"))?;
+        .map_err(|_| failed("encryption failed"))?;
     let mut wrapped = nonce.to_vec();
     wrapped.append(&mut plain);
     Ok(WrappedKey { id, wrapped: Bytes(wrapped) })
 }
 
-fn unseal(key: &LessSafeKey, WrappedKey { id, wrapped }: WrappedKey) -> Answer<(KeyId, Vec<u8>)> {
+fn unseal(key: &LessSafeKey, WrappedKey { id, wrapped }: WrappedKey) -> EndpointResult<(KeyId, Vec<u8>)> {
     let (nonce, sealed) = wrapped.0.split_at_checked(NONCE_LEN).ok_or_else(|| failed("a key is too short"))?;
     let nonce = Nonce::try_assume_unique_for_key(nonce).map_err(|_| failed("a key is too short"))?;
     let mut sealed = sealed.to_vec();
-    let length =
-        key.open_in_place(nonce, Aad::from(id.0), &mut sealed).map_err(|_| failed("a key does not open"))?.len();
+    let length = key.open_in_place(nonce, Aad::from(id.0), &mut sealed).map_err(|_| failed("decryption failed"))?.len();
     sealed.truncate(length);
     Ok((id, sealed))
 }
@@ -80,10 +79,10 @@ fn salt(server: NodeId, theirs: &[u8], ours: &[u8]) -> Vec<u8> {
 }
 
 /// Hands keys out, or, on the leader, writes what the other server wrapped.
-pub(crate) async fn answer(server: &Server, request: KeyringWrapRequest) -> Answer<KeyringWrapResponse> {
+pub(crate) async fn serve(server: &Server, request: KeyringWrapRequest) -> EndpointResult<KeyringWrapResponse> {
     let KeyringWrapRequest { server: asking, public_key, wrapped } = request;
     if !server.raft().configuration().members.iter().any(|member| member.id.0 == asking) {
-        return Err(failed("the asking server is not one of this cluster"));
+        return Err(failed("the requesting server is not a member of this cluster"));
     }
     let state = server.state();
     if !wrapped.is_empty() {
@@ -101,7 +100,7 @@ pub(crate) async fn answer(server: &Server, request: KeyringWrapRequest) -> Answ
         }
         return Ok(KeyringWrapResponse::default());
     }
-    let side = Side::new()?;
+    let side = KeyAgreement::new()?;
     let public = side.public.clone();
     let agreed = side.agree(&public_key.0, &salt(asking, &public_key.0, &public))?;
     let mut keys = Vec::new();
@@ -115,7 +114,7 @@ pub(crate) async fn answer(server: &Server, request: KeyringWrapRequest) -> Answ
 }
 
 /// Asks the other servers, the leader first, whenever there is a key that this server cannot open.
-pub(crate) async fn keep_asking(server: Server) {
+pub(crate) async fn run(server: Server) {
     let watcher = server.watch([WatchKey::Table(Table::RootKeys)]);
     let is_missing = || server.state().root_keys().any(|key| open(server.keystore(), key).is_err());
     loop {
@@ -127,26 +126,28 @@ pub(crate) async fn keep_asking(server: Server) {
         others.sort_by_key(|other| !other.leader);
         for other in others {
             if is_missing()
-                && let Err(error) = ask(&server, &other.address).await
+                && let Err(error) = fetch_keys(&server, &other.address).await
             {
-                tracing::debug!(%error, server = other.name, "the root keys were not handed over yet");
+                tracing::debug!(%error, server = other.name, "root keys are not replicated yet");
             }
         }
         if is_missing() {
-            let _changed = tokio::time::timeout(LOOK + server.runtime().seeds.jitter(LOOK), watcher.changed()).await;
+            let _changed =
+                tokio::time::timeout(POLL_INTERVAL + server.runtime().seeds.jitter(POLL_INTERVAL), watcher.changed())
+                    .await;
         }
     }
 }
 
-async fn ask(server: &Server, address: &str) -> Result<(), RpcError> {
+async fn fetch_keys(server: &Server, address: &str) -> Result<(), RpcError> {
     let refused = |error: EndpointError| RpcError::Refused(error.message);
     let (other, own) = (server.dial(address)?, server.raft().id().0);
-    let side = Side::new().map_err(refused)?;
+    let side = KeyAgreement::new().map_err(refused)?;
     let public = side.public.clone();
     let request =
         KeyringWrapRequest { server: own, public_key: Bytes(public.clone()), ..KeyringWrapRequest::default() };
     let asked = call::<_, KeyringWrapResponse>(&*other, Method::KeyringWrap, &request);
-    let KeyringWrapResponse { keys, public_key } = within(CALL, asked).await?;
+    let KeyringWrapResponse { keys, public_key } = within(RPC_TIMEOUT, asked).await?;
     let agreed = side.agree(&public_key.0, &salt(own, &public, &public_key.0)).map_err(refused)?;
     let mut wrapped = Vec::new();
     for key in keys {
@@ -169,12 +170,12 @@ async fn ask(server: &Server, address: &str) -> Result<(), RpcError> {
     let count = wrapped.len();
     let request = KeyringWrapRequest { server: own, wrapped, ..KeyringWrapRequest::default() };
     if server.leads() {
-        answer(server, request).await.map_err(refused)?;
+        serve(server, request).await.map_err(refused)?;
     } else {
         let leader = server.leader_connection()?;
-        within(CALL, call::<_, KeyringWrapResponse>(&*leader, Method::KeyringWrap, &request)).await?;
+        within(RPC_TIMEOUT, call::<_, KeyringWrapResponse>(&*leader, Method::KeyringWrap, &request)).await?;
     }
-    tracing::info!(count, "got root keys from another server");
+    tracing::info!(count, "replicated root keys from another server");
     Ok(())
 }
 
@@ -183,9 +184,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_sides_agree_on_a_key_and_nobody_else_opens_what_it_seals() {
+    fn both_sides_derive_the_same_key_and_a_third_party_cannot_decrypt() {
         let (id, server) = (KeyId([4; 16]), NodeId([9; 16]));
-        let (asking, leader, stranger) = (Side::new().unwrap(), Side::new().unwrap(), Side::new().unwrap());
+        let (asking, leader, stranger) =
+            (KeyAgreement::new().unwrap(), KeyAgreement::new().unwrap(), KeyAgreement::new().unwrap());
         let (theirs, ours) = (asking.public.clone(), leader.public.clone());
         let salt = salt(server, &theirs, &ours);
         let sealed = seal(&leader.agree(&theirs, &salt).unwrap(), id, b"secret".to_vec()).unwrap();

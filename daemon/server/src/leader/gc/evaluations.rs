@@ -11,26 +11,27 @@ use super::{CHUNK, Cutoffs};
 use crate::reschedule;
 
 /// Over how many allocations that never began files are found again.
-const LONGEST_LINE: usize = 16;
+const MAX_SUCCESSOR_CHAIN: usize = 16;
 /// For how long after it was done the work of a sysbatch job is known though its node was removed: the machine may only
 /// be off, and would do it again.
-const RETURNS_WITHIN: Duration = Duration::from_secs(30 * 24 * 3600);
+const SYSBATCH_RETENTION: Duration = Duration::from_secs(30 * 24 * 3600);
 
 pub(super) fn find(state: &State, cutoffs: &Cutoffs) -> Vec<Command> {
-    let mut found = Found::default();
+    let mut found = Garbage::default();
     for evaluation in state.evaluations() {
         let kind: JobType = evaluation.kind.parse().unwrap_or_default();
         let cutoff = if kind == JobType::Batch { cutoffs.batch_evaluations } else { cutoffs.evaluations };
         let job = state.job(&evaluation.namespace, &evaluation.job_id).map(AsRef::as_ref);
-        let over = is_over(evaluation, cutoff);
+        let over = is_collectable(evaluation, cutoff);
         if !over {
             continue;
         }
         let mut all = true;
         for allocation in state.allocations_by_evaluation(evaluation.id) {
-            let counts =
-                job.is_some_and(|job| is_work_of(job, allocation) && may_return(state, job, allocation, cutoffs.now));
-            if allocation_is_over(state, allocation, job, cutoff, cutoffs.now) && !counts {
+            let counts = job.is_some_and(|job| {
+                records_batch_result(job, allocation) && may_return(state, job, allocation, cutoffs.now)
+            });
+            if is_allocation_collectable(state, allocation, job, cutoff, cutoffs.now) && !counts {
                 found.allocations.push(allocation.id);
             } else {
                 all = false;
@@ -47,7 +48,7 @@ pub(super) fn find(state: &State, cutoffs: &Cutoffs) -> Vec<Command> {
 /// Whether an allocation tells what a batch job has done. Were it forgotten before the job, the next look at that would have it done
 /// again: when a node comes, or somebody registers it once more. What earlier versions did does not count, nor what was tried anew,
 /// unless it was done after all: then the other try was stopped.
-fn is_work_of(job: &Job, allocation: &Allocation) -> bool {
+fn records_batch_result(job: &Job, allocation: &Allocation) -> bool {
     job.kind.is_batch() && !job.stop && allocation.is_of(job) && (is_done(allocation) || !is_succeeded(allocation))
 }
 
@@ -56,17 +57,17 @@ fn is_work_of(job: &Job, allocation: &Allocation) -> bool {
 fn may_return(state: &State, job: &Job, allocation: &Allocation, now: Time) -> bool {
     job.kind != JobType::SystemBatch
         || state.node(allocation.node_id).is_some()
-        || now.since(Time(allocation.modify_time)) < RETURNS_WITHIN
+        || now.since(Time(allocation.modify_time)) < SYSBATCH_RETENTION
 }
 
 /// What is to be removed.
 #[derive(Default)]
-pub(super) struct Found {
+pub(super) struct Garbage {
     pub(super) evaluations: Vec<EvaluationId>,
     pub(super) allocations: Vec<AllocationId>,
 }
 
-impl Found {
+impl Garbage {
     /// Allocations first: an evaluation outlives what it made.
     pub(super) fn commands(self) -> Vec<Command> {
         let allocations = self
@@ -81,12 +82,12 @@ impl Found {
     }
 }
 
-pub(super) fn is_over(evaluation: &Evaluation, cutoff: Time) -> bool {
+pub(super) fn is_collectable(evaluation: &Evaluation, cutoff: Time) -> bool {
     evaluation.status.is_terminal() && evaluation.modify_time <= cutoff.0
 }
 
 /// Whether nobody needs an allocation any more, not even to decide about its replacement.
-pub(super) fn allocation_is_over(
+pub(super) fn is_allocation_collectable(
     state: &State,
     allocation: &Allocation,
     job: Option<&Job>,
@@ -100,7 +101,7 @@ pub(super) fn allocation_is_over(
     // What takes its place may wait until its client has stopped it, and would not know of it any more.
     let is_followed_up =
         state.evaluation(allocation.followup_eval_id).is_some_and(|followup| !followup.status.is_terminal());
-    if is_followed_up || is_awaited(state, job, allocation) {
+    if is_followed_up || has_disk_for_successor(state, job, allocation) {
         return false;
     }
     if allocation.desired_status == DesiredStatus::Stop
@@ -122,18 +123,18 @@ pub(super) fn allocation_is_over(
 
 /// Whether another allocation takes over the files of this one as soon as there is room. Its node removes them when servers
 /// forget it. Those after it may have ended before they had them.
-fn is_awaited(state: &State, job: &Job, allocation: &Allocation) -> bool {
+fn has_disk_for_successor(state: &State, job: &Job, allocation: &Allocation) -> bool {
     let inherits = job.group(&allocation.task_group).is_some_and(|group| {
         let is_wanted = i64::try_from(index_of(allocation)).is_ok_and(|index| index < group.count);
         is_wanted && group.ephemeral_disk.is_kept()
     });
     let next = |one: &&Allocation| state.allocation(one.next_allocation).map(AsRef::as_ref);
-    let mut line = std::iter::successors(Some(allocation), next).take(LONGEST_LINE);
+    let mut line = std::iter::successors(Some(allocation), next).take(MAX_SUCCESSOR_CHAIN);
     // One that has yet to begin may wait for room on its disk, or be away, and still be replaced by another one.
     let waits = |one: &Allocation| {
         matches!(one.client_status, ClientStatus::Pending | ClientStatus::Unknown)
             || is_left_behind(job, one)
-            || has_failed_for_good(job, one)
+            || has_failed_permanently(job, one)
     };
     // The next one of a system job finds them on the same node only.
     let may_come = !job.kind.is_system() || state.node(allocation.node_id).is_some();
@@ -141,7 +142,7 @@ fn is_awaited(state: &State, job: &Job, allocation: &Allocation) -> bool {
 }
 
 /// Whether nothing replaces a failed allocation before somebody changes its job. A batch begins anew with that.
-fn has_failed_for_good(job: &Job, allocation: &Allocation) -> bool {
+fn has_failed_permanently(job: &Job, allocation: &Allocation) -> bool {
     !job.kind.is_batch()
         && allocation.client_status == ClientStatus::Failed
         && allocation.desired_status == DesiredStatus::Run
@@ -163,8 +164,8 @@ mod tests {
     };
 
     use super::*;
-    use crate::config::Collection;
-    use crate::duty::Ages;
+    use crate::config::GcConfig;
+    use crate::leader::AgePolicy;
 
     const NODE: NodeId = NodeId([1; 16]);
     const FIRST: AllocationId = AllocationId([1; 16]);
@@ -232,15 +233,15 @@ mod tests {
     }
 
     #[test]
-    fn what_a_batch_job_has_done_is_known_for_as_long_as_the_job() {
+    fn batch_results_are_retained_as_long_as_the_job() {
         let mut state = placed(JobType::Batch, &[FIRST, SECOND]);
         let job = state.job("default", "sums").unwrap().clone();
         complete(&mut state, 2, FIRST);
         complete(&mut state, 30, SECOND);
         assert_eq!(state.job("default", "sums").unwrap().status, JobStatus::Dead);
-        let cutoffs = Cutoffs::new(&Collection::default(), Ages::Configured, at(31));
+        let cutoffs = Cutoffs::new(&GcConfig::default(), AgePolicy::Configured, at(31));
         assert_eq!(find(&state, &cutoffs), [], "else half of it would be done again by the next look at the job");
-        let (mut later, over) = (state.clone(), Cutoffs::new(&Collection::default(), Ages::Configured, at(40)));
+        let (mut later, over) = (state.clone(), Cutoffs::new(&GcConfig::default(), AgePolicy::Configured, at(40)));
         for command in super::super::jobs::find(&state, &over) {
             apply(&mut later, 40, command);
             let known = later.allocations_by_job("default", "sums").count();
@@ -251,7 +252,7 @@ mod tests {
         let again = Evaluation { id, namespace, job_id: job.id.clone(), ..Evaluation::default() };
         apply(&mut looked_at, 40, Command::EvaluationUpsert(EvaluationUpsert { evaluations: vec![again] }));
         for command in super::super::jobs::find(&state, &over) {
-            let command = super::super::jobs::of_gone(&looked_at, command);
+            let command = super::super::jobs::retain_deleted_jobs(&looked_at, command);
             apply(&mut looked_at, 40, command);
         }
         assert_eq!(looked_at.allocations_by_job("default", "sums").count(), 2, "the job stays, and what it has done");
@@ -261,10 +262,10 @@ mod tests {
     }
 
     #[test]
-    fn what_a_sysbatch_job_did_on_a_node_that_was_removed_is_known_until_thirty_days_after_it_was_done() {
+    fn sysbatch_results_of_a_removed_node_are_retained_for_thirty_days() {
         let mut state = placed(JobType::SystemBatch, &[FIRST]);
         complete(&mut state, 2, FIRST);
-        let on = |day: i64| Cutoffs::new(&Collection::default(), Ages::Any, at(24 * day));
+        let on = |day: i64| Cutoffs::new(&GcConfig::default(), AgePolicy::Any, at(24 * day));
         assert_eq!(find(&state, &on(365)), [], "its node may be asked to do it again");
         let removed = NodeDeregister { ids: vec![NODE], ..NodeDeregister::default() };
         apply(&mut state, 24 * 20, Command::NodeDeregister(removed));
@@ -274,17 +275,17 @@ mod tests {
     }
 
     #[test]
-    fn of_a_batch_that_fails_again_and_again_the_last_try_is_known() {
+    fn the_last_attempt_of_a_failing_batch_job_is_retained() {
         let job = Job { kind: JobType::Batch, ..Job::default() };
         let last = Allocation { client_status: ClientStatus::Failed, ..Allocation::default() };
         let earlier = Allocation { next_allocation: FIRST, ..last.clone() };
         let out_of_contact = Allocation { client_status: ClientStatus::Complete, ..earlier.clone() };
-        let found = [&last, &earlier, &out_of_contact].map(|found| is_work_of(&job, found));
+        let found = [&last, &earlier, &out_of_contact].map(|found| records_batch_result(&job, found));
         assert_eq!(found, [true, false, true], "also one that was replaced and came back with its work done");
     }
 
     #[test]
-    fn what_was_left_behind_is_known_until_another_takes_its_place() {
+    fn an_allocation_with_a_sticky_disk_is_retained_until_its_successor_starts() {
         let mut group = TaskGroup { name: "db".into(), count: 1, ..TaskGroup::default() };
         let job = |group: &TaskGroup| Job { task_groups: vec![group.clone()], ..Job::default() };
         let keeps_nothing = job(&group);
@@ -305,30 +306,41 @@ mod tests {
             Allocation { client_status: ClientStatus::Failed, desired_status: DesiredStatus::Run, ..lost.clone() };
         let replaced = Allocation { next_allocation: SECOND, ..lost.clone() };
         let surplus = Allocation { name: "mysql.db[1]".into(), ..lost.clone() };
-        let is_over = |allocation: &Allocation, job| allocation_is_over(&State::new(), allocation, job, at(1), at(1));
+        let is_collectable =
+            |allocation: &Allocation, job| is_allocation_collectable(&State::new(), allocation, job, at(1), at(1));
         let found = [&lost, &drained, &preempted, &failed, &replaced, &surplus];
-        let found = found.map(|allocation| is_over(allocation, Some(&job)));
+        let found = found.map(|allocation| is_collectable(allocation, Some(&job)));
         assert_eq!(found, [false, false, false, false, true, true]);
-        assert!(is_over(&lost, None), "the job was purged");
-        assert!(is_over(&lost, Some(&keeps_nothing)), "nobody takes over its files");
+        assert!(is_collectable(&lost, None), "the job was purged");
+        assert!(is_collectable(&lost, Some(&keeps_nothing)), "nobody takes over its files");
         let mut state = placed(JobType::Batch, &[SECOND]);
         for status in [ClientStatus::Pending, ClientStatus::Unknown] {
             report(&mut state, 1, SECOND, status);
-            assert!(!allocation_is_over(&state, &replaced, Some(&job), at(1), at(1)), "its successor is {status}");
+            assert!(
+                !is_allocation_collectable(&state, &replaced, Some(&job), at(1), at(1)),
+                "its successor is {status}"
+            );
         }
         complete(&mut state, 2, SECOND);
-        assert!(allocation_is_over(&state, &replaced, Some(&job), at(1), at(1)));
+        assert!(is_allocation_collectable(&state, &replaced, Some(&job), at(1), at(1)));
         place(&mut state, vec![Placement { id: FIRST, node_id: NODE, previous: SECOND, ..Placement::default() }]);
-        assert!(!allocation_is_over(&state, &replaced, Some(&job), at(1), at(1)), "or has ended without the files");
+        assert!(
+            !is_allocation_collectable(&state, &replaced, Some(&job), at(1), at(1)),
+            "or has ended without the files"
+        );
         let system = Job { kind: JobType::System, ..job };
         for (node_id, over) in [(NODE, false), (NodeId([2; 16]), true)] {
             let lost = Allocation { node_id, ..lost.clone() };
-            assert_eq!(allocation_is_over(&state, &lost, Some(&system), at(1), at(1)), over, "its node may be back");
+            assert_eq!(
+                is_allocation_collectable(&state, &lost, Some(&system), at(1), at(1)),
+                over,
+                "its node may be back"
+            );
         }
     }
 
     #[test]
-    fn what_its_client_may_still_be_stopping_is_known_until_its_replacement_is_due() {
+    fn a_lost_allocation_is_retained_until_its_follow_up_evaluation_ends() {
         let mut state = State::new();
         let id = EvaluationId([3; 16]);
         let lost = Allocation {
@@ -340,7 +352,7 @@ mod tests {
         for (status, over) in [(EvaluationStatus::Pending, false), (EvaluationStatus::Complete, true)] {
             let evaluations = vec![Evaluation { id, job_id: "db".into(), status, ..Evaluation::default() }];
             apply(&mut state, 1, Command::EvaluationUpsert(EvaluationUpsert { evaluations }));
-            assert_eq!(allocation_is_over(&state, &lost, Some(&Job::default()), at(1), at(1)), over, "{status}");
+            assert_eq!(is_allocation_collectable(&state, &lost, Some(&Job::default()), at(1), at(1)), over, "{status}");
         }
     }
 }

@@ -6,17 +6,17 @@ use nomadd_state::{Command, NodeEventEntry, NodeEvents, Response};
 use crate::batch::Batched;
 
 /// Writes events of nodes.
-pub(crate) struct Notes;
+pub(crate) struct NodeEventBatch;
 
-impl Batched for Notes {
+impl Batched for NodeEventBatch {
     /// The events of one node.
     type Item = Vec<NodeEventEntry>;
     /// The index at which they stand.
-    type Answer = u64;
-    type Memo = usize;
-    const IN_FLIGHT: usize = 4;
+    type Output = u64;
+    type Metadata = usize;
+    const MAX_IN_FLIGHT: usize = 4;
     /// In bytes: together with one request of the largest size it is far below the largest log entry.
-    const WEIGHT: usize = 1 << 20;
+    const MAX_WEIGHT: usize = 1 << 20;
 
     fn weigh(item: &Self::Item) -> usize {
         item.iter().map(|entry| size(&entry.event)).sum()
@@ -27,7 +27,7 @@ impl Batched for Notes {
         (Command::NodeEvents(NodeEvents { events: items.into_iter().flatten().collect() }), count)
     }
 
-    fn answers(&mut self, index: u64, _: Response, count: usize) -> Vec<u64> {
+    fn outputs(&mut self, index: u64, _: Response, count: usize) -> Vec<u64> {
         vec![index; count]
     }
 }

@@ -7,7 +7,7 @@ use crate::server::Server;
 const INTERVAL: Duration = Duration::from_secs(10);
 
 /// Sets the gauges, for ever.
-pub(super) async fn tell(server: Server) {
+pub(super) async fn emit(server: Server) {
     loop {
         set(&server);
         tokio::time::sleep(INTERVAL).await;

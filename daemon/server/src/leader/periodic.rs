@@ -12,7 +12,7 @@ use nomadd_raft::Happened;
 use nomadd_state::{ChildOutcome, Command, JobKey, PeriodicLaunch, Response, State, Subject};
 use tokio::sync::broadcast::error::RecvError;
 
-use crate::error::Answer;
+use crate::error::EndpointResult;
 use crate::evaluation;
 use crate::server::Server;
 use timers::Timers;
@@ -32,7 +32,7 @@ pub(super) async fn run(server: Server) {
         let due = timers.due(now, BATCH);
         if !due.is_empty() {
             if let Err(error) = launch(&server, &mut timers, due).await {
-                tracing::warn!(%error, "periodic jobs were not launched; it will be tried again");
+                tracing::warn!(%error, "failed to launch periodic jobs; retrying");
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
             // A launcher that is always behind must still learn of new jobs.
@@ -60,7 +60,7 @@ pub(super) async fn run(server: Server) {
     }
 }
 
-async fn launch(server: &Server, timers: &mut Timers, due: Vec<(JobKey, Time)>) -> Answer<()> {
+async fn launch(server: &Server, timers: &mut Timers, due: Vec<(JobKey, Time)>) -> EndpointResult<()> {
     let command = |(key, time): &(JobKey, Time)| {
         Command::PeriodicLaunch(PeriodicLaunch {
             namespace: key.namespace.clone(),
@@ -76,10 +76,10 @@ async fn launch(server: &Server, timers: &mut Timers, due: Vec<(JobKey, Time)>) 
     for ((key, time), response) in due.into_iter().zip(responses) {
         match response {
             Response::Child { outcome: ChildOutcome::Overlap, .. } => {
-                tracing::debug!(job = %key.id, "a launch was skipped, because the previous child has not ended");
+                tracing::debug!(job = %key.id, "skipped a periodic launch, because the previous child is still running");
             }
             Response::Refused(reason) if state.last_launch(&key.namespace, &key.id).is_some() => {
-                tracing::warn!(namespace = %key.namespace, job = %key.id, %reason, "a periodic launch was refused");
+                tracing::warn!(namespace = %key.namespace, job = %key.id, %reason, "a periodic launch was rejected");
             }
             _ => {}
         }

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use nomadd_model::{Evaluation, EvaluationStatus};
 
-use crate::error::Answer;
+use crate::error::EndpointResult;
 use crate::evaluation;
-use crate::queue::Ended;
+use crate::queue::OutboxEntry;
 use crate::server::Server;
 
 /// The pause after a write that failed.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Writes them as they come, for ever.
 pub(super) async fn write(server: Server) {
@@ -18,13 +18,13 @@ pub(super) async fn write(server: Server) {
         let ended = server.queue().ended().await;
         // The broker has forgotten them and the state has them as open: nobody looks at them again before this is written.
         while let Err(error) = write_once(&server, &ended).await {
-            tracing::warn!(%error, "evaluations that ended could not be written; it will be tried again");
-            tokio::time::sleep(PAUSE).await;
+            tracing::warn!(%error, "failed to commit canceled or failed evaluations; retrying");
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 }
 
-async fn write_once(server: &Server, ended: &[Ended]) -> Answer<()> {
+async fn write_once(server: &Server, ended: &[OutboxEntry]) -> EndpointResult<()> {
     // Not all in one entry: one that is too large would be refused again and again.
     for chunk in updates(server, ended).chunks(1024) {
         server.evaluations().write(chunk.to_vec()).await?;
@@ -32,12 +32,12 @@ async fn write_once(server: &Server, ended: &[Ended]) -> Answer<()> {
     Ok(())
 }
 
-fn updates(server: &Server, ended: &[Ended]) -> Vec<Evaluation> {
+fn updates(server: &Server, ended: &[OutboxEntry]) -> Vec<Evaluation> {
     let (state, runtime) = (server.state(), server.runtime());
     let mut updates = Vec::with_capacity(ended.len());
     for ended in ended {
         match ended {
-            Ended::Superseded(id) => {
+            OutboxEntry::Superseded(id) => {
                 if let Some(evaluation) = state.evaluation(*id).filter(|evaluation| !evaluation.status.is_terminal()) {
                     updates.push(Evaluation {
                         status: EvaluationStatus::Canceled,
@@ -46,7 +46,7 @@ fn updates(server: &Server, ended: &[Ended]) -> Vec<Evaluation> {
                     });
                 }
             }
-            Ended::Duplicate(duplicate) => {
+            OutboxEntry::Duplicate(duplicate) => {
                 if let Some(evaluation) =
                     state.evaluation(duplicate.id).filter(|evaluation| !evaluation.status.is_terminal())
                 {
@@ -58,7 +58,7 @@ fn updates(server: &Server, ended: &[Ended]) -> Vec<Evaluation> {
                     });
                 }
             }
-            Ended::GaveUp(failed) => {
+            OutboxEntry::GaveUp(failed) => {
                 let limit = server.config().broker.delivery_limit;
                 let mut update = state.evaluation(failed.id).map_or_else(|| failed.clone(), Clone::clone);
                 if update.status.is_terminal() {

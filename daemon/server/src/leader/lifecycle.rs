@@ -6,12 +6,12 @@ use nomadd_model::SchedulerConfiguration;
 use nomadd_runtime::{TaskKind, Tasks};
 use nomadd_state::{AutopilotConfigurationSet, ClusterIdSet, Command, SchedulerConfigurationSet};
 
-use super::{collection, commands, deployments, drain, feeder, gauges, heartbeats, outbox, periodic};
+use super::{deployments, drain, enqueue, feature_gate, gauges, gc, heartbeats, outbox, periodic};
 use crate::autopilot::Settings;
 use crate::config::default_scheduler_configuration;
-use crate::error::Answer;
+use crate::error::EndpointResult;
 use crate::keyring;
-use crate::nodes::silence;
+use crate::nodes::keepalive;
 use crate::server::Server;
 use crate::{acl, variables, volumes, worker};
 
@@ -19,7 +19,7 @@ use crate::{acl, variables, volumes, worker};
 const CONFLICT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Follows the leadership, for ever.
-pub(crate) async fn lead(server: Server) {
+pub(crate) async fn follow_leadership(server: Server) {
     let mut leadership = server.raft().leadership();
     loop {
         while !leadership.borrow_and_update().leading {
@@ -27,54 +27,54 @@ pub(crate) async fn lead(server: Server) {
                 return;
             }
         }
-        let duties = begin(&server).await;
+        let leader_tasks = establish(&server).await;
         while leadership.borrow_and_update().leading {
             if leadership.changed().await.is_err() {
                 break;
             }
         }
-        tracing::info!("this server no longer leads");
-        end(&server, &duties).await;
+        tracing::info!("cluster leadership lost");
+        revoke(&server, &leader_tasks).await;
     }
 }
 
 /// Stops the duties, and forgets what only a leader knows.
-async fn end(server: &Server, duties: &Tasks) {
-    duties.shutdown().await;
+async fn revoke(server: &Server, leader_tasks: &Tasks) {
+    leader_tasks.shutdown().await;
     server.queue().clear();
     server.liveness().clear();
     // A gauge keeps its last value: this server would go on telling what waited when it led.
     gauges::set(server);
 }
 
-async fn begin(server: &Server) -> Tasks {
-    let duties = server.new_duties();
-    server.note_leader();
-    server.look_for_company();
-    while let Err(error) = found(server).await {
+async fn establish(server: &Server) -> Tasks {
+    let leader_tasks = server.new_leader_tasks();
+    server.record_leader();
+    server.refresh_cluster_mode();
+    while let Err(error) = initialize_cluster(server).await {
         if !server.is_leading() {
-            return duties;
+            return leader_tasks;
         }
-        tracing::warn!(%error, "the beginnings of a cluster were not written; it will be tried again");
+        tracing::warn!(%error, "failed to initialize the cluster state; retrying");
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
     warn_of_ignored_defaults(server);
-    let loops = Loops { server, tasks: &duties };
-    loops.start("evaluation-feeder", feeder::feed);
-    loops.start("broker-timers", keep_time);
+    let loops = Loops { server, tasks: &leader_tasks };
+    loops.start("evaluation-feeder", enqueue::feed);
+    loops.start("broker-timers", run_timers);
     loops.start("evaluation-outbox", outbox::write);
     loops.start("heartbeat-expiry", heartbeats::watch);
     loops.start("heartbeat-review", review_lost_nodes);
     if server.config().dial.is_some() {
-        loops.start("unheard-nodes", silence::look_for_unheard);
+        loops.start("unheard-nodes", keepalive::watch_unconnected);
     }
     loops.start("deployment-watcher", deployments::watch);
     loops.start("periodic-launcher", periodic::run);
     loops.start("node-drainer", drain::watch);
-    loops.start("garbage-collector", collection::repeat);
+    loops.start("garbage-collector", gc::repeat);
     loops.start("plan-conflict-retry", unblock_conflicts);
-    loops.start("command-set-upgrade", commands::raise);
-    loops.start("leader-gauges", gauges::tell);
+    loops.start("command-set-upgrade", feature_gate::raise);
+    loops.start("leader-gauges", gauges::emit);
     loops.start("root-key-rekey", keyring::rekey::run);
     loops.start("identity-signing-key", keyring::signing_key::run);
     if server.config().acl.enabled && acl::upstream(server).is_some() {
@@ -82,9 +82,9 @@ async fn begin(server: &Server) -> Tasks {
     }
     loops.start("variable-lock-expiry", variables::locks::expire);
     loops.start("volume-claim-reconciler", volumes::reconciler::run);
-    duties.spawn(TaskKind::Worker, worker::run_leader_pool(server.clone(), duties.clone()));
-    tracing::info!(schedulers = server.worker_config().count, "this server leads");
-    duties
+    leader_tasks.spawn(TaskKind::Worker, worker::run_leader_pool(server.clone(), leader_tasks.clone()));
+    tracing::info!(schedulers = server.worker_config().count, "cluster leadership acquired");
+    leader_tasks
 }
 
 /// Starts the loops of one leadership.
@@ -103,27 +103,27 @@ impl Loops<'_> {
 
 /// The whole state was replaced: everything that was made from the old one is made anew, also when what the new one lacks cannot
 /// be written.
-pub(crate) async fn begin_anew(server: &Server, keys: keyring::Held) -> Answer<()> {
+pub(crate) async fn rebuild_after_restore(server: &Server, keys: keyring::HeldKeys) -> EndpointResult<()> {
     // At once: what workers make of the old state would be written into the new one.
     if server.is_leading() {
-        feeder::restore(server);
+        enqueue::restore(server);
         let (index, now) = (server.state().index(), server.steady());
         server.outage().end(index, now);
         server.restore_liveness();
-        server.tell_replaced();
+        server.notify_state_replaced();
     }
     keyring::carry_over(server, keys).await?;
-    found(server).await
+    initialize_cluster(server).await
 }
 
 /// What a cluster has from its first leader on: a name, a scheduler configuration, a root key.
-async fn found(server: &Server) -> Answer<()> {
+async fn initialize_cluster(server: &Server) -> EndpointResult<()> {
     server.barrier().await?;
     let state = server.state();
     let now = server.runtime().clock.now();
     if state.cluster_id().is_none() {
         // Writes wait for the cluster id, so the first one already finds the newest command set.
-        commands::try_raise(server).await;
+        feature_gate::try_raise(server).await;
         let id = nomadd_model::ObjectId::from_random(server.runtime().seeds.id()).to_string().into();
         server.raft().propose(Command::ClusterId(ClusterIdSet { id, create_time: now.0 })).await?;
     }
@@ -158,12 +158,12 @@ fn warn_of_ignored_defaults(server: &Server) {
 
 /// This runs once per leadership. It then stays idle, because a loop that returns is restarted.
 async fn review_lost_nodes(server: Server) {
-    heartbeats::look_back(server).await;
+    heartbeats::evaluate_down_nodes(server).await;
     std::future::pending().await
 }
 
-async fn keep_time(server: Server) {
-    server.queue().keep_time().await;
+async fn run_timers(server: Server) {
+    server.queue().run_timers().await;
 }
 
 async fn unblock_conflicts(server: Server) {
@@ -214,14 +214,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_that_no_longer_leads_tells_of_nothing_that_waits() {
-        let (_folder, server) = testing::open(|log, _| log.bootstrap = Bootstrap::Wait).await;
+    async fn leader_gauges_are_reset_when_leadership_is_lost() {
+        let (_directory, server) = testing::open(|log, _| log.bootstrap = Bootstrap::Wait).await;
         let awaited = Awaited::default();
         let _recorder = metrics::set_default_local_recorder(&awaited);
         server.heard(NodeId([1; 16]));
         gauges::set(&server);
         assert_eq!(awaited.told(), 1.0);
-        end(&server, &server.new_duties()).await;
+        revoke(&server, &server.new_leader_tasks()).await;
         assert_eq!(awaited.told(), 0.0);
     }
 }

@@ -3,12 +3,12 @@
 use nomadd_model::Job;
 use nomadd_state::{Command, JobDelete, JobDeletion, JobKey, State, is_parent, job_is_over};
 
-use super::evaluations::{Found, allocation_is_over, is_over};
+use super::evaluations::{Garbage, is_allocation_collectable, is_collectable};
 use super::{CHUNK, Cutoffs};
 
 pub(super) fn find(state: &State, cutoffs: &Cutoffs) -> Vec<Command> {
-    let (mut found, mut jobs) = (Found::default(), Vec::new());
-    for job in state.jobs().filter(|job| may_go(job, cutoffs) && !state.is_depended_on(job)) {
+    let (mut found, mut jobs) = (Garbage::default(), Vec::new());
+    for job in state.jobs().filter(|job| is_expired(job, cutoffs) && !state.is_depended_on(job)) {
         let before = (found.evaluations.len(), found.allocations.len());
         if !collect(state, job, cutoffs, &mut found) {
             found.evaluations.truncate(before.0);
@@ -25,7 +25,7 @@ pub(super) fn find(state: &State, cutoffs: &Cutoffs) -> Vec<Command> {
 
 /// Leaves out what is of jobs that are still there when its turn comes: somebody has looked at them since they were found, and
 /// what they have done would be done again if it were forgotten.
-pub(super) fn of_gone(state: &State, mut command: Command) -> Command {
+pub(super) fn retain_deleted_jobs(state: &State, mut command: Command) -> Command {
     if let Command::EvaluationDelete(delete) = &mut command {
         let is_gone = |namespace: &str, id: &str| state.job(namespace, id).is_none();
         let of = |id| state.evaluation(id).is_some_and(|found| is_gone(&found.namespace, &found.job_id));
@@ -36,20 +36,20 @@ pub(super) fn of_gone(state: &State, mut command: Command) -> Command {
     command
 }
 
-fn may_go(job: &Job, cutoffs: &Cutoffs) -> bool {
+fn is_expired(job: &Job, cutoffs: &Cutoffs) -> bool {
     job_is_over(job) && (!is_parent(job) || job.stop) && job.submit_time <= cutoffs.jobs.0
 }
 
 /// Everything of a job; false when something of it is not over.
-fn collect(state: &State, job: &Job, cutoffs: &Cutoffs, found: &mut Found) -> bool {
+fn collect(state: &State, job: &Job, cutoffs: &Cutoffs, found: &mut Garbage) -> bool {
     for evaluation in state.evaluations_by_job(&job.namespace, &job.id) {
-        if !is_over(evaluation, cutoffs.jobs) {
+        if !is_collectable(evaluation, cutoffs.jobs) {
             return false;
         }
         found.evaluations.push(evaluation.id);
     }
     for allocation in state.allocations_by_job(&job.namespace, &job.id) {
-        if !allocation_is_over(state, allocation, Some(job), cutoffs.jobs, cutoffs.now) {
+        if !is_allocation_collectable(state, allocation, Some(job), cutoffs.jobs, cutoffs.now) {
             return false;
         }
         found.allocations.push(allocation.id);

@@ -16,39 +16,39 @@ use nomadd_runtime::TaskKind;
 
 use crate::liveness::{self, Report};
 use crate::members::witnesses;
-use crate::nodes::inquiry;
-use crate::peers::{IN_CONTACT, within};
+use crate::nodes::probe;
+use crate::peers::{CONTACT_TIMEOUT, within};
 use crate::server::Server;
 
 /// How often the streams are looked through.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A look that comes later than this shows that this process stood still.
-const STALL: Duration = Duration::from_millis(900);
+const STALL_THRESHOLD: Duration = Duration::from_millis(900);
 /// The most nodes that are told in one look.
-const MOST: usize = 256;
+const MAX_REPORTS_PER_POLL: usize = 256;
 /// How often the leader looks for nodes that no server hears.
-const LOOK_FOR_UNHEARD: Duration = Duration::from_secs(3);
+const UNCONNECTED_SCAN_INTERVAL: Duration = Duration::from_secs(3);
 /// How long a server may take to note or to answer it.
-const NOTED: Duration = Duration::from_secs(1);
+const RPC_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause after the first look at a node that could not be reached, and the longest of those after it.
-const FIRST_PAUSE: Duration = Duration::from_secs(3);
-const LONGEST_PAUSE: Duration = Duration::from_secs(300);
+const MIN_PROBE_BACKOFF: Duration = Duration::from_secs(3);
+const MAX_PROBE_BACKOFF: Duration = Duration::from_secs(300);
 /// The end of a connection is known this long after the end of its streams.
-const END: Duration = Duration::from_millis(500);
+const LINK_END_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Looks for nodes that are missed, for ever.
 pub(crate) async fn watch(server: Server) {
     loop {
         if server.raft().knows_leader() {
-            server.note_leader();
+            server.record_leader();
         }
         let before = tokio::time::Instant::now();
-        tokio::time::sleep(LOOK).await;
-        if before.elapsed() > STALL {
-            server.streams().was_deaf();
+        tokio::time::sleep(POLL_INTERVAL).await;
+        if before.elapsed() > STALL_THRESHOLD {
+            server.streams().record_stall();
             continue;
         }
-        let missed = server.streams().missed(MOST);
+        let missed = server.streams().missed(MAX_REPORTS_PER_POLL);
         if missed.is_empty() {
             continue;
         }
@@ -60,7 +60,7 @@ pub(crate) async fn watch(server: Server) {
                 server.streams().forget(missed.node);
                 continue;
             }
-            tracing::debug!(node = %missed.node, quiet = ?missed.quiet, end = ?missed.end, "a node is missed");
+            tracing::debug!(node = %missed.node, quiet = ?missed.quiet, end = ?missed.end, "node missed its keepalives");
             let request = NodeSilentRequest {
                 node_id: missed.node,
                 last_heard: server.now().plus(Span(-i64::try_from(missed.quiet.as_nanos()).unwrap_or(0))),
@@ -85,41 +85,41 @@ pub(crate) async fn watch(server: Server) {
 /// Reports a missed node to the leader. A lost report does no harm, since it is repeated every second.
 fn report(server: &Server, request: NodeSilentRequest) {
     if server.leads() {
-        return note(server, &request);
+        return mark_suspect(server, &request);
     }
     let Ok(leader) = server.leader_connection() else { return };
     server.runtime().tasks.spawn(TaskKind::Request, async move {
-        drop(within(NOTED, call::<_, Acknowledged>(&*leader, Method::NodeSilent, &request)).await);
+        drop(within(RPC_TIMEOUT, call::<_, Acknowledged>(&*leader, Method::NodeSilent, &request)).await);
     });
 }
 
 /// The leader looks for nodes that no server hears, for ever. One that fell silent together with the server that heard it is
 /// missed by nobody else.
-pub(crate) async fn look_for_unheard(server: Server) {
+pub(crate) async fn watch_unconnected(server: Server) {
     let mut before = BTreeSet::new();
     loop {
-        tokio::time::sleep(LOOK_FOR_UNHEARD).await;
-        let unheard = unheard(&server).await.unwrap_or_default();
+        tokio::time::sleep(UNCONNECTED_SCAN_INTERVAL).await;
+        let unheard = unconnected_nodes(&server).await.unwrap_or_default();
         // Once, it may just go from one server to another.
         for node_id in before.intersection(&unheard).copied() {
             let closed = !server.streams().is_reachable(node_id);
-            note(&server, &NodeSilentRequest { node_id, closed, ..NodeSilentRequest::default() });
+            mark_suspect(&server, &NodeSilentRequest { node_id, closed, ..NodeSilentRequest::default() });
         }
         before = unheard;
     }
 }
 
 /// The nodes that should be connected and are so nowhere. None when a server that is there does not say whom it hears.
-async fn unheard(server: &Server) -> Option<BTreeSet<NodeId>> {
+async fn unconnected_nodes(server: &Server) -> Option<BTreeSet<NodeId>> {
     let own = server.raft().id();
-    let is_there = |peer: &PeerHealth| peer.id != own && peer.last_contact.is_some_and(|span| span < IN_CONTACT);
+    let is_there = |peer: &PeerHealth| peer.id != own && peer.last_contact.is_some_and(|span| span < CONTACT_TIMEOUT);
     let awaited = server.awaited();
     let mut heard: BTreeSet<NodeId> = server.streams().heard().into_iter().collect();
     for peer in server.raft().health().into_iter().filter(is_there) {
         let connection = server.dial(&peer.server.address).ok()?;
         let request = NodeHereRequest { all: true, awaited, ..NodeHereRequest::default() };
         let asked = call::<_, NodeHereResponse>(&*connection, Method::NodeHere, &request);
-        let answer = within(NOTED, asked).await.ok().filter(|answer| answer.told_all)?;
+        let answer = within(RPC_TIMEOUT, asked).await.ok().filter(|answer| answer.told_all)?;
         heard.extend(answer.heard);
     }
     let state = server.state();
@@ -134,19 +134,19 @@ async fn unheard(server: &Server) -> Option<BTreeSet<NodeId>> {
 /// Finds out whether a node that opened its stream can be looked at from here: until then its silence is no sign, and it
 /// would get the grace when its host is gone. One look is not enough: a packet was lost, or this server had no time for it. A host
 /// that is slow to answer, as over a satellite, would be taken for gone whenever it is silent for a moment.
-pub(crate) async fn find_reach(server: &Server, node: NodeId) {
-    let mut pause = FIRST_PAUSE;
+pub(crate) async fn probe_reachability(server: &Server, node: NodeId) {
+    let mut pause = MIN_PROBE_BACKOFF;
     loop {
         let address = server.state().node(node).map(|node| node.http_addr.clone()).unwrap_or_default();
-        let looked = tokio::time::timeout(inquiry::SEEN_WITHIN, server.probe(&address)).await;
+        let looked = tokio::time::timeout(probe::MIN_PROBE_TIMEOUT, server.probe(&address)).await;
         let reach = looked.unwrap_or(Reach::Silent);
-        server.streams().note_reach(node, reach);
+        server.streams().set_reachability(node, reach);
         if reach == Reach::Answers || address.is_empty() {
             return;
         }
         witnesses::find_observers(server, node).await;
         tokio::time::sleep(pause + server.runtime().seeds.jitter(pause / 4)).await;
-        pause = (pause * 3).min(LONGEST_PAUSE);
+        pause = (pause * 3).min(MAX_PROBE_BACKOFF);
     }
 }
 
@@ -156,23 +156,23 @@ pub(crate) async fn ended(server: &Server, node: NodeId, number: u64, link: Link
         return;
     }
     // While the connection lives, the node has only closed the stream: it moves to another server.
-    if let Ok(end) = tokio::time::timeout(END, link.ended()).await {
+    if let Ok(end) = tokio::time::timeout(LINK_END_TIMEOUT, link.ended()).await {
         let quiet = if end == LinkEnd::Silent { link.quiet() } else { Duration::ZERO };
         server.streams().lose(node, end, quiet);
     }
 }
 
 /// The leader learns that a node is missed.
-pub(crate) fn note(server: &Server, request: &NodeSilentRequest) {
+pub(crate) fn mark_suspect(server: &Server, request: &NodeSilentRequest) {
     let NodeSilentRequest { node_id, last_heard: _, closed } = *request;
     let (state, now) = (server.state(), server.now());
     let Some(node) = state.node(node_id).filter(|node| node.status != NodeStatus::Down) else { return };
     let heartbeats = &server.config().heartbeats;
     let waits = closed || liveness::is_announced(node, heartbeats, now);
     let report = if waits { Report::Closed } else { Report::Silent };
-    let patience = liveness::patience(node, heartbeats, now);
-    server.liveness().suspects().report(node_id, report, patience, server.steady());
-    server.suspicion().notify_one();
+    let grace_period = liveness::grace_period(node, heartbeats, now);
+    server.liveness().suspects().report(node_id, report, grace_period, server.steady());
+    server.liveness_wake().notify_one();
 }
 
 /// What another server says.
@@ -180,7 +180,7 @@ pub(crate) fn take(server: &Server, request: &NodeSilentRequest) -> Result<Ackno
     if !server.leads() {
         return Err(RpcError::NoLeader);
     }
-    note(server, request);
+    mark_suspect(server, request);
     Ok(Acknowledged { index: server.state().index() })
 }
 
@@ -209,14 +209,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_silence_of_a_node_is_no_sign_where_its_host_is_slow_to_answer() {
-        let (_folder, server) = testing::open(|_, config| config.dial = Some(Arc::new(Hosts))).await;
+    async fn a_host_with_high_latency_does_not_count_as_reachable() {
+        let (_directory, server) = testing::open(|_, config| config.dial = Some(Arc::new(Hosts))).await;
         for (id, address, is_sign) in [([1; 16], "10.0.0.7:4646", true), ([2; 16], "10.9.0.7:4646", false)] {
             let node = Arc::new(Node { id: NodeId(id), http_addr: address.into(), ..Node::default() });
             let register = NodeRegister { node, ..NodeRegister::default() };
             server.raft().propose(Command::NodeRegister(register)).await.unwrap();
             // Who is not seen is looked for again and again.
-            drop(tokio::time::timeout(FIRST_PAUSE, find_reach(&server, NodeId(id))).await);
+            drop(tokio::time::timeout(MIN_PROBE_BACKOFF, probe_reachability(&server, NodeId(id))).await);
             assert_eq!(server.streams().is_reachable(NodeId(id)), is_sign, "{address}");
         }
     }

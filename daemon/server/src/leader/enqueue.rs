@@ -21,7 +21,7 @@ pub(super) async fn feed(server: Server) {
         match events.recv().await {
             Ok(batch) => take(&server, batch.index, &batch.events),
             Err(broadcast::error::RecvError::Lagged(missed)) => {
-                tracing::debug!(missed, "all open evaluations and nodes are looked at");
+                tracing::debug!(missed, "rescanning all open evaluations and nodes");
                 catch_up(&server);
             }
             Err(broadcast::error::RecvError::Closed) => return,
@@ -45,13 +45,17 @@ fn is_open(status: EvaluationStatus) -> bool {
 pub(super) fn restore(server: &Server) {
     let state = server.state();
     let paused = if state.scheduler_configuration().pause_eval_broker { Paused::Yes } else { Paused::No };
-    server.queue().restore(state.evaluations().filter(|found| is_open(found.status)), &helpful(&state), paused);
+    server.queue().restore(
+        state.evaluations().filter(|found| is_open(found.status)),
+        &schedulable_nodes(&state),
+        paused,
+    );
 }
 
 /// The nodes that can take something, with the index of the change that let them. Such a change is told only to whoever
 /// leads at that moment: the leader before may have ended between the change and what it would have helped, and nodes come
 /// while a leader begins.
-fn helpful(state: &State) -> Vec<(NodeId, Text, u64)> {
+fn schedulable_nodes(state: &State) -> Vec<(NodeId, Text, u64)> {
     if !state.evaluations().any(|found| found.status == EvaluationStatus::Blocked) {
         return Vec::new();
     }
@@ -63,7 +67,7 @@ fn helpful(state: &State) -> Vec<(NodeId, Text, u64)> {
     // A volume that appeared, or a claim that was freed, may help on any node.
     let volumes = [Table::CsiVolumes, Table::HostVolumes, Table::StickyClaims].map(|table| state.table_index(table));
     let volumes = volumes.into_iter().max().unwrap_or_default();
-    let helpful = state.nodes().filter(|node| can_take(node) || freed.contains_key(&node.id));
+    let helpful = state.nodes().filter(|node| is_schedulable(node) || freed.contains_key(&node.id));
     helpful
         .map(|node| {
             let freed = freed.get(&node.id).copied().unwrap_or_default();
@@ -72,7 +76,7 @@ fn helpful(state: &State) -> Vec<(NodeId, Text, u64)> {
         .collect()
 }
 
-fn can_take(node: &Node) -> bool {
+fn is_schedulable(node: &Node) -> bool {
     node.status == NodeStatus::Ready && node.scheduling_eligibility == Eligibility::Eligible && !node.drain
 }
 
@@ -110,7 +114,9 @@ fn take(server: &Server, index: u64, events: &[Event]) {
         freed.extend(state.nodes().next().map(|node| node.id));
     }
     // A CSI controller serves the other nodes also while its own takes no allocations.
-    nodes.retain(|id| state.node(*id).is_some_and(|node| can_take(node) || !node.csi_controller_plugins.is_empty()));
+    nodes.retain(|id| {
+        state.node(*id).is_some_and(|node| is_schedulable(node) || !node.csi_controller_plugins.is_empty())
+    });
     // A node that takes nothing any more may have held what another one can take now, as with `distinct_property`.
     for id in nodes.union(&freed) {
         unblock(server, &state, *id, index);
@@ -119,7 +125,7 @@ fn take(server: &Server, index: u64, events: &[Event]) {
 
 /// Lets what waits for room look at all nodes again.
 pub(crate) fn unblock_all(server: &Server, state: &State) {
-    for node in state.nodes().filter(|node| can_take(node)) {
+    for node in state.nodes().filter(|node| is_schedulable(node)) {
         unblock(server, state, node.id, state.index());
     }
 }

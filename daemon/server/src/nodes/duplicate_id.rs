@@ -9,41 +9,41 @@ use std::time::Duration;
 use nomadd_model::{Node, NodeId};
 use nomadd_state::State;
 
-use super::inquiry;
-use crate::error::{Answer, EndpointError};
-use crate::liveness::Verdict;
+use super::probe;
+use crate::error::{EndpointError, EndpointResult};
+use crate::liveness::ProbeResult;
 use crate::server::Server;
 
 /// An agent that has just ended, or whose host has just got another address, is heard for no longer than this.
-const LAST_WORDS: Duration = Duration::from_secs(2);
+const LIVENESS_LAG: Duration = Duration::from_secs(2);
 /// How many seconds an agent may take from one server to another.
-const WAY: u32 = 6;
+const MAX_RECONNECT_SECONDS: u32 = 6;
 
 /// Refuses a registration while another agent is heard as the node: one of the two is a copy. Asks around only when the node
 /// seems to have moved.
-pub(super) async fn refuse(server: &Server, new: &Node) -> Answer<()> {
+pub(super) async fn reject_duplicate(server: &Server, new: &Node) -> EndpointResult<()> {
     let Some(known) = server.state().node(new.id).cloned() else { return Ok(()) };
     if !seems_moved(&known, new) {
         return Ok(());
     }
-    let mut found = inquiry::ask(server, new.id).await;
-    if found == Verdict::Connected {
-        tokio::time::sleep(LAST_WORDS).await;
-        found = inquiry::ask(server, new.id).await;
+    let mut found = probe::probe_node(server, new.id).await;
+    if found == ProbeResult::Connected {
+        tokio::time::sleep(LIVENESS_LAG).await;
+        found = probe::probe_node(server, new.id).await;
     }
     // One that answers where the node is known to be may be on its way from one server to another.
-    for _ in 0..WAY {
-        if found != Verdict::Answers || !is_elsewhere(&known, &new.http_addr) || !has_other_hardware(&known, new) {
+    for _ in 0..MAX_RECONNECT_SECONDS {
+        if found != ProbeResult::Answers || !is_elsewhere(&known, &new.http_addr) || !has_other_hardware(&known, new) {
             break;
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
-        found = inquiry::ask(server, new.id).await;
+        found = probe::probe_node(server, new.id).await;
     }
-    if found == Verdict::Connected { Err(EndpointError::new(409, reason(&known, new))) } else { Ok(()) }
+    if found == ProbeResult::Connected { Err(EndpointError::new(409, reason(&known, new))) } else { Ok(()) }
 }
 
 /// Whether an agent with this HTTP address is not the one that servers know as the node.
-pub(super) fn is_another(state: &State, id: NodeId, address: &str) -> bool {
+pub(super) fn is_other_agent(state: &State, id: NodeId, address: &str) -> bool {
     state.node(id).is_some_and(|known| is_elsewhere(known, address))
 }
 
@@ -70,8 +70,9 @@ fn hardware(node: &Node) -> BTreeSet<&str> {
 
 fn reason(known: &Node, new: &Node) -> String {
     format!(
-        "node {} is {} at {}, and {} at {} has the same identity: the data folder of one was copied to the other; on the host \
-         that is the copy stop the agent, remove the file DATA_DIR/client/node and start the agent: it becomes a node of its own",
+        "node {} is {} at {}, and {} at {} has the same identity: the data directory of one was copied to the \
+         other; on the copy, stop the agent, remove the file DATA_DIR/client/node and start the agent, which then \
+         registers as a new node",
         known.id, known.name, known.http_addr, new.name, new.http_addr
     )
 }
@@ -90,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_seems_to_have_moved_when_its_address_or_its_network_cards_are_others() {
+    fn a_node_seems_moved_when_its_address_or_mac_addresses_differ() {
         let known = node("10.0.0.1:4646", "52:54:00:00:00:01");
         for (what, address, mac, moved) in [
             ("as it was", "10.0.0.1:4646", "52:54:00:00:00:01", false),

@@ -11,8 +11,8 @@ use nomadd_model::{Duration, Time};
 use nomadd_state::{Command, State};
 
 use crate::acl;
-use crate::config::Collection;
-use crate::error::Answer;
+use crate::config::GcConfig;
+use crate::error::EndpointResult;
 use crate::server::Server;
 
 /// How many things one entry of the log removes at most.
@@ -31,7 +31,7 @@ pub(crate) struct Cutoffs {
 
 /// How old things have to be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ages {
+pub(crate) enum AgePolicy {
     /// As configured.
     Configured,
     /// Any age will do.
@@ -39,11 +39,11 @@ pub(crate) enum Ages {
 }
 
 impl Cutoffs {
-    fn new(config: &Collection, ages: Ages, now: Time) -> Self {
+    fn new(config: &GcConfig, ages: AgePolicy, now: Time) -> Self {
         let before = |age: Duration| match ages {
-            Ages::Configured => Time(now.0.saturating_sub(age.0)),
+            AgePolicy::Configured => Time(now.0.saturating_sub(age.0)),
             // What was written by a clock that was ahead, too.
-            Ages::Any => Time(i64::MAX),
+            AgePolicy::Any => Time(i64::MAX),
         };
         Self {
             now,
@@ -72,35 +72,35 @@ pub(super) async fn repeat(server: Server) {
         if rest {
             rest_due = config.interval;
         }
-        if let Err(error) = collect_some(&server, Ages::Configured, jobs, rest).await {
-            tracing::warn!(%error, "not everything that is over was removed; it will be tried again");
+        if let Err(error) = collect_some(&server, AgePolicy::Configured, jobs, rest).await {
+            tracing::warn!(%error, "garbage collection failed; retrying at the next interval");
         }
     }
 }
 
 /// Collects everything once.
-pub(crate) async fn collect(server: &Server, ages: Ages) -> Answer<()> {
+pub(crate) async fn collect(server: &Server, ages: AgePolicy) -> EndpointResult<()> {
     collect_some(server, ages, true, true).await
 }
 
-async fn collect_some(server: &Server, ages: Ages, jobs: bool, rest: bool) -> Answer<()> {
+async fn collect_some(server: &Server, ages: AgePolicy, jobs: bool, rest: bool) -> EndpointResult<()> {
     let cutoffs = Cutoffs::new(&server.config().collection, ages, server.runtime().clock.now());
     type Find = fn(&State, &Cutoffs) -> Vec<Command>;
-    type Still = fn(&State, Command) -> Command;
-    let as_found: Still = |_, command| command;
+    type Recheck = fn(&State, Command) -> Command;
+    let as_found: Recheck = |_, command| command;
     // Jobs first, as they take their evaluations with them; nodes last, as they must be empty.
-    let steps: [(bool, Find, Still); 4] = [
-        (jobs, jobs::find, jobs::of_gone),
+    let steps: [(bool, Find, Recheck); 4] = [
+        (jobs, jobs::find, jobs::retain_deleted_jobs),
         (rest, evaluations::find, as_found),
         (rest, deployments::find, as_found),
         (rest, nodes::find, as_found),
     ];
-    for (_, find, still) in steps.into_iter().filter(|(wanted, ..)| *wanted) {
+    for (_, find, recheck) in steps.into_iter().filter(|(wanted, ..)| *wanted) {
         let state = server.state();
         let found = server.runtime().pool.run(move || find(&state, &cutoffs)).await;
         for command in found.map_err(|error| crate::error::EndpointError::refused(error.to_string()))? {
             let before = server.state();
-            let command = still(&before, command);
+            let command = recheck(&before, command);
             let nodes: Vec<_> = match &command {
                 Command::NodeDeregister(removal) => {
                     removal.ids.iter().filter_map(|id| before.node(*id).cloned()).collect()
@@ -115,7 +115,7 @@ async fn collect_some(server: &Server, ages: Ages, jobs: bool, rest: bool) -> An
         }
     }
     if rest {
-        let age = if ages == Ages::Any { 0 } else { server.config().acl.token_gc_age.0 };
+        let age = if ages == AgePolicy::Any { 0 } else { server.config().acl.token_gc_age.0 };
         let (cutoff, is_authoritative) = (Time(cutoffs.now.0.saturating_sub(age)), acl::upstream(server).is_none());
         for command in acl::expiry::find(&server.state(), cutoff, cutoffs.now, is_authoritative) {
             server.commit(command).await?;

@@ -10,7 +10,7 @@ pub(super) fn find(state: &State, cutoffs: &Cutoffs) -> Vec<Command> {
     let over = state.deployments().filter(|deployment| {
         !deployment.status.is_active()
             && deployment.modify_time <= cutoffs.deployments.0
-            && !holds_back(state, deployment)
+            && !blocks_replacement(state, deployment)
             && state.allocations_by_deployment(deployment.id).all(|allocation| is_terminal(allocation))
     });
     let ids: Vec<_> = over.map(|deployment| deployment.id).collect();
@@ -19,7 +19,7 @@ pub(super) fn find(state: &State, cutoffs: &Cutoffs) -> Vec<Command> {
 
 /// Whether its failure keeps allocations of earlier versions from being replaced: were it forgotten, the next look at the job would go
 /// on with the version that has failed.
-fn holds_back(state: &State, deployment: &Deployment) -> bool {
+fn blocks_replacement(state: &State, deployment: &Deployment) -> bool {
     let (namespace, job_id) = (&deployment.namespace, &deployment.job_id);
     let Some(job) = state.job(namespace, job_id).filter(|job| deployment.is_of(job)) else { return false };
     deployment.status == DeploymentStatus::Failed
@@ -39,8 +39,8 @@ mod tests {
     use nomadd_state::{JobDeregister, JobRegister, NodeRegister, PlanResults};
 
     use super::*;
-    use crate::config::Collection;
-    use crate::duty::Ages;
+    use crate::config::GcConfig;
+    use crate::leader::AgePolicy;
 
     fn apply(state: &mut State, command: Command) {
         state.apply(state.index() + 1, Time(1), command);
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_deployment_is_known_while_an_earlier_version_runs() {
+    fn a_failed_deployment_is_retained_while_an_earlier_version_runs() {
         let (mut state, node_id, id) = (State::new(), NodeId([1; 16]), DeploymentId([2; 16]));
         let node = Arc::new(Node { id: node_id, status: NodeStatus::Ready, ..Node::default() });
         apply(&mut state, Command::NodeRegister(NodeRegister { node, ..NodeRegister::default() }));
@@ -84,7 +84,7 @@ mod tests {
         apply(&mut state, Command::PlanResults(PlanResults { plans: vec![fails], ..PlanResults::default() }));
         assert!(state.deployment(id).is_some() && state.allocations().count() == 1);
         // The clock was set back since.
-        let cutoffs = Cutoffs::new(&Collection::default(), Ages::Any, Time(0));
+        let cutoffs = Cutoffs::new(&GcConfig::default(), AgePolicy::Any, Time(0));
         assert_eq!(find(&state, &cutoffs), [], "else the version that has failed would replace it");
         let (job, namespace) = ("web".into(), "default".into());
         apply(&mut state, Command::JobDeregister(JobDeregister { id: job, namespace, ..JobDeregister::default() }));

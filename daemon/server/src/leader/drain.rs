@@ -17,19 +17,19 @@ use nomadd_state::{
 };
 use tokio::sync::broadcast;
 
-use super::{LOOK, look_for};
+use super::{MAX_SLEEP, wake_time};
 use crate::allocations;
-use crate::error::Answer;
+use crate::error::EndpointResult;
 use crate::evaluation;
 use crate::liveness::disconnect_rules;
-use crate::nodes::drain::{Stage, told};
+use crate::nodes::drain::{Stage, drain_metadata};
 use crate::reschedule;
 use crate::server::Server;
 
 /// How long changes of allocations are gathered before they are looked at: many of them come at a time.
-const GATHER: Duration = Duration::from_millis(50);
+const DEBOUNCE: Duration = Duration::from_millis(50);
 /// How long after a decision that was not written it is tried again.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long after a drain's deadline CSI plugins stay, so that the volumes of the stopped allocations can be unpublished.
 const UNMOUNT_GRACE: Duration = Duration::from_secs(120);
 /// How many allocations one entry of the log marks at most.
@@ -37,7 +37,7 @@ const CHUNK: usize = 2048;
 
 /// Why a drain is over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ending {
+pub(crate) enum Completion {
     /// Nothing is left that it waits for.
     Empty,
     /// Its time is over: what is left is made to go.
@@ -50,7 +50,7 @@ pub(crate) struct Decision {
     /// These allocations are marked for migration.
     pub(crate) migrate: BTreeSet<AllocationId>,
     /// The drains of these nodes are over after that.
-    pub(crate) over: Vec<(NodeId, Ending)>,
+    pub(crate) over: Vec<(NodeId, Completion)>,
     /// When the next deadline ends one.
     pub(crate) next: Option<Time>,
 }
@@ -62,7 +62,7 @@ pub(crate) fn decide(state: &State, drained: &BTreeSet<NodeId>, now: Time) -> De
     for node in drained.iter().filter_map(|&id| state.node(id)) {
         let Some(strategy) = &node.drain_strategy else { continue };
         if let Some(ending) = ending(state, node, strategy, now) {
-            let limit = (ending == Ending::Deadline)
+            let limit = (ending == Completion::Deadline)
                 .then(|| strategy.force_deadline.max(strategy.started_at).plus(UNMOUNT_GRACE));
             if has_mounted_volumes(state, node) && limit.is_none_or(|limit| now < limit) {
                 let users =
@@ -86,40 +86,43 @@ pub(crate) fn decide(state: &State, drained: &BTreeSet<NodeId>, now: Time) -> De
     for job in jobs.iter().filter_map(|key| state.job(&key.namespace, &key.id)) {
         // Batch jobs may end by themselves until the deadline, system jobs go last.
         if job.kind == JobType::Service && !job.stop && !is_plugin(job) {
-            job.task_groups.iter().for_each(|group| let_go(state, job, group, &mut decision.migrate));
+            job.task_groups.iter().for_each(|group| select_migrations(state, job, group, &mut decision.migrate));
         }
     }
     decision
 }
 
 /// Why the drain of a node is over, if it is.
-fn ending(state: &State, node: &Node, strategy: &DrainStrategy, now: Time) -> Option<Ending> {
+fn ending(state: &State, node: &Node, strategy: &DrainStrategy, now: Time) -> Option<Completion> {
     let late = match strategy.deadline.0 {
         0 => false,
         deadline => deadline < 0 || strategy.force_deadline <= now,
     };
     if late {
-        return Some(Ending::Deadline);
+        return Some(Completion::Deadline);
     }
-    let mut waited_for = state.allocations_by_node(node.id).filter(|allocation| !goes_last(state, allocation));
-    waited_for.all(|found| found.client_status.is_terminal() && !is_awaited(state, found)).then_some(Ending::Empty)
+    let mut waited_for = state.allocations_by_node(node.id).filter(|allocation| !stops_last(state, allocation));
+    waited_for
+        .all(|found| found.client_status.is_terminal() && !awaits_disk_migration(state, found))
+        .then_some(Completion::Empty)
 }
 
 /// Whether the one that replaces an allocation has yet to fetch its files from this node, or to begin with them: whoever
 /// has drained the node may switch it off next.
-fn is_awaited(state: &State, allocation: &Allocation) -> bool {
+fn awaits_disk_migration(state: &State, allocation: &Allocation) -> bool {
     let group = reschedule::group_of(state, allocation);
     let next = |one: &&Allocation| state.allocation(one.next_allocation).map(|next| &**next);
     // Those after it may have ended before they had the files; who fails, or was tried in vain, has them.
-    let has_files = |heir: &Allocation| heir.has_run() || heir.task_states.values().any(|task| task.restarts > 0);
-    let mut heirs = std::iter::successors(next(&allocation), next)
-        .take_while(|heir| heir.client_status != ClientStatus::Failed && !has_files(heir));
+    let has_files =
+        |successor: &Allocation| successor.has_run() || successor.task_states.values().any(|task| task.restarts > 0);
+    let mut successors = std::iter::successors(next(&allocation), next)
+        .take_while(|successor| successor.client_status != ClientStatus::Failed && !has_files(successor));
     group.is_some_and(|group| group.ephemeral_disk.migrate)
-        && heirs.any(|heir| matches!(heir.client_status, ClientStatus::Pending | ClientStatus::Unknown))
+        && successors.any(|successor| matches!(successor.client_status, ClientStatus::Pending | ClientStatus::Unknown))
 }
 
 /// Whether it stays until all others are gone: system jobs, and plugins that others' volumes need.
-fn goes_last(state: &State, allocation: &Allocation) -> bool {
+fn stops_last(state: &State, allocation: &Allocation) -> bool {
     state.job_of(allocation).is_some_and(|job| job.kind == JobType::System || is_plugin(job))
 }
 
@@ -153,9 +156,9 @@ fn left<'a>(state: &'a State, node: &Node, strategy: &'a DrainStrategy) -> impl 
 /// that moment on, so that a slow scheduler does not let more go than the block says. None goes while an update has
 /// the next turn: one that becomes healthy lets it replace others at the same moment, and together more would be away
 /// than allowed.
-fn let_go(state: &State, job: &Job, group: &TaskGroup, migrate: &mut BTreeSet<AllocationId>) {
+fn select_migrations(state: &State, job: &Job, group: &TaskGroup, migrate: &mut BTreeSet<AllocationId>) {
     let Some(block) = &group.migrate else { return };
-    let is_updated = is_updated(state, job, group);
+    let is_updated = has_active_rollout(state, job, group);
     let (mut healthy, mut candidates) = (0_i64, Vec::new());
     for allocation in state.allocations_by_job(&job.namespace, &job.id) {
         let here = allocation.task_group == group.name && !is_terminal(allocation);
@@ -168,8 +171,8 @@ fn let_go(state: &State, job: &Job, group: &TaskGroup, migrate: &mut BTreeSet<Al
         let judged = counts && allocation.deployment_status.as_ref().is_some_and(|status| status.healthy.is_some());
         // One that may come back is away until it runs again; without `lost_after` that may be never, and is not waited
         // for. To let that one go itself takes nothing away, so it goes first.
-        let begins_anew = allocation.client_status == ClientStatus::Pending && needs_reconnect(allocation);
-        let is_heard = allocation.client_status != ClientStatus::Unknown && !begins_anew;
+        let is_restarting = allocation.client_status == ClientStatus::Pending && needs_reconnect(allocation);
+        let is_heard = allocation.client_status != ClientStatus::Unknown && !is_restarting;
         let may_stay_away = || disconnect_rules(state, allocation).lost_after.is_none();
         let host = state.node(allocation.node_id);
         let is_drained = host.is_some_and(|node| node.drain_strategy.is_some());
@@ -183,15 +186,15 @@ fn let_go(state: &State, job: &Job, group: &TaskGroup, migrate: &mut BTreeSet<Al
         }
     }
     candidates.sort_unstable();
-    let room = healthy.saturating_sub(group.count.saturating_sub(block.max_parallel));
-    let room = usize::try_from(room).unwrap_or_default();
-    migrate.extend(candidates.into_iter().take(room).map(|(_, id)| id));
+    let budget = healthy.saturating_sub(group.count.saturating_sub(block.max_parallel));
+    let budget = usize::try_from(budget).unwrap_or_default();
+    migrate.extend(candidates.into_iter().take(budget).map(|(_, id)| id));
 }
 
 /// Whether an update of a group goes on by itself: nobody has paused it, and it waits neither for a promotion nor
 /// for a dependency. Its progress deadline ends it, and runs from its first placement on: until then it may wait for room for
 /// ever.
-fn is_updated(state: &State, job: &Job, group: &TaskGroup) -> bool {
+fn has_active_rollout(state: &State, job: &Job, group: &TaskGroup) -> bool {
     state.latest_deployment(&job.namespace, &job.id).is_some_and(|found| {
         let part = found.task_groups.get(&group.name);
         let goes_on = part.is_some_and(|part| {
@@ -223,7 +226,7 @@ impl Watched {
         Self { drained, due: Some(now) }
     }
 
-    fn look_by(&mut self, time: Time) {
+    fn schedule(&mut self, time: Time) {
         self.due = Some(self.due.map_or(time, |due| due.min(time)));
     }
 
@@ -233,7 +236,7 @@ impl Watched {
                 Subject::Node(id) => {
                     if state.node(*id).is_some_and(|node| node.drain_strategy.is_some()) {
                         self.drained.insert(*id);
-                        self.look_by(now);
+                        self.schedule(now);
                     } else {
                         self.drained.remove(id);
                     }
@@ -248,7 +251,7 @@ impl Watched {
                 | Subject::CsiVolume(_)
                     if !self.drained.is_empty() =>
                 {
-                    self.look_by(now.plus(GATHER));
+                    self.schedule(now.plus(DEBOUNCE));
                 }
                 _ => {}
             }
@@ -292,25 +295,25 @@ async fn examine(server: &Server, drained: &BTreeSet<NodeId>) -> Option<Time> {
     }
     let (state, now) = (server.state(), server.now());
     let decision = decide(&state, drained, now);
-    let next = decision.next.unwrap_or(now.plus(LOOK));
+    let next = decision.next.unwrap_or(now.plus(MAX_SLEEP));
     match act(server, &state, decision, now).await {
-        Ok(()) => Some(look_for(server, next)),
+        Ok(()) => Some(wake_time(server, next)),
         Err(error) => {
-            tracing::warn!(%error, "a step of a drain was not written; it will be tried again");
-            Some(server.steady().plus(AGAIN))
+            tracing::warn!(%error, "failed to commit a drain step; retrying");
+            Some(server.steady().plus(RETRY_INTERVAL))
         }
     }
 }
 
-async fn act(server: &Server, state: &State, decision: Decision, now: Time) -> Answer<()> {
+async fn act(server: &Server, state: &State, decision: Decision, now: Time) -> EndpointResult<()> {
     let Decision { migrate, over, next: _ } = decision;
     let marked: Vec<_> = migrate.into_iter().collect();
     for chunk in marked.chunks(CHUNK) {
-        server.commit(Command::AllocationDesiredTransition(marks(server, state, chunk))).await?;
+        server.commit(Command::AllocationDesiredTransition(migration_command(server, state, chunk))).await?;
     }
     for (id, ending) in over {
         let Some(node) = state.node(id) else { continue };
-        let details = (ending == Ending::Deadline).then(|| ("deadline_reached".to_owned(), "true".to_owned()));
+        let details = (ending == Completion::Deadline).then(|| ("deadline_reached".to_owned(), "true".to_owned()));
         let event = NodeEvent {
             message: "Node drain complete".to_owned(),
             subsystem: "Drain".to_owned(),
@@ -321,22 +324,22 @@ async fn act(server: &Server, state: &State, decision: Decision, now: Time) -> A
         let set = NodeDrainSet {
             id,
             of: node.drain_strategy.clone(),
-            last_drain: Some(told(node, None, Stage::Complete, now)),
+            last_drain: Some(drain_metadata(node, None, Stage::Complete, now)),
             event: Some(event),
             ..NodeDrainSet::default()
         };
         let refused = server.raft().propose(Command::NodeDrain(set)).await?.response.refused().cloned();
         match refused {
-            None => tracing::info!(node = %id, name = %node.name, ?ending, "a node is drained"),
+            None => tracing::info!(node = %id, name = %node.name, ?ending, "node drain complete"),
             // Somebody changed the drain meanwhile, or removed the node: that is decided anew.
-            Some(reason) => tracing::debug!(node = %id, %reason, "a drain that was over goes on"),
+            Some(reason) => tracing::debug!(node = %id, %reason, "a drain changed before its completion was committed"),
         }
     }
     Ok(())
 }
 
 /// The marks of allocations, and an evaluation of each of their jobs.
-fn marks(server: &Server, state: &State, ids: &[AllocationId]) -> AllocationDesiredTransitions {
+fn migration_command(server: &Server, state: &State, ids: &[AllocationId]) -> AllocationDesiredTransitions {
     let transition = |id: AllocationId| {
         let node = state.allocation(id).and_then(|allocation| state.node(allocation.node_id));
         let is_forced = node.and_then(|node| node.drain_strategy.as_ref()).is_some_and(|drain| drain.deadline.0 < 0);

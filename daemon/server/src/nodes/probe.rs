@@ -9,41 +9,42 @@ use nomadd_runtime::TaskKind;
 use nomadd_state::State;
 use tokio::sync::mpsc;
 
-use crate::liveness::Verdict;
+use crate::liveness::ProbeResult;
 use crate::peers::within;
 use crate::server::Server;
 
 /// When the looks at a host begin: a lost packet is no dead host.
-pub(crate) const LOOKS: [Duration; 3] = [Duration::ZERO, Duration::from_millis(150), Duration::from_millis(300)];
+pub(crate) const PROBE_OFFSETS: [Duration; 3] =
+    [Duration::ZERO, Duration::from_millis(150), Duration::from_millis(300)];
 /// How long all of them may take.
-pub(crate) const LOOKING: Duration = Duration::from_millis(600);
+pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_millis(600);
 /// A host that takes longer to answer is not seen by each of them.
-pub(crate) const SEEN_WITHIN: Duration = LOOKING.saturating_sub(LOOKS[2]);
+pub(crate) const MIN_PROBE_TIMEOUT: Duration = PROBE_TIMEOUT.saturating_sub(PROBE_OFFSETS[2]);
 /// How long the other servers may take, which look themselves.
-const ASKING: Duration = Duration::from_millis(800);
+const PEER_PROBE_TIMEOUT: Duration = Duration::from_millis(800);
 /// How many other servers are asked.
-const MOST: usize = 8;
+const MAX_PEERS: usize = 8;
 
 /// Asks around. Whoever hears the node or sees its host alive settles it.
-pub(crate) async fn ask(server: &Server, id: NodeId) -> Verdict {
+pub(crate) async fn probe_node(server: &Server, id: NodeId) -> ProbeResult {
     if server.streams().hears(id) {
-        return Verdict::Connected;
+        return ProbeResult::Connected;
     }
     let address: Text = server.state().node(id).map_or_else(Text::default, |node| node.http_addr.as_str().into());
-    let others: Vec<_> = server.others().into_iter().take(MOST).collect();
-    let (sender, mut answers) = mpsc::channel(MOST + 1);
+    let others: Vec<_> = server.others().into_iter().take(MAX_PEERS).collect();
+    let (sender, mut answers) = mpsc::channel(MAX_PEERS + 1);
     for other in others {
         let (server, sender, address) = (server.clone(), sender.clone(), address.clone());
         server.clone().runtime().tasks.spawn(TaskKind::Request, async move {
             let Ok(connection) = server.dial(&other.address) else { return };
             let request = NodeHereRequest { node_id: id, probe: address, ..NodeHereRequest::default() };
             let asked = call::<_, NodeHereResponse>(&*connection, Method::NodeHere, &request);
-            let Ok(answer) = within(ASKING, asked).await else { return };
+            let Ok(answer) = within(PEER_PROBE_TIMEOUT, asked).await else { return };
             let verdict = match (answer.here && answer.silent_since.0 == 0, &*answer.reach) {
-                (true, _) => Verdict::Connected,
-                (false, "answers") => Verdict::Answers,
-                (false, "refuses") => Verdict::Refuses,
-                (false, _) => Verdict::Silent,
+                (true, _) => ProbeResult::Connected,
+                (false, "answers") => ProbeResult::Answers,
+                (false, "refuses") => ProbeResult::Refuses,
+                (false, _) => ProbeResult::Silent,
             };
             // Who asked may have heard enough.
             let _late = sender.try_send(verdict);
@@ -51,26 +52,26 @@ pub(crate) async fn ask(server: &Server, id: NodeId) -> Verdict {
     }
     let (own, looked) = (server.clone(), sender);
     server.runtime().tasks.spawn(TaskKind::Request, async move {
-        let verdict = match look(&own, &address).await {
-            Reach::Answers => Verdict::Answers,
-            Reach::Refuses => Verdict::Refuses,
-            Reach::Silent | Reach::Unknown => Verdict::Silent,
+        let verdict = match probe_host(&own, &address).await {
+            Reach::Answers => ProbeResult::Answers,
+            Reach::Refuses => ProbeResult::Refuses,
+            Reach::Silent | Reach::Unknown => ProbeResult::Silent,
         };
         let _late = looked.try_send(verdict);
     });
-    let mut found = Verdict::Silent;
+    let mut found = ProbeResult::Silent;
     while let Some(verdict) = answers.recv().await {
         match verdict {
-            Verdict::Connected => return Verdict::Connected,
-            Verdict::Answers => found = Verdict::Answers,
-            Verdict::Refuses if found == Verdict::Silent => found = Verdict::Refuses,
-            Verdict::Refuses | Verdict::Silent => {}
+            ProbeResult::Connected => return ProbeResult::Connected,
+            ProbeResult::Answers => found = ProbeResult::Answers,
+            ProbeResult::Refuses if found == ProbeResult::Silent => found = ProbeResult::Refuses,
+            ProbeResult::Refuses | ProbeResult::Silent => {}
         }
     }
     match found {
         // It may have come back while it was looked for.
-        _ if server.streams().hears(id) => Verdict::Connected,
-        Verdict::Answers if shares_address(&server.state(), id) => Verdict::Refuses,
+        _ if server.streams().hears(id) => ProbeResult::Connected,
+        ProbeResult::Answers if shares_address(&server.state(), id) => ProbeResult::Refuses,
         found => found,
     }
 }
@@ -84,7 +85,7 @@ fn shares_address(state: &State, id: NodeId) -> bool {
 }
 
 /// Answers another server that looks for a node.
-pub(crate) async fn answer(server: &Server, request: NodeHereRequest) -> Result<NodeHereResponse, RpcError> {
+pub(crate) async fn serve(server: &Server, request: NodeHereRequest) -> Result<NodeHereResponse, RpcError> {
     let NodeHereRequest { node_id, probe, all, awaited } = request;
     if all {
         server.outage().end(awaited, server.steady());
@@ -101,7 +102,7 @@ pub(crate) async fn answer(server: &Server, request: NodeHereRequest) -> Result<
     if probe.is_empty() || server.streams().hears(node_id) {
         return Ok(told(""));
     }
-    Ok(told(match look(server, &probe).await {
+    Ok(told(match probe_host(server, &probe).await {
         Reach::Answers => "answers",
         Reach::Refuses => "refuses",
         Reach::Silent => "silent",
@@ -110,16 +111,17 @@ pub(crate) async fn answer(server: &Server, request: NodeHereRequest) -> Result<
 }
 
 /// Looks at a host several times at once; the first sign of life counts.
-pub(crate) async fn look(server: &Server, address: &str) -> Reach {
-    let (sender, mut seen) = mpsc::channel(LOOKS.len());
-    for wait in LOOKS {
+pub(crate) async fn probe_host(server: &Server, address: &str) -> Reach {
+    let (sender, mut seen) = mpsc::channel(PROBE_OFFSETS.len());
+    for wait in PROBE_OFFSETS {
         let (server, sender, address) = (server.clone(), sender.clone(), address.to_owned());
         server.clone().runtime().tasks.spawn(TaskKind::Request, async move {
             tokio::time::sleep(wait).await;
             if sender.is_closed() {
                 return;
             }
-            let reach = tokio::time::timeout(LOOKING - wait, server.probe(&address)).await.unwrap_or(Reach::Silent);
+            let reach =
+                tokio::time::timeout(PROBE_TIMEOUT - wait, server.probe(&address)).await.unwrap_or(Reach::Silent);
             let _late = sender.try_send(reach);
         });
     }

@@ -9,9 +9,9 @@ use nomadd_scheduler::target::Target;
 use nomadd_state::State;
 
 /// How many attributes of a job are looked for on all nodes.
-const MOST: usize = 16;
+const MAX_ATTRIBUTES: usize = 16;
 /// How many nodes are asked for a name like one that none has.
-const ASKED: usize = 16;
+const MAX_SUGGESTION_NODES: usize = 16;
 
 /// One sentence for each thing that a job goes by and no node has, if that is likely a mistake. None as long as there are no nodes.
 pub(super) fn warnings(state: &State, job: &Job) -> Vec<String> {
@@ -24,12 +24,12 @@ pub(super) fn warnings(state: &State, job: &Job) -> Vec<String> {
             return None;
         }
         let missing = format!("no node has {text}, by which the job is constrained or spread");
-        match state.nodes().take(ASKED).find_map(|node| target.likely_meant(node)) {
+        match state.nodes().take(MAX_SUGGESTION_NODES).find_map(|node| target.likely_meant(node)) {
             Some(meant) => Some(format!("{missing}; did you mean {meant}?")),
-            None => (target == Target::Nothing || is_expected && is_of_operators(text)).then_some(missing),
+            None => (target == Target::Nothing || is_expected && is_operator_defined(text)).then_some(missing),
         }
     };
-    named(job).into_iter().take(MOST).filter_map(warning).collect()
+    named(job).into_iter().take(MAX_ATTRIBUTES).filter_map(warning).collect()
 }
 
 /// What the constraints, affinities and spreads of a job name, and whether one of them is written for nodes that have it.
@@ -42,7 +42,7 @@ fn named(job: &Job) -> BTreeMap<&str, bool> {
     let affinities = affinities.chain(tasks().flat_map(|task| &task.affinities));
     let spreads = job.spreads.iter().chain(groups().flat_map(|group| &group.spreads));
     let all = constraints
-        .map(|each| (each.l_target.as_str(), expects_it(each)))
+        .map(|each| (each.l_target.as_str(), requires_attribute(each)))
         .chain(affinities.map(|each| (each.l_target.as_str(), false)))
         .chain(spreads.map(|each| (each.attribute.as_str(), true)));
     let mut named = BTreeMap::new();
@@ -53,13 +53,13 @@ fn named(job: &Job) -> BTreeMap<&str, bool> {
 }
 
 /// Whether nodes have it by where they run or by what their operators say. Of other attributes servers ask some themselves.
-fn is_of_operators(text: &str) -> bool {
+fn is_operator_defined(text: &str) -> bool {
     ["${attr.platform.", "${attr.unique.platform.", "${meta."].iter().any(|start| text.starts_with(start))
 }
 
 /// Whether a constraint is written for nodes that have its attribute. People mark nodes to keep jobs off them, and
 /// mostly no node is marked.
-fn expects_it(constraint: &Constraint) -> bool {
+fn requires_attribute(constraint: &Constraint) -> bool {
     match constraint.operand.as_str() {
         "is_not_set" => false,
         "!=" | "not" => !constraint.l_target.starts_with("${meta."),
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_no_node_has_is_named_unless_it_may_be_missing() {
+    fn an_attribute_on_no_node_draws_a_warning_unless_it_may_be_absent() {
         let constraint = |target: &str, operand: &str| Constraint {
             l_target: target.to_owned(),
             r_target: "x".to_owned(),

@@ -14,7 +14,7 @@ use nomadd_server::{Caller, Surface, operator};
 use crate::harness::{Behaviour, FakeNode, Host, job, node, running};
 
 /// How long a message may take to come.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const FIRST: &str = "10.0.0.1:4646";
 const SECOND: &str = "10.0.0.2:4646";
 
@@ -33,11 +33,11 @@ async fn subscribe(host: &Host, fake: &FakeNode, address: &str) -> Result<Update
 }
 
 async fn next(updates: &mut Updates) -> Option<NodeAllocations> {
-    tokio::time::timeout(PATIENCE, updates.next()).await.unwrap().map(Result::unwrap)
+    tokio::time::timeout(TIMEOUT, updates.next()).await.unwrap().map(Result::unwrap)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_copy_is_refused_while_the_node_is_there_and_a_node_that_has_moved_is_not() {
+async fn a_duplicate_is_rejected_while_the_node_is_connected_and_a_moved_node_is_not() {
     let host = Host::start(|_| ()).await;
     let fake = FakeNode::start(&host, 1, Behaviour::Run).await;
     fake.register(at(FIRST)).await;
@@ -60,7 +60,7 @@ async fn a_copy_is_refused_while_the_node_is_there_and_a_node_that_has_moved_is_
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, gone).await.unwrap();
+    tokio::time::timeout(TIMEOUT, gone).await.unwrap();
     fake.register(at(SECOND)).await;
     assert_eq!(host.server.state().node(fake.id).unwrap().http_addr, SECOND);
 }
@@ -84,11 +84,11 @@ async fn an_agent_is_given_nothing_to_run_once_another_is_the_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_a_restored_state_knows_elsewhere_has_to_register_anew() {
+async fn a_node_with_another_address_in_a_restored_state_must_reregister() {
     let host = Host::start(|_| ()).await;
     let fake = FakeNode::start(&host, 1, Behaviour::Run).await;
     fake.register(at(FIRST)).await;
-    let (caller, path) = (Caller::anonymous(), host.folder().join("snapshot"));
+    let (caller, path) = (Caller::anonymous(), host.directory().join("snapshot"));
     operator::save_snapshot(&host.server, &caller, std::fs::File::create(&path).unwrap()).await.unwrap();
     fake.register(at(SECOND)).await;
     let mut updates = subscribe(&host, &fake, SECOND).await.unwrap();
