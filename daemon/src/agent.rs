@@ -1,4 +1,4 @@
-//! Runs an agent: configure, bind, open the log, start the halves, serve, wait, stop in order.
+//! The agent's lifecycle: configure, bind, open the log, start the server and client, serve, and shut down.
 
 use std::fmt;
 use std::io::Write as _;
@@ -30,12 +30,12 @@ use crate::signals::{Signals, Wish};
 use crate::ways::{ClientWays, ServerWays};
 use crate::{config_check, describe, farewell, heap, interfaces, power, sd_notify};
 
-/// How long an ordered stop may take before the agent goes all the same: longer than a server waits to be removed, and less
-/// than `TimeoutStopSec` of the service.
+/// The timeout of a graceful shutdown: longer than a leaving server waits to be removed, and shorter than the service's
+/// `TimeoutStopSec`.
 const STOP_TIME: Duration = Duration::from_secs(15);
 /// How long a task may take to exit and be cleaned up after its `kill_timeout`.
 const KILL_GRACE: Duration = Duration::from_secs(7);
-/// How long threads that block may go on after that.
+/// How long blocking threads may run on after the shutdown.
 const LAST_WORK: Duration = Duration::from_secs(1);
 
 /// `nomadd config validate`.
@@ -60,7 +60,7 @@ pub fn validate(paths: &[PathBuf]) -> ExitCode {
 
 /// `nomadd agent`.
 pub fn run(options: Options) -> ExitCode {
-    // What tasks of other users read, as their hosts file, is not to depend on who has started the agent by hand.
+    // Files that tasks of other users read, such as their hosts file, must not depend on the caller's umask.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
     let found = interfaces::read();
     let loaded = match configure(&options, &found) {
@@ -70,11 +70,11 @@ pub fn run(options: Options) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    // Two threads serve; blocking work has its own. A worker per core would only cost memory on large hosts.
+    // Blocking work has its own threads, so a worker per core would only cost memory on large hosts.
     let threads = std::thread::available_parallelism().map_or(2, usize::from).clamp(2, 8);
     let reactor = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads)
-        // Room for all pools: what hangs in one of them holds up none of the others.
+        // Enough for all pools, so that work stuck in one cannot starve the others.
         .max_blocking_threads(100)
         .thread_keep_alive(Duration::from_secs(2))
         .enable_all()
@@ -92,27 +92,26 @@ pub fn run(options: Options) -> ExitCode {
     }
 }
 
-/// Runs a life to its end. Who then still waits for a name server or for a disk holds nobody up.
+/// Runs a future to completion. Threads still blocked on DNS or a disk do not delay the exit for long.
 fn until_end<T>(reactor: tokio::runtime::Runtime, life: impl Future<Output = T>) -> T {
     let ended = reactor.block_on(life);
     reactor.shutdown_timeout(LAST_WORK);
     ended
 }
 
-/// Tells whoever started the agent, on standard output. Its reader may have gone, as `head` does, or its disk be full: the agent
-/// goes on.
+/// Prints a line to stdout. Errors, such as a closed pipe or a full disk, are ignored so that the agent keeps running.
 pub fn say(line: fmt::Arguments<'_>) {
     let _unheard = writeln!(std::io::stdout().lock(), "{line}");
 }
 
-/// Reads the configuration that the command line names.
+/// Loads the configuration that the command line names.
 pub fn configure(options: &Options, interfaces: &Interfaces) -> Result<Loaded, String> {
     let sources = nomadd_config::read(&options.files).map_err(|problem| problem.to_string())?;
     let loaded = nomadd_config::load(options.mode, &sources, &options.flags, interfaces);
     loaded.map_err(|problems| problems.to_string()).and_then(with_a_half)
 }
 
-/// Refuses a configuration with which the agent would be neither server nor client.
+/// Rejects a configuration that enables neither the server nor the client.
 pub fn with_a_half(loaded: Loaded) -> Result<Loaded, String> {
     if !loaded.config.server.enabled && !loaded.config.client.enabled {
         return Err("Must specify either server, client or dev mode for the agent.".to_owned());
@@ -120,15 +119,15 @@ pub fn with_a_half(loaded: Loaded) -> Result<Loaded, String> {
     Ok(loaded)
 }
 
-/// The agent's life, from its first bound port to its end.
+/// Runs the agent, from binding its first port to the end of its shutdown.
 async fn live(options: Options, loaded: Loaded, threads: usize) -> anyhow::Result<ExitCode> {
-    // What hinders a client is told when it starts; without one it is a warning, too.
+    // An error that affects the client fails its start later. Without a client it is only a warning.
     let warnings = config_check::check(&loaded)
         .unwrap_or_else(|problem| loaded.warnings.iter().map(ToString::to_string).chain([problem]).collect());
     let Loaded { mut config, written, .. } = loaded;
     let mut signals = Signals::listen().context("cannot listen for signals")?;
     let runtime = Runtime::real(threads);
-    // Each task and each connection needs one or more.
+    // Each task and each connection needs at least one file descriptor.
     let files = nomadd_client::open_more_files();
     heap::keep_small(&runtime);
     let measures = Measures::install();
@@ -221,10 +220,10 @@ async fn live(options: Options, loaded: Loaded, threads: usize) -> anyhow::Resul
     if let Some(half) = &client {
         half.client.agent_ends();
     }
-    // Who is restarted, as by an upgrade of the package, neither drains nor leaves.
+    // An agent that is being restarted, as by a package upgrade, neither drains nor leaves.
     let leaves = gracefully && !power::comes_back().await;
     if let (true, Some(half), Some(drain)) = (leaves, &client, config.client.drain_on_shutdown) {
-        // Whoever signals again does not want to wait; servers go on with the drain.
+        // A second signal stops the wait; the servers continue the drain.
         tokio::select! {
             () = farewell::drain(&app, &half.client, drain) => {}
             () = signals.end() => {
@@ -233,7 +232,8 @@ async fn live(options: Options, loaded: Loaded, threads: usize) -> anyhow::Resul
             }
         }
     }
-    // Tasks go on by themselves, unless the machine does not; and except in development, where nothing may be left behind.
+    // Tasks outlive the agent, unless the host is shutting down or this is a development agent, which leaves nothing
+    // behind.
     let is_development = config.mode == Mode::Development || folders.is_temporary();
     let lasts = client.as_ref().filter(|_| !is_development);
     let machine_goes = lasts.is_some() && power::goes_down().await;
@@ -268,7 +268,7 @@ async fn live(options: Options, loaded: Loaded, threads: usize) -> anyhow::Resul
     Ok(code)
 }
 
-/// What the API speaks for.
+/// Assembles the state of the HTTP API.
 #[expect(clippy::too_many_arguments, reason = "the wiring's last step brings everything together")]
 fn app(
     config: &Config,
@@ -334,7 +334,7 @@ fn app(
     }
 }
 
-/// Waits for the end: a signal, or the end of a task that the agent needs. Says whether the agent leaves in order, too.
+/// Waits for a stop signal or the failure of a critical task. Returns the exit code and whether to leave gracefully.
 async fn wait(reload: &Reload, signals: &mut Signals, runtime: &Runtime) -> (ExitCode, bool) {
     let config = &reload.config;
     let pause = sd_notify::watchdog_pause();
@@ -343,7 +343,7 @@ async fn wait(reload: &Reload, signals: &mut Signals, runtime: &Runtime) -> (Exi
     loop {
         let wish = tokio::select! {
             wish = signals.next() => wish,
-            // That this loop turns says that the reactor does.
+            // Reaching this branch shows that the reactor is alive.
             _ = watchdog.tick(), if pause.is_some() => {
                 sd_notify::tell("WATCHDOG=1");
                 continue;
@@ -368,7 +368,7 @@ async fn wait(reload: &Reload, signals: &mut Signals, runtime: &Runtime) -> (Exi
             say(format_args!("==> Gracefully shutting down agent..."));
             (ExitCode::SUCCESS, true)
         } else {
-            // Nomad's exit code; but a stop that the service manager ordered must not leave a failed unit.
+            // Nomad exits with 1 here, but a stop by the service manager must not leave a failed unit.
             (if sd_notify::is_heard() { ExitCode::SUCCESS } else { ExitCode::FAILURE }, false)
         };
     }
@@ -376,7 +376,7 @@ async fn wait(reload: &Reload, signals: &mut Signals, runtime: &Runtime) -> (Exi
 
 async fn bind(config: &Config) -> anyhow::Result<Vec<Listener>> {
     let (mut addresses, mut listeners) = (config.http.clone(), Vec::new());
-    // Those of IPv6 first: 0.0.0.0 takes what they leave.
+    // Bind IPv6 addresses first, because the wildcard 0.0.0.0 takes whatever they leave.
     addresses.sort_by_key(std::net::SocketAddr::is_ipv4);
     for address in addresses {
         listeners.push(Listener::bind(address).await?);
@@ -409,7 +409,7 @@ fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
-/// What people see first.
+/// Prints the start-up banner.
 fn banner(config: &Config, listeners: &[Listener], client: Option<&Client>, server_id: &str) {
     for file in &config.files {
         say(format_args!("==> Loaded configuration from {file}"));

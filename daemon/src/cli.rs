@@ -1,6 +1,7 @@
-//! The command line: `agent`, `config validate`, `version`. One dash or two before a flag.
+//! Parses the command line. Flags take one or two dashes.
 //!
-//! Agent flags become configuration text of the highest rank, so that a flag and a key can never disagree about their meaning.
+//! Agent flags are translated to configuration text with the highest precedence, so that a flag and its key always mean
+//! the same.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -9,16 +10,16 @@ use nomadd_config::Mode;
 
 use crate::doctor;
 
-/// What is asked for.
+/// The command to run.
 #[derive(Debug)]
 pub enum Action {
     /// Run the agent.
     Agent(Options),
-    /// Check files and folders.
+    /// Validate configuration files and directories.
     Validate(Vec<PathBuf>),
-    /// Look at the host.
+    /// Check the host.
     Doctor(doctor::Options),
-    /// Show what a snapshot file says of itself.
+    /// Show a snapshot file's metadata.
     Inspect(PathBuf),
     /// Print the version.
     Version,
@@ -26,18 +27,18 @@ pub enum Action {
     Help(&'static str),
 }
 
-/// How the agent is to run.
+/// The options of `nomadd agent`.
 #[derive(Debug, Default)]
 pub struct Options {
     /// `-dev`, or as configured.
     pub mode: Mode,
-    /// Configuration files and folders, in order.
+    /// Configuration files and directories, in order.
     pub files: Vec<PathBuf>,
-    /// The other flags as pieces of configuration.
+    /// The other flags, as configuration snippets.
     pub flags: Vec<String>,
 }
 
-/// A wrong command line.
+/// A usage error.
 #[derive(Debug)]
 pub struct Usage {
     message: String,
@@ -61,11 +62,11 @@ impl fmt::Display for Usage {
 
 /// How a flag becomes configuration.
 enum Flag {
-    /// `-flag=value` sets a text; the blocks it stands in, then the key.
+    /// `-flag=value` sets a string. The path is the enclosing blocks, then the key.
     Text(&'static [&'static str]),
-    /// Same for a number.
+    /// `-flag=value` sets a number.
     Number(&'static [&'static str]),
-    /// `-flag` or `-flag=true` sets a switch.
+    /// `-flag` or `-flag=true` sets a boolean.
     Switch(&'static [&'static str]),
     /// `-flag=a,b` adds to a list.
     List(&'static [&'static str]),
@@ -112,9 +113,9 @@ const FLAGS: &[(&str, Flag)] = &[
     ("acl-replication-token", Flag::Text(&["acl", "replication_token"])),
 ];
 
-/// Blocks whose flags are all keys of theirs: `-consul-ca-file` is `ca_file`.
+/// Blocks whose keys all have flags: `-consul-ca-file` sets `consul.ca_file`.
 const BLOCKS: &[&str] = &["consul", "vault"];
-/// Which of these flags are switches.
+/// The boolean flags of those blocks.
 const SWITCHES: &[&str] = &[
     "consul-auto-advertise",
     "consul-checks-use-advertise",
@@ -127,13 +128,13 @@ const SWITCHES: &[&str] = &[
     "vault-tls-skip-verify",
 ];
 
-/// The block and the key of such a flag.
+/// The block and key of a `-consul-*` or `-vault-*` flag.
 fn within(name: &str) -> Option<(&'static str, String)> {
     let of = |block: &&'static str| Some((*block, name.strip_prefix(block)?.strip_prefix('-')?.replace('-', "_")));
     BLOCKS.iter().find_map(of)
 }
 
-/// Reads the command line.
+/// Parses the command line.
 pub fn parse(arguments: &[String]) -> Result<Action, Usage> {
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let asks_help = |words: &[&str]| words.iter().any(|word| matches!(*word, "-h" | "-help" | "--help"));
@@ -273,7 +274,7 @@ fn switch(name: &str, inline: Option<&str>) -> Result<bool, Usage> {
     }
 }
 
-/// Writes `key = value` below its blocks; every flag is a piece of its own, laid over the ones before.
+/// Appends a snippet that sets the key at `path`. Each flag is its own snippet and overrides earlier ones.
 fn put(pieces: &mut Vec<String>, path: &[&str], value: &str) {
     match path {
         [key] => pieces.push(format!("{key} = {value}\n")),
@@ -282,7 +283,8 @@ fn put(pieces: &mut Vec<String>, path: &[&str], value: &str) {
     }
 }
 
-/// A text as configuration has it. Its `${` is escaped: the reader would take what follows as it stands, up to the brace that closes it.
+/// Quotes a string for HCL. `${` is escaped, because the parser would take everything up to the closing brace
+/// literally.
 fn quoted(text: &str) -> String {
     format!(
         "\"{}\"",

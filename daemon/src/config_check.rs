@@ -14,7 +14,7 @@ use crate::{driver_config, integrations};
 
 const NO_START: &str = "the agent does not start until this is fixed";
 
-/// The plugins of Nomad that lie where it would load them, in a sentence each.
+/// A warning for each Nomad plugin binary in `plugin_dir`.
 fn foreign_plugins(config: &Config) -> Vec<String> {
     let Some(folder) = &config.plugin_dir else { return Vec::new() };
     let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
@@ -28,8 +28,7 @@ fn foreign_plugins(config: &Config) -> Vec<String> {
     entries.filter(is_program).map(sentence).collect()
 }
 
-/// Whether an agent starts with it: the drivers' own blocks and the key of gossip are checked here, the rest when it is read.
-/// Returns what its operator should know.
+/// Checks the driver blocks and the gossip key, which the configuration loader cannot check. Returns all warnings.
 pub fn check(loaded: &Loaded) -> Result<Vec<String>, String> {
     let server = &loaded.config.server;
     if server.enabled && !server.encrypt.0.is_empty() {
@@ -92,7 +91,7 @@ fn invalid_response_headers(config: &Config) -> Vec<String> {
     invalid.map(warning).collect()
 }
 
-/// A drain that a stop of the service does not begin, in a sentence.
+/// A warning if stopping the service would not trigger `drain_on_shutdown`.
 fn idle_drain(config: &Config) -> Option<String> {
     (config.client.enabled && config.client.drain_on_shutdown.is_some() && !config.leave_on_interrupt).then(|| {
         "client.drain_on_shutdown has no effect on `systemctl stop nomadd` without leave_on_interrupt = true".to_owned()

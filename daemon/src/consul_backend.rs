@@ -21,11 +21,11 @@ use tokio::time::{Instant, timeout, timeout_at};
 const SERVER_TIMEOUT: Duration = Duration::from_secs(7);
 /// How long the first request waits to learn whether the servers have ACLs on.
 const FIRST_GRANT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The pause before a read is repeated because no server could answer it.
+/// The interval between retries of a read that no server could serve.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// The most reads of keys in progress. Each is a stream on the connection that the node itself needs.
+/// The maximum number of concurrent KV reads. Each is a stream on the connection that the node itself needs.
 const MAX_KV_READS: usize = 512;
-/// No token is longer, and each distinct one takes a place in the cache.
+/// The maximum length of a token. Each distinct token takes a cache entry.
 const MAX_TOKEN_BYTES: usize = 8192;
 
 /// The backend of one agent.
@@ -82,7 +82,7 @@ impl ConsulBackend {
         Redacted(if self.enforces_acls().await { token.to_owned() } else { String::new() })
     }
 
-    /// Reads until the index differs from the caller's, or its wait is over. `latest` survives the end of the stream.
+    /// Reads until the index differs from the caller's or the wait times out. `latest` survives the end of the stream.
     async fn follow(
         &self,
         request: &KvReadRequest,
@@ -93,7 +93,8 @@ impl ConsulBackend {
         while let Some(response) = updates.next::<KvReadResponse>().await {
             let is_first = latest.is_none();
             let response = latest.insert(response?);
-            // After the first answer any change counts, also to a lower index: that is what a restored snapshot looks like.
+            // After the first response any change counts, even to a lower index, which is what a restored snapshot
+            // looks like.
             let seen = response.index.max(1);
             if response.error.is_some() || index.is_none_or(|index| seen > index || !is_first && seen != index) {
                 return Ok(());
@@ -146,7 +147,7 @@ impl Backend for ConsulBackend {
         let (started, index) = (Instant::now(), blocking.map(|blocking| blocking.index));
         let wait = blocking.map_or(Duration::ZERO, |blocking| blocking.wait);
         let mut latest = None;
-        // First the current value, which is worth the longer wait; then the change.
+        // Wait for the current value first, with the longer timeout, and then for a change.
         for (index, deadline) in [(None, started + SERVER_TIMEOUT), (index, started + wait)] {
             let read = async {
                 loop {

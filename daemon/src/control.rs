@@ -1,4 +1,4 @@
-//! What the API may ask of the agent around it: its description, its members, its metrics.
+//! Implements the API's [`Control`] trait: the agent's description, members and metrics.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,12 +19,12 @@ use crate::hosts::Hosts;
 use crate::join;
 use crate::measure::Measures;
 
-/// The agent, as the API sees it.
+/// The agent's implementation of [`Control`].
 pub struct AgentControl {
     pub config: Config,
     pub name: String,
     pub server: Option<Server>,
-    /// The servers of an agent that is none itself.
+    /// The server list of a client-only agent.
     pub servers: Option<Servers>,
     /// Whether gossip is encrypted.
     pub encrypted: bool,
@@ -36,7 +36,7 @@ pub struct AgentControl {
 }
 
 impl AgentControl {
-    /// This agent as a member, when there is no gossip that says so.
+    /// This agent's member entry, synthesized if gossip has none.
     fn member(&self) -> AgentMember {
         let Some(server) = &self.server else { return AgentMember::default() };
         let own = format!("{}.{}", self.name, self.config.region);
@@ -184,7 +184,7 @@ impl AgentControl {
         }
     }
 
-    /// Reads what is only worth reading when somebody asks.
+    /// Updates the gauges that are only sampled on request.
     fn gauge(&self) {
         if let Some(server) = &self.server {
             metrics::gauge!("nomad.raft.appliedIndex").set(server.state().index() as f64);
@@ -192,7 +192,7 @@ impl AgentControl {
     }
 }
 
-/// How long ago the leader was heard, as Nomad writes it: the leader itself says 0.
+/// The time since the last contact with the leader, in Nomad's format. The leader itself reports 0.
 fn contact(since: Duration) -> String {
     if since.is_zero() {
         "0".to_owned()
@@ -203,7 +203,7 @@ fn contact(since: Duration) -> String {
     }
 }
 
-/// The servers that a raft configuration consists of, as Nomad writes them.
+/// The servers of a Raft configuration, in Nomad's format.
 fn members(configuration: &Configuration) -> String {
     let one = |member: &Member| {
         let suffrage = if member.voter { "Voter" } else { "Nonvoter" };

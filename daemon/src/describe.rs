@@ -1,4 +1,4 @@
-//! The agent's configuration, told to each room in its own words.
+//! Translates the agent's configuration into the configuration types of the server, client and Raft crates.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -16,14 +16,14 @@ use nomadd_server::config::SearchConfig;
 use crate::folders::Folders;
 use crate::{driver_config, integrations};
 
-/// The bounds and policies of the log.
+/// Applies the Raft snapshot and log retention settings.
 pub fn raft_limits(config: &Config, limits: &mut nomadd_raft::Limits) {
     limits.snapshot_threshold = config.server.raft_snapshot_threshold;
     limits.snapshot_interval = config.server.raft_snapshot_interval.to_std();
     limits.trailing_logs = config.server.raft_trailing_logs;
 }
 
-/// The server's.
+/// The server's configuration.
 pub fn server(config: &Config, name: &str, id: &str, folder: PathBuf) -> nomadd_server::Config {
     let of = &config.server;
     let mut server = nomadd_server::Config::new(folder);
@@ -87,7 +87,7 @@ pub fn scheduler(of: &nomadd_config::Scheduler) -> SchedulerConfiguration {
     }
 }
 
-/// What the server says of itself in gossip.
+/// The server's gossip tags.
 pub fn tags(config: &Config, id: &str) -> BTreeMap<Text, Text> {
     let (host, port) = config.advertise_rpc.rsplit_once(':').unwrap_or((&config.advertise_rpc, "0"));
     let expect = config.server.bootstrap_expect.to_string();
@@ -114,7 +114,7 @@ pub fn tags(config: &Config, id: &str) -> BTreeMap<Text, Text> {
     tags
 }
 
-/// The client's.
+/// The client's configuration.
 pub fn client(config: &Config, folders: &Folders, name: &str) -> anyhow::Result<ClientConfig> {
     let of = &config.client;
     let development = config.mode == Mode::Development;
@@ -186,7 +186,7 @@ pub fn client(config: &Config, folders: &Folders, name: &str) -> anyhow::Result<
             hairpin: if network.hairpin { Hairpin::On } else { Hairpin::Off },
             ..Bridge::default()
         },
-        // As in Nomad: who names networks means to keep them apart, and servers give a port out once on each.
+        // As in Nomad, named host networks are kept apart: servers can assign the same port once on each.
         reach: if network.wildcard && of.host_networks.is_empty() { Reach::EveryAddress } else { Reach::OwnAddress },
     };
     client.min_dynamic_port = of.min_dynamic_port;
@@ -202,7 +202,7 @@ pub fn client(config: &Config, folders: &Folders, name: &str) -> anyhow::Result<
         "direct" => SupervisorChoice::Direct,
         _ => SupervisorChoice::Auto,
     };
-    // Who starts the agent is told of the warnings by `check`.
+    // `config_check` reports the warnings.
     driver_config::apply(config, &mut client.drivers)?;
     client.options = of.options.clone();
     client.gc = GcConfig {
@@ -215,7 +215,7 @@ pub fn client(config: &Config, folders: &Folders, name: &str) -> anyhow::Result<
     Ok(client)
 }
 
-/// The folders of the host that jobs may mount.
+/// The host directories that jobs may mount.
 pub fn host_volumes(of: &nomadd_config::Client) -> BTreeMap<String, HostVolume> {
     let volume =
         |volume: &nomadd_config::HostVolume| HostVolume { path: volume.path.clone(), read_only: volume.read_only };

@@ -1,4 +1,5 @@
-//! Wires service discovery: DNS and the Consul API over this agent's cache, and the ways by which tasks and the host reach them.
+//! Wires up service discovery: DNS and the Consul API on this agent's cache, and the resolver settings of tasks and the
+//! host.
 
 use std::net::Ipv4Addr;
 use std::pin::Pin;
@@ -60,9 +61,10 @@ impl Discovery {
         let cache = Arc::new(OnceLock::new());
         let served = nomadd_discovery::Config { identity, dns, consul_api, recursors, bridge };
         let listeners = Listeners::start(served, Arc::clone(&cache) as _, runtime);
-        // Whoever holds the DNS port is most likely a Consul agent, and the host may already send the domain there.
+        // Another process on the DNS port is most likely a Consul agent, and the host may already route the domain to
+        // it.
         let has_dns = listeners.address(Service::Dns).is_some();
-        // With a real Consul the cache answers from there, and tasks reach it on sockets of their own.
+        // With a real Consul the cache is fed from it, and tasks reach the cache on separate sockets.
         let resolver = match (has_dns || settings.external_consul) && isolates && settings.task_dns {
             true => task_resolver(&listeners, bridge, config, folders, runtime).await,
             false => None,
@@ -84,7 +86,7 @@ impl Discovery {
         nomadd_network::Discovery { listeners: Some(Arc::clone(&self.listeners) as _), resolver: self.resolver.clone() }
     }
 
-    /// Begins to answer from the client's cache, or else from the server's state.
+    /// Starts serving from the client's cache, or else from the server's state.
     pub fn serve(
         &self,
         config: &Config,

@@ -1,8 +1,8 @@
-//! `nomadd doctor`: whether this host can run an agent and its tasks, and how to repair what is missing. Works with and without a
-//! running agent; changes nothing but a small file that it writes and removes to time the disk.
+//! `nomadd doctor`: checks whether this host can run an agent and its tasks, and suggests repairs. It works with or
+//! without a running agent, and changes nothing except a small temporary file that times the disk.
 //!
-//! `gather` looks at the host, `judge` decides (pure), `show` writes. Exit codes: 0 well (advice does not count), 1 there are
-//! problems, 2 something could not be looked at.
+//! `gather` collects facts, `checks` evaluates them without I/O, and `report` prints the findings. The exit code is 0
+//! if there is at most advice, 1 if there are problems, and 2 if something could not be checked.
 
 mod facts;
 mod gather;
@@ -14,19 +14,19 @@ use std::process::ExitCode;
 
 pub use show::Form;
 
-/// Where packages put the configuration.
+/// The configuration directory of the packages.
 const USUAL: &str = "/etc/nomad.d";
 
-/// What is asked for.
+/// The options of `nomadd doctor`.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Options {
-    /// Files and folders of the agent's configuration; the usual place when there are none.
+    /// The agent's configuration files and directories; the packages' directory if empty.
     pub files: Vec<PathBuf>,
-    /// In which form the answer is written.
+    /// The output format.
     pub form: Form,
 }
 
-/// Looks, judges, writes.
+/// Collects facts, checks them and prints the findings.
 pub fn run(options: &Options) -> ExitCode {
     let mut files = options.files.clone();
     if files.is_empty() && PathBuf::from(USUAL).exists() {

@@ -8,13 +8,13 @@ use nomadd_driver::DriverConfig;
 use nomadd_driver::registry::{Selection, Switch};
 use serde_json::Value;
 
-/// Blocks of the driver that runs containers: Nomad's two have it in common here.
+/// The `plugin` block names of the container driver, which replaces both of Nomad's.
 const OF_CONTAINERS: [&str; 4] = ["docker", "oci", "podman", "nomad-driver-podman"];
-/// Blocks of the other drivers.
+/// The `plugin` block names of the other drivers.
 const OF_PROCESSES: [&str; 5] = ["raw_exec", "exec", "java", "qemu", "mock_driver"];
 
-/// The drivers' own blocks (`plugin "raw_exec" { config { … } }`) and the old options (`driver.raw_exec.enable`). Returns what
-/// has no effect, in a sentence each.
+/// Applies the `plugin` blocks and legacy options such as `driver.raw_exec.enable` to `drivers`. Returns a warning for
+/// each setting without effect.
 pub fn apply(config: &Config, drivers: &mut DriverConfig) -> anyhow::Result<Vec<String>> {
     let mut warnings = Vec::new();
     let listed = |names: [&str; 2]| -> BTreeSet<String> {

@@ -1,16 +1,17 @@
-//! The effective configuration of the agent in Nomad's names, as `/v1/agent/self` shows it.
+//! The agent's effective configuration under Nomad's field names, for `/v1/agent/self`.
 //!
-//! Secrets have no place in it. What this build does not have stands there switched off, because programs that know Nomad read it.
+//! Secrets are redacted. Some unsupported features appear as disabled, because tools written for Nomad read their
+//! fields.
 
 use std::path::Path;
 
 use nomadd_config::{Artifact, Client, Config, Consul, Join, Mode, Search, Secret, Server, Ui, Vault};
 use serde_json::{Map, Value, json};
 
-/// Nomad's default for how long answers about rights are kept, in nanoseconds.
+/// Nomad's default TTL of the ACL cache, in nanoseconds.
 const HALF_MINUTE: u64 = 30_000_000_000;
 
-/// All of it.
+/// The `config` object of `/v1/agent/self`.
 pub fn configuration(config: &Config, name: &str) -> Map<String, Value> {
     let mut all = Map::new();
     for part in [agent(config, name), surroundings(config)] {

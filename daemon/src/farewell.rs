@@ -1,7 +1,7 @@
-//! What an agent does for its node before it ends: drains it when it leaves in order and its configuration says so, and ends
-//! its tasks when the machine goes down. Called by `agent` before anything stops.
+//! Node shutdown: drains the node on a graceful leave if so configured, and stops tasks when the host shuts down.
+//! `agent` calls this before it stops any component.
 //!
-//! The drain asks the agent's own API, as `node drain -self` does.
+//! The drain uses the agent's own API, as `node drain -self` does.
 
 use std::time::Duration;
 
@@ -15,20 +15,20 @@ use serde_json::{Value, json};
 use crate::agent::say;
 use crate::sd_notify;
 
-/// Servers move the last allocation a little after the deadline.
+/// Servers migrate the last allocation slightly after the deadline.
 const GRACE: Duration = Duration::from_secs(5);
-/// How long one question waits for news.
+/// The wait of each blocking query.
 const LOOK: Duration = Duration::from_secs(2);
-/// The pause before a question that nobody answered, or to which no news come, is asked again.
+/// The interval between polls, and between retries of a failed request.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// How long a machine that goes down waits for its tasks: for their kill_timeout and shutdown_delay, one after another where
-/// they end so, and for poststop tasks, which nothing else limits. systemd itself gives up on a shutdown after half an hour.
+/// How long a host shutdown waits for tasks. It covers `kill_timeout` and `shutdown_delay`, in sequence for ordered
+/// tasks, and poststop tasks, which have no other limit. systemd itself gives up after half an hour.
 const LONGEST_END: Duration = Duration::from_secs(900);
-/// How often the service manager hears that this still goes on, and for how long each time.
+/// How often the service manager's stop timeout is extended, and by how much.
 const SIGN_OF_LIFE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(30));
 
-/// Ends all tasks because the machine goes down: in the order that their jobs say, poststop tasks included.
+/// Stops all tasks for a host shutdown, in the order that their jobs define and including poststop tasks.
 pub async fn end_tasks(client: &Client, connection: &dyn Connection) {
     say(format_args!("==> The host shuts down: ending its tasks..."));
     let ended = client.stop_with_host(connection);
@@ -50,12 +50,12 @@ pub async fn end_tasks(client: &Client, connection: &dyn Connection) {
     tracing::error!(running, "tasks did not end within {} s; systemd ends them", LONGEST_END.as_secs());
 }
 
-/// Drains the node and returns when it is drained, its tasks have ended and others have fetched the files that move, when the
-/// deadline is over, or when no server takes the order.
+/// Drains the node. Returns when its tasks have stopped and their files have migrated, when the deadline passes, or if
+/// the drain request fails.
 pub async fn drain(app: &App, client: &Client, drain: Drain) {
     let deadline = drain.deadline.to_std() + GRACE;
     let end = tokio::time::Instant::now() + deadline;
-    // The service manager's patience is for stops that move nothing.
+    // The service manager's stop timeout does not allow for a drain.
     sd_notify::tell(&format!("EXTEND_TIMEOUT_USEC={}", (deadline + GRACE).as_micros()));
     say(format_args!("==> Draining this node (at most {} s)...", deadline.as_secs()));
     let empty = async {
@@ -98,7 +98,7 @@ async fn drained(app: &App, node: NodeId, drain: Drain) -> Result<(), String> {
     }
 }
 
-/// Waits for what has to leave the node: at a drain's deadline, or when it is forced, the drain is over before that has ended.
+/// Waits until the drained allocations have stopped. A forced drain, or one at its deadline, completes before they do.
 async fn ended(app: &App, node: NodeId) {
     loop {
         match ask(app, Method::GET, &format!("/v1/node/{node}/allocations"), &Value::Null).await {
@@ -110,7 +110,7 @@ async fn ended(app: &App, node: NodeId) {
     }
 }
 
-/// Whether servers want an allocation, in the API's form, to end here, and it has not.
+/// Whether an allocation, in its API form, must stop on this node and has not yet.
 fn is_leaving(allocation: &Value) -> bool {
     let told = allocation["DesiredTransition"]["Migrate"] == true || allocation["DesiredStatus"] != "run";
     told && !["complete", "failed", "lost"].iter().any(|status| allocation["ClientStatus"] == *status)

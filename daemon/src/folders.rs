@@ -1,4 +1,4 @@
-//! The folders of an agent: those of its configuration, or a temporary one in development.
+//! The layout of the data directory, which is temporary for a development agent without `data_dir`.
 
 use std::fs::DirBuilder;
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
@@ -11,9 +11,9 @@ use nomadd_config::Config;
 /// The size limit of the small files in which the agent persists addresses of itself and its peers.
 pub const MAX_STATE_FILE_BYTES: u64 = 1 << 20;
 
-/// Where things are kept. A temporary folder goes when this is dropped.
+/// The agent's directories. A temporary data directory is removed on drop.
 pub struct Folders {
-    /// The server's own folder.
+    /// The server's data.
     pub server: PathBuf,
     /// The client's state.
     pub state: PathBuf,
@@ -26,7 +26,7 @@ pub struct Folders {
     temporary: Option<Temporary>,
 }
 
-/// A folder that goes when this is dropped, but for what somebody has mounted in it.
+/// A directory that is removed on drop, except for file systems mounted in it.
 struct Temporary(PathBuf);
 
 impl Drop for Temporary {
@@ -38,7 +38,7 @@ impl Drop for Temporary {
 }
 
 impl Folders {
-    /// Those of a configuration; where it names none they are below `root`.
+    /// The configured directories, with defaults below `root`.
     pub fn below(root: &Path, config: &Config) -> Self {
         let or = |chosen: &Option<PathBuf>, name: &str| chosen.clone().unwrap_or_else(|| root.join(name));
         Self {
@@ -51,7 +51,8 @@ impl Folders {
         }
     }
 
-    /// What an agent goes on from. One that finds it empty is a new one: without its jobs, their files, and the volumes of containers.
+    /// The directories with persistent state. An agent that finds them empty starts afresh, without its jobs, their
+    /// files and container volumes.
     fn kept(&self, config: &Config) -> Vec<PathBuf> {
         let volumes = images(&self.allocations).join("volumes");
         let of_client = [self.allocations.clone(), self.state.clone(), volumes];
@@ -59,21 +60,21 @@ impl Folders {
         of_client.chain(config.server.enabled.then(|| self.server.clone())).collect()
     }
 
-    /// Volumes of containers that an agent with the same `data_dir` has made, and where this one would begin without them: images and
-    /// volumes are beside the allocations, so a new `client.alloc_dir` moves their place.
+    /// The old and new location of the container volumes, if a change of `client.alloc_dir` would strand them. Images
+    /// and volumes are stored next to the allocation directory.
     fn left_behind(&self, root: &Path) -> Option<(PathBuf, PathBuf)> {
         let [before, now] = [&root.join("alloc"), &self.allocations].map(|folder| images(folder).join("volumes"));
-        // Beside them are files by which tasks lock them.
+        // Dot files there are the volumes' lock files.
         let is_volume = |entry: std::fs::DirEntry| !entry.file_name().as_encoded_bytes().starts_with(b".");
         let has_volumes = std::fs::read_dir(&before).ok()?.flatten().any(is_volume);
         (has_volumes && !now.exists()).then_some((before, now))
     }
 
-    /// Finds or makes the folders; an unwritable one is named.
+    /// Creates the directories that are missing. An error names the one that failed.
     pub fn prepare(config: &Config) -> anyhow::Result<Self> {
         let temporary = match &config.data_dir {
             Some(_) => None,
-            // Tasks of other users must be able to pass through to their allocation.
+            // Tasks of other users must be able to traverse it to reach their allocation.
             None => Some(
                 tempfile::Builder::new()
                     .prefix("nomadd-dev-")
@@ -99,7 +100,7 @@ impl Folders {
             );
         }
         let wanted = [
-            // First: folders above it are made with its mode, and tasks of other users pass through them, too.
+            // This comes first: missing parents get its mode, and tasks of other users must traverse them too.
             (config.client.enabled, &folders.allocations),
             (config.server.enabled, &folders.server),
             (config.client.enabled, &folders.state),
@@ -113,7 +114,7 @@ impl Folders {
         Ok(Self { temporary, ..folders })
     }
 
-    /// Whether the state is only for this run.
+    /// Whether the state is discarded when the agent exits.
     pub fn is_temporary(&self) -> bool {
         self.temporary.is_some()
     }

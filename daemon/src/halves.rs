@@ -1,4 +1,4 @@
-//! The halves of an agent and how they are started: the server with its log, RPC and gossip; the client with its servers.
+//! Starts the agent's two roles: the server with Raft, RPC and gossip, and the client with its server list.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -26,17 +26,18 @@ use crate::network::Dialer;
 use crate::own_address::told;
 use crate::{describe, join};
 
-/// With this in its environment an agent acts as the next release: it can apply one more set of commands. For tests of rolling
-/// upgrades only; a data folder that was used so is refused without it.
+/// This environment variable makes the agent simulate the next release, with one more command set. It is only for tests
+/// of rolling upgrades; a data directory used with it is rejected without it.
 const REHEARSE: &str = "NOMADD_REHEARSE_NEXT_RELEASE";
 
-/// How long a leader may take to hand over before it goes.
+/// The timeout of a leadership transfer at shutdown.
 const HAND_OVER: Duration = Duration::from_secs(2);
-/// How long the others may take to remove a server that leaves. Their leader may just be waiting for another server's answer.
+/// How long a leaving server waits to be removed. The leader may be waiting for another server's response.
 const REMOVAL: Duration = Duration::from_secs(8);
-/// How often an agent looks whether its server is up to date.
+/// How often the agent checks whether its server is up to date.
 const LOOK: Duration = Duration::from_secs(1);
-/// How long its node waits for that before it uses other servers: longer than for an election, and less than servers wait for a node.
+/// How long the local server may lag before the client uses other servers: longer than an election, and shorter than
+/// the node's heartbeat timeout.
 const PATIENCE: Duration = Duration::from_secs(3);
 
 /// The server of this agent.
@@ -44,14 +45,14 @@ pub struct ServerHalf {
     pub server: Server,
     pub raft: Raft,
     pub recovered: Recovered,
-    /// What it answers to other agents.
+    /// The RPC service for other agents.
     pub surface: Surface,
     pub gossip: Option<Gossip>,
     pub encrypted: bool,
 }
 
 impl ServerHalf {
-    /// Opens the log, listens for RPC, joins gossip.
+    /// Opens the Raft log, listens for RPC and joins gossip.
     pub async fn start(
         config: &Config,
         name: &str,
@@ -68,14 +69,14 @@ impl ServerHalf {
             nomadd_raft::Config::new(folders.server.join("raft"), member, durability, runtime.clone());
         raft_config.peers = Some(Arc::clone(&dialer) as _);
         let named = [&config.server.join.start[..], &config.server.join.retry[..]].concat();
-        // Who is told whom to join looks there first: that may be a cluster already.
+        // A server with join addresses tries them before it bootstraps, because a cluster may exist there.
         let looks = !named.is_empty() && config.mode != Mode::Development;
         let alone = config.server.bootstrap_expect == 1;
         raft_config.bootstrap = if alone && !looks { Bootstrap::Alone } else { Bootstrap::Wait };
         raft_config.commands = commands();
         describe::raft_limits(config, &mut raft_config.limits);
         let (raft, recovered) = Raft::open(raft_config).await.context("cannot open the server's log")?;
-        // After the log: a second agent over the same folder is told about the folder.
+        // Bind after opening the log, so that a second agent on the same data directory gets the clearer error.
         let listeners = listen(config).await?;
         let id = raft.id().to_string();
         let mut server_config = describe::server(config, name, &id, folders.server.clone());
@@ -96,7 +97,7 @@ impl ServerHalf {
         };
         if let Some(gossip) = &gossip {
             if alone && raft.configuration().members.is_empty() {
-                // Where nobody is yet, this server begins the cluster.
+                // If no server responds, this one bootstraps the cluster.
                 let _nobody = join::once(gossip, &named, config.ports.serf).await;
             }
             Cluster::start(server.clone(), gossip.clone());
@@ -106,7 +107,7 @@ impl ServerHalf {
         Ok(Self { server, raft, recovered, surface, gossip, encrypted })
     }
 
-    /// Goes in order: another server leads, and the others know that this one left.
+    /// Leaves gracefully: transfers leadership and announces the departure.
     pub async fn leave(&self) {
         if self.server.leads() && !self.server.others().is_empty() {
             match tokio::time::timeout(HAND_OVER, self.raft.transfer(None)).await {
@@ -117,7 +118,7 @@ impl ServerHalf {
         }
         if let Some(gossip) = &self.gossip {
             gossip.leave().await;
-            // It answers until it is removed: of two voters both are needed to make one.
+            // Keep serving until removed: with two voters, both are needed to commit the removal.
             let removed = tokio::time::timeout(REMOVAL, self.raft.until_removed());
             if !self.server.others().is_empty() && removed.await.is_err() {
                 tracing::warn!(
@@ -127,10 +128,10 @@ impl ServerHalf {
         }
     }
 
-    /// Stops without leaving; a leader hands over, so that nobody waits for an election.
+    /// Stops without leaving. A leader transfers leadership first, which avoids an election timeout.
     pub async fn stop(&self) {
         if self.server.leads() && !self.server.others().is_empty() {
-            // Whether or not it succeeds, the agent goes: the others elect one.
+            // If the transfer fails, the other servers hold an election.
             let _either = tokio::time::timeout(HAND_OVER, self.raft.transfer(None)).await;
         }
         if let Some(gossip) = &self.gossip {
@@ -156,7 +157,7 @@ async fn listen(config: &Config) -> anyhow::Result<Vec<RpcListener>> {
     for address in &config.rpc {
         match RpcListener::bind(*address).await {
             Ok(listener) => listeners.push(listener),
-            // A development agent is complete without others.
+            // A development agent works without other agents.
             Err(error) if config.mode == Mode::Development => {
                 tracing::warn!(%error, "other agents cannot reach this one");
             }
@@ -198,7 +199,7 @@ async fn gossip(
     Gossip::start(settings).await.context("cannot start gossip")
 }
 
-/// Dials servers; the one of this process without a network.
+/// Dials servers, and reaches the local one in-process.
 #[derive(Debug)]
 struct Near {
     address: String,
@@ -212,7 +213,7 @@ impl Dial for Near {
     }
 }
 
-/// The way of a node to servers when its agent is one of them.
+/// The server list of a client whose agent also runs a server.
 fn way_of_node(half: &ServerHalf, config: &Config, network: &Network, runtime: &Runtime) -> Servers {
     let own = InProcess::new(Arc::new(half.surface.clone()));
     let dial = Near { address: config.advertise_rpc.clone(), own, others: Dialer(network.clone()) };
@@ -224,8 +225,8 @@ fn way_of_node(half: &ServerHalf, config: &Config, network: &Network, runtime: &
     servers
 }
 
-/// Has a node keep to the server of its agent, and use the others while that one is out: its disk is full, its log was lost, or it
-/// is cut off.
+/// Pins the client to the local server, and fails over to the others while that one is unavailable because of a full
+/// disk, a lost log or a partition.
 async fn choose(servers: Servers, server: Server) {
     let (mut well, mut is_away) = (Instant::now(), false);
     loop {
@@ -247,8 +248,8 @@ async fn choose(servers: Servers, server: Server) {
     }
 }
 
-/// Where the other servers of the cluster are. Gossip may show those of another cluster, too: it counts only for a server that has no
-/// log.
+/// The RPC addresses of the cluster's other servers. Gossip may include servers of another cluster, so it is used only
+/// by a server without a log.
 fn others(server: &Server) -> Vec<String> {
     let members = server.raft().configuration().members.into_iter();
     let mut known: Vec<String> = members.map(|member| member.server.address).collect();
@@ -263,14 +264,14 @@ fn others(server: &Server) -> Vec<String> {
 /// The client of this agent.
 pub struct ClientHalf {
     pub client: Client,
-    /// Its way to servers.
+    /// The connection to the servers.
     pub connection: Arc<dyn Connection>,
-    /// The servers it knows, when this agent is none itself.
+    /// The server list of a client-only agent.
     pub servers: Option<Servers>,
 }
 
 impl ClientHalf {
-    /// Starts the node, over the server of this process and those that it knows, or over the servers of the configuration.
+    /// Starts the client, connected to the local server if there is one and otherwise to the configured servers.
     pub async fn start(
         config: &Config,
         client_config: ClientConfig,

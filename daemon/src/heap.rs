@@ -1,8 +1,8 @@
-//! The agent's memory: who gives it out, and how it goes back to the system after a burst.
+//! The global allocator, and returning memory to the system after a burst of work.
 //!
-//! jemalloc has less work than glibc's allocator with what is small and lives long, as the allocations of a cluster, and gives back by
-//! itself what nobody has used for ten seconds; its settings stand in .cargo/config.toml. Code that only the start or the burst needed
-//! is ours to unmap.
+//! jemalloc handles many small, long-lived objects with less work than glibc's allocator, and releases memory that has
+//! been unused for ten seconds; its settings are in .cargo/config.toml. This module also unmaps code pages that only
+//! start-up or a burst needed.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -15,13 +15,13 @@ use tikv_jemallocator::Jemalloc;
 #[global_allocator]
 static ALLOCATOR: Jemalloc = Jemalloc;
 
-/// How often the process looks at itself.
+/// How often the process samples its CPU time.
 const PAUSE: Duration = Duration::from_secs(5);
-/// So much processor time between two looks is a burst.
+/// This much CPU time between two samples counts as a burst.
 const BURST: Duration = Duration::from_millis(250);
 
-/// Starts what gives memory back: jemalloc's own thread, and the task that does so at once after each burst, code included. The start
-/// is the first.
+/// Starts jemalloc's background thread, and a task that releases memory and code pages after each burst. Start-up
+/// counts as the first burst.
 pub fn keep_small(runtime: &Runtime) {
     if let Err(error) = tikv_jemalloc_ctl::background_thread::write(true) {
         tracing::debug!(%error, "unused memory goes back only while there is work");
@@ -35,7 +35,7 @@ pub fn keep_small(runtime: &Runtime) {
             if now.saturating_sub(before) > BURST {
                 burst = true;
             } else if std::mem::take(&mut burst) {
-                // Gigabytes take the kernel a while.
+                // Releasing gigabytes blocks for a while.
                 let _stopping = pool.run(|| (purge(), unmap_code())).await;
             }
             before = now;
@@ -43,16 +43,16 @@ pub fn keep_small(runtime: &Runtime) {
     });
 }
 
-/// What all threads of this process have used.
+/// The CPU time used by all threads of this process.
 fn processor_time() -> Duration {
     let time = rustix::time::clock_gettime(ClockId::ProcessCPUTime);
     Duration::new(time.tv_sec.unsigned_abs(), u32::try_from(time.tv_nsec).unwrap_or(0))
 }
 
-/// Gives back what nobody uses, of all arenas.
+/// Releases the unused pages of all arenas.
 fn purge() {
     use std::ptr::null_mut;
-    // SAFETY: the name ends with a zero, and this control takes and returns nothing. 4096 stands for all arenas.
+    // SAFETY: the name is NUL-terminated, and this control takes and returns nothing. 4096 means all arenas.
     let code =
         unsafe { tikv_jemalloc_sys::mallctl(c"arena.4096.purge".as_ptr(), null_mut(), null_mut(), null_mut(), 0) };
     if code != 0 {
@@ -60,8 +60,8 @@ fn purge() {
     }
 }
 
-/// Unmaps the program's code. What is called again is mapped again from the page cache, in a microsecond for 16 pages; the rest the
-/// kernel may now forget. Probes and breakpoints that were set in it before are lost.
+/// Unmaps the binary's code pages. Code that runs again is mapped from the page cache, at a microsecond per 16 pages,
+/// and the kernel may evict the rest. Probes and breakpoints set earlier are lost.
 fn unmap_code() {
     let here = unmap_code as *const () as usize;
     let maps = std::fs::read_to_string("/proc/self/maps").unwrap_or_default();
@@ -72,7 +72,7 @@ fn unmap_code() {
     }
 }
 
-/// Where a line of `/proc/self/maps` has code of a file.
+/// The address range of a line of `/proc/self/maps`, if it is file-backed code.
 fn code_of(line: &str) -> Option<Range<usize>> {
     let mut fields = line.split_whitespace();
     let (addresses, rights, file) = (fields.next()?, fields.next()?, fields.nth(3)?);
@@ -85,7 +85,7 @@ fn code_of(line: &str) -> Option<Range<usize>> {
 mod tests {
     use super::*;
 
-    /// How much of files is resident, most of it code, in kB.
+    /// The resident size of file-backed mappings, mostly code, in kB.
     fn mapped_files() -> Option<usize> {
         let text = std::fs::read_to_string("/proc/self/status").ok()?;
         text.lines().find_map(|line| line.strip_prefix("RssFile:")?.split_whitespace().next()?.parse().ok())
@@ -103,7 +103,7 @@ mod tests {
         ] {
             assert_eq!(of(other), None, "{other}");
         }
-        // Tests beside this one call code that comes back at once.
+        // Concurrent tests run code that is mapped again at once.
         let shrinks = || {
             let before = mapped_files().unwrap();
             unmap_code();

@@ -29,16 +29,16 @@ use crate::own_address::told;
 /// The port of an agent that has the default HTTP port. Other agents share their host, so they take a free one.
 const DEFAULT_PORT: u16 = 4649;
 const DEFAULT_HTTP_PORT: u16 = 4646;
-/// How often a server looks for changed keys.
+/// How often a server checks for changed keys.
 const CREDENTIALS_INTERVAL: Duration = Duration::from_secs(1);
-/// After its first seconds, a server looks for members that it does not know yet at every so many of those intervals.
+/// After its first seconds, a server searches for unknown members once per this many intervals.
 const RESEED_TICKS: u64 = 10;
 const MIN_JOIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_JOIN_BACKOFF: Duration = Duration::from_secs(60);
 /// How long the host list waits for a server's knowledge of hosts outside the pool.
 const LIST_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The bound port. It comes before the server and the client, which both advertise it.
+/// The bound gossip port. It is bound before the server and client start, because both advertise it.
 pub struct HostPort {
     sockets: Sockets,
     /// Where other members reach it.
@@ -55,7 +55,7 @@ pub struct Hosts {
     node: Option<(Arc<dyn Connection>, Credentials)>,
 }
 
-/// What the tasks of a member share.
+/// The state shared by a member's tasks.
 struct Membership {
     pool: HostPool,
     store: Store,
@@ -64,7 +64,8 @@ struct Membership {
 }
 
 impl HostPort {
-    /// Binds the port. Only one that the operator chose is worth refusing to start for: an agent works without gossip.
+    /// Binds the port. A failure is fatal only for an explicitly configured port, because an agent works without
+    /// gossip.
     pub async fn bind(config: &Config, folders: &Folders) -> anyhow::Result<Option<Self>> {
         if config.mode == Mode::Development {
             return Ok(None);
@@ -108,7 +109,8 @@ impl HostPort {
     }
 }
 
-/// The ports to try if they are free, and the one to insist on. The port of the last run keeps the agent's address stable.
+/// The ports to try first, and the fallback that must succeed. Reusing the last run's port keeps the agent's address
+/// stable.
 fn candidate_ports(config: &Config, previous: u16) -> (Vec<u16>, u16) {
     let ports = config.ports;
     if let Some(port) = ports.gossip {
@@ -183,7 +185,7 @@ impl Hosts {
         merge(known_to_server, members, own)
     }
 
-    /// Tells the other members that this agent leaves.
+    /// Announces to the other members that this agent is leaving.
     pub async fn leave(&self) {
         if let Some(gossip) = self.pool.as_ref().and_then(HostPool::gossip) {
             gossip.leave().await;

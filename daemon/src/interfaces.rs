@@ -1,4 +1,4 @@
-//! The interfaces of this host, for addresses in the configuration.
+//! Reads this host's network interfaces, for address templates in the configuration.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -8,7 +8,7 @@ use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 use nomadd_config::{Interface, Interfaces};
 
-/// Reads the interfaces; a host that does not tell has none.
+/// Lists the interfaces; none if the host does not report them.
 pub fn read() -> Interfaces {
     let default_routes = default_routes();
     let mut interfaces: BTreeMap<String, Interface> = BTreeMap::new();
@@ -51,7 +51,7 @@ fn is_inner(interface: &Path) -> bool {
     interface.join("bridge").exists() && !has_device(interface)
 }
 
-/// Whether an interface is a device, or rests on one as those of bonds and VLANs do.
+/// Whether an interface is a physical device or is stacked on one, as bonds and VLANs are.
 fn has_device(interface: &Path) -> bool {
     let is_lower = |entry: &std::fs::DirEntry| entry.file_name().to_string_lossy().starts_with("lower_");
     let mut below = std::fs::read_dir(interface).into_iter().flatten().flatten().filter(is_lower);

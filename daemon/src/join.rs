@@ -1,4 +1,4 @@
-//! Whom this agent joins: addresses of the configuration, and of commands (`exec:`) that print them.
+//! Joins servers at the configured addresses, or at those printed by `exec:` commands.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -13,15 +13,15 @@ use nomadd_server::Server;
 
 use crate::folders::MAX_STATE_FILE_BYTES;
 
-/// How long a command that prints addresses may take.
+/// The timeout of an `exec:` command.
 const COMMAND: Duration = Duration::from_secs(20);
-/// Before the configured tries a few quick ones: all servers of a cluster are started at about the same time.
+/// A few fast retries precede the configured ones, because all servers of a cluster start at about the same time.
 const QUICK: Duration = Duration::from_secs(1);
 const QUICK_TRIES: u64 = 15;
-/// How long the servers of a client may take to answer.
+/// How long a client waits for one of its servers to respond.
 const ANSWER: Duration = Duration::from_secs(3);
 
-/// Addresses as they are written, those of commands in place of the command; a port is added where there is none.
+/// Expands the configured addresses: runs `exec:` commands, and adds the default port where there is none.
 pub async fn addresses(written: &[String], port: u16) -> anyhow::Result<Vec<String>> {
     let (mut found, mut failed) = (Vec::new(), None);
     for text in written {
@@ -65,7 +65,8 @@ pub fn with_port(address: &str, port: u16) -> String {
     }
 }
 
-/// Joins once; nobody there is an error, unless this server itself is named there: then it may be the first.
+/// Joins `start_join` once. Reaching no server is an error, unless the list names this server, which may be the first
+/// to start.
 pub async fn start(gossip: &Gossip, join: &Join, port: u16) -> anyhow::Result<()> {
     if join.start.is_empty() {
         return Ok(());
@@ -82,17 +83,17 @@ fn tell(report: &JoinReport) {
     }
 }
 
-/// Joins whom it can; nobody there is an error.
+/// Makes one join attempt. Reaching no server is an error.
 pub async fn once(gossip: &Gossip, written: &[String], port: u16) -> anyhow::Result<()> {
     let report = gossip.join(&addresses(written, port).await?).await;
-    // Where all name the same first server, that one is joined by the others.
+    // If all servers name the same first server, that one is joined by the others.
     let has_company = gossip.members().iter().filter(|member| member.status == Status::Alive).count() > 1;
     anyhow::ensure!(report.joined > 0 || has_company, reasons(&report));
     tell(&report);
     Ok(())
 }
 
-/// Why nobody was joined.
+/// Describes why no server was joined.
 fn reasons(report: &JoinReport) -> String {
     if report.errors.is_empty() {
         let told = match report.own {
@@ -105,7 +106,7 @@ fn reasons(report: &JoinReport) -> String {
     reasons.join("; ")
 }
 
-/// Tries again and again in a task of its own, until somebody answers or the configured number of tries is over.
+/// Retries `retry_join` in a background task until a server responds or `retry_max` is reached.
 pub fn retry(server: Server, gossip: Gossip, join: Join, port: u16, runtime: &Runtime) {
     if join.retry.is_empty() {
         return;
@@ -123,8 +124,8 @@ pub fn retry(server: Server, gossip: Gossip, join: Join, port: u16, runtime: &Ru
     });
 }
 
-/// Tells a client's list where its servers are, in a task of its own. While none of them answers, commands are asked again:
-/// they may print other addresses by now. The file `kept` has for the next start who answered.
+/// Fills a client's server list in a background task. While no server responds, `exec:` commands are run again, since
+/// their output may change. Servers that responded are saved to a file for the next start.
 pub fn find(servers: Servers, written: Vec<String>, mut join: Join, port: u16, kept: PathBuf, runtime: &Runtime) {
     if written.is_empty() {
         tracing::warn!(
@@ -138,14 +139,14 @@ pub fn find(servers: Servers, written: Vec<String>, mut join: Join, port: u16, k
         let (mut answering, mut noted) = (servers.answering(), Vec::new());
         loop {
             insist(&join, 0, &runtime, || look(&servers, &written, port, &last)).await;
-            // A node that has joined goes on, however long its servers are away.
+            // Once a node has joined, it retries forever.
             join.retry_max = 0;
             while *answering.borrow_and_update() {
                 let mut found = servers.addresses();
                 found.sort();
                 if found != noted {
                     let (path, text) = (kept.clone(), format!("{written:?}\n{}\n", found.join("\n")));
-                    // Without it the next start finds them as this one did.
+                    // If the write fails, the next start uses only the configured addresses.
                     let write = move || nomadd_fs::write_atomic(path, text.as_bytes(), 0o600, Durability::Unsynced);
                     drop(runtime.pool.run(write).await);
                     noted = found;
@@ -159,15 +160,15 @@ pub fn find(servers: Servers, written: Vec<String>, mut join: Join, port: u16, k
     });
 }
 
-/// The servers that an earlier agent found for what is written.
+/// The servers that an earlier run saved for the same configured addresses.
 fn found_last(kept: &Path, written: &[String]) -> Vec<String> {
     let text = nomadd_fs::read_text(kept, MAX_STATE_FILE_BYTES).unwrap_or_default();
     let found = text.strip_prefix(&format!("{written:?}\n")).unwrap_or_default();
     found.lines().map(str::to_owned).collect()
 }
 
-/// Looks for servers where it is written, unless one answers already; then where they were last: their names do not resolve while
-/// the name server is a job of theirs that has yet to begin, as after a power cut.
+/// Tries the configured addresses, unless a server already responds, and then the saved ones. The configured names may
+/// not resolve if the DNS server is a job that has yet to start, as after a power cut.
 async fn look(servers: &Servers, written: &[String], port: u16, last: &[String]) -> anyhow::Result<()> {
     let mut answering = servers.answering();
     if *answering.borrow() {
@@ -191,7 +192,7 @@ async fn look(servers: &Servers, written: &[String], port: u16, last: &[String])
     anyhow::bail!("none of {:?} answers", servers.addresses())
 }
 
-/// Tries until it succeeds. When the configured number of tries is over, the agent ends.
+/// Retries until an attempt succeeds. When `retry_max` is reached, the agent exits.
 async fn insist<F>(join: &Join, quick: u64, runtime: &Runtime, attempt: impl Fn() -> F)
 where
     F: Future<Output = anyhow::Result<()>>,
@@ -209,7 +210,8 @@ where
     }
 }
 
-/// The pause after so many tries that failed; none when `retry_max` more have failed after the quick ones and the first.
+/// The delay after `failed` attempts; `None` once the fast retries, the first regular attempt and `retry_max` more have
+/// failed.
 fn pause(failed: u64, quick: u64, join: &Join) -> Option<Duration> {
     let configured = join.retry_interval.to_std();
     match failed.checked_sub(quick + 1) {
@@ -255,7 +257,7 @@ mod tests {
         assert_eq!(pause(1_000_000, 2, &Join { retry_max: 0, ..join }), Some(Duration::from_secs(15)));
     }
 
-    /// Servers that answer at one address only.
+    /// A dialer whose servers respond at only one address.
     #[derive(Debug)]
     struct Only(&'static str);
     #[derive(Debug)]
@@ -290,7 +292,7 @@ mod tests {
         let join = Join { retry_interval: nomadd_model::Duration(1_000_000), ..Join::default() };
         let kept = folder.path().join("kept");
         find(servers.clone(), vec![format!("exec:cat {}", printed.display())], join, 7, kept, &runtime);
-        // It fails a few times, then the servers are there.
+        // The command fails a few times before it prints the servers.
         tokio::time::sleep(Duration::from_millis(50)).await;
         std::fs::write(&printed, "b").unwrap();
         servers.answering().wait_for(|answers| *answers).await.unwrap();

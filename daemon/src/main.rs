@@ -1,7 +1,7 @@
-//! The nomadd binary: the agent, its configuration's check, the host's, its version. Wiring only.
+//! The nomadd binary: the agent, `config validate`, `doctor` and `version`. It contains only wiring.
 //!
-//! Called by their names it is also the command line, the helper for images and the worker for templates. They share most of
-//! their code, and packages install it once.
+//! It is a multi-call binary: under their names it also runs as the CLI, the image helper and the template worker. They
+//! share most of their code, so packages install it once.
 
 mod agent;
 mod cli;
@@ -34,9 +34,9 @@ mod ways;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-/// The version of Nomad whose API, job files and texts this build speaks.
+/// The Nomad version whose API, job files and messages this build is compatible with.
 pub const NOMAD_VERSION: &str = "2.0.5";
-/// Our own version.
+/// The version of nomadd.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 fn main() -> ExitCode {

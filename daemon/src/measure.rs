@@ -1,4 +1,4 @@
-//! Metrics: counted anywhere through the `metrics` facade, shown in Nomad's JSON and in Prometheus' text form.
+//! Records the metrics of the `metrics` facade, and renders them in Nomad's JSON and Prometheus' text format.
 
 mod distribution;
 
@@ -17,11 +17,11 @@ use distribution::{Distribution, INTERVAL};
 /// The quantiles of each histogram, as Nomad's.
 const QUANTILES: [(f64, &str); 3] = [(0.5, "0.5"), (0.9, "0.9"), (0.99, "0.99")];
 
-/// The measures of this process; a clone shows the same.
+/// The metrics recorder of this process. Clones share its data.
 #[derive(Clone)]
 pub struct Measures(Arc<Registry<Key, Totals>>);
 
-/// What is kept of each measure: numbers, never the samples themselves, so that nothing grows with time.
+/// The storage for metrics. It holds aggregates and never samples, so memory does not grow over time.
 struct Totals;
 
 impl Storage<Key> for Totals {
@@ -50,15 +50,16 @@ impl HistogramFn for Total {
     }
 }
 
-/// The number of the interval that runs.
+/// The number of the current interval.
 fn running() -> u64 {
-    // A few milliseconds off, and cheap: this is read for every sample.
+    // The coarse clock is a few milliseconds off but cheap, and this runs for every sample.
     let now = rustix::time::clock_gettime(rustix::time::ClockId::MonotonicCoarse);
     now.tv_sec.unsigned_abs() / INTERVAL
 }
 
 impl Measures {
-    /// Installs the recorder; a second one in the same process only sees what is recorded through itself.
+    /// Installs the global recorder. A second recorder in the same process sees only what is recorded through it
+    /// directly.
     pub fn install() -> Self {
         let measures = Self(Arc::new(Registry::new(Totals)));
         // Fails only when one is installed already (tests).
@@ -81,7 +82,7 @@ impl Measures {
         self.0.get_histogram_handles().into_iter().filter_map(taken).collect()
     }
 
-    /// Nomad's JSON form, with gauges that were read for it.
+    /// Renders Nomad's JSON format, including the gauges in `read`.
     pub fn summary(&self, now: Time, read: &[Read]) -> MetricsSummary {
         let gauges = self.gauges().into_iter().map(|(key, value)| GaugeValue {
             name: key.name().to_owned(),
@@ -117,7 +118,7 @@ impl Measures {
                 mean: newest.sum() / newest.count() as f64,
                 min: newest.min(),
                 max: newest.max(),
-                // Of the sum for each second, as Nomad tells it.
+                // The sum per second, as Nomad reports it.
                 rate: newest.sum() / INTERVAL as f64,
                 stddev: newest.deviation(),
             })
@@ -131,7 +132,7 @@ impl Measures {
         }
     }
 
-    /// Prometheus' text form: Nomad's names with underscores.
+    /// Renders Prometheus' text format, with underscores in Nomad's names.
     pub fn prometheus(&self, read: &[Read]) -> String {
         let mut text = String::new();
         let mut last = String::new();
@@ -146,7 +147,7 @@ impl Measures {
             head(&mut text, &name, "gauge");
             let _infallible = writeln!(text, "{name}{} {value}", braces(of_key(&key)));
         }
-        // All of one name stand together.
+        // Series with the same name must be adjacent.
         let mut read: Vec<&Read> = read.iter().collect();
         read.sort_by_key(|gauge| gauge.name);
         for gauge in read {
@@ -164,7 +165,7 @@ impl Measures {
             let name = flat(key.name());
             head(&mut text, &name, "summary");
             for (part, told) in QUANTILES {
-                // Nothing happened lately: Prometheus' libraries say so with NaN.
+                // Prometheus' client libraries report NaN if there are no recent samples.
                 let value = all.newest(running).map_or(f64::NAN, |newest| newest.quantile(part));
                 let labels = braces(of_key(&key).chain([("quantile", told)]));
                 let _infallible = writeln!(text, "{name}{labels} {value}");
@@ -223,7 +224,7 @@ mod tests {
     fn a_histogram_is_told_as_sums_since_the_start_and_as_it_was_lately() {
         let measures = Measures(Arc::new(Registry::new(Totals)));
         let key = Key::from_static_name("nomad.test");
-        // One that does not end while this test runs.
+        // An interval that does not end during this test.
         let far = u64::MAX / 2;
         let take = |value, running| {
             let record = |total: &Arc<Total>| total.0.lock().unwrap().record(value, running);

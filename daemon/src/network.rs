@@ -1,4 +1,4 @@
-//! The network of this agent, in the words of the rooms that use it, and the files of its transport security.
+//! Builds the agent's RPC network and HTTPS settings from the `tls` block, and reloads their certificates.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use nomadd_rpc::{
 };
 use nomadd_runtime::Runtime;
 
-/// Dials for calls; and for raft on connections of its own.
+/// Dials other agents. Raft traffic gets its own connections.
 #[derive(Clone, Debug)]
 pub struct Dialer(pub Network);
 
@@ -41,10 +41,10 @@ impl nomadd_raft::Peers for Dialer {
     }
 }
 
-/// The network and the certificates of the API; both read their files again when they are told to.
+/// The RPC network and the API's TLS settings. Both can reload their certificates.
 #[derive(Clone)]
 pub struct Security {
-    /// The way to other agents.
+    /// The RPC transport to other agents.
     pub network: Network,
     https: Option<Arc<Https>>,
 }
@@ -60,7 +60,7 @@ fn files(tls: &Tls) -> Option<TlsFiles> {
 }
 
 impl Security {
-    /// As the configuration says.
+    /// Reads the certificates that the configuration names.
     pub fn new(config: &Config, runtime: &Runtime) -> anyhow::Result<Self> {
         let tls = &config.tls;
         let files = files(tls);
@@ -87,13 +87,13 @@ impl Security {
         Ok(Self { network, https })
     }
 
-    /// How the API's listeners encrypt; `None`: they do not.
+    /// The TLS settings for the HTTP listeners; `None` for plain HTTP.
     pub fn encryption(&self) -> Option<Encryption> {
         let https = Arc::clone(self.https.as_ref()?);
         Some(Arc::new(move || https.config()))
     }
 
-    /// Reads the files again. What does not fit is refused whole, and the old certificates stay.
+    /// Reloads the certificates. If a set is invalid, the old one stays in use.
     pub fn reload(&self, tls: &Tls) -> anyhow::Result<()> {
         let Some(files) = files(tls) else {
             anyhow::ensure!(

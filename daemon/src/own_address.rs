@@ -1,4 +1,4 @@
-//! Which address other servers are told of this one, where its configuration has a name.
+//! Resolves the server's advertised RPC address if the configuration gives a host name.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -9,18 +9,18 @@ use nomadd_fs::Durability;
 
 use crate::folders::MAX_STATE_FILE_BYTES;
 
-/// How long it may take to find the address of this server's own name: longer than it takes to pass over a name server that is down,
-/// and less than servers wait for the node of an agent that restarts.
+/// The timeout for resolving the name: long enough to skip a name server that is down, and shorter than the heartbeat
+/// timeout of a restarting node.
 const OWN_NAME: Duration = Duration::from_secs(7);
 
-/// The address of a name that other servers are told, who know one of each other. 0.0.0.0 means IPv4 first, as in Nomad: firewalls
-/// mostly let that pass, and on a host that has both IPv6 is found first.
+/// Picks the one address to advertise among those of a name, preferring the bind address's family. As in Nomad, 0.0.0.0
+/// prefers IPv4: firewalls usually allow it, while a dual-stack host resolves IPv6 first.
 pub fn told(bind: SocketAddr, found: impl Iterator<Item = SocketAddr>) -> Option<SocketAddr> {
     found.min_by_key(|address| address.is_ipv6() != bind.is_ipv6())
 }
 
-/// Where others reach the server of this agent, as `HOST:PORT`. In the place of a name they are told its address, as by Nomad: with
-/// that they connect anew also while no name server answers. The server's `folder` keeps it for a start at such a time.
+/// The RPC address to advertise, as `HOST:PORT`. As in Nomad a name is replaced by its address, so that peers can
+/// reconnect during a DNS outage. The result is saved in the server's directory for a start during such an outage.
 pub async fn reached_at(config: &Config, folder: &Path) -> String {
     let name = &config.advertise_rpc;
     if name.parse::<SocketAddr>().is_ok() {
@@ -39,8 +39,8 @@ pub async fn reached_at(config: &Config, folder: &Path) -> String {
     instead_of(name, found, &folder.join("advertised"))
 }
 
-/// Which address of its name is this server's: the one that its gossip has, else the only one of its family. None where others may
-/// know better: a host often has its name for itself (127.0.1.1), or for all its networks, those of containers too.
+/// Picks the address that gossip advertises, or else the only one of its family. Returns `None` if that is ambiguous: a
+/// host often resolves its own name to 127.0.1.1, or to addresses on all its networks, including those of containers.
 fn own(bind: SocketAddr, gossip: Option<IpAddr>, found: &[SocketAddr]) -> Option<SocketAddr> {
     let usable = || found.iter().copied().filter(|address| !address.ip().is_loopback());
     let best = told(bind, usable())?;
@@ -48,16 +48,16 @@ fn own(bind: SocketAddr, gossip: Option<IpAddr>, found: &[SocketAddr]) -> Option
     usable().find(|address| Some(address.ip()) == gossip).or(is_only.then_some(best))
 }
 
-/// Whether this host has an address: a name server, or what was kept, may tell the one of before.
+/// Whether the address is local. DNS or the saved file may still have a previous address.
 fn is_here(address: &SocketAddr) -> bool {
     std::net::UdpSocket::bind((address.ip(), 0)).is_ok()
 }
 
-/// What others are told in the place of a name: what was found; when nobody answered, what an earlier start has `kept`; else the name.
+/// The address to advertise for a name: the resolved one, the saved one if DNS failed, or else the name itself.
 fn instead_of(name: &str, found: Result<Option<SocketAddr>, String>, kept: &Path) -> String {
     match found {
         Ok(Some(address)) => {
-            // Without it a start while no name server answers has only the name.
+            // If the write fails, a start during a DNS outage advertises the name.
             drop(nomadd_fs::write_atomic(kept, format!("{name} {address}\n").as_bytes(), 0o600, Durability::Unsynced));
             address.to_string()
         }

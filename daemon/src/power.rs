@@ -1,8 +1,8 @@
-//! Why the agent is stopped: with the machine, whose tasks it then ends; only to be started again, as an upgrade does; or by itself.
+//! Finds out why the agent is being stopped: a host shutdown, a restart as during an upgrade, or a plain stop.
 //!
-//! Asks systemd for its jobs. It has one for `shutdown.target` from the moment when a poweroff, reboot, halt or kexec begins
-//! until the end, whoever ordered it, and none in a stop, restart or upgrade of the agent. Another init tells nothing of the
-//! kind; there an agent's stop is always its own.
+//! It asks systemd for its job queue. A job for `shutdown.target` exists during the whole of a poweroff, reboot, halt
+//! or kexec, and never during a stop, restart or upgrade of the agent. Other init systems offer nothing similar, so
+//! there every stop is a plain one.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -12,24 +12,25 @@ use tokio::process::Command;
 
 use crate::sd_notify;
 
-/// How long systemd may take to answer: it is busy stopping hundreds of units, and without its answer tasks end in no order.
+/// The timeout of the query. systemd may be busy stopping hundreds of units, and without its response tasks are killed
+/// in no order.
 const ANSWER_LIMIT: Duration = Duration::from_secs(20);
-/// How long the stop may take after that.
+/// How much time the rest of the shutdown gets after the query.
 const REST: Duration = Duration::from_secs(30);
-/// What the agent then goes by. Tasks go on, and a node that is to be drained at a stop is drained.
+/// The assumption if systemd does not respond: tasks keep running, and `drain_on_shutdown` applies.
 const IN_DOUBT: &str = "taken for a stop of the agent alone, and not for a restart";
-/// There when systemd has booted the host (sd_booted(3)).
+/// This directory exists if systemd booted the host (sd_booted(3)).
 const BOOTED: &str = "/run/systemd/system";
-/// The option with which systemctl asks the host's service manager, and the one for that of the agent's own user.
+/// The systemctl options that select the system's and the user's service manager.
 const SYSTEM: &str = "--system";
 const USER: &str = "--user";
 
-/// Whether the machine shuts down.
+/// Whether the host is shutting down.
 pub async fn goes_down() -> bool {
     has_job(&jobs(SYSTEM, "shutdown.target").await, "shutdown.target", "start")
 }
 
-/// Whether the agent is stopped only to be started again.
+/// Whether the agent is being restarted.
 pub async fn comes_back() -> bool {
     let cgroups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     match own_unit(&cgroups) {
@@ -38,13 +39,13 @@ pub async fn comes_back() -> bool {
     }
 }
 
-/// What a service manager has to do with a unit, in lines; none where it does not run or does not say.
+/// The service manager's queued jobs for a unit, one per line; empty if it is not running or does not respond.
 async fn jobs(manager: &str, unit: &str) -> String {
     if !Path::new(BOOTED).is_dir() {
         return String::new();
     }
     sd_notify::tell(&format!("EXTEND_TIMEOUT_USEC={}", (ANSWER_LIMIT + REST).as_micros()));
-    // Over systemd's own socket, for root: the bus may be gone.
+    // As root, systemctl uses systemd's private socket, which works after D-Bus has stopped.
     let mut asked = Command::new("systemctl");
     asked.args([manager, "list-jobs", "--plain", "--no-legend", "--no-pager", unit]);
     asked.stdin(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
@@ -58,7 +59,7 @@ async fn jobs(manager: &str, unit: &str) -> String {
     String::new()
 }
 
-/// From lines such as `1234 shutdown.target start waiting`.
+/// Searches lines such as `1234 shutdown.target start waiting`.
 fn has_job(jobs: &str, unit: &str, kind: &str) -> bool {
     jobs.lines().any(|line| {
         let words: Vec<&str> = line.split_ascii_whitespace().collect();
@@ -66,11 +67,11 @@ fn has_job(jobs: &str, unit: &str, kind: &str) -> bool {
     })
 }
 
-/// The service that the lines of `/proc/self/cgroup` name, and before it whose it is.
+/// The service manager option and the service name, from the lines of `/proc/self/cgroup`.
 fn own_unit(cgroups: &str) -> Option<(&'static str, &str)> {
     cgroups.lines().find_map(|line| {
         let (above, unit) = line.rsplit_once('/')?;
-        // A user's manager is a service itself, `user@1000.service`; its own units stand below.
+        // A user's manager is itself a service, `user@1000.service`, with its units below it.
         let manager = if above.contains("/user@") { USER } else { SYSTEM };
         (unit.ends_with(".service") && !unit.starts_with("user@")).then_some((manager, unit))
     })

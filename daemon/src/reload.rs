@@ -1,5 +1,5 @@
-//! SIGHUP: reads the configuration again. The log level, certificates and rules of TLS, and the volumes of the host change
-//! while the agent runs; what else differs is named, for it needs a restart.
+//! Reloads the configuration on SIGHUP. The log level, TLS certificates and settings, and host volumes change at once.
+//! Other changed keys are logged, because they need a restart.
 
 use nomadd_client::Client;
 use nomadd_config::{Config, Tls, Written};
@@ -10,7 +10,7 @@ use crate::cli::Options;
 use crate::network::Security;
 use crate::{config_check, describe, interfaces};
 
-/// The keys that are read again; of a block all of its keys.
+/// The reloadable keys. A block includes all its keys.
 const READ_AGAIN: [&str; 7] = [
     "log_level",
     "tls.ca_file",
@@ -21,24 +21,24 @@ const READ_AGAIN: [&str; 7] = [
     "client.host_volume",
 ];
 
-/// What a running agent needs to read its configuration again.
+/// The state needed to reload the configuration.
 pub struct Reload {
-    /// Where it comes from.
+    /// The files and flags to load.
     pub options: Options,
-    /// What stood there when the agent started.
+    /// The raw configuration at start-up.
     pub written: Written,
-    /// What the agent runs with.
+    /// The configuration in use.
     pub config: Config,
-    /// Its log.
+    /// The agent's log.
     pub log: Log,
-    /// Its certificates.
+    /// The TLS settings.
     pub security: Security,
-    /// Its client half.
+    /// The client, if there is one.
     pub client: Option<Client>,
 }
 
 impl Reload {
-    /// Reads the files again. What cannot be used is told, and that part stays as it was.
+    /// Reloads the configuration. An invalid part is logged and keeps its old value.
     pub async fn run(&self) {
         agent::say(format_args!("==> Reloading configuration..."));
         let loaded = match agent::configure(&self.options, &interfaces::read()) {
@@ -52,7 +52,7 @@ impl Reload {
             Err(problem) => tracing::warn!("configuration: the agent would not start with it: {problem}"),
         }
         let new = loaded.config;
-        // Whether TLS is spoken at all is one of the things that need a restart.
+        // Enabling or disabling TLS needs a restart.
         let tls = Tls { http: self.config.tls.http, rpc: self.config.tls.rpc, ..new.tls };
         if let Err(error) = self.security.reload(&tls) {
             tracing::error!("the certificates were not read again, the old ones stay: {error:#}");
@@ -68,7 +68,7 @@ impl Reload {
         }
         let level = Level::parse(&new.log.level).unwrap_or_default();
         self.log.set_level(level);
-        // A server that began with a key has written its keyring.
+        // A server that started with a key has written its keyring.
         let has_keyring = !self.config.server.encrypt.0.is_empty();
         let waiting = needing_restart(self.written.differences(&loaded.written), has_keyring);
         if !waiting.is_empty() {
@@ -78,7 +78,8 @@ impl Reload {
     }
 }
 
-/// The changed keys that a restart would bring into force. The keyring of gossip rules over `server.encrypt` after one, too.
+/// The changed keys that need a restart. `server.encrypt` is excluded if there is a gossip keyring, which overrides it
+/// even after a restart.
 fn needing_restart(mut changed: Vec<String>, has_keyring: bool) -> Vec<String> {
     let is_read = |key: &str| {
         READ_AGAIN

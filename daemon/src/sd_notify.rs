@@ -1,16 +1,16 @@
-//! Tells systemd how the agent is, when it asked to be told (`NOTIFY_SOCKET`), and that it lives (`WATCHDOG_USEC`).
+//! The sd_notify protocol: state notifications (`NOTIFY_SOCKET`) and watchdog pings (`WATCHDOG_USEC`).
 //!
-//! Called by the agent's life; what a unit file has to say for it stands in `systemd/nomadd.service`.
+//! `systemd/nomadd.service` has the matching unit settings.
 
 use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
 
-/// Whether a service manager started this process and listens.
+/// Whether a service manager started this process and expects notifications.
 pub fn is_heard() -> bool {
     std::env::var_os("NOTIFY_SOCKET").is_some()
 }
 
-/// Sends one state such as `READY=1`; without a socket, or with one that is gone, nothing happens.
+/// Sends a state such as `READY=1`. It does nothing if there is no socket.
 pub fn tell(state: &str) {
     let Some(path) = std::env::var_os("NOTIFY_SOCKET") else { return };
     let Ok(socket) = UnixDatagram::unbound() else { return };
@@ -28,20 +28,20 @@ pub fn tell(state: &str) {
     }
 }
 
-/// Says that the configuration is being read again. `READY=1` ends it.
+/// Reports that a reload has started. `READY=1` ends it.
 pub fn tell_reloading() {
-    // The time tells systemd's notify-reload which of several reloads this answers; older ones skip it.
+    // `Type=notify-reload` matches this timestamp to its reload request; older systemd versions ignore it.
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
     tell(&format!("RELOADING=1\nMONOTONIC_USEC={}", now.tv_sec * 1_000_000 + now.tv_nsec / 1_000));
 }
 
-/// Every how long the watchdog wants to hear of this process; `None` where no one waits for it.
+/// The interval between watchdog pings; `None` if the watchdog is off.
 pub fn watchdog_pause() -> Option<Duration> {
     let read = |name| std::env::var(name).ok();
     pause(read("WATCHDOG_USEC")?.as_str(), read("WATCHDOG_PID").as_deref(), std::process::id())
 }
 
-/// Half of the time after which systemd kills (sd_watchdog_enabled(3)), if it means this process.
+/// Half of the watchdog timeout (sd_watchdog_enabled(3)), if the watchdog applies to this process.
 fn pause(microseconds: &str, pid: Option<&str>, own: u32) -> Option<Duration> {
     let meant = pid.is_none_or(|pid| pid.parse() == Ok(own));
     let limit: u64 = microseconds.parse().ok().filter(|limit| *limit > 1)?;

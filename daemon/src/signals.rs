@@ -1,10 +1,10 @@
-//! Signals: stop at once, stop in order, or reload.
+//! Signal handling: SIGINT and SIGTERM stop the agent, and SIGHUP reloads its configuration.
 
 use std::io;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// What a signal asks for.
+/// The action that a signal requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wish {
     /// SIGINT.
@@ -15,7 +15,7 @@ pub enum Wish {
     Reload,
 }
 
-/// The signals of this process. SIGPIPE is ignored by the standard library already.
+/// The signal streams of this process. The standard library already ignores SIGPIPE.
 pub struct Signals {
     interrupt: Signal,
     terminate: Signal,
@@ -23,7 +23,7 @@ pub struct Signals {
 }
 
 impl Signals {
-    /// Begins to listen.
+    /// Installs the signal handlers.
     pub fn listen() -> io::Result<Self> {
         Ok(Self {
             interrupt: signal(SignalKind::interrupt())?,
@@ -31,7 +31,7 @@ impl Signals {
             hangup: signal(SignalKind::hangup())?,
         })
     }
-    /// The next wish.
+    /// Waits for the next signal.
     pub async fn next(&mut self) -> Wish {
         tokio::select! {
             _ = self.interrupt.recv() => Wish::Interrupt,
@@ -39,7 +39,7 @@ impl Signals {
             _ = self.hangup.recv() => Wish::Reload,
         }
     }
-    /// Waits for a wish that ends the agent.
+    /// Waits for a stop signal, ignoring reloads.
     pub async fn end(&mut self) {
         while self.next().await == Wish::Reload {}
     }

@@ -1,4 +1,4 @@
-//! `nomadd snapshot inspect`: what a snapshot file says of itself, once all of it was read and its checksum agrees.
+//! `nomadd snapshot inspect`: verifies a snapshot file's checksum and prints its metadata.
 
 use std::fs::File;
 use std::io::BufReader;
@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use nomadd_raft::archive;
 use nomadd_text::error_chain;
 
-/// Prints it, or why the file is no snapshot.
+/// Prints the metadata, or the reason that the file is not a valid snapshot.
 pub fn inspect(path: &Path) -> ExitCode {
     let file = match File::open(path) {
         Ok(file) => file,

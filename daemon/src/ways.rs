@@ -1,7 +1,7 @@
-//! The ways from this agent to others, for requests that it does not answer itself.
+//! Implements the API's [`Forwarder`]: finds and dials the agents that requests are forwarded to.
 //!
-//! A server knows the others from raft, the regions from gossip, the nodes by their control streams; an agent without a server
-//! knows servers. Who goes where is decided by the HTTP room.
+//! A server knows its peers from Raft, regions from gossip, and nodes from their control streams. A client-only agent
+//! knows only servers. `nomadd-http` decides where a request goes.
 
 use async_trait::async_trait;
 use nomadd_client::servers::Servers;
@@ -12,7 +12,7 @@ use nomadd_runtime::Runtime;
 use nomadd_server::Server;
 use nomadd_server::peers::Company;
 
-/// The ways of a server.
+/// The forwarder of an agent with a server.
 pub struct ServerWays {
     pub server: Server,
     pub network: Network,
@@ -103,7 +103,7 @@ impl Ways for ServerWays {
     }
 }
 
-/// Why a server knows no leader: there is none, or it is out itself.
+/// The error for a missing leader: either the cluster has none, or this server is not participating in Raft.
 fn without_leader(server: &Server) -> NoWay {
     match server.raft().out() {
         Some(reason) => NoWay::Out { name: server.config().name.to_string(), reason: reason.to_string() },
@@ -111,7 +111,7 @@ fn without_leader(server: &Server) -> NoWay {
     }
 }
 
-/// The ways of an agent without a server.
+/// The forwarder of a client-only agent.
 pub struct ClientWays {
     pub servers: Servers,
     pub network: Network,

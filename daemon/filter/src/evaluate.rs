@@ -1,4 +1,4 @@
-//! Decides about one object.
+//! Evaluates a filter expression against one object.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::{Expression, FilterError, Test, truth};
 
-/// Fields that are maps with keys of the user's: a missing key is no mistake there.
+/// Fields that are maps with user-defined keys, where a missing key is not an error.
 const MAPS: &[&str] = &[
     "Meta",
     "Attributes",
@@ -42,7 +42,7 @@ const MAPS: &[&str] = &[
 /// Names that `any` and `all` bind, innermost last.
 type Bound<'a> = [(&'a str, Cow<'a, Value>)];
 
-/// `steps` are those that are left for this object.
+/// Evaluates an expression. `steps` is the remaining step budget for this object.
 pub(super) fn expression(
     parsed: &Expression,
     object: &Value,

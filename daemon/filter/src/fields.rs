@@ -1,17 +1,17 @@
-//! Some fields of an object as its JSON has them. A job has hundreds of values below its fields, and a filter mostly looks
-//! at one or two.
+//! Serializes only selected top-level fields of an object. A job has hundreds of nested values, and a filter usually
+//! reads one or two fields.
 
 use std::fmt::{self, Display, Formatter, Write as _};
 
 use serde::ser::{Error as _, Impossible, Serialize, SerializeMap, Serializer};
 use serde_json::{Error, Map, Value};
 
-/// The fields with these names, in any letter case.
+/// Serializes the fields with these names, ignoring case.
 pub(super) fn named<T: Serialize>(object: &T, names: &[String]) -> Result<Map<String, Value>, Error> {
     object.serialize(Fields { names, name: String::new(), found: Map::new() })
 }
 
-/// Takes the fields of one object.
+/// A serializer that collects the selected fields of one object.
 struct Fields<'a> {
     names: &'a [String],
     /// The field whose value comes next.
@@ -38,7 +38,7 @@ impl SerializeMap for Fields<'_> {
     }
 }
 
-/// The name of a field as text.
+/// Converts a map key to a string.
 struct Name<'a, T: ?Sized>(&'a T);
 
 impl<T: Serialize + ?Sized> Display for Name<'_, T> {

@@ -1,7 +1,7 @@
-//! Filter expressions (`?filter=`): the language of go-bexpr over the JSON form of an object.
+//! Filter expressions (`?filter=`): the go-bexpr language, evaluated on the JSON form of an object.
 //!
-//! `parse` bounds and reads the text, `evaluate` decides about one object. Fields have the API's names and are those of the
-//! full object, not of the list's stub. Pure; called by the list endpoints.
+//! `parse` checks limits and parses the text; `evaluate` tests one object. Selectors use the API's field names and
+//! refer to the full object, not to the list stub. The crate does no I/O.
 
 mod evaluate;
 mod fields;
@@ -16,7 +16,7 @@ use serde_json::{Map, Value};
 #[derive(Clone, Debug)]
 pub struct Filter {
     expression: Expression,
-    /// The fields that it looks at, in the letter case that they are written in.
+    /// The top-level fields that the expression refers to, in the case they were written in.
     names: Vec<String>,
 }
 
@@ -24,16 +24,16 @@ pub struct Filter {
 const MAX_LENGTH: usize = 4096;
 /// The deepest nesting of `not`, parentheses, `any` and `all`.
 const MAX_DEPTH: usize = 32;
-/// The most steps for one object: each `any` within another multiplies them, and who waits for an answer waits for all of them.
+/// The step budget per object. Nested `any` and `all` multiply the steps, and the caller waits for all of them.
 const MOST_STEPS: usize = 10_000;
 
-/// A filter that cannot be used.
+/// A filter that cannot be parsed or evaluated.
 #[derive(Debug, thiserror::Error)]
 pub enum FilterError {
-    /// The text is no expression.
+    /// The text is not a valid expression.
     #[error("failed to read filter expression: 1:{} ({at}): {reason}", at + 1)]
     Syntax {
-        /// The byte at which it went wrong.
+        /// The byte offset of the error.
         at: usize,
         /// What was expected.
         reason: String,
@@ -41,7 +41,7 @@ pub enum FilterError {
     /// The text is too long.
     #[error("failed to read filter expression: it has {0} bytes; at most {MAX_LENGTH} are allowed")]
     TooLong(usize),
-    /// Deciding would take too long.
+    /// The evaluation exceeded its step budget.
     #[error("the filter takes more than {MOST_STEPS} steps for one object: nest fewer \"any\" and \"all\"")]
     TooMuch,
     /// The object has no such field.
@@ -51,11 +51,11 @@ pub enum FilterError {
     UnknownField {
         /// The whole selector.
         path: String,
-        /// Which part of it.
+        /// The index of the selector part that failed.
         part: usize,
         /// The name that was not found.
         name: String,
-        /// A name that may have been meant.
+        /// A "did you mean" suffix, or empty.
         hint: String,
     },
     /// The operator does not fit the field.
@@ -65,13 +65,13 @@ pub enum FilterError {
         operator: &'static str,
         /// The field.
         path: String,
-        /// What it is.
+        /// The type of the field's value.
         found: &'static str,
     },
 }
 
 impl Filter {
-    /// Reads an expression.
+    /// Parses an expression.
     pub fn parse(text: &str) -> Result<Self, FilterError> {
         if text.len() > MAX_LENGTH {
             return Err(FilterError::TooLong(text.len()));
@@ -83,15 +83,15 @@ impl Filter {
         names.dedup();
         Ok(Self { expression, names })
     }
-    /// Whether it looks at a field of the object.
+    /// Whether the expression refers to this top-level field.
     pub fn looks_at(&self, field: &str) -> bool {
         self.names.iter().any(|name| name.eq_ignore_ascii_case(field))
     }
-    /// The fields that it looks at, as the API form of an object has them.
+    /// Serializes only the fields of `object` that the expression refers to.
     pub fn fields_of<T: Serialize>(&self, object: &T) -> Result<Map<String, Value>, serde_json::Error> {
         fields::named(object, &self.names)
     }
-    /// Whether an object (its API form) passes.
+    /// Whether the JSON form of an object matches.
     pub fn matches(&self, object: &Value) -> Result<bool, FilterError> {
         evaluate::expression(&self.expression, object, &[], &Cell::new(MOST_STEPS))
     }
@@ -107,7 +107,7 @@ enum Expression {
 }
 
 impl Expression {
-    /// Adds what its selectors begin with: fields, and names that `any` and `all` bind.
+    /// Adds the first part of each selector: field names, and names bound by `any` and `all`.
     fn name_fields(&self, names: &mut Vec<String>) {
         match self {
             Self::And(left, right) | Self::Or(left, right) => {
@@ -128,7 +128,7 @@ impl Expression {
 enum Test {
     Equal(String),
     NotEqual(String),
-    /// The value stands in the selected list, map or text.
+    /// The selected list, map or string contains the value.
     Contains(String),
     NotContains(String),
     Empty,
@@ -137,7 +137,7 @@ enum Test {
     NotMatches(regex::Regex),
 }
 
-/// True or false in one of the words that Nomad takes for them.
+/// Parses a boolean in any spelling that Nomad accepts.
 pub fn truth(text: &str) -> Option<bool> {
     match text {
         "true" | "1" | "t" | "T" | "TRUE" | "True" => Some(true),

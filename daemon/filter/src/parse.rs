@@ -1,4 +1,4 @@
-//! Reads the text of a filter.
+//! The parser for filter expressions.
 
 use regex::RegexBuilder;
 
@@ -6,7 +6,8 @@ use super::{Expression, FilterError, MAX_DEPTH, Test};
 
 /// The largest compiled regular expression, in bytes.
 const MAX_REGEX: usize = 1 << 18;
-/// The most regular expressions: a short one such as `\w{9}` is large when it is compiled, and stays while a query waits.
+/// The maximum number of regular expressions. A short one such as `\w{9}` compiles to a large program, which stays in
+/// memory while a query blocks.
 const MOST_PATTERNS: usize = 8;
 
 pub(super) fn expression(text: &str) -> Result<Expression, FilterError> {
@@ -45,7 +46,7 @@ impl<'a> Parser<'a> {
         }
         found
     }
-    /// A word that ends where a name ends.
+    /// Consumes a keyword, unless it is only the start of a longer name.
     fn word(&mut self, word: &str) -> bool {
         self.space();
         let found = self.rest().strip_prefix(word).is_some_and(|after| !after.starts_with(is_name));

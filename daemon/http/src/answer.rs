@@ -1,4 +1,4 @@
-//! Answers: JSON with Nomad's headers, plain text, streams.
+//! Builds responses: JSON with Nomad's headers, plain text and streams.
 
 use std::time::Duration;
 
@@ -12,15 +12,15 @@ use crate::call::Call;
 use crate::failure::Failure;
 use crate::page;
 
-// Written in title case on the wire, as clients of Nomad know them.
+// These are sent in title case, as Nomad's clients expect.
 const INDEX: HeaderName = HeaderName::from_static("x-nomad-index");
 const KNOWN_LEADER: HeaderName = HeaderName::from_static("x-nomad-knownleader");
 const LAST_CONTACT: HeaderName = HeaderName::from_static("x-nomad-lastcontact");
 
-/// What a resource answers.
+/// The result of a handler.
 pub type Answered = Result<Response<Body>, Failure>;
 
-/// What a read tells beside the body.
+/// The query metadata of a read, sent as `X-Nomad-*` headers.
 #[derive(Clone, Debug, Default)]
 pub struct Meta {
     /// The index of the data that was read.
@@ -29,14 +29,14 @@ pub struct Meta {
     min_index: u64,
     /// Whether the server knows a leader.
     pub known_leader: bool,
-    /// How old the answer may be: since when the server has not heard the leader. Nothing for a read that is not `stale`.
+    /// The time since the server last heard from the leader, which bounds staleness. Zero unless the read is `stale`.
     pub last_contact: Duration,
-    /// Where the next page begins.
+    /// The token of the next page.
     pub next_token: Option<String>,
 }
 
 impl Meta {
-    /// What a server tells of a read of its state at an index, as it is now.
+    /// The metadata for a read of this server's state at `index`.
     pub fn of(server: &Server, call: &Call, index: u64) -> Self {
         let last_contact = if call.is_stale() { server.raft().last_contact() } else { Duration::ZERO };
         Self {
@@ -53,7 +53,7 @@ impl Meta {
         self.index.max(self.min_index)
     }
 
-    /// The last contact as JSON tells it, in nanoseconds.
+    /// The last contact in nanoseconds, as JSON bodies report it.
     pub fn contact_in_json(&self) -> u64 {
         u64::try_from(self.last_contact.as_nanos()).unwrap_or(u64::MAX)
     }
@@ -67,14 +67,14 @@ fn min_index(path: &str) -> u64 {
     u64::from(!matches!(singular, "job" | "evaluation" | "allocation" | "deployment"))
 }
 
-/// JSON with the headers of a read.
+/// A JSON response with the query metadata headers.
 pub fn read<T: Serialize + ?Sized>(call: &Call, meta: &Meta, body: &T) -> Answered {
     let mut response = json(call, body)?;
     put_meta(&mut response, meta);
     Ok(response)
 }
 
-/// Puts the headers of a read on a response.
+/// Sets the query metadata headers.
 pub(crate) fn put_meta(response: &mut Response<Body>, meta: &Meta) {
     let headers = response.headers_mut();
     headers.insert(INDEX, HeaderValue::from(meta.reported_index()));
@@ -87,14 +87,14 @@ pub(crate) fn put_meta(response: &mut Response<Body>, meta: &Meta) {
     }
 }
 
-/// JSON after a write, with its index.
+/// A JSON response to a write, with the write's index as a header.
 pub fn written<T: Serialize + ?Sized>(call: &Call, index: u64, body: &T) -> Answered {
     let mut response = json(call, body)?;
     response.headers_mut().insert(INDEX, HeaderValue::from(index.max(1)));
     Ok(response)
 }
 
-/// JSON after a write, with the read's fields that Nomad's answers carry beside their own.
+/// Like [`written`], with the query metadata fields that Nomad embeds in the body.
 pub fn written_with_meta<T: Serialize + ?Sized>(call: &Call, index: u64, body: &T) -> Answered {
     let mut value = serde_json::to_value(body).map_err(Failure::internal)?;
     if let Some(fields) = value.as_object_mut() {
@@ -106,14 +106,14 @@ pub fn written_with_meta<T: Serialize + ?Sized>(call: &Call, index: u64, body: &
     written(call, index, &value)
 }
 
-/// JSON after a write, with its index in the body, too.
+/// Like [`written`], with the index also in the body.
 pub fn written_with<T: Serialize + ?Sized>(call: &Call, index: u64, body: &T) -> Answered {
     let mut value = serde_json::to_value(body).map_err(Failure::internal)?;
     value["Index"] = index.into();
     written(call, index, &value)
 }
 
-/// JSON of a read whose body carries the read's fields beside its own.
+/// Like [`read`], with the query metadata also in the body.
 pub fn read_with_meta<T: Serialize + ?Sized>(call: &Call, meta: &Meta, body: &T) -> Answered {
     let mut value = serde_json::to_value(body).map_err(Failure::internal)?;
     if let Some(fields) = value.as_object_mut() {
@@ -125,29 +125,29 @@ pub fn read_with_meta<T: Serialize + ?Sized>(call: &Call, meta: &Meta, body: &T)
     read(call, meta, &value)
 }
 
-/// JSON that is written already, with the headers of a read.
+/// Like [`read`], for JSON that is already serialized.
 pub fn read_bytes(meta: &Meta, bytes: impl Into<Body>) -> Answered {
     let mut response = json_bytes(bytes);
     put_meta(&mut response, meta);
     Ok(response)
 }
 
-/// Puts the index of a write on a response.
+/// Sets the index header of a write.
 pub(crate) fn put_index(response: &mut Response<Body>, index: u64) {
     response.headers_mut().insert(INDEX, HeaderValue::from(index.max(1)));
 }
 
-/// Plain JSON.
+/// A JSON response without metadata.
 pub fn json<T: Serialize + ?Sized>(call: &Call, body: &T) -> Answered {
     Ok(json_bytes(bytes(call, body)?))
 }
 
-/// The bytes of an answer: compact, or indented by four when `pretty` is asked for.
+/// Serializes a body: compact, or indented by four spaces if the request has `pretty`.
 pub fn bytes<T: Serialize + ?Sized>(call: &Call, body: &T) -> Result<Vec<u8>, Failure> {
     text(body, call.switch("pretty")?).map_err(Failure::internal)
 }
 
-/// The same, for who has no request at hand.
+/// Serializes a body, compact or indented.
 pub fn text<T: Serialize + ?Sized>(body: &T, pretty: bool) -> serde_json::Result<Vec<u8>> {
     if !pretty {
         return serde_json::to_vec(body);
@@ -158,26 +158,26 @@ pub fn text<T: Serialize + ?Sized>(body: &T, pretty: bool) -> serde_json::Result
     Ok(bytes)
 }
 
-/// JSON that is written already.
+/// A response from JSON that is already serialized.
 pub fn json_bytes(bytes: impl Into<Body>) -> Response<Body> {
     let mut response = Response::new(bytes.into());
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response
 }
 
-/// A body of a given type.
+/// A response with the given content type.
 pub fn typed(content_type: &'static str, body: impl Into<Body>) -> Response<Body> {
     let mut response = Response::new(body.into());
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
 }
 
-/// Nothing but success.
+/// An empty 200 response.
 pub fn empty() -> Response<Body> {
     Response::new(Body::empty())
 }
 
-/// Nothing but a status.
+/// An empty response with the given status.
 pub fn status(status: StatusCode) -> Response<Body> {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = status;

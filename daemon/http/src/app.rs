@@ -1,4 +1,4 @@
-//! What the API speaks for: the server and the client of this agent, and the agent itself.
+//! The state behind all handlers: this agent's server, client and settings.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::call::Call;
 use crate::failure::Failure;
 use crate::forward::{Idle, Ways};
 
-/// What the agent tells about itself; supplied by the agent's wiring.
+/// Static facts about the agent, supplied by the agent binary.
 #[derive(Clone, Debug)]
 pub struct AgentInfo {
     /// The region of this agent.
@@ -26,7 +26,7 @@ pub struct AgentInfo {
     pub name: String,
     /// `HOST:PORT` of the HTTP API.
     pub http_address: String,
-    /// `HOST:PORT` of the RPC port, as servers are called.
+    /// `HOST:PORT` of the RPC port, which identifies a server.
     pub rpc_address: String,
     /// The version of Nomad that this is compatible with.
     pub nomad_version: &'static str,
@@ -34,9 +34,9 @@ pub struct AgentInfo {
     pub version: &'static str,
     /// Whether `enable_debug` is on.
     pub debug: bool,
-    /// Whether metrics tell what the host uses (`telemetry.publish_node_metrics`).
+    /// Whether metrics include host usage (`telemetry.publish_node_metrics`).
     pub node_metrics: bool,
-    /// Whether they tell what each task uses (`telemetry.publish_allocation_metrics`).
+    /// Whether metrics include task usage (`telemetry.publish_allocation_metrics`).
     pub allocation_metrics: bool,
     /// Whether requests need a token that allows them (`acl.enabled`).
     pub acl_enabled: bool,
@@ -44,72 +44,72 @@ pub struct AgentInfo {
     pub ui_enabled: bool,
     /// Replaces the UI's own Content-Security-Policy.
     pub ui_content_security_policy: Option<String>,
-    /// Headers that every answer carries.
+    /// Headers added to every response.
     pub response_headers: Vec<(String, String)>,
 }
 
-/// What the API may ask of the agent around it.
+/// The operations that the agent binary provides to the API.
 #[async_trait]
 pub trait Control: Send + Sync {
     /// The effective configuration without secrets, the member and the statistics of this agent.
     fn describe(&self) -> AgentSelf;
     /// The servers that this agent knows.
     fn members(&self) -> Vec<AgentMember>;
-    /// All hosts of the region, from what this agent knows.
+    /// All hosts of the region that this agent knows.
     async fn hosts(&self) -> Vec<nomadd_model::Host>;
-    /// `HOST:PORT` of the servers that the client half uses, the one in use first.
+    /// `HOST:PORT` of the client's servers, the one in use first.
     fn servers(&self) -> Vec<String>;
-    /// Puts other servers in their place; the error says why that cannot be.
+    /// Replaces the client's server list.
     async fn set_servers(&self, addresses: Vec<String>) -> Result<(), String>;
     /// When the agent started.
     fn started_at(&self) -> nomadd_model::Time;
-    /// The metrics in Prometheus' text form, with gauges that were read for it.
+    /// The metrics in Prometheus' text format, including the gauges in `read`.
     fn prometheus(&self, read: &[Gauge]) -> String;
-    /// The same in Nomad's JSON form.
+    /// The metrics in Nomad's JSON format, including the gauges in `read`.
     fn metrics(&self, read: &[Gauge]) -> nomadd_model::MetricsSummary;
 }
 
-/// A measure as it was when somebody asked.
+/// A gauge that is sampled when metrics are requested.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Gauge {
-    /// Its name with dots, as Nomad's.
+    /// The dotted name, as in Nomad.
     pub name: &'static str,
-    /// What it is of.
+    /// The labels.
     pub labels: Labels,
-    /// How much.
+    /// The sampled value.
     pub value: f64,
 }
 
-/// Names and values of labels; the gauges of one thing share them.
+/// Label names and values, shared by the gauges of one object.
 pub type Labels = Arc<Vec<(&'static str, Text)>>;
 
-/// Everything that a request can reach; a clone shares it.
+/// The state that handlers can access. Clones share it.
 #[derive(Clone)]
 pub struct App {
-    /// The server half, when this agent is one.
+    /// The server, if this agent runs one.
     pub server: Option<Server>,
-    /// The client half, when this agent is one.
+    /// The client, if this agent runs one.
     pub client: Option<Client>,
-    /// Clock, seeds, tasks.
+    /// The clock, random seeds and task spawner.
     pub runtime: Runtime,
     /// The process's log, for `monitor`.
     pub log: Log,
-    /// What the agent tells about itself.
+    /// Static facts about the agent.
     pub info: Arc<AgentInfo>,
-    /// The agent around it.
+    /// Operations provided by the agent binary.
     pub control: Arc<dyn Control>,
-    /// Answers that many ask for.
+    /// Cached responses.
     pub cache: Arc<Cache>,
     /// Resolves tokens.
     pub access: Arc<Authorizer>,
-    /// The ways to other agents; an agent without any answers everything itself.
+    /// Forwards requests to other agents. Without it, every request is served locally.
     pub ways: Option<Arc<dyn Ways>>,
-    /// Connections with other agents that wait for their next request.
+    /// Idle connections to other agents.
     pub idle: Arc<Idle>,
 }
 
 impl App {
-    /// The server half; an agent without one says so.
+    /// The server, or an error if this agent runs none.
     pub fn server(&self) -> Result<&Server, Failure> {
         self.server.as_ref().ok_or_else(|| {
             Failure::new(
@@ -118,7 +118,7 @@ impl App {
             )
         })
     }
-    /// The client half; an agent without one says so.
+    /// The client, or an error if this agent runs none.
     pub fn client(&self) -> Result<&Client, Failure> {
         self.client
             .as_ref()
@@ -129,7 +129,7 @@ impl App {
     pub fn client_for_allocation(&self, id: &str) -> Result<&Client, Failure> {
         self.client.as_ref().ok_or_else(|| Failure::unknown_allocation(id))
     }
-    /// Refuses a region that is not ours.
+    /// Rejects a region other than this agent's.
     pub fn check_region(&self, region: &str) -> Result<(), Failure> {
         if region.is_empty() || region == self.info.region {
             Ok(())
@@ -137,7 +137,7 @@ impl App {
             Err(Failure::internal("No path to region"))
         }
     }
-    /// The caller that the server's endpoints take. The route's rule has been enforced by now.
+    /// The caller to pass to server endpoints. The route's access rule has already been enforced.
     pub fn caller(&self, call: &Call) -> Result<Caller, Failure> {
         self.check_region(call.text("region"))?;
         Ok(Caller::with_token(authorize::secret(&call.headers)))

@@ -21,7 +21,7 @@ use crate::call::Call;
 use crate::failure::Failure;
 use crate::route::{Access, AnyOf, Object};
 
-/// Who calls, and what they may do. The default may do nothing.
+/// The caller's identity and permissions. The default permits nothing.
 #[derive(Clone, Debug, Default)]
 pub struct Authorization {
     /// What the token resolved to.
@@ -41,9 +41,9 @@ pub(crate) static UNRESTRICTED: LazyLock<Authorization> = LazyLock::new(|| Autho
 });
 
 impl Authorization {
-    /// Refuses a caller that has none of the capabilities in the namespace.
+    /// Rejects a caller that has none of the capabilities in the namespace.
     pub fn require(&self, namespace: &str, capabilities: AnyOf) -> Result<(), Failure> {
-        // As a name, `*` would match the rule for all namespaces and pass over those that deny one.
+        // Used as a name, `*` would match the wildcard rule and bypass rules that deny a single namespace.
         if self.acl.is_management() || (namespace != "*" && self.allows(namespace, capabilities)) {
             return Ok(());
         }
@@ -56,7 +56,7 @@ impl Authorization {
     }
 }
 
-/// The namespaces that a list covers: the one that was asked for, or with `*` each that the caller may read.
+/// The namespaces that a list covers: the requested one, or with `*` all that the caller may read.
 #[derive(Clone, Debug)]
 pub struct Scope {
     asked: Text,
@@ -98,7 +98,7 @@ pub(crate) fn secret(headers: &HeaderMap) -> &str {
     text("X-Nomad-Token").or_else(|| bearer().map(|(_, token)| token)).unwrap_or_default().trim()
 }
 
-/// Resolves a secret. While ACLs are off everybody may do everything.
+/// Resolves a secret. While ACLs are off, every caller is unrestricted.
 pub(crate) async fn authenticate(app: &App, secret: &str) -> Result<Authorization, Failure> {
     if !app.info.acl_enabled {
         return Ok(UNRESTRICTED.clone());
@@ -108,8 +108,8 @@ pub(crate) async fn authenticate(app: &App, secret: &str) -> Result<Authorizatio
     Ok(Authorization { grant, acl, cache_key, secret: Redacted(secret.to_owned()) })
 }
 
-/// Enforces a rule and gives the request its authorization. `name` is the first capture of the path. The guard is there if the
-/// permission can end while the request is open.
+/// Enforces a rule and stores the authorization in the request. `name` is the first capture of the path. Returns a
+/// guard if the permission can be revoked while the request is open.
 pub(crate) async fn enforce(app: &App, call: &mut Call, rule: Access, name: &str) -> Result<Option<Guard>, Failure> {
     call.rule = rule;
     if app.info.acl_enabled && matches!(rule, Access::Public | Access::Exec) {
@@ -135,7 +135,8 @@ pub(crate) async fn enforce(app: &App, call: &mut Call, rule: Access, name: &str
     Ok(Some(Guard::new(app, rule, subject, &call.access)))
 }
 
-/// Whether the caller is a node that runs the job of this allocation. It waits for the allocation to end, to take over its data.
+/// Whether the caller is a node that runs this allocation's job. Such a node watches the allocation in order to migrate
+/// its data.
 fn is_of_callers_node(app: &App, caller: &Authorization, id: &str) -> bool {
     let (Some(node), Some(server), Ok(id)) = (caller.grant.node, &app.server, id.parse()) else { return false };
     let state = server.state();
@@ -144,7 +145,7 @@ fn is_of_callers_node(app: &App, caller: &Authorization, id: &str) -> bool {
     })
 }
 
-/// The namespace and job of an object. One that is gone is not found, whatever still refers to it.
+/// The namespace and job of an object. A deleted object is not found, even if others still refer to it.
 fn subject_of(app: &App, object: Object, id: &str) -> Result<Subject, Failure> {
     let state = app.server.as_ref().map(nomadd_server::Server::state);
     let subject =
@@ -172,7 +173,7 @@ fn subject_of(app: &App, object: Object, id: &str) -> Result<Subject, Failure> {
     found.ok_or_else(|| Failure::not_found(format!("{missing} not found")))
 }
 
-/// Authorizes a command beside a task of this node. Without file system isolation it is a command on the node.
+/// Authorizes `alloc exec` in a task on this node. Without file system isolation, it also needs `alloc-node-exec`.
 pub(crate) async fn exec(app: &App, secret: &str, id: &str, task: &str) -> Result<Option<Guard>, Failure> {
     const EXEC: AnyOf = &[Capability::AllocExec];
     const ISOLATED: [&str; 5] = ["exec", "java", "docker", "oci", "podman"];

@@ -1,4 +1,4 @@
-//! Blocking queries: answer when what was read is newer than what the caller has seen, or when the wait is over.
+//! Blocking queries: respond when the data is newer than the caller's index, or when the wait times out.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,13 +13,13 @@ use crate::cache::{Cache, Made};
 use crate::call::Call;
 use crate::failure::Failure;
 
-/// The least time between two looks of one who waits, where each takes long: a busy cluster changes hundreds of times a
+/// The minimum interval between two expensive reads of one blocking query. A busy cluster changes hundreds of times a
 /// second.
 const BETWEEN_LOOKS: Duration = Duration::from_millis(100);
 
-/// Reads until the index that `read` returns is beyond the caller's, or the wait is over.
+/// Repeats `read` until its index exceeds the caller's or the wait times out.
 ///
-/// `keys` are what the read depends on. `read` returns the index of what it read and the thing itself.
+/// `keys` are the watch keys that the read depends on. `read` returns the index of the data and the data.
 pub async fn query<T>(
     app: &App,
     call: &Call,
@@ -34,7 +34,7 @@ pub async fn query<T>(
     let read = || {
         let state = server.state();
         let (index, value) = read(&state)?;
-        // What a restore brought back is new, whenever it was written.
+        // Restored data counts as new, whenever it was written.
         Ok::<_, Failure>((index.max(state.oldest_table_index()), value))
     };
     if seen == 0 {
@@ -49,17 +49,16 @@ pub async fn query<T>(
             return Ok((meta(index), value));
         }
         let wait = async move {
-            // Time is up: the next round answers what is there.
+            // After a timeout, the next iteration returns the current data.
             let _time_is_up = tokio::time::timeout_at(deadline, watcher.changed()).await;
         };
         call.rest(deadline, wait).await;
     }
 }
 
-/// The same for a read that takes long: it is made beside the threads that answer, and not for each of many changes in a
-/// row.
+/// Like [`query`], for an expensive read: it runs on a blocking pool, and bursts of changes are coalesced.
 ///
-/// `tables` are what the read depends on. The answer comes with the state that it was read from.
+/// `tables` are the tables that the read depends on. The result includes the state that it was read from.
 pub async fn long_query<T: Send + 'static>(
     app: &App,
     call: &Call,
@@ -76,20 +75,20 @@ pub async fn long_query<T: Send + 'static>(
         let next = Instant::now() + BETWEEN_LOOKS;
         let look = {
             let (read, server) = (Arc::clone(&read), server.clone());
-            // Taken when it is its turn: who waits for that holds no old state.
+            // The snapshot is taken when the job runs, so queued jobs do not pin an old state.
             move || {
                 let state = server.state();
                 read(&state).map(|(index, value)| (state, index, value))
             }
         };
         let (state, index, value) = app.cache.looks.run(look).await.map_err(Failure::internal)??;
-        // What a restore brought back is new, whenever it was written.
+        // Restored data counts as new, whenever it was written.
         let index = index.max(state.oldest_table_index());
         if seen == 0 || index > seen || Instant::now() >= deadline {
             return Ok((Meta::of(server, call, index), state, value));
         }
         let looked_at = newest(&state, tables);
-        // An old state is not held while nothing happens.
+        // Do not pin an old state while waiting.
         drop((state, value));
         let (server, cache) = (server.clone(), Arc::clone(&app.cache));
         let wait = async move {
@@ -100,15 +99,16 @@ pub async fn long_query<T: Send + 'static>(
     }
 }
 
-/// When a query answers whatever there is.
+/// The time at which a blocking query responds even without a change.
 fn deadline(app: &App, call: &Call, wait: Duration) -> Instant {
-    // The jitter keeps ten thousand watchers from coming back in one moment.
+    // The jitter keeps ten thousand watchers from returning at the same moment.
     call.waits_until().unwrap_or_else(|| Instant::now() + wait + app.runtime.seeds.jitter(wait / 16))
 }
 
-/// Waits until one of the tables has changed since the caller's index; the state, and the index of the newest of them.
+/// Waits until one of the tables is newer than the caller's index. Returns the highest index of the tables, and the
+/// state.
 ///
-/// Many who wait are answered in rounds.
+/// With many watchers, wake-ups are throttled into rounds.
 pub async fn changed(app: &App, call: &Call, tables: &'static [Table]) -> Result<(Meta, Arc<State>), Failure> {
     let seen = call.index()?;
     let wait = call.wait()?;
@@ -120,7 +120,7 @@ pub async fn changed(app: &App, call: &Call, tables: &'static [Table]) -> Result
         return Ok((meta(newest(&state, tables)), state));
     }
     let deadline = deadline(app, call, wait);
-    // One that was parked has waited for its turn already.
+    // A request that was parked has already waited for its round.
     if call.waits_until().is_none() {
         let (server, cache) = (server.clone(), Arc::clone(&app.cache));
         call.rest(deadline, async move { turn(&server, &cache, tables, seen, deadline).await }).await;
@@ -129,12 +129,12 @@ pub async fn changed(app: &App, call: &Call, tables: &'static [Table]) -> Result
     Ok((meta(newest(&state, tables)), state))
 }
 
-/// The index of the newest of some tables.
+/// The highest index of the given tables.
 pub fn newest(state: &State, tables: &[Table]) -> u64 {
     tables.iter().map(|table| state.table_index(*table)).max().unwrap_or(0)
 }
 
-/// Waits until something is newer than `seen` and it is this one's turn to be answered, or the time is up.
+/// Waits until a table is newer than `seen` and the throttle lets this watcher respond, or until the deadline.
 async fn turn(server: &Server, cache: &Cache, tables: &[Table], seen: u64, deadline: Instant) {
     let place = cache.crowd.join();
     loop {
@@ -145,19 +145,19 @@ async fn turn(server: &Server, cache: &Cache, tables: &[Table], seen: u64, deadl
         }
         if newest(&server.state(), tables) > seen {
             let Some(next) = place.when() else { return };
-            // Until then nothing has to wake this one.
+            // Changes need not wake this watcher before its round.
             drop(watcher);
             tokio::time::sleep_until(next.min(deadline)).await;
             continue;
         }
-        // Time is up: the next round ends it.
+        // After a timeout, the next iteration returns.
         let _time_is_up = tokio::time::timeout_at(deadline, watcher.changed()).await;
     }
 }
 
-/// Answers a list of tables: waits as the caller wants, then makes the answer once for all who ask the same of the same index.
+/// Serves a list: blocks as requested, then builds the body once for all identical requests at the same index.
 ///
-/// `name` tells the list from others; whatever the caller says beside how long to wait is part of what is asked.
+/// `name` identifies the list. All parameters except those that control blocking are part of the cache key.
 pub async fn list(
     app: &App,
     call: &Call,
@@ -171,14 +171,15 @@ pub async fn list(
     answer::read_bytes(&meta, made.bytes)
 }
 
-/// What is asked, by a caller with which rules, without how long to wait for it. Quoted, so that no value can look like another parameter.
+/// The cache key: the list's name, the caller's ACL rules, and the parameters except those that control blocking.
+/// Values are quoted, so that none can imitate another parameter.
 pub fn key(name: &str, rules: u64, parameters: &[(String, String)]) -> String {
     let waits = |name: &str| matches!(name, "index" | "wait" | "stale" | "region" | "consistent");
     let asked: Vec<_> = parameters.iter().filter(|(name, _)| !waits(name)).collect();
     format!("{name} {rules} {asked:?}")
 }
 
-/// The bytes of a page.
+/// Serializes a page for the cache.
 pub fn made<T: serde::Serialize>(call: &Call, (page, next): (Vec<T>, Option<String>)) -> Result<Made, Failure> {
     Ok(Made { bytes: answer::bytes(call, &page)?.into(), next })
 }

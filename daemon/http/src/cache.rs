@@ -1,6 +1,6 @@
-//! Answers that many ask for: kept until what they show has another index, and made once for all who ask at that moment.
+//! The response cache. An entry is valid for one index, and is built once for all concurrent requests.
 //!
-//! Bounded in count and in bytes; a stale or foreign answer is impossible because the index is part of the match.
+//! The cache is bounded in entries and in bytes. The index is part of the match, so a stale entry is never returned.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,24 +11,24 @@ use nomadd_runtime::Pool;
 use crate::crowd::Crowd;
 use crate::resource::{allocations, jobs};
 
-/// How many answers of a kind are kept.
+/// The maximum number of entries of one type.
 const MOST: usize = 128;
-/// The longest question whose answer is kept, in bytes: consoles name each job that they show.
+/// The longest key that is cached, in bytes. Dashboards name each job that they show in the request.
 const LONGEST: usize = 8 << 10;
-/// How many long looks through the state are made at a time. Each keeps a core busy, and the scheduler needs some, too.
+/// The number of concurrent scans of the state. Each occupies a core, and the scheduler needs some too.
 const LOOKS: usize = 2;
 
-/// Something that is kept.
+/// A value that can be cached.
 pub(crate) trait Kept: Clone {
-    /// The largest that is kept, in bytes.
+    /// The largest value that is cached, in bytes.
     const LARGEST: usize = 4 << 20;
-    /// The most of a kind together, in bytes.
+    /// The maximum total size of the cached values of this type, in bytes.
     const TOGETHER: usize = 16 << 20;
-    /// About how large it is, in bytes.
+    /// The approximate size, in bytes.
     fn size(&self) -> usize;
 }
 
-/// An answer: its bytes, and where the next page begins.
+/// A serialized response body and its paging token.
 #[derive(Clone, Debug)]
 pub struct Made {
     /// The JSON.
@@ -43,26 +43,26 @@ impl Kept for Made {
     }
 }
 
-/// One answer; its lock is held while it is made, so that others who want the same wait for it.
+/// One entry. Its lock is held while the value is built, so that identical requests wait for it.
 type Slot<T> = Arc<Mutex<Option<(u64, T)>>>;
 
-/// The kept answers of one kind.
+/// The cached values of one type, by key and index.
 #[derive(Debug)]
 pub(crate) struct Shelf<T> {
     slots: Mutex<BTreeMap<String, Slot<T>>>,
 }
 
-/// The kept answers, who waits for new ones, and where those are made that take long.
+/// The response caches, the watch throttle, and the pool for expensive reads.
 #[derive(Debug)]
 pub struct Cache {
     answers: Shelf<Made>,
-    /// What long lists of allocations show.
+    /// The allocation IDs of long lists.
     pub(crate) allocations: Shelf<allocations::Chosen>,
-    /// What consoles are shown of jobs.
+    /// The pages of `/v1/jobs/statuses`.
     pub(crate) statuses: Shelf<jobs::Page>,
-    /// Who waits for changes of lists.
+    /// Throttles the watchers of lists.
     pub(crate) crowd: Crowd,
-    /// For long looks through the state: neither on the threads that answer, nor in the places of the scheduler.
+    /// Runs scans of the state, off the reactor and apart from the scheduler's pool.
     pub(crate) looks: Pool,
 }
 
@@ -83,7 +83,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Cache {
-    /// The answer to `key` as of `index`; made by `make` when it is not there.
+    /// Returns the body for `key` at `index`, building it with `make` on a miss.
     pub fn get<E>(&self, key: &str, index: u64, make: impl FnOnce() -> Result<Made, E>) -> Result<Made, E> {
         self.answers.get(key, index, |_| make())
     }
@@ -96,7 +96,8 @@ impl<T> Default for Shelf<T> {
 }
 
 impl<T: Kept> Shelf<T> {
-    /// The answer to `key` as of `index`; made by `make` when it is not there, which is shown the one of another index.
+    /// Returns the value for `key` at `index`. On a miss, `make` builds it and receives the value cached for another
+    /// index, if any.
     pub(crate) fn get<E>(&self, key: &str, index: u64, make: impl FnOnce(Option<&T>) -> Result<T, E>) -> Result<T, E> {
         if key.len() > LONGEST {
             return make(None);
@@ -105,12 +106,12 @@ impl<T: Kept> Shelf<T> {
         let mut kept = lock(&slot);
         match &*kept {
             Some((of, made)) if *of == index => return Ok(made.clone()),
-            // A newer one is there: who is late is served apart.
+            // A newer value is cached: serve this late request without replacing it.
             Some((of, newer)) if *of > index => return make(Some(newer)),
             _ => {}
         }
         let made = make(kept.as_ref().map(|(_, older)| older))?;
-        // A slot that is let go of frees its bytes with the last who reads them.
+        // An evicted entry's memory is freed when its last reader drops it.
         *kept = Some((index, made.clone())).filter(|(_, made)| made.size() <= T::LARGEST);
         drop(kept);
         self.trim(made.size());
@@ -128,7 +129,7 @@ impl<T: Kept> Shelf<T> {
         Arc::clone(slots.entry(key.to_owned()).or_default())
     }
 
-    /// Lets go of everything when it is too much; a small answer changes nothing worth counting.
+    /// Evicts everything if the total size is over the limit. Small additions skip the check.
     fn trim(&self, added: usize) {
         if added <= T::TOGETHER / MOST {
             return;

@@ -1,4 +1,4 @@
-//! One request: its method, path, parameters and body.
+//! An API request: its method, path, parameters and body.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -22,7 +22,7 @@ use crate::route::Access;
 
 /// The largest body of an ordinary request, in bytes.
 const MAX_BODY: usize = 16 << 20;
-/// A body up to this size is read without further ado, in bytes.
+/// The largest body that is read without a permit from `LARGE_BODIES`, in bytes.
 const SMALL_BODY: usize = 1 << 20;
 /// How many larger bodies are read at the same time.
 static LARGE_BODIES: Semaphore = Semaphore::const_new(4);
@@ -30,39 +30,40 @@ static LARGE_BODIES: Semaphore = Semaphore::const_new(4);
 pub const MAX_SNAPSHOT: usize = 2 << 30;
 /// How long a client may take to send a body.
 const BODY_TIME: Duration = Duration::from_secs(60);
-/// How long the rest of a refused body is read.
+/// How long the rest of a rejected body is read and discarded.
 const DRAIN_TIME: Duration = Duration::from_secs(2);
-/// The longest and the ordinary wait of a blocking query.
+/// The maximum and default wait of a blocking query.
 const MAX_WAIT: Duration = Duration::from_secs(300);
-/// More nouns than any request has, a job with two thousand groups included. One takes kilobytes of memory and two bytes of a body.
+/// The maximum number of JSON objects in a request; a job with 2,000 groups has fewer. Each can take two bytes of body
+/// but kilobytes of memory.
 const MAX_NOUNS: usize = 50_000;
-/// More parameters than anybody needs.
+/// The maximum number of query parameters.
 const MAX_PARAMETERS: usize = 256;
 
 /// A request.
 pub struct Call {
     /// Its method; `POST` is treated as `PUT` where Nomad does.
     pub method: Method,
-    /// Its path and query as they came.
+    /// The path and query as received.
     pub uri: Uri,
     /// The parameters, in order.
     pub parameters: Vec<(String, String)>,
     /// The headers.
     pub headers: HeaderMap,
-    /// The body, not yet read. The lock only makes a request shareable; nobody else takes it.
+    /// The unread body. The mutex only makes the request `Sync`; it is never contended.
     pub body: Mutex<Body>,
-    /// The way to a web socket, when the client asked for one.
+    /// The WebSocket upgrade, if the client requested one.
     pub upgrade: Option<WebSocketUpgrade>,
-    /// Where the request can be parked while it waits, when it can.
+    /// Lets a blocking query be parked; `None` if the request is not eligible.
     pub(crate) spot: Option<Spot>,
-    /// What the caller may do. Nothing until the route's rule has been enforced.
+    /// The caller's permissions. Empty until the route's rule has been enforced.
     pub access: Authorization,
-    /// That rule.
+    /// The route's access rule.
     pub(crate) rule: Access,
 }
 
 impl Call {
-    /// A parameter's first value, "" when it stands without one.
+    /// The first value of a parameter; "" if it has no value.
     pub fn parameter(&self, name: &str) -> Option<&str> {
         self.parameters.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
     }
@@ -70,7 +71,7 @@ impl Call {
     pub fn text(&self, name: &str) -> &str {
         self.parameter(name).unwrap_or_default()
     }
-    /// A switch: absent is off; `true`, `1` or no value is on.
+    /// A boolean parameter: false if absent, true if present without a value.
     pub fn switch(&self, name: &str) -> Result<bool, Failure> {
         match self.parameter(name) {
             None => Ok(false),
@@ -82,11 +83,11 @@ impl Call {
             }),
         }
     }
-    /// Whether the caller takes the state of any server, which may be old (`stale`).
+    /// Whether the caller accepts possibly outdated data from any server (`stale`).
     pub fn is_stale(&self) -> bool {
         self.parameter("stale").is_some_and(asks_for_stale)
     }
-    /// A number.
+    /// A numeric parameter; `None` if absent or empty.
     pub fn number<T: std::str::FromStr>(&self, name: &str) -> Result<Option<T>, Failure> {
         match self.parameter(name) {
             None | Some("") => Ok(None),
@@ -95,19 +96,19 @@ impl Call {
             }),
         }
     }
-    /// Whether the method reads.
+    /// Whether the method is GET or HEAD.
     pub fn is_get(&self) -> bool {
         self.method == Method::GET || self.method == Method::HEAD
     }
-    /// Whether the method writes.
+    /// Whether the method is PUT or POST.
     pub fn is_put(&self) -> bool {
         self.method == Method::PUT || self.method == Method::POST
     }
-    /// Refuses every method but reading.
+    /// Rejects methods other than GET and HEAD.
     pub fn must_get(&self) -> Result<(), Failure> {
         if self.is_get() { Ok(()) } else { Err(Failure::method()) }
     }
-    /// Refuses every method but writing.
+    /// Rejects methods other than PUT and POST.
     pub fn must_put(&self) -> Result<(), Failure> {
         if self.is_put() { Ok(()) } else { Err(Failure::method()) }
     }
@@ -123,7 +124,7 @@ impl Call {
     pub fn scope(&self) -> Scope {
         Scope::new(self.namespace(), self.rule, &self.access)
     }
-    /// The namespace of a write: the parameter wins over the request's body, and that over `default`.
+    /// The namespace of a write: the parameter, else the body's, else `default`.
     pub fn namespace_for(&self, body: Option<&str>) -> Text {
         match (self.parameter("namespace"), body) {
             (Some(named), _) if !named.is_empty() => Text::from(named),
@@ -131,7 +132,7 @@ impl Call {
             _ => Text::from("default"),
         }
     }
-    /// Which index the caller has seen, for a blocking query; 0 does not block.
+    /// The index that a blocking query waits to exceed; 0 does not block.
     pub fn index(&self) -> Result<u64, Failure> {
         match self.text("index") {
             "" => Ok(0),
@@ -150,12 +151,12 @@ impl Call {
         }
     }
 
-    /// Until when a blocking query waits that was parked and is read again.
+    /// The original deadline of a blocking query that was parked and has been replayed.
     pub fn waits_until(&self) -> Option<Instant> {
         self.spot.as_ref()?.until
     }
-    /// Waits, at the latest until `until`. The request may be parked meanwhile: then this does not return, and the request is
-    /// made again.
+    /// Awaits `wait`, which ends by `until`. If the request is parked meanwhile, this never returns and the request is
+    /// replayed.
     pub async fn rest(&self, until: Instant, wait: impl Future<Output = ()> + Send + 'static) {
         match &self.spot {
             Some(spot) => spot.rest(until, Box::pin(wait)).await,
@@ -163,15 +164,15 @@ impl Call {
         }
     }
 
-    /// Takes the body, to be read in pieces.
+    /// Takes the body, for streaming.
     pub fn take_body(&mut self) -> Body {
         std::mem::take(self.body.get_mut().unwrap_or_else(PoisonError::into_inner))
     }
-    /// Reads the body whole.
+    /// Reads the whole body.
     pub async fn bytes(&mut self) -> Result<Bytes, Failure> {
         self.limited(MAX_BODY).await
     }
-    /// Reads a body of at most so many bytes.
+    /// Reads the whole body, up to a limit in bytes.
     pub async fn limited(&mut self, most: usize) -> Result<Bytes, Failure> {
         let body = self.take_body();
         tokio::time::timeout(BODY_TIME, collect(body, most)).await.unwrap_or_else(|_| {
@@ -185,19 +186,19 @@ impl Call {
     pub async fn json<T: DeserializeOwned>(&mut self) -> Result<T, Failure> {
         decode(&self.bytes().await?)
     }
-    /// Reads the body as JSON; an empty one is the zero value.
+    /// Reads the body as JSON; an empty body gives the default value.
     pub async fn json_or_default<T: DeserializeOwned + Default>(&mut self) -> Result<T, Failure> {
         let bytes = self.bytes().await?;
         if bytes.is_empty() { Ok(T::default()) } else { decode(&bytes) }
     }
 }
 
-/// Whether a value of `stale` asks for it: every one does that is not a plain no.
+/// Whether a value of `stale` enables it. Every value does except an explicit false.
 pub(crate) fn asks_for_stale(value: &str) -> bool {
     truth(value) != Some(false)
 }
 
-/// Collects a body. Ordinary ones are small; large ones wait for each other, so that many at once fit into memory.
+/// Collects a body. Large bodies need a permit, which bounds the memory of concurrent requests.
 async fn collect(mut body: Body, most: usize) -> Result<Bytes, Failure> {
     let too_large =
         || Failure::new(StatusCode::PAYLOAD_TOO_LARGE, format!("the request's body has more than {most} bytes"));
@@ -218,7 +219,7 @@ async fn collect(mut body: Body, most: usize) -> Result<Bytes, Failure> {
         if length > SMALL_BODY && turn.is_none() {
             turn = LARGE_BODIES.acquire().await.ok();
         }
-        // Most bodies come in one piece, which needs no copy.
+        // Most bodies arrive in one chunk, which needs no copy.
         if first.is_empty() && rest.is_empty() {
             first = data;
         } else {
@@ -231,7 +232,7 @@ async fn collect(mut body: Body, most: usize) -> Result<Bytes, Failure> {
     Ok(if rest.is_empty() { first } else { Bytes::from(rest) })
 }
 
-/// Reads on for a while: who is still sending does not look for the answer.
+/// Discards the rest of a body for a short time, because a client that is still sending does not read the response.
 async fn drain(mut body: Body, most: usize) {
     let read = async {
         let mut left = 4 * most;
@@ -242,11 +243,11 @@ async fn drain(mut body: Body, most: usize) {
             }
         }
     };
-    // Whether all came or the time was up, the answer is the same.
+    // The response is the same whether the body ended or the timeout passed.
     let _either = tokio::time::timeout(DRAIN_TIME, read).await;
 }
 
-/// A body that is JSON.
+/// Decodes a JSON body.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Failure> {
     if bytes.is_empty() {
         return Err(Failure::bad_request("Request body is empty"));
@@ -255,9 +256,9 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Failure> {
         let text = format!("the request has more than {MAX_NOUNS} objects");
         return Err(Failure::new(StatusCode::PAYLOAD_TOO_LARGE, text));
     }
-    // serde_json refuses nesting deeper than 128 by itself.
+    // serde_json itself rejects nesting deeper than 128.
     serde_json::from_slice(bytes).map_err(|error| {
-        // The words that clients of Nomad know, where there are any.
+        // Use Go's wording where Nomad's clients match it.
         let text = error.to_string();
         if error.is_eof() || text.contains("EOF while parsing") {
             return Failure::bad_request("unexpected EOF");
@@ -276,7 +277,8 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Failure> {
     })
 }
 
-/// How many nouns a JSON text has at most: its objects, and what is `null` in its lists, which is read as an empty one.
+/// An upper bound on the structs that a JSON text decodes to: its objects, plus each `null` in a list, which decodes to
+/// a default struct.
 fn nouns(json: &[u8]) -> usize {
     let (mut count, mut quoted, mut escaped, mut before) = (0, false, false, b' ');
     for &byte in json {
@@ -292,7 +294,7 @@ fn nouns(json: &[u8]) -> usize {
     count
 }
 
-/// Reads the parameters of a query; `+` is a space.
+/// Parses a query string; `+` is a space.
 pub fn parameters(query: &str) -> Result<Vec<(String, String)>, Failure> {
     let mut parameters = Vec::new();
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {

@@ -1,5 +1,5 @@
-//! Many who wait for changes of lists: they are answered in rounds, so that a list that changes all the time costs a bounded
-//! share of the processor however many look at it. A few are answered at once.
+//! Throttles wake-ups of list watchers. Many watchers are answered in rounds, so that a list that changes constantly
+//! costs a bounded share of CPU. A few are answered at once.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// As many are answered at once, always.
+/// Up to this many watchers are never throttled.
 const FEW: usize = 64;
-/// What each who waits adds to the time between two rounds: about 5,000 answers a second in all.
+/// The time that each watcher adds to the interval between rounds: about 5,000 responses a second in total.
 const EACH: Duration = Duration::from_micros(200);
-/// The longest time between two rounds.
+/// The maximum interval between two rounds.
 const LONGEST: Duration = Duration::from_secs(3);
 
-/// Who waits.
+/// Counts the watchers and schedules their rounds.
 #[derive(Debug, Default)]
 pub struct Crowd {
     waiting: AtomicUsize,
@@ -27,7 +27,7 @@ struct Round {
     next: Instant,
 }
 
-/// One who waits; counts as long as it lives.
+/// A registered watcher, counted until it is dropped.
 #[derive(Debug)]
 pub struct Place<'a> {
     crowd: &'a Crowd,
@@ -35,7 +35,7 @@ pub struct Place<'a> {
 }
 
 impl Crowd {
-    /// Begins to wait.
+    /// Registers a watcher.
     pub fn join(&self) -> Place<'_> {
         self.waiting.fetch_add(1, Ordering::Relaxed);
         Place { crowd: self, since: Instant::now() }
@@ -43,7 +43,7 @@ impl Crowd {
 }
 
 impl Place<'_> {
-    /// Something has changed: when to answer; `None` is now.
+    /// Returns when to respond to a change; `None` means now.
     pub fn when(&self) -> Option<Instant> {
         let waiting = self.crowd.waiting.load(Ordering::Relaxed);
         if waiting <= FEW {
@@ -52,7 +52,7 @@ impl Place<'_> {
         let now = Instant::now();
         let mut round = self.crowd.round.lock().unwrap_or_else(PoisonError::into_inner);
         match *round {
-            // It belongs to the round that is being answered.
+            // This watcher belongs to the round in progress.
             Some(Round { began, .. }) if self.since < began => None,
             Some(Round { next, .. }) if now < next => Some(next),
             _ => {

@@ -1,26 +1,26 @@
-//! Where a request is answered: here, at the leader, at any server, at a node, in another region.
+//! Decides which agent serves a request: this one, the leader, any server, a node, or another region.
 //!
-//! A pure decision of what is asked and what this agent is. Opens nothing; `forward` performs it.
+//! This is a pure function of the request and the agent's role; `forward` carries out the decision.
 
 use axum::http::Method;
 use nomadd_model::NodeId;
 
 use crate::route::{self, Served};
 
-/// What an agent is among the others.
+/// The agent's current role in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
     /// The only server of its cluster.
     Alone,
     /// The leader of several servers.
     Leader,
-    /// A server that does not lead.
+    /// A server that is not the leader.
     Follower,
-    /// No server at all.
+    /// An agent without a server.
     Client,
 }
 
-/// Whom a request is about.
+/// The node that a request refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum About {
     /// No node in particular.
@@ -33,7 +33,7 @@ pub enum About {
     Unknown,
 }
 
-/// What is asked, as far as the decision goes.
+/// The parts of a request that decide its target.
 #[derive(Clone, Copy, Debug)]
 pub struct Asked<'a> {
     /// The method.
@@ -42,39 +42,39 @@ pub struct Asked<'a> {
     pub path: &'a str,
     /// The region that the caller names; "" is this one.
     pub region: &'a str,
-    /// Whether an old answer will do.
+    /// Whether stale data is acceptable.
     pub stale: bool,
-    /// The node that it is about.
+    /// The node that the request refers to.
     pub about: About,
-    /// The server that it is about; "" is none.
+    /// The `server_id` parameter, or "".
     pub server: &'a str,
-    /// How often it was passed on already.
+    /// How many times the request has been forwarded.
     pub hops: u8,
 }
 
-/// Where it is answered.
+/// The agent that serves a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target<'a> {
-    /// Here and now.
+    /// This agent, immediately.
     Here,
-    /// Here, once everything that was acknowledged before is applied.
+    /// This agent, once it has applied all writes acknowledged so far.
     AfterReadIndex,
-    /// By the leader.
+    /// The leader.
     Leader,
-    /// By any server.
+    /// Any server.
     AnyServer,
-    /// By a server with this name or id; `leader` is the leader.
+    /// The server with this name or ID; `leader` means the leader.
     Server(&'a str),
-    /// By the agent of a node.
+    /// The agent of a node.
     Node(NodeId),
-    /// By a server of a region.
+    /// A server of another region.
     Region(&'a str),
 }
 
-/// Decides for an agent of a region.
+/// Chooses the target of a request that reached an agent with this role in `region`.
 pub fn direct<'a>(asked: &Asked<'a>, standing: Standing, region: &str) -> Target<'a> {
     let client = standing == Standing::Client;
-    // What reaches an agent without a server from elsewhere came from a server, for this node.
+    // A forwarded request reaches a client-only agent only from a server, and is meant for this node.
     if client && asked.hops > 0 {
         return Target::Here;
     }

@@ -1,4 +1,4 @@
-//! What goes wrong with a request: a status and one plain sentence, as Nomad answers.
+//! The API's error type: a status code and a plain-text message, as in Nomad.
 
 use std::fmt::Display;
 
@@ -7,7 +7,7 @@ use axum::http::{Response, StatusCode, header};
 
 use crate::answer::{self, Meta};
 
-/// A refused or failed request.
+/// A rejected or failed request.
 #[derive(Debug)]
 pub struct Failure {
     status: StatusCode,
@@ -16,19 +16,19 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// Any status.
+    /// An error with any status. Errno numbers are removed from the message.
     pub fn new(status: StatusCode, message: impl Into<String>) -> Self {
         Self { status, message: nomadd_text::without_errno(&message.into()).into_owned(), meta: None }
     }
-    /// 400: the request itself is wrong.
+    /// 400: the request is invalid.
     pub fn bad_request(message: impl Display) -> Self {
         Self::new(StatusCode::BAD_REQUEST, message.to_string())
     }
-    /// 403: this agent does not allow it.
+    /// 403: the request is not allowed.
     pub fn forbidden(message: impl Display) -> Self {
         Self::new(StatusCode::FORBIDDEN, message.to_string())
     }
-    /// 404: there is no such thing.
+    /// 404: the object does not exist.
     pub fn not_found(message: impl Display) -> Self {
         Self::new(StatusCode::NOT_FOUND, message.to_string())
     }
@@ -36,7 +36,7 @@ impl Failure {
     pub fn unknown_allocation(id: &str) -> Self {
         Self::not_found(format!("Unknown allocation {id:?}"))
     }
-    /// 405: not with this method.
+    /// 405: the method is not supported.
     pub fn method() -> Self {
         Self::new(StatusCode::METHOD_NOT_ALLOWED, "Invalid method")
     }
@@ -44,30 +44,30 @@ impl Failure {
     pub fn no_path() -> Self {
         Self::new(StatusCode::NOT_FOUND, "")
     }
-    /// 500: what Nomad answers for most errors, wrong ids among them.
+    /// 500, which Nomad returns for most errors, including malformed IDs.
     pub fn internal(message: impl Display) -> Self {
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, message.to_string())
     }
-    /// 501: belongs to an edition or a system that this is not.
+    /// 501: the feature is not implemented, or belongs to Nomad Enterprise.
     pub fn not_implemented(message: impl Display) -> Self {
         Self::new(StatusCode::NOT_IMPLEMENTED, message.to_string())
     }
 
-    /// The same with a sentence in front.
+    /// Prefixes the message with `context`.
     #[must_use]
     pub fn within(mut self, context: &str) -> Self {
         self.message = format!("{context}: {}", self.message);
         self
     }
 
-    /// The same with what the read tells beside its answer.
+    /// Adds query metadata headers, so that a client can block on a 404.
     #[must_use]
     pub fn of(mut self, meta: &Meta) -> Self {
         self.meta = Some(meta.clone());
         self
     }
 
-    /// The response.
+    /// Converts the error to a response.
     pub fn into_response(self) -> Response<Body> {
         let mut response = Response::new(Body::from(self.message));
         *response.status_mut() = self.status;

@@ -1,7 +1,8 @@
-//! Passes requests on to the agent that answers them: HTTP/1.1 over a byte stream to it.
+//! Forwards requests to the agent that serves them, as HTTP/1.1 over an RPC tunnel.
 //!
-//! Bodies are streamed both ways, upgrades (`alloc exec`) are joined, headers stay as they are but for the count of hops.
-//! Where to is decided by `direct`; who opens the streams is the agent's wiring (`Ways`). Called for every request by `listen`.
+//! Bodies are streamed in both directions and upgraded connections (`alloc exec`) are proxied. End-to-end headers are
+//! unchanged, except for the hop count. `target` chooses the destination, and the agent binary opens the tunnels
+//! through [`Forwarder`]. `listen` calls this for every request.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -27,34 +28,34 @@ use crate::direct::{About, Asked, Target, direct};
 use crate::failure::Failure;
 use crate::route;
 
-/// Counts how often a request was passed on.
+/// The header that counts how many times a request has been forwarded.
 const HOPS: HeaderName = HeaderName::from_static("x-nomad-forwarded");
-/// More than a client, a server of its region, two of another one and a node never stand in one row.
+/// The longest valid chain is a client, a server of its region, two servers of another region, and a node.
 const MOST_HOPS: u8 = 4;
-/// How long a request that has not been sent yet waits for somebody to take it.
+/// How long forwarding is retried while the request has not been sent.
 const PATIENCE: Duration = Duration::from_secs(7);
-/// The pause between two tries.
+/// The interval between retries.
 const PAUSE: Duration = Duration::from_millis(20);
-/// How long the leader's answer may take before it is asked for a sign of life; that may take twice as long.
+/// How long to wait for the leader's response before probing it. The probe's timeout is twice as long.
 const LOOK: Duration = Duration::from_millis(300);
-/// How many unused connections are kept for each agent. Group commit answers hundreds of writes in one moment; those that do
-/// not find a place here are opened anew for the next ones.
+/// The maximum number of idle connections per agent. Group commit answers hundreds of writes at once, and connections
+/// beyond this limit must be reopened for the next batch.
 const IDLE: usize = 512;
 
-/// An agent that a request can be passed on to.
+/// An agent that a request can be forwarded to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Place {
-    /// This agent itself, as it turned out.
+    /// The target resolved to this agent.
     Here,
     /// A server, by `HOST:PORT` of its RPC port.
     Server(String),
-    /// A server of another region: its name, and `HOST:PORT` of its RPC port.
+    /// A server of another region: the region's name, and `HOST:PORT` of the server's RPC port.
     Region(String, String),
     /// The agent of a node.
     Node(NodeId),
 }
 
-/// Why a request cannot be passed on.
+/// The reason that a request cannot be forwarded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoWay {
     /// The servers have no leader.
@@ -63,15 +64,15 @@ pub enum NoWay {
     /// The servers have no leader, and this agent knows the cause.
     #[error("No cluster leader: {0}")]
     NoLeaderBecause(String),
-    /// The agent's server takes no part, and so does not know who leads: the others may well have a leader.
+    /// This agent's server is not participating in Raft and so knows no leader. The other servers may have one.
     #[error("server {name} is out: ask the agent of another one, with -address; {reason}")]
     Out {
-        /// Its name.
+        /// The server's name.
         name: String,
-        /// Why it takes no part.
+        /// The reason that it is not participating.
         reason: String,
     },
-    /// No server is known, or none answers.
+    /// No server is known, or none responds.
     #[error("No path to any server: {0}")]
     NoServer(String),
     /// No server of the region is known.
@@ -80,29 +81,29 @@ pub enum NoWay {
     /// There is no such server.
     #[error("unknown Nomad server {0}")]
     UnknownServer(String),
-    /// No server has a stream of the node.
+    /// No server has a connection to the node.
     #[error("No path to node: {0}")]
     NoNode(String),
-    /// The other agent does not answer.
+    /// The other agent does not respond.
     #[error("cannot reach another agent: {0}")]
     Unreachable(String),
 }
 
 impl NoWay {
-    /// Whether the same try may succeed a moment later.
+    /// Whether a retry may succeed.
     fn passes(&self) -> bool {
         matches!(self, Self::NoLeader | Self::NoLeaderBecause(_) | Self::Out { .. } | Self::Unreachable(_))
     }
 }
 
-/// The ways from this agent to others; supplied by the agent's wiring.
+/// Finds and connects to other agents. The agent binary implements it.
 #[async_trait]
 pub trait Ways: Send + Sync {
-    /// What this agent is at the moment.
+    /// This agent's current role.
     fn standing(&self) -> Standing;
     /// The leader.
     fn leader(&self) -> Result<Place, NoWay>;
-    /// Any server, the best at the moment.
+    /// The currently preferred server.
     fn any_server(&self) -> Result<Place, NoWay>;
     /// A server by name or id.
     fn server(&self, name: &str) -> Result<Place, NoWay>;
@@ -112,11 +113,11 @@ pub trait Ways: Send + Sync {
     async fn node(&self, id: NodeId) -> Result<Place, NoWay>;
     /// Opens a stream over which the other agent serves its API.
     async fn open(&self, place: &Place) -> Result<Tunnel, NoWay>;
-    /// Waits until everything that was acknowledged before the call is applied here.
+    /// Waits until this server has applied all writes acknowledged before the call.
     async fn catch_up(&self) -> Result<(), NoWay>;
 }
 
-/// Connections that wait for their next request, by the agent at their end.
+/// The pool of idle connections, by peer.
 #[derive(Default)]
 pub struct Idle(Mutex<BTreeMap<Place, Vec<SendRequest<Body>>>>);
 
@@ -134,7 +135,7 @@ impl Idle {
         if waiting.len() < IDLE {
             waiting.push(sender);
         }
-        // Agents that went away do not stay in the list.
+        // Drop closed connections, and with them the peers that have gone.
         idle.retain(|_, waiting| {
             waiting.retain(|sender| !sender.is_closed());
             !waiting.is_empty()
@@ -142,15 +143,15 @@ impl Idle {
     }
 }
 
-/// What became of a request.
+/// The outcome of forwarding.
 pub(crate) enum Passed {
-    /// It is answered here.
+    /// This agent must serve the request.
     Here(Request<Body>),
-    /// Somebody else has answered it.
+    /// Another agent responded.
     Answered(Response<Body>),
 }
 
-/// Passes a request on, unless it is answered here.
+/// Forwards a request, unless this agent serves it.
 pub(crate) async fn pass(app: &App, request: Request<Body>) -> Result<Passed, Failure> {
     let Some(ways) = &app.ways else { return Ok(Passed::Here(request)) };
     let query = request.uri().query().unwrap_or_default();
@@ -201,19 +202,19 @@ async fn after_read_index(ways: &Arc<dyn Ways>, request: Request<Body>) -> Resul
     }
 }
 
-/// Passes a request on to another region, which only its body names.
+/// Forwards a request to a region that is named only in its body.
 pub(crate) async fn to_region(app: &App, region: String, call: Call, body: Bytes) -> Answered {
     let ways = app.ways.as_ref().ok_or_else(|| Failure::internal(NoWay::NoRegion))?;
     let mut request = Request::new(Body::from(body));
     (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (call.method, call.uri, call.headers);
-    // Counted anew: there it is for their own region, so it does not come back.
+    // The hop count restarts: the request is local to that region, so it cannot loop back.
     match deliver(app, ways, &Wanted::Region(region), request, 0).await? {
         Passed::Answered(response) => Ok(response),
         Passed::Here(_) => Err(Failure::internal(NoWay::NoRegion)),
     }
 }
 
-/// Passes a request on to the agent of a node, which only its body names.
+/// Forwards a request to a node that is named only in its body.
 pub(crate) async fn to_node(app: &App, id: NodeId, call: Call, body: Bytes) -> Answered {
     let separator = if call.uri.query().is_some() { '&' } else { '?' };
     let address: Uri = format!("{}{separator}node_id={id}", call.uri).parse().map_err(|_| Failure::no_path())?;
@@ -225,8 +226,8 @@ pub(crate) async fn to_node(app: &App, id: NodeId, call: Call, body: Bytes) -> A
     }
 }
 
-/// Finds who takes the request, and sends it. As long as nothing of it has been sent it may go to somebody else. One that only
-/// reads is sent once more when the connection breaks off; only once, as it may be what ends the agents that are asked.
+/// Resolves the target and sends the request, retrying while nothing has been sent. A read is resent once if the
+/// connection breaks; only once, because the request itself may be what crashes the target.
 async fn deliver(
     app: &App,
     ways: &Arc<dyn Ways>,
@@ -261,7 +262,8 @@ async fn deliver(
                 }
                 Err(failure) => {
                     request = again.take().ok_or(failure)?;
-                    // The other connections of an agent that ends break off in the same moment.
+                    // The pooled connections to an exiting agent break at the same moment; wait until they are seen as
+                    // closed.
                     tokio::time::sleep(PAUSE).await;
                     deadline = Instant::now() + PATIENCE;
                     continue;
@@ -280,7 +282,7 @@ async fn deliver(
     }
 }
 
-/// A copy of a request that changes nothing.
+/// Copies a request that is safe to resend.
 fn copy_of_read(request: &Request<Body>) -> Option<Request<Body>> {
     if !request.method().is_safe() || !hyper::body::Body::is_end_stream(request.body()) {
         return None;
@@ -291,14 +293,14 @@ fn copy_of_read(request: &Request<Body>) -> Option<Request<Body>> {
     Some(copy)
 }
 
-/// What became of a request.
+/// The outcome of one attempt to send a request.
 enum Sent {
     Answered(Response<Incoming>),
-    /// Nothing of it has left, so it may go to somebody else.
+    /// Nothing was sent, so the request can be retried.
     Nothing(Request<Body>, NoWay),
 }
 
-/// Sends a request to an agent. It fails when it is not known whether it arrived.
+/// Sends a request to an agent. An error means that it is unknown whether the request arrived.
 async fn send(
     app: &App,
     ways: &Arc<dyn Ways>,
@@ -337,8 +339,8 @@ fn uncertain(reason: impl std::fmt::Display) -> Failure {
     ))
 }
 
-/// Ends once another server leads and the one that was asked is silent. Its connection is given up only later: one that drops
-/// all packets looks like a slow one.
+/// Completes once another server is the leader and the old one does not respond. The connection itself times out much
+/// later, because a peer that drops all packets looks like a slow one.
 async fn vanished(ways: &Arc<dyn Ways>, wanted: &Wanted, place: &Place) -> NoWay {
     if !matches!(wanted, Wanted::Leader) {
         return std::future::pending().await;
@@ -352,7 +354,7 @@ async fn vanished(ways: &Arc<dyn Ways>, wanted: &Wanted, place: &Place) -> NoWay
     }
 }
 
-/// A connection to an agent: one that waits, or a new one.
+/// Returns an idle connection to an agent, or opens a new one.
 async fn sender(app: &App, ways: &Arc<dyn Ways>, place: &Place) -> Result<SendRequest<Body>, NoWay> {
     if let Some(sender) = app.idle.take(place) {
         return Ok(sender);
@@ -365,12 +367,12 @@ async fn sender(app: &App, ways: &Arc<dyn Ways>, place: &Place) -> Result<SendRe
     Ok(sender)
 }
 
-/// Makes a received request one to be sent; returns the caller's half of an upgrade.
+/// Rewrites a received request for forwarding, and returns the caller's side of an upgrade.
 fn prepare(request: &mut Request<Body>, hops: u8) -> Option<hyper::upgrade::OnUpgrade> {
     let upgrades = request.headers().contains_key(header::UPGRADE);
     let ours = upgrades.then(|| hyper::upgrade::on(&mut *request));
     let headers = request.headers_mut();
-    // A web page was let in here: the next agent's own headers may not name it.
+    // `Origin` was checked here; the next agent's configuration may not allow it.
     for name in [header::EXPECT, header::TE, header::TRAILER, header::PROXY_AUTHORIZATION, header::ORIGIN] {
         headers.remove(name);
     }
@@ -388,14 +390,14 @@ fn prepare(request: &mut Request<Body>, hops: u8) -> Option<hyper::upgrade::OnUp
     ours
 }
 
-/// Passes the answer back; after an upgrade both sides are joined.
+/// Converts the peer's response. After an upgrade, it proxies bytes in both directions.
 fn answered(app: &App, mut response: Response<Incoming>, ours: Option<hyper::upgrade::OnUpgrade>) -> Response<Body> {
     if let (Some(ours), StatusCode::SWITCHING_PROTOCOLS) = (ours, response.status()) {
         let theirs = hyper::upgrade::on(&mut response);
         app.runtime.tasks.spawn(TaskKind::Request, async move {
             if let (Ok(ours), Ok(theirs)) = tokio::join!(ours, theirs) {
                 let (mut ours, mut theirs) = (TokioIo::new(ours), TokioIo::new(theirs));
-                // Either side may go at any time; the other then ends, too.
+                // Either side may close at any time, which also ends the other.
                 let _ended = tokio::io::copy_bidirectional(&mut ours, &mut theirs).await;
             }
         });
@@ -422,7 +424,7 @@ fn parameter<'a>(query: &'a str, name: &str) -> Option<&'a str> {
         .find_map(|(key, value)| (key == name).then_some(value))
 }
 
-/// The node that a request is about.
+/// The node that a request refers to.
 fn about(app: &App, path: &str, query: &str) -> About {
     if route::is_action(path) {
         return of_allocation(app, parameter(query, "allocID").unwrap_or_default());
@@ -456,7 +458,7 @@ fn named_node(app: &App, query: &str) -> About {
     match parameter(query, "node_id").filter(|id| !id.is_empty()).map(str::parse::<NodeId>) {
         None => About::Nobody,
         Some(Ok(id)) => of_node(app, id),
-        // What is no id is refused by who answers.
+        // The handler rejects a malformed ID.
         Some(Err(_)) => About::ThisNode,
     }
 }

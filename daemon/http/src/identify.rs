@@ -1,10 +1,10 @@
-//! Ids and prefixes as they come in paths and parameters.
+//! Parses IDs, ID prefixes and ID-based paging tokens from paths and parameters.
 
 use nomadd_model::InvalidId;
 
 use crate::failure::Failure;
 
-/// Reads a whole id; a short one is refused as Nomad does. `what` is "allocation", "node", "eval" or "deployment".
+/// Parses a full ID, and rejects a short one with Nomad's message. `what` names the object type in that message.
 pub fn whole<T: std::str::FromStr<Err = InvalidId>>(text: &str, what: &str) -> Result<T, Failure> {
     match text.parse() {
         Ok(id) if !text.is_empty() => Ok(id),
@@ -15,7 +15,7 @@ pub fn whole<T: std::str::FromStr<Err = InvalidId>>(text: &str, what: &str) -> R
     }
 }
 
-/// Checks a prefix of an id: hexadecimal and of even length (dashes do not count). Returns its hexadecimal digits.
+/// Validates an ID prefix: hexadecimal and of even length, ignoring dashes. Returns its hexadecimal digits.
 pub fn prefix(text: &str, what: &str) -> Result<String, Failure> {
     let hex: String = text.chars().filter(|c| *c != '-').collect();
     let wrong = |reason: String| Failure::internal(format!("{what} lookup failed: index error: {reason}"));
@@ -28,7 +28,7 @@ pub fn prefix(text: &str, what: &str) -> Result<String, Failure> {
     Ok(hex.to_ascii_lowercase())
 }
 
-/// Whether an id begins with the hexadecimal digits of `prefix`.
+/// Whether an ID starts with the hexadecimal digits of `prefix`.
 pub fn begins(id: &[u8; 16], prefix: &str) -> bool {
     prefix.len() <= 32
         && prefix.as_bytes().chunks(2).zip(id).all(|(digits, byte)| {
@@ -36,12 +36,12 @@ pub fn begins(id: &[u8; 16], prefix: &str) -> bool {
         })
 }
 
-/// The token of a list that is sorted by creation (`<CreateIndex>.<ID>`), or by id.
+/// The paging token for a list sorted by ID, or by creation (`<CreateIndex>.<ID>`).
 pub fn token(by_id: bool, create_index: u64, id: impl std::fmt::Display) -> String {
     if by_id { id.to_string() } else { format!("{create_index}.{id}") }
 }
 
-/// The place that a token names.
+/// Parses a paging token into its sort key.
 pub fn parse_token<T: std::str::FromStr>(by_id: bool, token: &str) -> Option<(u64, T)> {
     if by_id {
         return Some((0, token.parse().ok()?));

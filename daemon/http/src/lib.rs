@@ -1,7 +1,7 @@
-//! The HTTP API v1: one file per resource below `resource/`.
+//! The HTTP API v1, with one file per resource in `resource/`.
 //!
-//! Decodes requests, asks the server's endpoints or the client of this agent, and writes Nomad's wire shapes, status codes and
-//! texts. Decides nothing about jobs. Called by the agent's wiring (`serve`).
+//! The crate decodes requests, calls this agent's server or client, and responds with Nomad's JSON, status codes and
+//! messages. It holds no scheduling logic. The agent binary starts it with [`serve`].
 
 mod answer;
 mod app;

@@ -1,7 +1,7 @@
-//! A stream that ends in order when it is dropped: what was written still arrives, and the other side closes first.
+//! A stream wrapper that closes gracefully on drop: written data is delivered, and the peer closes first.
 //!
-//! A socket does that by itself. A tunnel is cut off when it is dropped, and with it the last frames of a web socket, whose
-//! owner only drops it. Wrapped around tunnels by `listen`.
+//! A TCP socket does this by itself. A tunnel is reset on drop, which would lose the last frames of a WebSocket.
+//! `listen` wraps tunnels in this type.
 
 use std::io;
 use std::pin::Pin;
@@ -11,10 +11,10 @@ use std::time::Duration;
 use nomadd_runtime::{TaskKind, Tasks};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 
-/// How long the other side has to close.
+/// How long to wait for the peer to close.
 const LINGER: Duration = Duration::from_secs(5);
 
-/// The stream.
+/// A stream that closes gracefully on drop.
 pub(crate) struct Lingering<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> {
     inner: Option<S>,
     tasks: Tasks,
@@ -39,7 +39,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Drop for Lingering<S> {
                 while inner.read(&mut rest).await? > 0 {}
                 io::Result::Ok(())
             };
-            // Who does not close in time is cut off.
+            // A peer that does not close in time is reset.
             let _either = tokio::time::timeout(LINGER, end).await;
         });
     }

@@ -1,4 +1,4 @@
-//! The listener: connections, their limits and time limits, and the layers around every request.
+//! The HTTP listener: connection limits, timeouts, TLS, and the middleware around every request.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -33,31 +33,31 @@ use crate::linger::Lingering;
 use crate::park::{self, Spot};
 use crate::{request_log, route};
 
-/// How long a client may take to send the head of a request, and how long a connection may be idle: longer than clients keep
-/// one (90 s in Go), so that none sends a request into a connection that is just being closed.
+/// The timeout for a request head, and for an idle connection. It exceeds clients' idle timeouts (90 s in Go), so that
+/// none reuses a connection that is being closed.
 const HEAD_TIME: Duration = Duration::from_secs(120);
-/// The longest head of a request, and how much of a body is read ahead, in bytes.
+/// The maximum size of a request head, which also limits body read-ahead, in bytes.
 const MAX_HEAD: usize = 64 << 10;
 
-/// After so many seconds of silence a client is asked whether it is still there, and again after as many. Nine questions without
-/// an answer end the connection, and with it the command or the stream that it was for.
+/// The TCP keepalive idle time and probe interval, in seconds. Nine unanswered probes close the connection, which ends
+/// its exec session or stream.
 const KEEPALIVE: u32 = 15;
 
-/// How long a client that seems to have too many connections waits for the end of one to be noticed.
+/// How long a connection over the per-client limit waits for another one to close.
 const GRACE: Duration = Duration::from_millis(200);
-/// How many connections may wait for that at a time, of all clients.
+/// The maximum number of connections that wait for a slot, across all clients.
 const MOST_WAITING: usize = 1024;
 
 /// The limits of the listener.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// How many connections one address may have; 0 is no limit.
+    /// The maximum number of connections per IP address; 0 means no limit.
     pub connections_per_client: usize,
-    /// How long a client may take for the handshake of TLS.
+    /// The TLS handshake timeout.
     pub handshake: Duration,
 }
 
-/// The API cannot be served at an address.
+/// The HTTP address cannot be bound.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot serve the HTTP API at {address}; {}", advice(.source))]
 pub struct ListenError {
@@ -73,7 +73,7 @@ fn advice(error: &std::io::Error) -> &'static str {
     }
 }
 
-/// A bound listener: the port is ours before anything else starts.
+/// A bound listener. Binding comes first, so that a port conflict is found before anything else starts.
 #[derive(Debug)]
 pub struct Listener {
     socket: TcpListener,
@@ -85,7 +85,7 @@ impl Listener {
     pub async fn bind(address: SocketAddr) -> Result<Self, ListenError> {
         let bound = async {
             let socket = nomadd_runtime::listen::bind(address).await?;
-            // Connections have it from the socket that they come in on.
+            // Accepted connections inherit these options.
             setsockopt(&socket, sockopt::KeepAlive, &true)?;
             setsockopt(&socket, sockopt::TcpKeepIdle, &KEEPALIVE)?;
             setsockopt(&socket, sockopt::TcpKeepInterval, &KEEPALIVE)?;
@@ -100,7 +100,8 @@ impl Listener {
     }
 }
 
-/// How connections are encrypted, and how long they may last: asked for each of them, so that new certificates count at once.
+/// Returns the TLS configuration and a handle that signals when connections must close. It is called per connection, so
+/// reloaded certificates apply at once.
 pub type Encryption = Arc<dyn Fn() -> (Arc<rustls::ServerConfig>, Arc<Trust>) + Send + Sync>;
 
 /// Serves the API until the runtime is shut down.
@@ -113,7 +114,7 @@ pub fn serve(app: App, listener: Listener, limits: Limits, encryption: Option<En
             let (socket, peer) = match listener.socket.accept().await {
                 Ok(accepted) => accepted,
                 Err(error) => {
-                    // Out of file descriptors, mostly: give connections time to end.
+                    // This usually means that file descriptors have run out; give connections time to close.
                     tracing::warn!(%error, "cannot accept a connection");
                     tokio::time::sleep(Duration::from_millis(50)).await;
                     continue;
@@ -128,7 +129,7 @@ pub fn serve(app: App, listener: Listener, limits: Limits, encryption: Option<En
                 }
             };
             let (shared, clients) = (Arc::clone(&shared), clients.clone());
-            // Answers are written whole: waiting for more to send would only delay them.
+            // Responses are written in one piece, so Nagle's algorithm would only delay them.
             let _unsupported = socket.set_nodelay(true);
             let encryption = encryption.clone();
             tasks.spawn(TaskKind::HttpConnection, async move {
@@ -140,7 +141,7 @@ pub fn serve(app: App, listener: Listener, limits: Limits, encryption: Option<En
                     None => refuse(socket),
                     Some(_open) => match encryption {
                         None => connection(socket, shared).await,
-                        // Boxed: a handshake takes more room than a connection that waits.
+                        // Boxed, because the handshake future is larger than that of an idle connection.
                         Some(encryption) => Box::pin(encrypted(socket, encryption, limits.handshake, shared)).await,
                     },
                 }
@@ -152,7 +153,7 @@ pub fn serve(app: App, listener: Listener, limits: Limits, encryption: Option<En
 /// The first byte of TLS: a handshake record.
 const TLS_RECORD: u8 = 0x16;
 
-/// Serves HTTPS; who speaks plain HTTP is told so, as Nomad does.
+/// Serves HTTPS. A plain HTTP request gets an explanatory 400, as in Nomad.
 async fn encrypted(socket: TcpStream, encryption: Encryption, limit: Duration, shared: Arc<Shared>) {
     const PLAIN: &[u8] = b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n";
     let mut first = [0];
@@ -160,7 +161,7 @@ async fn encrypted(socket: TcpStream, encryption: Encryption, limit: Duration, s
         return;
     }
     if first[0] != TLS_RECORD {
-        // The request is read before the connection ends: a reset would take the answer along.
+        // Read the request before closing; otherwise a TCP reset would discard the response.
         let told = async {
             let mut socket = socket;
             socket.write_all(PLAIN).await?;
@@ -184,7 +185,7 @@ async fn encrypted(socket: TcpStream, encryption: Encryption, limit: Duration, s
     }
 }
 
-/// The headers that every answer of this agent carries by its configuration.
+/// The configured headers for every response.
 fn headers(app: &App) -> Vec<(HeaderName, HeaderValue)> {
     let pairs = app.info.response_headers.iter();
     pairs
@@ -197,7 +198,7 @@ pub fn is_valid_header(name: &str, value: &str) -> bool {
     HeaderName::try_from(name).is_ok() && HeaderValue::from_str(value).is_ok()
 }
 
-/// Serves the API over one byte stream until that ends: a tunnel to another agent is served as a socket is.
+/// Serves the API on one byte stream, such as a tunnel from another agent, until it closes.
 pub async fn serve_stream(app: App, stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) {
     let stream = Lingering::new(stream, app.runtime.tasks.clone());
     connection(stream, Shared::new(app)).await;
@@ -216,7 +217,7 @@ async fn require_token(app: &App, secret: &str) -> Result<(), Failure> {
     authorize::resolve(app, secret).await.map(drop)
 }
 
-/// What all connections share: the agent, and the headers of every answer.
+/// The state shared by all connections of a listener.
 struct Shared {
     app: App,
     always: Vec<(HeaderName, HeaderValue)>,
@@ -258,14 +259,14 @@ async fn connection(socket: impl AsyncRead + AsyncWrite + Send + Unpin + 'static
     .await;
 }
 
-/// Whether a client may be answered with gzip; most that ask often do not, and are spared the layer.
+/// Whether the client accepts gzip. Most high-rate clients do not, and skip the compression layer.
 pub(crate) fn wants_gzip(headers: &HeaderMap) -> bool {
     headers.get(header::ACCEPT_ENCODING).is_some_and(|value| value.as_bytes().windows(4).any(|word| word == b"gzip"))
 }
 
-/// Passes an answer through the compression that the request allows.
+/// Compresses a response with gzip if that is worthwhile.
 async fn compressed(answered: impl Future<Output = Response<Body>> + Send) -> Result<Response<Body>, Infallible> {
-    // Small answers are not worth it; files and event and log streams must not be held back.
+    // Small responses gain nothing, and file, event and log streams must not be buffered.
     let worth_it = SizeAbove::new(1024).and(Whole);
     let mut request = hyper::Request::new(());
     request.headers_mut().insert(header::ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
@@ -283,7 +284,7 @@ async fn compressed(answered: impl Future<Output = Response<Body>> + Send) -> Re
     Ok(service.call(request).await?.map(Body::new))
 }
 
-/// Answers whose length is known: those that stand in memory, not streams.
+/// Selects responses of known length, which excludes streams.
 #[derive(Clone, Copy, Debug)]
 struct Whole;
 
@@ -293,14 +294,14 @@ impl Predicate for Whole {
     }
 }
 
-/// Tells a client that has too many connections, and closes this one.
+/// Responds with 429 to a client that has too many connections, and closes the connection.
 fn refuse(socket: TcpStream) {
     const ANSWER: &[u8] = b"HTTP/1.1 429 Too Many Requests\r\nContent-Type: text/plain; charset=utf-8\r\nContent-Length: 73\r\nConnection: close\r\n\r\nToo many connections from this address (limits.http_max_conns_per_client)";
-    // Asked directly: the reactor does not know yet that a new socket can be written.
+    // Write directly, because the reactor has not yet seen the new socket as writable.
     let Ok(mut socket) = socket.into_std() else { return };
-    // The answer fits into the socket's buffer; who does not read it learns it by the closed connection.
+    // The response fits in the socket buffer. A client that does not read it sees the closed connection.
     let _best_effort = socket.write(ANSWER);
-    // What it has sent is taken: closing on unread bytes would reset the connection and the answer with it.
+    // Drain the input: closing with unread bytes would reset the connection and discard the response.
     let mut sink = [0; 4096];
     for _ in 0..16 {
         if !matches!(socket.read(&mut sink), Ok(1..)) {
@@ -313,9 +314,9 @@ fn refuse(socket: TcpStream) {
 struct Clients {
     most: usize,
     open: Arc<Mutex<BTreeMap<IpAddr, usize>>>,
-    /// Told whenever a connection is over.
+    /// Notified whenever a connection closes.
     over: Arc<Notify>,
-    /// How many more may wait for that.
+    /// Limits the connections that wait for a slot.
     waiting: Arc<Semaphore>,
 }
 struct Open(IpAddr, Clients);
@@ -324,15 +325,14 @@ impl Clients {
     fn new(most: usize) -> Self {
         Self { most, open: Arc::default(), over: Arc::default(), waiting: Arc::new(Semaphore::new(MOST_WAITING)) }
     }
-    /// The same for an address that seems to have too many: connections that it has closed just now still count until
-    /// their tasks have seen it.
+    /// Waits briefly for a slot. Connections that the client has just closed still count until their tasks notice.
     async fn open_soon(&self, peer: IpAddr) -> Option<Open> {
         let _one_of_few = self.waiting.try_acquire().ok()?;
         let until = Instant::now() + GRACE;
         loop {
             let over = self.over.notified();
             tokio::pin!(over);
-            // From here on no end is missed, also one before the next line.
+            // Register first, so that a close just before the next check is not missed.
             over.as_mut().enable();
             if let Some(open) = self.open(peer) {
                 return Some(open);
@@ -364,14 +364,14 @@ impl Drop for Open {
     }
 }
 
-/// Said to such a page, and to whoever runs a proxy before the agent.
+/// The error for a cross-origin write. It also advises operators of reverse proxies.
 const FOREIGN_PAGE: &str = "a web page of another address may only read here (its Origin is not this Host); a proxy before the agent must pass the Host header on as it is, or http_api_response_headers name the page as Access-Control-Allow-Origin";
 
-/// Whether a web page that is not of this address wants more than to read. Any page can have a browser send requests to whatever
-/// that reaches, an agent that listens on its own host only included. Browsers name the page; other programs name none. Pages that
-/// the agent's own headers let in are not foreign.
+/// Whether a request is a cross-origin write (CSRF). Any web page can make a browser send requests to whatever it can
+/// reach, including an agent on loopback. Browsers send `Origin`; other clients do not. Origins allowed by the
+/// configured response headers pass.
 fn is_of_foreign_page(method: &Method, path: &str, headers: &HeaderMap, always: &[(HeaderName, HeaderValue)]) -> bool {
-    // Nomad collects garbage on a GET too, which a page can ask for by an image, without an Origin.
+    // Nomad also runs GC on a GET, which a page can trigger with an image tag and no `Origin`.
     let collects = path.starts_with("/v1/client/")
         && percent_encoding::percent_decode_str(path).decode_utf8_lossy().ends_with("/gc");
     let Some(page) = headers.get(header::ORIGIN) else {
@@ -384,7 +384,7 @@ fn is_of_foreign_page(method: &Method, path: &str, headers: &HeaderMap, always: 
         return false;
     }
     let reads = !collects && matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS);
-    // A command beside a task begins as a read, too.
+    // An exec session also starts as a GET.
     if reads && !headers.contains_key(header::UPGRADE) {
         return false;
     }
@@ -393,7 +393,7 @@ fn is_of_foreign_page(method: &Method, path: &str, headers: &HeaderMap, always: 
     page.zip(host).is_none_or(|((_, page), host)| !page.eq_ignore_ascii_case(host))
 }
 
-/// Every request comes through here.
+/// Handles every request: origin check, forwarding, routing and response headers.
 async fn answer(shared: &Shared, request: hyper::Request<hyper::body::Incoming>, spot: Option<Spot>) -> Response<Body> {
     let Shared { app, always, needs_token } = shared;
     if is_of_foreign_page(request.method(), request.uri().path(), request.headers(), always) {
@@ -407,7 +407,7 @@ async fn answer(shared: &Shared, request: hyper::Request<hyper::body::Incoming>,
     }
     let request = match forward::pass(app, request.map(Body::new)).await {
         Ok(Passed::Here(request)) => request,
-        // The headers of the agent that answered stay as they are.
+        // A forwarded response keeps the headers of the agent that served it.
         Ok(Passed::Answered(response)) => return response,
         Err(failure) => return failure.into_response(),
     };

@@ -1,5 +1,5 @@
-//! A long list: its JSON is made piece by piece as the reader takes it, so that a million entries cost no more memory than their
-//! keys. A reader that takes too long is cut off: an old state is held for it.
+//! Streams a long list as JSON in chunks, so that a million entries take no more memory than their keys. A slow reader
+//! is disconnected after a timeout, because it pins an old state.
 
 use std::io;
 use std::sync::{Arc, Weak};
@@ -15,35 +15,35 @@ use tokio::sync::oneshot;
 
 use crate::answer;
 
-/// About how large a piece is, in bytes.
+/// The approximate size of a chunk, in bytes.
 const PIECE: usize = 64 << 10;
-/// How long a state is held for a reader.
+/// How long a reader may pin a state.
 const PATIENCE: Duration = Duration::from_secs(600);
 
-/// How a list looks.
+/// The JSON formatting of a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Form {
-    /// All in one line.
+    /// On one line.
     Compact,
-    /// Indented by four.
+    /// Indented by four spaces.
     Pretty,
 }
 
 impl Form {
-    /// Of an answer.
+    /// The format for the value of the `pretty` parameter.
     pub(crate) fn of(pretty: bool) -> Self {
         if pretty { Self::Pretty } else { Self::Compact }
     }
-    /// An entry as it stands in the list.
+    /// Serializes one entry, indented for its place in the list.
     pub(crate) fn entry(self, entry: &impl Serialize) -> serde_json::Result<Vec<u8>> {
         let text = answer::text(entry, self == Self::Pretty)?;
         Ok(match self {
             Self::Compact => text,
-            // Line feeds of its strings are escaped.
+            // Newlines inside JSON strings are escaped, so splitting at them is safe.
             Self::Pretty => text.trim_ascii_end().split(|byte| *byte == b'\n').collect::<Vec<_>>().join(&b"\n    "[..]),
         })
     }
-    /// An empty list, and what stands before the first entry, between two, and after the last.
+    /// The empty list, and the text before the first entry, between entries, and after the last.
     const fn marks(self) -> [&'static [u8]; 4] {
         match self {
             Self::Compact => [b"[]", b"[", b",", b"]"],
@@ -55,7 +55,7 @@ impl Form {
 struct Rest<K, W> {
     state: Weak<State>,
     keys: Arc<Vec<K>>,
-    /// How many of them are written, or were gone.
+    /// How many keys have been written or skipped.
     done: usize,
     form: Form,
     write: W,
@@ -64,15 +64,15 @@ struct Rest<K, W> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// Nothing is written.
+    /// Nothing has been written.
     Before,
-    /// An entry is.
+    /// At least one entry has been written.
     Within,
-    /// Nothing more comes.
+    /// The list is complete.
     Over,
 }
 
-/// The list as a body. `write` makes the JSON of what a key names, in the form of the list; `None` when that is not there.
+/// Returns the list as a streamed body. `write` serializes the entry for a key, or returns `None` if there is none.
 pub(crate) fn body<K, W>(tasks: &Tasks, state: Arc<State>, keys: Arc<Vec<K>>, form: Form, write: W) -> Body
 where
     K: Send + Sync + 'static,
@@ -80,7 +80,7 @@ where
 {
     let rest = Rest { state: Arc::downgrade(&state), keys, done: 0, form, write, stage: Stage::Before };
     let (reader, gone) = oneshot::channel::<()>();
-    // Not by the body: while its reader takes nothing nobody asks it for the next piece, and it would hold the state for ever.
+    // The timeout runs in its own task. A stalled reader never polls the body, which would pin the state forever.
     tasks.spawn(TaskKind::Request, async move {
         let _either = tokio::time::timeout(PATIENCE, gone).await;
         drop(state);
@@ -139,7 +139,7 @@ mod tests {
         json!({ "Number": number, "Text": "two\nlines" })
     }
 
-    /// A list of the even numbers below `most`, in pieces.
+    /// The chunks of a list of the even numbers below a limit.
     fn pieces(most: u32, form: Form) -> Vec<Bytes> {
         let state = Arc::new(State::new());
         let write = |_: &State, number: &u32| (number & 1 == 0).then(|| form.entry(&entry(*number)));

@@ -1,6 +1,7 @@
-//! The agent's requests to its own API: answered here or passed on as those of anybody are, without a socket or a certificate.
+//! An in-process client for the agent's own API. Its requests are served or forwarded like any other, but need no
+//! socket or certificate.
 //!
-//! Called by the agent's wiring where it does what an operator would do.
+//! The agent binary uses it for operator actions, such as draining its node at shutdown.
 
 use axum::body::Body;
 pub use axum::http::Method;
@@ -11,15 +12,15 @@ use serde_json::Value;
 use crate::app::App;
 use crate::listen::serve_stream;
 
-/// Answers are about single nodes; more than this is none of them.
+/// The maximum response size, in bytes. Responses describe a single node.
 const MOST: usize = 4 << 20;
-/// Bytes on their way between both ends.
+/// The buffer size of the in-memory stream, in bytes.
 const BUFFER: usize = 16 << 10;
 
-/// Sends one request (a body of `Null` is none) and reads the JSON of its answer.
+/// Sends one request and decodes the JSON response. A `Null` body sends none.
 ///
 /// # Errors
-/// The text of an answer that is not a success, or why there was none.
+/// Returns the text of an unsuccessful response, or the transport error.
 pub async fn ask(app: &App, method: Method, path: &str, body: &Value) -> Result<Value, String> {
     let (near, far) = tokio::io::duplex(BUFFER);
     app.runtime.tasks.spawn(TaskKind::Background, serve_stream(app.clone(), far));

@@ -1,7 +1,7 @@
-//! Filtered lists in pages: `filter`, `per_page`, `next_token`, `reverse`.
+//! Filtering and pagination of lists: `filter`, `per_page`, `next_token` and `reverse`.
 //!
-//! Works over a sorted iterator; each object has a token (`<CreateIndex>.<ID>`, `<namespace>.<ID>` or `<ID>`), and the next
-//! page's token is the token of its first object.
+//! The input is a sorted iterator. Each object has a token (`<CreateIndex>.<ID>`, `<namespace>.<ID>` or `<ID>`), and a
+//! page's token is that of its first object.
 
 use std::borrow::Cow;
 
@@ -17,18 +17,18 @@ use crate::filter::Filter;
 /// Marks a paging token that is base64url-encoded.
 const ENCODED_TOKEN_PREFIX: char = '~';
 
-/// How a list is cut.
+/// The filter and pagination parameters of a request.
 #[derive(Clone, Debug, Default)]
 pub struct Paging {
     filter: Option<Filter>,
     per_page: usize,
     next_token: String,
-    /// Whether the last comes first.
+    /// Whether the order is reversed.
     pub reverse: bool,
 }
 
 impl Paging {
-    /// Reads the parameters.
+    /// Parses the parameters.
     pub fn of(call: &Call) -> Result<Self, Failure> {
         let filter = match call.text("filter") {
             "" => None,
@@ -48,7 +48,7 @@ impl Paging {
         Ok(Self { filter, per_page, next_token, reverse: call.switch("reverse")? })
     }
 
-    /// Whether nothing is left out: no filter, no page.
+    /// Whether the request asks for the complete list, without filter or paging.
     pub fn is_whole(&self) -> bool {
         self.filter.is_none() && self.per_page == 0 && self.next_token.is_empty()
     }
@@ -58,30 +58,31 @@ impl Paging {
         self.filter.is_some()
     }
 
-    /// The same pages over a list whose natural order is the other way round.
+    /// The same parameters with the order inverted.
     pub fn turned_round(&self) -> Self {
         Self { reverse: !self.reverse, ..self.clone() }
     }
 
-    /// Whether an object passes the filter.
+    /// Whether an object matches the filter.
     ///
-    /// `fields` are all that such an object has: those that its JSON leaves out are empty, not unknown. Only what the filter
-    /// looks at is written as JSON.
+    /// `fields` lists all fields of the type, so that those omitted from its JSON count as empty and not as unknown.
+    /// Only the fields that the filter refers to are serialized.
     pub fn passes<T: Serialize>(&self, object: &T, fields: &[&str]) -> Result<bool, Failure> {
         let Some(filter) = &self.filter else { return Ok(true) };
         let mut value = Value::Object(filter.fields_of(object).map_err(Failure::internal)?);
         fill(&mut value, fields, |field| filter.looks_at(field));
         let decided = filter.matches(&value).or_else(|_| {
-            // The error names the field that may have been meant: for that all have to be there.
+            // The error suggests a similar field name, which needs all fields to be present.
             fill(&mut value, fields, |_| true);
             filter.matches(&value)
         });
         decided.map_err(|error| Failure::bad_request(format!("failed to read result page: {error}")))
     }
 
-    /// Cuts a list that is sorted by `key`, which compares like the token, into this page. From its end when the last comes first.
+    /// Returns the requested page of a list sorted by `key`, and the token of the next page.
     ///
-    /// `token` names an object, `parse` finds the place that a token names, `filtered` is what the filter sees, `made` the answer.
+    /// `token` formats an object's token and `parse` turns a token into a key. `passes` applies the filter, and the
+    /// last closure builds each entry of the page.
     pub fn cut<I, T, K, R>(
         &self,
         mut objects: I,
@@ -141,7 +142,7 @@ fn decode_token(token: &str) -> String {
     bytes.and_then(|bytes| String::from_utf8(bytes).ok()).unwrap_or_else(|| token.to_owned())
 }
 
-/// Puts those of an object's fields that `which` takes into its JSON, empty, where they are not there.
+/// Adds each missing field that `which` selects, as null.
 fn fill(value: &mut Value, fields: &[&str], which: impl Fn(&str) -> bool) {
     let Some(present) = value.as_object_mut() else { return };
     for field in fields.iter().filter(|field| which(field)) {
@@ -156,7 +157,7 @@ mod tests {
 
     use super::*;
 
-    /// An object with a field that must not be written.
+    /// An object with a field that fails if it is serialized.
     struct Heavy;
 
     impl Serialize for Heavy {

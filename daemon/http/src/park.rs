@@ -1,8 +1,8 @@
-//! Parks requests that wait: a blocking query with nothing to answer yet leaves only its own bytes and what it waits for, and
-//! is read again from its start when that is over.
+//! Parks blocking queries to save memory. A parked request keeps only its head and the future that it waits for, and is
+//! replayed from the start when that completes.
 //!
-//! A connection with a request in flight holds buffers of 24 KiB and the request's future, whatever the request is. Parked, a
-//! tenth of that is left. `blocking` offers what a request waits for; `listen`, which owns the connection, takes it down.
+//! A connection with a request in flight holds 24 KiB of buffers and the request's future; a parked one holds a tenth
+//! of that. `blocking` offers the future to wait for, and the connection's task then drops the HTTP state.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -20,13 +20,13 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
-/// The longest head that is kept, and how much of what a client sends meanwhile, in bytes.
+/// The maximum size of a parked request head, and of the input buffered while parked, in bytes.
 const MOST: usize = 8 << 10;
 
-/// What a request waits for.
+/// The future that a parked request waits for.
 pub(crate) type Wait = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// Serves one connection: HTTP as long as something is done, next to nothing while a request waits.
+/// Serves one connection, alternating between serving HTTP and being parked.
 pub(crate) async fn serve<S, A, F>(socket: S, http: http1::Builder, answer: A)
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
@@ -36,7 +36,7 @@ where
     let parking = Arc::<Parking>::default();
     let mut stream = Stream { inner: socket, before: Vec::new(), at: 0, parking: Arc::clone(&parking) };
     loop {
-        // Boxed: what it takes is given back while a request waits.
+        // Boxed, so that its memory is freed while the request is parked.
         let busy = Box::pin(serve_until_parked(stream, &http, &parking, &answer));
         let Some((back, parked, ahead)) = busy.await else { return };
         stream = back;
@@ -46,7 +46,7 @@ where
     }
 }
 
-/// Serves HTTP until a request can be parked: its stream, what it waits for, and what was read behind it.
+/// Serves HTTP until a request can be parked. Returns the stream, the parked request and any bytes read after it.
 async fn serve_until_parked<S, A, F>(
     stream: Stream<S>,
     http: &http1::Builder,
@@ -73,15 +73,15 @@ where
     });
     let parked = parked.await?;
     let parts = served.into_parts()?;
-    // Copied: what is left of the buffer, mostly nothing, must not keep all of it.
+    // Copy the remaining bytes, usually none, so that they do not keep the whole buffer alive.
     Some((parts.io.into_inner(), parked, parts.read_buf.to_vec()))
 }
 
-/// Where the request of one connection leaves what it waits for.
+/// The state through which a request asks its connection to park it.
 #[derive(Default)]
 struct Parking {
     place: Mutex<Place>,
-    /// Whether something was written to the stream that it has not been flushed of.
+    /// Whether the stream has written data that is not yet flushed.
     unsent: AtomicBool,
 }
 
@@ -92,7 +92,7 @@ struct Place {
     again: Option<(Instant, Instant)>,
 }
 
-/// A request that waits.
+/// A parked request.
 struct Parked {
     head: Arc<[u8]>,
     started: Instant,
@@ -100,13 +100,13 @@ struct Parked {
     wait: Wait,
 }
 
-/// What a request that can be parked brings along.
+/// The handle through which an eligible request can be parked.
 pub(crate) struct Spot {
     parking: Arc<Parking>,
     head: Arc<[u8]>,
     /// When the request first arrived.
     pub(crate) started: Instant,
-    /// Until when it waits, when it was parked before.
+    /// The original deadline, if the request was parked before.
     pub(crate) until: Option<Instant>,
 }
 
@@ -115,14 +115,14 @@ impl Parking {
         self.place.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes what the request waits for, once nothing of the answers before it is left to be sent.
+    /// Takes the request offered for parking, once all earlier responses are flushed.
     fn take(&self) -> Option<Parked> {
         if self.unsent.load(Ordering::Relaxed) { None } else { self.place().offered.take() }
     }
 }
 
 impl Spot {
-    /// For a blocking query: only these wait, and their heads are all there is of them.
+    /// Returns a handle for a blocking GET query, which can be replayed from its head alone.
     fn of(parking: &Arc<Parking>, request: &Request<Incoming>) -> Option<Self> {
         let (started, until) = parking.place().again.take().unzip();
         let waits = |pair: &str| pair.strip_prefix("index=").is_some_and(|index| !matches!(index, "" | "0"));
@@ -134,7 +134,8 @@ impl Spot {
         Some(Self { parking: Arc::clone(parking), head, started: started.unwrap_or_else(Instant::now), until })
     }
 
-    /// Waits here until the connection takes over; then this never returns, and the request is read again.
+    /// Awaits `wait` until the connection parks the request. In that case this never returns, and the request is
+    /// replayed.
     pub(crate) async fn rest(&self, until: Instant, wait: Wait) {
         self.parking.place().offered =
             Some(Parked { head: Arc::clone(&self.head), started: self.started, until, wait });
@@ -151,7 +152,7 @@ impl Spot {
     }
 }
 
-/// The bytes of a request without a body.
+/// Serializes the head of a request.
 fn head(request: &Request<Incoming>) -> Option<Arc<[u8]>> {
     let version = if request.version() == Version::HTTP_10 { "1.0" } else { "1.1" };
     let mut head = Vec::with_capacity(512);
@@ -165,7 +166,7 @@ fn head(request: &Request<Incoming>) -> Option<Arc<[u8]>> {
     (head.len() <= MOST).then(|| head.into())
 }
 
-/// A connection's stream, which can be given bytes to be read once more.
+/// A connection's stream, with a buffer of bytes to replay before further input.
 struct Stream<S> {
     inner: S,
     before: Vec<u8>,
@@ -174,8 +175,8 @@ struct Stream<S> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Stream<S> {
-    /// Waits for what a request waits for; `ahead` was read behind it. Whether the client is still there: then the request is
-    /// what is read next.
+    /// Waits while a request is parked; `ahead` is the input read after it. Returns whether the client is still
+    /// connected, in which case the request is queued for replay.
     async fn rest(&mut self, parked: Parked, ahead: &[u8]) -> bool {
         let Parked { head, started, until, mut wait } = parked;
         let mut ahead = [ahead, self.before.get(self.at..).unwrap_or_default()].concat();
@@ -184,7 +185,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Stream<S> {
             if wait.as_mut().poll(context).is_ready() {
                 return Poll::Ready(true);
             }
-            // Nothing is expected, but a client that goes away is noticed by reading.
+            // No input is expected, but reading detects a client that disconnects.
             while ahead.len() < MOST {
                 let mut bytes = [0; 256];
                 let mut buffer = ReadBuf::new(&mut bytes);

@@ -1,4 +1,4 @@
-//! The resources of the API, one file each: decode, ask, answer.
+//! The API's handlers, one file per resource.
 
 pub mod acl;
 pub mod agent;

@@ -1,4 +1,4 @@
-//! Routing: one table says for every path where it is served, who may call it, and which handler answers.
+//! Routing. One table defines, for every path, the agent that serves it, its access rules and its handler.
 
 mod access;
 mod pattern;
@@ -45,15 +45,15 @@ pub enum Served {
     Locally,
     /// That agent, unless `node_id` or `server_id` names another.
     Agent,
-    /// As `Agent`, but a client asks a server.
+    /// Like `Agent`, but a client-only agent forwards to a server.
     ServerAgent,
     /// The node that the request is about.
     Node,
-    /// Any server, from what it knows itself.
+    /// Any server, from its local knowledge.
     AnyServer,
     /// Reads by any server that has caught up, writes by the leader.
     State,
-    /// As a read of `State`, whatever the method.
+    /// Like a read of `State`, for every method.
     Query,
     /// The leader, unless it is a read that accepts stale data.
     LeaderUnlessStale,
@@ -79,7 +79,7 @@ fn index_key<'a>(first: Option<&'a str>, second: Option<&'a str>) -> (&'a str, &
     (first.unwrap_or_default(), second.filter(|_| first != Some("ui")).unwrap_or_default())
 }
 
-/// Whether a path, as it was sent, runs an action of a job.
+/// Whether an undecoded path runs a job action.
 pub(crate) fn is_action(raw: &str) -> bool {
     raw.starts_with("/v1/job/") && raw.ends_with("/action")
 }
@@ -91,8 +91,7 @@ fn find<'a>(raw: &str, path: &'a str) -> Option<(&'static Route, Captures<'a>)> 
     candidates.iter().find_map(|(pattern, route)| Some((*route, pattern.matches(&segments)?)))
 }
 
-/// Where the request for a path, as it was sent, is served. An unknown path of the API goes to the servers, which may be of
-/// a newer release.
+/// Which agent serves an undecoded path. An unknown API path goes to the servers, which may run a newer release.
 pub(crate) fn served(raw: &str) -> Served {
     let path = percent_encoding::percent_decode_str(raw).decode_utf8().unwrap_or_default();
     match find(raw, &path) {

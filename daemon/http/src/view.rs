@@ -1,4 +1,4 @@
-//! The forms in which the API shows what is kept: list stubs, and an allocation joined with its job.
+//! Builds the API's views of stored objects: list stubs, and an allocation joined with its job.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 
 use crate::failure::Failure;
 
-/// A job's summary; jobs that launch no others have no children, which is shown as counts of none.
+/// A job's summary. A job without children shows zero counts for them.
 pub fn summary(summary: &JobSummary) -> JobSummary {
     let mut shown = summary.clone();
     shown.children.get_or_insert_default();
@@ -110,7 +110,7 @@ pub fn allocation(state: &State, allocation: &Allocation) -> Result<Value, Failu
         fields.insert("Resources".into(), serde_json::to_value(total).map_err(Failure::internal)?);
         fields.insert("SharedResources".into(), serde_json::to_value(shared_resources).map_err(Failure::internal)?);
         fields.insert("TaskResources".into(), Value::Object(tasks));
-        // No identity is signed for a task yet, so no key signed it.
+        // The signing key is not stored with the allocation, so the field is empty.
         fields.insert("SigningKeyID".into(), Value::from(""));
     }
     Ok(value)
@@ -151,7 +151,7 @@ pub fn node_stub(node: &Node, with_resources: bool, with_os: bool) -> NodeListSt
     }
 }
 
-/// A job in `/v1/jobs/statuses`: its allocations and latest deployment in short.
+/// A job in `/v1/jobs/statuses`, with summaries of its allocations and latest deployment.
 pub fn job_status(state: &State, job: &Job) -> Value {
     let allocations: Vec<Value> = state
         .allocations_by_job(&job.namespace, &job.id)

@@ -1,34 +1,34 @@
-//! What was found on a host, as plain values: `gather` fills them in, `judge` reads them, tests make them up.
+//! Facts about a host as plain values. `gather` collects them, `checks` reads them, and tests construct them.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-/// Everything that is judged.
+/// The input of all checks.
 #[derive(Clone, Debug, Default)]
 pub struct Facts {
     /// The distribution.
     pub family: Family,
-    /// Whether the doctor is root: others cannot look at everything.
+    /// Whether the doctor runs as root. Other users cannot inspect everything.
     pub root: bool,
     /// The kernel's release, `6.1.0-18-amd64`.
     pub kernel: String,
-    /// Kernel features by name.
+    /// Whether overlayfs is available.
     pub overlay: bool,
     /// Whether system calls can be filtered.
     pub seccomp: bool,
-    /// Whether there are bridges.
+    /// Whether the kernel supports bridges.
     pub bridge: bool,
-    /// How processes are limited.
+    /// The cgroup setup.
     pub cgroups: Cgroups,
     /// The name of process 1.
     pub init: String,
-    /// Whether the system bus answers; `None` where there is none to expect.
+    /// Whether the system bus responds; `None` if the host is not expected to have one.
     pub bus: Option<Result<(), String>>,
-    /// The CNI plugins that are missing, and where they were looked for.
+    /// The CNI plugins that are missing.
     pub missing_plugins: Vec<String>,
-    /// Where plugins were looked for.
+    /// The directories searched for plugins.
     pub plugin_folders: Vec<PathBuf>,
-    /// What iptables says of itself, or why it does not work.
+    /// The iptables version, or the reason that it does not work.
     pub firewall: Option<Result<String, String>>,
     /// The kernel modules that the rules of the bridge need and iptables cannot load.
     pub missing_modules: Vec<&'static str>,
@@ -38,25 +38,25 @@ pub struct Facts {
     pub lacks_nft: bool,
     /// The addresses at which other hosts can use the API with neither a token nor a client certificate.
     pub open_api: Vec<String>,
-    /// Whether the clock follows others; `None` when nobody says.
+    /// Whether the clock is synchronized (NTP); `None` if unknown.
     pub synchronized: Option<bool>,
-    /// The newest file of the agent is by so many seconds in the future.
+    /// How many seconds the agent's newest file is in the future.
     pub ahead_seconds: i64,
-    /// The disks of the agent's folders, by folder.
+    /// The disk of each of the agent's directories.
     pub disks: BTreeMap<PathBuf, Disk>,
     /// The agent's ports.
     pub ports: Vec<Port>,
     /// How many files the agent may open.
     pub open_files: Limit,
-    /// Where the executor is not, if it is nowhere.
+    /// The paths searched for the executor, if it was not found.
     pub executor_sought: Vec<PathBuf>,
-    /// What is to be said of each other helper program that is missing.
+    /// A message for each other helper binary that is missing.
     pub missing_helpers: Vec<String>,
     /// The configuration.
     pub configuration: Configuration,
-    /// Paths that others may read and should not, with what is in them.
+    /// World-readable files with secrets, each with a description of the secret.
     pub exposed: Vec<(PathBuf, String)>,
-    /// Folders of the configuration that are not there, by what they are for.
+    /// Configured directories that do not exist, each with its purpose.
     pub absent: Vec<(String, PathBuf)>,
 }
 
@@ -69,7 +69,7 @@ pub struct Firewalld {
     pub zone: Option<String>,
 }
 
-/// Whose packages a host has.
+/// The distribution family, by package manager.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Family {
     /// apt.
@@ -81,25 +81,25 @@ pub enum Family {
     Other,
 }
 
-/// How processes are limited.
+/// The host's cgroup setup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cgroups {
     /// 2, 1, or 0 for none.
     pub version: u8,
-    /// The controllers that are there.
+    /// The available controllers.
     pub controllers: Vec<String>,
 }
 
-/// A folder's disk.
+/// The disk that holds a directory.
 #[derive(Clone, Debug, Default)]
 pub struct Disk {
     /// Bytes that the agent may still use.
     pub free: u64,
-    /// All of them.
+    /// The total size, in bytes.
     pub total: u64,
     /// Percent of the inodes in use.
     pub inodes: u64,
-    /// What a small write to the disk takes in microseconds, or why it could not be tried.
+    /// The latency of a small synced write in microseconds, or the reason that it could not be measured.
     pub sync: Option<Result<u64, String>>,
 }
 
@@ -108,47 +108,47 @@ pub struct Disk {
 pub struct Port {
     /// `http`, `rpc` or `serf`.
     pub name: String,
-    /// Where.
+    /// The bind address.
     pub address: String,
-    /// Who listens there.
+    /// The process that listens there, if any.
     pub holder: Option<Holder>,
 }
 
-/// Who listens on a port.
+/// The process that listens on a port.
 #[derive(Clone, Debug, Default)]
 pub struct Holder {
-    /// In words.
+    /// A description for the user.
     pub text: String,
     /// Whether it is an agent; `None` when its process was not found.
     pub agent: Option<bool>,
 }
 
-/// How many files may be open.
+/// The open file limit.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Limit {
-    /// The limit in force.
+    /// The soft limit.
     pub soft: u64,
-    /// Whether it is a running agent's; else the doctor's own.
+    /// Whether this is a running agent's limit, and not the doctor's own.
     pub of_agent: bool,
 }
 
-/// The agent's configuration.
+/// The result of loading the agent's configuration.
 #[derive(Clone, Debug, Default)]
 pub enum Configuration {
-    /// None was named, and there is none at the usual place.
+    /// None was given, and the default directory does not exist.
     #[default]
     None,
-    /// An agent starts with it; warnings.
+    /// The configuration is valid.
     Sound {
-        /// Where it is.
+        /// Its files and directories.
         paths: Vec<PathBuf>,
-        /// What it says that has no effect.
+        /// Its warnings.
         warnings: Vec<String>,
     },
-    /// An agent does not start with it.
+    /// The configuration is invalid.
     Wrong(String),
-    /// There is nothing at a path that was named.
+    /// A given path does not exist.
     Absent(PathBuf),
-    /// It cannot be read by whoever asks.
+    /// The current user cannot read it.
     Unreadable(String),
 }

@@ -1,4 +1,4 @@
-//! Looks at the host. Everything that takes time has a limit; nothing here judges.
+//! Collects facts about the host. Slow probes have timeouts, and nothing here evaluates the results.
 
 mod agent;
 mod disk;
@@ -16,10 +16,10 @@ use crate::doctor::facts::{Configuration, Facts};
 use crate::network::Security;
 use crate::{config_check, interfaces};
 
-/// What an agent is configured with when nobody says anything: ports and folders of the packages.
+/// The configuration to assume if there is none: the packages' ports and directories.
 const DEFAULTS: &str = "data_dir = \"/var/lib/nomadd\"\nbind_addr = \"127.0.0.1\"\nserver {\n  enabled = true\n}\nclient {\n  enabled = true\n}\n";
 
-/// Looks at everything; `files` are the agent's configuration.
+/// Collects all facts; `files` are the agent's configuration.
 pub fn everything(files: &[PathBuf]) -> Facts {
     let (config, configuration) = configure(files);
     let network = config.as_ref().map(|config| config.client.network.clone());
@@ -66,7 +66,7 @@ pub fn everything(files: &[PathBuf]) -> Facts {
     facts
 }
 
-/// The configuration, or the defaults where there is none; and how it is.
+/// Loads the configuration, falling back to the defaults, and reports the result.
 fn configure(files: &[PathBuf]) -> (Option<Config>, Configuration) {
     let interfaces = interfaces::read();
     let fallback = || {
@@ -96,7 +96,7 @@ fn configure(files: &[PathBuf]) -> (Option<Config>, Configuration) {
         match Security::new(&config, &Runtime::real(1)).map_err(|error| nomadd_text::error_chain(&*error)) {
             Ok(_) => Configuration::Sound { paths: files.to_vec(), warnings },
             Err(problem) if rustix::process::geteuid().is_root() => Configuration::Wrong(problem),
-            // Private keys are mostly for root's eyes.
+            // Private keys are usually readable only by root.
             Err(problem) => Configuration::Unreadable(problem),
         };
     (Some(config), configuration)

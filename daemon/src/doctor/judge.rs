@@ -1,4 +1,4 @@
-//! From what was found to what to say: pure, one function for each kind of thing.
+//! Turns facts into findings: one pure function per check.
 
 mod network;
 
@@ -8,48 +8,48 @@ use crate::doctor::facts::{Cgroups, Configuration, Disk, Facts, Family, Holder, 
 
 /// The executor closes the descriptors that a task must not inherit with close_range, which came with this release.
 const OLDEST_KERNEL: (u32, u32) = (5, 9);
-/// Tasks with a root of their own are mounted by descriptors, which is there since.
+/// The first release with the descriptor-based mount calls that isolated tasks need.
 const ISOLATING_KERNEL: (u32, u32) = (5, 12);
-/// Below this the agent refuses writes.
+/// Below this much free space, the agent rejects writes.
 const LEAST_DISK: u64 = 256 << 20;
-/// Below this an operator should look.
+/// Below this much free space, the doctor gives advice.
 const LITTLE_DISK: u64 = 2 << 30;
-/// Percent of inodes.
+/// The inode usage threshold, in percent.
 const MOST_INODES: u64 = 90;
-/// A write that takes longer slows every change of the cluster down, in microseconds.
+/// A slower synced write slows down every cluster write, in microseconds.
 const SLOW_SYNC: u64 = 20_000;
-/// With it heartbeats of the log come late, in microseconds.
+/// A slower synced write delays Raft heartbeats, in microseconds.
 const BAD_SYNC: u64 = 200_000;
-/// Each task and each connection takes a few.
+/// Each task and each connection needs a few file descriptors.
 const FEW_FILES: u64 = 4096;
-/// Clocks differ a little, and files are written while the doctor looks.
+/// The tolerated clock skew, in seconds. Files are also written while the doctor runs.
 const AHEAD: i64 = 60;
-/// What tasks are limited with.
+/// The cgroup controllers that enforce task limits.
 const CONTROLLERS: [&str; 3] = ["cpu", "memory", "pids"];
 
-/// How something is.
+/// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Verdict {
-    /// As it should be.
+    /// The check passed.
     Well,
-    /// The agent works; something that jobs may ask for does not, or it could be better.
+    /// The agent works, but some jobs will not, or something could be better.
     Advice,
-    /// It could not be looked at.
+    /// The check could not be run.
     Unknown,
     /// The agent or its tasks do not work.
     Problem,
 }
 
-/// One thing that was looked at.
+/// The result of one check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
-    /// What was looked at, one word.
+    /// The name of the check, in one word.
     pub check: &'static str,
-    /// How it is.
+    /// The severity.
     pub verdict: Verdict,
-    /// In a sentence.
+    /// A one-sentence description.
     pub message: String,
-    /// What to do, as a command where there is one.
+    /// The suggested repair, as a command where possible.
     pub repair: Option<String>,
 }
 
@@ -62,7 +62,7 @@ impl Finding {
     }
 }
 
-/// Everything, in the order in which one thing rests on another.
+/// Runs all checks, prerequisites first.
 pub fn judge(facts: &Facts) -> Vec<Finding> {
     let mut findings = vec![kernel(facts), cgroups(facts), overlay(facts), seccomp(facts), systemd(facts)];
     findings.extend(bus(facts));
@@ -87,7 +87,7 @@ pub fn judge(facts: &Facts) -> Vec<Finding> {
     findings
 }
 
-/// 1 when something does not work, 2 when something could not be looked at, else 0.
+/// 1 if there is a problem, otherwise 2 if something could not be checked, otherwise 0.
 pub fn exit_code(findings: &[Finding]) -> u8 {
     match findings.iter().map(|finding| finding.verdict).max() {
         Some(Verdict::Problem) => 1,
@@ -331,7 +331,7 @@ fn disk(folder: &str, of: &Disk) -> Vec<Finding> {
     let room = format!("{} of {} free at {folder}", size(*free), size(*total));
     let mut findings = vec![if *free < LEAST_DISK {
         let message = format!("{room}: the agent refuses every change");
-        // `system gc` is such a change, too.
+        // `system gc` is a Raft write, which a full disk rejects too.
         let repair = "nomadctl operator api -X PUT /v1/client/gc, which clears up this node alone, \
                       or give the folder a larger disk";
         Finding::bad(Verdict::Problem, "disk", message, repair)
@@ -384,7 +384,7 @@ fn port(port: &Port, root: bool) -> Finding {
     }
 }
 
-/// Without it no client starts.
+/// A client cannot start without the executor.
 fn executor(sought: &[PathBuf]) -> Option<Finding> {
     let places: Vec<String> = sought.iter().map(|path| path.display().to_string()).collect();
     let message =
@@ -397,7 +397,7 @@ fn open_files(limit: Limit) -> Finding {
     let Limit { soft, of_agent } = limit;
     let whose = if of_agent { "the agent" } else { "a program started from here" };
     if soft >= FEW_FILES || !of_agent {
-        // An agent raises its own.
+        // An agent raises its own limit.
         return Finding::well("files", format!("{whose} may open {soft} files"));
     }
     let message = format!("{whose} may open only {soft} files: that is enough for a few hundred tasks and connections");
@@ -406,7 +406,7 @@ fn open_files(limit: Limit) -> Finding {
 
 fn secrets(facts: &Facts) -> Vec<Finding> {
     if facts.exposed.is_empty() {
-        // Which files have secrets, only a sound configuration says.
+        // Only a valid configuration tells which files hold secrets.
         let is_known = matches!(facts.configuration, Configuration::Sound { .. } | Configuration::None);
         let well = || Finding::well("secrets", "no file with a secret can be read by other users");
         return is_known.then(well).into_iter().collect();

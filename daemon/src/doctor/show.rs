@@ -1,4 +1,4 @@
-//! Writes what was found: lines for people, the same without colours for pipes, JSON for programs.
+//! Prints the findings as text, coloured on a terminal, or as JSON.
 
 use std::io::{self, IsTerminal as _, Write as _};
 
@@ -6,17 +6,17 @@ use serde_json::json;
 
 use crate::doctor::judge::{Finding, Verdict, exit_code};
 
-/// In which form the answer is written.
+/// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Form {
-    /// Lines.
+    /// One line per finding.
     #[default]
     Text,
     /// One JSON object.
     Json,
 }
 
-/// Writes to standard output. Whoever closes it early has seen enough.
+/// Prints the findings to stdout. A closed pipe is ignored.
 pub fn write(findings: &[Finding], form: Form) {
     let mut out = io::stdout().lock();
     let text = match form {

@@ -1,6 +1,7 @@
-//! Finds servers through other hosts while none of the known ones answers.
+//! Finds servers through other hosts while none of the known ones responds.
 //!
-//! This is how a client joins by the address of another client, and how it follows when all servers are replaced at once.
+//! This lets a client join by the address of another client, and find the cluster after all servers were replaced at
+//! once.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,16 +14,16 @@ use nomadd_gossip::hosts::locate;
 use super::{DEFAULT_PORT, Membership};
 use crate::join;
 
-/// How often the member list is consulted while no server answers.
+/// How often the member list is checked while no server responds.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Members are asked directly after 1, 2, 4 and more polls, up to this many.
+/// Members are queried directly after 1, 2, 4 and more polls, up to this many.
 const MAX_POLLS_BETWEEN_QUESTIONS: u32 = 16;
-/// How many members are asked at a time.
+/// How many members are queried at a time.
 const MAX_ASKED: usize = 32;
 
 pub(super) async fn run(member: Arc<Membership>, servers: Servers, region: String) {
     let mut answering = servers.answering();
-    // These have answered as servers, so they are RPC ports and would only log the question as garbage.
+    // These addresses have responded as servers, so they are RPC ports and would log the query as garbage.
     let mut rpc_addresses = BTreeSet::new();
     let mut has_warned = false;
     loop {
@@ -55,7 +56,8 @@ pub(super) async fn run(member: Arc<Membership>, servers: Servers, region: Strin
     }
 }
 
-/// The servers that the configured and the remembered members name and that can be trusted, and whether any were named at all.
+/// Queries the configured and saved members. Returns the trusted servers that they name, and whether they named any at
+/// all.
 async fn ask_members(member: &Membership, region: &str, rpc_addresses: &BTreeSet<String>) -> (Vec<String>, bool) {
     let saved = member.store.saved();
     let mut addresses = join::addresses(&saved.configured, DEFAULT_PORT).await.unwrap_or_default();

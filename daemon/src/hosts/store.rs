@@ -1,4 +1,5 @@
-//! What an agent remembers of the host pool, so that a client that restarts can rejoin and find the servers without their help.
+//! The persisted state of the host pool, with which a restarted client can rejoin it and find the servers without their
+//! help.
 
 use std::io;
 use std::net::SocketAddr;

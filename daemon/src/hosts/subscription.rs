@@ -1,4 +1,4 @@
-//! A node's subscription to its server, which brings the pool's credentials and orders to act as a witness.
+//! A node's subscription to its server, which delivers the host pool's credentials and requests to probe suspect nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,11 +16,11 @@ use super::Membership;
 
 const MIN_BACKOFF: Duration = Duration::from_millis(250);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
-/// The wait after a refusal, which is what servers of release 0.1 answer.
+/// The delay after a rejection, which is how servers of release 0.1 respond.
 const REFUSED_BACKOFF: Duration = Duration::from_secs(60);
-/// A report that takes longer is of no use any more.
+/// A later report is useless.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The most probes in progress, and the most attempts of one.
+/// The maximum number of concurrent probes, and of attempts per probe.
 const MAX_PROBES: usize = 64;
 const MAX_ATTEMPTS: usize = 4;
 
@@ -79,7 +79,7 @@ impl Subscriber {
                 Some(Ok(Push::Probe { id, probe })) if probes.len() < MAX_PROBES => {
                     probes.push(self.witness(id, probe))
                 }
-                // What a later release sends is skipped too.
+                // Messages added by a later release are skipped too.
                 Some(_) => {}
             }
         }
@@ -90,7 +90,7 @@ impl Subscriber {
         drop(timeout(REPORT_TIMEOUT, call::<_, Acknowledged>(&*self.connection, Method::NodeWitness, &report)).await);
     }
 
-    /// The first sign of life counts.
+    /// Probes an address; the first response decides.
     async fn probe(&self, probe: &Probe) -> Option<Sighting> {
         let millis = |count: u16| Duration::from_millis(count.into());
         let (address, deadline) = (&probe.address.to_string(), Instant::now() + millis(probe.timeout_ms));

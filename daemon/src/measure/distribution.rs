@@ -1,25 +1,25 @@
-//! What is kept of a histogram: sums since the start, and the samples of an interval as a sketch, for quantiles.
+//! Histogram storage: totals since start-up, and a quantile sketch of the samples of each recent interval.
 
 use metrics_util::storage::Summary;
 
-/// How long an interval is, in seconds; as long as Nomad's.
+/// The length of an interval in seconds, as in Nomad.
 pub const INTERVAL: u64 = 10;
 
-/// How far a quantile may be off, as a part of it. With this a sketch takes 1 KiB for each tenfold of its values.
+/// The relative error of a quantile. At this value a sketch takes 1 KiB per order of magnitude of its samples.
 const ERROR: f64 = 0.01;
 /// Enough for seventeen powers of ten.
 const BUCKETS: u32 = 2048;
-/// A nanosecond, as all is in milliseconds; what is less counts as 0.
+/// One nanosecond, since values are in milliseconds. Smaller values count as 0.
 const LEAST: f64 = 1e-6;
 
-/// All of one histogram. Intervals are numbered; whoever calls says which one runs.
+/// One histogram. Intervals are numbered, and the caller passes the current number.
 #[derive(Clone, Default)]
 pub struct Distribution {
     /// Samples since the start.
     pub count: u64,
     /// Their sum.
     pub sum: f64,
-    /// The newest two intervals that had any, the older one first.
+    /// The two newest intervals with samples, the older one first.
     intervals: Vec<Interval>,
 }
 
@@ -32,11 +32,11 @@ pub struct Interval {
 }
 
 impl Distribution {
-    /// Takes a sample.
+    /// Records a sample.
     pub fn record(&mut self, value: f64, running: u64) {
         self.count += 1;
         self.sum += value;
-        // Of two threads the one with the older number may come later.
+        // A thread with an older interval number may arrive after one with a newer number.
         if self.intervals.last().is_none_or(|newest| newest.number < running) {
             self.intervals.retain(|before| before.number + 1 == running);
             let sketch = Summary::new(ERROR, BUCKETS, LEAST);
@@ -48,7 +48,7 @@ impl Distribution {
         }
     }
 
-    /// The interval that has just ended; the running one when nothing happened in that.
+    /// The interval that has just ended, or the current one if that had no samples.
     pub fn newest(&self, running: u64) -> Option<&Interval> {
         self.intervals.iter().find(|interval| interval.number + 1 >= running)
     }
@@ -63,15 +63,15 @@ impl Interval {
     pub fn sum(&self) -> f64 {
         self.sketch.sum().unwrap_or_default()
     }
-    /// The least.
+    /// The smallest sample.
     pub fn min(&self) -> f64 {
         self.sketch.min()
     }
-    /// The greatest.
+    /// The largest sample.
     pub fn max(&self) -> f64 {
         self.sketch.max()
     }
-    /// The standard deviation, as of a sample; 0 of a single one.
+    /// The sample standard deviation; 0 for a single sample.
     pub fn deviation(&self) -> f64 {
         let (count, sum) = (self.count() as f64, self.sum());
         if count < 2.0 {
@@ -79,10 +79,11 @@ impl Interval {
         }
         ((count * self.squares - sum * sum) / (count * (count - 1.0))).max(0.0).sqrt()
     }
-    /// The value that a part of the samples, between 0 and 1, does not exceed.
+    /// The quantile for a fraction between 0 and 1.
     pub fn quantile(&self, part: f64) -> f64 {
         let count = self.count() as f64;
-        // The sketch rounds places down, and would give the lesser of two samples for 0.99: half a place more is safe.
+        // The sketch rounds ranks down, and would return the smaller of two samples for 0.99. Aiming half a rank higher
+        // avoids that.
         let place = (part * count).ceil() - 0.5;
         self.sketch.quantile((place / (count - 1.0)).clamp(0.0, 1.0)).unwrap_or(f64::NAN)
     }

@@ -1,4 +1,4 @@
-//! Whether a caller passes a rule. Pure.
+//! Decides whether a caller satisfies an access rule, without I/O.
 
 use std::fmt::Display;
 
@@ -9,10 +9,10 @@ use super::Authorization;
 use crate::failure::Failure;
 use crate::route::{Access, AnyOf};
 
-/// What a request is about.
+/// The object that a request refers to.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Subject {
-    /// That of the query, or of the object that the path names.
+    /// The namespace of the query, or of the object in the path.
     pub namespace: Text,
     /// The job of that object.
     pub job: Text,
@@ -20,7 +20,7 @@ pub(crate) struct Subject {
     pub name: Text,
 }
 
-/// Nomad's refusal, followed by what is missing.
+/// Nomad's "Permission denied" error, followed by the missing permission.
 pub(crate) fn denied(needed: impl Display) -> Failure {
     Failure::forbidden(format!("Permission denied: this needs {needed}"))
 }

@@ -1,4 +1,4 @@
-//! What a caller needs to submit a job, beyond the capability of the route: rights to the volumes and plugins in it.
+//! Authorizes job submission beyond the route's capability: the volumes and plugins that the job uses.
 
 use nomadd_acl::{Capability, Level, VolumeCapability};
 use nomadd_model::spec::{Job, TaskGroup, VolumeRequest};
@@ -10,7 +10,7 @@ use crate::route::AnyOf;
 /// The most names of one indexed host volume that are checked against a token's rules.
 const MAX_COUNT: i64 = 50_000;
 
-/// Refuses a job that the caller may not submit. Its namespace must be filled in.
+/// Rejects a job that the caller may not submit. Its namespace must be filled in.
 pub(crate) fn authorize_job(caller: &Authorization, job: &Job, capabilities: AnyOf) -> Result<(), Failure> {
     if caller.acl.is_management() {
         return Ok(());

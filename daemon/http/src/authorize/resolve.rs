@@ -1,4 +1,5 @@
-//! From a secret to its grant: servers read their state, other agents subscribe, so that a revocation is pushed to them.
+//! Resolves a secret to its grant. Servers read their state; other agents subscribe, so that revocations are pushed to
+//! them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use crate::app::App;
 use crate::failure::Failure;
 use crate::forward::Standing;
 
-/// No token is longer, in bytes.
+/// The maximum length of a token, in bytes.
 const MAX_SECRET: usize = 16 << 10;
 /// How long a client waits for its servers to resolve a token.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(7);

@@ -1,4 +1,4 @@
-//! Ends streams, sessions and waits whose permission has ended.
+//! Ends streams, exec sessions and blocking queries when their permission is revoked.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +36,7 @@ impl Guard {
             return Ok(());
         }
         match self.rule {
-            // The handler goes on with the rules that it started with.
+            // The handler keeps using the rules that it started with.
             Access::PerItem | Access::List(_) | Access::Services | Access::Variables | Access::Kv => {
                 Err(Failure::forbidden("Permission denied: the token's policies have changed; repeat the request"))
             }
@@ -44,7 +44,7 @@ impl Guard {
         }
     }
 
-    /// Completes when the permission has ended.
+    /// Completes when the permission is revoked.
     pub(crate) async fn revoked(self) -> Failure {
         loop {
             tokio::time::sleep(RECHECK_INTERVAL).await;
@@ -54,7 +54,7 @@ impl Guard {
         }
     }
 
-    /// Breaks off a streamed body when the permission ends. The reader sees an error and not a regular end.
+    /// Aborts a streamed body when the permission is revoked, so that the reader sees an error and not a normal end.
     pub(crate) fn protect(self, response: Response<Body>) -> Response<Body> {
         if response.body().size_hint().exact().is_some() {
             return response;

@@ -1,4 +1,4 @@
-//! An agent without a server passes requests on over a stream in memory: heads, bodies both ways, upgrades.
+//! Tests forwarding from a client-only agent over in-memory streams: heads, bodies and upgrades.
 
 use std::convert::Infallible;
 
@@ -42,11 +42,12 @@ impl Control for NoControl {
     }
 }
 
-/// Ways to one server that says what it was asked, and echoes after an upgrade. The first `refusals` tries fail.
+/// A forwarder to one mock server that describes each request, and echoes after an upgrade. The first `refusals`
+/// attempts fail.
 struct One {
     opened: std::sync::atomic::AtomicUsize,
     refusals: usize,
-    /// Whether the server ends when it is asked next.
+    /// Whether the server exits on the next request.
     ends: std::sync::atomic::AtomicBool,
 }
 
@@ -157,7 +158,7 @@ fn agent(refusals: usize) -> (App, Arc<One>) {
     (app, ways)
 }
 
-/// Sends text to the agent's API and returns what it answers until it closes the connection.
+/// Sends a raw request to the API and returns everything received until the connection closes.
 async fn asked(app: &App, head: &str, body: &[u8]) -> String {
     let (mut near, far) = tokio::io::duplex(1 << 20);
     let serving = tokio::spawn(crate::serve_stream(app.clone(), far));
@@ -215,7 +216,8 @@ async fn a_web_page_of_another_address_may_only_read() {
     }
 }
 
-/// Ways of a follower whose leader takes a connection and is not heard again; another server leads since.
+/// The forwarder of a follower whose leader accepts a connection and then goes silent, after which another server
+/// leads.
 struct Vanished(std::sync::atomic::AtomicBool);
 
 #[async_trait]

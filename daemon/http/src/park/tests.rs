@@ -1,4 +1,4 @@
-//! Connections whose requests wait: what is parked, what comes back, and what a client sees of it (nothing).
+//! Tests that parking and replaying requests is invisible to the client.
 
 use std::sync::atomic::AtomicUsize;
 
@@ -10,7 +10,7 @@ use tokio::time::Duration;
 
 use super::*;
 
-/// A connection to a server whose queries wait for a permit each and answer how often they were begun.
+/// A connection to a server whose queries each wait for a permit and report how often they were started.
 struct Peer {
     socket: DuplexStream,
     gate: Arc<Semaphore>,
@@ -44,7 +44,7 @@ impl Peer {
     async fn ask(&mut self, text: &str) {
         self.socket.write_all(text.as_bytes()).await.unwrap();
     }
-    /// The next answer's body up to its filling.
+    /// The body of the next response, without its padding.
     async fn answer(&mut self) -> String {
         let mut head = Vec::new();
         while !head.ends_with(b"\r\n\r\n") {
@@ -56,7 +56,7 @@ impl Peer {
         self.socket.read_exact(&mut body).await.unwrap();
         String::from_utf8(body).unwrap().trim_end_matches('x').to_owned()
     }
-    /// Lets the other side do all it can.
+    /// Lets the server run until it is idle.
     async fn settle(&self) {
         for _ in 0..100 {
             tokio::task::yield_now().await;

@@ -1,4 +1,4 @@
-//! The routes below `/v1/acl`, and what they share.
+//! The routes below `/v1/acl`, and their shared helpers.
 
 pub mod auth;
 pub mod policies;
@@ -23,7 +23,7 @@ use crate::failure::Failure;
 use crate::resource::namespaces::done;
 use crate::{blocking, forward};
 
-/// A write with its body, which is kept in case the write belongs to the authoritative region.
+/// A write request with its body, which is retained in case it must be forwarded to the authoritative region.
 struct Write<'a> {
     app: &'a App,
     server: &'a Server,
@@ -59,7 +59,7 @@ impl<'a> Write<'a> {
         })
     }
 
-    /// Answers with what was written.
+    /// Responds with the written object.
     async fn answer<T: Serialize>(self, written: Result<(u64, T), EndpointError>) -> Answered {
         match written {
             Ok((index, body)) => answer::written(&self.call, index, &body),
@@ -67,7 +67,7 @@ impl<'a> Write<'a> {
         }
     }
 
-    /// Answers with the index alone.
+    /// Responds with only the index.
     async fn done(self, written: Result<u64, EndpointError>) -> Answered {
         match written {
             Ok(index) => Ok(done(index)),
@@ -80,7 +80,7 @@ impl<'a> Write<'a> {
         if error.status != acl::MISDIRECTED {
             return Err(error.into());
         }
-        // Regions that each take the other for the authoritative one must not pass a request back and forth.
+        // Two regions that each consider the other authoritative must not forward a request back and forth.
         if call.parameter("authoritative").is_some() {
             return Err(Failure::internal("the regions disagree on authoritative_region; set the same on all servers"));
         }
@@ -89,7 +89,7 @@ impl<'a> Write<'a> {
     }
 }
 
-/// The state for a read of ACL tables, once the caller's wait is over.
+/// Blocks as requested, then returns the state for a read of the ACL tables.
 async fn read(app: &App, call: &Call, tables: &'static [Table]) -> Result<(Meta, Arc<State>), Failure> {
     acl::require_enabled(app.server()?)?;
     call.must_get()?;
@@ -101,7 +101,7 @@ fn require_segment(segment: Option<&str>, message: &str) -> Result<(), Failure> 
     if segment == Some("") { Err(Failure::bad_request(message)) } else { Ok(()) }
 }
 
-/// An object's JSON without the fields that its list leaves out.
+/// An object's JSON without the given fields.
 fn without(object: &impl Serialize, fields: &[&str]) -> Value {
     let mut value = serde_json::to_value(object).unwrap_or_default();
     if let Some(object) = value.as_object_mut() {
@@ -118,7 +118,7 @@ fn object_id(id: &str, what: &str) -> Result<ObjectId, Failure> {
         .ok_or_else(|| Failure::not_found(format!("ACL {what} not found")))
 }
 
-/// Takes the path's ID for an object that has none, and refuses one that has another.
+/// Fills in a missing ID from the path, and rejects an ID that differs from it.
 fn match_id(written: &mut ObjectId, path: Option<&str>, what: &str) -> Result<(), Failure> {
     let Some(id) = path.map(|id| object_id(id, what)).transpose()? else { return Ok(()) };
     if written.is_some() && *written != id {

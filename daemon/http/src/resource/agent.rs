@@ -1,4 +1,4 @@
-//! The agent itself: what it is, how it is, whom it knows, its log.
+//! The routes below `/v1/agent`: configuration, health, membership, schedulers and the log.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::app::App;
 use crate::call::Call;
 use crate::failure::Failure;
 
-/// How often a quiet stream says that it is alive.
+/// The heartbeat interval of an idle stream.
 const HEARTBEAT: Duration = Duration::from_secs(1);
 
 /// `GET /v1/agent/self`.
@@ -29,7 +29,7 @@ pub async fn describe(app: &App, call: Call) -> Answered {
     answer::json(&call, &app.control.describe())
 }
 
-/// `GET /v1/agent/health`; 500 when a half that was asked for is not well.
+/// `GET /v1/agent/health`; 500 if the requested server or client is unhealthy.
 pub async fn health(app: &App, call: Call) -> Answered {
     call.must_get()?;
     let kind = call.text("type");
@@ -85,7 +85,7 @@ pub async fn members(app: &App, call: Call) -> Answered {
     )
 }
 
-/// `/v1/agent/servers`: the servers that the client half speaks with; `PUT` sets them.
+/// `/v1/agent/servers`: reads or sets the client's server list.
 pub async fn servers(app: &App, call: Call) -> Answered {
     if call.is_put() {
         app.client()?;
@@ -123,7 +123,7 @@ pub async fn force_leave(app: &App, call: Call) -> Answered {
     let (server, caller) = (app.server()?, app.caller(&call)?);
     match call.text("node") {
         "" => Err(Failure::bad_request("missing node to force leave")),
-        // As in Nomad a name that nobody has is no error: the aim is reached.
+        // As in Nomad, an unknown name is not an error, since that server is already not a member.
         name => {
             if server.cluster().is_some() {
                 servers_of_gossip::force_leave(server, &caller, name, call.switch("prune")?).await?;
@@ -133,7 +133,7 @@ pub async fn force_leave(app: &App, call: Call) -> Answered {
     }
 }
 
-/// `/v1/agent/keyring/list|install|use|remove`: the keys of gossip on every server.
+/// `/v1/agent/keyring/list|install|use|remove`: the gossip keys on all servers.
 pub async fn keyring(app: &App, mut call: Call, operation: &str) -> Answered {
     let (server, caller) = (app.server()?, app.caller(&call)?);
     let keys = if operation == "list" {
@@ -207,7 +207,7 @@ pub async fn debug_only(app: &App, call: Call) -> Answered {
     Err(Failure::not_implemented("profiles of a Go runtime are not there: see /v1/agent/tasks"))
 }
 
-/// `GET /v1/agent/monitor`: the log from now on, as frames or plain.
+/// `GET /v1/agent/monitor`: streams the log, as frames or plain text.
 pub async fn monitor(app: &App, call: Call) -> Answered {
     call.must_get()?;
     let level = match call.text("log_level") {

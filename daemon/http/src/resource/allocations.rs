@@ -20,16 +20,16 @@ use crate::page::Paging;
 use crate::view::AllocationParts;
 use crate::{identify, view};
 
-/// With more allocations than this a list is written as it is sent, instead of whole in memory.
+/// With more allocations than this, the list is streamed instead of built in memory.
 const SHORT: usize = 2_000;
 
-/// Which parts a list shows.
+/// The optional parts of allocation stubs that the request asks for.
 pub fn parts(call: &Call) -> Result<AllocationParts, Failure> {
     let task_states = if call.parameter("task_states").is_some() { call.switch("task_states")? } else { true };
     Ok(AllocationParts { resources: call.switch("resources")?, task_states })
 }
 
-/// `GET /v1/allocations`: a short list is made whole, a long one is written as it is sent.
+/// `GET /v1/allocations`: a short list is built in memory, and a long one is streamed.
 pub async fn list(app: &App, call: Call) -> Answered {
     call.must_get()?;
     let asked = Asked {
@@ -43,7 +43,7 @@ pub async fn list(app: &App, call: Call) -> Answered {
         let (mut meta, state) = blocking::changed(app, &call, &[Table::Allocations]).await?;
         let (cache, index) = (Arc::clone(&app.cache), meta.index);
         let key = blocking::key("allocations", call.access.cache_key, &call.parameters);
-        // Looking through a million takes a while: not on the threads that answer, and once for all who ask the same.
+        // Scanning a million allocations is slow, so it runs off the reactor and once for all identical requests.
         let chosen = app.cache.looks.run(move || {
             let chosen = asked.choose_once(&cache.allocations, &key, index, &state);
             (state, chosen)
@@ -61,24 +61,24 @@ pub async fn list(app: &App, call: Call) -> Answered {
     .await
 }
 
-/// A long list.
+/// Streams the stubs of the given allocations.
 fn stubs(tasks: &Tasks, state: Arc<State>, ids: Arc<Vec<Key>>, form: Form, parts: AllocationParts) -> Body {
     long::body(tasks, state, ids, form, move |state, (_, id)| {
         Some(form.entry(&view::allocation_stub(state, state.allocation(*id)?, parts)))
     })
 }
 
-/// Which allocations a list shows.
+/// The parameters that select allocations.
 struct Asked {
     paging: Paging,
     prefix: String,
     scope: Scope,
 }
 
-/// What a list is sorted by: the create index (0 where only the id counts) and the id.
+/// The sort key: the create index (0 when sorting by ID) and the ID.
 type Key = (u64, AllocationId);
 
-/// What a long list shows, in order, and where the next page begins.
+/// The sorted keys of a long list, and the token of the next page.
 #[derive(Clone, Debug)]
 pub struct Chosen {
     ids: Arc<Vec<Key>>,
@@ -86,7 +86,7 @@ pub struct Chosen {
 }
 
 impl Kept for Chosen {
-    // Of a million allocations.
+    // Enough for a million allocations.
     const LARGEST: usize = 32 << 20;
     const TOGETHER: usize = 32 << 20;
     fn size(&self) -> usize {
@@ -95,22 +95,22 @@ impl Kept for Chosen {
 }
 
 impl Asked {
-    /// The same as `choose`, made once for all who ask it (`key`) of the same index.
+    /// Selects the page through the cache, once per `key` and index.
     fn choose_once(&self, kept: &Shelf<Chosen>, key: &str, index: u64, state: &State) -> Result<Chosen, Failure> {
         kept.get(key, index, |_| {
             let (mut ids, next) = self.choose(state)?;
-            // It has room for all allocations, and is kept.
+            // The vector has capacity for all allocations, and is about to be cached.
             ids.shrink_to_fit();
             Ok(Chosen { ids: Arc::new(ids), next })
         })
     }
 
-    /// The allocations of a page, in order, and where the next one begins.
+    /// Returns the sorted keys of the page, and the token of the next one.
     fn choose(&self, state: &State) -> Result<(Vec<Key>, Option<String>), Failure> {
         let by_id = !self.prefix.is_empty();
-        // One allocation of memory for all: growing would need twice as much for a moment. What is not used costs nothing.
+        // Allocate once: growing would briefly need twice the memory, and untouched pages cost nothing.
         let mut found: Vec<Key> = Vec::with_capacity(if by_id { 0 } else { state.allocation_count() });
-        // Without a prefix the oldest come first; with one they stand by id.
+        // Without a prefix the order is oldest first; with one it is by ID.
         found.extend(
             state
                 .allocations_by_prefix(&self.prefix)
@@ -181,7 +181,7 @@ mod tests {
 
     use super::*;
 
-    /// A state with so many allocations of one job on one node.
+    /// A state with `count` allocations of one job on one node.
     fn state(count: u32) -> State {
         let mut state = State::new();
         let mut index = 1;
@@ -223,7 +223,7 @@ mod tests {
         state
     }
 
-    /// What a list shows when nobody says otherwise.
+    /// The default parts of a list.
     const PARTS: AllocationParts = AllocationParts { resources: false, task_states: true };
 
     fn asked() -> Asked {

@@ -1,4 +1,4 @@
-//! The client half of this agent: what it uses, its metadata, restarts, signals, garbage.
+//! The routes below `/v1/client`: usage statistics, metadata, restarts, signals and garbage collection.
 
 use axum::http::StatusCode;
 use nomadd_client::metadata::Changes;
@@ -23,14 +23,14 @@ impl From<RequestError> for Failure {
     }
 }
 
-/// An allocation of this node; an id that nobody has is 404 as an unknown one.
+/// Parses the ID of an allocation on this node. A malformed ID is a 404, like an unknown one.
 fn allocation(app: &App, call: &Call, id: &str) -> Result<AllocationId, Failure> {
     app.check_region(call.text("region"))?;
     app.client_for_allocation(id)?;
     id.parse().map_err(|_| Failure::unknown_allocation(id))
 }
 
-/// Refuses a node that is not this one.
+/// Rejects a request for a node other than this one.
 pub(super) fn this_node(app: &App, call: &Call) -> Result<(), Failure> {
     app.check_region(call.text("region"))?;
     is_this_node(app, call.text("node_id"))
@@ -62,7 +62,7 @@ pub async fn collect_garbage(app: &App, call: Call) -> Answered {
     Ok(answer::empty())
 }
 
-/// What is to change of a node's metadata: null takes a key away.
+/// A change to a node's metadata; null removes a key.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct MetadataChange {
@@ -72,7 +72,7 @@ struct MetadataChange {
     meta: Option<Changes>,
 }
 
-/// `GET /v1/client/metadata`: where a node's metadata comes from. `PUT` changes it while the agent runs.
+/// `/v1/client/metadata`: reads the node's static and dynamic metadata, or changes the dynamic part.
 pub async fn metadata(app: &App, mut call: Call) -> Answered {
     if call.is_get() {
         this_node(app, &call)?;
@@ -91,7 +91,8 @@ pub async fn metadata(app: &App, mut call: Call) -> Answered {
     told(&call, changed.map_err(|error| Failure::new(status_of(&error), nomadd_text::error_chain(&error)))?)
 }
 
-/// Another node that only the body names, as Nomad's client does it: requests find their way by their address.
+/// The other node that only the body names, as Nomad's Go client sends it. Forwarding looks only at the URL, so the
+/// handler must forward such a request.
 fn elsewhere(app: &App, call: &Call, node: &str) -> Option<NodeId> {
     let id: NodeId = Some(node).filter(|node| !node.is_empty())?.parse().ok()?;
     let here = app.client.as_ref().is_some_and(|client| client.node_id() == id);
@@ -157,6 +158,6 @@ pub async fn collect_allocation(app: &App, call: Call, id: &str) -> Answered {
     }
     let id = allocation(app, &call, id)?;
     app.client()?.collect(id).await?;
-    // An object, because clients read one.
+    // Clients expect a JSON object.
     answer::json(&call, &json!({}))
 }

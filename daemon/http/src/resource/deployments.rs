@@ -1,4 +1,4 @@
-//! Deployments: list, read, their allocations, and what people may do with one.
+//! Deployments: list, read, their allocations, and actions such as promote and fail.
 
 use nomadd_model::{
     AllocationId, DeploymentAllocHealthRequest, DeploymentId, DeploymentPauseRequest, DeploymentPromoteRequest,

@@ -23,7 +23,7 @@ pub async fn collection(app: &App, mut call: Call) -> Answered {
     list(app, call).await
 }
 
-/// The evaluations that a request names: by ids, or by a filter those of its namespace.
+/// The evaluations that a delete request selects: by ID, or by a filter within its namespace.
 fn chosen(state: &State, namespace: &str, request: &EvalDeleteRequest) -> Result<Vec<EvaluationId>, Failure> {
     if request.eval_ids.is_empty() == request.filter.is_empty() {
         return Err(Failure::bad_request("evals must be deleted by either ID or filter"));
@@ -121,7 +121,7 @@ pub async fn read(app: &App, call: Call, id: &str) -> Answered {
     answer::read(&call, &meta, &found.ok_or_else(|| Failure::not_found("eval not found").of(&meta))?)
 }
 
-/// The evaluations that an evaluation is linked with, directly and over others; bounded by those of its job.
+/// The evaluations linked to this one, directly or transitively. The search is bounded by the job's evaluations.
 fn related_to<'a>(state: &'a State, evaluation: &Evaluation) -> Vec<&'a Evaluation> {
     let mut seen = std::collections::BTreeSet::from([evaluation.id]);
     let mut open = vec![evaluation.next_eval, evaluation.previous_eval, evaluation.blocked_eval];

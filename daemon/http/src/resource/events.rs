@@ -1,4 +1,4 @@
-//! The event stream: one JSON object a line, `{}` when nothing happens.
+//! The event stream: one JSON object per line, with `{}` as a heartbeat.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -19,14 +19,14 @@ use crate::authorize::denied;
 use crate::call::Call;
 use crate::failure::Failure;
 
-/// How long nothing is sent before a sign of life is.
+/// The heartbeat interval of an idle stream.
 const HEARTBEAT: Duration = Duration::from_secs(10);
-/// The most topics of one stream.
+/// The maximum number of topics per stream.
 const MOST_TOPICS: usize = 128;
 
-/// What the stream does next.
+/// The state of the stream.
 enum Step {
-    /// The first sign of life: the head of the answer goes out with it.
+    /// Send an initial heartbeat, which flushes the response head.
     Begin,
     Go,
     End,
@@ -74,7 +74,7 @@ pub async fn stream(app: &App, call: Call) -> Answered {
     Ok(response)
 }
 
-/// Refuses a topic of which the caller could see no event. Without a topic, or with `*`, it is enough to see some.
+/// Rejects a topic whose events the caller may never see. Without a topic, or with `*`, access to any events is enough.
 fn require_topics(call: &Call, topics: &[&str]) -> Result<(), Failure> {
     let (acl, namespace) = (&call.access.acl, call.namespace());
     let named: Vec<Topic> = topics.iter().filter_map(|topic| topic.split(':').next()?.parse().ok()).collect();
@@ -110,7 +110,7 @@ fn allows_topic(acl: &Acl, topic: Topic, namespace: &str) -> bool {
 
 fn is_visible(acl: &Acl, event: &Event) -> bool {
     match &event.payload {
-        // Without the object its namespace is not known.
+        // Without the object, its namespace is unknown.
         None => acl.is_management(),
         Some(Payload::Variable { meta, .. }) => {
             acl.allows_variable(&meta.namespace, &meta.path, VariableCapability::List)
@@ -125,7 +125,7 @@ async fn next(subscription: &mut Subscription, acl: &Acl) -> (Bytes, Step) {
             line.push('\n');
             (Bytes::from(line), Step::Go)
         }
-        // The last line says why there are no more.
+        // The last line reports why the stream ended.
         Ok(Err(ended)) => (Bytes::from(format!("{}\n", json!({ "Error": ended.to_string() }))), Step::End),
         Err(_) => (heartbeat(), Step::Go),
     }

@@ -1,6 +1,6 @@
-//! `alloc exec`: a command beside a task over a web socket, with Nomad's JSON frames.
+//! `alloc exec`: runs a command in a task over a WebSocket, with Nomad's JSON frames.
 //!
-//! Without a terminal it ends only after the client has closed the command's input, as Nomad's clients expect.
+//! Without a terminal, the session ends only after the client has closed stdin, as Nomad's clients expect.
 
 use std::time::Duration;
 
@@ -24,18 +24,18 @@ use crate::failure::Failure;
 const MAX_FRAME: usize = 1 << 20;
 /// How much is read from the command at a time, in bytes.
 const CHUNK: usize = 16 << 10;
-/// How much output may wait for a slow client, in pieces.
+/// How many output chunks are buffered for a slow client.
 const WAITING: usize = 16;
-/// How long a terminal is read on after its command has ended.
+/// How long a terminal is still read after its command has exited.
 const REST: Duration = Duration::from_secs(2);
-/// How long a client has to leave after the last frame.
+/// How long to wait for the client to close after the last frame.
 const LINGER: Duration = Duration::from_secs(5);
 /// How long a browser has to send its token.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const NO_SOCKET: &str = "websocket connection not found in context";
 
 noun! {
-    /// What comes from the client.
+    /// A frame in either direction.
     pub struct Frame {
         pub stdin: Option<Piece> = "stdin" [omit],
         pub tty_size: Option<Size> = "tty_size" [omit],
@@ -44,7 +44,7 @@ noun! {
         pub exited: bool = "exited" [omit],
         pub result: Option<Ended> = "result" [omit],
     }
-    /// A piece of a stream, or its end.
+    /// A chunk of a stream, or its end.
     pub struct Piece {
         pub data: Bytes = "data" [omit],
         pub close: bool = "close" [omit],
@@ -54,7 +54,7 @@ noun! {
         pub height: u64 = "height" [omit],
         pub width: u64 = "width" [omit],
     }
-    /// How the command ended.
+    /// The command's exit status.
     pub struct Ended {
         pub exit_code: i64 = "exit_code" [omit],
     }
@@ -79,8 +79,8 @@ pub async fn action(app: &App, call: Call, job: &str) -> Answered {
     .await
 }
 
-/// Upgrades to a web socket and runs the command. A browser cannot set headers there, so with `ws_handshake` the token is in
-/// the first frame, and whatever depends on the caller waits for it.
+/// Upgrades to a WebSocket and runs the command. A browser cannot set headers on a WebSocket, so with `ws_handshake`
+/// the token arrives in the first frame, and authorization waits for it.
 async fn open(
     app: &App,
     mut call: Call,
@@ -122,7 +122,7 @@ async fn open(
     Ok(response.into_response())
 }
 
-/// The token in the first frame.
+/// Reads the token from the first frame.
 async fn handshake(socket: &mut WebSocket) -> Result<String, Failure> {
     let first = tokio::time::timeout(HANDSHAKE_TIMEOUT, socket.recv()).await.ok().flatten().and_then(Result::ok);
     let frame = first.and_then(|message| serde_json::from_slice::<serde_json::Value>(&message.into_data()).ok());
@@ -132,7 +132,7 @@ async fn handshake(socket: &mut WebSocket) -> Result<String, Failure> {
     Ok(frame["auth_token"].as_str().unwrap_or_default().to_owned())
 }
 
-/// A command that the caller may run.
+/// An authorized command.
 struct Session {
     client: Client,
     id: AllocationId,
@@ -168,15 +168,16 @@ fn refusal(code: u16, reason: &str) -> Message {
     Message::Close(Some(CloseFrame { code, reason: reason[..end].to_owned().into() }))
 }
 
-/// Joins the socket and the command until both have ended.
+/// Proxies between the socket and the command until both have ended.
 async fn serve(socket: WebSocket, session: ExecSession, has_terminal: bool) {
     let ExecSession { stdin, stdout, stderr, control } = session;
     let (mut to_client, from_client) = socket.split();
     let (sender, mut output) = mpsc::channel(WAITING);
     let (closed, input_is_closed) = oneshot::channel();
-    // Input and output go their ways side by side: a command that writes while it reads must not wait for itself.
+    // Input and output run concurrently, so that a command that writes while it reads cannot deadlock.
     let mut taken = std::pin::pin!(take(from_client, stdin, &control, closed));
-    // What a shell has left running keeps its terminal open. Without one all is waited for: it may be the end of an archive.
+    // A shell's background processes keep its terminal open, so stop reading after a grace period. Without a terminal,
+    // read to the end: the output may be an archive.
     let over = async {
         control.wait().await;
         if !has_terminal {
@@ -185,7 +186,7 @@ async fn serve(socket: WebSocket, session: ExecSession, has_terminal: bool) {
         tokio::time::sleep(REST).await;
     };
     let read = async {
-        // With both ends of output reached the command's exit is the last word.
+        // The exit status is sent after both output streams have ended.
         tokio::join!(
             read(stdout, sender.clone(), Which::Stdout, over),
             read(stderr, sender.clone(), Which::Stderr, std::future::pending())
@@ -202,13 +203,13 @@ async fn serve(socket: WebSocket, session: ExecSession, has_terminal: bool) {
     let told = async {
         let (code, sent) = tokio::join!(read, sent);
         sent?;
-        // The last frame waits for the client's end of input, as Nomad's does. A keyboard has none.
+        // As in Nomad, the last frame waits until the client closes stdin. A terminal never does.
         if !has_terminal {
             let _client_left = input_is_closed.await;
         }
         Ok::<_, axum::Error>(code)
     };
-    // The client is gone, or sent what is no frame: dropping the control kills the command.
+    // If the client disconnects or sends an invalid frame, dropping the control handle kills the command.
     let ended = tokio::select! {
         code = told => code.map_err(|_| String::new()),
         reason = &mut taken => Err(reason),
@@ -218,7 +219,7 @@ async fn serve(socket: WebSocket, session: ExecSession, has_terminal: bool) {
             let last = Frame { exited: true, result: Some(Ended { exit_code: i64::from(code) }), ..Frame::default() };
             let _gone = send(&mut to_client, &last).await;
             let _gone = to_client.send(Message::Close(None)).await;
-            // What is still typed is read: a socket that is closed over it may take the last frame back.
+            // Drain remaining input: closing with unread data resets the socket and can discard the last frame.
             let _left = tokio::time::timeout(LINGER, taken).await;
         }
         Err(reason) if !reason.is_empty() => {
@@ -234,7 +235,8 @@ enum Which {
     Stderr,
 }
 
-/// Reads one stream to its end, or what there is of it once that is `over`; the bounded channel makes the command wait for a slow client.
+/// Reads one output stream to its end, or until `over` completes and no data is ready. The bounded channel applies
+/// backpressure from a slow client.
 async fn read(mut from: Output, to: mpsc::Sender<Frame>, which: Which, over: impl Future<Output = ()>) {
     let framed = |piece: Piece| match which {
         Which::Stdout => Frame { stdout: Some(piece), ..Frame::default() },
@@ -244,7 +246,7 @@ async fn read(mut from: Output, to: mpsc::Sender<Frame>, which: Which, over: imp
     let mut buffer = vec![0; CHUNK];
     loop {
         let read = tokio::select! {
-            // What is there comes first.
+            // Prefer data that is ready.
             biased;
             read = from.read(&mut buffer) => read,
             () = &mut over => break,
@@ -258,7 +260,7 @@ async fn read(mut from: Output, to: mpsc::Sender<Frame>, which: Which, over: imp
     let _gone = to.send(framed(Piece { data: Bytes::default(), close: true })).await;
 }
 
-/// A frame of the client; control messages are the socket's business.
+/// Decodes a frame from the client. WebSocket control messages give `None`.
 fn input(message: Message) -> Result<Option<Frame>, String> {
     let read = match &message {
         Message::Text(text) => serde_json::from_str(text.as_str()),
@@ -268,7 +270,7 @@ fn input(message: Message) -> Result<Option<Frame>, String> {
     read.map(Some).map_err(|error| format!("the frame cannot be read: {error}"))
 }
 
-/// Passes on what the client sends until it is gone; returns what was wrong with its last frame, or nothing.
+/// Forwards the client's input until it disconnects. Returns the error for an invalid frame, or an empty string.
 async fn take(
     mut from: SplitStream<WebSocket>,
     stdin: Input,
@@ -284,7 +286,7 @@ async fn take(
         };
         if let Some(Size { height, width }) = frame.tty_size {
             let cut = |length: u64| u16::try_from(length).unwrap_or(u16::MAX);
-            // The command may have ended in between.
+            // The command may have exited meanwhile.
             let _ended = control.resize(TerminalSize { rows: cut(height), columns: cut(width) });
         }
         let Some(piece) = frame.stdin else { continue };

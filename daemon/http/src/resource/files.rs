@@ -1,4 +1,4 @@
-//! The files of an allocation: list, stat, read, and all that the one after it takes over.
+//! An allocation's files: list, stat, read, and the snapshot for disk migration.
 
 use axum::body::Body;
 use axum::http::{HeaderName, HeaderValue, Response, StatusCode, header};
@@ -24,7 +24,7 @@ impl From<FsError> for Failure {
     }
 }
 
-/// The files of the allocation that a path names; an id that nobody has is 404 as an unknown one.
+/// The files of the allocation in the path. A malformed ID is a 404, like an unknown one.
 pub fn of(app: &App, call: &Call, id: &str) -> Result<AllocationFiles, Failure> {
     call.must_get()?;
     app.check_region(call.text("region"))?;
@@ -78,8 +78,8 @@ pub async fn read_at(app: &App, call: Call, id: &str) -> Answered {
     whole(files.read(path(&call)?, offset, limit).await?)
 }
 
-/// `GET /v1/client/allocation/ID/snapshot`: `alloc/data` and the tasks' `local`, as a tar stream, for the allocation that replaces
-/// this one on another node; or where they still are.
+/// `GET /v1/client/allocation/ID/snapshot`: a tar stream of `alloc/data` and the tasks' `local`, for the replacement on
+/// another node. It redirects if another allocation still holds the files.
 pub async fn legacy(app: &App, call: Call, id: &str) -> Answered {
     call.must_get()?;
     app.check_region(call.text("region"))?;
@@ -93,7 +93,7 @@ pub async fn legacy(app: &App, call: Call, id: &str) -> Answered {
     Ok(answer::typed("application/x-tar", Body::from_stream(body.fuse())))
 }
 
-/// Sends who asks for the files of an allocation to another one.
+/// Redirects to the snapshot of the allocation that holds the files.
 fn left_with(other: AllocationId) -> Answered {
     let place = HeaderValue::try_from(format!("/v1/client/allocation/{other}/snapshot")).map_err(Failure::internal)?;
     let mut response = answer::status(StatusCode::TEMPORARY_REDIRECT);
@@ -101,7 +101,7 @@ fn left_with(other: AllocationId) -> Answered {
     Ok(response)
 }
 
-/// A file as it is, with headers that keep browsers from running it.
+/// Streams a file unchanged, with headers that keep browsers from executing it.
 fn whole(reader: FileReader) -> Answered {
     let body = stream::unfold(Some(reader), |reader| async move {
         let mut reader = reader?;

@@ -1,6 +1,6 @@
-//! The agent's host and its tasks, for whoever looks for what is wrong: `agent/host` and `agent/tasks`.
+//! Diagnostics for `operator debug`: `/v1/agent/host` and `/v1/agent/tasks`.
 //!
-//! Values of the environment stay here, but for a few that hold no secret. Asked by `operator debug`.
+//! Environment values are not exposed, except for a few that hold no secrets.
 
 use std::collections::BTreeMap;
 use std::io::Read as _;
@@ -14,22 +14,22 @@ use crate::app::App;
 use crate::call::Call;
 use crate::failure::Failure;
 
-/// How much of a file of the host is told, in bytes.
+/// The maximum number of bytes returned from a host file.
 const MOST: u64 = 64 << 10;
-/// Variables whose values tell something and hold no secret.
+/// Environment variables whose values are useful and not secret.
 const TOLD: &[&str] = &["GOMAXPROCS", "HOME", "LANG", "LC_ALL", "PATH", "PWD", "SHELL", "TZ", "USER"];
-/// File systems of this host's own: one from elsewhere that does not answer would hold the answer up.
+/// Local file system types. An unresponsive network file system would block the response.
 const OWN: &[&str] = &["bcachefs", "btrfs", "ext2", "ext3", "ext4", "f2fs", "overlay", "tmpfs", "vfat", "xfs", "zfs"];
 
-/// `GET /v1/agent/tasks`: the process's long-lived tasks by kind, with what the end of one means, and its threads, which show
-/// where an agent hangs.
+/// `GET /v1/agent/tasks`: the process's long-lived tasks by kind, with the consequence of their exit, and its threads,
+/// which show where an agent hangs.
 pub async fn tasks(app: &App, call: Call) -> Answered {
     call.must_get()?;
     app.check_region(call.text("region"))?;
     let running = app.runtime.tasks.running();
     let body = json!({
         "Name": app.info.name, "Total": running.values().sum::<usize>(), "Tasks": rows(&running),
-        // Read here: the threads of the pool may be those that hang.
+        // Read on this thread, because the pool's threads may be the ones that hang.
         "Threads": threads(),
     });
     answer::json(&call, &body)
@@ -50,9 +50,9 @@ fn threads() -> Vec<Value> {
     all.filter_map(row).collect()
 }
 
-/// One thread by its files in /proc. The kernel counts processor time in hundredths of a second.
+/// Describes a thread from its files in /proc. The kernel reports CPU time in hundredths of a second.
 fn thread(id: &str, name: &str, stat: &str, waits: &str) -> Option<Value> {
-    // The name in `stat` may hold anything, brackets too.
+    // The name in `stat` can contain any character, including parentheses.
     let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
     let ticks = |at: usize| fields.get(at).and_then(|word| word.parse::<u64>().ok()).unwrap_or(0);
     Some(json!({
@@ -89,10 +89,10 @@ fn data() -> Value {
     })
 }
 
-/// The beginning of a file; "" when it cannot be read.
+/// The start of a file; "" if it cannot be read.
 fn text(path: impl AsRef<Path>) -> String {
     let mut bytes = Vec::new();
-    // What is not there is left out.
+    // A missing file gives an empty string.
     let _read = std::fs::File::open(path).and_then(|file| file.take(MOST).read_to_end(&mut bytes));
     String::from_utf8_lossy(&bytes).into_owned()
 }
@@ -127,13 +127,13 @@ fn network() -> Vec<BTreeMap<&'static str, String>> {
     entries.filter_map(row).collect()
 }
 
-/// Size and use of the host's own file systems by mount point, in MiB.
+/// The size and usage of the local file systems by mount point, in MiB.
 fn disks() -> BTreeMap<String, Value> {
     let mounts = text("/proc/mounts");
     let points = mounts.lines().filter_map(|line| {
         let mut words = line.split(' ').skip(1);
         let (point, kind) = (words.next()?, words.next()?);
-        // Every task has a small file system of its own for its secrets: those are many and say nothing.
+        // Skip the small secrets file system of each task: there are many, and they are not informative.
         (OWN.contains(&kind) && !point.ends_with("/secrets")).then_some(point)
     });
     let of = |point: &str| {

@@ -1,4 +1,4 @@
-//! Jobs: the collection, parsing and validation. One job's own paths are in `jobs/`.
+//! Jobs: list, register, parse and validate. The routes of a single job are in `jobs/`.
 
 mod change;
 mod look;
@@ -80,19 +80,19 @@ async fn register(app: &App, mut call: Call, id: Option<&str>) -> Answered {
     answer::written_with_meta(&call, index, &done)
 }
 
-/// The region of a job that is for another one than ours, when the request leaves that to the job.
+/// The job's region, if it is another region and the request does not name one.
 fn elsewhere(app: &App, call: &Call, job: &nomadd_model::spec::Job) -> Option<String> {
     let region = job.region.as_deref().filter(|region| !matches!(*region, "" | "global"))?;
     (call.text("region").is_empty() && region != app.info.region).then(|| region.to_owned())
 }
 
-/// The namespace of the request, its parameter before the one beside the job, comes before that in the job.
+/// Sets the job's namespace. The query parameter takes precedence, then the request body's field, then the job's own.
 fn into_namespace(call: &Call, beside: &str, job: &mut nomadd_model::spec::Job) {
     let namespace = call.namespace_for(if beside.is_empty() { job.namespace.as_deref() } else { Some(beside) });
     job.namespace = Some(namespace.to_string());
 }
 
-/// `POST /v1/jobs/parse`: opens no file.
+/// `POST /v1/jobs/parse`. File functions are disabled.
 pub async fn parse(app: &App, mut call: Call) -> Answered {
     call.must_put()?;
     let request: JobsParseRequest = call.json().await?;

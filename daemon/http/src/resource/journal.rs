@@ -1,4 +1,4 @@
-//! What a node's journal has of a job's tasks: a line of JSON for each of theirs.
+//! Streams a job's log lines from a node's journal, one JSON object per line.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -20,26 +20,26 @@ use crate::app::App;
 use crate::call::Call;
 use crate::failure::Failure;
 
-/// How many read a node's journal at a time; each has a process of its own.
+/// The maximum number of concurrent readers; each runs its own process.
 const READERS: usize = 16;
 static SLOTS: Semaphore = Semaphore::const_new(READERS);
-/// How long nothing is sent before a sign of life is.
+/// The heartbeat interval of an idle stream.
 const HEARTBEAT: Duration = Duration::from_secs(10);
-/// The longest pattern, and the most memory that one may take, in bytes.
+/// The maximum length of a pattern, and the maximum size of its compiled form, in bytes.
 const PATTERN: usize = 1000;
 const PATTERN_MEMORY: usize = 1 << 20;
-/// So much is collected of lines that come at once.
+/// Lines that are ready together are batched up to this many bytes.
 const PIECE: usize = 32 << 10;
 
-/// An answer that goes on; its slot is free when it is dropped.
+/// An open stream. Dropping it frees its slot.
 struct Reader {
     lines: Lines,
     pattern: Option<Regex>,
     _slot: SemaphorePermit<'static>,
 }
 
-/// `GET /v1/client/journal`: the lines of a job (`job`, `namespace`), also narrowed down to a `group`, a `task`, a `type`
-/// (`stdout`, `stderr`), to times (`since`, `until`, in ns) and to a pattern (`grep`); `follow` waits for more.
+/// `GET /v1/client/journal`: the lines of a job (`job`, `namespace`), optionally narrowed by `group`, `task`, `type`
+/// (`stdout`, `stderr`), time (`since`, `until`, in nanoseconds) and pattern (`grep`). `follow` waits for more.
 pub async fn lines(app: &App, call: Call) -> Answered {
     call.must_get()?;
     this_node(app, &call)?;
@@ -84,19 +84,19 @@ fn pattern(text: &str) -> Result<Regex, Failure> {
 }
 
 impl Reader {
-    /// The next lines, a sign of life, or at the end why there are no more; whether more may come.
+    /// Returns the next lines, a heartbeat or a final error, and whether more may follow.
     async fn piece(&mut self) -> (Bytes, bool) {
         let mut piece = Vec::new();
         let deadline = tokio::time::Instant::now() + HEARTBEAT;
         loop {
-            // What is there already goes in one piece; nobody waits for what may come.
+            // Batch the lines that are ready, without waiting for more.
             let next = match piece.is_empty() {
                 true => tokio::time::timeout_at(deadline, self.lines.next()).await,
                 false => tokio::time::timeout(Duration::ZERO, self.lines.next()).await,
             };
             match next {
                 Ok(Ok(Some(line))) if self.wants(&line) => {
-                    // A noun of texts and a number has a text.
+                    // Serializing strings and a number cannot fail.
                     drop(serde_json::to_writer(&mut piece, &line));
                     piece.push(b'\n');
                     if piece.len() >= PIECE {
@@ -118,7 +118,7 @@ impl Reader {
     }
 
     fn wants(&self, line: &JournalLine) -> bool {
-        // Among lines that are not here some may match: that is told, too.
+        // Report missing lines too, because some of them might have matched.
         line.missing > 0 || self.pattern.as_ref().is_none_or(|pattern| pattern.is_match(&line.text))
     }
 }

@@ -1,4 +1,4 @@
-//! The KV store, with the parameters and answers of Consul's `/v1/kv`.
+//! The KV store, with the parameters and responses of Consul's `/v1/kv`.
 
 use axum::http::{HeaderValue, Method, StatusCode};
 use nomadd_acl::Level;

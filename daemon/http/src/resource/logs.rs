@@ -1,4 +1,4 @@
-//! Files that are followed: a single one, and the output of a task over its rotated files.
+//! Streams a single file, or a task's output across its rotated log files.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -16,10 +16,10 @@ use crate::app::App;
 use crate::call::Call;
 use crate::failure::Failure;
 
-/// How often a quiet stream says that it is alive.
+/// The heartbeat interval of an idle stream.
 const HEARTBEAT: Duration = Duration::from_secs(1);
 
-/// What both kinds of streams have in common.
+/// A source of stream frames: a file or a task's log.
 trait Framed: Send + 'static {
     fn next(&mut self) -> Pin<Box<dyn Future<Output = Result<Option<StreamFrame>, FsError>> + Send + '_>>;
 }
@@ -38,7 +38,7 @@ impl Framed for nomadd_client::fs::LogStream {
 pub async fn stream(app: &App, call: Call, id: &str) -> Answered {
     let files = files::of(app, &call, id)?;
     let path = files::path(&call)?;
-    // A stream follows unless it is told not to.
+    // `follow` defaults to true here.
     let follow = if call.parameter("follow").is_some() && !call.switch("follow")? { Follow::No } else { Follow::Yes };
     let opened = files.stream(path, origin(&call)?, offset(&call)?, follow).await;
     // Nomad answers a missing file with 400 here, and with 404 on the other routes.
@@ -80,7 +80,8 @@ fn offset(call: &Call) -> Result<i64, Failure> {
     Ok(call.number("offset")?.unwrap_or(0))
 }
 
-/// Frames back to back, or the bytes alone. The reader pulls: nothing is read ahead of a slow one.
+/// Streams JSON frames, or only their data if `plain`. Reading is driven by the client, so nothing is buffered for a
+/// slow one.
 fn frames(opened: impl Framed, plain: bool) -> Body {
     let frames = stream::unfold(Some(opened), move |opened| async move {
         let mut opened = opened?;

@@ -1,7 +1,7 @@
-//! Metrics, as JSON or in Prometheus' text form.
+//! Metrics, as JSON or in Prometheus' text format.
 //!
-//! What happens is counted where it happens. What is the case is read when somebody asks, so that nothing is told of a job or
-//! an allocation that has gone.
+//! Events are counted where they happen. State is sampled on request, so that deleted jobs and allocations leave no
+//! series behind.
 
 mod jobs;
 mod node;
@@ -16,7 +16,7 @@ use crate::app::{App, Gauge, Labels};
 use crate::call::Call;
 use crate::failure::Failure;
 
-/// Gauges of one thing.
+/// Builds gauges that share their labels.
 fn gauges<const N: usize>(labels: &Labels, values: [(&'static str, f64); N]) -> [Gauge; N] {
     values.map(|(name, value)| Gauge { name, labels: Arc::clone(labels), value })
 }
@@ -37,9 +37,10 @@ pub async fn metrics(app: &App, call: Call) -> Answered {
         Some(client) => node::read(app, client).await,
         None => Vec::new(),
     };
-    // Only one server tells of jobs: whoever adds up over all of them counts each once. It alone knows how the others are.
+    // Only the leader reports job metrics, so that sums across servers count each job once. It is also the only one
+    // that knows the servers' health.
     let leader = app.server.clone().filter(Server::leads);
-    // Whoever reaches an agent may read its metrics: no rights are looked at.
+    // Metrics are public, so no permissions are checked.
     if let Some(server) = &leader
         && let Ok(all) = operator::health(server, &Caller::anonymous())
     {

@@ -67,7 +67,7 @@ async fn write(app: &App, mut call: Call, name: Option<&str>) -> Answered {
     Ok(done(namespaces::upsert(app.server()?, &caller, vec![namespace]).await?))
 }
 
-/// Nothing but the index of the change.
+/// An empty response with the index of the write.
 pub(crate) fn done(index: u64) -> Response<Body> {
     let mut response = answer::empty();
     answer::put_index(&mut response, index);

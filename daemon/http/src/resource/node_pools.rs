@@ -65,7 +65,7 @@ pub async fn one(app: &App, call: Call, name: &str) -> Answered {
 async fn write(app: &App, mut call: Call, name: Option<&str>) -> Answered {
     let caller = app.caller(&call)?;
     let mut written: serde_json::Value = call.json().await?;
-    // Nomad's Go client writes an unset span as an empty text.
+    // Nomad's Go client sends an unset duration as an empty string.
     if let Some(fields) = written.as_object_mut() {
         fields.retain(|name, value| !(name.eq_ignore_ascii_case("NodeIdentityTTL") && *value == ""));
     }
@@ -85,7 +85,7 @@ async fn write(app: &App, mut call: Call, name: Option<&str>) -> Answered {
     Ok(done(node_pools::upsert(app.server()?, &caller, vec![pool]).await?))
 }
 
-/// A pool that is not there has neither nodes nor jobs to ask for.
+/// Rejects a pool that does not exist.
 fn must_exist(app: &App, name: &str) -> Result<(), Failure> {
     let known = app.server()?.state().node_pool(name).is_some();
     if known { Ok(()) } else { Err(Failure::not_found("node pool not found")) }

@@ -47,13 +47,13 @@ pub async fn read(app: &App, call: Call, id: &str) -> Answered {
     .await?;
     let node = node.ok_or_else(|| Failure::not_found("node not found").of(&meta))?;
     let mut value = serde_json::to_value(&*node).map_err(Failure::internal)?;
-    // What nobody may read is shown as empty.
+    // Secret fields are present but empty.
     value["SecretID"] = "".into();
     value["IdentitySigningKeyID"] = "".into();
     answer::read(&call, &meta, &value)
 }
 
-/// `GET /v1/node/ID/allocations`: whole allocations with their jobs.
+/// `GET /v1/node/ID/allocations`: full allocations with their jobs.
 pub async fn allocations(app: &App, call: Call, id: &str) -> Answered {
     call.must_get()?;
     let Some(id) = id.parse::<NodeId>().ok().filter(|_| !id.is_empty()) else {

@@ -1,4 +1,4 @@
-//! The operator's settings: scheduler, raft, snapshots, keyring, autopilot (read only with one server).
+//! The routes below `/v1/operator`: scheduler configuration, Raft, snapshots, the keyring and autopilot.
 
 mod archive;
 
@@ -42,8 +42,8 @@ pub fn rehearses(app: &App) -> bool {
     app.server().is_ok_and(|server| server.raft().commands() >= CommandSet::NEXT)
 }
 
-/// `/v1/operator/rehearsal`: the note that the command of the next release keeps. For tests of upgrades; there is no such path
-/// in an agent that does not act as the next release.
+/// `/v1/operator/rehearsal`: reads or writes the note stored by a command of the simulated next release. It exists only
+/// in agents that simulate that release, for upgrade tests.
 pub async fn rehearsal(app: &App, mut call: Call) -> Answered {
     let caller = app.caller(&call)?;
     let server = app.server()?;
@@ -121,7 +121,7 @@ pub async fn snapshot(app: &App, mut call: Call) -> Answered {
     Ok(response)
 }
 
-/// `GET /v1/operator/keyring/keys`: the keys without the keys.
+/// `GET /v1/operator/keyring/keys`: key metadata, without key material.
 pub async fn keyring(app: &App, call: Call) -> Answered {
     call.must_get()?;
     let server = app.server()?;
@@ -139,7 +139,7 @@ pub async fn autopilot_configuration(app: &App, mut call: Call) -> Answered {
         let body: serde_json::Value = call.json().await?;
         let config = autopilot_of(&body, server.autopilot().into())?;
         let (index, updated) = operator::set_autopilot(server, &caller, config, cas).await?;
-        // Nomad answers true to an unconditional write, and whether it was written to a conditional one.
+        // Nomad returns true for an unconditional write, and for a conditional one whether it was applied.
         return answer::written(&call, index, &updated);
     }
     call.must_get()?;
@@ -157,7 +157,7 @@ pub async fn autopilot_configuration(app: &App, mut call: Call) -> Answered {
     )
 }
 
-/// What a request says over what is there; what belongs to Nomad Enterprise is refused when it is switched on.
+/// Merges a request into the current configuration. Enabling a Nomad Enterprise setting is rejected.
 fn autopilot_of(
     body: &serde_json::Value,
     mut config: AutopilotConfiguration,
@@ -186,14 +186,14 @@ fn autopilot_of(
     Ok(config)
 }
 
-/// Whether all servers are healthy, and how many voters may fail before no majority is left.
+/// Whether all servers are healthy, and how many voters can fail without losing quorum.
 pub(super) fn verdict(servers: &[operator::ServerHealth]) -> (bool, usize) {
     let voters = servers.iter().filter(|server| server.voter).count();
     let healthy = servers.iter().filter(|server| server.voter && server.healthy).count();
     (servers.iter().all(|server| server.healthy), healthy.saturating_sub(voters / 2 + 1))
 }
 
-/// `GET /v1/operator/autopilot/health`: how the one server is.
+/// `GET /v1/operator/autopilot/health`: the health of each server.
 pub async fn autopilot_health(app: &App, call: Call) -> Answered {
     call.must_get()?;
     let server = app.server()?;

@@ -1,4 +1,4 @@
-//! Scaling policies: those that stand in jobs.
+//! Scaling policies, which are stored inside jobs.
 
 use nomadd_acl::Capability;
 use nomadd_model::{Job, ObjectId, ScalingPolicy};
@@ -12,7 +12,7 @@ use crate::call::Call;
 use crate::failure::Failure;
 use crate::identify;
 
-/// Every policy of the jobs that are not stopped, with its job: a policy is written when the job is.
+/// All policies of jobs that are not stopped, each with its job, whose indexes it shares.
 fn policies(state: &State) -> impl Iterator<Item = (&Job, &ScalingPolicy)> {
     state.jobs().filter(|job| !job.stop).flat_map(|job| {
         job.task_groups
@@ -60,7 +60,7 @@ pub async fn read(app: &App, call: Call, id: &str) -> Answered {
             modify_index: job.job_modify_index,
             ..policy.clone()
         });
-        // A scaler begins anew with each answer: what happens to other jobs is none for it.
+        // An autoscaler restarts its evaluation on each response, so changes to other jobs must not raise the index.
         let index = found.as_ref().map_or_else(|| state.table_index(Table::Jobs), |policy| policy.modify_index);
         Ok((index, found))
     })

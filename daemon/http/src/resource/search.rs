@@ -1,4 +1,4 @@
-//! Search: ids that begin with a text, names that contain it.
+//! Search: by ID prefix, and fuzzy by name.
 
 use nomadd_acl::{Acl, Capability, Level, PoolCapability, VariableCapability};
 use nomadd_model::{FuzzySearchRequest, SearchRequest};
@@ -44,7 +44,7 @@ pub async fn fuzzy(app: &App, mut call: Call) -> Answered {
     )
 }
 
-/// Refuses a caller who could find nothing at all.
+/// Rejects a caller who may not read any searchable object.
 fn require_something(acl: &Acl, namespace: &str) -> Result<(), Failure> {
     let anywhere = || Capability::ALL.iter().any(|capability| acl.allows_in_some_namespace(*capability));
     let in_namespace = if namespace == "*" {
@@ -59,7 +59,7 @@ fn require_something(acl: &Acl, namespace: &str) -> Result<(), Failure> {
     }
 }
 
-/// Each kind of object needs what its list needs.
+/// Each kind of object needs the same permission as its list.
 fn is_visible(acl: &Acl, Object { context, namespace, id }: &Object<'_>) -> bool {
     let has = |capabilities: &[Capability]| {
         capabilities.iter().any(|capability| acl.allows_namespace(namespace, *capability))

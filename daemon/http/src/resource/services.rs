@@ -1,4 +1,4 @@
-//! The service registry. Without a `provider` parameter the answers are Nomad's and cover provider nomad only.
+//! The service registry. Without a `provider` parameter, responses are Nomad's and cover only the `nomad` provider.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,7 +53,7 @@ impl Selection {
         }
     }
 
-    /// The tables that an answer depends on: health includes that of the instance's node.
+    /// The tables that a response depends on. An instance's health includes that of its node.
     fn tables(self) -> &'static [Table] {
         match self {
             Self::Compatible => &[Table::Services],

@@ -1,4 +1,4 @@
-//! The paths outside `/v1`: the web UI, and the documents with which others verify workload identities.
+//! The paths outside `/v1`: the web UI, and the documents that third parties use to verify workload identities.
 
 use std::io::Read as _;
 

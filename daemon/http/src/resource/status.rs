@@ -1,4 +1,4 @@
-//! Who leads, who votes, which regions there are.
+//! Cluster status: the leader, the voters and the regions.
 
 use nomadd_server::status;
 

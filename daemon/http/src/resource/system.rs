@@ -1,4 +1,4 @@
-//! Housekeeping on demand.
+//! The routes below `/v1/system`: garbage collection and summary reconciliation.
 
 use nomadd_server::system;
 

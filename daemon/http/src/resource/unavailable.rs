@@ -1,4 +1,4 @@
-//! Routes of Nomad that this build does not serve, each with the answer that says so.
+//! Responses for Nomad routes that nomadd does not implement.
 
 use axum::http::StatusCode;
 
@@ -13,7 +13,7 @@ pub async fn enterprise(_: &App, _: Call) -> Answered {
     Err(Failure::not_implemented("Nomad Enterprise only endpoint"))
 }
 
-/// Pausing an allocation, for which Nomad's community edition has an answer of its own.
+/// Pausing an allocation, for which Nomad's community edition has a special error.
 pub async fn pause(_: &App, _: Call) -> Answered {
     Err(Failure::internal("Enterprise only"))
 }
@@ -23,13 +23,13 @@ pub async fn license(_: &App, _: Call) -> Answered {
     Ok(answer::status(StatusCode::NO_CONTENT))
 }
 
-/// A route of a capability that is not built.
+/// A route of a feature that is not implemented.
 pub async fn not_yet(_: &App, call: Call) -> Answered {
     let path = call.uri.path();
     Err(Failure::not_implemented(format!("{path} is not there yet")))
 }
 
-/// An unknown path below one that is not the servers' to answer.
+/// An unknown path that must not be forwarded to the servers.
 pub async fn unknown(_: &App, _: Call) -> Answered {
     Err(Failure::no_path())
 }

@@ -1,4 +1,4 @@
-//! Volumes of both types, and what their routes share.
+//! The list route for both types of volume, and helpers shared by their routes.
 
 pub mod csi;
 pub mod host;
@@ -29,14 +29,14 @@ pub async fn collection(app: &App, call: Call) -> Answered {
     }
 }
 
-/// The request under the rule for one type of volume.
+/// Enforces the access rule for one type of volume.
 fn narrowed(mut call: Call, capabilities: AnyOf) -> Result<Call, Failure> {
     call.rule = Access::List(capabilities);
     decide(call.rule, &Subject { namespace: call.namespace(), ..Subject::default() }, &call.access)?;
     Ok(call)
 }
 
-/// Whatever reaches a CSI plugin needs the `plugin` rule too.
+/// Requests that reach a CSI plugin also need the `plugin` rule.
 fn require_plugin(call: &Call) -> Result<(), Failure> {
     decide(Access::Plugin(Level::Read), &Subject::default(), &call.access)
 }
@@ -45,7 +45,7 @@ fn force(call: &Call) -> Result<Force, Failure> {
     Ok(if call.switch("force")? { Force::Yes } else { Force::No })
 }
 
-/// Whether a value passes a query parameter; an absent parameter passes everything.
+/// Whether a value matches a query parameter; an absent parameter matches everything.
 fn passes(call: &Call, parameter: &str, value: &str) -> bool {
     matches!(call.text(parameter), "") || call.text(parameter) == value
 }

@@ -1,4 +1,4 @@
-//! What the agent's configuration leads to: its ports and who holds them, its folders, files that others should not read.
+//! Facts that depend on the agent's configuration: ports and their holders, directories, and exposed secrets.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,10 +12,10 @@ use nomadd_network::ports::{Listeners, Protocol};
 use crate::doctor::facts::{Holder, Limit, Port};
 use crate::folders::Folders;
 
-/// What an agent's process is called.
+/// The agent's process name.
 const AGENT: &str = "nomadd";
 
-/// The agent's ports, and the agent's process if it runs.
+/// The agent's ports, and its PID if it is running.
 pub fn ports(config: &Config) -> (Vec<Port>, Option<u32>) {
     let mut pid = None;
     let mut look = |name: &str, addresses: &[SocketAddr], protocols: &[Protocol]| -> Vec<Port> {
@@ -38,7 +38,7 @@ pub fn ports(config: &Config) -> (Vec<Port>, Option<u32>) {
     (ports, pid)
 }
 
-/// Where the executor was looked for, if it is in none of these places.
+/// The paths searched for the executor, if it was not found.
 pub fn executor_sought() -> Vec<PathBuf> {
     let named = std::env::var_os("NOMADD_EXECUTOR").map(PathBuf::from);
     nomadd_runtime::program::find("nomadd-executor", named).err().unwrap_or_default()
@@ -47,7 +47,7 @@ pub fn executor_sought() -> Vec<PathBuf> {
 /// The messages about the helpers of containers and artifacts that are missing.
 pub fn missing_helpers() -> Vec<String> {
     let find = |name, variable| nomadd_runtime::program::find(name, std::env::var_os(variable).map(PathBuf::from));
-    // The launcher lies beside the executor, whose own absence is reported on its own.
+    // The launcher is in the executor's directory. A missing executor is reported separately.
     let executor = find("nomadd-executor", "NOMADD_EXECUTOR").ok();
     let launcher = executor.and_then(|executor| nomadd_supervisor::launcher_program(&executor).err());
     // This binary contains the image helper, which can be missing only if the environment names another one.
@@ -63,7 +63,7 @@ pub fn open_api(config: &Config) -> Vec<String> {
     open.map(ToString::to_string).collect()
 }
 
-/// How many files a process may open; without one this process.
+/// The open file limit of a process, or of this process if `pid` is `None`.
 pub fn open_files(pid: Option<u32>) -> Limit {
     let process = pid.map_or_else(|| "self".to_owned(), |pid| pid.to_string());
     let text = fs::read_to_string(format!("/proc/{process}/limits")).unwrap_or_default();
@@ -73,7 +73,7 @@ pub fn open_files(pid: Option<u32>) -> Limit {
     Limit { soft, of_agent: pid.is_some() && soft > 0 }
 }
 
-/// The folders that the agent writes to.
+/// The directories that the agent writes to.
 pub fn folders(config: &Config) -> BTreeSet<PathBuf> {
     let own = [
         config.data_dir.clone(),
@@ -84,7 +84,7 @@ pub fn folders(config: &Config) -> BTreeSet<PathBuf> {
     own.into_iter().flatten().collect()
 }
 
-/// The folders that only the agent writes to: tasks, images and what is mounted into either have times of their own.
+/// The directories that only the agent writes to. Files of tasks, images and mounts can have any timestamps.
 pub fn kept(config: &Config) -> [PathBuf; 2] {
     let folders = Folders::below(config.data_dir.as_deref().unwrap_or(Path::new("/")), config);
     [folders.server, folders.state.join("allocations")]
@@ -96,7 +96,7 @@ pub fn exposed(config: &Config, files: &[PathBuf]) -> Vec<(PathBuf, String)> {
     let is_open = |path: &Path| {
         let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
         let mode = fs::metadata(&path).map(|metadata| metadata.permissions().mode()).unwrap_or(0);
-        // A closed folder keeps what is in it.
+        // A directory without execute permission for others protects its files.
         let reached = path
             .ancestors()
             .skip(1)
@@ -108,7 +108,7 @@ pub fn exposed(config: &Config, files: &[PathBuf]) -> Vec<(PathBuf, String)> {
     }
     if !config.server.encrypt.0.is_empty() {
         let sources = nomadd_config::read(files).unwrap_or_default();
-        // As text: which file sets it is not kept.
+        // Search the text, because the configuration does not record which file set a key.
         let holding = sources.iter().filter(|source| source.text.contains(&config.server.encrypt.0));
         let open = holding.map(|source| PathBuf::from(&source.name)).filter(|path| is_open(path));
         found.extend(open.map(|path| (path, "server.encrypt, the key of gossip".to_owned())));
@@ -116,7 +116,7 @@ pub fn exposed(config: &Config, files: &[PathBuf]) -> Vec<(PathBuf, String)> {
     found
 }
 
-/// Folders that the configuration names and that are not there.
+/// Configured directories that do not exist.
 pub fn absent(config: &Config) -> Vec<(String, PathBuf)> {
     let volumes = config.client.host_volumes.iter().filter(|_| config.client.enabled);
     let missing = volumes.filter(|(_, volume)| !volume.path.exists());

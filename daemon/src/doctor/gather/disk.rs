@@ -1,4 +1,4 @@
-//! The disks of the agent's folders: room, how long a synced write takes, and files from the future.
+//! Disk facts: free space, synced write latency, and files with future timestamps.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -7,12 +7,12 @@ use std::time::{Instant, SystemTime};
 
 use crate::doctor::facts::Disk;
 
-/// How many writes are timed; the one in the middle counts.
+/// How many writes are timed; the median counts.
 const WRITES: usize = 9;
-/// How many files of a folder are looked at for their times.
+/// The maximum number of files whose timestamps are checked, per directory.
 const MOST_FILES: usize = 10_000;
 
-/// Looks at the disk of a folder, or of the next one above that is there.
+/// Inspects the disk of a directory, or of its nearest existing ancestor.
 pub fn look(folder: &Path) -> Disk {
     let there = existing(folder);
     let Ok(of) = rustix::fs::statvfs(&there) else { return Disk::default() };
@@ -25,12 +25,12 @@ pub fn look(folder: &Path) -> Disk {
     }
 }
 
-/// The folder itself or the nearest above it.
+/// The directory itself or its nearest existing ancestor.
 fn existing(folder: &Path) -> PathBuf {
     folder.ancestors().find(|path| path.is_dir()).unwrap_or(Path::new("/")).to_owned()
 }
 
-/// What a write of a log entry takes here, in microseconds.
+/// The median latency of a synced write like that of a Raft log entry, in microseconds.
 fn time(folder: &Path) -> io::Result<u64> {
     let path = folder.join(format!(".nomadd-doctor-{}", std::process::id()));
     let timed = write(&path);
@@ -51,7 +51,7 @@ fn write(path: &Path) -> io::Result<u64> {
     Ok(spans.get(WRITES / 2).copied().unwrap_or_default())
 }
 
-/// By how many seconds the newest file of a folder is in the future; 0 when none is.
+/// How many seconds the newest file in a directory is in the future; 0 if none is.
 pub fn ahead(folder: &Path) -> i64 {
     let now = SystemTime::now();
     let mut open = vec![folder.to_owned()];

@@ -1,4 +1,4 @@
-//! The host itself: kernel, cgroups, process 1, the bus, the firewall, the clock.
+//! Host facts: kernel, cgroups, init system, D-Bus, firewall and clock.
 
 use std::fs;
 use std::io::Read as _;
@@ -11,16 +11,16 @@ use nomadd_model::BRIDGE_PLUGINS;
 
 use crate::doctor::facts::{Cgroups, Family};
 
-/// A program that says nothing for so long does not work.
+/// The timeout for an external command.
 const LIMIT: Duration = Duration::from_secs(10);
-/// More of what a program says is not read, in bytes.
+/// The maximum output read from an external command, in bytes.
 const MOST: u64 = 64 << 10;
 
 fn read(path: &str) -> String {
     fs::read_to_string(path).map(|text| text.trim().to_owned()).unwrap_or_default()
 }
 
-/// Whose packages the host has, by `/etc/os-release`.
+/// The distribution family, from `/etc/os-release`.
 pub fn family() -> Family {
     let text = read("/etc/os-release");
     let of = |key: &str| {
@@ -43,7 +43,7 @@ pub fn kernel() -> String {
     read("/proc/sys/kernel/osrelease")
 }
 
-/// Whether overlayfs is there or can be loaded.
+/// Whether overlayfs is available or can be loaded.
 pub fn has_overlay() -> bool {
     let known = read("/proc/filesystems").lines().any(|line| line.ends_with("\toverlay"));
     let release = kernel();
@@ -51,7 +51,7 @@ pub fn has_overlay() -> bool {
     known || loadable("modules.builtin") || loadable("modules.dep")
 }
 
-/// Which cgroups there are, as the agent would use them.
+/// The cgroup setup, as the agent would use it.
 pub fn cgroups() -> Cgroups {
     let words = |text: String| text.split_ascii_whitespace().map(str::to_owned).collect::<Vec<_>>();
     let unified = words(read("/sys/fs/cgroup/cgroup.controllers"));
@@ -75,7 +75,7 @@ pub fn init() -> String {
     }
 }
 
-/// Whether the system bus answers, where systemd runs the host.
+/// Whether the system bus responds, on a host that runs systemd.
 pub fn bus() -> Option<Result<(), String>> {
     if !Path::new("/run/systemd/system").is_dir() {
         return None;
@@ -83,20 +83,20 @@ pub fn bus() -> Option<Result<(), String>> {
     Some(UnixStream::connect("/run/dbus/system_bus_socket").map(drop).map_err(|error| error.to_string()))
 }
 
-/// The plugins of the bridge that are in none of the folders.
+/// The CNI plugins for the bridge that are in none of the directories.
 pub fn missing_plugins(folders: &[PathBuf]) -> Vec<String> {
     let missing = BRIDGE_PLUGINS.into_iter().filter(|name| nomadd_network::plugin::find(folders, name).is_err());
     missing.map(str::to_owned).collect()
 }
 
-/// What iptables says of itself when it can list its rules.
+/// The iptables version, if iptables can list its rules.
 pub fn firewall() -> Option<Result<String, String>> {
     let program = nomadd_network::rules::find("iptables").ok()?;
     let listed = say(Command::new(&program).args(["-w", "5", "-t", "nat", "-S", "POSTROUTING"]));
     Some(listed.and_then(|_| say(Command::new(&program).arg("--version"))).map(|text| text.trim().to_owned()))
 }
 
-/// Whether the clock follows others, by whoever knows it.
+/// Whether the clock is synchronized (NTP); `None` if unknown.
 pub fn synchronized() -> Option<bool> {
     if Path::new("/run/systemd/timesync/synchronized").exists() {
         return Some(true);
@@ -113,7 +113,7 @@ pub fn synchronized() -> Option<bool> {
     Some(line.ends_with("Normal"))
 }
 
-/// What a program prints when it ends well in time; else why not, in one line.
+/// Runs a command with a timeout. Returns its output, or a one-line error.
 pub fn say(command: &mut Command) -> Result<String, String> {
     let mut child = command
         .stdin(Stdio::null())

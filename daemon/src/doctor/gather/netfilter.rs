@@ -28,7 +28,7 @@ pub fn missing_modules() -> Vec<&'static str> {
     MODULES.into_iter().filter(|(_, rule)| is_missing(rule)).map(|(module, _)| module).collect()
 }
 
-/// Tells a missing module from the usual answer that there is no such rule.
+/// Distinguishes a missing module from the usual error that the rule does not exist.
 fn names_missing_module(message: &str) -> bool {
     message.contains("missing kernel module") || message.contains("Couldn't load")
 }

@@ -1,4 +1,4 @@
-//! Judges what stands between allocations and the network, and who can reach the API.
+//! Network checks: obstacles to bridge traffic, and an unprotected API.
 
 use super::{Finding, Verdict, install};
 use crate::doctor::facts::{Facts, Family, Firewalld};
@@ -6,7 +6,7 @@ use crate::doctor::facts::{Facts, Family, Firewalld};
 /// The zones of firewalld that accept all traffic as they are shipped.
 const OPEN_ZONES: [&str; 2] = ["trusted", "docker"];
 
-/// Everything that is to be said.
+/// Runs the network checks.
 pub fn findings(facts: &Facts) -> impl Iterator<Item = Finding> {
     [modules(facts), facts.firewalld.as_ref().map(firewalld), nft(facts), api(facts)].into_iter().flatten()
 }

@@ -1,8 +1,8 @@
-//! Hosts that are made up, and what is said of them.
+//! Tests the checks on constructed facts.
 
 use super::*;
 
-/// A host on which everything is as it should be.
+/// The facts of a healthy host.
 fn sound() -> Facts {
     Facts {
         family: Family::Debian,
@@ -25,7 +25,7 @@ fn sound() -> Facts {
     }
 }
 
-/// What is not well, as `verdict check: message [repair]`.
+/// The exit code, and the findings that did not pass as `verdict check: message [repair]`.
 fn said(change: impl FnOnce(&mut Facts)) -> (u8, String) {
     let mut facts = sound();
     change(&mut facts);

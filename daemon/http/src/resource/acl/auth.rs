@@ -73,7 +73,7 @@ pub async fn rule(app: &App, call: Call, id: Option<&str>) -> Answered {
     request.answer(written).await
 }
 
-/// `PUT /v1/acl/login`: a JWT for a token.
+/// `PUT /v1/acl/login`: exchanges a JWT for a token.
 pub async fn login(app: &App, call: Call) -> Answered {
     let request = Write::read(app, call).await?;
     let written = acl::login(request.server, request.json()?).await;

@@ -33,7 +33,7 @@ pub async fn list(app: &App, call: Call) -> Answered {
     let place = |token: &AclToken| (if by_id { 0 } else { token.create_index }, token.accessor_id.to_string());
     let listed =
         state.acl_tokens().filter(|token| token.accessor_id.starts_with(prefix) && (token.global || !only_global));
-    // The secret goes before a filter can test it.
+    // Remove the secret before a filter can probe it.
     let mut tokens: Vec<AclToken> = listed
         .map(|token| AclToken { secret_id: Redacted::default(), ..acl::with_role_names(&state, token) })
         .collect();
@@ -95,7 +95,7 @@ pub async fn one(app: &App, call: Call, accessor: Option<&str>) -> Answered {
     request.answer(written).await
 }
 
-/// `PUT /v1/acl/token/onetime`: a one-time token for the caller's own.
+/// `PUT /v1/acl/token/onetime`: creates a one-time token for the caller's token.
 pub async fn one_time(app: &App, call: Call) -> Answered {
     call.must_put()?;
     let request = Write::read(app, call).await?;

@@ -1,4 +1,4 @@
-//! What can be done with one job.
+//! The write routes of a single job.
 
 use axum::http::Method;
 use nomadd_acl::Capability;
@@ -81,7 +81,7 @@ pub async fn evaluate(app: &App, mut call: Call, id: &str) -> Answered {
     answer::written_with_meta(&call, index, &done)
 }
 
-/// `/v1/job/ID/scale`: read how it is scaled, or scale.
+/// `/v1/job/ID/scale`: reads the scale status, or scales a group.
 pub async fn scale(app: &App, mut call: Call, id: &str) -> Answered {
     if call.is_get() {
         return super::look::scale_status(app, call, id).await;

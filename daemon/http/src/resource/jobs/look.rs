@@ -1,4 +1,4 @@
-//! What can be read of one job.
+//! The read routes of a single job.
 
 use std::sync::Arc;
 
@@ -16,10 +16,10 @@ use crate::view;
 
 use super::super::allocations::parts;
 
-/// `GET /v1/job/ID`: the bytes are kept until the job changes.
+/// `GET /v1/job/ID`. The serialized job is cached until it changes.
 pub async fn read(app: &App, call: Call, id: &str) -> Answered {
     let namespace = call.namespace();
-    // The most frequent read of all: what only a waiting one needs is made only for it.
+    // This is the most frequent read, so the watch key is built only for a blocking query.
     let waits = call.index()? > 0;
     let keys: Vec<_> = waits.then(|| WatchKey::Job(JobKey::new(&namespace, &Text::from(id)))).into_iter().collect();
     let (meta, found) = blocking::query(app, &call, &keys, |state| {
@@ -54,7 +54,7 @@ pub async fn summary(app: &App, call: Call, id: &str) -> Answered {
     answer::read(&call, &meta, &found.ok_or_else(|| Failure::not_found("job not found").of(&meta))?)
 }
 
-/// `GET /v1/job/ID/scale`: how its groups stand, with their allocations and what scalers have said.
+/// `GET /v1/job/ID/scale`: each group's allocation counts and scaling events.
 pub async fn scale_status(app: &App, call: Call, id: &str) -> Answered {
     let namespace = call.namespace();
     let key = JobKey::new(&namespace, &Text::from(id));
@@ -154,7 +154,7 @@ pub async fn versions(app: &App, call: Call, id: &str) -> Answered {
     let (meta, found) =
         blocking::query(app, &call, &[WatchKey::Job(JobKey::new(&namespace, &Text::from(id)))], |state| {
             let versions: Vec<Arc<Job>> = state.job_versions(&namespace, id).cloned().collect();
-            // A tag or a note that it is stable changes an older one.
+            // Tagging a version or marking it stable modifies an older version.
             let index = versions.iter().map(|job| job.modify_index).max();
             Ok((index.unwrap_or_else(|| state.table_index(Table::Jobs)), versions))
         })
@@ -243,7 +243,7 @@ async fn find(
     Ok((meta, state, job))
 }
 
-/// `GET /v1/why/job/ID`: nomadd's own; why a job is not placed or not running, and what would help.
+/// `GET /v1/why/job/ID`, an addition: explains why a job is not placed or not running, and what would help.
 pub async fn why(app: &App, call: Call, id: &str) -> Answered {
     call.must_get()?;
     let namespace = call.namespace();

@@ -1,7 +1,7 @@
-//! `/v1/jobs/statuses`: jobs with their allocations and latest deployments in short, as consoles show them.
+//! `/v1/jobs/statuses`: jobs with summaries of their allocations and latest deployment, for dashboards.
 //!
-//! Consoles wait for news of what they show, and a busy cluster changes all the time. So the answer's index is that of the
-//! page, not of the tables: who waits is not answered for what is elsewhere.
+//! Dashboards block on this route, and a busy cluster changes constantly. The response's index is therefore that of the
+//! page and not of the tables, so that changes to other jobs do not wake a watcher.
 
 use std::sync::Arc;
 
@@ -20,10 +20,10 @@ use crate::long::{self, Form};
 use crate::page::Paging;
 use crate::view;
 
-/// With more allocations than this the answer is written as it is sent, instead of whole in memory.
+/// With more allocations than this, the response is streamed instead of built in memory.
 const SHORT: usize = 10_000;
 
-/// What the answer is made of.
+/// The tables that the response depends on.
 const TABLES: &[Table] = &[Table::Jobs, Table::Allocations, Table::Deployments];
 
 /// `/v1/jobs/statuses`.
@@ -66,26 +66,27 @@ pub async fn statuses(app: &App, mut call: Call) -> Answered {
     answer::read_bytes(&meta, made.bytes)
 }
 
-/// Which jobs are asked for.
+/// The parameters that select jobs.
 struct Asked {
     request: JobStatusesRequest,
     scope: Scope,
     paging: Paging,
 }
 
-/// The jobs that are shown, and when something about them last changed.
+/// The jobs on a page, and the index of their last change.
 #[derive(Clone, Debug)]
 pub struct Page {
     jobs: Arc<Vec<JobKey>>,
-    /// Where the next page begins.
+    /// The token of the next page.
     next: Option<String>,
-    /// The index of the table of jobs that they were chosen from.
+    /// The index of the jobs table when the jobs were selected.
     chosen_at: u64,
-    /// When these jobs were first seen to be the ones, or one of their allocations to be gone: what is gone has no index of its own.
+    /// The index at which this set of jobs was first seen, or one of their allocations was first seen to be deleted.
+    /// Deleted objects have no index of their own.
     since: u64,
     /// How many allocations they have.
     allocations: usize,
-    /// The highest index of all that is shown.
+    /// The highest index of everything on the page.
     index: u64,
 }
 
@@ -97,11 +98,11 @@ impl Kept for Page {
 
 impl Asked {
     fn of(call: &Call, request: JobStatusesRequest) -> Result<Self, Failure> {
-        // What changed last comes first.
+        // The most recently modified job comes first.
         Ok(Self { request, scope: call.scope(), paging: Paging::of(call)?.turned_round() })
     }
 
-    /// The page as of a state; `before` is the same page as of another one.
+    /// Computes the page for a state. `before` is the same page for another state.
     fn look(&self, state: &State, before: Option<&Page>) -> Result<Page, Failure> {
         let chosen_at = state.table_index(Table::Jobs);
         let (jobs, next, since) = match before {
@@ -125,7 +126,7 @@ impl Asked {
         Ok(Page { jobs, next, chosen_at, since, allocations, index })
     }
 
-    /// The jobs of the page, and where the next one begins.
+    /// Returns the jobs of the page, and the token of the next one.
     fn choose(&self, state: &State) -> Result<(Vec<JobKey>, Option<String>), Failure> {
         let Self { request, scope, paging } = self;
         let mut found: Vec<&Arc<Job>> = if request.jobs.is_empty() {
@@ -150,12 +151,12 @@ impl Asked {
     }
 }
 
-/// Where a job stands among all.
+/// A job's sort key.
 fn place(job: &Job) -> (u64, &str, &str) {
     (job.modify_index, job.namespace.as_str(), job.id.as_str())
 }
 
-/// When something that is shown of a job last changed.
+/// The highest index of the data shown for a job.
 fn changed_at(state: &State, key: &JobKey) -> u64 {
     let job = state.job(&key.namespace, &key.id).map(|job| job.modify_index);
     let deployment = state.latest_deployment(&key.namespace, &key.id).map(|deployment| deployment.modify_index);
@@ -194,7 +195,7 @@ mod tests {
         Asked::of(&call, JobStatusesRequest::default()).unwrap()
     }
 
-    /// The jobs of this order with the indexes of their registration, from 2 on, and a node at 1.
+    /// A state with a node at index 1 and these jobs, registered in order from index 2.
     fn state(ids: &[&str]) -> State {
         let mut state = State::new();
         let node = Node { id: NodeId([1; 16]), name: "n".into(), status: NodeStatus::Ready, ..Node::default() };

@@ -1,4 +1,4 @@
-//! How many jobs there are, and how the allocations of each of their groups are.
+//! Job metrics: counts by status, and allocation counts per task group.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,10 +9,10 @@ use nomadd_state::State;
 use super::gauges;
 use crate::app::{Gauge, Labels};
 
-/// More groups than this are not told one by one: each is seven series, which nobody could store.
+/// The maximum number of groups that get their own series. Each has seven, and more would overload a metrics store.
 const MOST_GROUPS: usize = 10_000;
 
-/// What the state says of jobs.
+/// Samples the job gauges from the state.
 pub(super) fn read(state: &State) -> Vec<Gauge> {
     let mut jobs: BTreeMap<JobStatus, u32> = BTreeMap::new();
     let (mut live, mut dead) = (0_usize, 0_usize);
@@ -34,8 +34,8 @@ pub(super) fn read(state: &State) -> Vec<Gauge> {
     read
 }
 
-/// Whether the groups of a job are told one by one, when so many are of live and of dead jobs. Finished jobs go first: a
-/// dispatched one stays for hours after its end, and must not hide those that run.
+/// Whether a job's groups get their own series, given the number of groups of live and dead jobs. Dead jobs are dropped
+/// first: a dispatched job stays for hours after it finishes, and must not crowd out running ones.
 fn is_told(status: JobStatus, live: usize, dead: usize) -> bool {
     live + dead <= MOST_GROUPS || status != JobStatus::Dead && live <= MOST_GROUPS
 }
@@ -63,7 +63,7 @@ fn of_groups(summary: &JobSummary) -> impl Iterator<Item = Gauge> {
     })
 }
 
-/// The job that one was dispatched or launched from, which its id names.
+/// The labels for the parent of a dispatched or periodic job, parsed from its ID.
 fn origin(id: &str) -> Option<[(&'static str, Text); 2]> {
     let cut = |mark: &str, name: &'static str| {
         let (parent, own) = id.split_once(mark)?;

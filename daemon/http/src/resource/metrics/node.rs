@@ -1,4 +1,4 @@
-//! What this agent's node has, what its allocations hold, and what host and tasks use.
+//! Node metrics: capacity, allocated resources, and host and task usage.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,10 +11,10 @@ use tokio::time::Instant;
 use super::gauges;
 use crate::app::{App, Gauge, Labels};
 
-/// How long tasks may take together to say what they use; what is missing then is told the next time.
+/// The total timeout for collecting task usage. Tasks that miss it are reported on a later request.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// Everything of the node that the configuration wants to be told.
+/// Samples the node gauges that the configuration enables.
 pub(super) async fn read(app: &App, client: &Client) -> Vec<Gauge> {
     let node = client.node();
     let labels = of_node(&node);
@@ -72,7 +72,7 @@ pub(super) async fn read(app: &App, client: &Client) -> Vec<Gauge> {
     read
 }
 
-/// The labels of all that is of the node. Whether it is eligible only servers know.
+/// The labels of all node gauges. Eligibility is missing because only servers know it.
 fn of_node(node: &Node) -> Labels {
     let class = if node.node_class.is_empty() { "none".into() } else { node.node_class.clone() };
     Arc::new(vec![
@@ -84,7 +84,7 @@ fn of_node(node: &Node) -> Labels {
     ])
 }
 
-/// The same with one more.
+/// Returns the labels with one more added.
 fn with(labels: &Labels, name: &'static str, value: &str) -> Labels {
     Arc::new(labels.iter().cloned().chain([(name, value.into())]).collect())
 }
@@ -145,7 +145,7 @@ fn of_host(stats: &HostStats, labels: &Labels) -> Vec<Gauge> {
     read
 }
 
-/// What a task uses. Of memory only what this host measures.
+/// A task's usage gauges. Memory includes only what this host measures.
 fn of_task(usage: &ResourceUsage, held: Option<&AllocatedTaskResources>, labels: &Labels) -> Vec<Gauge> {
     let mut read = Vec::new();
     if let Some(held) = held {
@@ -153,7 +153,7 @@ fn of_task(usage: &ResourceUsage, held: Option<&AllocatedTaskResources>, labels:
             labels,
             [
                 ("nomad.client.allocs.cpu.allocated", held.cpu.cpu_shares as f64),
-                // In bytes, as all memory of tasks.
+                // In bytes, like all task memory gauges.
                 ("nomad.client.allocs.memory.allocated", (held.memory.memory_mb << 20) as f64),
             ],
         ));

@@ -1,4 +1,4 @@
-//! How the servers of the cluster are, as autopilot on the leader sees them.
+//! Server health metrics, from autopilot on the leader.
 
 use nomadd_server::operator::ServerHealth;
 
@@ -6,7 +6,7 @@ use super::gauges;
 use crate::app::{Gauge, Labels};
 use crate::resource::operator::verdict;
 
-/// What autopilot says.
+/// The autopilot gauges.
 pub(super) fn read(servers: &[ServerHealth]) -> [Gauge; 2] {
     let (healthy, tolerance) = verdict(servers);
     gauges(

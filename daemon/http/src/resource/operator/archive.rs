@@ -1,5 +1,5 @@
-//! Snapshot archives on their way in and out: through a temporary file, so that neither side holds one in memory, and with
-//! the SHA-256 that clients check.
+//! Uploads and downloads snapshot archives through a temporary file, so that none is held in memory, with the SHA-256
+//! digest that clients verify.
 
 use std::fs::File;
 use std::io::{Read as _, Seek as _, Write};
@@ -19,7 +19,7 @@ use crate::failure::Failure;
 /// How much is read at a time, in bytes.
 const CHUNK: usize = 256 << 10;
 
-/// Writes an archive and sums it up; a clone writes the same one.
+/// Writes an archive and computes its digest. Clones write to the same file.
 #[derive(Clone)]
 pub struct Writer(Arc<Mutex<(File, Sha256)>>);
 
@@ -43,7 +43,7 @@ impl Write for Writer {
     }
 }
 
-/// A temporary file to read from the start, and the writer that fills it.
+/// Creates a temporary file, and returns a handle for reading and a writer that fills it.
 pub async fn writer(app: &App) -> Result<(File, Writer), Failure> {
     let made = app.runtime.pool.run(|| {
         let file = tempfile::tempfile()?;
@@ -54,9 +54,9 @@ pub async fn writer(app: &App) -> Result<(File, Writer), Failure> {
         .map_err(|error| Failure::internal(format!("cannot make a temporary file: {error}")))
 }
 
-/// The file from its start as a body.
+/// Streams the file from its start.
 pub fn stream(mut file: File) -> Result<Body, Failure> {
-    // The writer shares the file's place, which is at the end now.
+    // The writer shares the file offset, which is now at the end.
     file.rewind().map_err(Failure::internal)?;
     let pieces = futures_util::stream::unfold(Some(file), |file| async move {
         let mut file = file?;
@@ -76,7 +76,7 @@ pub fn stream(mut file: File) -> Result<Body, Failure> {
     Ok(Body::from_stream(pieces.fuse()))
 }
 
-/// Takes an archive from a request's body; the file is at its start.
+/// Saves the request body to a temporary file, positioned at its start.
 pub async fn receive(app: &App, call: &mut Call) -> Result<File, Failure> {
     let mut body = call.take_body();
     let (mut file, mut writer) = writer(app).await?;
