@@ -1,11 +1,11 @@
-//! The users and groups that the operator keeps tasks from (`denied_host_uids`, `denied_host_gids` of a driver).
+//! Enforces a driver's `denied_host_uids` and `denied_host_gids`.
 
 use nomadd_supervisor::users::{self, User, UserError};
 
 use crate::registry::PrepareError;
 use crate::schema::ConfigError;
 
-/// Ranges of ids that no task of a driver runs as.
+/// The user and group ID ranges that a driver's tasks may not run as.
 #[derive(Debug)]
 pub(crate) struct Denied {
     driver: &'static str,
@@ -14,18 +14,18 @@ pub(crate) struct Denied {
 }
 
 impl Denied {
-    /// Checks lists like `0,10-20`.
+    /// Parses range lists such as `0,10-20`.
     pub(crate) fn new(driver: &'static str, uids: &str, gids: &str) -> Result<Self, ConfigError> {
         let uids = ranges(driver, "denied_host_uids", uids)?;
         Ok(Self { driver, uids, gids: ranges(driver, "denied_host_gids", gids)? })
     }
 
-    /// Whether everyone may run.
+    /// Whether no ID is denied.
     pub(crate) fn is_empty(&self) -> bool {
         self.uids.is_empty() && self.gids.is_empty()
     }
 
-    /// The user of a name or number, if tasks may run as it.
+    /// Looks up a user by name or ID, and fails if the user or one of its groups is denied.
     pub(crate) fn look_up(&self, text: &str) -> Result<User, PrepareError> {
         let found = users::lookup(text).map_err(|error| match error {
             UserError::UnknownUser(_) => PrepareError::UnknownUser(text.to_owned()),

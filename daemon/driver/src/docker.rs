@@ -1,8 +1,8 @@
-//! docker (and `oci`, the same; `podman` jobs run on it, too): a container of an image, run by this agent itself. There is
-//! no Docker here: images are `nomadd_oci`'s, containers the executor's.
+//! The `docker` driver, also registered as `oci` and `podman`. It needs no Docker daemon: `nomadd_oci` manages the
+//! images, and the executor runs the containers.
 //!
-//! `image` brings the image of a task (asynchronously, with what is to be told of it), `prepare` makes its root and says
-//! what runs in it. What a key of Nomad's driver asks for and this one cannot do is refused in words (`keys`).
+//! `Docker::image` pulls a task's image and reports progress. `Docker::prepare` then creates the root file system and
+//! builds the process specification.
 
 mod binds;
 mod capability;
@@ -47,27 +47,28 @@ pub use settings::DockerConfig;
 
 /// The driver's name.
 pub const NAME: &str = "docker";
-/// The version of Docker whose jobs are understood: constraints of jobs compare it.
+/// The Docker version that the node reports, because job constraints compare against it.
 pub const VERSION: &str = "28.0.0";
 
-/// The driver with its configuration checked.
+/// The docker driver, with its validated configuration.
 #[derive(Debug)]
 pub struct Docker {
     config: DockerConfig,
     puller: Result<Arc<Puller>, String>,
 }
 
-/// What is told while an image comes.
+/// A message for a task event, such as pull progress or a health change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Notice {
-    /// A sentence.
+    /// The event's message.
     pub message: String,
-    /// The image, as people write it.
+    /// The image reference in its short form.
     pub image: String,
 }
 
 impl Docker {
-    /// Opens the store of images in a directory. Without one, or without the helper, there is no driver, which says why.
+    /// Opens the image store in `images`. Without a store or the image helper the driver is unavailable and reports
+    /// why.
     pub fn new(config: &DockerConfig, images: Option<&Path>) -> Self {
         let helper =
             nomadd_oci::locate::find().map_err(|places| nomadd_runtime::program::missing("nomadd-image", &places));
@@ -88,14 +89,14 @@ impl Docker {
         Self { config: config.clone(), puller: open() }
     }
 
-    /// Takes it away for a reason of the host.
+    /// Marks the driver unavailable because the host lacks something. An earlier reason is kept.
     pub fn disable(&mut self, reason: &str) {
         if self.puller.is_ok() {
             self.puller = Err(reason.to_owned());
         }
     }
 
-    /// Why tasks cannot use it; none if they can.
+    /// Returns why the driver is unavailable, or `None` if it is available.
     pub fn unavailable_reason(&self) -> Option<&str> {
         self.puller.as_ref().err().map(String::as_str)
     }
@@ -105,7 +106,7 @@ impl Docker {
         self.config.pids_limit
     }
 
-    /// What a node says of it besides its name.
+    /// Returns the node attributes that appear below `driver.docker`.
     pub fn attributes(&self) -> [(&'static str, String); 5] {
         [
             ("version", VERSION.to_owned()),
@@ -116,10 +117,10 @@ impl Docker {
         ]
     }
 
-    /// Brings the image of a task, unless it is here and need not be looked for; tells how it goes.
+    /// Pulls or loads a task's image, unless the local copy can be used. Progress goes to `emit`.
     ///
     /// # Errors
-    /// What is wrong with the configuration, the registry or the image.
+    /// Fails if the configuration is invalid, or the image cannot be fetched or unpacked.
     pub async fn image(
         &self,
         driver: &str,
@@ -179,7 +180,8 @@ impl Docker {
         pulled.await.map_err(|error| image_error(what, &image, error_chain(&error), error.recoverability()))
     }
 
-    /// The process of a task whose image is here, with a root made anew in the folder that is the second. Blocks.
+    /// Creates a fresh root file system from a pulled image. Returns the process specification and the container's
+    /// directory. Blocks.
     pub fn prepare(&self, driver: &str, mut task: TaskContext) -> Result<(ProcessSpec, PathBuf), PrepareError> {
         let puller = self.puller(driver)?;
         let store = puller.store();
@@ -205,13 +207,13 @@ impl Docker {
         Ok((process, made.path.parent().unwrap_or(&made.path).to_owned()))
     }
 
-    /// The folder of a task's root.
+    /// Returns the directory that holds a task's root file system and related files.
     fn container_directory(&self, id: &TaskHandleId) -> Option<PathBuf> {
         let puller = self.puller.as_ref().ok()?;
         root::container_directory(puller.store(), &id.cgroup_name()).ok()
     }
 
-    /// The handle on a container that was found again.
+    /// Wraps the handle of a container that was adopted after an agent restart.
     pub fn again(&self, id: &TaskHandleId, handle: Handle) -> Handle {
         match self.container_directory(id) {
             Some(place) => wrap(handle, place),
@@ -219,7 +221,7 @@ impl Docker {
         }
     }
 
-    /// Looks after a container as long as it runs: asks whether it is well, and tells when it is not.
+    /// Runs the image's health check for as long as the container runs, and emits health changes.
     pub async fn attend(
         &self,
         id: &TaskHandleId,
@@ -232,7 +234,7 @@ impl Docker {
         health::watch(handle, &lifecycle, env, emit).await;
     }
 
-    /// A task has ended: its root goes. Blocks.
+    /// Removes the root file system of a task that has exited. Blocks.
     pub fn ended(&self, id: &TaskHandleId) {
         self.release(&id.cgroup_name());
     }
@@ -240,14 +242,14 @@ impl Docker {
     fn release(&self, id: &str) {
         let Ok(puller) = &self.puller else { return };
         if let Err(error) = remote::unmount_all(puller.store(), id) {
-            // The root stays too, so that the next sweep tries again.
+            // The root file system is kept too, so that the next sweep retries.
             tracing::warn!(%error, id, "cannot unmount a container's volume");
         } else if let Err(error) = root::release(puller.store(), id) {
             tracing::warn!(error = error_chain(&error), id, "cannot remove a container's root file system");
         }
     }
 
-    /// Removes the roots that no task of the list has, and no allocation of another agent. Blocks.
+    /// Removes root file systems that belong neither to `tasks` nor to another agent's allocation. Blocks.
     pub fn sweep(&self, tasks: &[TaskHandleId], is_others: impl Fn(&str) -> bool) {
         let Ok(puller) = &self.puller else { return };
         let known: std::collections::BTreeSet<String> = tasks.iter().map(TaskHandleId::cgroup_name).collect();
@@ -257,12 +259,12 @@ impl Docker {
         }
     }
 
-    /// Removes images that no task has used for long, and those for which there is no room. Blocks.
+    /// Removes images that have been unused for `image_delay` or exceed the disk limit. Blocks.
     pub fn collect_expired(&self) {
         self.collect(self.config.image_delay);
     }
 
-    /// Removes all images that no task uses, whenever that was. Blocks.
+    /// Removes all unused images, regardless of their age. Blocks.
     pub fn collect_all(&self) {
         self.collect(Duration::ZERO);
     }
@@ -275,7 +277,7 @@ impl Docker {
             Ok(Some(collected)) if collected.images + collected.layers > 0 => {
                 tracing::info!(images = collected.images, layers = collected.layers, "removed unused images");
             }
-            // Somebody has the store just now: the next time will do.
+            // Nothing was removed, or the store is locked; the next run retries.
             Ok(_) => {}
             Err(error) => tracing::warn!(error = error_chain(&error), "image garbage collection failed"),
         }
@@ -286,8 +288,9 @@ impl Docker {
     }
 }
 
-/// Opens a file that a job names: found by the kernel beneath the task's directory, as Nomad below `local` first, or, as
-/// `alloc/…` or `../alloc/…`, beneath the folder that the tasks of the allocation share, where another one may have put it.
+/// Opens a file that a job names. As in Nomad, it is looked up in `local` first and then in the task directory. A path
+/// that starts with `alloc/` or `../alloc/` is also looked up in the shared directory. The kernel keeps each lookup
+/// beneath its directory.
 fn open_file(task_directory: &Path, path: &str) -> std::io::Result<File> {
     let own = [Path::new("local").join(path), PathBuf::from(path)].map(|path| (task_directory.to_owned(), path));
     let shared = path.strip_prefix("../").unwrap_or(path).strip_prefix("alloc/");
@@ -299,8 +302,8 @@ fn open_file(task_directory: &Path, path: &str) -> std::io::Result<File> {
     reopen_regular_file(found?)
 }
 
-/// Opens a file for reading that was found (`O_PATH`), and nothing else: images and tasks bring devices, and jobs name the host's. One
-/// that is only opened may do what it is for, as a watchdog, which then resets the host.
+/// Reopens an `O_PATH` handle for reading if it is a regular file. Jobs and images can supply device nodes, and merely
+/// opening one can have effects: a watchdog resets the host.
 fn reopen_regular_file(found: File) -> std::io::Result<File> {
     match found.metadata()?.is_file() {
         true => File::open(format!("/proc/self/fd/{}", found.as_raw_fd())),
@@ -313,10 +316,10 @@ fn find_beneath(root: &Path, path: &Path) -> std::io::Result<File> {
     Ok(File::from(locate(&root, path, OFlags::PATH | OFlags::CLOEXEC, ResolveFlags::BENEATH)?))
 }
 
-/// Opens what a path leads to from a folder, whose links go no further than `within` allows.
+/// Opens `path` relative to `root`, restricting symbolic links as `within` specifies.
 fn locate(root: &OwnedFd, path: &Path, flags: OFlags, within: ResolveFlags) -> rustix::io::Result<OwnedFd> {
     let open = || rustix::fs::openat2(root, path, flags, Mode::empty(), within | ResolveFlags::NO_MAGICLINKS);
-    // The kernel asks to try again when anything on the host was renamed meanwhile.
+    // `openat2` returns `EAGAIN` if anything on the host was renamed during the lookup.
     let mut found = open();
     for _ in 0..16 {
         if !matches!(found, Err(Errno::AGAIN | Errno::INTR)) {
@@ -337,14 +340,14 @@ fn image_error(what: &'static str, image: &str, reason: String, recoverability: 
     }
 }
 
-/// Says now and then how far a pull is: only long ones are told of, each time a good part has come.
+/// Rate-limits the progress events of a pull. Short pulls emit none.
 struct ProgressReporter {
     image: String,
     started_at: std::time::Instant,
     reported_at: std::time::Instant,
 }
 
-/// How long a pull takes before it is told of, and again.
+/// The minimum time before the first progress event, and between two events.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 impl ProgressReporter {
@@ -354,7 +357,7 @@ impl ProgressReporter {
     }
 
     fn next(&mut self, so_far: Progress) -> Option<Notice> {
-        // As long as it took so far, so that a long pull does not push all other events out.
+        // The interval grows with the elapsed time, so that a long pull does not displace all other task events.
         let due = self.reported_at.elapsed() >= PROGRESS_INTERVAL.max((self.reported_at - self.started_at) / 2);
         if !due {
             return None;
@@ -395,7 +398,7 @@ mod tests {
         {
             assert_eq!(read(path), None, "{path}");
         }
-        // The kernel has other words for who opens a socket.
+        // Opening a socket fails with a different error.
         let _socket = std::os::unix::net::UnixListener::bind(allocation.join("alloc/socket")).unwrap();
         assert_eq!(open_file(&task, "alloc/socket").unwrap_err().to_string(), "it is not a regular file");
         std::fs::remove_dir_all(allocation).unwrap();

@@ -1,5 +1,5 @@
-//! exec: a command of the host in a root of its own, made of read-only binds of the host around the task's directory, with
-//! own mount, process and IPC namespaces. Nomad copies the host's files into each root; what a task sees is the same.
+//! The `exec` driver: runs a command in its own mount, PID and IPC namespaces, with the task directory as its root. The
+//! host's system directories are bound read-only, where Nomad copies them.
 
 use nomadd_supervisor::ProcessSpec;
 pub use nomadd_taskconfig::isolation::EXEC_KEYS as KEYS;
@@ -12,17 +12,17 @@ use crate::task::TaskContext;
 /// The driver's name.
 pub const NAME: &str = "exec";
 
-/// The driver with its configuration checked.
+/// The exec driver, with its validated configuration.
 #[derive(Debug)]
 pub struct Exec(Isolation);
 
 impl Exec {
-    /// Checks the agent's configuration.
+    /// Validates the plugin configuration.
     pub fn new(config: &IsolationConfig) -> Result<Self, ConfigError> {
         Isolation::new(NAME, config).map(Self)
     }
 
-    /// The process of a task.
+    /// Builds a task's process specification.
     pub fn prepare(&self, task: TaskContext) -> Result<ProcessSpec, PrepareError> {
         let config = task.config.clone();
         let config = Reader::of(NAME, &KEYS, &config)?;

@@ -1,5 +1,5 @@
-//! What the `exec` and `java` drivers have in common: a root made of read-only binds of the host around the task's
-//! directory, namespaces, capabilities, and the keys of jobs and of the agent that say so.
+//! The isolation that the `exec` and `java` drivers share: the root file system with its read-only host binds,
+//! namespaces, user and capabilities.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -23,18 +23,18 @@ use crate::resources;
 use crate::schema::{ConfigError, Reader};
 use crate::task::{TaskContext, TaskVolume};
 
-/// What of the host is in a task's root where the agent's `chroot_env` says nothing.
+/// The host directories in a task's root if `chroot_env` is not set.
 const DEFAULT_ROOT: [&str; 9] =
     ["/bin", "/etc", "/lib", "/lib32", "/lib64", "/run/resolvconf", "/run/systemd/resolve", "/sbin", "/usr"];
 
-/// Where programs find who resolves names.
 const RESOLVER: &str = "/etc/resolv.conf";
 
-/// Who runs a task that names nobody.
+/// The user of a task that sets no `user`.
 const DEFAULT_USER: &str = "nobody";
 
-/// By these another user reads or ends what only root may: the host's `/etc` is in every task's root, and with `pid_mode = "host"` all
-/// of the host is below `/proc`. Who is not root gets them only where the agent's `allow_caps` names them.
+/// Capabilities that let a non-root user read root's files or kill its processes. The host's `/etc` is in every task's
+/// root, and `pid_mode = "host"` exposes the whole host through `/proc`. Non-root users get these only if `allow_caps`
+/// lists them.
 const ROOT_EQUIVALENT: &[&str] = &[
     "CAP_CHOWN",
     "CAP_DAC_OVERRIDE",
@@ -47,10 +47,10 @@ const ROOT_EQUIVALENT: &[&str] = &[
     "CAP_SETUID",
 ];
 
-/// `plugin "exec" { config { … } }` of the agent, and `plugin "java"`.
+/// The agent's `plugin "exec"` or `plugin "java"` configuration.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct IsolationConfig {
-    /// Whether the host's root stays hidden below the task's, for hosts that run from an initial ramdisk.
+    /// Whether to use chroot instead of pivot_root, for hosts that run from an initial ramdisk.
     pub no_pivot_root: bool,
     /// `private` or `host`; "" is private.
     pub default_pid_mode: String,
@@ -62,11 +62,11 @@ pub struct IsolationConfig {
     pub denied_host_uids: String,
     /// Group ids that no task may run as: `0,10-20`.
     pub denied_host_gids: String,
-    /// What of the host is in a task's root, with where it is there; empty is the usual.
+    /// Maps host paths to paths in the task's root; empty means the default set.
     pub chroot_env: BTreeMap<String, String>,
 }
 
-/// The isolation of a driver with its configuration checked.
+/// A driver's validated isolation settings.
 #[derive(Debug)]
 pub(crate) struct Isolation {
     driver: &'static str,
@@ -74,7 +74,7 @@ pub(crate) struct Isolation {
     pid: Mode,
     ipc: Mode,
     allowed: BTreeSet<&'static str>,
-    /// What of that is root's alone.
+    /// The capabilities of `allowed` that only root may have.
     root_only: &'static [&'static str],
     denied: Denied,
     root: Vec<(PathBuf, PathBuf)>,
@@ -89,7 +89,7 @@ pub(crate) struct Program {
 }
 
 impl Isolation {
-    /// Checks the agent's words.
+    /// Validates the plugin configuration.
     pub(crate) fn new(driver: &'static str, config: &IsolationConfig) -> Result<Self, ConfigError> {
         let IsolationConfig {
             no_pivot_root,
@@ -136,7 +136,7 @@ impl Isolation {
         })
     }
 
-    /// The container of a task that runs this program, with the keys that its configuration has for it.
+    /// Builds the specification of a container that runs `program`.
     pub(crate) fn prepare(
         &self,
         task: TaskContext,
@@ -169,7 +169,7 @@ impl Isolation {
             }
             (None, true) => users::dynamic(&id)
                 .map_err(|error| PrepareError::User { user: "(dynamic_user)".into(), reason: error_chain(&error) })?,
-            // By another group, such as `shadow`, any user would read files of the host that are not for him.
+            // With a group such as `shadow`, any user could read protected files of the host.
             (Some(user), false) if user.contains(':') => {
                 let reason =
                     "USER:GROUP is not supported, because the task always gets the user's own groups".to_owned();
@@ -190,8 +190,8 @@ impl Isolation {
         if let Some(namespace) = network.namespace {
             container.namespaces.network = Network::Path(namespace);
         }
-        // Links of the host count: where /bin is one, what it means is there. Its set-user-id programs raise no rights: they trust
-        // what else is in the root, such as a bus below /run, and here the task makes that.
+        // Host links are followed, so a /bin that links to /usr/bin works. The binds are nosuid because setuid programs
+        // trust the rest of the root, such as a bus socket in /run, which the task controls.
         let host = self.root.iter().filter(|(from, _)| from.exists());
         let flags = MountFlags { nosuid: true, noexec: false };
         container.mounts.extend(host.map(|(from, to)| Mount { flags, ..Mount::bind(from, to, Access::ReadOnly) }));
@@ -205,7 +205,7 @@ impl Isolation {
         }
 
         container.mounts.extend(volume_mounts(volumes)?);
-        // What the agent keeps beside the task is not the task's.
+        // `private` holds the agent's files for the task, which the task must not see.
         container.masked_paths.push("/private".into());
         let (all, ambient) = self.capabilities(config, user.uid)?;
         container.capabilities = all;
@@ -214,7 +214,7 @@ impl Isolation {
         container.user = ContainerUser { uid: user.uid, gid: user.gid, groups: user.groups, is_own };
         container.search = vec!["/local".into(), "/".into()];
         container.pivot = self.pivot;
-        // Root in a container of the same job may have left a set-user-id program in a volume or in a sticky `/local`.
+        // A root task of the same job may have left a setuid binary in a volume or in a sticky `/local`.
         if user.uid != 0 || config.is_true("no_new_privileges") {
             container.new_privileges = NewPrivileges::Deny;
         }
@@ -248,7 +248,7 @@ impl Isolation {
         })
     }
 
-    /// Checks what nothing of the host is needed for, but what the agent allows.
+    /// Validates the configuration, including the keys that depend on `allow_caps`.
     fn check(&self, config: &Reader<'_>) -> Result<ResourceOptions, ConfigError> {
         let wanted = check(config)?;
         if let Some((key, what)) = wanted.cpu_priority_key()
@@ -262,7 +262,8 @@ impl Isolation {
         Ok(wanted)
     }
 
-    /// What a task can ever do, and what one that is not root has from the start: low ports, and what it asks for by name.
+    /// Returns the bounding set and the ambient set. A non-root user starts with `CAP_NET_BIND_SERVICE` and what
+    /// `cap_add` names.
     fn capabilities(
         &self,
         config: &Reader<'_>,
@@ -290,7 +291,7 @@ impl Isolation {
     }
 }
 
-/// The host's resolver file, where a root does not show it: it may be a link to a folder that is not in there.
+/// Returns a bind for the host's `resolv.conf` if it links to a directory that is not in the task's root.
 fn resolver(real: PathBuf, root: &[(PathBuf, PathBuf)]) -> Option<Mount> {
     let is_shown = root.iter().any(|(from, to)| from == to && real.starts_with(from));
     (!is_shown).then(|| Mount::bind(real, RESOLVER, Access::ReadOnly))
@@ -300,7 +301,7 @@ fn resolver(real: PathBuf, root: &[(PathBuf, PathBuf)]) -> Option<Mount> {
 pub(crate) fn volume_mounts(volumes: Vec<TaskVolume>) -> Result<Vec<Mount>, PrepareError> {
     let mount = |volume: TaskVolume| {
         let TaskVolume { name, source, destination, access, propagation } = volume;
-        // As Nomad: a relative one is below the root.
+        // As in Nomad, a relative destination is relative to the root.
         let target = Path::new("/").join(&destination);
         if !is_normal_absolute(&target) {
             let reason = "is not a path below the task's root".to_owned();
@@ -313,12 +314,12 @@ pub(crate) fn volume_mounts(volumes: Vec<TaskVolume>) -> Result<Vec<Mount>, Prep
     Ok(mounts)
 }
 
-/// Puts each mount before those below it, which it would hide.
+/// Sorts parents before their children, which they would otherwise hide.
 pub(crate) fn outermost_first(mounts: &mut [Mount]) {
     mounts.sort_by_key(|mount| mount.target.components().count());
 }
 
-/// A namespace mode in the supervisor's form.
+/// Converts a namespace mode to the supervisor's type.
 pub(crate) fn share(mode: Mode) -> Share {
     match mode {
         Mode::Private => Share::Own,

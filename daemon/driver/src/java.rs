@@ -1,4 +1,4 @@
-//! java: a class or an archive of classes, run by the host's Java in a root of its own like exec's.
+//! The `java` driver: runs a class or JAR with the host's JVM, isolated like an exec task.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,17 +16,16 @@ use crate::task::TaskContext;
 /// The driver's name.
 pub const NAME: &str = "java";
 
-/// The program that runs classes.
 const JAVA: &str = "java";
 
-/// The driver with its configuration checked.
+/// The java driver, with its validated configuration.
 #[derive(Debug)]
 pub struct Java {
     isolation: Isolation,
     version: Option<Version>,
 }
 
-/// What the host's Java says of itself.
+/// The version information of the host's JVM.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Version {
     /// Such as `17.0.9`.
@@ -38,17 +37,17 @@ pub struct Version {
 }
 
 impl Java {
-    /// Checks the agent's configuration and looks for the host's Java.
+    /// Validates the plugin configuration and detects the host's JVM.
     pub fn new(config: &IsolationConfig) -> Result<Self, ConfigError> {
         Ok(Self { isolation: Isolation::new(NAME, config)?, version: detect() })
     }
 
-    /// The host's Java; `None` where it has none.
+    /// Returns the JVM's version, or `None` if the host has no JVM.
     pub fn version(&self) -> Option<&Version> {
         self.version.as_ref()
     }
 
-    /// The process of a task.
+    /// Builds a task's process specification.
     pub fn prepare(&self, task: TaskContext) -> Result<ProcessSpec, PrepareError> {
         let config = task.config.clone();
         let config = Reader::of(NAME, &KEYS, &config)?;
@@ -57,7 +56,7 @@ impl Java {
     }
 }
 
-/// Nomad's order: options, class path, archive, class, arguments.
+/// Builds the arguments in Nomad's order: JVM options, class path, JAR, class, task arguments.
 fn arguments(config: &Reader<'_>) -> Result<Vec<String>, ConfigError> {
     let (class, class_path, jar) = (config.text("class"), config.text("class_path"), config.text("jar_path"));
     if class.is_empty() && jar.is_empty() {
@@ -74,7 +73,7 @@ fn arguments(config: &Reader<'_>) -> Result<Vec<String>, ConfigError> {
     Ok(arguments)
 }
 
-/// The host's Java. What it says in a file beside it is read; one without such a file is started once.
+/// Detects the JVM from its `release` file, or else by running it once.
 fn detect() -> Option<Version> {
     let path = std::env::var("PATH").ok();
     let java = program::find(JAVA, Path::new("/"), &[], path.as_deref()).ok()?;
@@ -84,7 +83,7 @@ fn detect() -> Option<Version> {
     })
 }
 
-/// What it says when it is asked for its version, if it does so in time.
+/// Returns the output of `java -version`, unless it fails or times out.
 fn run_version_command(java: &Path) -> Option<String> {
     const TIMEOUT: Duration = Duration::from_secs(5);
     let mut child = Command::new(java).arg("-version").stdin(Stdio::null()).stderr(Stdio::piped()).spawn().ok()?;
@@ -97,12 +96,12 @@ fn run_version_command(java: &Path) -> Option<String> {
         }
         std::thread::sleep(Duration::from_millis(5));
     }
-    // Three lines: less than a pipe holds, so it did not wait for us.
+    // The three lines fit in the pipe's buffer, so the process did not block on it.
     let output = child.wait_with_output().ok().filter(|output| output.status.success())?;
     Some(String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
-/// From `release` in the folder that the program is in.
+/// Reads the version from the `release` file in the JVM's home directory.
 fn read_release_file(java: &Path) -> Option<Version> {
     let home: PathBuf = fs::canonicalize(java).ok()?.parent()?.parent()?.to_owned();
     let text = fs::read_to_string(home.join("release")).ok()?;
@@ -116,7 +115,7 @@ fn read_release_file(java: &Path) -> Option<Version> {
     Some(Version { version, runtime, vm: format!("OpenJDK 64-Bit Server VM (build {build})") })
 }
 
-/// From the three lines of `java -version`.
+/// Parses the three lines of `java -version`.
 fn parse_version_output(text: &str) -> Option<Version> {
     let mut lines = text.lines().filter(|line| !line.starts_with("Picked up"));
     let version = lines.next()?.split('"').nth(1)?.to_owned();

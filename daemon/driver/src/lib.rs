@@ -1,7 +1,8 @@
-//! From a task's `config` block to what is run: one file per driver, all behind the registry.
+//! Task drivers: each turns a task's `config` block into something to run. There is one module per driver, and
+//! [`Registry`] dispatches to them.
 //!
-//! A driver checks its configuration strictly and yields a process for the supervisor, or (mock_driver) a task that
-//! lives in this process. It starts nothing by itself and knows no allocation runner; `client` calls it.
+//! A driver validates the configuration and returns a process specification for the supervisor; `mock_driver` returns
+//! an in-process task instead. The client calls this crate, which knows nothing about allocation runners.
 
 mod denied;
 pub mod docker;

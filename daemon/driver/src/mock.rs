@@ -1,5 +1,5 @@
-//! mock_driver: a task that only pretends, for tests and load. It lives in this process, costs one timer, and obeys its
-//! configuration: how long it runs, how it ends, what it writes, how it takes signals.
+//! `mock_driver`: a simulated task for tests and load generation. It runs inside the agent at the cost of one timer.
+//! Its configuration sets its run time, exit status, output and response to signals.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use crate::schema::{ConfigError, Reader};
 /// The driver's name.
 pub const NAME: &str = "mock_driver";
 
-/// A task that pretends.
+/// The parsed configuration of a mock task.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MockSpec {
     id: TaskHandleId,
@@ -81,7 +81,7 @@ impl MockSpec {
         })
     }
 
-    /// Starts it: waits and fails as it says.
+    /// Starts the task, after the configured delay or with the configured error.
     pub async fn start(self, runtime: &Runtime) -> Result<Handle, StartError> {
         if !self.start_block_for.is_zero() {
             sleep(self.start_block_for).await;
@@ -94,8 +94,7 @@ impl MockSpec {
         Ok(self.run(runtime, started_at, run_for))
     }
 
-    /// Takes it up again after a restart of the daemon: it runs for what is left, and writes nothing twice. One whose
-    /// time is over has ended.
+    /// Resumes the task after an agent restart. It runs for the remaining time, if any, and does not repeat its output.
     pub fn resume(mut self, runtime: &Runtime, started_at: Time) -> Handle {
         let passed = runtime.clock.now().since(started_at).to_std();
         self.output.clear();
@@ -134,7 +133,7 @@ impl MockSpec {
         let mut wrote = self.output.is_empty();
         loop {
             tokio::select! {
-                // Output comes first, so that a task that runs for no time has still written.
+                // Output is polled first, so that a task with a zero run time still writes it.
                 biased;
                 () = &mut writing, if !wrote => wrote = true,
                 stop = stops.recv(), if !stopped => match stop {
@@ -195,7 +194,7 @@ impl MockSpec {
         let (log, stream, text) = (self.log.clone(), output.stream, output.text.clone());
         let written = runtime.pool.run(move || {
             let rotation = Rotation { max_files: log.max_files, max_file_size: log.max_file_size_bytes };
-            // Opened anew each time: thousands of tasks shall not hold thousands of files.
+            // Reopened for each write, so that thousands of tasks do not hold thousands of descriptors.
             if let Ok(mut writer) = Writer::open(&log.directory, &log.task, stream, rotation) {
                 writer.write(text.as_bytes());
             }
@@ -212,9 +211,9 @@ struct Stop {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum StopOutcome {
-    /// It ends by itself, as configured.
+    /// The task exits with its configured status.
     Graceful,
-    /// It did not end in time.
+    /// The task did not exit in time and is killed.
     Killed,
 }
 

@@ -1,5 +1,5 @@
-//! qemu: a virtual machine from an image, run by the host's emulator beside nothing but its cgroups. Its serial line is the
-//! task's output; ports of the host lead into it by qemu's own network.
+//! The `qemu` driver: runs a virtual machine with the host's emulator, isolated only by cgroups. The serial console is
+//! the task's output, and QEMU's user networking forwards ports.
 
 mod powerdown;
 
@@ -20,37 +20,36 @@ use crate::task::{TaskContext, TaskVolume};
 /// The driver's name.
 pub const NAME: &str = "qemu";
 
-/// The emulator where the job names none.
+/// The default emulator.
 const EMULATOR: &str = "qemu-system-x86_64";
-/// The emulator's flags that no value follows.
+/// The emulator's flags that take no value.
 const WITHOUT_VALUE: &str = "S audio-help daemonize enable-fips enable-kvm enable-sync-profile full-screen h help \
     mem-prealloc no-acpi no-fd-bootchk no-hpet no-quit no-reboot no-shutdown no-user-config nodefaults nographic \
     old-param only-migratable portrait preconfig s semihosting singlestep snapshot usb version win2k-hack xen-attach \
     xen-domid-restrict";
-/// The machine's monitor, in the task's folder.
+/// The monitor socket, in the task directory.
 const MONITOR: &str = "qemu-monitor.sock";
-/// The guest agent's line, in the task's folder.
+/// The guest agent socket, in the task directory.
 const AGENT: &str = "qa.sock";
-/// How long the tag of a shared folder may be.
+/// The maximum length of a 9p mount tag.
 const MAX_TAG_BYTES: usize = 31;
-/// What the emulator itself may need beside the guest's memory, in bytes.
+/// The emulator's memory allowance on top of the guest's, in bytes.
 const OVERHEAD: u64 = 256 << 20;
-/// What it keeps besides of the guest's programs as it has translated them, unless the host's processors run them. The boot of a usual
-/// distribution fills that.
+/// The additional allowance for translated guest code without KVM. Booting a typical distribution fills it.
 const TCG_CACHE_BYTES: u64 = 1 << 30;
 
 /// `plugin "qemu" { config { … } }` of the agent.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct QemuConfig {
-    /// Folders of images outside the task's own.
+    /// Directories outside the allocation from which images may be used.
     pub image_paths: Vec<String>,
-    /// Flags of the emulator that jobs may use (`-drive`); empty is all.
+    /// The emulator flags that jobs may use, such as `-drive`; empty allows all.
     pub args_allowlist: Vec<String>,
-    /// Emulators that jobs may use; empty is all whose name begins with `qemu-system-`.
+    /// The emulators that jobs may use; empty allows every `qemu-system-*`.
     pub emulators_allowlist: Vec<String>,
 }
 
-/// The driver.
+/// The qemu driver.
 #[derive(Debug)]
 pub struct Qemu {
     config: QemuConfig,
@@ -58,7 +57,7 @@ pub struct Qemu {
 }
 
 impl Qemu {
-    /// Looks for the emulator.
+    /// Detects the default emulator.
     pub fn new(config: &QemuConfig) -> Self {
         Self { config: config.clone(), is_installed: find(EMULATOR).is_some() }
     }
@@ -68,7 +67,7 @@ impl Qemu {
         self.is_installed
     }
 
-    /// The process of a task.
+    /// Builds a task's process specification.
     pub fn prepare(&self, task: TaskContext) -> Result<ProcessSpec, PrepareError> {
         let TaskContext {
             id,
@@ -92,8 +91,8 @@ impl Qemu {
         let emulator = self.emulator(&config)?;
         let (image, format) = self.image(&config, &task_directory, &alloc_directory)?;
         let mut arguments = {
-            // In the group's network a port is what leads there, in the host's what is given out. These two have labels as they are
-            // written, `http-api`.
+            // QEMU listens on the mapped port in a group network, and on the host port otherwise. These two variable
+            // families keep labels such as `http-api` unchanged.
             let ports = if network.namespace.is_some() { "NOMAD_ALLOC_PORT_" } else { "NOMAD_HOST_ADDR_" };
             let port = |label: &str| env.get(&format!("{ports}{label}"))?.rsplit(':').next()?.parse().ok();
             arguments(&config, &image, format, &format!("{id}"), &limits, port)?
@@ -103,9 +102,9 @@ impl Qemu {
         }
         self.check_arguments(&config)?;
         arguments.extend(config.texts("args").into_iter().map(OsString::from));
-        // The guest sees none of them, and by others (LD_PRELOAD) a job would run programs of its own as the emulator.
+        // The guest sees no variables, and ones such as LD_PRELOAD would let a job run its own code in the emulator.
         env.retain(|name, _| name == "PATH" || name.starts_with("NOMAD_"));
-        // A monitor of an earlier run would be taken for this one's.
+        // Remove a stale monitor socket from an earlier run.
         drop(fs::remove_file(task_directory.join(MONITOR)));
         let max = memory_limit(&config, &limits);
         Ok(ProcessSpec {
@@ -145,8 +144,8 @@ impl Qemu {
             .ok_or_else(|| config.error("emulator", &format!("is {name:?}, which is not installed on this host")))
     }
 
-    /// The image's file with every link resolved, if it is in the task's folder, in the one that its group shares, or in one of
-    /// the agent's; and what the emulator is told of its format.
+    /// Returns the image's canonical path and its `format` option. The image must be in the task directory, the shared
+    /// directory or the agent's `image_paths`.
     fn image(
         &self,
         config: &Reader<'_>,
@@ -180,9 +179,9 @@ impl Qemu {
         if allowed.is_empty() {
             return Ok(());
         }
-        // Both spellings of a flag mean the same to the emulator.
+        // The emulator accepts both `-flag` and `--flag`.
         let bare = |flag: &str| flag.trim_start_matches('-').split('=').next().unwrap_or_default().to_owned();
-        // What is neither a flag nor the value of one the emulator takes for one more disk.
+        // The emulator treats an argument that is neither a flag nor a flag's value as another disk.
         let mut is_value = false;
         for argument in config.texts("args") {
             let name = bare(&argument);
@@ -200,10 +199,10 @@ impl Qemu {
     }
 }
 
-/// What the emulator is told of the format of an image that a job brings; `None` for one that names other files. It would open
-/// those with its own rights, and must not guess either: other formats name files, too.
+/// Returns the `format` option for a job-supplied image, or `None` if it refers to other files, which the emulator
+/// would open with its own privileges. The format is always explicit, because other formats can refer to files too.
 fn format_of(image: &Path) -> io::Result<Option<&'static str>> {
-    // A device that a container of the group has made would be the host's disk.
+    // A container of the same group could have created a device node for the host's disk.
     if !fs::metadata(image)?.is_file() {
         return Err(io::Error::other("it is not a regular file"));
     }
@@ -214,18 +213,18 @@ fn format_of(image: &Path) -> io::Result<Option<&'static str>> {
     if !header.starts_with(b"QFI\xfb") {
         return Ok(Some(",format=raw"));
     }
-    // Where the name of a backing file is; since version 3 also whether the data is in a file of its own.
+    // The qcow2 header's backing file offset and, from version 3 on, the external data file bit.
     let names_others = header[8..16] != [0_u8; 8] || (header[7] >= 3 && header[79] & 4 != 0);
     Ok((!names_others).then_some(",format=qcow2"))
 }
 
-/// The most that a machine may take of the host's memory, in bytes; 0 is all.
+/// Returns the emulator's memory limit in bytes; 0 means unlimited.
 fn memory_limit(config: &Reader<'_>, limits: &Limits) -> u64 {
     let translated = if config.text("accelerator") == "kvm" { 0 } else { TCG_CACHE_BYTES };
     limits.hard_memory().map_or(0, |guest| guest + OVERHEAD + translated)
 }
 
-/// The emulator's arguments for these keys; those that the job adds come after.
+/// Builds the emulator's arguments. The job's `args` are appended later.
 fn arguments(
     config: &Reader<'_>,
     image: &Path,
@@ -235,7 +234,7 @@ fn arguments(
     port: impl Fn(&str) -> Option<u16>,
 ) -> Result<Vec<OsString>, ConfigError> {
     let Hardware { accelerator, machine, interface } = check(config)?;
-    // A comma in a file's name is written twice.
+    // QEMU escapes a comma by doubling it.
     let image = image.to_string_lossy().replace(',', ",,");
     let memory = limits.memory_bytes.unwrap_or(512 << 20) >> 20;
     let mut list: Vec<String> = vec![
@@ -282,9 +281,9 @@ fn arguments(
     Ok(list.into_iter().map(OsString::from).collect())
 }
 
-/// A volume, in the emulator's words: a folder that the guest mounts (9p) by the tag that is the volume's destination.
+/// Builds the `-virtfs` value that shares a volume over 9p, with its destination as the mount tag.
 fn virtfs_argument(volume: TaskVolume) -> Result<OsString, PrepareError> {
-    // How the host's later mounts pass cannot be chosen: the emulator sees them all, and the host none of the guest's.
+    // Propagation is fixed: the emulator sees all later host mounts, and the host sees none of the guest's.
     let TaskVolume { name, source, destination, access, propagation: _ } = volume;
     let tag = destination.to_string_lossy().replace(',', ",,");
     if destination.as_os_str().len() > MAX_TAG_BYTES {
@@ -296,7 +295,7 @@ fn virtfs_argument(volume: TaskVolume) -> Result<OsString, PrepareError> {
     Ok(format!("local,path={source},mount_tag={tag},security_model=none,multidevs=remap{readonly}").into())
 }
 
-/// A machine whose guest is asked to end in order before it is stopped, if it was started with what that needs.
+/// Wraps a handle so that a stop first requests a graceful guest shutdown, if the task enables one.
 pub fn wrap(handle: Handle, task_directory: &Path) -> Handle {
     Handle::new(powerdown::Machine::new(handle, task_directory.to_owned()))
 }
@@ -320,7 +319,7 @@ mod tests {
 
     fn prepare_in(namespace: Option<&str>, agent: QemuConfig, config: Value) -> Result<Vec<String>, String> {
         let config = config.as_object().unwrap().clone();
-        // The context's task directory is /usr, and bin/env is in it: an image as good as any for a command line.
+        // The test context's task directory is /usr, and any file in it will do as an image.
         let mut whole = serde_json::Map::from_iter([("image_path".to_owned(), json!("bin/env"))]);
         whole.extend(config);
         let mut task = context(Value::Object(whole));
@@ -337,7 +336,7 @@ mod tests {
         TaskVolume { name: "v".into(), source: source.into(), destination: destination.into(), access, propagation }
     }
 
-    /// Whether the emulator is not here, which is said.
+    /// Returns true, and prints a notice, if the emulator is not installed.
     fn skip() -> bool {
         let missing = find(EMULATOR).is_none();
         if missing {
@@ -445,7 +444,7 @@ mod tests {
         let shared = format!("/tmp/nomadd-qemu-{}.img", std::process::id());
         fs::write(&shared, "").unwrap();
         assert!(prepare(default_value(), json!({"image_path": format!("..{shared}")})).is_ok());
-        // A backing file, and data in a file of its own.
+        // A backing file, and an external data file.
         for (at, byte) in [(15, 104), (79, 4)] {
             let mut disk = b"QFI\xfb\0\0\0\x03".to_vec();
             disk.resize(104, 0);

@@ -1,5 +1,5 @@
-//! raw_exec: a command of the host, as it is. Isolated by nothing but its cgroups, hence off unless the operator
-//! enables it; the operator may also forbid users, groups and environment variables.
+//! The `raw_exec` driver: runs a command on the host, isolated only by cgroups. It is therefore disabled by default,
+//! and the operator can deny users, groups and environment variables.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -34,7 +34,7 @@ pub struct RawExecConfig {
     pub denied_envvars: Vec<String>,
 }
 
-/// The driver with its configuration checked.
+/// The raw_exec driver, with its validated configuration.
 #[derive(Debug)]
 pub struct RawExec {
     enabled: bool,
@@ -43,7 +43,7 @@ pub struct RawExec {
 }
 
 impl RawExec {
-    /// Checks the ranges of ids.
+    /// Validates the plugin configuration.
     pub fn new(config: &RawExecConfig) -> Result<Self, ConfigError> {
         let RawExecConfig { enabled, denied_host_uids, denied_host_gids, denied_envvars } = config;
         Ok(Self {
@@ -53,12 +53,12 @@ impl RawExec {
         })
     }
 
-    /// Whether it is offered.
+    /// Whether the driver is enabled.
     pub fn switch(&self) -> Switch {
         if self.enabled { Switch::On } else { Switch::Off }
     }
 
-    /// The process of a task.
+    /// Builds a task's process specification.
     pub fn prepare(&self, task: TaskContext) -> Result<ProcessSpec, PrepareError> {
         let TaskContext {
             id,
@@ -70,7 +70,7 @@ impl RawExec {
             alloc_directory: _,
             volumes,
             image: _,
-            // The allocation's namespace is the launch's to join; its files are for tasks with a root of their own.
+            // The client sets the network namespace later. The network's files apply only to tasks with their own root.
             network: _,
             mut limits,
             log,
@@ -118,7 +118,7 @@ impl RawExec {
         })
     }
 
-    /// Whether the task may run as its user, or without one as the agent's.
+    /// Checks the task's user, or the agent's if it sets none, against the denied IDs.
     fn check_user(&self, user: Option<&str>) -> Result<Option<User>, PrepareError> {
         if user.is_none() && self.denied.is_empty() {
             return Ok(None);
@@ -128,8 +128,8 @@ impl RawExec {
     }
 }
 
-/// The mounts of a task's volumes. The host's root is what such a task sees: a place there that nobody made is not made
-/// for it, one in its own directory is.
+/// Builds the volume mounts. The task shares the host's file system, so missing mount points are created only inside
+/// the task directory.
 fn volume_mounts(volumes: Vec<TaskVolume>, task_directory: &Path) -> Result<Vec<Mount>, PrepareError> {
     let mount = |volume: TaskVolume| {
         let TaskVolume { name, source, destination, access, propagation } = volume;
@@ -152,7 +152,7 @@ fn volume_mounts(volumes: Vec<TaskVolume>, task_directory: &Path) -> Result<Vec<
 
 fn own_user() -> String {
     use std::os::unix::fs::MetadataExt;
-    // The owner of our entry in /proc is whom we run as.
+    // `/proc/self` is owned by the agent's effective user.
     std::fs::metadata("/proc/self").map_or(0, |entry| entry.uid()).to_string()
 }
 

@@ -1,4 +1,4 @@
-//! All drivers of this node: which are there, what their configurations may hold, and what a task's comes to.
+//! The driver registry: fingerprints this node's drivers and dispatches each task to its driver.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -17,10 +17,10 @@ use crate::raw_exec::{self, RawExec, RawExecConfig};
 use crate::schema::ConfigError;
 use crate::task::TaskContext;
 
-/// Drivers that Nomad has and this build or this host may not have.
+/// Drivers that are reported as undetected unless the host has them.
 const ABSENT: [&str; 1] = ["qemu"];
 
-/// How the drivers are set up (`plugin` blocks of the agent's configuration).
+/// The drivers' settings, from the agent's `plugin` blocks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DriverConfig {
     /// `plugin "raw_exec"`.
@@ -33,33 +33,33 @@ pub struct DriverConfig {
     pub java: IsolationConfig,
     /// `plugin "docker"`.
     pub docker: DockerConfig,
-    /// Where the images of containers are kept; without it there are no containers.
+    /// The image store's directory. Without it the container drivers are unavailable.
     pub images: Option<PathBuf>,
     /// `plugin "mock_driver"`.
     pub mock_driver: Switch,
-    /// Those that the operator wants at all.
+    /// The drivers that the operator allows or denies.
     pub selection: Selection,
 }
 
-/// Which drivers tasks may use, whatever the host has: `driver.allowlist` and `driver.denylist` of `client.options`.
+/// The `driver.allowlist` and `driver.denylist` of `client.options`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Selection {
-    /// These only; all where none is named.
+    /// The allowed drivers; empty allows all.
     pub allowed: BTreeSet<String>,
-    /// None of these.
+    /// The denied drivers.
     pub denied: BTreeSet<String>,
 }
 
 impl Selection {
     fn has(&self, driver: &str) -> bool {
         let is_named = self.allowed.contains(driver);
-        // Who denies docker means its containers, and these have other names, too.
+        // Denying docker also denies its aliases, unless the allowlist names them.
         let is_docker = !is_named && docker::NAMES.contains(&driver) && self.denied.contains(docker::NAME);
         (is_named || self.allowed.is_empty()) && !self.denied.contains(driver) && !is_docker
     }
 }
 
-/// Whether a driver is offered.
+/// Whether a driver is enabled.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Switch {
     /// Tasks may use it.
@@ -69,56 +69,56 @@ pub enum Switch {
     Off,
 }
 
-/// What a node says about a driver.
+/// The status that a node reports for a driver.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fingerprint {
-    /// Whether it is there.
+    /// Whether the driver is available.
     pub detected: bool,
-    /// Whether it works.
+    /// Whether the driver is healthy.
     pub healthy: bool,
-    /// Why, in words.
+    /// The health description.
     pub description: String,
-    /// Its attributes (`driver.raw_exec = true`).
+    /// The node attributes, such as `driver.raw_exec = true`.
     pub attributes: BTreeMap<String, String>,
 }
 
-/// What a driver can do with a task.
+/// The features that a driver supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Capabilities {
     /// Whether `alloc signal` reaches the task.
     pub signals: Support,
-    /// Whether `alloc exec` runs commands beside it.
+    /// Whether `alloc exec` works.
     pub exec: Support,
-    /// Whether the task sees the host's directories by their own paths, so that `NOMAD_TASK_DIR` is a host path.
+    /// Whether the task sees host paths unchanged, so that `NOMAD_TASK_DIR` is a host path.
     pub host_paths: Support,
-    /// Whether the agent's own environment is passed on, below everything else.
+    /// Whether the task inherits the agent's environment, at the lowest precedence.
     pub host_environment: Support,
 }
 
 /// Whether something is supported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Support {
-    /// It is.
+    /// Supported.
     Yes,
-    /// It is not.
+    /// Not supported.
     No,
 }
 
-/// What a task comes to.
+/// A prepared task, ready to start.
 #[derive(Debug)]
 pub enum Launch {
     /// A process, for the supervisor.
     Process(Box<ProcessSpec>),
-    /// A process that is a virtual machine; its stop presses the power button.
+    /// A virtual machine, which is stopped through a guest shutdown.
     Machine(Box<ProcessSpec>),
-    /// A process in a container of an image, and the folder of its root.
+    /// A container, with the directory of its root file system.
     Container(Box<ProcessSpec>, PathBuf),
-    /// A task that only pretends, in this process.
+    /// A simulated task that runs inside the agent.
     Mock(Box<MockSpec>),
 }
 
 impl Launch {
-    /// Starts it.
+    /// Starts the task.
     pub async fn start(self, supervisor: &dyn Supervisor, runtime: &Runtime) -> Result<Handle, StartError> {
         match self {
             Self::Process(spec) => supervisor.start(*spec).await,
@@ -132,29 +132,29 @@ impl Launch {
     }
 }
 
-/// Why a task cannot be prepared.
+/// An error from preparing a task.
 #[derive(Debug, thiserror::Error)]
 pub enum PrepareError {
-    /// No such driver here.
+    /// The driver is not available on this node.
     #[error("driver {driver:?} is not available on this node{}", hint.as_ref().map(|word| format!("; did you mean {word:?}?")).unwrap_or_default())]
     NoDriver {
-        /// As the job wrote it.
+        /// The driver name from the job.
         driver: String,
-        /// What was likely meant.
+        /// A similar name that is available.
         hint: Option<String>,
     },
-    /// The configuration is wrong.
+    /// The configuration is invalid.
     #[error("failed driver config validation: {0}")]
     Config(#[from] ConfigError),
     /// The task's user does not exist.
     #[error("failed driver config validation: failed to identify user {0:?}: user: unknown user {0}")]
     UnknownUser(String),
-    /// The user database could not be asked.
+    /// The user cannot be resolved or used.
     #[error("failed driver config validation: failed to identify user {user:?}: {reason}")]
     User {
-        /// As the job wrote it.
+        /// The user from the job.
         user: String,
-        /// What went wrong.
+        /// The cause.
         reason: String,
     },
     /// The operator forbids this user or group.
@@ -166,43 +166,43 @@ pub enum PrepareError {
         driver: &'static str,
         /// `uid` or `gid`.
         kind: &'static str,
-        /// Which one.
+        /// The denied ID.
         id: u32,
         /// The key of the agent's configuration.
         key: &'static str,
     },
-    /// A volume cannot be where the job wants it.
+    /// A volume cannot be mounted at its destination.
     #[error("volume {name:?} cannot be mounted: its destination {} {reason}", destination.display())]
     Volume {
         /// The volume's name in the job.
         name: String,
-        /// Where the job wants it.
+        /// The destination from the job.
         destination: PathBuf,
-        /// A clause that follows the destination.
+        /// The cause, phrased to follow the destination.
         reason: String,
     },
-    /// The disk is not there that a folder of the host belongs on: a sentence says which.
+    /// The file system of a host directory is not mounted. The message names it.
     #[error("a host directory cannot be mounted: {0}")]
     NotMounted(String),
-    /// The image of a container, or its root.
+    /// The image cannot be fetched, or the container's files cannot be created.
     #[error("Failed to {what} `{image}`: {reason}")]
     Image {
-        /// What was tried.
+        /// The failed operation, such as `pull`.
         what: &'static str,
-        /// As people write it.
+        /// The image reference.
         image: String,
-        /// A clause: what went wrong, and what to do.
+        /// The cause and the remedy.
         reason: String,
-        /// Whether trying again can help.
+        /// Whether a retry may succeed.
         recoverable: bool,
     },
-    /// The command names no program.
+    /// The command is missing or not executable.
     #[error("failed to start task: {0}")]
     Program(#[from] nomadd_supervisor::program::ProgramError),
 }
 
 impl PrepareError {
-    /// Whether trying again can help.
+    /// Whether a retry may succeed.
     pub fn is_passing(&self) -> bool {
         matches!(self, Self::Image { recoverable: true, .. } | Self::NotMounted(_))
     }
@@ -218,12 +218,12 @@ pub struct Registry {
     java: Java,
     mock_driver: Switch,
     selection: Selection,
-    /// Why tasks cannot be isolated here.
+    /// The reason why this host cannot isolate tasks, if any.
     isolation_error: Option<&'static str>,
 }
 
 impl Registry {
-    /// Checks the drivers' own configuration.
+    /// Validates the plugin configurations and detects the drivers.
     pub fn new(config: &DriverConfig) -> Result<Self, ConfigError> {
         let mut docker = Docker::new(&config.docker, config.images.as_deref());
         if let Some(reason) = isolation_error() {
@@ -259,7 +259,7 @@ impl Registry {
         switches.into_iter().filter(is_offered).map(|(name, _)| name).collect()
     }
 
-    /// What the node reports, every known driver by name.
+    /// Returns the status of every known driver, by name.
     pub fn fingerprint(&self) -> BTreeMap<String, Fingerprint> {
         let mut drivers = BTreeMap::new();
         for driver in ABSENT {
@@ -273,7 +273,7 @@ impl Registry {
             let report = match self.isolation_error.filter(|_| isolated) {
                 _ if self.available().contains(&driver) => Fingerprint::healthy(driver),
                 Some(reason) => Fingerprint::absent(reason),
-                // No Java is on this host.
+                // The host has no JVM.
                 None if isolated => Fingerprint::absent(""),
                 None => Fingerprint::absent("disabled"),
             };
@@ -302,7 +302,7 @@ impl Registry {
         drivers
     }
 
-    /// The handle on a task that was found again, as its start gave it.
+    /// Wraps an adopted task's handle as its driver did at the start.
     pub fn again(&self, driver: &str, id: &TaskHandleId, handle: Handle, task_directory: &Path) -> Handle {
         match driver {
             qemu::NAME => qemu::wrap(handle, task_directory),
@@ -311,8 +311,8 @@ impl Registry {
         }
     }
 
-    /// Looks after a task as its driver does while it runs, and tells what is to be told; ends never. `env` answers the
-    /// task's variables.
+    /// Runs the driver's background monitoring for a task, which is the image's health check for containers. Never
+    /// returns. `env` supplies the task's environment.
     pub async fn attend(
         &self,
         driver: &str,
@@ -322,13 +322,13 @@ impl Registry {
         emit: impl FnMut(Notice),
     ) {
         match docker::NAMES.contains(&driver) {
-            // In a box: every task of every driver has room for what stands here.
+            // Boxed, so that the futures of other drivers' tasks do not reserve space for it.
             true => Box::pin(self.docker.attend(id, handle, env, emit)).await,
             false => std::future::pending().await,
         }
     }
 
-    /// What a driver can do; `None` for one that is not here.
+    /// Returns a driver's features, or `None` if it is unavailable.
     pub fn capabilities(&self, driver: &str) -> Option<Capabilities> {
         if !self.available().contains(&driver) {
             return None;
@@ -349,7 +349,8 @@ impl Registry {
         })
     }
 
-    /// Brings what a task needs before it can be prepared: the image of a container. Tells how that goes; dropping it ends it.
+    /// Pulls a container task's image and emits progress; does nothing for other drivers. Dropping the future cancels
+    /// the pull.
     pub async fn bring(
         &self,
         driver: &str,
@@ -363,37 +364,37 @@ impl Registry {
         }
     }
 
-    /// A task has ended: what was made for it goes. Blocks.
+    /// Removes what the driver created for a task that has exited. Blocks.
     pub fn ended(&self, task: &TaskHandleId) {
         self.docker.ended(task);
     }
 
-    /// Whether a driver's tasks are processes of the host, which reach their files by its paths.
+    /// Whether a driver's tasks access their files through host paths.
     pub fn runs_on_host(driver: &str) -> bool {
         [raw_exec::NAME, qemu::NAME].contains(&driver)
     }
 
-    /// Whether a driver's tasks leave something behind that `ended` removes.
+    /// Whether a driver's tasks need clean-up after they exit.
     pub fn leaves(driver: &str) -> bool {
         docker::NAMES.contains(&driver)
     }
 
-    /// The signal that ends a driver's tasks when the job names none.
+    /// Returns a driver's default `kill_signal`.
     pub fn usual_signal(driver: &str) -> &'static str {
         if docker::NAMES.contains(&driver) { "SIGTERM" } else { "SIGINT" }
     }
 
-    /// Removes what tasks that are not in the list left, but nothing of an allocation that is another agent's. Blocks.
+    /// Cleans up after tasks that are not in `tasks`, except those of another agent's allocations. Blocks.
     pub fn sweep(&self, tasks: &[TaskHandleId], is_others: impl Fn(&str) -> bool) {
         self.docker.sweep(tasks, is_others);
     }
 
-    /// Removes images that nothing has used for long, which may take minutes. Blocks.
+    /// Removes images that have been unused for `image_delay`. Blocks, possibly for minutes.
     pub fn collect_old_images(&self) {
         self.docker.collect_expired();
     }
 
-    /// Removes all images that nothing uses. Blocks.
+    /// Removes all unused images. Blocks.
     pub fn collect_garbage(&self) {
         self.docker.collect_all();
     }
@@ -403,13 +404,13 @@ impl Registry {
         crate::warnings::of_task(driver, task, self.docker.pids_limit())
     }
 
-    /// What a task comes to. Blocks for small files and the user database: call it on a thread that may.
+    /// Prepares a task for its start. Blocks on small files and the user database, so call it on a blocking thread.
     pub fn prepare(&self, driver: &str, task: TaskContext) -> Result<Launch, PrepareError> {
         if !self.available().contains(&driver) {
             let hint = nomadd_taskconfig::intended_driver(driver, self.available());
             return Err(PrepareError::NoDriver { driver: driver.to_owned(), hint });
         }
-        // A disk may have gone since the node offered the volume.
+        // The disk may have been unmounted since the node advertised the volume.
         if let Some(missing) = task.volumes.iter().find_map(|volume| mounts::missing(&volume.source)) {
             return Err(PrepareError::NotMounted(missing));
         }
@@ -439,7 +440,7 @@ impl Fingerprint {
     }
 }
 
-/// Why tasks cannot be isolated on this host, if so.
+/// Returns the reason why this host cannot isolate tasks, if any.
 fn isolation_error() -> Option<&'static str> {
     if user_id() != 0 {
         return Some("Driver must run as root");
@@ -447,7 +448,7 @@ fn isolation_error() -> Option<&'static str> {
     (!mounts_by_descriptor()).then_some("Driver needs Linux 5.12 or later")
 }
 
-/// Checks a task's configuration as it was written, whatever drivers this node offers, and drops the warnings.
+/// Validates a task's uninterpolated configuration, whether or not this node has the driver. Warnings are dropped.
 pub fn validate_config(driver: &str, config: &Value) -> Result<(), nomadd_taskconfig::ValidateError> {
     nomadd_taskconfig::check(driver, config).map(drop)
 }

@@ -1,11 +1,11 @@
-//! Turns the resource keys of a task's `config` into the supervisor's limits; paths become disks here.
+//! Converts the resource keys of a task's `config` to the supervisor's limits, and resolves paths to block devices.
 
 use nomadd_supervisor::{DiskLimit, DiskUse, Limits, Rlimit, disk_of};
 use nomadd_taskconfig::resources::{DiskOperation, ResourceOptions, Ulimit};
 
 use crate::schema::{ConfigError, Reader};
 
-/// Adds what a configuration asks for to a task's limits, and returns the limits of single processes.
+/// Adds the configured cgroup limits to `limits`, and returns the rlimits.
 pub(crate) fn apply(
     wanted: ResourceOptions,
     config: &Reader<'_>,
@@ -33,7 +33,7 @@ pub(crate) fn apply(
     Ok(rlimits(ulimit))
 }
 
-/// Limits of single processes in the supervisor's form.
+/// Converts `ulimit` entries to the supervisor's type.
 pub(crate) fn rlimits(ulimit: Vec<Ulimit>) -> Vec<Rlimit> {
     ulimit.into_iter().map(|Ulimit { number, soft, hard }| Rlimit { number, soft, hard }).collect()
 }

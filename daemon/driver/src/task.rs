@@ -1,4 +1,4 @@
-//! What a driver is given of a task: everything interpolated, the paths the host's. Made by the client.
+//! The input that the client gives a driver for one task. All values are interpolated, and all paths are host paths.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -11,9 +11,9 @@ use serde_json::Value;
 /// A task to prepare.
 #[derive(Debug, Clone)]
 pub struct TaskContext {
-    /// Whose it is.
+    /// The allocation and task.
     pub id: TaskHandleId,
-    /// What it is called in the cluster.
+    /// The job, group and node that the task belongs to.
     pub labels: Labels,
     /// The task's `config` block.
     pub config: Value,
@@ -23,61 +23,61 @@ pub struct TaskContext {
     pub user: Option<String>,
     /// The task's directory, `<alloc dir>/<task>`.
     pub task_directory: PathBuf,
-    /// What the tasks of the allocation share, `<alloc dir>/alloc`.
+    /// The directory that the allocation's tasks share, `<alloc dir>/alloc`.
     pub alloc_directory: PathBuf,
-    /// The volumes that it mounts.
+    /// The volume mounts.
     pub volumes: Vec<TaskVolume>,
-    /// The image that was brought for it.
+    /// The manifest digest of the pulled image.
     pub image: Option<nomadd_oci::Digest>,
-    /// The allocation's network, as far as it is not the host's.
+    /// The allocation's network; the default value means host networking.
     pub network: TaskNetwork,
-    /// What it may use.
+    /// The resource limits.
     pub limits: Limits,
-    /// Its log files.
+    /// The log file settings.
     pub log: LogSpec,
-    /// Where the executor keeps its files for this run.
+    /// The directory of the executor's files for this run.
     pub state_directory: PathBuf,
     /// The task's `kill_signal`, by number.
     pub kill_signal: i32,
-    /// Who chose that signal.
+    /// Where `kill_signal` comes from.
     pub signal_of: SignalOf,
     /// The task's `kill_timeout`.
     pub kill_timeout: Duration,
 }
 
-/// Who chose the signal that ends a task.
+/// The origin of a task's kill signal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SignalOf {
-    /// The job names it.
+    /// The job sets it.
     Job,
-    /// It is what the driver usually sends; an image may know better.
+    /// It is the driver's default, which an image's `STOPSIGNAL` overrides.
     Driver,
 }
 
-/// A volume of the host in a task.
+/// A host directory that is mounted into a task.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TaskVolume {
-    /// The name that the job gave it.
+    /// The volume's name in the job.
     pub name: String,
-    /// The host's directory; the operator's word.
+    /// The host path, from the operator's configuration.
     pub source: PathBuf,
-    /// Where the task sees it, as the job wrote it.
+    /// The mount point, as the job wrote it.
     pub destination: PathBuf,
     /// Whether the task may write.
     pub access: Access,
-    /// Whether later mounts pass.
+    /// The mount propagation.
     pub propagation: Propagation,
 }
 
 /// The network of an allocation.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TaskNetwork {
-    /// Its namespace, a file like `/run/netns/x`; `None` is the host's.
+    /// The network namespace file, such as `/run/netns/x`; `None` means the host's.
     pub namespace: Option<PathBuf>,
-    /// Its address there, or "".
+    /// The allocation's address in that namespace, or an empty string.
     pub address: String,
-    /// The name of the host in it.
+    /// The hostname in that namespace.
     pub hostname: Option<String>,
-    /// Files that take the place of the root's, such as `/etc/hosts`: (the host's path, the path inside).
+    /// Files to bind into the task's root, such as `/etc/hosts`, as (host path, path in the task).
     pub files: Vec<(PathBuf, PathBuf)>,
 }

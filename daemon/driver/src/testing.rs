@@ -1,4 +1,4 @@
-//! A task for the tests of drivers.
+//! A default task context for driver tests.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,8 +1,8 @@
-//! Artifacts: runs the helper `nomadd-image`, which downloads and unpacks one in a confined process and moves the result
-//! into the allocation's directory. The daemon itself opens no connection and no archive.
+//! Downloads artifacts through the `nomadd-image` helper, which fetches and unpacks in a confined process and moves the
+//! result into the allocation directory. The agent itself opens no connection and no archive.
 //!
-//! The request travels through a pipe because it may hold credentials. When that pipe closes, the helper ends the download
-//! and removes what it has written, so dropping the future of [`fetch`] cancels it, and so does the end of the agent.
+//! The request is sent through a pipe because it may contain credentials. When the pipe closes, the helper aborts and
+//! removes its files, so dropping the future of [`fetch`] or stopping the agent cancels the download.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,31 +17,31 @@ use tokio::process::Command;
 
 use crate::wire::{MAX_MESSAGE_BYTES, Recoverability};
 
-/// The variables of the agent that the helper always gets.
+/// The agent's environment variables that the helper always inherits.
 const INHERITED: [&str; 4] = ["PATH", "HOME", "SSL_CERT_FILE", "SSL_CERT_DIR"];
 
-/// The client's `artifact` block. A limit or timeout of zero is none.
+/// The client's `artifact` block. Zero disables a limit or timeout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArtifactConfig {
-    /// How long a download over HTTP may take.
+    /// The timeout of an HTTP download.
     pub http_read_timeout: Duration,
-    /// How long a clone may take.
+    /// The timeout of a git clone.
     pub git_timeout: Duration,
-    /// How long a download from S3 may take.
+    /// The timeout of an S3 download.
     pub s3_timeout: Duration,
-    /// The most bytes of a download over HTTP or from S3.
+    /// The size limit of an HTTP or S3 download, in bytes.
     pub http_max_size: u64,
-    /// The most bytes of an unpacked archive or of a clone.
+    /// The size limit of an unpacked archive or a clone, in bytes.
     pub decompression_size_limit: u64,
-    /// The most files and directories of an archive.
+    /// The maximum number of files and directories in an archive.
     pub decompression_file_count_limit: u64,
     /// Runs the download without Landlock.
     pub disable_filesystem_isolation: bool,
     /// More paths that the download may use, such as `d:r:/etc/company` or `f:rx:/opt/bin/askpass`.
     pub filesystem_isolation_extra_paths: Vec<String>,
-    /// Accepts symbolic links that lead out of the artifact.
+    /// Accepts symbolic links that point outside the artifact.
     pub disable_artifact_inspection: bool,
-    /// The names of further variables of the agent that the download gets.
+    /// Additional environment variables that the download inherits from the agent.
     pub set_environment_variables: Vec<String>,
 }
 
@@ -80,12 +80,12 @@ pub struct Artifact {
     pub root: PathBuf,
     /// The destination, relative to `root`.
     pub destination: PathBuf,
-    /// The user and group that get the files.
+    /// The user and group that own the files.
     pub owner: Option<(u32, u32)>,
 }
 
 impl Artifact {
-    /// The source without credentials and query, for events and logs.
+    /// Returns the source without credentials and query, for events and logs.
     pub fn display_source(&self) -> String {
         nomadd_taskconfig::artifact::redact(&self.source)
     }
@@ -98,10 +98,10 @@ impl fmt::Debug for Artifact {
     }
 }
 
-/// How far a download is. It is reported after two seconds, and then ever more rarely.
+/// The progress of a download, reported after two seconds and then at increasing intervals.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArtifactProgress {
-    /// The bytes that have arrived.
+    /// The number of bytes received.
     pub bytes: u64,
     /// The size, if the server has announced it.
     pub total: Option<u64>,
@@ -117,19 +117,19 @@ impl fmt::Display for ArtifactProgress {
     }
 }
 
-/// What the helper reads from its standard input.
+/// The request on the helper's standard input.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArtifactRequest {
-    /// What to fetch.
+    /// The artifact to fetch.
     pub artifact: Artifact,
-    /// Within which limits.
+    /// The limits that apply.
     pub config: ArtifactConfig,
 }
 
 /// One line of the helper's standard output.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ArtifactEvent {
-    /// The download goes on.
+    /// The download is in progress.
     Progress(ArtifactProgress),
     /// The files are in place.
     Done,
@@ -143,7 +143,7 @@ pub enum ArtifactEvent {
     },
 }
 
-/// Why an artifact is not there. The text holds no credentials.
+/// A failed artifact download. The message contains no credentials.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("failed to download artifact {artifact:?}: {reason}")]
 pub struct ArtifactError {
@@ -151,11 +151,11 @@ pub struct ArtifactError {
     pub artifact: String,
     /// The cause.
     pub reason: String,
-    /// False where the `artifact` block itself is wrong, so that a restart cannot help.
+    /// False if the `artifact` block is invalid, so that a restart cannot help.
     pub recoverable: bool,
 }
 
-/// Downloads an artifact into its destination. After a failure the destination is as it was.
+/// Downloads an artifact into its destination. A failure leaves the destination unchanged.
 pub async fn fetch(
     artifact: &Artifact,
     config: &ArtifactConfig,
@@ -171,7 +171,7 @@ pub async fn fetch(
     }
 }
 
-/// The same as [`fetch`], with the path of the helper.
+/// Like [`fetch`], with an explicit helper path.
 pub async fn fetch_with(
     helper: &Path,
     artifact: &Artifact,

@@ -1,4 +1,4 @@
-//! An image in the store: its layers' directories and its configuration, what a container of it does by default.
+//! Stored images, and the parsing of manifests and image configs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -9,11 +9,11 @@ use serde::{Deserialize, Deserializer, Serialize};
 use crate::digest::Digest;
 use crate::wire::Platform;
 
-/// The largest manifest or configuration, in bytes. Usual ones have some ten thousand; the agent reads them, and in memory
-/// they are many times as large.
+/// The size limit of a manifest or config, in bytes. Typical ones have tens of kilobytes. The agent parses them, which
+/// multiplies their size in memory.
 pub const MAX_DOCUMENT_BYTES: u64 = 1 << 20;
 
-/// An image that is in the store.
+/// An image in the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Image {
     /// The digest of its manifest.
@@ -22,62 +22,62 @@ pub struct Image {
     pub layers: Vec<Digest>,
     /// The directories of its layers, the lowest first.
     pub directories: Vec<PathBuf>,
-    /// What a container of it does by default.
+    /// The defaults for its containers.
     pub config: ImageConfig,
 }
 
-/// What a container does by default.
+/// An image's defaults for its containers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ImageConfig {
-    /// `USER`, `USER:GROUP`, numbers or names; empty is root.
+    /// `USER` or `USER:GROUP`, as IDs or names. Empty means root.
     #[serde(deserialize_with = "or_default")]
     pub user: String,
-    /// `NAME=VALUE` each.
+    /// Environment variables as `NAME=VALUE`.
     #[serde(deserialize_with = "or_default")]
     pub env: Vec<String>,
     /// The program and its first arguments.
     #[serde(deserialize_with = "or_default")]
     pub entrypoint: Vec<String>,
-    /// What follows them, unless the task says otherwise.
+    /// The default arguments, which the task can override.
     #[serde(deserialize_with = "or_default")]
     pub cmd: Vec<String>,
-    /// The directory it starts in; empty is `/`.
+    /// The working directory. Empty means `/`.
     #[serde(deserialize_with = "or_default")]
     pub working_dir: String,
-    /// Directories that are kept apart from the root.
+    /// The paths declared as volumes.
     #[serde(deserialize_with = "names")]
     pub volumes: BTreeSet<String>,
-    /// What its makers noted.
+    /// The image's labels.
     #[serde(deserialize_with = "or_default")]
     pub labels: BTreeMap<String, String>,
-    /// The signal that ends it, by name or number.
+    /// The stop signal, by name or number.
     #[serde(deserialize_with = "or_default")]
     pub stop_signal: String,
-    /// How to ask whether it is well.
+    /// The image's health check.
     pub healthcheck: Option<Healthcheck>,
 }
 
-/// How to ask a container whether it is well.
+/// An image's `HEALTHCHECK`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Healthcheck {
-    /// `NONE`; `CMD` and a command; `CMD-SHELL` and a line for the shell.
+    /// `NONE`, `CMD` with a command, or `CMD-SHELL` with a shell command line.
     #[serde(deserialize_with = "or_default")]
     pub test: Vec<String>,
-    /// Nanoseconds between two.
+    /// The interval between checks, in nanoseconds.
     pub interval: i64,
-    /// Nanoseconds that one may take.
+    /// The timeout of one check, in nanoseconds.
     pub timeout: i64,
-    /// Nanoseconds after the start in which failures do not count.
+    /// The time after the start in which failures do not count, in nanoseconds.
     pub start_period: i64,
-    /// Nanoseconds between two in that time.
+    /// The interval during the start period, in nanoseconds.
     pub start_interval: i64,
-    /// How many failures in a row make it unhealthy.
+    /// The number of consecutive failures that make the container unhealthy.
     pub retries: i64,
 }
 
-/// The file that a manifest calls its config.
+/// The image config blob.
 #[derive(Debug, Deserialize)]
 struct ConfigFile {
     #[serde(default, deserialize_with = "or_default")]
@@ -96,21 +96,21 @@ struct RootFiles {
     diff_ids: Vec<Digest>,
 }
 
-/// What a manifest refers to.
+/// An OCI descriptor: a reference to a blob or manifest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Descriptor {
-    /// What it is.
+    /// The media type.
     #[serde(default)]
     pub media_type: String,
     /// Its digest.
     pub digest: Digest,
     /// Its length in bytes.
     pub size: u64,
-    /// Of an index' entries: for what they are.
+    /// The platform of an index entry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub platform: Option<Platform>,
-    /// What else is said of it.
+    /// The annotations.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub annotations: Option<BTreeMap<String, String>>,
 }
@@ -119,53 +119,53 @@ pub struct Descriptor {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Manifest {
-    /// 2.
+    /// The schema version, which must be 2.
     pub schema_version: u64,
-    /// What it is.
+    /// The media type.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub media_type: Option<String>,
-    /// Of an image: its configuration.
+    /// The config of an image manifest.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub config: Option<Descriptor>,
-    /// Of an image: its layers, the lowest first.
+    /// The layers of an image manifest, the lowest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub layers: Vec<Descriptor>,
-    /// Of an index: the manifests.
+    /// The entries of an index.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub manifests: Vec<Descriptor>,
 }
 
-/// Why the documents of an image cannot be used.
+/// An unusable manifest or config.
 #[derive(Debug, thiserror::Error)]
 pub enum ImageError {
-    /// It is not what it should be.
+    /// The document cannot be parsed.
     #[error("its {what} cannot be read: {reason}")]
     Malformed {
-        /// Manifest or configuration.
+        /// The kind of document: manifest or configuration.
         what: &'static str,
-        /// What the reader says.
+        /// The parse error.
         reason: String,
     },
-    /// It is for another kind of host.
+    /// The image is for another platform.
     #[error("it is built for {has}, but this host needs {needs}; build or choose an image for {needs}")]
     OtherPlatform {
-        /// What there is.
+        /// The available platforms.
         has: String,
-        /// What is needed.
+        /// The required platform.
         needs: Platform,
     },
     /// It has too many layers.
     #[error("it has {has} layers; the limit is {max}")]
     TooManyLayers {
-        /// How many.
+        /// The number of layers.
         has: usize,
-        /// How many there may be.
+        /// The limit.
         max: usize,
     },
-    /// A layer is of a kind that cannot be unpacked.
+    /// A layer has an unsupported media type.
     #[error("its layer {digest} has the unsupported media type {kind:?}; tar, tar+gzip and tar+zstd are supported")]
     LayerKind {
-        /// Which.
+        /// The layer's digest.
         digest: Digest,
         /// Its media type.
         kind: String,
@@ -173,7 +173,7 @@ pub enum ImageError {
 }
 
 impl Manifest {
-    /// Reads a manifest or an index.
+    /// Parses a manifest or an index.
     pub fn read(bytes: &[u8]) -> Result<Self, ImageError> {
         let malformed = |reason: String| ImageError::Malformed { what: "manifest", reason };
         let manifest: Self = serde_json::from_slice(bytes).map_err(|error| malformed(error.to_string()))?;
@@ -187,7 +187,7 @@ impl Manifest {
         Ok(manifest)
     }
 
-    /// The entry of an index for a platform.
+    /// Selects the index entry for a platform.
     pub fn choose(&self, platform: &Platform) -> Result<&Descriptor, ImageError> {
         let of = |entry: &&Descriptor| {
             entry.platform.as_ref().is_some_and(|is| is.os == platform.os && is.architecture == platform.architecture)
@@ -197,7 +197,7 @@ impl Manifest {
         {
             return Ok(entry);
         }
-        // An index of one that does not say for what it is: its configuration does.
+        // A single entry without a platform is accepted here; its config states the platform.
         if let [only] = &self.manifests[..]
             && only.platform.is_none()
         {
@@ -234,7 +234,7 @@ impl Manifest {
     }
 }
 
-/// What a configuration file says: what containers do, and the digests of the unpacked layers.
+/// Parses an image config into the container defaults and the digests of the uncompressed layers.
 pub fn read_config(bytes: &[u8], platform: &Platform) -> Result<(ImageConfig, Vec<Digest>), ImageError> {
     let malformed =
         |error: serde_json::Error| ImageError::Malformed { what: "configuration", reason: error.to_string() };
@@ -247,14 +247,14 @@ pub fn read_config(bytes: &[u8], platform: &Platform) -> Result<(ImageConfig, Ve
     Ok((config.unwrap_or_default(), rootfs.map(|files| files.diff_ids).unwrap_or_default()))
 }
 
-/// Writers of Go leave null where nothing is.
+/// Deserializes `null` as the default value, because Go encodes empty values that way.
 pub(crate) fn or_default<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(
     deserializer: D,
 ) -> Result<T, D::Error> {
     Ok(Option::deserialize(deserializer)?.unwrap_or_default())
 }
 
-/// The names of an object. What they have is passed over: nothing is said there, and anything may stand there.
+/// Deserializes the keys of an object and ignores its values, which carry no meaning.
 fn names<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeSet<String>, D::Error> {
     let object: BTreeMap<String, IgnoredAny> = or_default(deserializer)?;
     Ok(object.into_keys().collect())

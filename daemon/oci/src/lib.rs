@@ -1,8 +1,8 @@
-//! Images: what they are called, the store that keeps their layers once each, and the roots of containers made of them.
+//! Container images: references, a store that keeps each layer once, and container root file systems.
 //!
-//! Talks to no registry and opens no archive itself: a short-lived helper, `nomadd-image` (`daemon/oci/helper`), pulls and
-//! unpacks, so that nothing from outside is parsed in the daemon. Knows no jobs; `driver` calls it. Blocking but for
-//! `puller`: its callers use threads that may block.
+//! This crate contacts no registry and opens no archive. The short-lived `nomadd-image` helper (`daemon/oci/helper`)
+//! pulls and unpacks, which keeps untrusted archives out of the agent. The crate knows nothing about jobs; `driver`
+//! calls it. Everything except `puller` blocks, so callers use blocking threads.
 
 pub mod artifact;
 pub mod image;

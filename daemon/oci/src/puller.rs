@@ -1,8 +1,8 @@
-//! Brings images into the store by way of the helper: how many at a time, for how long, and what came of it. Tasks that
-//! want the same image wait for each other before they take one of the places that all images share.
+//! Runs the helper to pull images, with a concurrency limit and a timeout. Tasks that need the same image queue on a
+//! per-image lock before they take one of the shared slots.
 //!
-//! A pull that nobody waits for any more (its task was stopped) is killed; when the daemon itself ends, the helper sees
-//! its request's pipe close and ends, too.
+//! A pull is killed when its task stops waiting for it. If the agent exits, the helper sees its request pipe close and
+//! exits too.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -22,9 +22,9 @@ use crate::reference::Reference;
 use crate::store::Store;
 use crate::wire::{Event, MAX_MESSAGE_BYTES, Platform, Progress, Recoverability, Request};
 
-/// How many pulls run at a time.
+/// The maximum number of concurrent pulls.
 const MAX_CONCURRENT_PULLS: usize = 6;
-/// How much of a helper's last words is kept.
+/// The number of bytes kept from a helper's standard error.
 const MAX_STDERR_BYTES: u64 = 4096;
 
 /// Pulls images.
@@ -33,16 +33,16 @@ pub struct Puller {
     helper: PathBuf,
     store: Store,
     slots: Semaphore,
-    /// By the full names of images that somebody wants just now.
+    /// The locks of the images currently requested, by full name.
     image_locks: Mutex<BTreeMap<String, Weak<ImageLock>>>,
-    /// Numbers what happens, to know what was first.
+    /// A counter that orders requests and pulls.
     sequence: AtomicU64,
 }
 
-/// Held by who brings an image of some name; has what came of the last pull.
+/// Held while an image is pulled. Stores the outcome of the last pull.
 type ImageLock = tokio::sync::Mutex<Option<Outcome>>;
 
-/// What came of a pull, for those that wanted the same before it began.
+/// The result of a pull, shared with tasks that requested the image before the pull began.
 #[derive(Debug)]
 struct Outcome {
     started_at: u64,
@@ -51,41 +51,41 @@ struct Outcome {
     result: Result<Digest, PullError>,
 }
 
-/// Why there is no image.
+/// A failed pull.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum PullError {
-    /// The helper said why.
+    /// The helper reported an error.
     #[error("{reason}")]
     Failed {
-        /// A clause for people.
+        /// The message for the user.
         reason: String,
-        /// Whether trying again can help.
+        /// Whether a retry can succeed.
         recoverability: Recoverability,
     },
-    /// It took too long.
+    /// The pull timed out.
     #[error("it did not finish within {} s (image_pull_timeout)", .0.as_secs())]
     TimedOut(Duration),
-    /// The helper does not run.
+    /// The helper could not be started.
     #[error("cannot run {}", helper.display())]
     Helper {
-        /// Its program.
+        /// The helper's path.
         helper: PathBuf,
-        /// The system's reason.
+        /// The underlying error.
         #[source]
         source: Arc<std::io::Error>,
     },
-    /// The helper ended without an answer.
+    /// The helper exited without a response.
     #[error("the image helper exited without a result ({status}){stderr_text}")]
     NoResponse {
-        /// How.
+        /// The exit status.
         status: String,
-        /// What it wrote to its standard error.
+        /// The helper's standard error.
         stderr_text: String,
     },
 }
 
 impl PullError {
-    /// Whether trying again can help.
+    /// Returns whether a retry can succeed.
     pub fn recoverability(&self) -> Recoverability {
         match self {
             Self::Failed { recoverability, .. } => *recoverability,
@@ -95,34 +95,34 @@ impl PullError {
 }
 
 impl Puller {
-    /// With the helper's program.
+    /// Creates a puller that runs `helper` to fill `store`.
     pub fn new(helper: PathBuf, store: Store) -> Self {
         let slots = Semaphore::new(MAX_CONCURRENT_PULLS);
         Self { helper, store, slots, image_locks: Mutex::default(), sequence: AtomicU64::new(0) }
     }
 
-    /// The helper's program.
+    /// Returns the helper's path.
     pub fn helper(&self) -> &std::path::Path {
         &self.helper
     }
 
-    /// The store that it fills.
+    /// Returns the image store.
     pub fn store(&self) -> &Store {
         &self.store
     }
 
-    /// The digest of an image's manifest, if all of the image is in the store.
+    /// Returns the manifest digest if the complete image is in the store.
     pub async fn find(&self, reference: &Reference, platform: &Platform) -> Option<Digest> {
         let (store, reference, platform) = (self.store.clone(), reference.clone(), platform.clone());
         let found = tokio::task::spawn_blocking(move || store.find(&reference, &platform)).await;
         Some(found.ok()?.ok()??.manifest)
     }
 
-    /// Pulls an image, or loads it from an archive; answers the digest of its manifest. With `fresh` the registry is asked,
-    /// or the archive read, also when there is an image of that name by the time it is its turn.
+    /// Pulls an image, or loads it from an archive, and returns its manifest digest. With `force_pull`, the registry or
+    /// archive is consulted even if the image is already stored.
     ///
     /// # Errors
-    /// What the registry, the image or the disk did not do.
+    /// Fails on a registry error, an invalid image or a disk error.
     pub async fn pull(
         &self,
         request: &Request,
@@ -141,7 +141,7 @@ impl Puller {
         {
             return Ok(manifest);
         }
-        // What began later has seen all that this one would see. With other credentials the answer may be another one.
+        // A pull that began after this request is recent enough to share, unless it used different credentials.
         let is_same = |last: &&Outcome| {
             last.started_at > requested_at && last.request == *request && last.max_duration == max_duration
         };
@@ -149,26 +149,26 @@ impl Puller {
             return same.result.clone();
         }
         let (started_at, result) = {
-            // Never closed. Its own time begins when it is its turn.
+            // The semaphore is never closed. The timeout starts once the slot is acquired.
             let _slot = self.slots.acquire().await.ok();
             let started_at = self.sequence.fetch_add(1, Ordering::Relaxed);
             let pull = self.run(request, archive, progress);
             (started_at, timeout(max_duration, pull).await.unwrap_or(Err(PullError::TimedOut(max_duration))))
         };
-        // Archives of different tasks may hold different images by one name.
+        // Different tasks' archives may contain different images under the same name.
         let is_shared = matches!(request, Request::Pull { .. });
         *last =
             is_shared.then(|| Outcome { started_at, request: request.clone(), max_duration, result: result.clone() });
         drop(last);
         if result.is_err() {
             let store = self.store.clone();
-            // It only saves room: what is left now goes with the next removal.
+            // This only frees space early. The next garbage collection removes any leftovers.
             drop(tokio::task::spawn_blocking(move || store.remove_partial_layers()).await);
         }
         result
     }
 
-    /// The turn of a name, the same one for all that want it now.
+    /// Returns the lock shared by all current requests for an image name.
     fn image_lock(&self, name: &str) -> Arc<ImageLock> {
         let mut image_locks = self.image_locks.lock().unwrap_or_else(PoisonError::into_inner);
         image_locks.retain(|_, image_lock| image_lock.strong_count() > 0);
@@ -191,13 +191,13 @@ impl Puller {
         let mut command = Command::from(crate::locate::command(&self.helper));
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
         match archive {
-            // Nothing of it is secret.
+            // A load request contains no secrets, so it can be an argument.
             Some(archive) => command.arg("load").arg(&text).stdin(archive),
             None => command.arg("pull").stdin(Stdio::piped()),
         };
         let mut child = KillOnDrop(Some(command.spawn().map_err(fail)?));
         let Some(of_child) = &mut child.0 else { return Err(fail(std::io::ErrorKind::BrokenPipe.into())) };
-        // Kept open as long as somebody waits.
+        // Closing this pipe cancels the pull.
         let mut waiting = of_child.stdin.take();
         let Some(stdout) = of_child.stdout.take() else { return Err(fail(std::io::ErrorKind::BrokenPipe.into())) };
         if let Some(stdin) = &mut waiting {
@@ -216,7 +216,7 @@ impl Puller {
             match serde_json::from_slice(&line) {
                 Ok(Event::Progress(so_far)) => progress(so_far),
                 Ok(Event::Ready { manifest }) => {
-                    // It still writes to the disk what it has unpacked; nobody waits for that.
+                    // The helper is still syncing the layers. Let it finish in the background.
                     drop(child.0.take());
                     return Ok(manifest);
                 }
@@ -229,23 +229,23 @@ impl Puller {
     }
 }
 
-/// Ends a helper that nobody waits for any more.
+/// Kills the helper when the pull is dropped.
 struct KillOnDrop(Option<Child>);
 
 impl Drop for KillOnDrop {
     fn drop(&mut self) {
         if let Some(child) = &mut self.0 {
-            // One that has ended needs no telling.
+            // The helper may have exited already.
             drop(child.start_kill());
         }
     }
 }
 
-/// What to say of a helper that ended without an answer.
+/// Builds the error for a helper that exited without a response.
 async fn unexpected_exit(mut child: Child) -> PullError {
     let mut stderr_text = Vec::new();
     if let Some(stderr) = child.stderr.take() {
-        // What cannot be read is not said.
+        // On a read error, report what was read so far.
         drop(stderr.take(MAX_STDERR_BYTES).read_to_end(&mut stderr_text).await);
     }
     let status = child.wait().await.map_or_else(|error| error.to_string(), |status| status.to_string());

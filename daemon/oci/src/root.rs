@@ -1,8 +1,8 @@
-//! The root of a container: an overlay of an image's layers with a folder of its own on top; where the host has no
-//! overlayfs, a copy of the layers.
+//! A container's root file system: an overlay of the image's layers with a writable upper directory, or a copy of the
+//! layers on hosts without overlayfs.
 //!
-//! Everything of a root is below `roots/ID` of the store: `record.json` (which image, so that it stays), `upper`, `work`,
-//! `root`. What an agent leaves behind when it is killed is found there and released by the next one.
+//! Each root lives in `roots/ID` of the store: `record.json` (which protects the image from garbage collection),
+//! `upper`, `work` and `root`. The next agent releases roots that a killed agent left behind.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -21,7 +21,7 @@ use crate::image::Image;
 use crate::store::{Store, StoreError, remove_tree, system};
 use crate::wire;
 
-/// The longest name of a root.
+/// The maximum length of a root's ID.
 const MAX_ID_BYTES: usize = 240;
 
 /// The root of a container.
@@ -29,48 +29,48 @@ const MAX_ID_BYTES: usize = 240;
 pub struct Root {
     /// The directory that becomes `/`.
     pub path: PathBuf,
-    /// How it was made.
+    /// How the layers were combined.
     pub layering: Layering,
 }
 
-/// How a root is made of layers.
+/// The method of combining layers into a root.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Layering {
-    /// By overlayfs.
+    /// An overlayfs mount.
     Overlay,
-    /// By copying.
+    /// A copy of the layers.
     Copy,
 }
 
-/// Why there is no root.
+/// An error in creating or releasing a root.
 #[derive(Debug, thiserror::Error)]
 pub enum RootError {
-    /// Its name cannot be one of a file.
+    /// The ID is not a valid file name.
     #[error("{0:?} is not a valid name for a container's root file system")]
     Id(String),
-    /// The system refuses.
+    /// A store operation failed.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// Neither overlay nor copy.
+    /// Both the overlay mount and the copy failed.
     #[error("this host cannot mount the image's layers with overlayfs ({overlay}), and copying them failed: {copy}")]
     Layers {
-        /// What the kernel said of the overlay.
+        /// The overlay mount's error.
         overlay: io::Error,
-        /// What went wrong with the copy.
+        /// The copy's error.
         copy: String,
     },
-    /// It cannot be unmounted.
+    /// The root cannot be unmounted.
     #[error("cannot unmount {}", path.display())]
     Unmount {
         /// The mount point.
         path: PathBuf,
-        /// The system's reason.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
 }
 
-/// What is noted of a root.
+/// The persisted record of a root.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
     pub manifest: Digest,
@@ -78,7 +78,8 @@ pub(crate) struct Record {
 }
 
 impl Record {
-    /// Of all roots. One that cannot be read is an error: what it uses would count as unused.
+    /// Reads the records of all roots. An unreadable record is an error, because its image would otherwise count as
+    /// unused.
     pub(crate) fn all(store: &Store) -> Result<Vec<Self>, StoreError> {
         let roots = store.root().join("roots");
         let mut all = Vec::new();
@@ -89,7 +90,7 @@ impl Record {
         Ok(all)
     }
 
-    /// Of the root in a folder; none where that is half made, or half removed.
+    /// Reads the record in a root's directory. Returns `None` for a partly created or partly removed root.
     fn read(directory: &Path) -> io::Result<Option<Self>> {
         match fs::read(directory.join("record.json")) {
             Ok(text) => Ok(serde_json::from_slice(&text).ok()),
@@ -109,12 +110,13 @@ impl Record {
     }
 }
 
-/// Makes the root of a container anew. To be called with a hold on the store since the image was found.
+/// Creates a container's root, replacing any previous one. The caller must have held a store lock since it found the
+/// image.
 ///
-/// `helper` is `nomadd-image`, for the copy; `wanted` is `Copy` where an overlay is not to be tried.
+/// `helper` is the path of `nomadd-image`, used for copying. If `wanted` is `Copy`, no overlay is attempted.
 pub fn make(store: &Store, id: &str, image: &Image, helper: &Path, wanted: Layering) -> Result<Root, RootError> {
     release(store, id)?;
-    // Half of one would keep the image, too. What cannot go now goes when the next agent starts.
+    // A partial root would keep the image in use. If the cleanup fails, the next agent start repeats it.
     assemble(&directory(store, id)?, image, helper, wanted).inspect_err(|_| drop(release(store, id)))
 }
 
@@ -149,24 +151,25 @@ fn assemble(directory: &Path, image: &Image, helper: &Path, wanted: Layering) ->
     }
 }
 
-/// Removes the root of a container that has ended, and notes that its image was used until now; nothing there is no error.
+/// Removes the root of a finished container and updates its image's last use. A missing root is not an error.
 pub fn release(store: &Store, id: &str) -> Result<(), RootError> {
     let directory = directory(store, id)?;
     let root = directory.join("root");
     unmount(&root)?;
-    // Before the record goes: a removal of images that comes in between finds one or the other.
+    // Update the last use before removing the record, so that a concurrent garbage collection sees at least one of
+    // them.
     if let Ok(Some(record)) = Record::read(&directory) {
         store.mark_used(&record.manifest);
     }
     Ok(remove_tree(&directory).map_err(system("remove", &directory))?)
 }
 
-/// The folder that a root is in, with what else is kept of its container.
+/// Returns the directory that holds a container's root and its other files.
 pub fn container_directory(store: &Store, id: &str) -> Result<PathBuf, RootError> {
     directory(store, id)
 }
 
-/// The names of all roots.
+/// Lists the IDs of all roots.
 pub fn list(store: &Store) -> Vec<String> {
     let entries = fs::read_dir(store.root().join("roots")).into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
@@ -179,25 +182,26 @@ fn directory(store: &Store, id: &str) -> Result<PathBuf, RootError> {
     Ok(store.root().join("roots").join(id))
 }
 
-/// Mounts an overlay. Paths are handed over as open files: the options of a mount have room for 4095 bytes, in which commas
-/// and colons have a meaning.
+/// Mounts an overlay. Directories are passed as descriptors, because mount options are limited to 4095 bytes and treat
+/// commas and colons specially.
 fn overlay(image: &Image, upper: &Path, work: &Path, root: &Path) -> io::Result<()> {
     let open = |path: &Path| -> io::Result<OwnedFd> {
         Ok(rustix::fs::open(path, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?)
     };
     let name = |file: &OwnedFd| format!("/proc/self/fd/{}", file.as_raw_fd());
     let empty;
-    // The kernel takes no folder twice, and images have layers that are alike. The upper one hides all that the lower one shows.
+    // The kernel rejects duplicate lower directories, but images can repeat a layer. Its highest occurrence hides the
+    // lower ones.
     let mut seen = BTreeSet::new();
     let lower = image.directories.iter().rev().filter(|path| seen.insert(*path));
     let mut layers: Vec<OwnedFd> = lower.map(|path| open(path)).collect::<io::Result<_>>()?;
     if layers.is_empty() {
-        // An image from scratch.
+        // An image without layers.
         empty = root.with_file_name("empty");
         fs::create_dir(&empty)?;
         layers.push(open(&empty)?);
     }
-    // The kernel shows the attributes of the folder on top: they are to be the image's.
+    // The overlay's root shows the upper directory's metadata, so copy it from the image.
     if let Some(top) = image.directories.last() {
         let metadata = fs::metadata(top)?;
         std::os::unix::fs::chown(upper, Some(metadata.uid()), Some(metadata.gid()))?;
@@ -210,7 +214,7 @@ fn overlay(image: &Image, upper: &Path, work: &Path, root: &Path) -> io::Result<
         let options = std::ffi::CString::new(options)?;
         Ok(rustix::mount::mount("overlay", root, "overlay", MountFlags::empty(), Some(options.as_c_str()))?)
     };
-    // What a container writes goes with it: syncing it is for nothing. Kernels before 5.10 do not know the word.
+    // `volatile` skips syncs, since the upper directory is discarded anyway. Kernels before 5.10 reject the option.
     mount(format!("{options},volatile")).or_else(|error| match error.raw_os_error() {
         Some(code) if code == rustix::io::Errno::INVAL.raw_os_error() => mount(options),
         _ => Err(error),
@@ -260,7 +264,7 @@ mod tests {
             path.push("d".repeat(100));
         }
         let store = Store::open(path).unwrap();
-        // Paths have at most 4095 bytes: the folder can be made, and no file in it.
+        // With the 4095-byte path limit, the directory can be created but no file in it.
         let id = "a".repeat(4090 - store.root().join("roots/").as_os_str().len());
         let (layers, directories, config) = (Vec::new(), Vec::new(), ImageConfig::default());
         let image = Image { manifest: Digest::of(b""), layers, directories, config };

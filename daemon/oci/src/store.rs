@@ -1,10 +1,11 @@
-//! The store: manifests and configurations as blobs by digest, each layer unpacked once, names, and who uses what.
+//! The image store: manifests and configs as blobs by digest, each layer unpacked once, image names, and their users.
 //!
-//! Several processes use it at a time (the daemon and its helpers); locks of files keep them apart: `lock` is held shared
-//! by whoever adds or uses something and alone by who takes something out, `locks/DIGEST` alone by who unpacks that layer
-//! and shared by who pulls the image of that manifest, which needs `lock` only at its beginning and end. All is written
-//! beside and renamed. A layer counts only with `about.json`; one that a power cut may have torn (not noted as
-//! synced, and of an earlier boot) is removed when the store is opened.
+//! The agent and its helpers share the store through file locks. `lock` is held shared to add or use data, and
+//! exclusively to remove it. `locks/DIGEST` is held exclusively to unpack that layer, or shared to pull the image of
+//! that manifest; a pull therefore needs `lock` only at its start and end.
+//!
+//! Everything is written to a temporary path and renamed. A layer is valid only with its `about.json`. Layers from an
+//! earlier boot that are not marked as synced may be torn by a power failure and are removed when the store is opened.
 
 mod collect;
 mod files;
@@ -28,31 +29,31 @@ pub use collect::{Collected, Policy};
 pub use files::remove_tree;
 pub use lease::PullLease;
 
-/// The folders from which everything goes that the store does not know.
+/// The directories from which the store removes unknown entries.
 const MANAGED_DIRECTORIES: [&str; 6] = ["layers", "blobs", "names", "locks", "tmp", "roots"];
 
-/// A store; a clone is the same one.
+/// A handle to an image store. Clones refer to the same store.
 #[derive(Debug, Clone)]
 pub struct Store {
     root: PathBuf,
     boot: String,
 }
 
-/// What the store cannot do.
+/// A failed store operation.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// The system refuses.
+    /// A file system operation failed.
     #[error("cannot {what} {}", path.display())]
     System {
-        /// What was tried.
+        /// The operation.
         what: &'static str,
-        /// With what.
+        /// The affected path.
         path: PathBuf,
-        /// The system's reason.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
-    /// Files of somebody else are where the store would remove them.
+    /// A managed directory contains foreign files, which the store would remove.
     #[error(
         "{} is needed for the image store, but contains files of another program: move them, or change \
          client.alloc_dir",
@@ -61,37 +62,38 @@ pub enum StoreError {
     Foreign(PathBuf),
 }
 
-/// While one is there, nothing is removed of what it is for: the store, an image, a layer or a volume.
+/// A lock that protects the store, an image, a layer or a volume from removal until it is dropped.
 #[derive(Debug)]
 pub struct StoreLock {
     lock: File,
 }
 
-/// What is noted beside a layer.
+/// The metadata stored with a layer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LayerMetadata {
-    /// Bytes of its files.
+    /// The total size of its files.
     pub bytes: u64,
-    /// Files, folders and links.
+    /// The number of files, directories and links.
     pub entries: u64,
-    /// The boot of the host in which it was written.
+    /// The host's boot ID when the layer was written.
     pub boot: String,
 }
 
 /// A name of an image.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Name {
-    /// The full name.
+    /// The full image reference.
     pub name: String,
-    /// The manifest that it means.
+    /// The manifest that the name refers to.
     pub manifest: Digest,
-    /// What its registry means by it: that, or an index of several. None: earlier releases do not say, and archives have no registry.
+    /// The digest that the registry resolves the name to: the manifest or a multi-platform index. `None` for archives
+    /// and for names written by earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remote: Option<Digest>,
 }
 
 impl StoreLock {
-    /// From now on others use the store as well; none of them removes anything.
+    /// Downgrades to a shared lock, which admits other users but no removal.
     fn share(&self) -> io::Result<()> {
         Ok(rustix::fs::flock(&self.lock, FlockOperation::LockShared)?)
     }
@@ -102,12 +104,12 @@ pub(crate) fn system(what: &'static str, path: &Path) -> impl FnOnce(io::Error) 
     move |source| StoreError::System { what, path, source }
 }
 
-/// The lock of a layer, or of the image of a manifest.
+/// Returns the lock file name for a layer or manifest digest.
 fn lock_name(digest: &Digest) -> String {
     format!("locks/{}", digest.hex())
 }
 
-/// Notes that an image was used now, at its name's file.
+/// Records an image's last use as the modification time of its name file.
 fn touch(name: &Path) {
     let noted = File::options().write(true).open(name).and_then(|file| file.set_modified(SystemTime::now()));
     if let Err(error) = noted {
@@ -116,8 +118,8 @@ fn touch(name: &Path) {
 }
 
 impl Store {
-    /// Opens a store, which is made if there is none. What a power cut or a killed helper left half done is taken out,
-    /// and removed on a thread: that may take minutes.
+    /// Opens or creates a store. Data left incomplete by a power failure or a killed helper is moved to the trash and
+    /// deleted on a background thread, which may take minutes.
     pub fn open(root: impl Into<PathBuf>) -> Result<Self, StoreError> {
         let store = Self::at(root);
         if let Some(path) = store.foreign_directory() {
@@ -134,14 +136,15 @@ impl Store {
             if !trash.is_empty() {
                 hold.share().map_err(system("lock", &store.root))?;
                 let remove = move || collect::empty_trash(&trash, hold);
-                // Without a thread it goes with the next removal of images.
+                // If the thread cannot be started, the next garbage collection empties the trash.
                 drop(std::thread::Builder::new().name("images".into()).spawn(remove));
             }
         }
         Ok(store)
     }
 
-    /// A folder that has files though no store was opened here: a store has its lock before anything else is in it.
+    /// Finds a non-empty managed directory in a location that was never a store. A store creates its lock file before
+    /// anything else.
     fn foreign_directory(&self) -> Option<PathBuf> {
         if self.root.join("lock").exists() {
             return None;
@@ -150,41 +153,41 @@ impl Store {
         MANAGED_DIRECTORIES.iter().map(|name| self.root.join(name)).find(has_files)
     }
 
-    /// The store in a directory that `open` has made.
+    /// Returns a handle to a store that `open` has already created.
     pub fn at(root: impl Into<PathBuf>) -> Self {
         let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
         Self { root: root.into(), boot: boot.trim().to_owned() }
     }
 
-    /// Its directory.
+    /// Returns the store's directory.
     pub fn root(&self) -> &Path {
         &self.root
     }
 
-    /// Keeps everything where it is until the hold is dropped; waits while something is taken out.
+    /// Prevents all removal until the lock is dropped. Blocks while a removal is in progress.
     pub fn lock_shared(&self) -> Result<StoreLock, StoreError> {
         self.take("lock", FlockOperation::LockShared)
     }
 
-    /// Keeps one image until the hold is dropped: its manifest, which is here, and the layers that it names, as they come.
-    /// To be called with a hold on the store, which is not needed afterwards.
+    /// Protects one image's stored manifest and its layers, including those not yet pulled, until the lock is dropped.
+    /// The caller must hold a store lock and may release it afterwards.
     pub fn pin_image(&self, manifest: &Digest) -> Result<StoreLock, StoreError> {
         self.take(&lock_name(manifest), FlockOperation::LockShared)
     }
 
-    /// The store for oneself, if nobody else has it.
+    /// Locks the store exclusively, or returns `None` if it is in use.
     fn try_lock_exclusive(&self) -> Result<Option<StoreLock>, StoreError> {
         self.try_lock("lock")
     }
 
-    /// One layer for oneself: blocks while another process unpacks it. To be called with a hold on the store or on an image
-    /// that has the layer.
+    /// Locks a layer exclusively, blocking while another process unpacks it. The caller must hold a lock on the store
+    /// or on an image that contains the layer.
     pub fn lock_layer(&self, digest: &Digest) -> Result<StoreLock, StoreError> {
         self.take(&lock_name(digest), FlockOperation::LockExclusive)
     }
 
-    /// One named volume for oneself: blocks while another task makes it. The lock lies beside the volume, since those of
-    /// layers go with the layers.
+    /// Locks a named volume exclusively, blocking while another task creates it. The lock file is next to the volume,
+    /// because `locks` is cleaned up with the layers.
     pub fn lock_volume(&self, name: &str) -> Result<StoreLock, StoreError> {
         self.take(&format!("volumes/.{name}.lock"), FlockOperation::LockExclusive)
     }
@@ -196,7 +199,7 @@ impl Store {
         Ok(StoreLock { lock })
     }
 
-    /// A lock for oneself; none while somebody has it.
+    /// Takes an exclusive lock, or returns `None` if it is held.
     fn try_lock(&self, name: &str) -> Result<Option<StoreLock>, StoreError> {
         let lock = self.lock(name)?;
         match rustix::fs::flock(&lock, FlockOperation::NonBlockingLockExclusive) {
@@ -213,14 +216,14 @@ impl Store {
         options.open(&path).map_err(system("open", &path))
     }
 
-    /// Keeps a manifest or a configuration.
+    /// Stores a manifest or config.
     pub fn put_blob(&self, bytes: &[u8]) -> Result<Digest, StoreError> {
         let digest = Digest::of(bytes);
         files::write(&self.root.join("tmp"), &self.blob_path(&digest), bytes)?;
         Ok(digest)
     }
 
-    /// A manifest or a configuration; none if it is not there or is not what its name says.
+    /// Reads a manifest or config. Returns `None` if it is missing or does not match its digest.
     pub fn blob(&self, digest: &Digest) -> Option<Vec<u8>> {
         let bytes = files::read(&self.blob_path(digest), image::MAX_DOCUMENT_BYTES).ok()?;
         (Digest::of(&bytes) == *digest).then_some(bytes)
@@ -234,18 +237,18 @@ impl Store {
         self.root.join("layers").join(digest.hex())
     }
 
-    /// Where the files of a layer are.
+    /// Returns the directory with a layer's files.
     pub fn layer(&self, digest: &Digest) -> PathBuf {
         self.layer_path(digest).join("fs")
     }
 
-    /// What is noted of a layer; none if it is not there.
+    /// Returns a layer's metadata, or `None` if the layer is missing.
     pub fn layer_metadata(&self, digest: &Digest) -> Option<LayerMetadata> {
         let bytes = files::read(&self.layer_path(digest).join("about.json"), 4096).ok()?;
         serde_json::from_slice(&bytes).ok()
     }
 
-    /// An empty directory to unpack a layer into, made anew. To be called with the layer's lock.
+    /// Creates an empty directory to unpack a layer into. The caller must hold the layer's lock.
     pub fn begin_layer(&self, digest: &Digest) -> Result<PathBuf, StoreError> {
         let path = self.unfinished(digest);
         remove_tree(&path).map_err(system("remove", &path))?;
@@ -255,7 +258,7 @@ impl Store {
         Ok(path.join("fs"))
     }
 
-    /// Makes a layer that was unpacked one of the store. To be called with the layer's lock.
+    /// Commits an unpacked layer to the store. The caller must hold the layer's lock.
     pub fn finish_layer(&self, digest: &Digest, bytes: u64, entries: u64) -> Result<(), StoreError> {
         let (from, to) = (self.unfinished(digest), self.layer_path(digest));
         let about = LayerMetadata { bytes, entries, boot: self.boot.clone() };
@@ -266,7 +269,7 @@ impl Store {
         fs::rename(&from, &to).map_err(system("rename", &from))
     }
 
-    /// Removes what was unpacked of a layer that came to nothing.
+    /// Removes a partly unpacked layer.
     pub fn abandon_layer(&self, digest: &Digest) {
         if let Err(error) = remove_tree(&self.unfinished(digest)) {
             tracing::warn!(%error, %digest, "cannot remove a partially unpacked layer");
@@ -277,7 +280,7 @@ impl Store {
         self.root.join("tmp").join(digest.hex())
     }
 
-    /// Writes layers to the disk of which that is not noted yet, and notes it: from now on they outlive a boot.
+    /// Syncs unsynced layers to disk and marks them, so that they survive a reboot.
     pub fn sync(&self, layers: &[Digest]) -> Result<(), StoreError> {
         let notes = layers.iter().map(|digest| self.layer_path(digest).join("synced"));
         let missing: Vec<PathBuf> = notes.filter(|path| !path.exists()).collect();
@@ -295,7 +298,7 @@ impl Store {
         Ok(())
     }
 
-    /// Gives an image a name, which meant another one before or nothing.
+    /// Points a name at an image, replacing any previous target.
     pub fn put_name(&self, reference: &Reference, manifest: Digest, remote: Option<Digest>) -> Result<(), StoreError> {
         let name = Name { name: reference.to_string(), manifest, remote };
         let path = self.name_path(reference);
@@ -307,13 +310,13 @@ impl Store {
         self.root.join("names").join(Digest::of(reference.to_string().as_bytes()).hex())
     }
 
-    /// What is noted of a name, if it was given to an image.
+    /// Returns the stored record of a name.
     pub fn name(&self, reference: &Reference) -> Option<Name> {
         let text = files::read(&self.name_path(reference), 64 << 10).ok()?;
         serde_json::from_slice(&text).ok().filter(|name: &Name| name.name == reference.to_string())
     }
 
-    /// The image of a name, if all of it is here; notes that it was used now.
+    /// Returns the image with this name if it is complete, and updates its last use.
     pub fn find(&self, reference: &Reference, platform: &Platform) -> Result<Option<Image>, ImageError> {
         let Some(name) = self.name(reference) else { return Ok(None) };
         let found = self.image(&name.manifest, platform)?;
@@ -323,7 +326,7 @@ impl Store {
         Ok(found)
     }
 
-    /// The image of a manifest, if all of it is here.
+    /// Returns the image of a manifest if it is complete.
     pub fn image(&self, manifest: &Digest, platform: &Platform) -> Result<Option<Image>, ImageError> {
         let Some(text) = self.blob(manifest) else { return Ok(None) };
         let read = Manifest::read(&text)?;
@@ -337,7 +340,7 @@ impl Store {
         Ok(Some(Image { manifest: *manifest, layers, directories, config }))
     }
 
-    /// The directory of a named volume, below the store; its name must have been checked.
+    /// Returns the directory of a named volume. The name must have been validated.
     pub fn volume(&self, name: &str) -> PathBuf {
         self.root.join("volumes").join(name)
     }
@@ -386,7 +389,7 @@ mod tests {
         fs::write(theirs.join("photo"), "x").unwrap();
         assert!(matches!(Store::open(directory.path()), Err(StoreError::Foreign(path)) if path == theirs));
         assert!(theirs.join("photo").exists());
-        // What has another name is in nobody's way, as on a disk that is there for images alone.
+        // Entries outside the managed directories are allowed, as on a dedicated disk.
         fs::rename(&theirs, &beside).unwrap();
         Store::open(directory.path()).unwrap();
         Store::open(directory.path()).unwrap();
@@ -403,13 +406,13 @@ mod tests {
         let (whole, whole_layer) = put(&store, "whole", 1);
         store.sync(&[whole_layer]).unwrap();
         store.begin_layer(&Digest::of(b"unfinished")).unwrap();
-        // While a helper works, nothing is touched.
+        // Nothing is removed while a helper holds the store.
         let hold = store.lock_shared().unwrap();
         let store = Store::open(&root).unwrap();
         assert!(store.find(&torn, &amd64()).unwrap().is_some());
         drop(hold);
         let store = Store::open(&root).unwrap();
-        // Who removes it lets go of the store when it is gone.
+        // The background removal releases the store lock when it is done.
         rustix::fs::flock(store.lock("lock").unwrap(), FlockOperation::LockExclusive).unwrap();
         assert_eq!(store.find(&torn, &amd64()).unwrap(), None);
         assert!(!store.layer_path(&torn_layer).exists());
@@ -455,7 +458,7 @@ mod tests {
         let (_, trash, _hold) = store.unlink_garbage(&policy, SystemTime::now()).unwrap().unwrap();
         assert!(!store.layer(&layer).exists());
         rustix::fs::flock(store.lock("lock").unwrap(), FlockOperation::NonBlockingLockShared).unwrap();
-        // It may even come again.
+        // The same layer can be unpacked again meanwhile.
         store.begin_layer(&layer).unwrap();
         assert!(trash[0].join("fs/file").exists());
         assert_eq!(store.collect(&policy, SystemTime::now()).unwrap(), None, "one removes at a time");
@@ -470,7 +473,7 @@ mod tests {
         let left = store.trash_partial_layers();
         store.begin_layer(&layer).unwrap();
         assert!(left[0].join("fs/file").exists());
-        // An agent that is killed meanwhile leaves it to the next one.
+        // If the agent is killed now, the next one empties the trash.
         let both = store.trash_partial_layers();
         assert!(both.len() == 2 && both.contains(&left[0]), "{both:?}");
     }
@@ -487,7 +490,7 @@ mod tests {
         let policy = Policy { delay: Some(Duration::ZERO), max_bytes: None };
         for path in [record, store.name_path(&reference), manifest, about.clone()] {
             fs::rename(&path, &aside).unwrap();
-            // A link to itself is there, and cannot be opened.
+            // A symlink loop exists but cannot be opened.
             std::os::unix::fs::symlink(&path, &path).unwrap();
             if path == about {
                 Store::open(&root).unwrap();

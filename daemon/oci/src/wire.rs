@@ -1,7 +1,6 @@
-//! What the daemon says to its helper `nomadd-image` and hears from it: one request on its standard input, one line of
-//! JSON per event on its standard output. Both are of the same build; the format needs no versions.
+//! The protocol between the agent and `nomadd-image`: one request on standard input, and one JSON line per event on
+//! standard output. Both sides come from the same build, so the format is not versioned.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 
@@ -9,10 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::digest::Digest;
 
-/// The longest request or event, in bytes.
+/// The size limit of a request or event, in bytes.
 pub const MAX_MESSAGE_BYTES: usize = 256 << 10;
 
-/// Which of an image's variants is meant.
+/// The platform of an image.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Platform {
     /// `linux`.
@@ -25,7 +24,7 @@ pub struct Platform {
 }
 
 impl Platform {
-    /// Of this host.
+    /// Returns this host's platform.
     pub fn host() -> Self {
         let architecture = match std::env::consts::ARCH {
             "x86_64" => "amd64",
@@ -37,7 +36,7 @@ impl Platform {
         Self { os: "linux".to_owned(), architecture: architecture.to_owned(), variant: String::new() }
     }
 
-    /// Orders the variants of an architecture by what they demand of a processor; the baseline is the lowest.
+    /// Returns a sort key that orders an architecture's variants by their CPU requirements, with the baseline lowest.
     pub fn level(&self) -> Vec<u32> {
         let numbers = self.variant.trim_start_matches('v').split('.').filter(|number| !number.is_empty());
         numbers.map(|number| number.parse().unwrap_or(u32::MAX)).collect()
@@ -50,7 +49,7 @@ impl fmt::Display for Platform {
     }
 }
 
-/// A text that is not shown.
+/// A string that is redacted in debug output.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Secret(pub String);
@@ -61,24 +60,24 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Where the credentials for a registry come from, the first that has some.
+/// The sources of registry credentials, in order of precedence.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Credentials {
-    /// The job's own: user and password.
+    /// The user name and password from the task's `auth` block.
     #[serde(rename = "own")]
     pub task_auth: Option<(String, Secret)>,
     /// A file in the format of Docker's `config.json`.
     pub file: Option<PathBuf>,
-    /// `NAME` of a program `docker-credential-NAME`.
+    /// The `NAME` of a credential helper `docker-credential-NAME`.
     pub helper: Option<String>,
-    /// Whether to go on without any when file or helper fail.
+    /// Whether to continue anonymously if the file or the helper fails.
     pub soft_fail: bool,
 }
 
-/// How a registry is reached.
+/// The connection settings for a registry.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RegistryAccess {
-    /// Registries that may speak plain HTTP and whose certificates are not checked: `HOST`, `HOST:PORT` or `ADDRESS/BITS`.
+    /// Registries for which plain HTTP and unverified certificates are allowed: `HOST`, `HOST:PORT` or `ADDRESS/BITS`.
     pub insecure: Vec<String>,
     /// Directories with a subdirectory `HOST[:PORT]` of certificates for each registry.
     pub certs_dirs: Vec<PathBuf>,
@@ -86,16 +85,16 @@ pub struct RegistryAccess {
     pub mirrors: Vec<String>,
 }
 
-/// What an image may hold at most.
+/// The size limits of an image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
-    /// Unpacked bytes of a layer.
+    /// The maximum unpacked size of a layer, in bytes.
     pub layer_bytes: u64,
-    /// Files, folders and links of a layer.
+    /// The maximum number of files, directories and links in a layer.
     pub layer_entries: u64,
-    /// Layers.
+    /// The maximum number of layers.
     pub layers: usize,
-    /// Bytes that stay free on the disk of the store.
+    /// The space that must stay free on the store's disk, in bytes.
     #[serde(rename = "keep_free")]
     pub min_free_bytes: u64,
 }
@@ -106,122 +105,119 @@ impl Default for Limits {
     }
 }
 
-/// What the helper is to do.
+/// A request to the helper.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
     /// Pull an image from its registry.
     Pull {
         /// The store's directory.
         store: PathBuf,
-        /// Its full name.
+        /// The full image reference.
         reference: String,
-        /// Which variant.
+        /// The platform to pull.
         platform: Platform,
-        /// Where credentials come from.
+        /// The sources of credentials.
         credentials: Credentials,
-        /// How its registry is reached.
+        /// The connection settings.
         access: RegistryAccess,
-        /// After how many milliseconds without a byte a registry is given up.
+        /// The time without data after which the pull fails, in milliseconds.
         #[serde(rename = "patience_ms")]
         idle_timeout_ms: u64,
-        /// What it may hold.
+        /// The size limits.
         limits: Limits,
     },
-    /// Take an image out of an archive of `docker save` or of an OCI layout, which is the helper's standard input; the
-    /// request is its argument then.
+    /// Load an image from a `docker save` or OCI layout archive. The archive is the helper's standard input, and the
+    /// request is its argument.
     Load {
         /// The store's directory.
         store: PathBuf,
-        /// The full name that the image shall have.
+        /// The full reference to store the image under.
         reference: String,
-        /// Which variant.
+        /// The platform to load.
         platform: Platform,
-        /// What it may hold.
+        /// The size limits.
         limits: Limits,
     },
 }
 
-/// How far a pull is.
+/// The progress of a pull.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
-    /// Layers that the image has.
+    /// The total number of layers.
     pub layers: usize,
-    /// Layers that are there.
+    /// The number of finished layers.
     pub layers_done: usize,
-    /// Bytes to come, as the manifest says.
+    /// The total download size according to the manifest.
     pub bytes: u64,
-    /// Bytes that came.
+    /// The number of bytes received.
     pub bytes_done: u64,
 }
 
-/// Whether trying again can help.
+/// Whether a retry can succeed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Recoverability {
-    /// It may.
+    /// A retry may succeed.
     #[serde(rename = "Worthwhile")]
     Recoverable,
-    /// It cannot.
+    /// A retry cannot succeed.
     #[serde(rename = "Pointless")]
     Unrecoverable,
 }
 
-/// What the helper says.
+/// An event from the helper.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Event {
-    /// How far it is.
+    /// The pull's progress.
     Progress(Progress),
     /// The image is in the store.
     Ready {
         /// The digest of its manifest.
         manifest: Digest,
     },
-    /// It came to nothing.
+    /// The request failed.
     Failed {
-        /// A clause for people: what, where, which value, what next.
+        /// The message for the user, with the cause and the remedy.
         reason: String,
-        /// Whether trying again can help.
+        /// Whether a retry can succeed.
         #[serde(rename = "again")]
         recoverability: Recoverability,
     },
 }
 
-/// What `nomadd-image unpack` is told as its only argument.
+/// The argument of `nomadd-image unpack`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Unpack {
-    /// The directory that it fills; it does not see anything outside.
+    /// The destination directory, into which the process chroots.
     pub directory: PathBuf,
-    /// What it may fill it with.
+    /// The size limits.
     pub limits: Limits,
 }
 
-/// What it answers as one line.
+/// The response line of `nomadd-image unpack`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Unpacked {
-    /// It is done.
+    /// The layer was unpacked.
     Done {
-        /// Bytes of its files.
+        /// The total size of its files.
         bytes: u64,
-        /// Files, folders and links.
+        /// The number of files, directories and links.
         entries: u64,
     },
-    /// The layer is no good, or there is no room for it.
+    /// The layer is invalid or does not fit on the disk.
     Failed {
-        /// A clause for people.
+        /// The message for the user.
         reason: String,
-        /// Whether trying again can help.
+        /// Whether a retry can succeed.
         #[serde(rename = "again")]
         recoverability: Recoverability,
     },
 }
 
-/// What `nomadd-image copy` is told as its only argument: to lay layers over each other without overlayfs.
+/// The argument of `nomadd-image copy`, which merges layers without overlayfs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Copy {
-    /// Directories, the lowest first.
+    /// The layer directories, the lowest first.
     pub layers: Vec<PathBuf>,
-    /// Where to; it is made.
+    /// The destination directory, which is created.
     pub to: PathBuf,
 }
-
-/// Names with texts, as images have them.
-pub type Texts = BTreeMap<String, String>;

@@ -1,4 +1,4 @@
-//! Lists the host paths that a container binds, for the client, which must not replace such a file by a rename.
+//! Lists the host paths that a container bind-mounts. The client must not replace such a file by renaming.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -16,7 +16,7 @@ fn items(value: &Value) -> &[Value] {
     value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
 }
 
-/// Resolves `..` by the text of a path: `web/../alloc` is `alloc`, whatever `web` is.
+/// Resolves `..` lexically: `web/../alloc` becomes `alloc`, even if `web` is a link.
 pub(super) fn normalize(path: &Path) -> PathBuf {
     let mut plain = PathBuf::new();
     for part in path.components() {

@@ -1,28 +1,28 @@
-//! Which capabilities a container gets: the usual ones, what the job adds and drops, within what the operator allows.
+//! Computes a container's capabilities from the defaults, `cap_add`, `cap_drop` and the agent's `allow_caps`.
 
 use std::collections::BTreeSet;
 
 use nomadd_supervisor::container::{CAPABILITIES, DEFAULT_CAPABILITIES};
 pub use nomadd_taskconfig::capability::read;
 
-/// Every capability there is.
+/// The keyword for all capabilities.
 const EVERY: &str = "all";
 
-/// What operators allow where they say nothing: what containers usually have.
+/// Returns the default value of `allow_caps`.
 pub fn default_allowed() -> BTreeSet<&'static str> {
     DEFAULT_CAPABILITIES.into()
 }
 
-/// Every capability, as the kernel calls them.
+/// Returns the names of all capabilities.
 pub fn every() -> BTreeSet<String> {
     CAPABILITIES.map(str::to_owned).into()
 }
 
-/// The capabilities of a container; a clause when the job wants what it may not have.
+/// Returns a container's capabilities, or the reason if the job requests one that is not allowed.
 pub fn choose(allow: &BTreeSet<&'static str>, add: &[String], drop: &[String]) -> Result<BTreeSet<String>, String> {
     let (add, dropped) = (read(add)?, read(drop)?);
     let everything = drop.iter().any(|name| name.eq_ignore_ascii_case(EVERY));
-    // Without `all` a capability that is both added and dropped is dropped, as Docker has it.
+    // As in Docker, a capability that is both added and dropped is dropped, unless the drop is `all`.
     let is_dropped = |name: &&'static str| !everything && dropped.contains(name);
     let default_value = DEFAULT_CAPABILITIES.into_iter().filter(|name| allow.contains(name) && !dropped.contains(name));
     let mut chosen: BTreeSet<&str> = default_value.collect();

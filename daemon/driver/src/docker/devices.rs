@@ -1,4 +1,4 @@
-//! The host's devices, which a privileged container has all of.
+//! Lists the host's devices for privileged containers, and identifies the devices that expose the host.
 
 use std::fs;
 use std::os::unix::fs::FileTypeExt as _;
@@ -6,18 +6,18 @@ use std::path::{Path, PathBuf};
 
 use nomadd_supervisor::container::Device;
 
-/// What a container has of its own below `/dev`, and the host's terminals and memory, which are not devices to share.
+/// Entries of `/dev` that a container has its own copy of, or that must not be shared with it.
 const OWN: [&str; 11] = ["null", "zero", "full", "random", "urandom", "tty", "console", "ptmx", "pts", "shm", "mqueue"];
 
-/// Character devices that reach disks and flash memory below their file systems, by how their names begin: the generic
-/// interfaces of SCSI and NVMe, controllers, raw flash.
+/// Name prefixes of character devices that bypass file systems: generic SCSI and NVMe interfaces, controllers and raw
+/// flash.
 const RAW: [&str; 9] = ["bsg/", "megaraid", "mpt2ctl", "mpt3ctl", "mtd", "ng", "nvme", "raw/", "ubi"];
 
-/// What is below `/dev` and not for others: terminals, what programs of the host share, and what a program has open.
+/// Entries of `/dev` that belong to the host's processes: terminals, shared memory and open file descriptors.
 const SHARED: [&str; 5] = ["console", "fd", "mqueue", "pts", "shm"];
 
-/// Whether who may write to a device has the whole host: its disks, its memory, its ports. With a folder a task has all that is
-/// in it, and a link may lead to anything.
+/// Whether write access to a device gives control of the host's disks, memory or I/O ports. Links are resolved, and a
+/// directory counts if any device in it does.
 pub fn exposes_host(path: &Path) -> bool {
     let real = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     is_host(&real) || real.is_dir() && all().iter().any(|one| one.host.starts_with(&real) && is_host(&one.host))
@@ -31,19 +31,19 @@ fn is_host(device: &Path) -> bool {
     let is_disk = fs::symlink_metadata(device).is_ok_and(|found| found.file_type().is_block_device());
     let name = inside.to_string_lossy();
     let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    // The generic interfaces of SCSI and the host's consoles; `sgx_enclave` and `ttyUSB0` are something else.
+    // Generic SCSI devices and the host's consoles, but not `sgx_enclave` or `ttyUSB0`.
     let is_numbered = ["sg", "tty"].iter().any(|kind| name.strip_prefix(kind).is_some_and(is_number));
     let is_raw = RAW.iter().any(|beginning| name.starts_with(beginning));
-    // `vcs…` is what the consoles show.
+    // `vcs*` devices expose the consoles' screen contents.
     is_disk || is_numbered || is_raw || name.starts_with("vcs") || ["mem", "kmem", "port"].contains(&&*name)
 }
 
-/// All others, at their own paths. Links to them are left out, as in Docker.
+/// Lists the host's shareable devices. As in Docker, symbolic links are left out.
 pub fn all() -> Vec<Device> {
     let mut devices = Vec::new();
     let mut directories = vec![PathBuf::from("/dev")];
     while let Some(directory) = directories.pop() {
-        // One that has just gone has no devices.
+        // A directory that has just been removed counts as empty.
         for entry in fs::read_dir(&directory).into_iter().flatten().flatten() {
             let (path, Ok(kind)) = (entry.path(), entry.file_type()) else { continue };
             let is_own = directory.as_os_str() == "/dev" && OWN.iter().any(|name| entry.file_name() == *name);

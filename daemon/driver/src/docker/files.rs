@@ -1,6 +1,8 @@
-//! The files that every container has of its own beside the image's: `/etc/hosts`, `/etc/hostname`, `/etc/resolv.conf`,
-//! with the task's `extra_hosts` and `dns_*`. Written beside the container's root, and bound over those of the image. In the
-//! host's network they begin with the host's own.
+//! Generates a container's `/etc/hosts`, `/etc/hostname` and `/etc/resolv.conf`, including the task's `extra_hosts` and
+//! `dns_*` keys.
+//!
+//! The files are written next to the root file system and bound over the image's. With host networking they start from
+//! the host's files.
 
 use std::fs;
 use std::io;
@@ -12,22 +14,20 @@ use nomadd_taskconfig::docker::names;
 
 use crate::schema::{ConfigError, Reader};
 
-/// Where programs look names of hosts up.
 const HOSTS_FILE: &str = "/etc/hosts";
-/// Where they find who else knows names.
 const RESOLVER_FILE: &str = "/etc/resolv.conf";
-/// The name of the gateway in the files of an allocation's network, the same as systemd's.
+/// The gateway's name in the allocation's hosts file; systemd uses the same name.
 const GATEWAY: &str = "_gateway";
-/// What is named when neither the allocation's network nor the host says anything.
+/// The base of `/etc/hosts` if neither the allocation's network nor the host supplies one.
 const HOSTS: &str =
     "127.0.0.1 localhost\n::1 localhost ip6-localhost ip6-loopback\nff02::1 ip6-allnodes\nff02::2 ip6-allrouters\n";
 
-/// The name files of one container.
+/// The name resolution settings of one container.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Names(names::Names);
 
 impl Names {
-    /// Reads `extra_hosts` and `dns_*`; `gateway` is what `host-gateway` means.
+    /// Parses `extra_hosts` and `dns_*`. `gateway` is the address that `host-gateway` stands for.
     pub fn read(config: &Reader<'_>, gateway: Option<IpAddr>) -> Result<Self, ConfigError> {
         names::Names::read(config, gateway).map(Self)
     }
@@ -40,7 +40,7 @@ impl Names {
         self
     }
 
-    /// The content of `/etc/hosts`; `own` is what the container's name means where nothing else says it.
+    /// Builds `/etc/hosts`. `hostname` maps to `own` unless `base` already has an entry for it.
     fn hosts(&self, base: &str, hostname: &str, own: &str) -> String {
         let mut text = base.to_owned();
         if !text.ends_with('\n') && !text.is_empty() {
@@ -56,7 +56,7 @@ impl Names {
         text
     }
 
-    /// The content of `/etc/resolv.conf`: what the task says instead of what is there.
+    /// Builds `/etc/resolv.conf`. The task's settings replace the corresponding lines of `base`.
     fn resolv_conf(&self, base: &str) -> String {
         let names::Names { servers, searches, options, .. } = &self.0;
         let replaced = |line: &str| match line.split_ascii_whitespace().next() {
@@ -76,8 +76,10 @@ impl Names {
         text
     }
 
-    /// Writes the files into a directory, and says how they are bound; `given` are those of the allocation's network, and `address`
-    /// is the container's there: "" without a device, `None` in the host's network.
+    /// Writes the files into `directory` and returns their bind mounts.
+    ///
+    /// `given` lists the files of the allocation's network. `address` is the container's address: empty if it has only
+    /// loopback, `None` with host networking.
     pub fn write(
         &self,
         directory: &Path,
@@ -112,8 +114,8 @@ impl Names {
     }
 }
 
-/// The host as a container reaches it: in the host's network by the loopback, else by the gateway that the files of the
-/// allocation's network name. `None` where that is another machine: with macvlan it is the router of the host's own network.
+/// Returns the address at which a container reaches the host: loopback with host networking, otherwise the network's
+/// gateway. Returns `None` if the gateway is another machine, as with macvlan.
 pub fn gateway(given: &[(PathBuf, PathBuf)], host_network: bool) -> Option<IpAddr> {
     if host_network {
         return Some(Ipv4Addr::LOCALHOST.into());
@@ -122,7 +124,7 @@ pub fn gateway(given: &[(PathBuf, PathBuf)], host_network: bool) -> Option<IpAdd
     is_of_this_host(gateway).then_some(gateway)
 }
 
-/// Whether an address is one of this host's: what goes there comes from there, too. Nothing is sent to find out.
+/// Whether `address` is local: the route to a local address has that address as its source. No packet is sent.
 fn is_of_this_host(address: IpAddr) -> bool {
     let any: IpAddr = if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let source = || {
@@ -133,12 +135,12 @@ fn is_of_this_host(address: IpAddr) -> bool {
     source().is_ok_and(|source| source.ip() == address)
 }
 
-/// The host's file that stands for one inside.
+/// Returns the host file that is bound at the path `inside`.
 fn find<'a>(given: &'a [(PathBuf, PathBuf)], inside: &str) -> Option<&'a Path> {
     given.iter().find(|(_, target)| target == Path::new(inside)).map(|(path, _)| path.as_path())
 }
 
-/// The address of a name in the text of `/etc/hosts`.
+/// Looks up a name in the text of a hosts file.
 fn address_of(hosts: &str, name: &str) -> Option<IpAddr> {
     let named = |line: &str| -> Option<IpAddr> {
         let mut words = line.split('#').next()?.split_ascii_whitespace();
@@ -190,7 +192,7 @@ mod tests {
         let temp_dir = std::env::temp_dir().join(format!("nomadd-hosts-{}", std::process::id()));
         fs::create_dir_all(&temp_dir).unwrap();
         let given = [(temp_dir.join("given"), PathBuf::from(HOSTS_FILE))];
-        // An address of this host, as that of a bridge is.
+        // The gateway must be a local address, as a bridge's is.
         fs::write(&given[0].0, "127.0.0.1 _gateway\n172.26.64.2 web\n").unwrap();
         let written = |given: &[(PathBuf, PathBuf)], host_network| {
             let config = json!({"extra_hosts": ["host.docker.internal:host-gateway"]});
@@ -200,7 +202,8 @@ mod tests {
         };
         let expected = "127.0.0.1 _gateway\n172.26.64.2 web\n127.0.0.1 host.docker.internal\n";
         assert_eq!(written(&given, false), expected);
-        // A network that a container got for its ports does not know its name: without it RabbitMQ and others do not start.
+        // A network that was created only for port mapping has no entry for the hostname. RabbitMQ and others do not
+        // start without one.
         fs::write(&given[0].0, "127.0.0.1 _gateway\n").unwrap();
         assert_eq!(written(&given, false), expected);
         fs::write(&given[0].0, "192.0.2.1 _gateway\n").unwrap();

@@ -1,5 +1,5 @@
-//! The HEALTHCHECK of an image, run as Docker runs it: a command inside the container, again and again, one at a time. What
-//! it comes to is told as events of the task and changes nothing else; Nomad's own checks decide about deployments.
+//! Runs an image's `HEALTHCHECK` as Docker does: periodically, inside the container, one run at a time. Results only
+//! become task events; service checks decide deployment health.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -16,24 +16,23 @@ use tokio::time::{Instant, sleep, timeout};
 use super::Notice;
 use super::lifecycle::ImageLifecycle;
 
-/// What Docker takes where an image says nothing.
+/// Docker's default for both the interval and the timeout.
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(30);
-/// The same while a container begins.
+/// Docker's default interval during the start period.
 const DEFAULT_START_INTERVAL: Duration = Duration::from_secs(5);
-/// How many failures in a row make a container unhealthy, where an image says nothing.
+/// Docker's default number of consecutive failures that make a container unhealthy.
 const DEFAULT_RETRIES: u32 = 3;
-/// No image has its command run more often.
+/// Shorter intervals are raised to this.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
-/// Changes are told this far apart, so that a container that changes its mind does not push all other events out.
+/// The minimum time between health events, so that a flapping container does not displace all other task events.
 const MIN_EVENT_INTERVAL: Duration = Duration::from_secs(300);
-/// How much of a command's output is told, in bytes.
+/// How much of the command's output an event quotes.
 const MAX_OUTPUT_BYTES: usize = 300;
-/// The polite way to end a command.
 const SIGTERM: i32 = 15;
-/// How long output may come after a command's end.
+/// How long to wait for remaining output after the command exits.
 const OUTPUT_GRACE: Duration = Duration::from_millis(200);
 
-/// How a container is to be asked.
+/// A health check with its defaults applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CheckConfig {
     command: Vec<String>,
@@ -45,7 +44,7 @@ pub struct CheckConfig {
 }
 
 impl CheckConfig {
-    /// What an image says; `None` when it says that nobody is to ask.
+    /// Converts an image's health check; returns `None` if it is disabled.
     pub fn of(check: &Healthcheck) -> Option<Self> {
         let Healthcheck { test, interval, timeout, start_period, start_interval, retries } = check;
         let command = match test.split_first() {
@@ -66,7 +65,7 @@ impl CheckConfig {
     }
 }
 
-/// What is known of a container.
+/// The health state of a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Health {
     Starting,
@@ -74,12 +73,12 @@ enum Health {
     Unhealthy,
 }
 
-/// Decides from answers how a container is. Ages are counted from its start.
+/// Derives the health state from check results. Ages are measured from the start of monitoring.
 #[derive(Debug)]
 struct HealthTracker {
     health: Health,
     failures: u32,
-    /// What people were told last, and when.
+    /// The last reported state, and when it was reported.
     reported: (Health, Option<Duration>),
 }
 
@@ -88,20 +87,20 @@ impl HealthTracker {
         Self { health: Health::Starting, failures: 0, reported: (Health::Healthy, None) }
     }
 
-    /// How long to wait before the next question.
+    /// Returns the delay before the next check.
     fn pause(&self, rules: &CheckConfig, age: Duration) -> Duration {
         let begins = self.health == Health::Starting && age < rules.start_period;
         if begins { rules.first_pause } else { rules.pause }
     }
 
-    /// Takes an answer, an error being why it was not the right one; says what people are to be told.
+    /// Records a check result and returns the event message, if one is due.
     fn take(&mut self, rules: &CheckConfig, age: Duration, result: Result<(), String>) -> Option<String> {
         let reason = match result {
             Ok(()) => {
                 (self.health, self.failures) = (Health::Healthy, 0);
                 String::new()
             }
-            // While it begins nothing else is expected.
+            // Failures during the start period do not count.
             Err(_) if self.health == Health::Starting && age < rules.start_period => return None,
             Err(reason) => {
                 self.failures = self.failures.saturating_add(1);
@@ -129,7 +128,7 @@ impl HealthTracker {
     }
 }
 
-/// Asks a container as long as it runs; `env` answers the task's variables.
+/// Runs the check for as long as the container runs. `env` supplies the task's environment.
 pub async fn watch(
     handle: &Handle,
     lifecycle: &ImageLifecycle,
@@ -144,7 +143,7 @@ pub async fn watch(
         working_directory: PathBuf::from("/"),
         user: None,
     };
-    // A container that is found again has begun long ago; its first answer is as good as any.
+    // An adopted container gets a new start period, which at worst delays the first report.
     let started_at = Instant::now();
     let mut tracker = HealthTracker::new();
     loop {
@@ -156,7 +155,7 @@ pub async fn watch(
     }
 }
 
-/// Runs the command once; in a clause why it did not answer that all is well.
+/// Runs the check once. The error describes why it failed.
 async fn run_check(handle: &Handle, request: &ExecRequest, limit: Duration) -> Result<(), String> {
     let session = handle.exec(request.clone()).await.map_err(|error| error_chain(&error))?;
     let ExecSession { stdin, stdout, stderr, control } = session;
@@ -186,7 +185,7 @@ async fn run_check(handle: &Handle, request: &ExecRequest, limit: Duration) -> R
         Ok(ended) if text.is_empty() => Err(format!("exit code {}", ended.exit_code)),
         Ok(ended) => Err(format!("exit code {}: {text}", ended.exit_code)),
         Err(_) => {
-            // All that the command has started hears this; what is left of the session dies when it is dropped.
+            // The signal reaches the whole process group. Dropping the session kills the rest.
             drop(control.signal(SIGTERM));
             drop(timeout(OUTPUT_GRACE, control.wait()).await);
             Err(format!("timed out after {limit:?}"))
@@ -194,7 +193,7 @@ async fn run_check(handle: &Handle, request: &ExecRequest, limit: Duration) -> R
     }
 }
 
-/// Reads to the end and keeps the beginning.
+/// Reads to the end, keeping only the first `MAX_OUTPUT_BYTES`.
 async fn read_capped(mut from: Output, kept: &mut Vec<u8>) {
     let mut buffer = [0; 1024];
     while let Ok(count @ 1..) = from.read(&mut buffer).await {
@@ -236,12 +235,12 @@ mod tests {
         let mut take = |age, well: bool| {
             tracker.take(&rules, Duration::from_secs(age), if well { Ok(()) } else { Err("exit code 1".to_owned()) })
         };
-        // It begins, and then one failure is none yet.
+        // Failures in the start period are ignored, and a single later failure is below the threshold.
         assert_eq!([take(1, false), take(5, false), take(9, false), take(11, false)], [None, None, None, None]);
         let reported = take(12, false).unwrap();
         assert!(reported.ends_with("failed 2 times in a row: exit code 1"), "{reported}");
         assert_eq!([take(13, false), take(14, true), take(15, false), take(16, false)], [None, None, None, None]);
-        // It changed twice within the quiet time; what holds afterwards is what was told.
+        // The state changed twice within the minimum interval and is back at the reported one.
         assert_eq!(take(400, false), None);
         assert_eq!(take(401, true).as_deref(), Some("Container is healthy again"));
         assert_eq!(take(402, true), None);

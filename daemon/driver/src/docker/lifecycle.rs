@@ -1,5 +1,6 @@
-//! What an image asks for while its container runs: the signal that ends it, and how it is asked whether it is well. Noted
-//! beside the container's root, so that a later agent knows it too; the root's removal takes the note along.
+//! The image settings that apply while a container runs: stop signal, health check and environment.
+//!
+//! They are stored next to the root file system, so they survive an agent restart and are removed with the container.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -14,61 +15,60 @@ use nomadd_supervisor::{ExitStatus, Handle, Process, SignalError, StatsError, Tr
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-/// The file beside the root.
+/// The file in the container's directory. Its name is part of the on-disk format.
 const FILE: &str = "care.json";
 
-/// What is noted.
+/// The stored settings.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ImageLifecycle {
-    /// The image, as people write it.
+    /// The image reference as the job wrote it.
     pub image: String,
-    /// The signal that ends the container instead of the driver's usual one, by number.
+    /// The number of the image's `STOPSIGNAL`, which replaces the driver's default.
     pub stop_signal: Option<i32>,
-    /// How it is asked whether it is well.
+    /// The image's `HEALTHCHECK`, unless the task disables it.
     pub healthcheck: Option<Healthcheck>,
-    /// What is below the task's variables, `NAME=VALUE` each; of one name the first counts.
+    /// Default variables as `NAME=VALUE`, which the task's override. The first entry of a name wins.
     pub env: Vec<String>,
 }
 
-/// Adds variables, `NAME=VALUE` each, where there are none of their names.
+/// Adds the `NAME=VALUE` entries of `below` whose names are not yet in `env`.
 pub fn fill(env: &mut BTreeMap<String, String>, below: &[String]) {
     for (name, value) in below.iter().filter_map(|text| text.split_once('=')) {
         env.entry(name.to_owned()).or_insert_with(|| value.to_owned());
     }
 }
 
-/// The variables that count, `NAME=VALUE` each: of one name the first. An image may have it a hundred thousand times, and
-/// each command in its container looks at all that is noted.
+/// Keeps the first `NAME=VALUE` entry of each name. An image can repeat a name 100,000 times, and every exec reads the
+/// stored list.
 pub fn distinct(all: impl Iterator<Item = String>) -> Vec<String> {
     let mut names = BTreeSet::new();
     all.filter(|text| text.split_once('=').is_some_and(|(name, _)| names.insert(name.to_owned()))).collect()
 }
 
 impl ImageLifecycle {
-    /// Notes it in the folder of a root.
+    /// Stores the settings in the container's directory.
     pub fn write(&self, container_directory: &Path) -> io::Result<()> {
         std::fs::write(container_directory.join(FILE), serde_json::to_vec(self)?)
     }
 
-    /// What is noted there; nothing for containers of a release that noted nothing.
+    /// Loads the settings. A container of an earlier release has none and gets the defaults.
     pub async fn read(container_directory: &Path) -> Self {
         let path = container_directory.join(FILE);
-        // An image may have so much to say that reading it would hold up others.
+        // The file can be large, so it is read off the reactor.
         let read = move || -> Option<Self> { serde_json::from_slice(&std::fs::read(path).ok()?).ok() };
         tokio::task::spawn_blocking(read).await.ok().flatten().unwrap_or_default()
     }
 }
 
-/// A container's process that ends by its image's signal where nobody named another one, and whose commands know the
-/// image's variables.
+/// A container process that applies the image's stop signal, and adds the image's environment to exec sessions.
 pub struct ContainerProcess {
     inner: Handle,
-    /// The folder of its root.
+    /// The directory with the root file system and the stored settings.
     container_directory: PathBuf,
 }
 
-/// The handle on a container whose root is in a folder.
+/// Wraps a handle in a [`ContainerProcess`].
 pub fn wrap(inner: Handle, container_directory: PathBuf) -> Handle {
     Handle::new(ContainerProcess { inner, container_directory })
 }
@@ -84,7 +84,7 @@ impl Process for ContainerProcess {
     }
 
     async fn stop(&self, signal: i32, timeout: Duration) -> Result<(), SignalError> {
-        // A newer version of the job may name another one by now, without the container having been made anew.
+        // An in-place update may have set another `kill_signal`, so only the default signal is replaced.
         let own = if signal == libc::SIGTERM {
             ImageLifecycle::read(&self.container_directory).await.stop_signal
         } else {

@@ -1,5 +1,7 @@
-//! Finds the sources of a container's mounts on the host. The host's own paths and named volumes need the operator's consent.
-//! Paths in the task's directory and in the allocation's shared one never do, and the kernel resolves them beneath those.
+//! Resolves the sources of a container's mounts on the host.
+//!
+//! Host paths and named volumes need `volumes { enabled = true }`. Paths in the task directory and the shared `alloc`
+//! directory are always allowed, and the kernel resolves them beneath those directories.
 
 use std::io;
 use std::os::fd::{AsRawFd as _, OwnedFd};
@@ -10,19 +12,19 @@ use nomadd_supervisor::container::{Access, Mount, MountFlags, Propagation, Recur
 use nomadd_taskconfig::docker::mounts::{HostPath, MountConfig, MountSource, Sharing, Tmpfs};
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags};
 
-/// Where host paths come from, and whether they are allowed.
+/// The directories that mount sources are resolved against, and the agent's policy.
 pub struct MountSources<'a> {
     /// The allocation's directory.
     pub allocation: &'a Path,
-    /// The task's, in that.
+    /// The task directory, inside `allocation`.
     pub task_directory: &'a Path,
-    /// What the tasks of the allocation share, in that, too.
+    /// The shared `alloc` directory, inside `allocation`.
     pub alloc_directory: &'a Path,
-    /// Whether other paths of the host, and volumes with names, may be mounted.
+    /// Whether other host paths and named volumes may be mounted.
     pub volumes: bool,
 }
 
-/// The mount that a configuration asks for, from a source that has been found.
+/// Builds the mount for a configuration whose source has been resolved.
 pub fn mount(config: &MountConfig, source: Source) -> Mount {
     let MountConfig { source: wanted, target, readonly, nosuid, noexec } = config;
     let propagation = match wanted {
@@ -40,20 +42,20 @@ pub fn mount(config: &MountConfig, source: Source) -> Mount {
     }
 }
 
-/// The source of a file system in memory.
+/// Builds the source of a tmpfs mount.
 pub fn tmpfs(Tmpfs { size, mode, uid, gid }: Tmpfs) -> Source {
     Source::Tmpfs { size, mode: mode.unwrap_or(0o1777), uid, gid }
 }
 
 impl MountSources<'_> {
-    /// Where a path is; a clause when it may not be mounted or is not there.
+    /// Resolves a source path, or returns the reason if it is missing or not allowed.
     pub fn find(&self, path: &HostPath) -> Result<Source, String> {
         let HostPath { text, create, recursive, sharing: _ } = path;
-        // What is absolute stays so.
+        // `join` leaves an absolute path unchanged.
         let path = self.task_directory.join(text);
         let make = *create;
         let plain = super::binds::normalize(&path);
-        // What is within its directories is found there, whatever links its tasks have put in the way.
+        // Tasks can plant symbolic links in their own directories, so the kernel confines this lookup.
         if self.is_own(&plain) {
             let reject =
                 |error| format!("has the source {text:?}, which cannot be used below the task's directory: {error}");
@@ -73,15 +75,15 @@ impl MountSources<'_> {
         Ok(Source::Bind { path, recursion: if *recursive { Recursion::Below } else { Recursion::Only } })
     }
 
-    /// Whether a path is in what the task may write to anyway. The directories around that are not: who can write there can
-    /// put a link in the place of what the agent makes.
+    /// Whether a path is inside a directory that the task can write to anyway. Their parents are excluded: write access
+    /// there would let a task replace the agent's files with links.
     fn is_own(&self, path: &Path) -> bool {
         let plain = |inner: &Path| inner.components().all(|part| matches!(part, Component::Normal(_)));
         let own = path.strip_prefix(self.task_directory).is_ok_and(|inner| inner != Path::new("") && plain(inner));
         own || path.strip_prefix(self.alloc_directory).is_ok_and(plain)
     }
 
-    /// Whether more than the task's own may be mounted; a clause when it may not.
+    /// Fails with advice unless host paths and named volumes are enabled.
     pub fn allow(&self, what: &str) -> Result<(), String> {
         match self.volumes {
             true => Ok(()),
@@ -93,7 +95,7 @@ impl MountSources<'_> {
     }
 }
 
-/// Where something beneath a root really is, without links and relative to that root; what is missing may be made.
+/// Resolves `inner` beneath `root` to a relative path without links. With `make`, missing directories are created.
 fn find_within(root: &Path, inner: &Path, make: bool) -> io::Result<PathBuf> {
     let look = || -> io::Result<PathBuf> {
         let root = rustix::fs::openat(CWD, root, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
@@ -111,7 +113,7 @@ fn find_within(root: &Path, inner: &Path, make: bool) -> io::Result<PathBuf> {
     }
 }
 
-/// Makes folders beneath a root, one after the other, following nothing.
+/// Creates directories beneath `root` one component at a time, without following links.
 fn make_within(root: &Path, inner: &Path) -> io::Result<()> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let mut at = rustix::fs::openat(CWD, root, flags, Mode::empty())?;
@@ -132,9 +134,9 @@ mod tests {
     use nomadd_taskconfig::docker::{keys, mounts};
     use serde_json::{Value, json};
 
-    /// A mount whose source is found, or a volume that the agent would still have to make.
+    /// A resolved mount, or a volume that the agent has yet to create.
     #[derive(Debug, PartialEq)]
-    enum ResourceOptions {
+    enum ResolvedMount {
         Found(Mount),
         Volume { name: String, target: PathBuf, access: Access, copy: bool },
     }
@@ -143,13 +145,13 @@ mod tests {
         std::env::temp_dir().join(format!("nomadd-mounts-{}", std::process::id()))
     }
 
-    fn all(config: Value, volumes: bool) -> Result<Vec<ResourceOptions>, String> {
+    fn all(config: Value, volumes: bool) -> Result<Vec<ResolvedMount>, String> {
         let directory = allocation();
         let (task, shared) = (directory.join("web"), directory.join("alloc"));
         std::fs::create_dir_all(task.join("local")).unwrap();
         std::fs::create_dir_all(&shared).unwrap();
         for (to, link) in [("/etc", "out"), ("../..", "local/up"), (".", "local/here")] {
-            // Another test may have made it.
+            // Another test may have created it.
             drop(std::os::unix::fs::symlink(to, task.join(link)));
         }
         let mut config = config;
@@ -160,14 +162,14 @@ mod tests {
         read.into_iter().map(|(_, wanted)| find(wanted, &places)).collect()
     }
 
-    /// A path of the host in the form of a mount.
-    fn find(wanted: MountConfig, places: &MountSources<'_>) -> Result<ResourceOptions, String> {
+    /// Resolves the source of a mount as the driver would.
+    fn find(wanted: MountConfig, places: &MountSources<'_>) -> Result<ResolvedMount, String> {
         Ok(match &wanted.source {
-            MountSource::Path(path) => ResourceOptions::Found(mount(&wanted, places.find(path)?)),
-            MountSource::Tmpfs(options) => ResourceOptions::Found(mount(&wanted, tmpfs(*options))),
+            MountSource::Path(path) => ResolvedMount::Found(mount(&wanted, places.find(path)?)),
+            MountSource::Tmpfs(options) => ResolvedMount::Found(mount(&wanted, tmpfs(*options))),
             MountSource::Volume { name, copy } => {
                 let Mount { target, access, .. } = mount(&wanted, Source::Proc);
-                ResourceOptions::Volume { name: name.clone().unwrap(), target, access, copy: *copy }
+                ResolvedMount::Volume { name: name.clone().unwrap(), target, access, copy: *copy }
             }
             other => panic!("{other:?}"),
         })
@@ -175,7 +177,7 @@ mod tests {
 
     fn only(config: Value, volumes: bool) -> Mount {
         match all(config, volumes).unwrap().pop().unwrap() {
-            ResourceOptions::Found(mount) => mount,
+            ResolvedMount::Found(mount) => mount,
             other => panic!("{other:?}"),
         }
     }
@@ -196,7 +198,7 @@ mod tests {
     fn with_a_driver_for_volumes_a_source_without_a_slash_is_a_volume_that_stays() {
         let config = json!({"volumes": ["db:/db", "fresh:/x:ro,nocopy", "/etc:/etc/host"], "volume_driver": "local"});
         let found = all(config, true).unwrap();
-        let volume = |name: &str, target: &str, access, copy| ResourceOptions::Volume {
+        let volume = |name: &str, target: &str, access, copy| ResolvedMount::Volume {
             name: name.into(),
             target: target.into(),
             access,
@@ -204,7 +206,7 @@ mod tests {
         };
         let expected = [volume("db", "/db", Access::ReadWrite, true), volume("fresh", "/x", Access::ReadOnly, false)];
         assert_eq!(found[..2], expected);
-        assert!(matches!(&found[2], ResourceOptions::Found(Mount { source: Source::Bind { .. }, .. })));
+        assert!(matches!(&found[2], ResolvedMount::Found(Mount { source: Source::Bind { .. }, .. })));
         assert!(matches!(only(json!({"volumes": ["db:/db"]}), true).source, Source::BindBeneath { .. }));
     }
 
@@ -250,7 +252,7 @@ mod tests {
         let volume =
             all(json!({"mount": [{"type": "volume", "source": "db", "target": "/db", "readonly": true}]}), false);
         let expected =
-            ResourceOptions::Volume { name: "db".into(), target: "/db".into(), access: Access::ReadOnly, copy: true };
+            ResolvedMount::Volume { name: "db".into(), target: "/db".into(), access: Access::ReadOnly, copy: true };
         assert_eq!(volume.unwrap(), [expected]);
         for (config, reason) in [
             (json!({"volumes": ["/a"]}), "not HOST:CONTAINER"),

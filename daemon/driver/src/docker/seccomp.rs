@@ -1,6 +1,7 @@
-//! Filters of system calls that jobs bring along (`security_opt = ["seccomp=FILE"]`): profiles in Docker's JSON format,
-//! with its rules about what applies where. What a profile comes to for one container is a program for the kernel
-//! (`program.rs`); names, capabilities and kernels are resolved here.
+//! Loads custom seccomp profiles in Docker's JSON format (`security_opt = ["seccomp=FILE"]`).
+//!
+//! This module resolves system call names and the rules' capability and kernel conditions. `program.rs` compiles the
+//! result to BPF.
 
 mod program;
 
@@ -15,7 +16,7 @@ use serde::Deserialize;
 
 use program::{Comparison, Condition, Filter, Rule};
 
-/// The largest profile, in bytes; Docker's own has 15 KB.
+/// The size limit of a profile; Docker's default profile has 15 KB.
 const MAX_PROFILE_BYTES: u64 = 1 << 20;
 
 #[cfg(target_arch = "x86_64")]
@@ -23,7 +24,7 @@ const ARCHITECTURE: &str = "amd64";
 #[cfg(target_arch = "aarch64")]
 const ARCHITECTURE: &str = "arm64";
 
-/// A profile as it is written. Architectures are not read: programs of others than the host's own cannot call anything.
+/// A parsed profile. Its architecture list is ignored, because the filter denies all calls of non-native architectures.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Profile {
@@ -65,7 +66,7 @@ struct Argument {
     op: String,
 }
 
-/// Where a rule applies, or does not.
+/// The `includes` or `excludes` conditions of a rule.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Scope {
@@ -77,17 +78,17 @@ struct Scope {
     min_kernel: Option<String>,
 }
 
-/// What a profile is made for.
+/// The container and kernel that a profile is compiled for.
 #[derive(Debug, Clone, Copy)]
 pub struct ProfileTarget<'a> {
-    /// The container's capabilities, `CAP_CHOWN` each.
+    /// The container's capabilities, such as `CAP_CHOWN`.
     pub capabilities: &'a BTreeSet<String>,
     /// The host's kernel, such as `6.1.0-13-amd64`.
     pub kernel: &'a str,
 }
 
-/// Reads a profile: a path of the host, or a relative one below the task's directory or the allocation's shared one. A
-/// clause when it cannot be used; no word of the file is in it, since a job may name any.
+/// Loads a profile from an absolute host path, or a path relative to the task's directories. Errors never quote the
+/// file, because a job can name any file on the host.
 pub fn load(path: &str, task_directory: &Path, given: ProfileTarget<'_>) -> Result<Seccomp, String> {
     let open = || match Path::new(path).is_absolute() {
         true => File::options().read(true).custom_flags(libc::O_PATH).open(path).and_then(super::reopen_regular_file),
@@ -95,7 +96,8 @@ pub fn load(path: &str, task_directory: &Path, given: ProfileTarget<'_>) -> Resu
     };
     let reject = |reason: &dyn std::fmt::Display| format!("names the profile {path:?}, which cannot be used: {reason}");
     let file = open().map_err(|error| reject(&error))?;
-    // The kernel's own files have no length, and some no end: a job that names /proc/kmsg would hold up all starts of the node.
+    // Kernel files report a length of zero, and some never end: reading /proc/kmsg would block all task starts on the
+    // node.
     if file.metadata().map_err(|error| reject(&error))?.len() == 0 {
         return Err(reject(&"it is empty"));
     }
@@ -118,7 +120,7 @@ fn read(text: &[u8], given: ProfileTarget<'_>) -> Result<Seccomp, String> {
         let SyscallRule { names, name, action: word, errno_ret, args, includes, excludes } = calls;
         let result = action(&word, errno_ret)?;
         let (includes, excludes) = (includes.unwrap_or_default(), excludes.unwrap_or_default());
-        // As Docker, which passes over what says the same as the default.
+        // Like Docker, skip rules whose action equals the default.
         if result == default || !includes.includes(given) || excludes.excludes(given) {
             continue;
         }
@@ -128,15 +130,15 @@ fn read(text: &[u8], given: ProfileTarget<'_>) -> Result<Seccomp, String> {
         let names = names.unwrap_or_default().into_iter().chain(Some(name).filter(|name| !name.is_empty()));
         for name in names {
             let Some(number) = number(&name) else {
-                // Profiles name the calls of all architectures. One that nobody knows may be newer than this list; that it
-                // is allowed is then of no use, but one that shall be forbidden must not pass.
+                // Profiles list the calls of all architectures. An unknown name may be a newer call: an allow rule for
+                // it can be skipped, but a deny rule must not be ignored.
                 if is_known(&name) || result == libc::SECCOMP_RET_ALLOW {
                     continue;
                 }
                 return Err(format!("it denies the unknown system call {:?}", short(&name)));
             };
             match repeats {
-                // Two conditions on one argument: each is a rule of its own, as for Docker.
+                // As in Docker, several conditions on one argument become separate rules.
                 true => rules.extend(conditions.iter().map(|one| Rule { number, conditions: vec![*one], result })),
                 false => rules.push(Rule { number, conditions: conditions.clone(), result }),
             }
@@ -149,7 +151,7 @@ fn short(text: &str) -> String {
     text.chars().take(40).collect()
 }
 
-/// What the kernel is to do with a call, as its filters answer.
+/// Converts an `SCMP_ACT_*` name to the filter's return value.
 fn action(word: &str, errno: Option<u16>) -> Result<u32, String> {
     let data = |default_value: i32| u32::from(errno.unwrap_or(default_value as u16));
     Ok(match word {
@@ -168,7 +170,7 @@ fn number(name: &str) -> Option<u32> {
     name.parse::<syscalls::Sysno>().ok().map(|number| number.id() as u32)
 }
 
-/// Whether any of the architectures that profiles are written for has such a call.
+/// Whether the system call exists on any architecture that profiles commonly cover.
 fn is_known(name: &str) -> bool {
     name.parse::<syscalls::x86::Sysno>().is_ok()
         || name.parse::<syscalls::x86_64::Sysno>().is_ok()
@@ -212,7 +214,7 @@ impl Scope {
     }
 }
 
-/// The first two numbers of a kernel's version.
+/// Parses the major and minor number of a kernel version.
 fn version(text: &str) -> (u32, u32) {
     let mut numbers = text.split(|letter: char| !letter.is_ascii_digit()).map(|number| number.parse().unwrap_or(0));
     (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))
@@ -229,7 +231,7 @@ mod tests {
         read(profile.to_string().as_bytes(), ProfileTarget { capabilities: &capabilities, kernel: "6.1.0-13-amd64" })
     }
 
-    /// What becomes of a call.
+    /// Returns the filter's verdict for a system call.
     fn ask(profile: &Value, capabilities: &[&str], call: libc::c_long, arguments: [u64; 6]) -> u32 {
         let Seccomp::Program(program) = program(profile, capabilities).unwrap() else { panic!("no program") };
         run(&program, call as u32, arguments)

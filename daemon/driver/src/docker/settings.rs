@@ -1,4 +1,4 @@
-//! `plugin "docker" { config { … } }` of the agent: what operators allow and how images are kept.
+//! Parses the agent's `plugin "docker" { config { … } }` block.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::capability;
 use crate::schema::{ConfigError, Key, Kind, Reader, key};
 
-/// The settings of a Docker that ran on this host, whose mirrors and volumes still count.
+/// The configuration of a previously installed Docker daemon, whose mirrors and volumes are still honoured.
 pub(super) const DOCKER_SETTINGS: &str = "/etc/docker/daemon.json";
 const MAX_DOCKER_FILE_BYTES: u64 = 1 << 20;
 
@@ -23,39 +23,39 @@ pub struct DockerConfig {
     pub auth_file: Option<PathBuf>,
     /// `NAME` of `docker-credential-NAME`.
     pub auth_helper: Option<String>,
-    /// Whether images go when no task has used them for `image_delay`.
+    /// Whether images are removed after being unused for `image_delay`.
     pub remove_images: bool,
     /// See `remove_images`.
     pub image_delay: Duration,
-    /// The most that unpacked layers may take, in bytes; what is in use stays.
+    /// The size limit of all unpacked layers, in bytes. Images in use are never removed.
     pub image_disk_limit: Option<u64>,
-    /// Whether jobs may mount folders of the host.
+    /// Whether jobs may mount host paths and named volumes.
     pub volumes: bool,
     /// Whether jobs may be privileged.
     pub allow_privileged: bool,
     /// The capabilities that jobs may have.
     pub allow_caps: BTreeSet<&'static str>,
-    /// How long a pull may take.
+    /// The timeout of a whole pull.
     pub image_pull_timeout: Duration,
-    /// How long a registry may be silent.
+    /// How long a registry may send nothing during a pull.
     pub pull_activity_timeout: Duration,
-    /// Whether output is thrown away.
+    /// Whether container output is discarded.
     pub disable_log_collection: bool,
-    /// The most processes of a task, and what one has that does not say.
+    /// The default and maximum number of processes per task; 0 sets none.
     pub pids_limit: u64,
-    /// How likely the kernel kills tasks that do not say.
+    /// The default `oom_score_adj` of containers.
     pub oom_score_adj: i64,
-    /// Labels that every container gets: `job_name`, ….
+    /// Labels to add to every container, such as `job_name`.
     pub extra_labels: Vec<String>,
-    /// The host's namespaces that jobs may ask for, by kind; a kind that is not there may.
+    /// The allowed modes for each namespace kind. A kind without an entry is unrestricted.
     pub allowed_modes: BTreeMap<String, Vec<String>>,
-    /// Registries that may speak plain HTTP, and whose certificates are not checked.
+    /// Registries that may use plain HTTP, and whose certificates are not verified.
     pub insecure_registries: Vec<String>,
     /// Mirrors as (registry, URL). Without the key, those of Docker's `daemon.json` are used.
     pub registry_mirrors: Option<Vec<(String, String)>>,
     /// Directories with a subdirectory of certificates for each registry.
     pub certs_dirs: Vec<PathBuf>,
-    /// The name servers of containers that name none.
+    /// The name servers of containers that do not set their own.
     pub dns_servers: Vec<String>,
 }
 
@@ -141,8 +141,7 @@ const KEYS: [Key; 30] = [
     key("recover_stopped", Kind::Bool),
     key("client_http_timeout", Kind::Time),
 ];
-/// Keys that mean something to podman's driver or to a Docker daemon, and nothing here: they ask for nothing that people
-/// could miss.
+/// Keys that only matter to a Docker or Podman daemon. They are accepted with a warning.
 const IGNORED_KEYS: [&str; 7] = [
     "container_exists_attempts",
     "infra_image",
@@ -154,7 +153,7 @@ const IGNORED_KEYS: [&str; 7] = [
 ];
 
 impl DockerConfig {
-    /// Reads the block; the second are sentences to warn with.
+    /// Parses the block and returns the settings with any warnings.
     pub fn read(driver: &str, settings: &Value) -> Result<(Self, Vec<String>), ConfigError> {
         let read = Reader::of(driver, &KEYS, settings)?;
         let mut config = Self::default();
@@ -303,7 +302,7 @@ impl DockerConfig {
         Ok(warnings)
     }
 
-    /// How a registry is reached.
+    /// Returns the mirrors and TLS settings for a registry.
     pub(super) fn registry_access(&self, registry: &str) -> RegistryAccess {
         let all = self
             .registry_mirrors

@@ -1,4 +1,4 @@
-//! From a task's config and its image's to the process in its container: who, what, where, and with which rights.
+//! Builds a container's process specification from the task's `config` and the image's defaults.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -26,14 +26,14 @@ use crate::registry::PrepareError;
 use crate::schema::Reader;
 use crate::task::{SignalOf, TaskContext};
 
-/// Where programs are looked for when neither image nor task says so.
+/// The default `PATH`, if neither the image nor the task sets one.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// The capability to listen on ports below 1024.
 const NET_BIND_SERVICE: &str = "CAP_NET_BIND_SERVICE";
-/// The device of VPNs. Their images create it with mknod, and such a node cannot be opened here.
+/// VPN images create this device with mknod, but such a node cannot be opened here, so the host's is passed in.
 const TUN: &str = "/dev/net/tun";
 
-/// What a process is made of.
+/// The inputs of a container's process specification.
 pub struct SpecInputs<'a> {
     pub settings: &'a DockerConfig,
     pub store: &'a Store,
@@ -44,7 +44,7 @@ pub struct SpecInputs<'a> {
 }
 
 impl SpecInputs<'_> {
-    /// The process of a task. What its image asks for while it runs is noted beside the root.
+    /// Builds the process specification, and stores the image's lifecycle settings next to the root file system.
     pub fn process(&self, task: TaskContext) -> Result<ProcessSpec, PrepareError> {
         let TaskContext {
             id,
@@ -115,7 +115,8 @@ impl SpecInputs<'_> {
             asked.push(self.mount(key, &wanted, &places, (&id.cgroup_name(), number))?);
         }
         asked.extend(volume_mounts(volumes)?);
-        // They lie over those of an /etc that the job brings, as in Docker; in one that may only be read they may have no place.
+        // As in Docker, the generated files cover those of a mounted /etc, unless that is read-only and may lack the
+        // mount points.
         if !asked.iter().any(|mount| mount.target == Path::new("/etc") && mount.access == Access::ReadOnly) {
             own.extend(files);
         }
@@ -158,7 +159,7 @@ impl SpecInputs<'_> {
         })
     }
 
-    /// What the image asks for while its container runs.
+    /// Collects the image settings that apply while the container runs.
     fn lifecycle(&self, signal_of: SignalOf, env: Vec<String>) -> Result<ImageLifecycle, PrepareError> {
         let (config, image) = (self.config, self.image);
         let own = Some(image.stop_signal.as_str()).filter(|name| !name.is_empty() && signal_of == SignalOf::Driver);
@@ -182,7 +183,7 @@ impl SpecInputs<'_> {
         })
     }
 
-    /// With `cpu_hard_limit` a task never gets more of the processors than it asks for.
+    /// Applies `cpu_hard_limit`, which caps the task at its `cpu`.
     fn cpu_limit(&self, limits: &mut Limits) -> Result<(), PrepareError> {
         let config = self.config;
         let period = options::cpu_period(config)?;
@@ -194,7 +195,7 @@ impl SpecInputs<'_> {
         Ok(())
     }
 
-    /// Program and arguments, as Docker puts them together: a task's entrypoint makes the image's command void.
+    /// Builds the argument list as Docker does: a task's `entrypoint` also discards the image's `CMD`.
     fn command(&self) -> Result<Vec<OsString>, PrepareError> {
         let (config, image) = (self.config, self.image);
         let (command, args) = (config.text("command"), config.texts("args"));
@@ -204,7 +205,7 @@ impl SpecInputs<'_> {
         let argv = match (&entrypoint[..], own.is_empty()) {
             ([], true) => [image.entrypoint.clone(), image.cmd.clone()].concat(),
             ([], false) => [image.entrypoint.clone(), own].concat(),
-            // How people do without the image's.
+            // `entrypoint = [""]` clears the image's entrypoint.
             ([only], _) if only.is_empty() => own,
             _ => [entrypoint, own].concat(),
         };
@@ -220,7 +221,7 @@ impl SpecInputs<'_> {
         Path::new("/").join(wanted)
     }
 
-    /// What is below the task's variables: the image's, and below those what a shell expects.
+    /// Returns the defaults that the task's variables override: the image's, then `PATH`, `HOME` and `HOSTNAME`.
     fn variables(&self, home: Option<&str>, hostname: &str) -> Vec<String> {
         let default_value = [("PATH", PATH), ("HOME", home.unwrap_or("/")), ("HOSTNAME", hostname)];
         let default_value = default_value.map(|(name, value)| format!("{name}={value}"));
@@ -240,7 +241,7 @@ impl SpecInputs<'_> {
         container.namespaces.pid = share("pid_mode", "pid")?;
         container.namespaces.ipc = share("ipc_mode", "ipc")?;
         container.namespaces.uts = share("uts_mode", "uts")?;
-        // All users are the host's here, so that the host's is what there is.
+        // Containers always share the host's user namespace, so only the check against `allowed_modes` matters.
         share("userns_mode", "userns")?;
         container.namespaces.cgroup = share("cgroupns", "cgroup")?;
         container.namespaces.network = match (options::network_mode(config)?, prepared) {
@@ -256,7 +257,8 @@ impl SpecInputs<'_> {
         Ok(())
     }
 
-    /// A port is inside what the network makes of it: in the host's it cannot be another one, in the group's `to` says it.
+    /// Checks `ports` and `port_map` against the network. Host networking cannot remap a port; in a group network `to`
+    /// does.
     fn check_ports(&self, env: &BTreeMap<String, String>, host_network: bool) -> Result<(), PrepareError> {
         let config = self.config;
         let port = |kind: &str, label: &str| {
@@ -306,7 +308,7 @@ impl SpecInputs<'_> {
         })
     }
 
-    /// Capabilities, the filter of calls, and what else keeps a container in.
+    /// Sets the capabilities, the seccomp filter, `no_new_privs` and privileged mode.
     fn privileges(&self, container: &mut ContainerSpec, task_directory: &Path) -> Result<(), PrepareError> {
         let config = self.config;
         let options: Vec<_> = config.texts("security_opt").iter().map(|option| option.replacen(':', "=", 1)).collect();
@@ -315,7 +317,8 @@ impl SpecInputs<'_> {
         container.new_privileges = if allow { NewPrivileges::Allow } else { NewPrivileges::Deny };
         let chosen = capability::choose(&self.settings.allow_caps, &config.texts("cap_add"), &config.texts("cap_drop"));
         container.capabilities = chosen.map_err(|reason| config.error("cap_add", &reason))?;
-        // In Docker's network every user may listen on every port, and images count on it: haproxy is not root, and serves 80.
+        // In Docker's default network any user can bind any port, and images rely on that: haproxy serves port 80
+        // without root.
         let is_in_place_of_dockers =
             container.namespaces.network == Network::Host && options::network_mode(config)? == NetworkMode::Default;
         if is_in_place_of_dockers && container.capabilities.contains(NET_BIND_SERVICE) {
@@ -352,7 +355,7 @@ impl SpecInputs<'_> {
         Ok(())
     }
 
-    /// Parameters that belong to the container's own namespaces; others are the host's.
+    /// Returns the sysctls, rejecting those of namespaces that the container shares with the host.
     fn sysctl(&self, container: &ContainerSpec) -> Result<BTreeMap<String, String>, PrepareError> {
         let is_own = |of| match of {
             SysctlNamespace::Network => container.namespaces.network != Network::Host,
@@ -365,7 +368,7 @@ impl SpecInputs<'_> {
         wanted.collect()
     }
 
-    /// The profile that the task names, or else the packaged one on hosts that have loaded it.
+    /// Returns the task's AppArmor profile, or else the packaged one if the host has loaded it.
     fn apparmor(&self) -> Result<Option<String>, PrepareError> {
         match options::apparmor(self.config) {
             Some(name) if name == "unconfined" => Ok(None),
@@ -394,7 +397,8 @@ impl SpecInputs<'_> {
             devices.push(Device { host: TUN.into(), target: TUN.into() });
         }
         for device in &mut devices {
-            // Without links, so that the executor opens what is checked here: tasks can turn those in the host's /dev/shm.
+            // Resolve links now, so that the launcher opens the device that was checked. Tasks can change links in the
+            // host's /dev/shm.
             device.host = std::fs::canonicalize(&device.host).map_err(|_| {
                 let reason = format!("names {:?}, which this host does not have", device.host);
                 self.config.error("devices", &reason)
@@ -418,7 +422,7 @@ impl SpecInputs<'_> {
         Ok(devices)
     }
 
-    /// One mount of the task's configuration, which is the `number`th of the container `id`.
+    /// Resolves the `number`th mount of the container `id`, creating its volume if necessary.
     fn mount(
         &self,
         key: &str,
@@ -453,7 +457,7 @@ impl SpecInputs<'_> {
             }
         };
         let mount = mounts::mount(wanted, source);
-        // A volume may have a disk of its own, too.
+        // A volume may be on a separate disk that is not mounted.
         if let Source::Bind { path, .. } = &mount.source
             && let Some(missing) = nomadd_runtime::mounts::missing(path)
         {
@@ -462,8 +466,9 @@ impl SpecInputs<'_> {
         Ok(mount)
     }
 
-    /// The image's own volumes, where its root will not do: they can be written also under one that may only be read, and a
-    /// privileged container, as with Docker in it, can put overlays there, which the kernel refuses on another overlay.
+    /// Adds anonymous volumes for the image's `VOLUME`s where the root file system is not enough. They must stay
+    /// writable under a read-only root, and Docker-in-Docker mounts overlays there, which the kernel rejects on top of
+    /// another overlay.
     fn image_volumes(
         &self,
         container: &ContainerSpec,
@@ -506,7 +511,7 @@ impl SpecInputs<'_> {
             limits.memory_max_bytes = Some(hard << 20);
         }
         if let Some(reserved) = options::positive(config, "memory_reservation")? {
-            // It lowers what the kernel protects for the task, and leaves the hard limit where it is.
+            // This lowers the task's reservation and leaves the hard limit unchanged.
             limits.memory_max_bytes = Some(limits.hard_memory().unwrap_or(0));
             limits.memory_bytes = Some(limits.memory_bytes.map_or(reserved, |asked| asked.min(reserved)));
         }
@@ -541,7 +546,7 @@ impl SpecInputs<'_> {
         Ok(fits.ok_or_else(|| self.config.error("oom_score_adj", &reason()))?)
     }
 
-    /// Nothing here looks at labels; they are kept beside the root for those who look at containers.
+    /// Writes the labels next to the root file system for external tools. The agent never reads them.
     fn write_labels(&self, container_directory: &Path, labels: &nomadd_supervisor::Labels) -> Result<(), PrepareError> {
         let mut all = self.image.labels.clone();
         all.extend(self.config.map("labels"));
@@ -572,7 +577,8 @@ impl SpecInputs<'_> {
     }
 }
 
-/// What the executor is to start: a path as it is, a name to be looked for; what is relative begins where it starts.
+/// Returns the program to execute. A relative path is joined to the working directory; a bare name is looked up in the
+/// container later.
 fn program(argv: &[OsString], working_directory: &Path) -> PathBuf {
     let first = argv.first().map(PathBuf::from).unwrap_or_default();
     match first.components().count() > 1 && first.is_relative() {

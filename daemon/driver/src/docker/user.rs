@@ -1,5 +1,5 @@
-//! Who a container runs as: the task's user or the image's, by the passwd and group files of its own root. Those are
-//! opened by the kernel beneath the root, so that links in them lead nowhere else.
+//! Resolves a container's user from the image's `/etc/passwd` and `/etc/group`. The kernel confines the lookups to the
+//! root file system, so links cannot lead to the host.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -7,37 +7,37 @@ use std::path::Path;
 
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags};
 
-/// The largest file of users that is read, in bytes.
+/// How much of each file is read.
 const MAX_FILE_BYTES: u64 = 4 << 20;
 
-/// A user in numbers.
+/// A resolved user.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct User {
-    /// The user.
+    /// The user ID.
     pub uid: u32,
-    /// Its group.
+    /// The primary group ID.
     pub gid: u32,
-    /// Other groups.
+    /// The supplementary group IDs.
     pub groups: Vec<u32>,
-    /// Its home, if the root names one.
+    /// The home directory, if the image defines one.
     pub home: Option<String>,
 }
 
-/// Opens a file of a root, wherever its links lead within.
+/// Opens a regular file in `root`, resolving links as if `root` were `/`.
 pub fn open_in(root: &Path, path: &str) -> io::Result<File> {
     let flags = OFlags::PATH | OFlags::CLOEXEC;
     let root = rustix::fs::openat(CWD, root, flags | OFlags::DIRECTORY, Mode::empty())?;
     super::reopen_regular_file(File::from(super::locate(&root, Path::new(path), flags, ResolveFlags::IN_ROOT)?))
 }
 
-/// Finds `USER`, `USER:GROUP` (names or numbers; empty is root) and more groups; a clause when there is none such.
+/// Resolves `USER` or `USER:GROUP`, by name or ID, and the supplementary groups in `more`. An empty user is root.
 pub fn find(root: &Path, wanted: &str, more: &[String]) -> Result<User, String> {
     let read = |path: &str| {
         let mut bytes = Vec::new();
         match open_in(root, path).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes)) {
             // Full names in these files are often Latin-1.
             Ok(_) => String::from_utf8_lossy(&bytes).into_owned(),
-            // An image without users has root and numbers.
+            // An image without these files still supports root and numeric IDs.
             Err(_) => String::new(),
         }
     };

@@ -1,5 +1,5 @@
-//! Volumes with names that jobs ask for by `mount { type = "volume" }`: folders that this agent keeps beside its images
-//! until somebody removes them. A new one begins with what the image has at its place.
+//! Named and anonymous container volumes. Named ones are directories in the image store that stay until the operator
+//! removes them. A new volume starts with the image's content at its mount point.
 
 use std::fs;
 use std::io;
@@ -14,8 +14,8 @@ use std::os::fd::AsRawFd as _;
 
 use super::settings::{DOCKER_SETTINGS, read_docker_file};
 
-/// The directory of a volume, which is made if there is none. `root` is that of the container, `copy` where in it the
-/// content of a new one comes from.
+/// Returns a named volume's directory, creating it if necessary. A new one is filled from the path `copy` in the
+/// container's `root`.
 pub fn open(store: &Store, name: &str, root: &Path, copy: Option<&Path>, helper: &Path) -> io::Result<PathBuf> {
     let path = store.volume(name);
     if path.is_dir() {
@@ -34,7 +34,7 @@ pub fn open(store: &Store, name: &str, root: &Path, copy: Option<&Path>, helper:
             path.display()
         )));
     }
-    // Beside it first: a volume is there with all its content or not at all.
+    // Fill a temporary directory and rename it, so that the volume appears atomically.
     let new = store.volume(&format!(".{name}.new"));
     nomadd_oci::store::remove_tree(&new)?;
     fs::DirBuilder::new().mode(0o755).create(&new)?;
@@ -42,27 +42,28 @@ pub fn open(store: &Store, name: &str, root: &Path, copy: Option<&Path>, helper:
         fill(&new, root, inside, helper)?;
     }
     if fs::read_dir(&new)?.next().is_some() {
-        // Nobody fills it again: after a power cut its files would be empty for good.
+        // A volume is filled only once, so unsynced files would stay empty after a power failure.
         rustix::fs::syncfs(fs::File::open(&new)?)?;
     }
     fs::rename(&new, &path)?;
     Ok(path)
 }
 
-/// Where Docker has its volumes.
+/// Returns the directory of Docker's volumes.
 fn docker_volumes_directory(settings: &Value) -> PathBuf {
     Path::new(settings["data-root"].as_str().unwrap_or("/var/lib/docker")).join("volumes")
 }
 
-/// What a file of Docker's says; nothing if there is none.
+/// Parses one of Docker's JSON files; a missing or invalid one is null.
 fn json(path: &Path) -> Value {
     serde_json::from_str(&read_docker_file(path)).unwrap_or_default()
 }
 
-/// Where Docker has files in a volume of that name: a database that found a new one in its place would begin anew.
+/// Returns where Docker still has data for a volume of this name. A database that got an empty volume instead would
+/// initialise itself from scratch.
 fn docker_volume_data(volumes: &Path, name: &str) -> Option<PathBuf> {
     let volume = volumes.join(name);
-    // One that is mounted from elsewhere is empty while no container uses it. What is in memory alone has no path.
+    // A volume backed by a device or share is empty while no container uses it. A tmpfs has no path and holds no data.
     let options = json(&volume.join("opts.json"));
     if let Some(device) = options["MountDevice"].as_str().filter(|device| device.contains('/')) {
         return Some(device.into());
@@ -71,14 +72,14 @@ fn docker_volume_data(volumes: &Path, name: &str) -> Option<PathBuf> {
     fs::read_dir(&files).is_ok_and(|mut found| found.next().is_some()).then_some(files)
 }
 
-/// A directory for a volume without a name, with what the image has there.
+/// Creates an anonymous volume, filled from the image.
 pub fn anonymous(path: &Path, root: &Path, copy: Option<&Path>, helper: &Path) -> io::Result<()> {
     nomadd_oci::store::remove_tree(path)?;
     fs::DirBuilder::new().mode(0o755).create(path)?;
     fill_if_empty(path, root, copy, helper)
 }
 
-/// Copies what the image has at `copy` into a directory that is empty and can be written.
+/// Copies the image's content at `copy` into `path`, if that is empty and writable.
 pub fn fill_if_empty(path: &Path, root: &Path, copy: Option<&Path>, helper: &Path) -> io::Result<()> {
     let Some(target) = copy else { return Ok(()) };
     if rustix::fs::access(path, rustix::fs::Access::WRITE_OK).is_err() || fs::read_dir(path)?.next().is_some() {
@@ -91,7 +92,8 @@ fn fill(new: &Path, root: &Path, inside: &Path, helper: &Path) -> io::Result<()>
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let root = rustix::fs::openat(CWD, root, flags, Mode::empty())?;
     let Ok(from) = super::locate(&root, inside, flags, ResolveFlags::IN_ROOT) else { return Ok(()) };
-    // The helper opens it by the path that it really has: nobody else writes in a root that no container has yet.
+    // Passing the resolved path is safe, because nothing else writes to the root file system before the container
+    // starts.
     let from = fs::read_link(format!("/proc/self/fd/{}", from.as_raw_fd()))?;
     let order = serde_json::to_string(&wire::Copy { layers: vec![from], to: new.to_owned() })?;
     let output = nomadd_oci::locate::command(helper).arg("copy").arg(order).stdin(Stdio::null()).output()?;
@@ -112,7 +114,7 @@ mod tests {
         let start = std::sync::Barrier::new(6);
         let open = || {
             start.wait();
-            // A helper that copies nothing, and takes a moment for it.
+            // `/bin/true` stands in for the helper: it copies nothing but takes long enough for a race.
             open(&store, "db", Path::new("/"), Some(Path::new("/etc")), Path::new("/bin/true")).unwrap()
         };
         std::thread::scope(|scope| {

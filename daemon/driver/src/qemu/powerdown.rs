@@ -1,5 +1,5 @@
-//! A machine's process with a stop that lets the guest end in order: its agent is told to shut it down, or its power button
-//! is pressed, and only when its time is over it is killed.
+//! Graceful shutdown of a virtual machine: a stop asks the guest agent or presses the ACPI power button, and kills the
+//! emulator only after `kill_timeout`.
 
 use std::io;
 use std::os::fd::AsRawFd;
@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{AGENT, MONITOR};
 
-/// How long the guest's agent may take to answer, and then the monitor.
+/// The longest wait for the guest agent, and then for the monitor.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub struct Machine {
@@ -30,7 +30,7 @@ impl Machine {
         Self { inner, directory }
     }
 
-    /// Whether somebody was asked to end the guest in order.
+    /// Requests a guest shutdown and returns whether the request was delivered.
     async fn request_shutdown(&self, kill_timeout: Duration) -> bool {
         // A silent guest agent must leave the guest time to react to the power button.
         let limit = REQUEST_TIMEOUT.min(kill_timeout / 3);
@@ -38,11 +38,11 @@ impl Machine {
             || matches!(timeout(limit, self.press_power_button()).await, Ok(Ok(())))
     }
 
-    /// Has the guest's agent shut it down, if one answers.
+    /// Asks the guest agent to shut down, if it responds to a ping.
     async fn shut_down_by_agent(&self) -> io::Result<()> {
         let mut agent = self.connect(AGENT).await?;
         agent.write_all(b"{\"execute\":\"guest-ping\"}\n").await?;
-        // The line takes whatever is written to it, also when nobody reads in the guest: only an answer says that one does.
+        // The socket accepts writes even if no agent runs in the guest, so only a response proves that one does.
         agent.read_u8().await?;
         agent.write_all(b"{\"execute\":\"guest-shutdown\"}\n").await
     }
@@ -55,7 +55,7 @@ impl Machine {
     }
 
     async fn connect(&self, name: &str) -> io::Result<UnixStream> {
-        // By way of /proc, because a socket's address holds no more than 107 bytes.
+        // Connect through /proc, because a socket address is limited to 107 bytes.
         let directory = std::fs::File::open(&self.directory)?;
         UnixStream::connect(format!("/proc/self/fd/{}/{name}", directory.as_raw_fd())).await
     }
@@ -72,7 +72,8 @@ impl Process for Machine {
     }
 
     async fn stop(&self, signal: i32, kill_timeout: Duration) -> Result<(), SignalError> {
-        // The executor keeps the time; the signal that it sends must do nothing to a guest that was asked.
+        // The executor enforces the deadline. Once the guest is shutting down, it gets the harmless SIGCONT as its
+        // signal.
         let started = Instant::now();
         let signal = if self.request_shutdown(kill_timeout).await { libc::SIGCONT } else { signal };
         self.inner.stop(signal, kill_timeout.saturating_sub(started.elapsed())).await

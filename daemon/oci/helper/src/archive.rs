@@ -1,5 +1,5 @@
-//! Reads tar, entry by entry, with bounds: a layer is written by a stranger. Old, ustar, GNU and pax headers; names,
-//! links and attributes of up to a megabyte together; sparse files are refused.
+//! A streaming tar reader for untrusted archives. It supports V7, ustar, GNU and pax headers, limits extended headers
+//! to 1 MiB, and rejects sparse files.
 
 use std::io::{self, Read};
 
@@ -8,16 +8,16 @@ use tar::Header;
 
 use crate::process::Failure;
 
-/// The longest header of names or attributes, in bytes.
+/// The size limit of a GNU long name or pax header.
 const MAX_EXTENDED_HEADER_BYTES: u64 = 1 << 20;
 const BLOCK: u64 = 512;
 
-/// What an entry is.
+/// The type of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// A file, its content follows.
+    /// A regular file, followed by its content.
     File,
-    /// Another name of a file.
+    /// A hard link.
     HardLink,
     /// A symbolic link.
     Symlink,
@@ -25,76 +25,76 @@ pub enum Kind {
     Character,
     /// A block device.
     Block,
-    /// A folder.
+    /// A directory.
     Directory,
-    /// A pipe with a name.
+    /// A named pipe.
     Fifo,
 }
 
 /// One entry.
 #[derive(Debug, Clone)]
 pub struct Entry {
-    /// As it was written.
+    /// The raw, unvalidated path.
     pub path: Vec<u8>,
-    /// Where a link leads.
+    /// The target of a link.
     pub link: Vec<u8>,
-    /// What it is.
+    /// The entry's type.
     pub kind: Kind,
     /// Permissions with set-id bits.
     pub mode: u32,
-    /// Its user.
+    /// The owner's user ID.
     pub uid: u32,
-    /// Its group.
+    /// The owner's group ID.
     pub gid: u32,
-    /// Seconds since 1970.
+    /// The modification time, in seconds since the Unix epoch.
     pub seconds: i64,
-    /// And nanoseconds.
+    /// The fractional part of the modification time.
     pub nanoseconds: u32,
     /// The length of a file.
     pub size: u64,
-    /// Of a device.
+    /// A device's major number.
     pub major: u32,
-    /// Of a device.
+    /// A device's minor number.
     pub minor: u32,
     /// Extended attributes.
     pub attributes: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
-/// What cannot be read.
+/// An error from reading an archive.
 #[derive(Debug, thiserror::Error)]
 pub enum TarError {
-    /// Reading failed, or it ends too early.
+    /// Reading failed, or the archive is truncated.
     #[error(transparent)]
     Read(#[from] io::Error),
-    /// It is no tar.
+    /// The data is not a valid tar archive.
     #[error("it is not a tar archive: {0}")]
     Malformed(&'static str),
-    /// A header is longer than it may be.
+    /// An extended header exceeds the size limit.
     #[error("a header of {0} bytes is longer than 1 MB")]
     Extra(u64),
-    /// Files with holes.
+    /// The archive contains a sparse file.
     #[error("it has a sparse file, which is not supported; create the archive without sparse files")]
     Sparse,
 }
 
-/// It comes to the same the next time, unless reading failed.
+/// A retry would read the same archive, so the failure is unrecoverable.
 impl From<TarError> for Failure {
     fn from(error: TarError) -> Self {
         Self { reason: error.to_string(), recoverability: Recoverability::Unrecoverable }
     }
 }
 
-/// A tar archive that is read once from its beginning.
+/// A tar archive that is read sequentially.
 pub struct Archive<R> {
     reader: R,
-    /// Bytes of the current entry that were not read, and those up to the next header.
+    /// The unread content of the current entry; `padding` follows it.
     left: u64,
     padding: u64,
-    /// Where the reader is.
+    /// The reader's offset in the archive.
     position: u64,
 }
 
-/// What pax and GNU headers say of the next entry.
+/// The values that pax and GNU headers override for the next entry.
 #[derive(Default)]
 struct Extra {
     path: Option<Vec<u8>>,
@@ -107,17 +107,17 @@ struct Extra {
 }
 
 impl<R: Read> Archive<R> {
-    /// Of a reader.
+    /// Wraps a reader.
     pub fn new(reader: R) -> Self {
         Self { reader, left: 0, padding: 0, position: 0 }
     }
 
-    /// Where the content of the current entry begins, in bytes from the start of the archive.
+    /// Returns the offset at which the current entry's content starts.
     pub fn position(&self) -> u64 {
         self.position
     }
 
-    /// The next entry; none at the end.
+    /// Returns the next entry, or `None` at the end.
     pub fn next(&mut self) -> Result<Option<Entry>, TarError> {
         let mut extra = Extra::default();
         loop {
@@ -132,7 +132,7 @@ impl<R: Read> Archive<R> {
                     let text = self.extra(size)?;
                     pax(&text, &mut extra)?;
                 }
-                // Of all entries that follow; what makers of images write there is a comment.
+                // A global pax header. Image builders only put comments there.
                 b'g' => drop(self.extra(size)?),
                 kind => return self.entry(&header, kind, size, extra).map(Some),
             }
@@ -190,15 +190,15 @@ impl<R: Read> Archive<R> {
         };
         let path = extra.path.unwrap_or_else(|| header.path_bytes().into_owned());
         let link = extra.link.or_else(|| header.link_name_bytes().map(|name| name.into_owned())).unwrap_or_default();
-        // Old archives write folders as files whose names end in a slash.
+        // Old archives store directories as files whose names end in a slash.
         let kind = if kind == Kind::File && path.ends_with(b"/") { Kind::Directory } else { kind };
         let size = extra.size.unwrap_or(size);
         let has_content = kind == Kind::File;
-        // A link to a file may note its length; nothing follows it.
+        // A hard link may record a size, but no content follows it.
         let follows = if has_content { size } else { 0 };
         self.left = follows;
         self.padding = follows.next_multiple_of(BLOCK) - follows;
-        // Some writers leave blank what nobody is; the check sum says that it is not damaged.
+        // Some writers leave the owner blank. The checksum has already shown that the header is intact.
         let number = |value: io::Result<u64>| {
             u32::try_from(value.unwrap_or(0)).map_err(|_| TarError::Malformed("a user or group ID is too large"))
         };
@@ -223,7 +223,7 @@ impl<R: Read> Archive<R> {
         })
     }
 
-    /// A name of its own header, without the zero at its end.
+    /// Reads a GNU long name, without its trailing NUL.
     fn text(&mut self, size: u64) -> Result<Vec<u8>, TarError> {
         let mut text = self.extra(size)?;
         if let Some(end) = text.iter().position(|byte| *byte == 0) {
@@ -270,7 +270,7 @@ impl<R: Read> Read for Content<'_, R> {
     }
 }
 
-/// Takes what a pax header says of the next entry. Its records are counted, not lines: values may have any byte.
+/// Applies a pax header to the next entry. Records are delimited by length, because values can contain newlines.
 fn pax(mut text: &[u8], extra: &mut Extra) -> Result<(), TarError> {
     let wrong = TarError::Malformed("a pax header cannot be read");
     while !text.is_empty() {
@@ -298,7 +298,7 @@ fn pax(mut text: &[u8], extra: &mut Extra) -> Result<(), TarError> {
     Ok(())
 }
 
-/// `LENGTH KEY=VALUE` and a newline, where the length counts all of it; and what follows.
+/// Splits off one `LENGTH KEY=VALUE\n` record, and returns the key, the value and the rest.
 fn record(text: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
     let blank = text.iter().position(|byte| *byte == b' ')?;
     let length: usize = std::str::from_utf8(&text[..blank]).ok()?.parse().ok()?;
@@ -308,13 +308,13 @@ fn record(text: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
     Some((&inner[..equals], &inner[equals + 1..], rest))
 }
 
-/// Seconds with a fraction.
+/// Parses seconds with an optional fraction.
 fn time(text: &str) -> Option<(i64, u32)> {
     let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));
     let seconds: i64 = seconds.parse().ok()?;
     let digits: String = fraction.chars().chain("000000000".chars()).take(9).collect();
     let nanoseconds: u32 = digits.parse().ok()?;
-    // A fraction of a time before 1970 counts backwards; nobody has such files: the second will do.
+    // Before 1970 the fraction counts backwards; whole seconds are precise enough for such files.
     Some((seconds, if text.starts_with('-') { 0 } else { nanoseconds }))
 }
 

@@ -1,8 +1,8 @@
-//! `nomadd-image artifact`: puts one artifact in place.
+//! `nomadd-image artifact`: downloads and installs one artifact.
 //!
-//! This process keeps the agent's rights and reads nothing that comes from outside. It makes a staging directory, lets a
-//! confined child download and unpack into it (`download`), and moves the result to the destination (`install`). The staging
-//! directory is removed however that ends, so a failure leaves the destination as it was.
+//! This process keeps the agent's privileges and parses no remote data. It creates a staging directory, has a sandboxed
+//! child download and unpack into it (`download`), and moves the result to the destination (`install`). The staging
+//! directory is always removed, so a failure leaves the destination unchanged.
 
 mod confine;
 pub mod download;
@@ -31,10 +31,10 @@ use crate::process::Failure;
 
 /// How long unpacking may go on after the download's own timeout.
 const UNPACK_GRACE: Duration = Duration::from_secs(60);
-/// What the child leaves in the staging directory: the destination's content, a file or a directory.
+/// The file or directory in the staging directory where the child leaves the result.
 const RESULT: &str = "result";
 
-/// What the threads that read pipes report.
+/// A message from one of the threads that read the pipes.
 enum Message {
     Event(ArtifactEvent),
     ChildEnded,
@@ -61,7 +61,8 @@ pub fn main() -> ExitCode {
 }
 
 fn run() -> Result<(), Failure> {
-    // A signal for the agent's terminal must not end this process before it has cleaned up. It fails only for a session leader.
+    // Leave the agent's process group, so that a terminal signal cannot kill this process before it cleans up. This
+    // fails only for a session leader.
     rustix::process::setpgid(None, None).unwrap_or_default();
     let (request, source) = read_request()?;
     let ArtifactRequest { artifact, config } = &request;
@@ -101,13 +102,13 @@ fn wait_for_end_of_input() {
     drop(io::copy(&mut io::stdin(), &mut io::sink()));
 }
 
-/// Writes one event. A reader that has gone is noticed by the end of the input.
+/// Writes one event. A write error is ignored, because a closed standard input already signals that the agent is gone.
 fn report(event: &ArtifactEvent) {
     let line = serde_json::to_string(event).unwrap_or_default();
     drop(writeln!(io::stdout(), "{line}"));
 }
 
-/// The longest time for a download, with the key that sets it.
+/// Returns the download timeout and the configuration key that sets it.
 fn timeout(config: &ArtifactConfig, getter: Getter) -> Option<(Duration, &'static str)> {
     let (limit, key) = match getter {
         Getter::Http => (config.http_read_timeout, "http_read_timeout"),

@@ -1,6 +1,6 @@
-//! Lays layers over each other by copying, for hosts without overlayfs, and fills new volumes. Every step is relative to an
-//! open folder and follows no link, so that nothing a layer holds leads anywhere else. Files with several names stay one
-//! file: a small layer can name a large one very often.
+//! Merges layers by copying, for hosts without overlayfs, and populates new volumes. Every operation is relative to an
+//! open directory and follows no symlink, so a layer cannot escape the destination. Hard links are preserved, because a
+//! small layer can link to a large file many times.
 
 use std::collections::BTreeMap;
 use std::ffi::{CString, OsStr};
@@ -19,10 +19,10 @@ use crate::process;
 use crate::space::{self, Space};
 
 const OPAQUE: &str = "trusted.overlay.opaque";
-/// The most bytes of one attribute, or of the names of all.
+/// The size limit of one extended attribute, and of the list of attribute names.
 const MAX_XATTR_BYTES: usize = 64 << 10;
 
-/// Copies as the argument says.
+/// Runs the `copy` subcommand.
 pub fn main(argument: &str) -> ExitCode {
     let copied = process::limit().and_then(|()| {
         let Copy { layers, to } = serde_json::from_str(argument)?;
@@ -43,14 +43,14 @@ fn open(at: impl std::os::fd::AsFd, name: impl rustix::path::Arg) -> io::Result<
     Ok(rustix::fs::openat(at, name, flags, Mode::empty())?)
 }
 
-/// One layer on its way.
+/// Copies one layer.
 struct LayerCopier<'a> {
-    /// Where to.
+    /// The destination directory.
     top: &'a OwnedFd,
     space: Space,
-    /// What may still come.
+    /// The remaining size budget.
     bytes_left: u64,
-    /// Where files with several names are by now, by device and inode.
+    /// The destination paths of hard-linked files copied so far, by device and inode.
     linked: BTreeMap<(u64, u64), PathBuf>,
 }
 
@@ -61,7 +61,7 @@ impl<'a> LayerCopier<'a> {
         Ok(Self { top, space, bytes_left: layer_bytes, linked: BTreeMap::new() })
     }
 
-    /// Lays a folder over another one, which is at a path below the top.
+    /// Merges `from` into `to`, which is at `path` below the destination.
     fn merge(&mut self, from: &OwnedFd, to: &OwnedFd, path: &Path) -> io::Result<()> {
         let stat = rustix::fs::fstat(from)?;
         if !path.as_os_str().is_empty() && is_opaque(from) {
@@ -115,7 +115,7 @@ impl<'a> LayerCopier<'a> {
         apply_metadata(from, to, &stat)
     }
 
-    /// Gives a file that was copied another name.
+    /// Creates a hard link to a file that was already copied.
     fn link(&self, first: &Path, to: &OwnedFd, name: &CString) -> io::Result<()> {
         let directory = first.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
@@ -138,7 +138,7 @@ impl<'a> LayerCopier<'a> {
     }
 }
 
-/// Owner, permissions, attributes and times, as they are there.
+/// Copies owner, mode, extended attributes and timestamps.
 fn apply_metadata(from: &OwnedFd, to: &OwnedFd, stat: &Stat) -> io::Result<()> {
     rustix::fs::fchown(to, Some(Uid::from_raw(stat.st_uid)), Some(Gid::from_raw(stat.st_gid)))?;
     rustix::fs::fchmod(to, Mode::from_raw_mode(stat.st_mode))?;

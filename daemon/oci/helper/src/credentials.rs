@@ -1,4 +1,4 @@
-//! Who we are to a registry: the job's own words, Docker's configuration file, or a program that keeps them.
+//! Finds registry credentials in the task's `auth` block, a Docker config file or a credential helper.
 
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
@@ -12,19 +12,19 @@ use serde::Deserialize;
 
 use crate::process::Failure;
 
-/// The longest file or answer, in bytes.
+/// The size limit of a config file or a credential helper's output, in bytes.
 const MAX_INPUT_BYTES: u64 = 1 << 20;
-/// The user that stands for a token.
+/// The user name that marks the password as an identity token.
 const TOKEN: &str = "<token>";
-/// What programs that keep credentials say when they have none for a registry.
+/// The message of a credential helper that has no entry for a registry.
 const NOT_FOUND: &str = "credentials not found in native keychain";
 
-/// Who we are to a registry.
+/// The credentials for one registry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RegistryAuth {
-    /// Nobody.
+    /// No credentials.
     Anonymous,
-    /// A user with a password.
+    /// A user name and password.
     Basic(String, Secret),
     /// An OAuth 2 refresh token, which the registry's token service exchanges for an access token.
     IdentityToken(Secret),
@@ -65,7 +65,7 @@ pub fn read_optional(path: &Path) -> String {
     nomadd_text::decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// The credentials for a registry, `HOST` or `HOST:PORT`.
+/// Finds the credentials for a registry, given as `HOST` or `HOST:PORT`.
 pub fn find(credentials: &Credentials, registry: &str) -> Result<RegistryAuth, Failure> {
     let Credentials { task_auth, file, helper, soft_fail } = credentials;
     if let Some((user, Secret(password))) = task_auth {
@@ -86,7 +86,7 @@ pub fn find(credentials: &Credentials, registry: &str) -> Result<RegistryAuth, F
     }
 }
 
-/// What a registry is called in such files.
+/// Returns the keys under which a Docker config file may list a registry.
 fn keys(registry: &str) -> Vec<String> {
     match registry {
         "docker.io" => ["https://index.docker.io/v1/", "docker.io", "index.docker.io", "https://index.docker.io/v1"]
@@ -101,7 +101,7 @@ fn keys(registry: &str) -> Vec<String> {
 fn from_file(path: &Path, registry: &str) -> Result<Option<RegistryAuth>, String> {
     let fail = |reason: &dyn std::fmt::Display| format!("{}: {reason}", path.display());
     let text = nomadd_fs::read_text(path, MAX_INPUT_BYTES).map_err(|error| fail(&error.kind))?;
-    // What serde says of a text that it cannot read may cite it; only the place is told.
+    // A serde error may quote the input, which holds secrets, so only the position is reported.
     let of_place =
         |error: serde_json::Error| fail(&format!("line {} is not valid in Docker's config.json format", error.line()));
     let config: ConfigFile = serde_json::from_str(&text).map_err(of_place)?;
@@ -134,7 +134,7 @@ fn from_file(path: &Path, registry: &str) -> Result<Option<RegistryAuth>, String
     }
 }
 
-/// Asks `docker-credential-NAME get`.
+/// Runs `docker-credential-NAME get`.
 fn from_helper(name: &str, registry: &str) -> Result<Option<RegistryAuth>, String> {
     if name.is_empty() || name.contains('/') {
         return Err(format!("{name:?} is not the name of a credential helper"));
@@ -145,7 +145,7 @@ fn from_helper(name: &str, registry: &str) -> Result<Option<RegistryAuth>, Strin
     command.arg("get").stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
     let mut child = command.spawn().map_err(|error| fail(&error))?;
     if let Some(mut stdin) = child.stdin.take() {
-        // One that does not listen answers nothing, either.
+        // If the helper does not read its input, the missing output reports the failure.
         drop(stdin.write_all(registry.as_bytes()));
     }
     let mut text = String::new();

@@ -1,5 +1,5 @@
-//! One layer on its way: the blob's bytes go through the digest into a process that unpacks them beside the store; only
-//! when both are well does the layer become one of the store. Nothing is kept of one that is not.
+//! Streams a layer blob through a digest check into a process that unpacks it in a temporary directory. The layer
+//! enters the store only if both succeed; otherwise it is removed.
 
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
@@ -14,9 +14,9 @@ use tokio::process::{Child, ChildStdin, Command};
 
 use crate::process::Failure;
 
-/// The longest answer of an unpacking process, in bytes.
+/// The size limit of the unpack process's response, in bytes.
 const MAX_RESPONSE_BYTES: u64 = 16 << 10;
-/// How much may be on the way to it, in bytes.
+/// The capacity of the pipe to the unpack process, in bytes.
 const PIPE_BYTES: usize = 1 << 20;
 
 /// A layer that is being unpacked.
@@ -27,14 +27,14 @@ pub struct LayerWriter<'a> {
     child: Child,
     pipe: Option<ChildStdin>,
     hash: Sha256,
-    /// Bytes that came.
+    /// The number of bytes received.
     pub received: u64,
     has_failed: bool,
     done: bool,
 }
 
 impl<'a> LayerWriter<'a> {
-    /// Begins a layer, with its lock held; `size` is what its manifest says.
+    /// Starts unpacking a layer. The caller holds the layer's lock; `size` comes from the manifest.
     pub fn begin(store: &'a Store, digest: Digest, size: Option<u64>, limits: Limits) -> Result<Self, Failure> {
         let directory = store.begin_layer(&digest).map_err(Failure::host)?;
         let started = start(&directory, limits).map_err(Failure::host);
@@ -42,7 +42,7 @@ impl<'a> LayerWriter<'a> {
         Ok(Self { store, digest, size, child, pipe, hash: Sha256::new(), received: 0, has_failed: false, done: false })
     }
 
-    /// Takes some bytes of the blob.
+    /// Writes the next chunk of the blob.
     pub async fn take(&mut self, bytes: &[u8]) -> Result<(), Failure> {
         self.received += bytes.len() as u64;
         if let Some(size) = self.size.filter(|size| self.received > *size) {
@@ -54,7 +54,7 @@ impl<'a> LayerWriter<'a> {
         let Some(pipe) = &mut self.pipe else { return Ok(()) };
         match pipe.write_all(bytes).await {
             Ok(()) => Ok(()),
-            // It has given up, and says why.
+            // The unpack process has failed, and its response gives the reason.
             Err(_) => {
                 self.pipe = None;
                 self.has_failed = true;
@@ -67,12 +67,12 @@ impl<'a> LayerWriter<'a> {
         }
     }
 
-    /// Whether its unpacking has failed, so that more bytes are of no use.
+    /// Returns whether unpacking has failed, so that the download can stop.
     pub fn has_failed(&self) -> bool {
         self.has_failed
     }
 
-    /// All bytes have come.
+    /// Verifies the complete blob and commits the layer to the store.
     pub async fn finish(mut self) -> Result<(), Failure> {
         if let Some(size) = self.size.filter(|size| self.received < *size) {
             let received = self.received;
@@ -86,7 +86,7 @@ impl<'a> LayerWriter<'a> {
             )));
         }
         if let Some(mut pipe) = self.pipe.take() {
-            // What it has not read it tells below.
+            // A failure to read the input shows in the response below.
             drop(pipe.shutdown().await);
         }
         let (bytes, entries) = self.read_result().await?;
@@ -112,7 +112,7 @@ impl<'a> LayerWriter<'a> {
 impl Drop for LayerWriter<'_> {
     fn drop(&mut self) {
         if !self.done {
-            // Already ended, or it ends now; either way nothing of the layer stays.
+            // The process may have exited already. The partial layer is removed in either case.
             drop(self.child.start_kill());
             while matches!(self.child.try_wait(), Ok(None)) {
                 std::thread::sleep(std::time::Duration::from_millis(1));
@@ -122,10 +122,11 @@ impl Drop for LayerWriter<'_> {
     }
 }
 
-/// What to say of an unpacking process that ended without an answer.
+/// Builds the error for an unpack process that exited without a response.
 fn unexpected_exit(status: ExitStatus) -> Failure {
     if status.signal() == Some(Signal::KILL.as_raw()) {
-        // Its own limit ends it otherwise: a host without memory takes it before any task, and may have some again.
+        // The process's own memory limit does not end in SIGKILL. The OOM killer picks it before any task, and memory
+        // may be available later.
         return Failure::recoverable("the unpacking process was killed, possibly because the host ran out of memory");
     }
     Failure::unrecoverable(format!(
@@ -136,7 +137,7 @@ fn unexpected_exit(status: ExitStatus) -> Failure {
 fn start(directory: &Path, limits: Limits) -> std::io::Result<(Child, Option<ChildStdin>)> {
     let order = serde_json::to_string(&Unpack { directory: directory.to_owned(), limits })?;
     let mut command = Command::new("/proc/self/exe");
-    // By its name: an installed agent's program is this one as well.
+    // Set `argv[0]`, because an installed agent is a multi-call binary.
     command
         .arg0("nomadd-image")
         .arg("unpack")
@@ -148,7 +149,7 @@ fn start(directory: &Path, limits: Limits) -> std::io::Result<(Child, Option<Chi
     let mut child = command.spawn()?;
     let pipe = child.stdin.take();
     if let Some(pipe) = &pipe {
-        // Larger is quicker; the host may not allow it.
+        // A larger pipe is faster, but the host may not allow it.
         rustix::pipe::fcntl_setpipe_size(pipe, PIPE_BYTES).unwrap_or_default();
     }
     Ok((child, pipe))

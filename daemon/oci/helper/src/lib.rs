@@ -1,10 +1,10 @@
-//! `nomadd-image`: what the daemon has done with images by another process. `pull` and `load` bring one into the store
-//! (`pull.rs`, `load.rs`); each starts `unpack` once per layer, which locks itself into the directory that it fills
-//! before it reads a byte (`unpack.rs`); `copy` lays layers over each other where there is no overlayfs (`copy.rs`).
-//! `artifact` puts one artifact of a task in place (`artifact.rs`).
+//! `nomadd-image`: the helper process for images and artifacts. `pull` and `load` add an image to the store. Both start
+//! `unpack` once per layer, which chroots into its destination before it reads any input. `copy` merges layers on hosts
+//! without overlayfs. `artifact` downloads one artifact of a task.
 //!
-//! A library because the agent's program is this one, too, when it is called by its name (`daemon/src/main.rs`).
-//! What comes in is of `nomadd_oci::wire`. It knows no jobs and keeps no secrets: credentials come by a pipe.
+//! This is a library because the agent binary also acts as the helper when invoked under that name
+//! (`daemon/src/main.rs`). Requests are defined in `nomadd_oci::wire`. The helper knows nothing about jobs and stores
+//! no secrets; credentials arrive through a pipe.
 
 mod archive;
 mod artifact;
@@ -25,7 +25,7 @@ use std::process::ExitCode;
 
 const USAGE: &str = "nomadd-image is a helper of nomadd: it fetches and unpacks images and artifacts. It is not meant to be run by hand.";
 
-/// Does what the process was started for.
+/// Runs the subcommand given in the process's arguments.
 pub fn main() -> ExitCode {
     let mut arguments = std::env::args_os().skip(1);
     let word = arguments.next().unwrap_or_default();

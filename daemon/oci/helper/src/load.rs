@@ -1,6 +1,6 @@
-//! Takes an image out of an archive: what `docker save` writes (with `manifest.json`), or an OCI layout (with
-//! `index.json`), compressed or not. The archive is a task's: names and lengths in it are believed nothing, layers are
-//! unpacked as those of a registry are.
+//! Loads an image from a `docker save` archive (`manifest.json`) or an OCI layout archive (`index.json`), compressed or
+//! not. The archive comes from a task, so its names and sizes are untrusted. Layers are unpacked like those from a
+//! registry.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -19,12 +19,12 @@ use crate::layer::LayerWriter;
 use crate::process::{self, Failure};
 use crate::space::{self, Space};
 
-/// How many files an archive of an image may have.
+/// The maximum number of files in an image archive.
 const MAX_FILES: usize = 4096;
-/// How many links are followed from one name.
+/// The maximum number of links followed to resolve one name.
 const MAX_LINKS: usize = 8;
 
-/// Loads as the argument says, from standard input.
+/// Runs the `load` subcommand, which reads the archive from standard input.
 pub fn main(argument: &str) -> ExitCode {
     match run(argument) {
         Ok(manifest) => {
@@ -51,7 +51,7 @@ fn run(argument: &str) -> Result<Digest, Failure> {
     let file = decompress(file, &store, &limits)?;
     let files = index(&file)?;
     let load = Load { store: &store, reference: &reference, platform: &platform, limits, file: &file, files };
-    // Newer ones are both; the layout says what its layers are.
+    // Newer archives have both files. Prefer the OCI layout, which describes its layers.
     let (manifest, fetched) = match (load.files.contains_key("manifest.json"), load.files.contains_key("index.json")) {
         (true, true) => load.load_oci_layout().or_else(|_| load.load_docker_archive())?,
         (true, false) => load.load_docker_archive()?,
@@ -63,14 +63,15 @@ fn run(argument: &str) -> Result<Digest, Failure> {
             ));
         }
     };
-    // By its tag alone it would take the place of the registry's image, for every job of this host.
+    // Stored under its tag alone, the image would replace the registry's image for every job on this host.
     let name = if reference.digest().is_some() { reference.clone() } else { reference.pinned(manifest) };
     store.put_name(&name, manifest, None).map_err(Failure::host)?;
     store.sync(&fetched).map_err(Failure::host)?;
     Ok(manifest)
 }
 
-/// The archive as a file that can be read anywhere: a compressed one is unpacked beside the store first.
+/// Returns the archive as a seekable file. A compressed archive is first decompressed into the store's temporary
+/// directory.
 fn decompress(mut file: File, store: &Store, limits: &Limits) -> Result<File, Failure> {
     let mut start = [0; 4];
     let read = file.read_at(&mut start, 0).map_err(Failure::host)?;
@@ -86,7 +87,7 @@ fn decompress(mut file: File, store: &Store, limits: &Limits) -> Result<File, Fa
     let mut options = File::options();
     let mut beside = options.read(true).write(true).create_new(true).open(&path).map_err(Failure::host)?;
     let mut space = Space::of(beside.try_clone().map_err(Failure::host)?, limits.min_free_bytes);
-    // Nobody else needs its name.
+    // Only the open descriptor is needed.
     std::fs::remove_file(&path).map_err(Failure::host)?;
     let max = limits.layer_bytes;
     let written = space.check().and_then(|()| space.copy(&mut compressed.take(max + 1), &mut beside));
@@ -100,7 +101,7 @@ fn decompress(mut file: File, store: &Store, limits: &Limits) -> Result<File, Fa
     Ok(beside)
 }
 
-/// Where a file of the archive is.
+/// The location of a file in the archive.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Location {
     Content { offset: u64, size: u64 },
@@ -138,7 +139,7 @@ fn index(file: &File) -> Result<BTreeMap<String, Location>, Failure> {
     Ok(files)
 }
 
-/// Reads a file without its position, and skips by not reading.
+/// A reader that uses positional reads, so that it can skip data without reading it.
 struct PositionedReader<'a> {
     file: &'a File,
     position: u64,
@@ -152,7 +153,7 @@ impl Read for PositionedReader<'_> {
     }
 }
 
-/// A name below a folder, without `.` and `..`; none if it leads out.
+/// Joins `name` to `directory` and resolves `.` and `..`. Returns `None` if the result escapes the archive.
 fn join(directory: &str, name: &str) -> Option<String> {
     let mut parts: Vec<&str> = directory.split('/').filter(|part| !part.is_empty()).collect();
     for part in name.split('/') {
@@ -197,11 +198,11 @@ impl Load<'_> {
         let is_it = |image: &&DockerManifestEntry| {
             tags(image).iter().any(|tag| Reference::parse(tag).is_ok_and(|tag| tag == *self.reference))
         };
-        // `docker save` does not write which image has which digest.
+        // `docker save` does not record the digests of images.
         let is_pinned = self.reference.digest().is_some();
         let image = match (images.iter().find(is_it), &images[..]) {
             (Some(image), _) if !is_pinned => image,
-            // One image without a name is whatever the job calls it.
+            // A single untagged image gets the name that the job uses.
             (None, [only]) if !is_pinned && tags(only).is_empty() => only,
             _ => return Err(self.not_found(images.iter().flat_map(tags))),
         };
@@ -245,7 +246,7 @@ impl Load<'_> {
             name("io.containerd.image.name").or_else(|| name("org.opencontainers.image.ref.name"))
         };
         let pinned = self.reference.digest();
-        // What a layout calls an image may be its tag alone; a digest says what it is.
+        // An OCI layout may name an image by its tag alone. A digest identifies it regardless of its name.
         let is_it = |entry: &&Descriptor| {
             if let Some(digest) = pinned {
                 return entry.digest == *digest;
@@ -346,7 +347,7 @@ impl Load<'_> {
         Ok(bytes)
     }
 
-    /// Where the content of a file is, links followed.
+    /// Returns the offset and length of a file's content, following links.
     fn locate(&self, name: &str) -> Result<(u64, u64), Failure> {
         let mut at = join("", name);
         for _ in 0..MAX_LINKS {

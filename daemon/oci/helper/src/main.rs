@@ -1,4 +1,4 @@
-//! The helper as a program of its own, for agents that were built and not installed.
+//! The helper as a separate binary, for agents that run from a build directory.
 
 fn main() -> std::process::ExitCode {
     nomadd_image::main()

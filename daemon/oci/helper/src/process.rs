@@ -1,4 +1,4 @@
-//! What all parts of the helper share: its limits, what it says to the daemon, and why something came to nothing.
+//! Code shared by all subcommands: resource limits, output to the agent, and the error type.
 
 use std::error::Error;
 use std::io::{self, Write as _};
@@ -8,42 +8,43 @@ use nomadd_text::{error_chain, without_errno};
 use rustix::process::{Resource, Rlimit, setrlimit};
 use serde::Serialize;
 
-/// How much memory a helper may use, in bytes: a registry or an archive that sends without end meets it.
+/// The helper's memory limit in bytes, which bounds endless input from a registry or an archive.
 pub const MAX_MEMORY_BYTES: u64 = 512 << 20;
 
-/// Why something came to nothing: a clause for people, and whether trying again can help.
+/// An error with a message for the user and its recoverability.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failure {
-    /// The clause.
+    /// The message.
     pub reason: String,
-    /// Whether trying again can help.
+    /// Whether a retry can succeed.
     pub recoverability: Recoverability,
 }
 
 impl Failure {
-    /// For ever.
+    /// Creates an error that a retry cannot fix.
     pub fn unrecoverable(reason: impl Into<String>) -> Self {
         Self { reason: reason.into(), recoverability: Recoverability::Unrecoverable }
     }
 
-    /// For now.
+    /// Creates an error that a retry may fix.
     pub fn recoverable(reason: impl Into<String>) -> Self {
         Self { reason: reason.into(), recoverability: Recoverability::Recoverable }
     }
 
-    /// Of this host: another try may find it better.
+    /// Wraps an error of this host, which counts as recoverable.
     pub fn host(error: impl Error) -> Self {
         Self::recoverable(error_chain(&error))
     }
 }
 
-/// Bounds what this process may use.
+/// Sets this process's resource limits.
 pub fn limit() -> io::Result<()> {
     let exactly = |max| Rlimit { current: Some(max), maximum: Some(max) };
     setrlimit(Resource::Data, exactly(MAX_MEMORY_BYTES))?;
-    // A host without memory ends this process before any task: what fills it here is a stranger's, and the agent's own score is low.
+    // Make the OOM killer pick this process before any task: it handles untrusted input, and the score inherited from
+    // the agent is low.
     drop(std::fs::write("/proc/self/oom_score_adj", "1000"));
-    // Copies hold a file open for each folder on the way down.
+    // Copying keeps a descriptor open for each directory level.
     let hard = rustix::process::getrlimit(Resource::Nofile).maximum;
     setrlimit(
         Resource::Nofile,
@@ -52,20 +53,20 @@ pub fn limit() -> io::Result<()> {
     Ok(setrlimit(Resource::Core, exactly(0))?)
 }
 
-/// Says one line.
+/// Writes one JSON line to standard output.
 pub fn emit(line: &impl Serialize) {
     let mut text = serde_json::to_vec(line).unwrap_or_default();
     text.push(b'\n');
     let mut stdout = io::stdout().lock();
-    // Nobody listens any more: the work is not wanted.
+    // The agent has closed the pipe, so the result is no longer needed.
     if stdout.write_all(&text).and_then(|()| stdout.flush()).is_err() {
         std::process::exit(1);
     }
 }
 
-/// Tells the daemon that nothing came of it.
+/// Reports a failure to the agent.
 pub fn fail(Failure { reason, recoverability }: Failure) {
-    // One line of bounded length, whatever a stranger wrote into it.
+    // The reason may contain untrusted text, so reduce it to one line of bounded length.
     let reason: String = without_errno(&reason)
         .chars()
         .map(|letter| if letter.is_control() { ' ' } else { letter })
@@ -74,7 +75,7 @@ pub fn fail(Failure { reason, recoverability }: Failure) {
     emit(&Event::Failed { reason, recoverability });
 }
 
-/// The beginning of what a server has said, as one line.
+/// Returns the start of a server's message as one line.
 pub fn excerpt(text: &str) -> String {
     text.chars().filter(|letter| !letter.is_control()).take(200).collect()
 }

@@ -1,6 +1,6 @@
-//! Pulls one image: manifest, configuration, and the layers that the store does not have yet, a few at a time. A layer
-//! that another helper pulls just now is waited for; a connection that breaks is taken up where it broke, until nothing
-//! has come for as long as the request allows.
+//! Pulls one image: the manifest, the config, and the missing layers, several at a time. If another helper is pulling a
+//! layer, the pull waits for it. An interrupted download resumes at its offset until the request's idle timeout
+//! expires.
 
 use std::cell::{Cell, RefCell};
 use std::hash::{BuildHasher as _, RandomState};
@@ -23,12 +23,12 @@ use crate::process::{self, Failure};
 use crate::registry::{Endpoint, Registry};
 use crate::retry::RegistryFailure;
 
-/// How many layers come at a time.
+/// The number of layers downloaded concurrently.
 const MAX_CONCURRENT_LAYERS: usize = 3;
-/// How often progress is told.
+/// The interval between progress reports.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Reads a request from standard input and pulls; ends at once when the other end of standard input goes.
+/// Runs the `pull` subcommand. Reads the request from standard input and exits as soon as that pipe closes.
 pub fn main() -> ExitCode {
     let finished = Arc::new(AtomicBool::new(false));
     let done = run(&finished);
@@ -57,24 +57,33 @@ fn run(finished: &Arc<AtomicBool>) -> Result<(), Failure> {
     let idle_timeout = Duration::from_millis(idle_timeout_ms.max(1));
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().build().map_err(Failure::host)?;
-    let (has_manifest, came, reported) = (Cell::new(false), Cell::new(Instant::now()), RefCell::default());
-    let pull =
-        Pull { store: &store, reference: &reference, platform, idle_timeout, limits, has_manifest, came, reported };
+    let (has_manifest, last_activity, reported) = (Cell::new(false), Cell::new(Instant::now()), RefCell::default());
+    let pull = Pull {
+        store: &store,
+        reference: &reference,
+        platform,
+        idle_timeout,
+        limits,
+        has_manifest,
+        last_activity,
+        reported,
+    };
     let pulled_image = runtime.block_on(pull.all(&credentials, &access));
-    // A thread of it may wait for a layer that another helper pulls, which holds up nobody who has failed.
+    // A blocking thread may still wait for another helper's layer lock, which must not delay a failed pull.
     runtime.shutdown_background();
     let pulled_image = pulled_image?;
-    // From here on it is nobody's loss. Before it is said: who hears it waits no longer.
+    // Set the flag before reporting success, because the agent then closes standard input.
     finished.store(true, Ordering::SeqCst);
     process::emit(&Event::Ready { manifest: pulled_image.manifest });
-    // Also those that were there: a pull that came to nothing has left them, and the next boot would take them.
+    // Also sync layers that were already present: a failed pull may have left them unsynced, and the next boot would
+    // remove them.
     if let Err(error) = store.sync(&pulled_image.layers) {
         eprintln!("{}", nomadd_text::error_chain(&error));
     }
     Ok(())
 }
 
-/// Ends this process when nobody waits for it any more.
+/// Exits the process when the agent stops waiting for an unfinished pull.
 fn exit_when_stdin_closes(finished: Arc<AtomicBool>) {
     std::thread::spawn(move || {
         let mut byte = [0];
@@ -91,14 +100,14 @@ struct Pull<'a> {
     platform: Platform,
     idle_timeout: Duration,
     limits: Limits,
-    /// Whether the registry has sent a manifest: the image is there, and for us.
+    /// Whether the registry has sent a manifest, which proves that the image exists and is accessible.
     has_manifest: Cell<bool>,
-    /// When the registry has sent something last.
-    came: Cell<Instant>,
+    /// The time of the last data from the registry.
+    last_activity: Cell<Instant>,
     reported: RefCell<ProgressState>,
 }
 
-/// An image that is in the store, where it stays as long as this is there.
+/// An image in the store, protected from garbage collection while this value lives.
 struct PulledImage {
     manifest: Digest,
     layers: Vec<Digest>,
@@ -112,10 +121,10 @@ struct ProgressState {
 }
 
 impl Pull<'_> {
-    /// Brings what is missing of the image from the first mirror that has it, or else from its registry.
+    /// Pulls the missing parts of the image from the first mirror that has it, or else from its registry.
     async fn all(&self, credentials: &Credentials, access: &RegistryAccess) -> Result<PulledImage, Failure> {
         let mut refusals = String::new();
-        // A job's own password is for its registry alone.
+        // The task's credentials are only sent to its registry, never to a mirror.
         let of_agent = Credentials { task_auth: None, soft_fail: true, ..credentials.clone() };
         for mirror in &access.mirrors {
             match self.pull_from(Endpoint::mirror(mirror), &of_agent, access).await {
@@ -134,7 +143,7 @@ impl Pull<'_> {
         access: &RegistryAccess,
     ) -> Result<PulledImage, Failure> {
         self.has_manifest.set(false);
-        self.came.set(Instant::now());
+        self.last_activity.set(Instant::now());
         self.reported.take();
         let auth = credentials::find(credentials, &endpoint.name)?;
         let registry = Registry::connect(endpoint, self.reference, auth, access, self.idle_timeout).await?;
@@ -167,7 +176,7 @@ impl Pull<'_> {
         let (registry, image) = (&registry, &pull_lease);
         let each = missing.into_iter().map(|layer| async move {
             let done = self.layer(registry, layer).await;
-            // Also when it has failed: the next pull is to find the others.
+            // Renew after a failure too, so that the next pull finds the finished layers.
             image.renew();
             done
         });
@@ -178,8 +187,8 @@ impl Pull<'_> {
         Ok(PulledImage { manifest, layers, _pin: kept })
     }
 
-    /// The image that is here, if its name still means it. To ask for a digest alone is no pull: registries count those and allow few,
-    /// and tasks may begin every minute.
+    /// Returns the stored image if its tag still resolves to the same digest. A HEAD request does not count against a
+    /// registry's pull rate limit, which matters for tasks that start every minute.
     async fn unchanged(&self, registry: &Registry) -> Option<PulledImage> {
         let hold = self.store.lock_shared().ok()?;
         let remote = self.store.name(self.reference)?.remote?;
@@ -190,10 +199,11 @@ impl Pull<'_> {
         (registry.digest().await? == remote).then_some(pulled_image)
     }
 
-    /// The manifest for this platform, as bytes and read, and the digest of what the registry means by the image's name.
+    /// Fetches the manifest for this platform. Returns its bytes, its parsed form, and the digest that the image's name
+    /// resolves to.
     async fn manifest(&self, registry: &Registry) -> Result<(Vec<u8>, Manifest, Digest), Failure> {
         let (mut wanted, mut first) = (self.reference.digest().copied(), None);
-        // An index may name another one, but not without end.
+        // Indexes may be nested, up to a fixed depth.
         for _ in 0..3 {
             let bytes = self.retry(|| registry.manifest(wanted.as_ref())).await?;
             self.has_manifest.set(true);
@@ -208,7 +218,7 @@ impl Pull<'_> {
         Err(Failure::unrecoverable("its indexes are nested too deeply"))
     }
 
-    /// A blob that is kept in memory.
+    /// Fetches the config blob into memory.
     async fn fetch_config(&self, registry: &Registry, of: &Descriptor) -> Result<Vec<u8>, RegistryFailure> {
         let reject = |reason: String| Err(RegistryFailure::from(Failure::unrecoverable(reason)));
         if of.size > MAX_DOCUMENT_BYTES {
@@ -231,7 +241,7 @@ impl Pull<'_> {
         }
     }
 
-    /// Asks the registry until it answers; gives up where that is of no use, or when nothing has come for too long.
+    /// Retries a request until it succeeds, fails permanently or exceeds the idle timeout.
     async fn retry<T, A: Future<Output = Result<T, RegistryFailure>>>(
         &self,
         ask: impl Fn() -> A,
@@ -240,26 +250,26 @@ impl Pull<'_> {
         loop {
             match ask().await {
                 Ok(answer) => {
-                    self.came.set(Instant::now());
+                    self.last_activity.set(Instant::now());
                     return Ok(answer);
                 }
-                Err(fault) => self.backoff(fault, &mut attempts).await?,
+                Err(failure) => self.backoff(failure, &mut attempts).await?,
             }
         }
     }
 
-    /// Waits until the registry may be asked again.
-    async fn backoff(&self, fault: RegistryFailure, attempts: &mut u32) -> Result<(), Failure> {
+    /// Sleeps until the next attempt, or fails if there is to be none.
+    async fn backoff(&self, failure: RegistryFailure, attempts: &mut u32) -> Result<(), Failure> {
         *attempts += 1;
-        let idle = self.came.get().elapsed();
-        let backoff = fault.backoff(self.has_manifest.get(), *attempts, idle, self.idle_timeout)?;
-        // Nodes that a registry has turned away together must not come back together.
+        let idle = self.last_activity.get().elapsed();
+        let backoff = failure.backoff(self.has_manifest.get(), *attempts, idle, self.idle_timeout)?;
+        // Jitter keeps nodes that were throttled together from retrying together.
         let jitter = RandomState::new().hash_one(*attempts) % 250;
         sleep(backoff + backoff * jitter as u32 / 1000).await;
         Ok(())
     }
 
-    /// One layer, unless it is there by the time it is its turn.
+    /// Downloads one layer, unless it is present once its lock is acquired.
     async fn layer(&self, registry: &Registry, layer: &Descriptor) -> Result<(), Failure> {
         let Descriptor { digest, size, .. } = layer;
         let (store, of) = (self.store.clone(), *digest);
@@ -274,21 +284,21 @@ impl Pull<'_> {
         }
         let named = |failure: Failure| Failure { reason: format!("its layer {digest}: {}", failure.reason), ..failure };
         let mut incoming = LayerWriter::begin(self.store, *digest, Some(*size), self.limits).map_err(named)?;
-        // The registry was not asked for anything while another helper had the layer.
-        self.came.set(Instant::now());
+        // Time spent waiting for another helper's lock does not count as idle.
+        self.last_activity.set(Instant::now());
         let mut attempts = 0;
-        while let Err(fault) = self.stream(registry, layer, &mut incoming, &mut attempts).await {
+        while let Err(error) = self.stream(registry, layer, &mut incoming, &mut attempts).await {
             if incoming.has_failed() {
-                return Err(named(fault.failure));
+                return Err(named(error.failure));
             }
-            self.backoff(fault, &mut attempts).await.map_err(named)?;
+            self.backoff(error, &mut attempts).await.map_err(named)?;
         }
         incoming.finish().await.map_err(named)?;
         self.report_progress(|progress| progress.layers_done += 1);
         Ok(())
     }
 
-    /// Takes what a connection brings until the layer is whole.
+    /// Streams a response into the layer until the layer is complete.
     async fn stream(
         &self,
         registry: &Registry,
@@ -310,15 +320,15 @@ impl Pull<'_> {
                 Err(_) if incoming.received >= layer.size => break,
                 Err(error) => return Err(broken(error).into()),
             };
-            self.came.set(Instant::now());
+            self.last_activity.set(Instant::now());
             let skip = usize::try_from(known).unwrap_or(usize::MAX).min(bytes.len());
             known -= skip as u64;
             if skip < bytes.len() {
                 incoming.take(&bytes[skip..]).await?;
                 *attempts = 0;
             }
-            let came = (bytes.len() - skip) as u64;
-            self.report_progress(|progress| progress.bytes_done = progress.bytes_done.saturating_add(came));
+            let received = (bytes.len() - skip) as u64;
+            self.report_progress(|progress| progress.bytes_done = progress.bytes_done.saturating_add(received));
         }
         match incoming.received < layer.size {
             true => {
@@ -329,7 +339,7 @@ impl Pull<'_> {
         }
     }
 
-    /// Waits for what a registry does next, but not for ever.
+    /// Awaits the registry's next step, bounded by the idle timeout.
     async fn with_idle_timeout<T>(&self, next: impl Future<Output = T>) -> Result<T, Failure> {
         let late = |_| {
             let seconds = self.idle_timeout.as_secs_f64();

@@ -1,4 +1,4 @@
-//! The client of one repository in a registry or mirror, by the OCI distribution specification.
+//! A client for one repository of a registry or mirror, following the OCI distribution specification.
 
 mod errors;
 mod login;
@@ -22,35 +22,35 @@ use crate::process::Failure;
 use crate::retry::RegistryFailure;
 use crate::tls::{self, Trust};
 
-/// How long a connection may take to come about.
+/// The timeout for establishing a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// The media types of manifests.
 const MANIFESTS: &str = "application/vnd.oci.image.manifest.v1+json, application/vnd.oci.image.index.v1+json, \
     application/vnd.docker.distribution.manifest.v2+json, application/vnd.docker.distribution.manifest.list.v2+json";
 
-/// Bytes of a blob as they come.
+/// The byte stream of a blob.
 pub type Bytes = Pin<Box<dyn Stream<Item = Result<bytes::Bytes, std::io::Error>>>>;
 
-/// Where images are asked for.
+/// The address of a registry or mirror.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Endpoint {
     /// `HOST` or `HOST:PORT`, as credentials, `certs.d` and messages name it.
     pub name: String,
     /// The URL before the repository's name, which ends in `/v2/`.
     api: String,
-    /// What a mirror puts before the names of repositories, such as a Harbor project.
+    /// A mirror's prefix for repository names, such as a Harbor project.
     prefix: String,
     is_mirror: bool,
 }
 
 impl Endpoint {
-    /// The registry of an image's name. Docker Hub is asked at the host that Docker asks, which firewalls allow.
+    /// Returns the endpoint of a registry. Docker Hub uses the same host as Docker does, which firewalls allow.
     pub fn registry(name: &str) -> Self {
         let host = if name == "docker.io" { "registry-1.docker.io" } else { name };
         Self { name: name.to_owned(), api: format!("https://{host}/v2/"), prefix: String::new(), is_mirror: false }
     }
 
-    /// A mirror at `SCHEME://HOST[/PREFIX]`.
+    /// Returns the endpoint of a mirror at `SCHEME://HOST[/PREFIX]`.
     pub fn mirror(url: &str) -> Self {
         let (scheme, rest) = url.split_once("://").unwrap_or(("https", url));
         let (name, path) = rest.split_once('/').unwrap_or((rest, ""));
@@ -60,7 +60,7 @@ impl Endpoint {
     }
 }
 
-/// A registry, for one repository of it.
+/// A client for one repository of a registry.
 pub struct Registry {
     client: Client,
     endpoint: Endpoint,
@@ -71,7 +71,7 @@ pub struct Registry {
 }
 
 impl Registry {
-    /// Finds out whether it speaks TLS, and logs in.
+    /// Detects whether the registry uses TLS, and authenticates.
     pub async fn connect(
         mut endpoint: Endpoint,
         reference: &Reference,
@@ -87,7 +87,7 @@ impl Registry {
         let client = trust.client()?.read_timeout(idle_timeout).connect_timeout(CONNECT_TIMEOUT.min(idle_timeout));
         let client = client.build().map_err(Failure::host)?;
         let mut answer = client.get(&endpoint.api).send().await;
-        // A server that has sent a certificate or an alert speaks TLS, and is not asked again without it.
+        // A server that sent a certificate or an alert supports TLS, so there is no fallback to plain HTTP.
         let has_no_tls =
             |error| tls::tls_error(error).is_none_or(|error| matches!(error, rustls::Error::InvalidMessage(_)));
         if answer.as_ref().is_err_and(has_no_tls)
@@ -111,13 +111,13 @@ impl Registry {
         Ok(registry)
     }
 
-    /// The digest of the manifest or index that the image's name means now, if the registry says it.
+    /// Returns the digest that the image's name currently resolves to, if the registry reports it.
     pub async fn digest(&self) -> Option<Digest> {
         let response = self.request(Method::HEAD, &self.manifest_path(None), 0).await.ok()?;
         Digest::parse(response.headers().get("docker-content-digest")?.to_str().ok()?).ok()
     }
 
-    /// A manifest or index: by its digest, or by what the image is called.
+    /// Fetches a manifest or index by `digest`, or else by the image's reference.
     pub async fn manifest(&self, digest: Option<&Digest>) -> Result<Vec<u8>, RegistryFailure> {
         let response = self.request(Method::GET, &self.manifest_path(digest), 0).await?;
         let body = tls::read_body(response, MAX_DOCUMENT_BYTES).await.map_err(|error| self.failure(&error))?;
@@ -131,8 +131,8 @@ impl Registry {
         }
     }
 
-    /// A blob from `offset` on; the second is false when it comes from its beginning all the same. The URLs that a manifest
-    /// may name for a blob are never asked.
+    /// Fetches a blob from `offset`. The flag is false if the registry ignores the range and starts at zero. Foreign
+    /// layer URLs in a manifest are never requested.
     pub async fn blob(&self, digest: &Digest, offset: u64) -> Result<(Bytes, bool), RegistryFailure> {
         let response = self.request(Method::GET, &format!("blobs/{digest}"), offset).await?;
         let continues = response.status() == StatusCode::PARTIAL_CONTENT;
@@ -149,7 +149,7 @@ impl Registry {
     /// Sends a request, and sends it once more after a new login if the token has expired.
     async fn request(&self, method: Method, path: &str, offset: u64) -> Result<Response, RegistryFailure> {
         let mut response = self.send(method.clone(), path, offset).await?;
-        // A challenge from where a redirect has led must not get our credentials.
+        // A challenge from a redirect target must not receive the registry's credentials.
         let is_registrys =
             reqwest::Url::parse(&self.endpoint.api).is_ok_and(|api| api.origin() == response.url().origin());
         if response.status() == StatusCode::UNAUTHORIZED && is_registrys && self.log_in(&response).await? {
@@ -163,7 +163,7 @@ impl Registry {
 
     async fn send(&self, method: Method, path: &str, offset: u64) -> Result<Response, Failure> {
         let mut request = self.client.request(method, format!("{}{}/{path}", self.endpoint.api, self.repository));
-        // A mirror of several registries learns from containerd's parameter which one is meant.
+        // containerd's `ns` parameter tells a mirror of several registries which one is meant.
         if self.endpoint.is_mirror {
             request = request.query(&[("ns", self.reference.registry())]);
         }
@@ -180,7 +180,7 @@ impl Registry {
         request.send().await.map_err(|error| self.failure(&error))
     }
 
-    /// Answers the challenge of a response, and returns whether there is an answer.
+    /// Authenticates against a response's challenge. Returns whether it obtained an authorization.
     async fn log_in(&self, response: &Response) -> Result<bool, Failure> {
         let Some(challenge) = Challenge::of(response.headers()) else { return Ok(false) };
         let authorization =
@@ -202,7 +202,7 @@ fn host_of(registry: &str) -> &str {
     }
 }
 
-/// Whether the operator lists a registry as insecure.
+/// Returns whether the operator lists a registry as insecure.
 fn is_insecure(registry: &str, insecure: &[String]) -> bool {
     let host = host_of(registry);
     insecure.iter().any(|entry| match entry.parse::<IpNet>() {
@@ -211,7 +211,7 @@ fn is_insecure(registry: &str, insecure: &[String]) -> bool {
     })
 }
 
-/// Whether a registry may be spoken to without TLS: it is on this host, or the operator says so.
+/// Returns whether plain HTTP is allowed: the registry is on loopback or listed as insecure.
 fn allows_http(registry: &str, insecure: &[String]) -> bool {
     let host = host_of(registry);
     host == "localhost"

@@ -1,4 +1,4 @@
-//! What it means for a pull that a registry has not sent something: whether it is asked again, and when. Pure.
+//! The retry policy for registry requests. Pure.
 
 use std::time::Duration;
 
@@ -6,24 +6,24 @@ use nomadd_oci::wire::Recoverability;
 
 use crate::process::Failure;
 
-/// The first pause before a registry is asked again. Each is twice as long as the one before.
+/// The first backoff. It doubles with each attempt.
 const MIN_BACKOFF: Duration = Duration::from_millis(400);
-/// The longest pause.
+/// The maximum backoff.
 const MAX_BACKOFF: Duration = Duration::from_secs(15);
 
-/// How often a registry is asked for the first thing of an image.
+/// The maximum number of attempts before the manifest has arrived.
 const MAX_INITIAL_ATTEMPTS: u32 = 3;
-/// The same where it limits our rate, which passes: the pauses add up to 25 s.
+/// The same limit under rate limiting, which is temporary. The backoffs add up to 25 s.
 const MAX_THROTTLED_ATTEMPTS: u32 = 7;
 
-/// Why a registry has not sent something.
+/// A failed registry request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RegistryFailure {
-    /// What it means when it comes first.
+    /// The error to report if the request is not retried.
     pub failure: Failure,
-    /// Whether the registry says that there is no such thing, or none for us.
+    /// Whether the registry reported that the object does not exist or that access is denied.
     pub is_rejection: bool,
-    /// How long it asks us to wait, where it limits our rate; zero if it names no time.
+    /// The delay that a rate-limiting registry requests; zero if it gives none.
     pub retry_after: Option<Duration>,
 }
 
@@ -34,10 +34,10 @@ impl From<Failure> for RegistryFailure {
 }
 
 impl RegistryFailure {
-    /// How long to wait before the registry is asked again; the failure of the pull where that is of no use.
+    /// Returns the delay before the next attempt, or the pull's error if the request is not retried.
     ///
-    /// `has_manifest` says whether the registry has sent the image's manifest, `tries` how often it was asked in vain since it
-    /// sent this one thing's last byte, `idle` how long nothing at all has come, and `patience` how long that may be.
+    /// `has_manifest` is whether the manifest has arrived, `attempts` counts the failures since this object last made
+    /// progress, and `idle` is the time since any data arrived, which `idle_timeout` bounds.
     pub fn backoff(
         self,
         has_manifest: bool,
@@ -46,8 +46,8 @@ impl RegistryFailure {
         idle_timeout: Duration,
     ) -> Result<Duration, Failure> {
         let Self { failure, is_rejection, retry_after } = self;
-        // Who cannot log in is told at once. Later it is the login service that may be out of order for a moment. Before anything has
-        // come nothing is lost by giving up, and other images wait for the place.
+        // An initial login failure is reported at once; a later one may be a brief outage of the token service. Before
+        // any data has arrived, giving up loses nothing and frees the slot for other images.
         let initial_attempts = if retry_after.is_some() { MAX_THROTTLED_ATTEMPTS } else { MAX_INITIAL_ATTEMPTS };
         let is_final = failure.recoverability == Recoverability::Unrecoverable
             || (!has_manifest && (is_rejection || attempts >= initial_attempts));
@@ -60,7 +60,7 @@ impl RegistryFailure {
         };
         let backoff = (MIN_BACKOFF * 2_u32.saturating_pow(attempts.saturating_sub(1))).min(MAX_BACKOFF);
         let backoff = backoff.max(retry_after.unwrap_or_default());
-        // A connection may be dead while its registry is well: a new one is tried however long that took.
+        // A connection can stall while the registry is healthy, so one reconnect is always allowed.
         match is_final || ((attempts > 1 || retry_after.is_some()) && idle + backoff > idle_timeout) {
             true => Err(failure),
             false => Ok(backoff),
@@ -104,11 +104,11 @@ mod tests {
             RegistryFailure { failure: Failure::unrecoverable("no such image"), is_rejection: true, retry_after: None };
         let login =
             RegistryFailure { failure: Failure::recoverable("who are you"), is_rejection: true, retry_after: None };
-        let backoff = |fault: &RegistryFailure, has_manifest| {
-            fault.clone().backoff(has_manifest, 1, Duration::ZERO, IDLE_TIMEOUT)
+        let backoff = |error: &RegistryFailure, has_manifest| {
+            error.clone().backoff(has_manifest, 1, Duration::ZERO, IDLE_TIMEOUT)
         };
-        for fault in [&absent, &login] {
-            assert_eq!(backoff(fault, false), Err(fault.failure.clone()));
+        for error in [&absent, &login] {
+            assert_eq!(backoff(error, false), Err(error.failure.clone()));
         }
         let later = backoff(&absent, true).unwrap_err();
         assert!(

@@ -1,17 +1,17 @@
-//! The room on the disk of the image store, looked at while it is written to, so that some always stays free.
+//! Monitors the free space of the image store's disk during writes, so that a reserve stays free.
 
 use std::fs::File;
 use std::io::{self, Read};
 
 use crate::process::Failure;
 
-/// After how many bytes the disk is looked at again. Six pulls with three layers each write less than what stays free before
-/// each of them has looked.
+/// The number of bytes written between checks. Six pulls with three layers each cannot use up the reserve between
+/// checks.
 const CHECK_INTERVAL_BYTES: u64 = 8 << 20;
-/// What an entry counts as without any content: file systems come with one inode for about so many bytes.
+/// The size charged for an empty entry. File systems typically have one inode per this many bytes.
 pub const ENTRY: u64 = 16 << 10;
 
-/// A disk that is written to, whose inodes may be used up before its bytes.
+/// A monitor of a disk's free bytes and inodes.
 pub struct Space {
     disk: File,
     min_free_bytes: u64,
@@ -19,16 +19,16 @@ pub struct Space {
 }
 
 impl Space {
-    /// The disk that a file or folder is on, and how many bytes of it stay free.
+    /// Monitors the file system of `disk`, keeping `min_free_bytes` free.
     pub fn of(disk: File, min_free_bytes: u64) -> Self {
         Self { disk, min_free_bytes, since: 0 }
     }
 
-    /// Fails when too little is left.
+    /// Fails if free space is below the reserve.
     pub fn check(&mut self) -> io::Result<()> {
         self.since = 0;
         let disk = rustix::fs::fstatvfs(&self.disk)?;
-        // File systems that make inodes as they need them say that they have none at all.
+        // File systems that allocate inodes dynamically report a total of zero.
         let keep_inodes = (self.min_free_bytes / ENTRY).min(disk.f_files / 10);
         match disk.f_bavail.saturating_mul(disk.f_frsize) < self.min_free_bytes || disk.f_favail < keep_inodes {
             true => Err(io::ErrorKind::StorageFull.into()),
@@ -36,13 +36,13 @@ impl Space {
         }
     }
 
-    /// Notes that so many bytes were written, and looks now and then.
+    /// Records written bytes and checks the free space periodically.
     pub fn take(&mut self, bytes: u64) -> io::Result<()> {
         self.since = self.since.saturating_add(bytes);
         if self.since >= CHECK_INTERVAL_BYTES { self.check() } else { Ok(()) }
     }
 
-    /// Copies all that can be read; how much it was.
+    /// Copies `from` to `to` while checking the free space. Returns the number of bytes.
     pub fn copy(&mut self, from: &mut impl Read, to: &mut File) -> io::Result<u64> {
         let mut all = 0;
         loop {
@@ -57,7 +57,7 @@ impl Space {
     }
 }
 
-/// What is said of a disk without room.
+/// Returns the error for a full disk.
 pub fn full() -> Failure {
     Failure::recoverable(
         "the disk of the image store is full or out of inodes; free some space, or remove unused images (PUT \

@@ -16,7 +16,7 @@ use crate::process::Failure;
 /// The size limit of a file in `certs.d`.
 const MAX_PEM_BYTES: u64 = 4 << 20;
 
-/// What a client trusts beside the host's certificates, and how it identifies itself.
+/// A client's additional CA certificates and its client certificate.
 #[derive(Default)]
 pub struct Trust {
     /// Accepts every certificate.
@@ -51,7 +51,7 @@ impl Trust {
         Ok(())
     }
 
-    /// The beginning of a client with this trust.
+    /// Returns a client builder with this TLS configuration.
     pub fn client(self) -> Result<reqwest::ClientBuilder, Failure> {
         let Self { insecure, certificates, identity } = self;
         let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -166,7 +166,7 @@ impl ServerCertVerifier for Verifier {
     }
 }
 
-/// The TLS error behind a failed request, if there is one.
+/// Returns the TLS error behind a failed request, if any.
 pub fn tls_error(error: &reqwest::Error) -> Option<&Error> {
     let mut cause: &(dyn std::error::Error + 'static) = error;
     loop {
@@ -181,13 +181,13 @@ pub fn tls_error(error: &reqwest::Error) -> Option<&Error> {
     }
 }
 
-/// The innermost cause of a failed request. It leaves out the URL, which may hold a secret.
+/// Returns the innermost cause of a failed request. It omits the URL, which may contain a secret.
 pub fn root_cause(error: &reqwest::Error) -> String {
     let causes = std::iter::successors(std::error::Error::source(error), |cause| cause.source());
     causes.last().map_or_else(|| "the request failed".to_owned(), |cause| crate::process::excerpt(&cause.to_string()))
 }
 
-/// Reads a body that is kept in memory; `None` if it is longer than `limit` bytes.
+/// Reads a body into memory. Returns `None` if it exceeds `limit` bytes.
 pub async fn read_body(mut response: reqwest::Response, limit: u64) -> reqwest::Result<Option<Vec<u8>>> {
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await? {

@@ -1,8 +1,8 @@
-//! Unpacks one layer from standard input into one directory, in a process of its own that does nothing else: it locks
-//! itself in there (chroot) before it reads a byte, so that no name, link or device of the layer means anything outside.
+//! Unpacks one layer from standard input into a directory. It runs in a dedicated process that chroots into the
+//! directory before reading, so no path, link or device in the layer can refer to anything outside.
 //!
-//! Removals become overlayfs' own marks (a character device 0/0, an attribute of a folder), as layers stay apart. Bytes,
-//! entries and lengths of names are bounded, and some room stays free on the disk.
+//! Layers are stored separately, so whiteouts are converted to the overlayfs format (a 0/0 character device or an
+//! opaque attribute). Total size, entry count and name lengths are limited, and a reserve of disk space stays free.
 
 use std::collections::BTreeMap;
 use std::ffi::{CString, OsStr};
@@ -21,16 +21,16 @@ use crate::process::{self, Failure};
 use crate::space::{self, Space};
 use crate::zstd::Zstandard;
 
-/// The longest name of an entry, in bytes, as the kernel takes it.
+/// The kernel's limit on a path, in bytes.
 const MAX_PATH_BYTES: usize = 4095;
-/// The longest part of a name.
+/// The limit on one path component, in bytes.
 const MAX_NAME_BYTES: usize = 255;
-/// How many folders deep.
+/// The maximum directory depth.
 const MAX_DEPTH: usize = 512;
-/// Says that a folder hides the one below.
+/// The attribute that makes a directory hide its counterparts in lower layers.
 const OPAQUE: &str = "trusted.overlay.opaque";
 
-/// Unpacks as the argument says, and answers one line.
+/// Runs the `unpack` subcommand and prints one response line.
 pub fn main(argument: &str) -> ExitCode {
     let unpacked = serde_json::from_str::<Unpack>(argument)
         .map_err(Failure::host)
@@ -44,7 +44,7 @@ pub fn main(argument: &str) -> ExitCode {
     code
 }
 
-/// Locks this process into a directory.
+/// Chroots this process into a directory.
 fn enter(directory: &Path) -> io::Result<()> {
     process::limit()?;
     rustix::process::chroot(directory)?;
@@ -66,7 +66,7 @@ fn unpack(input: impl Read, limits: &Limits) -> Result<(u64, u64), Failure> {
         _ => unpacker.all(&mut input)?,
     }
     unpacker.finish()?;
-    // Who writes shall not meet a closed pipe: what follows the end is part of the digest.
+    // Drain the input so that the writer sees no closed pipe. Trailing data is part of the digest.
     io::copy(&mut input, &mut io::sink()).map_err(Failure::host)?;
     Ok((unpacker.bytes, unpacker.entries))
 }
@@ -76,7 +76,7 @@ struct Unpacker<'a> {
     space: Space,
     bytes: u64,
     entries: u64,
-    /// The times of folders, which change while they are filled.
+    /// Directory timestamps, applied last because adding entries changes them.
     times: BTreeMap<PathBuf, Timestamps>,
     buffer: Vec<u8>,
 }
@@ -106,7 +106,7 @@ impl<'a> Unpacker<'a> {
 
     fn finish(&mut self) -> Result<(), Failure> {
         for (path, times) in &self.times {
-            // A later entry may have put something else in its place.
+            // A later entry may have replaced the directory.
             if is_directory(path) {
                 rustix::fs::utimensat(CWD, path, times, AtFlags::SYMLINK_NOFOLLOW)
                     .map_err(|error| EntryError::Host(error.into()).of(path))?;
@@ -135,7 +135,7 @@ impl<'a> Unpacker<'a> {
             Ok(there) if there.is_dir() => nomadd_oci::store::remove_tree(path)?,
             Ok(there) => {
                 fs::remove_file(path)?;
-                // The removal of what lies below goes on to hold for what is in the folder there.
+                // A directory that replaces a whiteout must still hide the lower layers' contents.
                 if there.file_type().is_char_device() && there.rdev() == 0 && entry.kind == Kind::Directory {
                     fs::create_dir(path)?;
                     mark_opaque(path)?;
@@ -158,7 +158,7 @@ impl<'a> Unpacker<'a> {
                         "it is a hard link to {target}, which the layer does not have"
                     )));
                 }
-                // What it links to has been dressed.
+                // The link target already has its metadata.
                 return Ok(rustix::fs::linkat(CWD, &target, CWD, path, AtFlags::empty())?);
             }
             Kind::Symlink => {
@@ -201,7 +201,7 @@ impl<'a> Unpacker<'a> {
         Ok(rustix::fs::futimens(&file, &times(entry))?)
     }
 
-    /// Owner, permissions, attributes and times of what is not a file.
+    /// Applies owner, mode, extended attributes and timestamps to an entry that is not a regular file.
     fn apply_metadata(&mut self, entry: &Entry, path: &Path) -> Result<(), EntryError> {
         let (uid, gid) = (Uid::from_raw(entry.uid), Gid::from_raw(entry.gid));
         rustix::fs::chownat(CWD, path, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?;
@@ -220,15 +220,15 @@ impl<'a> Unpacker<'a> {
     }
 }
 
-/// What is wrong with an entry.
+/// An error in unpacking one entry.
 enum EntryError {
-    /// With what it says.
+    /// The entry is invalid.
     Invalid(&'static str),
-    /// The same, with words of its own.
+    /// The entry is invalid, with a formatted message.
     Rejected(String),
-    /// With the archive.
+    /// The archive is malformed.
     Archive(TarError),
-    /// With this host.
+    /// An I/O error on this host.
     Host(io::Error),
 }
 
@@ -272,19 +272,19 @@ fn damaged(error: TarError) -> Failure {
     }
 }
 
-/// A path as people read it: one line, not too long.
+/// Formats a path for a message, as one line of bounded length.
 pub fn display_path(path: &Path) -> String {
     let text = path.to_string_lossy();
     let cut: String = text.chars().take(200).collect();
     format!("{cut:?}{}", if cut.len() < text.len() { "…" } else { "" })
 }
 
-/// The name of an entry as a path from `/`; refuses what would lead out of it, or what no file can be called.
+/// Converts an entry's name to an absolute path. Rejects names that escape the root or are not valid file names.
 fn inside(name: &[u8]) -> Result<PathBuf, String> {
     path_inside(name, "image")
 }
 
-/// The same for an entry of any archive; `whole` is what messages call the archive.
+/// Like [`inside`], for any archive. `whole` names the archive in messages.
 pub fn path_inside(name: &[u8], whole: &str) -> Result<PathBuf, String> {
     let reject = |reason: &str| {
         Err(format!("its entry {} is rejected: {reason}", display_path(Path::new(OsStr::from_bytes(name)))))
@@ -309,12 +309,12 @@ fn is_directory(path: &Path) -> bool {
     fs::symlink_metadata(path).is_ok_and(|there| there.is_dir())
 }
 
-/// How many folders above a path the archive left out: a single entry may bring hundreds.
+/// Counts the parent directories that the archive omitted. A single entry may imply hundreds.
 fn missing_parents(path: &Path) -> u64 {
     path.ancestors().skip(1).take_while(|parent_directory| !parent_directory.exists()).count() as u64
 }
 
-/// Makes the folders above a path that the archive left out.
+/// Creates the parent directories that the archive omitted.
 fn make_parents(path: &Path) -> Result<(), EntryError> {
     let Some(parent) = path.parent() else { return Ok(()) };
     match fs::metadata(parent) {
@@ -329,18 +329,19 @@ fn make_parents(path: &Path) -> Result<(), EntryError> {
     }
 }
 
-/// `.wh.NAME`: what lies below under that name is gone; `.wh..wh..opq`: all that lies below in the folder is.
+/// Applies a whiteout. `.wh.NAME` hides `NAME` in lower layers, and `.wh..wh..opq` hides the directory's whole lower
+/// contents.
 fn whiteout(path: &Path, hidden: &[u8]) -> Result<(), EntryError> {
     let Some(parent_directory) = path.parent() else { return Err(EntryError::Invalid("it is the root")) };
     match hidden {
         b".wh..opq" => mark_opaque(parent_directory),
-        // Notes of a file system that once made layers.
+        // AUFS metadata in old layers.
         other if other.starts_with(b".wh.") => Ok(()),
         b"" | b"." | b".." => Err(EntryError::Invalid("it is a whiteout without a valid name")),
         name => {
             let path = parent_directory.join(OsStr::from_bytes(name));
             match fs::symlink_metadata(&path) {
-                // It came with this layer: only what lies below is meant.
+                // The directory belongs to this layer, so the whiteout only applies to lower layers.
                 Ok(there) if there.is_dir() => mark_opaque(&path),
                 Ok(_) => Ok(()),
                 Err(_) => Ok(rustix::fs::mknodat(CWD, &path, FileType::CharacterDevice, Mode::empty(), 0)?),
@@ -353,12 +354,12 @@ fn mark_opaque(parent_directory: &Path) -> Result<(), EntryError> {
     Ok(rustix::fs::lsetxattr(parent_directory, OPAQUE, b"y", XattrFlags::empty())?)
 }
 
-/// The attributes that a layer may bring: users' and file capabilities. Those of overlayfs would let it reach into others;
-/// all other ones are of the host that made it.
+/// Returns the extended attributes that a layer may set: `user.*` and file capabilities. Overlayfs attributes would let
+/// it reach into other layers, and all others are specific to the build host.
 fn attributes(entry: &Entry) -> Result<Vec<(CString, &[u8])>, EntryError> {
     let mut wanted = Vec::new();
     for (name, value) in &entry.attributes {
-        // Rootless Podman and Buildah leave these notes of the overlay that they build on. They are not written.
+        // Rootless Podman and Buildah leave these attributes from their build overlay. They are skipped.
         let is_residue = matches!(&name[..], b"trusted.overlay.origin" | b"trusted.overlay.impure");
         if is_residue || name.starts_with(b"user.overlay.") {
             continue;
@@ -374,7 +375,7 @@ fn attributes(entry: &Entry) -> Result<Vec<(CString, &[u8])>, EntryError> {
     Ok(wanted)
 }
 
-/// Links and devices have no attributes of users; some file systems have none at all.
+/// Ignores unsupported attributes: links and devices cannot have `user.*` attributes, and some file systems have none.
 fn unsupported(error: rustix::io::Errno) -> rustix::io::Result<()> {
     match error {
         rustix::io::Errno::NOTSUP | rustix::io::Errno::PERM => Ok(()),

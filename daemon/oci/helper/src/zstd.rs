@@ -1,23 +1,23 @@
-//! Reads all frames of a zstd stream, one after the other.
+//! Decodes a zstd stream of several frames.
 
 use std::io::{self, BufRead, Read};
 
 use ruzstd::decoding::errors::{FrameDecoderError, ReadFrameHeaderError};
 use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
 
-/// The content of a zstd stream.
+/// A reader that decompresses a zstd stream.
 pub struct Zstandard<R> {
     input: R,
     decoder: Box<FrameDecoder>,
 }
 
 impl<R: BufRead> Zstandard<R> {
-    /// Of a compressed stream.
+    /// Wraps a compressed stream.
     pub fn new(input: R) -> Self {
         Self { input, decoder: Box::new(FrameDecoder::new()) }
     }
 
-    /// Begins the next frame with data, and returns false at the end of the stream.
+    /// Starts the next data frame. Returns false at the end of the stream.
     fn next_frame(&mut self) -> io::Result<bool> {
         while !self.input.fill_buf()?.is_empty() {
             match self.decoder.reset(&mut self.input) {

@@ -1,5 +1,5 @@
-//! What is removed from the store, and when: names that nothing uses, by their age or the oldest first when the layers
-//! take too much room; then blobs and layers that no name and no root refers to.
+//! Image garbage collection. Removes unused names by age, or least recently used first when the layers exceed the size
+//! limit, and then the blobs and layers that no name or root refers to.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -13,27 +13,27 @@ use crate::digest::Digest;
 use crate::image::{self, Manifest};
 use crate::root::Record;
 
-/// How the names begin of what was put away to be removed.
+/// The name prefix of entries that await deletion.
 const TRASH_PREFIX: &str = "gone.";
 static NEXT: AtomicU64 = AtomicU64::new(0);
 
-/// When images go.
+/// The garbage collection policy.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Policy {
-    /// How long after its last use an image is kept; none is for ever.
+    /// How long an image is kept after its last use. `None` keeps it forever.
     pub delay: Option<Duration>,
-    /// How many bytes the layers may take; none is any number. What is in use stays all the same.
+    /// The size limit of all layers, if any. Images in use are kept regardless.
     pub max_bytes: Option<u64>,
 }
 
-/// What was removed.
+/// The result of a garbage collection.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Collected {
-    /// Names of images.
+    /// The number of removed image names.
     pub images: usize,
-    /// Layers.
+    /// The number of removed layers.
     pub layers: usize,
-    /// Bytes of layers that stay.
+    /// The total size of the remaining layers.
     pub bytes: u64,
 }
 
@@ -44,15 +44,16 @@ struct NameEntry {
 }
 
 impl Store {
-    /// Removes what may go; none if somebody uses the store just now (then a later time will do).
+    /// Removes unused data according to `policy`. Returns `None` if the store is in use, in which case the caller
+    /// retries later.
     pub fn collect(&self, policy: &Policy, now: SystemTime) -> Result<Option<Collected>, StoreError> {
         let Some((collected, trash, hold)) = self.unlink_garbage(policy, now)? else { return Ok(None) };
         empty_trash(&trash, hold);
         Ok(Some(collected))
     }
 
-    /// Takes out what may go, and answers where its layers are now, with what was left unfinished. Removing those may
-    /// take minutes, in which tasks begin: the hold keeps from the store only who removes something, too.
+    /// Unlinks garbage and returns the trash paths of removed and partial layers. Deleting those may take minutes, so
+    /// the returned lock is shared: tasks can start, but no other collection can run.
     pub(super) fn unlink_garbage(
         &self,
         policy: &Policy,
@@ -65,7 +66,7 @@ impl Store {
         let locked = self.locked()?;
         let in_use: BTreeSet<Digest> = records.iter().map(|record| record.manifest).chain(locked.clone()).collect();
         let mut names = self.names()?;
-        // A pull that is killed cannot note that its image was wanted until then.
+        // A killed pull cannot update its image's last use, so do it here.
         names.iter().filter(|name| locked.contains(&name.manifest)).for_each(|name| touch(&name.path));
         names.sort_by_key(|name| name.used);
         let (mut idle, mut kept): (Vec<_>, Vec<_>) =
@@ -90,7 +91,7 @@ impl Store {
             collected.images += 1;
         }
         sweep(&self.root.join("blobs"), &keeping.blobs, |path| fs::remove_file(path))?;
-        // Half a layer is never one, and one that comes again is not unpacked there.
+        // Move layers to the trash first, so that a partly deleted layer is never used and can be pulled again.
         collected.layers = sweep(&self.root.join("layers"), &keeping.layers, |path| {
             trash.push(self.move_to_trash(path)?);
             Ok(())
@@ -101,13 +102,13 @@ impl Store {
         Ok(Some((collected, trash, hold)))
     }
 
-    /// Notes that an image was used until now, by whatever name.
+    /// Updates the last use of all names of an image.
     pub(crate) fn mark_used(&self, manifest: &Digest) {
         let names = self.names().unwrap_or_default();
         names.iter().filter(|name| name.manifest == *manifest).for_each(|name| touch(&name.path));
     }
 
-    /// What somebody has the lock of: manifests of images that are pulled, and layers that are unpacked. To be called alone.
+    /// Returns the locked digests: manifests being pulled and layers being unpacked. Requires the exclusive store lock.
     fn locked(&self) -> Result<BTreeSet<Digest>, StoreError> {
         let directory = self.root.join("locks");
         let mut locked = BTreeSet::new();
@@ -133,7 +134,7 @@ impl Store {
                     let used = fs::metadata(&path).and_then(|metadata| metadata.modified());
                     names.push(NameEntry { manifest, used: used.map_err(system("read", &path))?, path });
                 }
-                // It names nothing.
+                // The name file is invalid.
                 None => remove_tree(&path).map_err(system("remove", &path))?,
             }
         }
@@ -162,10 +163,10 @@ impl Store {
         digests.filter_map(|digest| self.layer_metadata(&digest)).map(|about| about.bytes).sum()
     }
 
-    /// Puts layers of an earlier boot away that were not noted as synced. To be called alone.
+    /// Moves unsynced layers from an earlier boot to the trash. Requires the exclusive store lock.
     pub(super) fn trash_torn_layers(&self) {
         let is_torn = |path: &Path| {
-            // What cannot be read now, as when too many files are open, may be in use.
+            // Keep the layer on a transient read error, such as too many open files, because it may be in use.
             let Ok(text) = files::find(&path.join("about.json"), 4096) else { return false };
             let about = text.and_then(|text| serde_json::from_slice::<super::LayerMetadata>(&text).ok());
             let is_earlier = |boot: &str| !self.boot.is_empty() && boot != self.boot;
@@ -179,22 +180,23 @@ impl Store {
         }
     }
 
-    /// Puts away what helpers that were killed left, and nothing of those that work; answers where that is, with what was
-    /// put away before and is still there. To be called alone.
+    /// Moves partial layers of killed helpers to the trash and returns all trash paths, including older ones. Requires
+    /// the exclusive store lock.
     pub(super) fn trash_partial_layers(&self) -> Vec<PathBuf> {
         let entries = fs::read_dir(self.root.join("tmp")).into_iter().flatten().flatten();
         let is_away = |entry: &fs::DirEntry| entry.file_name().as_encoded_bytes().starts_with(TRASH_PREFIX.as_bytes());
         let (away, left): (Vec<_>, Vec<_>) = entries.partition(is_away);
         let mut trash: Vec<PathBuf> = away.iter().map(fs::DirEntry::path).collect();
         for path in left.iter().map(fs::DirEntry::path) {
-            // Held until the layer is away: nobody begins it anew meanwhile. What cannot be locked counts as somebody's.
+            // Hold the lock during the move so that nobody restarts the layer. A layer that cannot be locked counts as
+            // in use.
             let lock = digest_of(&path).map(|layer| self.try_lock(&lock_name(&layer)).ok().flatten());
             if matches!(lock, Some(None)) {
                 continue;
             }
             match self.move_to_trash(&path) {
                 Ok(away) => trash.push(away),
-                // A layer that was finished since the folder was read.
+                // The layer was finished after the directory was listed.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => {
                     tracing::warn!(%error, path = %path.display(), "cannot remove the files of an interrupted pull")
@@ -204,8 +206,7 @@ impl Store {
         trash
     }
 
-    /// Moves something to where nobody comes across it while it is removed, by a name that nothing has. To be called
-    /// alone.
+    /// Moves an entry to a unique trash path. Requires the exclusive store lock.
     fn move_to_trash(&self, path: &Path) -> io::Result<PathBuf> {
         loop {
             let away = self.root.join("tmp").join(format!("{TRASH_PREFIX}{}", NEXT.fetch_add(1, Ordering::Relaxed)));
@@ -215,7 +216,7 @@ impl Store {
         }
     }
 
-    /// Removes what a helper that was killed left, unless somebody has the store just now.
+    /// Removes partial layers of killed helpers, unless the store is in use.
     pub fn remove_partial_layers(&self) {
         if let Ok(Some(hold)) = self.try_lock_exclusive() {
             let trash = self.trash_partial_layers();
@@ -226,8 +227,8 @@ impl Store {
     }
 }
 
-/// Removes what was put away, which may take minutes. The hold keeps from the store only who removes something, too.
-/// What stays, or an agent that is killed leaves, goes the next time.
+/// Deletes trash entries, which may take minutes. The shared lock only excludes other collections. The next collection
+/// deletes any leftovers.
 pub(super) fn empty_trash(trash: &[PathBuf], _hold: StoreLock) {
     for path in trash {
         if let Err(error) = remove_tree(path) {
@@ -236,7 +237,7 @@ pub(super) fn empty_trash(trash: &[PathBuf], _hold: StoreLock) {
     }
 }
 
-/// The digest that a file or folder of the store is called by.
+/// Parses the digest in the name of a store entry.
 fn digest_of(path: &Path) -> Option<Digest> {
     Digest::parse(&format!("sha256:{}", path.file_name()?.to_str()?)).ok()
 }

@@ -1,4 +1,4 @@
-//! Small files written beside and renamed, bounded reading, and the removal of trees that strangers have made.
+//! Atomic writes, bounded reads, and the removal of untrusted directory trees.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -14,7 +14,7 @@ use super::{StoreError, system};
 
 static NEXT: AtomicU64 = AtomicU64::new(0);
 
-/// Writes a file whole or not at all, and durably.
+/// Writes a file atomically and durably.
 pub fn write(beside: &Path, path: &Path, bytes: &[u8]) -> Result<(), StoreError> {
     let number = NEXT.fetch_add(1, Ordering::Relaxed);
     let new = beside.join(format!("file.{}.{number}", std::process::id()));
@@ -26,19 +26,19 @@ pub fn write(beside: &Path, path: &Path, bytes: &[u8]) -> Result<(), StoreError>
         File::open(path.parent().unwrap_or(Path::new("/")))?.sync_data()
     };
     write().map_err(|error| {
-        // Nobody looks at it again; the next start removes it, too.
+        // If this fails, the next start removes the temporary file.
         drop(fs::remove_file(&new));
         system("write", path)(error)
     })
 }
 
-/// Reads a file of at most so many bytes.
+/// Reads a file of at most `max` bytes.
 pub fn read(path: &Path, max: u64) -> io::Result<Vec<u8>> {
     Ok(nomadd_fs::read_bytes(path, max)?)
 }
 
-/// The same; none where there is no such file, or a larger one. Any other error says nothing of the file, as when too
-/// many are open.
+/// Like [`read`], but returns `None` for a missing or oversized file. Other errors, such as too many open files, say
+/// nothing about the file and are returned.
 pub fn find(path: &Path, max: u64) -> io::Result<Option<Vec<u8>>> {
     match read(path, max) {
         Ok(bytes) => Ok(Some(bytes)),
@@ -47,14 +47,14 @@ pub fn find(path: &Path, max: u64) -> io::Result<Option<Vec<u8>>> {
     }
 }
 
-/// How deep folders are emptied where they are.
+/// The depth up to which directories are emptied in place.
 const MAX_DEPTH: u32 = 64;
-/// Opens a folder and nothing that a link leads to.
+/// Flags that open a directory without following a symlink.
 const DIRECTORY: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
-/// Removes a directory and everything below, however deep it is: what is too deep is moved up first, so neither the stack nor
-/// open files grow without end. Links are removed, never followed. What is mounted there stays, which is an error; nothing
-/// there is none.
+/// Removes a directory tree of any depth. Deep subtrees are first moved to the top, which bounds stack use and open
+/// descriptors. Symlinks are never followed. A mount in the tree is left in place and causes an error; a missing tree
+/// is not an error.
 pub fn remove_tree(top: &Path) -> io::Result<()> {
     match fs::symlink_metadata(top) {
         Ok(metadata) if metadata.is_dir() => {}
@@ -73,8 +73,8 @@ pub fn remove_tree(top: &Path) -> io::Result<()> {
     }
 }
 
-/// Removes what is in a folder. What is more than so many `levels` below is moved to the top, for the next round. Nothing else is:
-/// out of a subvolume, or of an overlay's lower layer, no folder can be moved, and a full disk may have no room for its new name.
+/// Empties a directory, moving subtrees deeper than `levels` to `top` for the next round. Moving is the exception
+/// because it fails across subvolumes, from an overlay's lower layer, and possibly on a full disk.
 fn empty(dir: &OwnedFd, top: &OwnedFd, levels: u32, moved: &mut u64) -> io::Result<()> {
     for entry in Dir::read_from(dir)? {
         let entry = entry?;
@@ -87,18 +87,18 @@ fn empty(dir: &OwnedFd, top: &OwnedFd, levels: u32, moved: &mut u64) -> io::Resu
             removed => removed,
         };
         let removed = match remove() {
-            // Whoever is not root cannot empty a folder of his own that nobody may write to, such as one of Go's modules.
+            // A non-root user must make a read-only directory writable to empty it, as in Go's module cache.
             Err(Errno::ACCESS) => fchmod(dir, Mode::RWXU).and_then(|()| remove()),
             removed => removed,
         };
         match removed {
-            // Some file systems say it one way, some the other.
+            // File systems differ in which of these errors they return.
             Err(Errno::NOTEMPTY | Errno::EXIST) if levels > 0 => {
                 empty(&openat(dir, name, DIRECTORY, Mode::empty())?, top, levels - 1, moved)?;
                 unlinkat(dir, name, AtFlags::REMOVEDIR)?;
             }
             Err(Errno::NOTEMPTY | Errno::EXIST) => {
-                // An empty folder that has the name is replaced, and so removed; for anything else the next name is tried.
+                // An empty directory with that name is replaced; on any other collision, try the next name.
                 while let Err(error) = renameat(dir, name, top, format!("moved.{moved}")) {
                     match error {
                         Errno::EXIST | Errno::NOTEMPTY | Errno::NOTDIR => *moved += 1,
@@ -157,7 +157,8 @@ mod tests {
         use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
         let directory = tempfile::tempdir().unwrap();
         let at = |name: &str| directory.path().join(name);
-        // An overlay moves no folder of its lower layer. It cannot be on another one, as the root of a container is.
+        // Overlayfs cannot rename a directory of its lower layer. Use a tmpfs, because the test may itself run on an
+        // overlay.
         if let Err(error) = mount("tmpfs", directory.path(), "tmpfs", MountFlags::empty(), Some(c"mode=700")) {
             return eprintln!("SKIPPED: nothing can be mounted here: {error}");
         }

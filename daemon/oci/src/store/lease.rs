@@ -1,6 +1,6 @@
-//! An image on its way into the store. Nothing of it is removed while it comes, and yet the store is free: who removes
-//! others need not wait for a slow registry. Of a pull that breaks off the finished layers stay as long as an image that
-//! nothing uses, and the next pull goes on with them.
+//! A lease on an image that is being pulled. It protects the image's layers without locking the store, so garbage
+//! collection does not wait for a slow registry. After an interrupted pull, finished layers are kept as long as an
+//! unused image, and the next pull reuses them.
 
 use std::fs;
 
@@ -13,14 +13,14 @@ use crate::reference::Reference;
 pub struct PullLease {
     store: Store,
     manifest: Digest,
-    /// By its digest alone: no other name may mean an image that is not whole.
+    /// A digest-only reference, because no tag may refer to an incomplete image.
     name: Reference,
     kept: StoreLock,
 }
 
 impl Store {
-    /// Begins an image, whose layers may come now. `reference` is any name in its repository; `config` and `manifest` are
-    /// its documents as they were sent.
+    /// Starts a pull. `reference` is any name in the image's repository; `config` and `manifest` are the bytes that the
+    /// registry sent.
     pub fn begin_image(&self, reference: &Reference, config: &[u8], manifest: &[u8]) -> Result<PullLease, StoreError> {
         let _hold = self.lock_shared()?;
         self.put_blob(config)?;
@@ -40,19 +40,20 @@ impl PullLease {
         self.manifest
     }
 
-    /// Notes that the image was wanted until now: what is here of it stays for a while, should nothing follow.
+    /// Updates the image's last use, so that its finished layers are kept for the garbage collection delay.
     pub fn renew(&self) {
         touch(&self.store.name_path(&self.name));
     }
 
-    /// Gives the image, whose layers are all here, the name that it was asked for by; `remote` is the digest of what its
-    /// registry means by that name. Nothing of it is removed until the hold is dropped.
+    /// Gives the complete image its requested name. `remote` is the digest that the registry resolves that name to. The
+    /// returned lock protects the image.
     pub fn finish(self, reference: &Reference, remote: Digest) -> Result<StoreLock, StoreError> {
         let _hold = self.store.lock_shared()?;
         self.store.put_name(reference, self.manifest, Some(remote))?;
-        // It would keep an image whose tag has moved. With a registry's digest it is a name that somebody asked for.
+        // The temporary name would keep the image after its tag moves. A name with a remote digest was requested
+        // explicitly and stays.
         if self.store.name(&self.name).is_some_and(|name| name.remote.is_none()) {
-            // Another pull may have removed it; what stays goes when nothing has used the image for long.
+            // Another pull may have removed it. Garbage collection removes any leftover.
             drop(fs::remove_file(self.store.name_path(&self.name)));
         }
         Ok(self.kept)
@@ -68,7 +69,7 @@ mod tests {
     use crate::store::Policy;
     use crate::wire::Platform;
 
-    /// Begins an image of these layers.
+    /// Starts a pull of an image with these layers.
     fn begin(store: &Store, reference: &Reference, layers: &[Digest]) -> PullLease {
         let described = |digest: &Digest| serde_json::json!({"mediaType": "x.tar", "digest": digest, "size": 1});
         let layers: Vec<_> = layers.iter().map(described).collect();
@@ -77,7 +78,7 @@ mod tests {
         store.begin_image(reference, b"{}", manifest.to_string().as_bytes()).unwrap()
     }
 
-    /// How many names go when images stay for so many seconds after their last use.
+    /// Runs garbage collection with a delay of `seconds` and returns the number of removed names.
     fn collect(store: &Store, seconds: u64) -> usize {
         let policy = Policy { delay: Some(Duration::from_secs(seconds)), max_bytes: None };
         store.collect(&policy, SystemTime::now()).unwrap().expect("nobody has the store").images
@@ -121,7 +122,7 @@ mod tests {
         store.finish_layer(&first, 1, 1).unwrap();
         let name = File::options().write(true).open(store.name_path(&coming.name)).unwrap();
         name.set_modified(SystemTime::now() - Duration::from_secs(300)).unwrap();
-        // Who looks while it comes notes it: a killed helper cannot.
+        // A collection during the pull updates the last use, because a killed helper cannot.
         assert_eq!(collect(&store, 200), 0);
         drop(coming);
         assert_eq!(collect(&store, 200), 0);

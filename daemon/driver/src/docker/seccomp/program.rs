@@ -1,5 +1,5 @@
-//! From rules about system calls to the program that the kernel runs before each one. Calls that depend on their arguments
-//! come first, each with its rules; the others are runs of neighbouring numbers with one answer.
+//! Compiles seccomp rules to classic BPF. Calls with argument conditions are tested first; the others are grouped into
+//! ranges of consecutive numbers with the same action.
 
 use std::collections::BTreeMap;
 
@@ -9,14 +9,14 @@ use nomadd_supervisor::container::Instruction;
 const NUMBER: u32 = 0;
 const ARCHITECTURE: u32 = 4;
 const ARGUMENTS: u32 = 16;
-/// The kernel takes no longer program.
+/// The kernel's limit, `BPF_MAXINSNS`.
 const MAX_INSTRUCTIONS: usize = 4096;
 
 #[cfg(target_arch = "x86_64")]
 const NATIVE: u32 = 0xc000_003e;
 #[cfg(target_arch = "aarch64")]
 const NATIVE: u32 = 0xc000_00b7;
-/// From here on x86-64 has the same calls once more, for programs with short pointers.
+/// Numbers from this one on belong to the x32 ABI of x86-64.
 const X32_SYSCALL_BIT: u32 = 0x4000_0000;
 
 const UNKNOWN: u32 = libc::SECCOMP_RET_ERRNO | libc::ENOSYS as u32;
@@ -33,31 +33,31 @@ pub enum Comparison {
     Above,
 }
 
-/// What must be so of an argument.
+/// A condition on one argument of a system call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Condition {
-    /// From 0 to 5.
+    /// The argument's index, from 0 to 5.
     pub argument: u8,
     pub comparison: Comparison,
-    /// The bits that count.
+    /// The bits that are compared.
     pub mask: u64,
     pub value: u64,
 }
 
-/// An answer to a call whose conditions all hold.
+/// The action for a system call if all conditions hold.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rule {
-    /// The call.
+    /// The system call number.
     pub number: u32,
     pub conditions: Vec<Condition>,
-    /// What the kernel is told.
+    /// The `SECCOMP_RET_*` value to return.
     pub result: u32,
 }
 
 /// All rules of a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Filter {
-    /// The answer where no rule is about a call.
+    /// The action if no rule matches.
     pub default: u32,
     pub rules: Vec<Rule>,
 }
@@ -83,10 +83,10 @@ fn jump(code: u32, value: u32, yes: u8, no: u8) -> Instruction {
 }
 
 impl Filter {
-    /// The program; a clause when it would be too long.
+    /// Compiles the filter, or returns the reason if it exceeds the kernel's limit.
     pub fn program(&self) -> Result<Vec<Instruction>, String> {
         let Self { default, rules } = self;
-        // A rule without conditions makes those with some void, and the first of them counts: so libseccomp has it.
+        // As in libseccomp, the first unconditional rule for a call overrides all its other rules.
         let mut plain: BTreeMap<u32, u32> = BTreeMap::new();
         for rule in rules.iter().filter(|rule| rule.conditions.is_empty()) {
             plain.entry(rule.number).or_insert(rule.result);
@@ -98,7 +98,7 @@ impl Filter {
         let mut program = vec![
             load(ARCHITECTURE),
             jump(libc::BPF_JEQ, NATIVE, 1, 0),
-            // Programs of another architecture have other numbers.
+            // Other architectures use different system call numbers.
             ret(UNKNOWN),
             load(NUMBER),
             jump(libc::BPF_JGE, X32_SYSCALL_BIT, 0, 1),
@@ -118,7 +118,7 @@ impl Filter {
             program.extend([jump(libc::BPF_JGE, first, 0, 2), jump(libc::BPF_JGT, last, 1, 0), ret(result)]);
         }
         if *default == FORBIDDEN {
-            // Calls newer than the profile are unknown, so that programs take the older ones.
+            // Calls newer than the profile fail with `ENOSYS`, so that programs fall back to older ones.
             let newest = rules.iter().map(|rule| rule.number).max().unwrap_or(0);
             program.extend([jump(libc::BPF_JGT, newest, 0, 1), ret(UNKNOWN)]);
         }
@@ -133,7 +133,7 @@ impl Filter {
     }
 }
 
-/// Steps that go on behind themselves when all conditions hold, and pass over one step more, the answer, when not.
+/// Compiles conditions that fall through if all hold, and otherwise skip the return instruction that follows them.
 fn conditions_of(conditions: &[Condition]) -> Vec<Instruction> {
     let blocks: Vec<_> = conditions.iter().map(condition).collect();
     let mut left: usize = blocks.iter().map(Vec::len).sum();
@@ -150,8 +150,8 @@ fn conditions_of(conditions: &[Condition]) -> Vec<Instruction> {
     steps
 }
 
-/// One condition: behind its last step when it holds, an open `jump_always` when not. Arguments have 64 bits, the kernel's
-/// machine has 32: the upper half is looked at first.
+/// Compiles one condition. It falls through if it holds, and otherwise reaches a `jump_always` whose target the caller
+/// sets. Classic BPF has 32-bit registers, so the upper half of the argument is compared first.
 fn condition(condition: &Condition) -> Vec<Instruction> {
     let Condition { argument, comparison, mask, value } = condition;
     let (low, high) = (ARGUMENTS + 8 * u32::from(*argument), ARGUMENTS + 8 * u32::from(*argument) + 4);
@@ -163,7 +163,7 @@ fn condition(condition: &Condition) -> Vec<Instruction> {
     let (upper, lower) = (half(high, 32), half(low, 0));
     let (above, below) = ((value >> 32) as u32, *value as u32);
     let no = jump_always(0);
-    // From a comparison of the upper half to behind the last step: what is there for the lower half.
+    // The number of instructions that compare the lower half.
     let rest = lower.len() as u8 + 2;
     let (equal, greater, least) = (libc::BPF_JEQ, libc::BPF_JGT, libc::BPF_JGE);
     let (first, last) = match comparison {
@@ -183,7 +183,7 @@ fn condition(condition: &Condition) -> Vec<Instruction> {
     [upper, first, lower, last].concat()
 }
 
-/// Runs of neighbouring numbers with one answer.
+/// Groups consecutive system call numbers that have the same action.
 fn ranges(answers: &BTreeMap<u32, u32>) -> Vec<(u32, u32, u32)> {
     let mut ranges: Vec<(u32, u32, u32)> = Vec::new();
     for (number, result) in answers {
@@ -199,7 +199,7 @@ fn ranges(answers: &BTreeMap<u32, u32>) -> Vec<(u32, u32, u32)> {
 pub mod testing {
     use super::*;
 
-    /// What the program answers to a call, as the kernel would run it.
+    /// Interprets the program for one system call, as the kernel would.
     pub fn run(program: &[Instruction], number: u32, arguments: [u64; 6]) -> u32 {
         let data = |offset: u32| match offset {
             NUMBER => number,

@@ -1,4 +1,4 @@
-//! What tasks and images come to, without an image: the root is an empty folder.
+//! Tests of the process specification. An empty directory stands in for the image.
 
 use std::path::PathBuf;
 
@@ -141,7 +141,7 @@ fn mounts_are_ordered_outermost_first_and_task_directories_follow_no_links() {
     let mounts = Given { change, ..given(inner) }.container().mounts;
     let place = |target: &str| mounts.iter().position(|mount| mount.target == Path::new(target)).unwrap();
     assert!(place("/data") < place("/data/inner"));
-    // The context's allocation is in /, with /tmp as what is shared and /usr as the task's.
+    // In the test context the allocation directory is /, the shared directory /tmp and the task directory /usr.
     for (target, path) in [("/alloc", "tmp"), ("/local", "usr/local"), ("/secrets", "usr/secrets")] {
         let source = Source::BindBeneath { directory: "/".into(), path: path.into() };
         assert_eq!(mounts[place(target)].source, source);
@@ -208,7 +208,7 @@ fn cpu_hard_limit_caps_a_task_at_its_cpu() {
         Given { change, ..given(config) }.process()
     };
     let quota = |config, mhz| process(config, mhz).map(|spec| (spec.limits.cpu_quota, spec.limits.cpu_period)).unwrap();
-    // The test's host has processors of 2000 MHz.
+    // The test host has 2000 MHz cores.
     assert_eq!(quota(json!({"cpu_hard_limit": true}), 500), (Some(250_000), None));
     let config = json!({"cpu_hard_limit": true, "cpu_cfs_period": 50_000});
     assert_eq!(quota(config, 3000), (Some(1_500_000), Some(50_000)));

@@ -1,5 +1,6 @@
-//! Takes rights from the process that downloads an artifact: all capabilities, and by Landlock all files but its staging
-//! directory and what TLS, the resolver, git and ssh read. On kernels without Landlock only the capabilities go.
+//! Sandboxes the process that downloads an artifact. It loses all capabilities, and Landlock limits it to the staging
+//! directory and the files that TLS, the resolver, git and ssh need. Without Landlock, only the capabilities are
+//! dropped.
 
 use std::path::{Path, PathBuf};
 
@@ -12,7 +13,7 @@ use nomadd_oci::artifact::ArtifactConfig;
 
 use crate::process::Failure;
 
-/// The newest version of Landlock whose rights are used.
+/// The newest Landlock ABI whose access rights are used.
 const VERSION: ABI = ABI::V6;
 /// Programs, libraries and the settings that they need. Private keys below `/etc/ssl`, `/etc/pki` and `/etc/ssh` stay out.
 const SYSTEM: [&str; 32] = [
@@ -49,7 +50,7 @@ const SYSTEM: [&str; 32] = [
     "/var/lib/ca-certificates",
     "/var/lib/sss/mc",
 ];
-/// What is read in the agent's home directory.
+/// The readable paths in the agent's home directory.
 const HOME: [&str; 6] = [".aws/credentials", ".config/git", ".git-credentials", ".gitconfig", ".netrc", ".ssh"];
 /// Variables that name files to read.
 const VARIABLES: [&str; 4] = ["SSL_CERT_FILE", "SSL_CERT_DIR", "GIT_SSL_CAINFO", "AWS_SHARED_CREDENTIALS_FILE"];
@@ -83,7 +84,7 @@ pub fn for_download(config: &ArtifactConfig) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Leaves only the staging directory, and no TCP, before an archive is read.
+/// Restricts the process to the staging directory and denies TCP, before it parses an archive.
 pub fn for_extraction(config: &ArtifactConfig) -> Result<(), Failure> {
     if config.disable_filesystem_isolation {
         return Ok(());

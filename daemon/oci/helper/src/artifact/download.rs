@@ -15,10 +15,10 @@ use crate::process::{self, Failure};
 
 /// A download that is one file.
 pub const FILE: &str = "download";
-/// A download that is a directory, or what an archive holds.
+/// A downloaded directory, or the contents of an archive.
 pub const TREE: &str = "tree";
 
-/// What a getter has brought.
+/// The kind of result that a getter produced.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Fetched {
     /// [`FILE`].
@@ -51,7 +51,7 @@ fn run(request: &ArtifactRequest, source: &Source) -> Result<(), Failure> {
     rustix::process::umask(rustix::fs::Mode::from(0o022));
     confine::for_download(config)?;
     std::thread::spawn(|| {
-        // The parent was killed, and nobody else would end git.
+        // If the parent is killed, this process must kill git itself.
         super::wait_for_end_of_input();
         rustix::process::kill_current_process_group(Signal::KILL).unwrap_or_default();
     });
@@ -97,7 +97,7 @@ async fn fetch(request: &ArtifactRequest, source: &Source) -> Result<Fetched, Fa
     Ok(fetched)
 }
 
-/// Makes [`RESULT`] of what was fetched, as the mode and the subdirectory say.
+/// Moves the fetched content to [`RESULT`], applying the mode and the subdirectory.
 fn arrange(source: &Source, fetched: Fetched) -> Result<(), Failure> {
     let failed = |error| disk_failure(&error);
     let mut path = PathBuf::from(if fetched == Fetched::File { FILE } else { TREE });
@@ -160,7 +160,7 @@ fn is_directory(path: &Path) -> bool {
     fs::symlink_metadata(path).is_ok_and(|metadata| metadata.is_dir())
 }
 
-/// What is in a directory. A link has no children.
+/// Lists a directory. A symbolic link has no children.
 pub fn children(path: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     is_directory(path)
         .then(|| fs::read_dir(path).ok())
@@ -174,7 +174,7 @@ pub fn children(path: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 /// Whether a name fits a pattern in which `*` stands for any characters and `?` for one.
 fn matches(pattern: &str, name: &str) -> bool {
     let name: Vec<char> = name.chars().collect();
-    // Whether the pattern so far fits the first so many characters.
+    // `fits[n]` is whether the pattern so far matches the first `n` characters.
     let mut fits = vec![false; name.len() + 1];
     fits[0] = true;
     for wanted in pattern.chars() {

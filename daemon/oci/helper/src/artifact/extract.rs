@@ -23,7 +23,7 @@ use crate::zstd::Zstandard;
 
 /// The longest target of a link, in bytes.
 const MAX_TARGET: u64 = 4096;
-/// What a tar archive may spend on the headers of one entry, on average, and on padding at its end.
+/// The bytes allowed per entry for tar headers and padding.
 const HEADER_ALLOWANCE: u64 = 16 << 10;
 
 /// Replaces [`FILE`] by its content, or for an archive by [`TREE`].
@@ -86,7 +86,7 @@ struct Writer<'a> {
 
 impl Writer<'_> {
     fn tar(&mut self, input: impl Read) -> Result<(), Failure> {
-        // Headers and padding are written nowhere, and could still expand without end.
+        // Headers and padding are not written to disk, but could still decompress without bound.
         let ArtifactConfig { decompression_size_limit: bytes, decompression_file_count_limit: files, .. } =
             *self.config;
         let headers = if files == 0 { u64::MAX } else { files.saturating_add(64).saturating_mul(HEADER_ALLOWANCE) };
@@ -183,7 +183,7 @@ impl Writer<'_> {
         self.space.take(space::ENTRY).map_err(|error| disk_failure(&error))
     }
 
-    /// Counts the bytes that really come, whatever a header has announced.
+    /// Writes a file, counting the actual bytes instead of the size in the header.
     fn file(
         &mut self,
         path: &Path,
@@ -203,7 +203,7 @@ impl Writer<'_> {
     }
 }
 
-/// Its owner keeps all rights to a directory, which is still to be filled and moved.
+/// Creates a directory. The owner keeps full access, because it has yet to be filled and moved.
 fn directory(path: &Path, mode: u32) -> Result<(), Failure> {
     let made =
         fs::create_dir_all(path).and_then(|()| fs::set_permissions(path, Permissions::from_mode(mode & 0o777 | 0o700)));

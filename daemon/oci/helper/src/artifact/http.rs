@@ -92,7 +92,7 @@ async fn get(client: &Client, mut url: Url, source: &Url, headers: &HeaderMap) -
             .or_else(|| credentials(source).filter(|_| is_home))
             .or_else(|| netrc_login(&netrc, url.host_str()?, url.port()))
             .filter(|_| !allowed.contains_key(AUTHORIZATION));
-        // Only URLs without a host refuse this, and the request then fails anyway.
+        // This fails only for URLs without a host, and the request then fails anyway.
         url.set_username("").and(url.set_password(None)).unwrap_or_default();
         let mut request = client.get(url.clone()).headers(allowed);
         if let Some((user, password)) = login {
@@ -132,7 +132,7 @@ fn netrc_login(netrc: &str, host: &str, port: Option<u16>) -> Option<(String, St
     is_ours.then(|| (user.to_owned(), password.to_owned()))
 }
 
-/// What a failed request means to people, without its URL.
+/// Describes a failed request for users, without its URL.
 pub fn failure(error: &reqwest::Error) -> Failure {
     let cause = tls::root_cause(error);
     Failure::recoverable(match tls::tls_error(error) {

@@ -29,7 +29,7 @@ pub struct Destination {
 }
 
 impl Destination {
-    /// Refuses a path that leads out by its text. Links are checked when it is opened.
+    /// Rejects a path that lexically escapes the root. Links are checked when it is opened.
     pub fn new(root: &Path, written: &Path) -> Result<Self, Failure> {
         let mut path = PathBuf::new();
         for part in written.strip_prefix(root).unwrap_or(written).components() {
@@ -48,8 +48,8 @@ impl Destination {
         Ok(Self { root, path })
     }
 
-    /// Opens a directory below the root, and creates what is missing of it. Links may lead anywhere below the path's first
-    /// component, which is a task's directory or the shared one, but not to the agent's own directory around those.
+    /// Opens a directory below the root, creating missing components. Links must stay below the path's first component,
+    /// which is a task directory or the shared one.
     fn open(&self, path: &Path, owner: Owner) -> io::Result<OwnedFd> {
         let mut names = path.iter();
         let Some(first) = names.next() else { return self.root.try_clone() };
@@ -69,7 +69,7 @@ impl Destination {
     }
 }
 
-/// Creates and opens a directory, unless something has its name. What was there before keeps its owner.
+/// Creates and opens a directory. Returns `None` if the name exists, and leaves its owner unchanged.
 fn create_directory(at: &OwnedFd, name: &OsStr, owner: Owner) -> io::Result<Option<OwnedFd>> {
     match rustix::fs::mkdirat(at, name, Mode::from(0o755)) {
         Err(Errno::EXIST) => return Ok(None),
@@ -116,7 +116,7 @@ fn escapes() -> Failure {
 fn open_beneath(root: &OwnedFd, path: &Path, flags: OFlags) -> rustix::io::Result<OwnedFd> {
     let open =
         || rustix::fs::openat2(root, path, flags, Mode::empty(), ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS);
-    // The kernel asks to try again when anything on the host was renamed meanwhile.
+    // `openat2` returns `EAGAIN` if anything on the host was renamed during the lookup.
     std::iter::repeat_with(open).take(64).find(|found| !matches!(found, Err(Errno::AGAIN))).unwrap_or(Err(Errno::AGAIN))
 }
 
@@ -125,7 +125,7 @@ fn set_owner(file: impl std::os::fd::AsFd, owner: Owner) -> io::Result<()> {
     Ok(rustix::fs::fchown(file, Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)))?)
 }
 
-/// Refuses links that lead out and whatever only a subverted download could have made, and sets the owner.
+/// Rejects escaping links and anything that only a compromised download process could create, and sets the owner.
 fn inspect(top: &Path, owner: Owner, config: &ArtifactConfig) -> Result<(), Failure> {
     let failed = |error: io::Error| disk_failure(&error);
     let mut pending = vec![top.to_owned()];
@@ -158,8 +158,8 @@ fn inspect(top: &Path, owner: Owner, config: &ArtifactConfig) -> Result<(), Fail
     Ok(())
 }
 
-/// Whether a link stays below `top`. One that only climbs at its beginning, and no higher than the top, does so whatever it
-/// names. Any other must resolve now, since a missing directory could be supplied later as a link.
+/// Whether a link stays below `top`. A target with only leading `..` components is checked lexically. Any other must
+/// resolve now, because a missing directory could later be supplied as a link.
 fn stays_inside(top: &Path, link: &Path, target: &Path) -> bool {
     let parts = || target.components().filter(|part| *part != Component::CurDir);
     let climbs = parts().take_while(|part| *part == Component::ParentDir).count();
@@ -208,7 +208,7 @@ fn move_entry(from: &Path, to: &OwnedFd, name: &OsStr) -> io::Result<()> {
     };
     match rustix::fs::renameat(CWD, from, to, name) {
         Ok(()) => return Ok(()),
-        // Another artifact of the task has just brought a directory of this name.
+        // Another artifact of the task has just created a directory of this name.
         Err(Errno::NOTEMPTY | Errno::EXIST) => return merge(from, &open()?),
         // A file is in the way of a directory, or the destination is another file system, as `secrets` is.
         Err(Errno::NOTDIR | Errno::XDEV) => unlink()?,

@@ -16,7 +16,7 @@ use super::{disk_failure, extract, http};
 use crate::process::{Failure, excerpt};
 use crate::tls;
 
-/// The longest listing or error that is read, in bytes.
+/// The size limit of a listing or an error body, in bytes.
 const MAX_DOCUMENT: u64 = 16 << 20;
 
 /// Downloads the source to [`FILE`] or [`TREE`].
@@ -40,7 +40,7 @@ pub async fn fetch(
     let is_object =
         source.format.is_some() || source.checksum.is_some() || source.mode == Mode::File || version.is_some();
     let mut refusal = None;
-    // The object is asked for first, because many keys may read but not list.
+    // Request the object first, because many access keys may read but not list.
     if is_object || (source.mode == Mode::Any && !key.is_empty() && !key.ends_with('/')) {
         let response = bucket.get(&key, version.map(|version| ("versionId", version.as_str()))).await?;
         if response.status().is_success() {
@@ -70,10 +70,10 @@ pub async fn fetch(
     Ok(Fetched::Tree)
 }
 
-/// Where a bucket is.
+/// The location of a bucket.
 #[derive(Debug, PartialEq, Eq)]
 struct Address {
-    /// Its URL, which ends in a slash.
+    /// The bucket's URL, with a trailing slash.
     bucket: String,
     region: Option<String>,
 }
@@ -108,7 +108,7 @@ struct Bucket<'a> {
 }
 
 impl Bucket<'_> {
-    /// Sends a GET. The parameters must be sorted by name, as the signature has them.
+    /// Sends a GET request. The signature requires the parameters to be sorted by name.
     async fn get<'a>(
         &self,
         key: &str,
@@ -140,7 +140,7 @@ impl Bucket<'_> {
         if response.status().is_success() { Ok(response) } else { Err(self.refusal(response).await) }
     }
 
-    /// The keys below a prefix with their sizes.
+    /// Lists the keys below a prefix, with their sizes.
     async fn list(&self, prefix: &str, limit: u64) -> Result<BTreeMap<String, u64>, Failure> {
         let (mut objects, mut token) = (BTreeMap::new(), None::<String>);
         loop {
@@ -171,7 +171,8 @@ impl Bucket<'_> {
         }
     }
 
-    /// Explains an error by its code. The rest of the body can hold the key id and the signed request.
+    /// Builds an error from S3's error code only. The rest of the body can contain the access key ID and the signed
+    /// request.
     async fn refusal(&self, response: Response) -> Failure {
         let status = response.status();
         let region = response.headers().get("x-amz-bucket-region").and_then(|value| value.to_str().ok()).map(excerpt);
@@ -189,7 +190,7 @@ impl Bucket<'_> {
     }
 }
 
-/// The text of the first element of a name. S3's documents have neither attributes there nor CDATA.
+/// Returns the text of the first element called `name`. S3 uses neither attributes nor CDATA in these elements.
 fn element(xml: &str, name: &str) -> Option<String> {
     let mut parts = xml.split_once(&format!("<{name}>"))?.1.split_once('<')?.0.split('&');
     let mut text = parts.next()?.to_owned();

@@ -1,5 +1,5 @@
-//! The directory in which an artifact is assembled. It lies in the allocation's directory, so that the result can be renamed
-//! into place and goes with the allocation in any case.
+//! The staging directory in which an artifact is assembled. It is inside the allocation directory, so the result can be
+//! renamed into place and leftovers are removed with the allocation.
 
 use std::fs::{self, File};
 use std::io;
@@ -17,9 +17,9 @@ pub struct Staging {
 }
 
 impl Staging {
-    /// Makes one, and removes those of helpers that were killed.
+    /// Creates a staging directory and removes those left by killed helpers.
     pub fn new(root: &Path) -> io::Result<Self> {
-        // While the root is locked, no other helper is between making its directory and locking it.
+        // Locking the root ensures that no other helper is between creating its directory and locking it.
         let turn = File::open(root)?;
         turn.lock()?;
         for entry in fs::read_dir(root)? {
@@ -45,7 +45,7 @@ impl Staging {
 
 impl Drop for Staging {
     fn drop(&mut self) {
-        // What cannot be removed now goes with the next artifact or with the allocation.
+        // Leftovers are removed with the next artifact or with the allocation.
         drop(remove_tree(&self.path));
     }
 }

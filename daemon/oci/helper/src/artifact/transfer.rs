@@ -14,17 +14,18 @@ use super::{disk_failure, http};
 use crate::process::Failure;
 use crate::space::Space;
 
-/// The bytes that an artifact leaves free on its disk.
+/// The disk space that an artifact must leave free, in bytes.
 const MIN_FREE_BYTES: u64 = 64 << 20;
-/// When progress is first reported. Each pause is twice as long, so that a long download does not push out other events.
+/// The delay before the first progress report. It doubles each time, so that a long download does not displace other
+/// task events.
 const FIRST_REPORT: Duration = Duration::from_secs(2);
 
-/// The disk of the staging directory.
+/// Returns the free space monitor for the staging directory's disk.
 pub fn space() -> Result<Space, Failure> {
     File::open(".").map(|directory| Space::of(directory, MIN_FREE_BYTES)).map_err(|error| disk_failure(&error))
 }
 
-/// Fails if an amount is above a limit of the client. A limit of zero is none.
+/// Fails if `bytes` exceeds a limit of the client. Zero means no limit.
 pub fn check_size(bytes: u64, limit: u64, key: &str) -> Result<(), Failure> {
     match limit > 0 && bytes > limit {
         true => Err(Failure::recoverable(format!("it is larger than {limit} bytes (client.artifact.{key})"))),
@@ -32,7 +33,7 @@ pub fn check_size(bytes: u64, limit: u64, key: &str) -> Result<(), Failure> {
     }
 }
 
-/// Reports progress ever more rarely.
+/// Reports progress at increasing intervals.
 pub struct Reporter {
     last: Instant,
     interval: Duration,
@@ -69,7 +70,7 @@ impl Transfer {
         })
     }
 
-    /// Notes the size of the whole, and refuses at once what is too large.
+    /// Records the announced total size, and fails early if it exceeds the limit.
     pub fn announce(&mut self, total: Option<u64>) -> Result<(), Failure> {
         self.progress.total = total;
         check_size(total.unwrap_or(0), self.limit, "http_max_size")
@@ -89,7 +90,7 @@ impl Transfer {
     }
 }
 
-/// Checks a file against its sum.
+/// Verifies a file's checksum.
 pub fn verify(path: &Path, sum: &Sum) -> Result<(), Failure> {
     let mut hash: Box<dyn DynDigest> = match sum.algorithm {
         Algorithm::Md5 => Box::new(md5::Md5::default()),
@@ -107,7 +108,7 @@ pub fn verify(path: &Path, sum: &Sum) -> Result<(), Failure> {
     }
 }
 
-/// Bytes as lower-case hexadecimal digits.
+/// Encodes bytes as lower-case hexadecimal.
 pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -1,5 +1,5 @@
-//! What a registry's errors mean to people. Of a body only the specification's `message` is repeated, because a redirect
-//! could make us read it from somewhere else.
+//! Converts registry errors into messages for the user. Only the specification's `message` field is quoted from a body,
+//! because a redirect could have led to another server.
 
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use crate::process::{Failure, excerpt};
 use crate::retry::RegistryFailure;
 use crate::tls;
 
-/// The longest body of an error that is read, in bytes.
+/// The size limit of an error body, in bytes.
 const MAX_BODY: u64 = 64 << 10;
 
-/// Of a response that is no success.
+/// Converts an unsuccessful response.
 pub async fn of_response(response: Response, host: &str) -> RegistryFailure {
     let status = response.status().as_u16();
     let seconds = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.trim().parse::<u32>().ok());
@@ -24,7 +24,7 @@ pub async fn of_response(response: Response, host: &str) -> RegistryFailure {
     let message = first["message"].as_str().map(|text| format!(" ({})", excerpt(text))).unwrap_or_default();
     let refusal = |failure| RegistryFailure { failure, is_rejection: true, retry_after: None };
     match (status, first["code"].as_str().unwrap_or_default()) {
-        // It is also what follows when the token service is out of order.
+        // A failing token service also results in a 401.
         (401, _) => refusal(Failure::recoverable(denied(host))),
         (429, _) | (_, "TOOMANYREQUESTS") => RegistryFailure {
             failure: Failure::recoverable(format!("the registry {host} is rate limiting: too many requests{message}")),
@@ -39,7 +39,7 @@ pub async fn of_response(response: Response, host: &str) -> RegistryFailure {
     }
 }
 
-/// Of a request that got no response.
+/// Converts the error of a request that got no response.
 pub fn of_request(error: &reqwest::Error, host: &str) -> Failure {
     let cause = tls::root_cause(error);
     let what = match tls::tls_error(error) {
@@ -63,7 +63,7 @@ pub fn of_request(error: &reqwest::Error, host: &str) -> Failure {
     Failure::recoverable(format!("the registry {host} {what}"))
 }
 
-/// The sentence for a failed login.
+/// Returns the message for a failed login.
 pub fn denied(host: &str) -> String {
     format!(
         "the registry {host} denied access: the image does not exist, user and password are missing or wrong, or \

@@ -15,20 +15,20 @@ use crate::credentials::RegistryAuth;
 use crate::process::Failure;
 use crate::tls;
 
-/// The longest answer of a token service, in bytes.
+/// The size limit of a token service's response, in bytes.
 const MAX_RESPONSE_BYTES: u64 = 1 << 20;
 
-/// How a registry wants to be told who we are.
+/// The authentication scheme that a registry requests.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Challenge {
-    /// By user and password.
+    /// User name and password.
     Basic,
-    /// By a token from the service at `realm`.
+    /// A token from the service at `realm`.
     Bearer { realm: String, service: Option<String> },
 }
 
 impl Challenge {
-    /// The challenge of a response. A token is preferred where it offers both.
+    /// Parses a response's challenge. Prefers `Bearer` if both schemes are offered.
     pub fn of(headers: &HeaderMap) -> Option<Self> {
         let mut all = headers.get_all(WWW_AUTHENTICATE).iter().filter_map(|value| value.to_str().ok()).peekable();
         all.peek()?;
@@ -51,7 +51,7 @@ impl Challenge {
         Some(Self::Bearer { realm: parameters.remove("realm")?, service: parameters.remove("service") })
     }
 
-    /// The value of the `Authorization` header for pulls from a repository, if we have one.
+    /// Returns the `Authorization` header for pulling from a repository, if one can be obtained.
     pub async fn authorize(
         &self,
         client: &Client,
@@ -99,7 +99,7 @@ async fn fetch_token<'a>(
     let failed = |error| errors::of_request(&error, registry);
     let response = request.send().await.map_err(failed)?;
     if !response.status().is_success() {
-        // Token services do not tell reliably whether the password or they themselves are at fault.
+        // Token services do not reliably distinguish a wrong password from their own failure.
         return Err(Failure::recoverable(errors::denied(registry)));
     }
     let body = tls::read_body(response, MAX_RESPONSE_BYTES).await.map_err(failed)?.unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Artifacts over HTTP by the real helper: files, archives, checksums, limits, and what a failure leaves behind.
+//! HTTP artifacts with the real helper: files, archives, checksums, limits and cleanup after a failure.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -58,7 +58,7 @@ impl Allocation {
         assert!(!self.has_staging());
     }
 
-    /// The artifact fails for this reason, without a secret in the message and without a trace.
+    /// Asserts that the artifact fails with `reason`, leaks no secret and leaves no files.
     pub async fn refuses(&self, artifact: &Artifact, reason: &str) {
         let before = describe(self.folder.path());
         let error = self.fetch(artifact).await.expect_err(reason).to_string();

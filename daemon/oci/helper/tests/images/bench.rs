@@ -1,5 +1,5 @@
-//! Pull and unpack of a large image against skopeo and umoci in the same run; prints a line for `make bench`, asserts nothing
-//! about time. `BENCH_MB=500 cargo test -p nomadd-image --release --test images bench -- --ignored --nocapture`
+//! Benchmarks pulling and unpacking a large image against skopeo and umoci. Prints a line for `make bench` and asserts
+//! no timing. `BENCH_MB=500 cargo test -p nomadd-image --release --test images bench -- --ignored --nocapture`
 
 use std::time::Instant;
 
@@ -14,7 +14,7 @@ use crate::support::{TestStore, run};
 async fn bench_a_large_image() {
     let megabytes: usize = std::env::var("BENCH_MB").map_or(500, |text| text.parse().unwrap());
     let place = TestStore::new();
-    // Half of it can be compressed, as programs can; files of 256 KB in five layers.
+    // Five layers of 256 KB files that are half compressible, like typical binaries.
     let mut seed = 1_u64;
     let mut file = vec![0_u8; 256 << 10];
     let layers = (0..5).map(|layer| {

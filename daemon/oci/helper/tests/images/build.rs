@@ -1,4 +1,4 @@
-//! Images made by hand as OCI layouts: layers as lists of tar entries, honest or not.
+//! Builds test images as OCI layouts from lists of tar entries, valid or malicious.
 
 use std::fs;
 use std::io::Write as _;
@@ -8,7 +8,7 @@ use nomadd_oci::Digest;
 use serde_json::{Value, json};
 use tar::{EntryType, Header};
 
-/// A layer being made.
+/// A layer builder.
 pub struct Layer(pub tar::Builder<Vec<u8>>);
 
 impl Layer {
@@ -27,7 +27,7 @@ impl Layer {
         header
     }
 
-    /// Writes an entry with a name that no library would write; up to 100 bytes.
+    /// Writes an entry without validating its name, which may have up to 100 bytes.
     fn raw(mut self, mut header: Header, name: &str, link: &str, content: &[u8]) -> Self {
         let old = header.as_old_mut();
         old.name[..name.len()].copy_from_slice(name.as_bytes());
@@ -41,7 +41,7 @@ impl Layer {
         self.raw(Self::header(EntryType::Regular, content.len() as u64), name, "", content)
     }
 
-    /// A file that only this user may write, and this group read.
+    /// Adds a file that only `user` may write and `group` may read.
     pub fn owned(self, name: &str, (user, group): (u64, u64), content: &[u8]) -> Self {
         let mut header = Self::header(EntryType::Regular, content.len() as u64);
         header.set_mode(0o640);
@@ -73,7 +73,7 @@ impl Layer {
         self.raw(Self::header(EntryType::Fifo, 0), name, "", &[])
     }
 
-    /// An attribute of the entry that follows.
+    /// Sets an extended attribute on the next entry.
     pub fn attribute(mut self, name: &str, value: &[u8]) -> Self {
         let key = format!("SCHILY.xattr.{name}");
         self.0.append_pax_extensions([(key.as_str(), value)]).unwrap();
@@ -95,7 +95,7 @@ pub fn gzip(bytes: &[u8]) -> Vec<u8> {
     encoder.finish().unwrap()
 }
 
-/// The documents of an image.
+/// The manifest, config and layers of a built image.
 pub struct BuiltImage {
     pub config: Vec<u8>,
     pub manifest: Vec<u8>,
@@ -105,7 +105,7 @@ pub struct BuiltImage {
 /// The media type of gzipped layers.
 pub const GZIP: &str = "application/vnd.oci.image.layer.v1.tar+gzip";
 
-/// An image of layers that are compressed as `kind` says.
+/// Builds an image whose layers have the media type `kind`.
 pub fn image(layers: Vec<Vec<u8>>, kind: &str, config: Value) -> BuiltImage {
     let config = json!({"architecture": "amd64", "os": "linux", "config": config,
         "rootfs": {"type": "layers", "diff_ids": layers.iter().map(|layer| Digest::of(layer)).collect::<Vec<_>>()}});

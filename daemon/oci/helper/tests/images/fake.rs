@@ -1,4 +1,4 @@
-//! A registry that this test plays: it answers as it is told, well or badly, and counts what it was asked.
+//! A fake registry with scripted responses that records its requests.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -9,22 +9,22 @@ use nomadd_oci::Digest;
 
 use crate::build::BuiltImage;
 
-/// How one path is answered.
+/// The scripted response for one path.
 #[derive(Clone)]
 pub enum Response {
-    /// With these bytes.
+    /// Sends these bytes.
     Bytes(Vec<u8>),
-    /// With a status and a text.
+    /// Sends a status and a body.
     Status(u16, &'static str),
-    /// With the bytes, but the connection breaks after so many of them, the first so many times.
+    /// Drops the connection after `after` bytes for the first `times` requests.
     Breaking { bytes: Vec<u8>, after: usize, times: usize },
-    /// Never, after the head of so many bytes.
+    /// Announces this many bytes and then hangs.
     Hanging(usize),
-    /// By leading there.
+    /// Redirects to this URL.
     Redirect(String),
-    /// Without end.
+    /// Sends an endless body.
     Endless,
-    /// Only to those who know this header.
+    /// Sends the bytes only to requests with this header, and a challenge to others.
     Guarded { header: String, challenge: String, bytes: Vec<u8> },
 }
 
@@ -48,7 +48,7 @@ impl Fake {
         std::thread::spawn(move || {
             for stream in listener.incoming() {
                 let shared = Arc::clone(&serving);
-                // A connection that breaks is this test's matter.
+                // Broken connections are expected in these tests.
                 std::thread::spawn(move || drop(serve(stream.unwrap(), &shared)));
             }
         });
@@ -59,7 +59,7 @@ impl Fake {
         self.shared.lock().unwrap().answers.insert(path.to_owned(), answer);
     }
 
-    /// Keeps an image, and says what it is called.
+    /// Serves an image and returns its name.
     pub fn put(&self, repository: &str, made: &BuiltImage) -> String {
         for bytes in made.layers.iter().chain([&made.config]) {
             self.answer(&blob(repository, bytes), Response::Bytes(bytes.clone()));
@@ -70,18 +70,18 @@ impl Fake {
         format!("{}/{repository}:1", self.address)
     }
 
-    /// How often a path was asked for.
+    /// Returns the number of requests for a path.
     pub fn requests(&self, path: &str) -> usize {
         self.shared.lock().unwrap().requests.iter().filter(|(requested, _)| requested == path).count()
     }
 
-    /// All headers that it ever got.
+    /// Returns all headers received so far.
     pub fn headers(&self) -> Vec<String> {
         self.shared.lock().unwrap().requests.iter().flat_map(|(_, headers)| headers.clone()).collect()
     }
 }
 
-/// Where a blob is.
+/// Returns a blob's URL path.
 pub fn blob(repository: &str, bytes: &[u8]) -> String {
     format!("/v2/{repository}/blobs/{}", Digest::of(bytes))
 }
@@ -91,7 +91,7 @@ fn serve(stream: TcpStream, shared: &Mutex<FakeState>) -> std::io::Result<()> {
     let mut writer = stream;
     loop {
         let mut line = String::new();
-        // Bytes of TLS are no line: the connection ends, as it does with any server that speaks HTTP.
+        // A TLS handshake is not a request line, so the connection closes as with any HTTP server.
         if reader.by_ref().take(4096).read_line(&mut line)? == 0 {
             return Ok(());
         }
@@ -136,7 +136,7 @@ fn serve(stream: TcpStream, shared: &Mutex<FakeState>) -> std::io::Result<()> {
             }
             Response::Hanging(length) => {
                 writer.write_all(head("200 OK", length).as_bytes())?;
-                // Until the other end has had enough.
+                // Hang until the client disconnects.
                 reader.read_to_end(&mut Vec::new())?;
             }
             Response::Redirect(to) => {
@@ -161,7 +161,7 @@ fn serve(stream: TcpStream, shared: &Mutex<FakeState>) -> std::io::Result<()> {
     }
 }
 
-/// What was asked for from some byte on.
+/// Sends the requested range.
 fn part(writer: &mut TcpStream, bytes: &[u8], offset: Option<usize>) -> std::io::Result<()> {
     match offset.filter(|offset| *offset < bytes.len()) {
         Some(offset) => {

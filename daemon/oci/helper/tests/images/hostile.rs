@@ -1,4 +1,4 @@
-//! Layers that mean harm: each ends in one clear sentence and leaves nothing, neither in the store nor outside of it.
+//! Malicious layers. Each must fail with a clear message and leave nothing inside or outside the store.
 
 use std::ffi::CStr;
 use std::fs;
@@ -14,7 +14,7 @@ use crate::build::{BuiltImage, GZIP, Layer, gzip, image, of};
 use crate::fake::{Fake, Response, blob};
 use crate::support::{PullOptions, TestStore, reason};
 
-/// A file outside that must stay as it is.
+/// A file outside the store that must not change.
 struct Outside(PathBuf);
 
 impl Outside {
@@ -74,7 +74,7 @@ async fn overlayfs_attributes_and_invalid_layers_are_rejected() {
 
 #[tokio::test]
 async fn layers_that_would_fill_the_host_are_rejected() {
-    // 64 MB of zeros are some kilobytes on the way.
+    // 64 MB of zeros compress to a few kilobytes.
     let bomb = of(Layer::new().file("zeros", &vec![0; 64 << 20]));
     let limits = Limits { layer_bytes: 10 << 20, ..Limits::default() };
     refused_image(&bomb, limits, "with it the layer is larger than 10 MB unpacked").await;
@@ -119,7 +119,7 @@ async fn content_that_does_not_match_its_digest_is_rejected() {
     let name = fake.put("swapped", &good);
     fake.answer(&blob("swapped", &good.layers[0]), Response::Bytes(other));
     let mut options = PullOptions::of(&name);
-    // A shorter one counts as cut off.
+    // A short blob counts as an interrupted download.
     options.idle_timeout = Duration::from_secs(3);
     let reason_of = reason(place.pull_with(options, |_| ()).await);
     assert!(reason_of.contains("its content has the digest sha256:") || reason_of.contains("bytes"), "{reason_of}");
@@ -144,7 +144,7 @@ async fn links_devices_and_odd_names_stay_in_the_layer() {
     let absolute = outside.0.to_str().unwrap();
     let folder = outside.0.parent().unwrap().to_str().unwrap();
     let layer = Layer::new()
-        // A link out, then a file, a removal and a folder through it.
+        // A symlink to the outside, then a file, a whiteout and a directory through it.
         .symlink("out", folder)
         .directory(&folder[1..])
         .file("out/outside", b"theirs")
@@ -198,7 +198,7 @@ async fn a_layer_of_many_small_files_leaves_inodes_to_the_host() {
     let (place, _mounted) = on_disk(c"size=64m,nr_inodes=2200,mode=0755");
     let fake = Fake::new();
     let mut many = Layer::new();
-    // There are inodes for all of them, and then less than a tenth is left.
+    // The files fit, but would leave less than a tenth of the inodes free.
     for number in 0..2100 {
         many = many.file(&format!("f{number}"), b"");
     }
@@ -209,7 +209,7 @@ async fn a_layer_of_many_small_files_leaves_inodes_to_the_host() {
     place.assert_no_trace();
 }
 
-/// A store on a disk of its own, in memory.
+/// Creates a store on its own tmpfs.
 fn on_disk(options: &CStr) -> (TestStore, Unmount) {
     let folder = tempfile::tempdir().unwrap();
     let disk = folder.path().join("disk");

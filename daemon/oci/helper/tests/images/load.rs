@@ -1,4 +1,4 @@
-//! Images out of archives, as `docker save` and skopeo write them, and archives that are none.
+//! Loads images from archives written by `docker save` and skopeo, and rejects invalid archives.
 
 use std::fs;
 use std::path::Path;
@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::build::{self, Layer, gzip, image, of};
 use crate::support::{TestStore, describe, reason, run};
 
-/// An image in an archive of a kind that skopeo knows.
+/// Writes an image archive in one of skopeo's formats.
 fn archive(place: &TestStore, kind: &str, name: &str) -> std::path::PathBuf {
     let made = image(
         vec![
@@ -61,7 +61,7 @@ async fn an_archive_gives_no_image_the_tag_or_the_digest_of_another_one() {
     assert_eq!(find("redis:1"), None, "who does not load it means the registry's");
     let pinned = format!("redis@{manifest}");
     assert_eq!(find(&pinned).map(|image| image.manifest), Some(manifest));
-    // With the digest it is found by the whole name, and need not be read again.
+    // A reference with a digest finds the stored image without reading the archive again.
     let whole = format!("redis:1@{manifest}");
     assert_eq!(place.load(&path, &whole).await.unwrap(), manifest);
     assert_eq!(find(&whole).map(|image| image.manifest), Some(manifest));
@@ -104,7 +104,7 @@ async fn an_invalid_image_archive_is_rejected_and_leaves_nothing() {
         "it lacks the file \"a\"",
     )
     .await;
-    // A layer that is not what the configuration says it is, and one that leads out.
+    // A layer that does not match its digest in the config, and one that escapes the root.
     let honest = Layer::new().file("a", b"x").tar();
     let config = |layer: &[u8]| json!({"rootfs": {"diff_ids": [Digest::of(layer)]}}).to_string();
     let with = |config: String, layer: &[u8]| {

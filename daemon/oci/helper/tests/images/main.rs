@@ -1,5 +1,5 @@
-//! Images by the real helper: made with umoci and skopeo, in Debian's registry or in one that this test plays, loaded from
-//! archives; good ones, and ones that mean harm. Needs root and the packages umoci, skopeo, docker-registry, busybox-static.
+//! Tests of the real helper with valid and malicious images, built by umoci and skopeo and served by Debian's registry,
+//! a fake registry or an archive. Needs root and the packages umoci, skopeo, docker-registry and busybox-static.
 
 #![expect(clippy::unwrap_used, clippy::expect_used, reason = "in tests a panic is the report")]
 

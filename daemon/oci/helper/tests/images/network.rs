@@ -1,4 +1,4 @@
-//! Registries that ask who we are, break, hang, or lead elsewhere; images of several platforms; pulls at the same time.
+//! Registry authentication, broken and hanging connections, redirects, multi-platform images and concurrent pulls.
 
 use std::fs;
 use std::time::{Duration, Instant, SystemTime};
@@ -24,7 +24,7 @@ async fn pulls_of_one_layer_at_the_same_time_fetch_it_once() {
     let two = |name: &str| image(vec![shared.clone(), Layer::new().file(name, b"x").gzip()], GZIP, json!({}));
     let (one, other) = (two("one"), two("other"));
     let (first, second) = (fake.put("a", &one), fake.put("a", &other));
-    // The second image has the name of the first: by digest both are there.
+    // The second image takes over the tag. Both remain available by digest.
     let digests = [&one, &other].map(|made| Digest::of(&made.manifest));
     let names = digests.map(|digest| format!("{}/a@{digest}", fake.address));
     let pulls = [&names[0], &names[1], &names[0], &first, &second];
@@ -83,7 +83,7 @@ async fn redirects_are_followed_without_credentials_and_loops_fail() {
         elsewhere.answer("/blob", Response::Bytes(bytes.clone()));
         let path = format!("/blob/{}", Digest::of(bytes));
         elsewhere.answer(&path, Response::Bytes(bytes.clone()));
-        // Another name of the same host is another host.
+        // A different host name for the same address counts as a different host.
         let to = format!("http://localhost:{}{path}", elsewhere.address.port());
         fake.answer(&blob("there", bytes), Response::Redirect(to));
     }
@@ -176,7 +176,7 @@ async fn credentials_come_from_a_credential_helper() {
     let config = folder.path().join("config.json");
     let store = folder.path().join("images");
     let place = TestStore::with_helper(tempfile::tempdir().unwrap(), &store, helper);
-    // The last is asked for what the file has not.
+    // The plugin's credential helper is the fallback when the file has no entry.
     for (in_file, helper) in [(None, Some("safe")), (Some("safe"), None), (Some("empty"), Some("safe"))] {
         let fake = Fake::new();
         let registry = fake.address.to_string();
@@ -244,7 +244,7 @@ async fn tasks_with_one_image_share_a_pull_and_do_not_block_other_images() {
         let options = || PullOptions { force_pull, ..PullOptions::of(&name) };
         let all = futures_util::future::join_all((0..10).map(|_| place.pull_with(options(), |_| ()))).await;
         assert!(all.iter().all(Result::is_ok), "{all:?}");
-        // The first began before the others came; one more is for all of them.
+        // The first pull began before the others were requested, so they share one more pull.
         let manifest = format!("/v2/{repository}/manifests/1");
         assert_eq!([manifest.clone(), format!("HEAD {manifest}")].map(|path| fake.requests(&path)), expected);
     }
@@ -297,7 +297,7 @@ async fn images_are_removed_while_another_one_comes_from_a_busy_registry() {
     fake.answer(&path, Response::Status(429, "{}"));
     let collecting = async {
         until_requested(&fake, &path).await;
-        // The old one is still written to the disk for a moment.
+        // The previous helper may still be syncing its layers.
         while place.collect().is_none_or(|images| images == 0) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -331,14 +331,14 @@ async fn a_pull_reuses_the_layers_of_an_interrupted_one() {
     assert_eq!(fake.requests(&blob("large", &first)), 1);
 }
 
-/// Waits until a registry was asked for a path.
+/// Waits until the registry has received a request for a path.
 async fn until_requested(fake: &Fake, path: &str) {
     while fake.requests(path) == 0 {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 
-/// Removes images that nothing has used for so long until a helper that was killed is gone: then what it had begun goes.
+/// Runs garbage collection with `delay` until a killed helper has exited and its partial data is removed.
 async fn until_ended(place: &TestStore, delay: Option<Duration>) {
     let (begun, policy) = (Instant::now(), Policy { delay, max_bytes: None });
     while !place.left(&["tmp"]).is_empty() {

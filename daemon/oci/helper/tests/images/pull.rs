@@ -1,4 +1,4 @@
-//! Images as people make and push them: with umoci and skopeo, from Debian's registry, over HTTP and HTTPS.
+//! Pulls images built with umoci and pushed with skopeo from Debian's registry, over HTTP and HTTPS.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use crate::build::{GZIP, Layer, image, of};
 use crate::fake::Fake;
 use crate::support::{LIMIT, PullOptions, TestStore, describe, reason, run, script};
 
-/// Debian's registry on a free port of the loopback device.
+/// Debian's registry on a free loopback port.
 pub struct Registry {
     child: Child,
     pub address: String,
@@ -25,9 +25,9 @@ impl Registry {
         Self::with(folder, tls, "")
     }
 
-    /// The same with more lines at the end of its configuration.
+    /// Starts the registry with `more` appended to its configuration.
     pub fn with(folder: &Path, tls: Option<(&Path, &Path)>, more: &str) -> Self {
-        // Below those that the kernel gives to connections: nobody takes it between the look and the use.
+        // Ports below the ephemeral range cannot be taken by a connection between the check and the bind.
         static NEXT: AtomicU16 = AtomicU16::new(19_000);
         let mut ports = std::iter::repeat_with(|| NEXT.fetch_add(1, Ordering::Relaxed));
         let port = ports.find(|port| std::net::TcpListener::bind(("127.0.0.1", *port)).is_ok()).unwrap();
@@ -64,13 +64,13 @@ impl Registry {
 
 impl Drop for Registry {
     fn drop(&mut self) {
-        // It has nothing to lose.
+        // The registry holds no data worth a graceful stop.
         drop(self.child.kill());
         drop(self.child.wait());
     }
 }
 
-/// An image of two layers with everything that files can be; answers the layout and what its root looks like.
+/// Builds a two-layer image with every file type. Returns the layout and the expected root.
 pub fn layout(folder: &Path) -> (PathBuf, PathBuf) {
     let (layout, bundle) = (folder.join("layout"), folder.join("bundle"));
     let image = format!("{}:1", layout.display());
@@ -90,7 +90,7 @@ line'; touch -d @1000000000 etc/shadow; chmod 1777 run";
     };
     shell(script);
     repack(&bundle);
-    // A second layer: a file and a folder gone, a folder replaced by a new one, a file by a folder.
+    // The second layer removes a file and a directory, replaces a directory, and turns a file into a directory.
     fs::remove_dir_all(&bundle).unwrap();
     unpack(&bundle);
     shell(
@@ -134,7 +134,7 @@ async fn an_image_is_pulled_and_its_root_is_what_umoci_makes_of_it() {
 #[tokio::test]
 async fn owners_capabilities_and_opaque_directories_match_the_layers() {
     let (place, fake) = (TestStore::new(), Fake::new());
-    // Of version 2, in force: cap_net_raw.
+    // A version 2 file capability with `cap_net_raw` effective.
     let capability = [1, 0, 0, 2, 0, 32, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
     let first = Layer::new()
         .directory("etc")
@@ -181,14 +181,14 @@ async fn a_layer_from_a_failed_pull_is_synced_with_the_image_that_reuses_it() {
     for _ in 0..2 {
         let manifest = place.pull(&name).await.unwrap();
         let note = place.image(&manifest).directories[0].with_file_name("synced");
-        // The helper writes it when the image is there already.
+        // The helper writes the sync marker after it has reported the image as ready.
         let noted = async {
             while !note.exists() {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
         tokio::time::timeout(LIMIT, noted).await.expect("the layer is noted as written to the disk");
-        // As a pull leaves a layer that ends before the rest is there.
+        // Simulate a layer left by an interrupted pull.
         fs::remove_file(&note).unwrap();
     }
 }
@@ -241,7 +241,7 @@ async fn only_a_registry_with_a_trusted_certificate_is_accepted() {
     let (layout, _) = layout(folder.path());
     let registry = Registry::new(folder.path(), Some((Path::new(&at("cert")), Path::new(&at("key")))));
     let name = registry.push(&layout, "1", "some/image:1");
-    // What the host trusts is what this variable says.
+    // This variable selects the host's trusted certificates.
     let wrapper = folder.path().join("helper");
     let helper = env!("CARGO_BIN_EXE_nomadd-image");
     script(&wrapper, &format!("SSL_CERT_FILE={} exec {helper} \"$@\"", at("cert")));

@@ -1,4 +1,4 @@
-//! Registries and images as they really are: private certificates, mirrors, identity tokens, rate limits, rootless builders.
+//! Real-world registry setups: private certificates, mirrors, identity tokens, rate limits and rootless builders.
 
 use std::fs;
 use std::path::Path;
@@ -19,13 +19,14 @@ fn small() -> BuiltImage {
     of(Layer::new().file("a", b"x"))
 }
 
-/// What a registry that holds one image answers.
+/// Returns the response of a registry that holds one image.
 fn content(made: &BuiltImage, request: &Request) -> Vec<u8> {
     let is_meant = |bytes: &&Vec<u8>| request.path.ends_with(&Digest::of(bytes).hex());
     made.layers.iter().chain([&made.config]).find(is_meant).unwrap_or(&made.manifest).clone()
 }
 
-/// Makes `NAME.cert` and `NAME.key` as the registry's guide does, which marks the certificate as a CA, or signed by `ca`.
+/// Creates `NAME.cert` and `NAME.key`, signed by `ca` or self-signed. As in the registry's guide, a self-signed
+/// certificate is marked as a CA.
 fn certificate(folder: &Path, name: &str, address: &str, ca: Option<&str>) {
     let signed =
         ca.map(|ca| format!("-CA {ca}.cert -CAkey {ca}.key -addext basicConstraints=CA:FALSE")).unwrap_or_default();
@@ -141,7 +142,7 @@ async fn an_identity_token_is_exchanged_and_an_access_token_that_expires_is_rene
             && form.contains("refresh_token=hunter2%2B");
         let challenge =
             format!("WWW-Authenticate: Bearer realm=\"http://{}/token\",service=\"r\"\r\n", request.header("host"));
-        // The first access token is good for the manifest alone.
+        // The first access token is valid only for the manifest.
         let valid = if request.path.contains("/blobs/") { "Bearer 1" } else { "Bearer 0" };
         match request.path.as_str() {
             "/token" if is_exchange => reply(
@@ -189,7 +190,7 @@ async fn layers_of_rootless_builders_and_of_zstd_chunked_are_unpacked() {
         .attribute("user.overlay.origin", b"")
         .file("etc/a", b"x");
     let tar = layer.tar();
-    // Without the two empty blocks at its end, the frames that follow are read.
+    // Without the tar's two terminating blocks, the following frames are read.
     fs::write(place.path("layer"), &tar[..tar.len() - 1024]).unwrap();
     run("zstd", &["-q", place.path("layer").to_str().unwrap()]);
     let skippable = [0x50, 0x2a, 0x4d, 0x18, 2, 0, 0, 0, b'{', b'}'];

@@ -73,7 +73,7 @@ async fn a_download_has_no_capabilities_and_sees_only_what_the_client_allows() {
     let (mut allocation, tools) = (Allocation::new(), tempfile::tempdir().unwrap());
     let (secret, written) = (allocation.folder.path().join("secret"), allocation.local("written"));
     fs::write(&secret, "visible").unwrap();
-    // In the place of git, this notes what git could do.
+    // A stand-in for git that records what it can access.
     let (secret, written_path) = (secret.display(), written.display());
     let probe = format!(
         "mkdir tree; echo \"$*\" > tree/arguments; cat {secret} > tree/secret; echo x > {written_path}; touch tree/file; chown 1 tree/file; cp sshkey tree; true"
@@ -167,7 +167,7 @@ fn s3_server() -> Web {
 #[tokio::test]
 async fn objects_and_prefixes_come_from_a_store_that_verifies_the_signature() {
     let (mut allocation, web) = (Allocation::new(), s3_server());
-    // The keys of whoever runs the tests stay out of it.
+    // Keep the developer's own AWS credentials out of the test.
     allocation.helper = allocation.folder.path().join("helper");
     script(&allocation.helper, &format!("HOME={} exec {HELPER} \"$@\"", allocation.folder.path().display()));
     let source = |key: &str| format!("s3::{}?region=eu-north-1", web.url(&format!("/b/{key}")));

@@ -1,4 +1,4 @@
-//! A folder with a store and a puller for one test, and what its images are compared by.
+//! A temporary store and puller for one test, and helpers to compare images.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,17 +11,17 @@ use nomadd_oci::store::Policy;
 use nomadd_oci::wire::{RegistryAccess, Request};
 use nomadd_oci::{Credentials, Digest, Image, Limits, Platform, Progress, PullError, Puller, Reference, Store};
 
-/// Longer than anything takes here.
+/// A timeout that no passing test reaches.
 pub const LIMIT: Duration = Duration::from_secs(300);
 
-/// A folder, removed when dropped.
+/// A store in a temporary directory that is removed on drop.
 pub struct TestStore {
     pub folder: tempfile::TempDir,
     pub store: Store,
     pub puller: Puller,
 }
 
-/// What a pull asks for; tests change what they are about.
+/// The parameters of a pull, which tests override as needed.
 pub struct PullOptions {
     pub name: String,
     pub credentials: Credentials,
@@ -52,7 +52,7 @@ impl TestStore {
         Self::in_store(folder, &store)
     }
 
-    /// With the store somewhere else.
+    /// Creates the store at a custom path.
     pub fn in_store(folder: tempfile::TempDir, store: &Path) -> Self {
         Self::with_helper(folder, store, env!("CARGO_BIN_EXE_nomadd-image").into())
     }
@@ -104,44 +104,44 @@ impl TestStore {
         self.store.image(manifest, &Platform::host()).unwrap().expect("the image is in the store")
     }
 
-    /// Removes all images that nothing uses, and answers how many names they had; none while somebody has the store.
+    /// Removes all unused images and returns the number of removed names, or `None` if the store is locked.
     pub fn collect(&self) -> Option<usize> {
         let policy = Policy { delay: Some(Duration::ZERO), max_bytes: None };
         self.store.collect(&policy, SystemTime::now()).unwrap().map(|collected| collected.images)
     }
 
-    /// Nothing of an image that was refused is left, but for its documents, which go as those of any image.
+    /// Asserts that a rejected image left only its manifest and config, and that garbage collection removes those.
     pub fn assert_no_trace(&self) {
         assert_eq!(self.left(&["layers", "tmp"]), [] as [PathBuf; 0]);
         let begun = Instant::now();
-        // A process that another test starts has all locks of this one for an instant.
+        // A process forked by another test briefly holds this test's locks.
         while self.collect().is_none() || !self.left(&["names", "blobs"]).is_empty() {
             assert!(begun.elapsed() < LIMIT, "{:?}", self.left(&["names", "blobs"]));
             std::thread::sleep(Duration::from_millis(10));
         }
     }
 
-    /// What is in these folders of the store.
+    /// Lists the entries of these store directories.
     pub fn left(&self, directories: &[&str]) -> Vec<PathBuf> {
         let entries = directories.iter().flat_map(|folder| fs::read_dir(self.store.root().join(folder)).unwrap());
         entries.map(|entry| entry.unwrap().path()).collect()
     }
 }
 
-/// What a pull says when it comes to nothing.
+/// Returns the message of a failed pull.
 pub fn reason(result: Result<Digest, PullError>) -> String {
     result.expect_err("the pull is refused").to_string()
 }
 
-/// Makes a shell script that can be run. Another process writes it: what is open for writing cannot be executed, and a process that
-/// another test starts at this moment has all files of this one open for an instant.
+/// Creates an executable shell script. A child process writes it, because a process forked by another test could
+/// inherit the write descriptor and make execution fail with `ETXTBSY`.
 pub fn script(path: &Path, text: &str) {
     let draft = path.with_extension("draft");
     fs::write(&draft, format!("#!/bin/sh\n{text}\n")).unwrap();
     run("install", &["-m", "755", draft.to_str().unwrap(), path.to_str().unwrap()]);
 }
 
-/// Runs a program that has to succeed.
+/// Runs a program and asserts that it succeeds.
 pub fn run(program: &str, arguments: &[&str]) -> String {
     let output = Command::new(program).args(arguments).output();
     let output = output.unwrap_or_else(|error| panic!("{program} (of Debian's package of that name): {error}"));
@@ -150,7 +150,7 @@ pub fn run(program: &str, arguments: &[&str]) -> String {
     text(&output.stdout)
 }
 
-/// Everything of a tree that an image says: kinds, modes, owners, links, devices, contents, attributes, times of files.
+/// Describes a tree: file types, modes, owners, links, devices, contents, attributes and file timestamps.
 pub fn describe(root: &Path) -> BTreeMap<String, String> {
     let mut all = BTreeMap::new();
     let mut directories = vec![root.to_owned()];

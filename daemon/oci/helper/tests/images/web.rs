@@ -1,4 +1,4 @@
-//! An HTTP server on loopback that answers by a function of the test, one request for each connection.
+//! A loopback HTTP server that calls a test's handler, with one request per connection.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
@@ -10,7 +10,7 @@ pub struct Request {
     pub method: String,
     pub path: String,
     pub query: String,
-    /// By names in lower case.
+    /// The headers, by lower-case name.
     pub headers: BTreeMap<String, String>,
     pub body: Vec<u8>,
 }

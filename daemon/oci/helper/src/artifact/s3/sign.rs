@@ -1,5 +1,5 @@
-//! The keys for S3, and AWS Signature Version 4. Keys come from the job, the environment or the shared credentials file;
-//! no instance metadata service is ever asked, so a job does not get the node's role.
+//! S3 credentials and AWS Signature Version 4. Credentials come from the job, the environment or the shared credentials
+//! file. The instance metadata service is never queried, so a job does not get the node's role.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -19,7 +19,7 @@ pub struct Keys {
 }
 
 impl Keys {
-    /// The first keys that there are. Without any, requests are anonymous.
+    /// Returns the credentials of the first source that has any. Without credentials, requests are anonymous.
     pub fn find(options: &BTreeMap<String, String>) -> Result<Option<Self>, Failure> {
         let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
         let of_job = Self::read(["aws_access_key_id", "aws_access_key_secret", "aws_access_token"], |name| {
@@ -63,8 +63,8 @@ impl Keys {
         })
     }
 
-    /// Signs a GET and all its `headers`, whose names are in lower case, and adds those of the signature. The URL's path and
-    /// query must be in canonical form, and `now` is a time in UTC as RFC 3339 has it.
+    /// Signs a GET request and its `headers` (lower-case names), and adds the signature headers. The URL's path and
+    /// query must be in canonical form, and `now` is an RFC 3339 time in UTC.
     pub fn sign(&self, url: &Url, region: &str, now: &str, headers: &mut BTreeMap<String, String>) {
         let time = now.chars().filter(|letter| !matches!(letter, '-' | ':')).take(15).collect::<String>() + "Z";
         let no_payload = Digest::of(b"").hex();
