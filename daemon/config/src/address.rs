@@ -1,6 +1,6 @@
-//! Addresses: plain ones, and go-sockaddr templates such as `{{ GetInterfaceIP "eth0" }}`.
+//! Resolves IP addresses and go-sockaddr templates such as `{{ GetInterfaceIP "eth0" }}`.
 //!
-//! The host's interfaces are handed in, so that this stays pure.
+//! The caller supplies the host's interfaces, so this module does no I/O.
 
 use std::net::IpAddr;
 
@@ -19,7 +19,7 @@ pub struct Interface {
     pub up: bool,
     /// Whether it is a loopback.
     pub loopback: bool,
-    /// Whether it is a bridge with no device below it, as those for containers are.
+    /// Whether it is a bridge without a physical port, such as a container bridge.
     pub inner: bool,
 }
 
@@ -35,13 +35,14 @@ struct InterfaceAddress<'a> {
     prefix: u8,
 }
 
-/// The longest template, in bytes.
+/// The maximum length of an address or template.
 const MAX_ADDRESS_BYTES: usize = 1024;
 
 impl InterfaceAddress<'_> {
-    /// Which address comes first: that of the default route, one that others reach, IPv4; of one device that of the larger network,
-    /// as in Nomad, else the one that it had first. What keepalived and its like add to it may be another host's in a moment. Of IPv6
-    /// the kernel names the newest first: there it is the lowest, and the same whenever the agent starts.
+    /// The sort key for choosing an address. The default route comes first, then routable addresses, then IPv4. On one
+    /// interface the larger network wins, as in Nomad, and then the older address, because a floating IP from
+    /// keepalived or a similar tool may move to another host. The kernel lists IPv6 addresses newest first, so the
+    /// lowest one is chosen, which is stable across restarts.
     fn rank(&self) -> (bool, bool, bool, Option<IpAddr>, u8, Option<IpAddr>) {
         let is_reached = is_private(self.address) || is_public(self.address);
         let device = self.interface.addresses.first().map(|(address, _)| *address);
@@ -63,8 +64,9 @@ impl Interfaces {
             })
             .collect()
     }
-    /// The address by which other hosts reach this one: a private one before a public one, that of the default route before others.
-    /// Of IPv4 only where it is `bound` to 0.0.0.0: after a boot those of IPv6 are mostly there before DHCP has answered.
+    /// Returns the address to advertise, preferring private addresses and then the default route. If the listener is
+    /// `bound` to 0.0.0.0, only IPv4 is considered: after a boot, IPv6 addresses usually appear before DHCP has
+    /// completed.
     pub fn own_address(&self, bound: Option<IpAddr>) -> Option<IpAddr> {
         let mut found = self.all();
         found.retain(|InterfaceAddress { interface, address, .. }| {
@@ -94,7 +96,7 @@ fn is_public(address: IpAddr) -> bool {
         }
 }
 
-/// A text with its templates filled in.
+/// Expands the templates in `text`.
 pub fn expand(text: &str, interfaces: &Interfaces) -> Result<String, String> {
     if text.len() > MAX_ADDRESS_BYTES {
         return Err(format!("the address has {} bytes; the limit is {MAX_ADDRESS_BYTES}", text.len()));
@@ -112,7 +114,7 @@ pub fn expand(text: &str, interfaces: &Interfaces) -> Result<String, String> {
     Ok(filled)
 }
 
-/// The addresses that a text names: one or more, separated by spaces; templates are filled in first.
+/// Expands the templates in `text` and parses the result as one or more space-separated addresses.
 pub fn resolve(text: &str, interfaces: &Interfaces) -> Result<Vec<IpAddr>, String> {
     let filled = expand(text, interfaces)?;
     let parts: Vec<&str> = filled.split_whitespace().collect();
@@ -328,8 +330,8 @@ fn network_contains(address: IpAddr, base: IpAddr, length: u8) -> bool {
     }
 }
 
-/// Splits a template at its bars into stages, and these into words. Texts in quotes or, as Go has them too, in backquotes
-/// keep their spaces and bars.
+/// Splits a template into pipeline stages, and each stage into words. Strings in double quotes or backquotes keep their
+/// spaces and `|`.
 fn parse_pipeline(template: &str) -> Result<Vec<Vec<String>>, String> {
     let mut stages = vec![Vec::new()];
     let mut rest = template.trim();

@@ -1,4 +1,4 @@
-//! The typed configuration of an agent: total, validated, with Nomad's defaults.
+//! The typed and validated agent configuration, with Nomad's defaults applied.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,10 +12,10 @@ use crate::integrations::{Acl, Artifact, Consul, Ui, Vault};
 /// Whether this is `agent -dev`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mode {
-    /// Files and flags decide; everything is on disk.
+    /// Configured by files and flags, with persistent state.
     #[default]
     Configured,
-    /// Server and client in one, on loopback, in a temporary folder.
+    /// Server and client in one process, on loopback, with a temporary data directory.
     Development,
 }
 
@@ -30,13 +30,13 @@ pub struct Config {
     pub datacenter: String,
     /// The name of this agent; empty is the host's name.
     pub name: String,
-    /// Where everything is kept; `None` only in development.
+    /// The data directory; `None` only in development mode.
     pub data_dir: Option<PathBuf>,
-    /// Where Nomad would load plugins from; this agent names them and goes on without.
+    /// Nomad's plugin directory. Plugins found there draw a warning and are not loaded.
     pub plugin_dir: Option<PathBuf>,
-    /// What is logged, and where.
+    /// Logging.
     pub log: Log,
-    /// The address that listeners bind, before `addresses`.
+    /// The default bind address, which `addresses` overrides.
     pub bind_addr: String,
     /// Ports by listener.
     pub ports: Ports,
@@ -46,31 +46,31 @@ pub struct Config {
     pub rpc: Vec<SocketAddr>,
     /// The addresses that gossip is served at; the first is used.
     pub serf: Vec<SocketAddr>,
-    /// `HOST:PORT` of the HTTP API as others reach it.
+    /// The advertised `HOST:PORT` of the HTTP API.
     pub advertise_http: String,
-    /// `HOST:PORT` of the RPC port as others reach it.
+    /// The advertised `HOST:PORT` for RPC.
     pub advertise_rpc: String,
-    /// `HOST:PORT` of gossip as others reach it.
+    /// The advertised `HOST:PORT` for gossip.
     pub advertise_serf: String,
     /// Transport security.
     pub tls: Tls,
-    /// How servers take care of each other, in a new cluster.
+    /// The initial Autopilot settings of a new cluster.
     pub autopilot: Autopilot,
-    /// Whether debug endpoints answer.
+    /// Whether the debug endpoints are enabled.
     pub enable_debug: bool,
-    /// SIGINT leaves in order and exits 0.
+    /// Whether SIGINT makes the agent leave gracefully and exit with 0.
     pub leave_on_interrupt: bool,
-    /// SIGTERM leaves in order and exits 0.
+    /// Whether SIGTERM makes the agent leave gracefully and exit with 0.
     pub leave_on_terminate: bool,
-    /// Headers that every HTTP answer carries.
+    /// Headers added to every HTTP response.
     pub response_headers: BTreeMap<String, String>,
-    /// What callers may take.
+    /// Connection limits and handshake timeouts.
     pub limits: Limits,
-    /// How metrics are gathered.
+    /// Metrics.
     pub telemetry: Telemetry,
-    /// The server half.
+    /// The server role.
     pub server: Server,
-    /// The client half.
+    /// The client role.
     pub client: Client,
     /// DNS and the Consul API.
     pub discovery: Discovery,
@@ -80,15 +80,15 @@ pub struct Config {
     pub ui: Ui,
     /// Vault clusters by name; a block without a name is `default`.
     pub vaults: BTreeMap<String, Vault>,
-    /// The real Consul agent that `consul.address` names.
+    /// The external Consul agent at `consul.address`.
     pub consul: Option<Consul>,
     /// Driver configuration by driver, as written.
     pub plugins: BTreeMap<String, Value>,
-    /// The files that made it, in order.
+    /// The configuration files, in the order in which they were merged.
     pub files: Vec<String>,
 }
 
-/// How the agent serves the service catalog. Not Nomad's.
+/// The `discovery` block, which configures DNS and the Consul API. Nomad has no such block.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Discovery {
     /// Where DNS is served, if at all.
@@ -97,43 +97,43 @@ pub struct Discovery {
     pub consul_api: Option<SocketAddr>,
     /// Whether that API accepts writes to the key/value store while ACLs are off.
     pub consul_kv_writes: bool,
-    /// Where other names are forwarded to; `None` is the host's name servers.
+    /// The upstream DNS servers; `None` uses the host's.
     pub recursors: Option<Vec<SocketAddr>>,
     /// Whether isolated tasks resolve through the agent.
     pub task_dns: bool,
     /// Whether systemd-resolved is asked to route the catalog's domains to the agent.
     pub systemd_resolved: bool,
-    /// Whether `consul.address` names a real Consul agent.
+    /// Whether `consul.address` names an external Consul agent.
     pub external_consul: bool,
 }
 
-/// What is logged, and where.
+/// The logging settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Log {
     /// `TRACE`, `DEBUG`, `INFO`, `WARN` or `ERROR`.
     pub level: String,
     /// Whether lines are JSON.
     pub json: bool,
-    /// A file that gets the log, too.
+    /// An additional log file.
     pub file: Option<PathBuf>,
-    /// The age at which the file is rotated; 0 never.
+    /// The age at which the file is rotated; 0 disables this.
     pub rotate_duration: Duration,
-    /// The size at which the file is rotated, in bytes; 0 never.
+    /// The size in bytes at which the file is rotated; 0 disables this.
     pub rotate_bytes: u64,
     /// How many rotated files are kept; 0 keeps all.
     pub rotate_max_files: usize,
 }
 
-/// What callers may take.
+/// The `limits` block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// How many HTTP connections one address may have; 0 is no limit.
     pub http_connections: usize,
-    /// How long a caller of HTTPS may take for the handshake.
+    /// The timeout of an HTTPS handshake.
     pub https_handshake: Duration,
     /// How many RPC connections one address may have; 0 is no limit.
     pub rpc_connections: usize,
-    /// How long another agent may take for the handshake.
+    /// The timeout of an RPC handshake.
     pub rpc_handshake: Duration,
 }
 
@@ -146,59 +146,59 @@ pub struct Ports {
     pub rpc: u16,
     /// Gossip.
     pub serf: u16,
-    /// The host pool, in which every agent gossips; `None` lets the agent choose. Not Nomad's.
+    /// The host pool, in which every agent gossips; `None` picks a port. Nomad has no such key.
     pub gossip: Option<u16>,
 }
 
-/// How metrics are gathered.
+/// The `telemetry` block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Telemetry {
-    /// Whether `/v1/metrics?format=prometheus` answers.
+    /// The value of `prometheus_metrics`. The endpoint is served regardless.
     pub prometheus_metrics: bool,
     /// How often gauges are read.
     pub collection_interval: Duration,
-    /// Whether metrics tell what each task uses (`publish_allocation_metrics`).
+    /// Whether the resource usage of tasks is published (`publish_allocation_metrics`).
     pub allocation_metrics: bool,
-    /// Whether metrics tell what the host uses (`publish_node_metrics`).
+    /// Whether the resource usage of the host is published (`publish_node_metrics`).
     pub node_metrics: bool,
 }
 
-/// The server half.
+/// The `server` block.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Server {
     /// Whether this agent is a server.
     pub enabled: bool,
-    /// How many servers form a new cluster; 0 waits until others take this one in.
+    /// The number of servers that bootstrap a new cluster; with 0 this server only joins an existing one.
     pub bootstrap_expect: u64,
-    /// The first key of gossip, base64; empty is none.
+    /// The initial gossip key in base64; empty disables encryption.
     pub encrypt: Secret,
     /// The region in which global ACL objects are written; empty is this one.
     pub authoritative_region: String,
     /// The `iss` claim of workload identities; empty omits it, and OIDC discovery with it.
     pub oidc_issuer: String,
-    /// Whom to join.
+    /// The servers to join.
     pub join: Join,
-    /// Where the server keeps its things; default `data_dir/server`.
+    /// The server's data directory; default `data_dir/server`.
     pub data_dir: Option<PathBuf>,
-    /// How many evaluations are worked on at a time; `None` is the number of cores.
+    /// The number of scheduler workers; `None` is the number of cores.
     pub num_schedulers: Option<usize>,
-    /// Ages at which things are removed.
+    /// Garbage collection thresholds.
     pub gc: ServerGc,
-    /// How long a node may be late.
+    /// The time by which a heartbeat may exceed its TTL.
     pub heartbeat_grace: Duration,
     /// The shortest time between two heartbeats.
     pub min_heartbeat_ttl: Duration,
     /// How many heartbeats all nodes together may send per second.
     pub max_heartbeats_per_second: f64,
-    /// How long a new leader waits for each node.
+    /// The heartbeat TTL that a new leader gives every node.
     pub failover_heartbeat_ttl: Duration,
-    /// Entries after which a snapshot is taken.
+    /// The number of log entries after which a snapshot is taken.
     pub raft_snapshot_threshold: u64,
-    /// How often that is looked at.
+    /// How often the snapshot threshold is checked.
     pub raft_snapshot_interval: Duration,
     /// Entries that are kept after a snapshot.
     pub raft_trailing_logs: u64,
-    /// The priority of a job that names none.
+    /// The priority of a job that specifies none.
     pub job_default_priority: i64,
     /// The highest priority.
     pub job_max_priority: i64,
@@ -208,7 +208,7 @@ pub struct Server {
     pub enabled_schedulers: Vec<String>,
     /// The limits of fuzzy search.
     pub search: Search,
-    /// The largest job file that is kept, in bytes.
+    /// The maximum size of a stored job source, in bytes.
     pub job_max_source_size: usize,
     /// How many versions of a job are kept.
     pub job_tracked_versions: u64,
@@ -229,20 +229,20 @@ pub struct Search {
     pub min_term_length: usize,
 }
 
-/// Whom to join, and how persistently.
+/// The addresses to join and the retry policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Join {
-    /// Joined once; the agent does not start when none answers.
+    /// Addresses that are tried once; startup fails if none responds.
     pub start: Vec<String>,
-    /// Tried again and again; `exec:COMMAND` prints addresses.
+    /// Addresses that are retried; `exec:COMMAND` runs a command that prints addresses.
     pub retry: Vec<String>,
-    /// After so many rounds the agent gives up and ends; 0 never.
+    /// The number of retries after which the agent exits; 0 is unlimited.
     pub retry_max: u64,
-    /// The pause between two rounds.
+    /// The interval between retries.
     pub retry_interval: Duration,
 }
 
-/// A text that is not shown.
+/// A string that is redacted in `Debug` output.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Secret(pub String);
 
@@ -263,9 +263,9 @@ pub enum TlsVersion {
 }
 
 impl TlsVersion {
-    /// Every version that this build speaks, by name.
+    /// The supported versions, by name.
     pub const ALL: [(&'static str, Self); 2] = [("tls12", Self::V12), ("tls13", Self::V13)];
-    /// The name.
+    /// Returns the name used in `tls_min_version`.
     pub const fn name(self) -> &'static str {
         match self {
             Self::V12 => "tls12",
@@ -274,7 +274,7 @@ impl TlsVersion {
     }
 }
 
-/// The cipher suites that this build has, by their registered names: those of TLS 1.3, then those of TLS 1.2.
+/// The IANA names of the supported cipher suites: first TLS 1.3, then TLS 1.2.
 pub const CIPHER_SUITES: [&str; 9] = [
     "TLS_AES_128_GCM_SHA256",
     "TLS_AES_256_GCM_SHA384",
@@ -292,47 +292,47 @@ pub const CIPHER_SUITES: [&str; 9] = [
 pub struct Tls {
     /// Whether the HTTP API is served with TLS.
     pub http: bool,
-    /// Whether RPC is spoken with TLS.
+    /// Whether RPC uses TLS.
     pub rpc: bool,
-    /// Whether servers must prove to be servers of their region.
+    /// Whether a server's certificate must have the name `server.REGION.nomad`.
     pub verify_server_hostname: bool,
     /// Whether clients of the HTTP API need a certificate.
     pub verify_https_client: bool,
-    /// Whether RPC without TLS is taken, too, while a cluster changes over.
+    /// Whether plaintext RPC is also accepted, while a cluster migrates to TLS.
     pub rpc_upgrade_mode: bool,
-    /// The authority's certificate.
+    /// The CA certificate.
     pub ca_file: Option<PathBuf>,
     /// This agent's certificate.
     pub cert_file: Option<PathBuf>,
     /// Its key.
     pub key_file: Option<PathBuf>,
-    /// The oldest version that is spoken.
+    /// The minimum TLS version.
     pub min_version: TlsVersion,
-    /// The suites that may be used, each one of `CIPHER_SUITES`; none named: all.
+    /// The allowed suites from `CIPHER_SUITES`; empty allows all.
     pub cipher_suites: Vec<&'static str>,
 }
 
-/// How servers take care of each other, in a new cluster.
+/// The initial Autopilot settings of a new cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Autopilot {
     /// Whether dead servers are removed.
     pub cleanup_dead_servers: bool,
-    /// How long a server may be without contact and healthy.
+    /// The maximum time since a healthy server last heard from the leader.
     pub last_contact_threshold: Duration,
     /// How many entries a healthy server may be behind.
     pub max_trailing_logs: u64,
-    /// How many voters are kept, whatever happens.
+    /// The number of voters below which dead servers are not removed.
     pub min_quorum: u64,
     /// How long a new server must be healthy before it votes.
     pub server_stabilization_time: Duration,
 }
 
-/// Ages at which the server removes things.
+/// The ages at which the server garbage-collects terminal objects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ServerGc {
     /// Nodes that are down.
     pub node: Duration,
-    /// How often jobs are looked through.
+    /// The interval of job garbage collection.
     pub job_interval: Duration,
     /// Dead jobs.
     pub job: Duration,
@@ -351,68 +351,68 @@ pub struct ServerGc {
 pub struct Scheduler {
     /// `binpack` or `spread`.
     pub algorithm: String,
-    /// Whether `memory_max` counts.
+    /// Whether `memory_max` is honoured.
     pub memory_oversubscription: bool,
-    /// Whether registrations are refused.
+    /// Whether job registrations are rejected.
     pub reject_job_registration: bool,
     /// Whether the broker is paused.
     pub pause_eval_broker: bool,
-    /// How many nodes are looked at where affinities or spreads rule.
+    /// The number of nodes that are scored for a group with affinities or spreads.
     pub node_limit: u64,
-    /// Which schedulers may preempt.
+    /// Whether batch jobs may preempt.
     pub preempt_batch: bool,
-    /// Same.
+    /// Whether system jobs may preempt.
     pub preempt_system: bool,
-    /// Same.
+    /// Whether service jobs may preempt.
     pub preempt_service: bool,
-    /// Same.
+    /// Whether sysbatch jobs may preempt.
     pub preempt_system_batch: bool,
 }
 
-/// The client half.
+/// The `client` block.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Client {
     /// Whether this agent is a client.
     pub enabled: bool,
     /// Servers, `HOST` or `HOST:PORT` of their RPC port.
     pub servers: Vec<String>,
-    /// More servers.
+    /// Further servers, from `server_join`.
     pub join: Join,
-    /// Where the client keeps its state; default `data_dir/client`.
+    /// The client's state directory; default `data_dir/client`.
     pub state_dir: Option<PathBuf>,
-    /// Where allocations live; default `data_dir/alloc`.
+    /// The parent of the allocation directories; default `data_dir/alloc`.
     pub alloc_dir: Option<PathBuf>,
     /// Where dynamic host volumes are created; default `data_dir/host_volumes`.
     pub host_volumes_dir: Option<PathBuf>,
-    /// Where their plugins are; default `data_dir/host_volume_plugins`.
+    /// The directory of host volume plugins; default `data_dir/host_volume_plugins`.
     pub host_volume_plugin_dir: Option<PathBuf>,
     /// How often templates read a Vault secret without a lease again.
     pub vault_default_lease: Duration,
     /// The limits of artifact downloads.
     pub artifact: Artifact,
-    /// What templates may do, and how long they wait.
+    /// The `template` block.
     pub template: TemplateSettings,
-    /// The class.
+    /// The node class.
     pub node_class: String,
-    /// The pool.
+    /// The node pool.
     pub node_pool: String,
     /// Metadata.
     pub meta: BTreeMap<String, String>,
     /// Old-style options.
     pub options: BTreeMap<String, String>,
-    /// The interface that ports are given out on; empty is the one with the default route.
+    /// The interface on which ports are allocated; empty selects the one with the default route.
     pub network_interface: String,
     /// `ipv4`, `ipv6` or empty.
     pub preferred_address_family: String,
-    /// Mbit/s; 0 is what the interface says.
+    /// The link speed in Mbit/s; 0 detects it.
     pub network_speed: i64,
-    /// MHz; 0 is measured.
+    /// The total CPU capacity in MHz; 0 detects it.
     pub cpu_total_compute: i64,
-    /// MB; 0 is measured.
+    /// The total memory in MB; 0 detects it.
     pub memory_total_mb: i64,
-    /// MB; 0 is measured.
+    /// The total disk space in MB; 0 detects it.
     pub disk_total_mb: i64,
-    /// MB; 0 is measured.
+    /// The free disk space in MB; 0 detects it.
     pub disk_free_mb: i64,
     /// Cores that tasks may reserve, such as `0-3`; empty is all.
     pub reservable_cores: String,
@@ -422,94 +422,94 @@ pub struct Client {
     pub min_dynamic_port: u16,
     /// The last dynamic port.
     pub max_dynamic_port: u16,
-    /// What the host keeps for itself.
+    /// Resources that tasks cannot use.
     pub reserved: Reserved,
-    /// When allocations are removed.
+    /// Garbage collection of allocations.
     pub gc: ClientGc,
-    /// How the node is drained when the agent leaves in order; `None`: it is not.
+    /// The drain that precedes a graceful shutdown, if any.
     pub drain_on_shutdown: Option<Drain>,
-    /// Host folders by name.
+    /// Static host volumes by name.
     pub host_volumes: BTreeMap<String, HostVolume>,
-    /// What of the host tasks with a root of their own see there, by the host's paths; empty is the usual.
+    /// Maps host paths to paths in the root of isolated tasks; empty selects the default set.
     pub chroot_env: BTreeMap<String, String>,
     /// Host networks by name.
     pub host_networks: BTreeMap<String, HostNetwork>,
-    /// How networks of allocations are made.
+    /// Bridge and CNI networking.
     pub network: ClientNetwork,
-    /// The cgroup below which tasks live.
+    /// The parent cgroup of tasks.
     pub cgroup_parent: String,
-    /// Who runs the tasks' processes: `auto`, `systemd` or `direct`. Not Nomad's.
+    /// The process supervisor: `auto`, `systemd` or `direct`. Nomad has no such key.
     pub supervisor: String,
-    /// Whether the system's journal gets a copy of what tasks write. Not Nomad's.
+    /// Whether task output is copied to the systemd journal. Nomad has no such key.
     pub journal: bool,
-    /// How many allocations may live here; 0 is no limit.
+    /// The maximum number of allocations on the node; 0 is no limit.
     pub node_max_allocs: i64,
 }
 
-/// How networks of allocations are made.
+/// The client's bridge and CNI settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientNetwork {
-    /// Folders of CNI plugins.
+    /// The directories of CNI plugins.
     pub cni_path: Vec<PathBuf>,
-    /// The folder of the operator's CNI configurations.
+    /// The directory of CNI network configurations.
     pub cni_config_dir: PathBuf,
-    /// The bridge's device.
+    /// The name of the bridge interface.
     pub bridge_name: String,
-    /// Its IPv4 addresses.
+    /// The bridge's IPv4 subnet.
     pub bridge_subnet: String,
-    /// Its IPv6 addresses, or "".
+    /// The bridge's IPv6 subnet; empty disables IPv6.
     pub bridge_subnet6: String,
-    /// Whether an allocation reaches itself by a port of the host.
+    /// Whether an allocation can reach itself through its host port.
     pub hairpin: bool,
-    /// Whether ports of the default host network lead in from all of the host's addresses.
+    /// Whether ports of the default host network are mapped on all of the host's addresses.
     pub wildcard: bool,
 }
 
-/// What the host keeps for itself.
+/// The `client.reserved` block: resources that tasks cannot use.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Reserved {
-    /// MHz.
+    /// CPU in MHz.
     pub cpu: u64,
     /// Cores, such as `0-1`.
     pub cores: String,
-    /// MB.
+    /// Memory in MB.
     pub memory_mb: u64,
-    /// MB.
+    /// Disk space in MB.
     pub disk_mb: u64,
     /// Ports, such as `22,80,8000-8100`.
     pub ports: String,
 }
 
-/// How a node is drained when its agent leaves.
+/// The `client.drain_on_shutdown` block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Drain {
-    /// How long allocations may take to move.
+    /// The time that allocations have to migrate.
     pub deadline: Duration,
-    /// Whether system jobs stay.
+    /// Whether system jobs keep running.
     pub ignore_system_jobs: bool,
     /// Whether everything is stopped at once, without waiting for `migrate` blocks.
     pub force: bool,
 }
 
-/// When the client removes allocations that are over.
+/// The settings for garbage collection of terminal allocations.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct ClientGc {
-    /// How often that is looked at.
+    /// The interval between collections.
     pub interval: Duration,
-    /// How many are removed at a time.
+    /// The number of allocations destroyed concurrently.
     pub parallel_destroys: usize,
-    /// Percent of the disk.
+    /// The disk usage, in percent, that triggers collection.
     pub disk_usage_threshold: f64,
-    /// Percent of the inodes.
+    /// The inode usage, in percent, that triggers collection.
     pub inode_usage_threshold: f64,
-    /// How many allocations are kept.
+    /// The number of allocations above which collection is triggered.
     pub max_allocs: usize,
 }
 
-/// A host folder that jobs may mount.
+/// A host path that jobs may mount.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HostVolume {
-    /// The folder.
+    /// The absolute path on the host.
     pub path: PathBuf,
     /// Whether it is read-only.
     pub read_only: bool,
@@ -518,10 +518,10 @@ pub struct HostVolume {
 /// A named network of the host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HostNetwork {
-    /// Addresses in this network.
+    /// Comma-separated CIDR ranges that select addresses.
     pub cidr: String,
-    /// Addresses of this interface.
+    /// The interface whose addresses are selected.
     pub interface: String,
-    /// Ports that jobs do not get here.
+    /// Ports that are not allocated on this network.
     pub reserved_ports: String,
 }

@@ -1,4 +1,5 @@
-//! Files and flags to the typed configuration; the `client` block is `client`, `tls` and `limits` are `tls`.
+//! Decodes merged files and flags into the typed configuration. Submodules decode the larger blocks and check the
+//! result.
 
 mod client;
 mod discovery;
@@ -24,19 +25,19 @@ use crate::raw::Written;
 use crate::schema::AGENT;
 use crate::tree::{self, Entry, Node};
 
-/// A configuration and what its operator should know.
+/// A valid configuration and its warnings.
 #[derive(Clone, Debug)]
 pub struct Loaded {
     /// The configuration.
     pub config: Config,
-    /// Keys that are unknown or without effect.
+    /// Unknown keys, keys without effect and doubtful values.
     pub warnings: Vec<Warning>,
-    /// What it was made from.
+    /// The merged keys before decoding, for comparison on reload.
     pub written: Written,
 }
 
-/// Lays files over the defaults and flags over the files; `flags` are pieces of HCL
-/// made from the command line (`log_level = "DEBUG"`), later ones win.
+/// Merges the defaults, `sources` and `flags`, in that order, and decodes the result. Each flag is an HCL fragment such
+/// as `log_level = "DEBUG"`.
 pub fn load(mode: Mode, sources: &[Source], flags: &[String], interfaces: &Interfaces) -> Result<Loaded, Problems> {
     let mut findings = Findings::default();
     let mut merged = BTreeMap::new();
@@ -58,7 +59,7 @@ pub fn load(mode: Mode, sources: &[Source], flags: &[String], interfaces: &Inter
     if decoder.problems.is_empty() {
         return Ok(Loaded { config, warnings: decoder.warnings, written: Written(merged) });
     }
-    // A misspelt key may be the reason of the others, and is to be mended in the same go.
+    // A misspelt key may be the cause of the errors, so the warnings are reported with them.
     let warnings = decoder.warnings.into_iter();
     let warnings =
         warnings.map(|Warning { place, sentence }| Problem { place, sentence: format!("warning: {sentence}") });
@@ -150,7 +151,7 @@ impl Decoder {
         self.warnings.push(Warning { place, sentence });
     }
 
-    /// A whole number within bounds.
+    /// Reads an integer and checks that it is in `range`.
     fn integer(&mut self, block: Block<'_>, key: &str, default: i64, range: std::ops::RangeInclusive<i64>) -> i64 {
         let Some(number) = block.number(key) else { return default };
         if number.fract() == 0.0 && range.contains(&(number as i64)) {
@@ -204,7 +205,8 @@ impl Decoder {
             None => bind,
         };
         let advertise = top.block("advertise");
-        // Other servers would take a server's 127.0.0.1 for themselves; a client is not dialled, and starts without a network.
+        // A server must not advertise 127.0.0.1, because its peers would dial themselves. A client is never dialled and
+        // must start without a network.
         let is_server = top.block("server").flag("enabled", false) && !development;
         let local = (!is_server).then(|| interfaces.own_address(None).unwrap_or(IpAddr::from([127, 0, 0, 1])));
         let or_own = |bound: Option<IpAddr>| {
@@ -314,7 +316,7 @@ impl Decoder {
         }
     }
 
-    /// The address that others use: what is advertised, else `own`.
+    /// Returns the configured advertise address, or else `own` with `port`.
     fn advertised(
         &mut self,
         block: Block<'_>,
@@ -345,7 +347,7 @@ impl Decoder {
             Ok(addresses) => {
                 addresses.first().map(|address| SocketAddr::new(*address, port).to_string()).unwrap_or_default()
             }
-            // A name stays a name: nobody is asked for its address here.
+            // A host name is kept, because this crate does no DNS lookups.
             Err(_) if !host.contains("{{") && !host.contains(char::is_whitespace) => format!("{host}:{port}"),
             Err(sentence) => {
                 self.error(block.place(key), format!("advertise {key:?}: {sentence}"));
@@ -355,7 +357,7 @@ impl Decoder {
     }
 }
 
-/// A free value as JSON, for whoever checks it.
+/// Converts a value without a schema to JSON, which the driver validates.
 fn to_json(node: &Node) -> Value {
     match node {
         Node::Null => Value::Null,

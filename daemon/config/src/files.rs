@@ -1,4 +1,5 @@
-//! Reads the files that the command line names; a folder gives its `*.hcl` and `*.json`, by name, not deeper.
+//! Reads the files and directories named by `-config`. A directory contributes its `*.hcl` and `*.json` files in name
+//! order, without recursion.
 
 use std::fs;
 use std::io;
@@ -16,7 +17,7 @@ pub struct Source {
     pub text: String,
 }
 
-/// Reads files and folders in the given order.
+/// Reads files and directories in the given order.
 pub fn read(paths: &[PathBuf]) -> Result<Vec<Source>, Problem> {
     let mut sources = Vec::new();
     for path in paths {

@@ -102,7 +102,7 @@ pub struct DefaultIdentity {
     pub extra_claims: BTreeMap<String, String>,
 }
 
-/// The Consul agent of a site that keeps its Consul.
+/// An external Consul agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Consul {
     /// `http://HOST:PORT`, `https://HOST:PORT` or `unix:///PATH`, without a trailing slash.
@@ -134,9 +134,9 @@ pub struct Artifact {
     pub disable_artifact_inspection: bool,
     /// Further paths that the downloader may access, as `d:r:/PATH`.
     pub filesystem_isolation_extra_paths: Vec<String>,
-    /// The most files in an archive; zero is no limit.
+    /// The maximum number of files in an archive; zero is no limit.
     pub decompression_file_count_limit: u64,
-    /// The most bytes that an archive unpacks to; zero is no limit.
+    /// The maximum unpacked size of an archive in bytes; zero is no limit.
     pub decompression_size_limit: u64,
     /// The agent's environment variables that the downloader inherits.
     pub set_environment_variables: Vec<String>,

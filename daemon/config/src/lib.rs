@@ -1,8 +1,8 @@
-//! Agent configuration: files and flags become one validated `Config`.
+//! Agent configuration: merges files and flags into one validated `Config`.
 //!
-//! `tree` reads HCL and JSON into one form with places, `schema` knows every key of Nomad 2.0 and what it does here, `merge`
-//! lays files over each other in Nomad's order, `decode` makes the typed `Config`, `address` resolves go-sockaddr templates from the
-//! interfaces that the caller hands in. Pure but for `files`, which reads what the command line names.
+//! `tree` parses HCL and JSON into values with positions. `schema` lists every key of Nomad 2.0 and whether it is
+//! supported. `merge` combines files in Nomad's order, `decode` builds and checks the typed `Config`, and `address`
+//! resolves go-sockaddr templates. Only `files` does I/O: it reads the files and the current directory.
 
 pub mod address;
 mod agent;

@@ -1,4 +1,4 @@
-//! Checks a file against the schema and lays it over what came before.
+//! Checks a file against the schema and merges it into the earlier ones.
 
 use std::collections::BTreeMap;
 
@@ -8,14 +8,14 @@ use crate::tree::{Entry, Node};
 use nomadd_model::Duration;
 use nomadd_text::nearest;
 
-/// What a check finds.
+/// The errors and warnings collected so far.
 #[derive(Debug, Default)]
 pub struct Findings {
     pub problems: Vec<Problem>,
     pub warnings: Vec<Warning>,
 }
 
-/// Checks keys and kinds; unknown keys are warnings and are dropped, convertible values are converted.
+/// Checks keys and types. Drops unknown keys with a warning, and converts values such as `"5"` to the expected type.
 pub fn check(path: &str, entries: &mut BTreeMap<String, Entry>, table: &'static [Key], findings: &mut Findings) {
     entries.retain(|name, entry| {
         let full = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
@@ -76,7 +76,7 @@ fn convert(full: &str, entry: &mut Entry, kind: Kind, findings: &mut Findings) {
         sentence: format!("{full:?} must be {expected}, not {}", entry.node.shown()),
     };
     match (kind, &mut entry.node) {
-        // A block that stands several times beside itself, or in a list of JSON: each adds its keys, as in Nomad.
+        // Repeated blocks, or a JSON list of objects, are merged as in Nomad.
         (Kind::Any, Node::List(list)) if list.iter().all(|item| matches!(item.node, Node::Block(_))) => {
             entry.node = Node::Block(flatten(full, list, findings));
         }
@@ -101,7 +101,7 @@ fn convert(full: &str, entry: &mut Entry, kind: Kind, findings: &mut Findings) {
                 convert(full, item, Kind::Text, findings);
             }
         }
-        // One text where a list is wanted is a list of one.
+        // A single string counts as a list of one.
         (Kind::TextList, Node::Text(text)) => {
             let only = Entry { place: entry.place.clone(), node: Node::Text(text.clone()) };
             entry.node = Node::List(vec![only]);
@@ -120,7 +120,7 @@ fn convert(full: &str, entry: &mut Entry, kind: Kind, findings: &mut Findings) {
         }
         (Kind::Block(table), Node::Block(block)) => check(full, block, table, findings),
         (Kind::Block(table), Node::List(list)) if list.iter().all(|item| matches!(item.node, Node::Block(_))) => {
-            // The same block written twice: the later one lies over the earlier.
+            // In a repeated block, the later one overrides the earlier.
             let mut merged = BTreeMap::new();
             for item in list.drain(..) {
                 if let Node::Block(block) = item.node {
@@ -186,12 +186,12 @@ fn expected(kind: Kind) -> &'static str {
     }
 }
 
-/// Lays `upper` over `lower` in Nomad's way, and tells what `upper` cannot switch off.
+/// Merges `upper` into `lower` by Nomad's rules, and warns about settings that the merge discards.
 pub fn overlay(lower: &mut BTreeMap<String, Entry>, upper: BTreeMap<String, Entry>, warnings: &mut Vec<Warning>) {
     overlay_block(lower, upper, false, warnings);
 }
 
-/// `switchable`: the block is one of `RESETTABLE_BLOCKS`, or inside one.
+/// `resettable` is true in and below the `RESETTABLE_BLOCKS`.
 fn overlay_block(
     lower: &mut BTreeMap<String, Entry>,
     upper: BTreeMap<String, Entry>,
@@ -204,7 +204,7 @@ fn overlay_block(
             continue;
         };
         match (&mut existing.node, entry.node) {
-            // An empty block says nothing.
+            // An empty block replaces nothing.
             (Node::Block(old), Node::Block(new)) if new.is_empty() || !REPLACED_BLOCKS.contains(&name.as_str()) => {
                 overlay_block(old, new, resettable || RESETTABLE_BLOCKS.contains(&name.as_str()), warnings);
             }

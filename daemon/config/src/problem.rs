@@ -1,10 +1,10 @@
-//! What is wrong with a configuration: the place, the key, the value, and what to do.
+//! Configuration errors and warnings, each with its position.
 
 use std::fmt;
 
 pub use nomadd_hcl::data::{Place, Problem};
 
-/// All problems that were found at once.
+/// All errors of a configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problems(pub Vec<Problem>);
 
@@ -21,12 +21,12 @@ impl fmt::Display for Problems {
 }
 impl std::error::Error for Problems {}
 
-/// Something that the agent starts with all the same, but that its operator should know.
+/// A finding that does not stop the agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Warning {
-    /// Where.
+    /// The position of the key.
     pub place: Place,
-    /// What.
+    /// The message.
     pub sentence: String,
 }
 

@@ -1,15 +1,16 @@
-//! What files and flags say, key by key: to tell what differs between two readings of them.
+//! The merged configuration before decoding, used to find the keys that a reload changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::tree::{Entry, Node};
 
-/// The keys of all files and flags with their values, laid over each other.
+/// The merged keys and values of all files and flags.
 #[derive(Clone, Debug, Default)]
 pub struct Written(pub(crate) BTreeMap<String, Entry>);
 
 impl Written {
-    /// The keys with different values, in full: `client.node_class`. Values are never told: some are secrets.
+    /// Returns the paths of the keys that differ, such as `client.node_class`. Values are omitted because some are
+    /// secrets.
     pub fn differences(&self, other: &Self) -> Vec<String> {
         let mut found = Vec::new();
         compare("", &self.0, &other.0, &mut found);
@@ -24,7 +25,7 @@ fn compare(path: &str, left: &BTreeMap<String, Entry>, right: &BTreeMap<String, 
         let full = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
         let node = |side: &'_ BTreeMap<String, Entry>| side.get(name).map(|entry| entry.node.clone());
         match (node(left), node(right)) {
-            // A block that is on one side only differs in what it holds.
+            // A block that exists on only one side is compared with an empty one.
             (Some(Node::Block(left)), Some(Node::Block(right))) => compare(&full, &left, &right, found),
             (Some(Node::Block(left)), None) => compare(&full, &left, &empty, found),
             (None, Some(Node::Block(right))) => compare(&full, &empty, &right, found),
@@ -34,7 +35,7 @@ fn compare(path: &str, left: &BTreeMap<String, Entry>, right: &BTreeMap<String, 
     }
 }
 
-/// Whether values are equal, wherever they stand.
+/// Compares values and ignores their positions.
 fn same(left: &Node, right: &Node) -> bool {
     match (left, right) {
         (Node::Text(left), Node::Text(right)) => left == right,

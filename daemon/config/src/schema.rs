@@ -1,9 +1,9 @@
-//! Every key of Nomad 2.0's agent configuration: its kind, and what it does in this build.
+//! Every key of Nomad 2.0's agent configuration, with its type and whether nomadd supports it.
 //!
-//! `Supported` is in force. `Ignored` is known and has no effect yet: a warning names it. `Rejected` asks for a protection that is not in force:
-//! when it is switched on the agent does not start.
+//! An `Ignored` key draws a warning. A `Rejected` key enables a safeguard that nomadd lacks, so the agent does not
+//! start while it is set. A test checks that `docs/configuration.md` matches these tables.
 
-/// What a key takes.
+/// The type of a key's value.
 #[derive(Clone, Copy, Debug)]
 pub enum Kind {
     Text,
@@ -12,18 +12,18 @@ pub enum Kind {
     /// A duration: `30s`.
     Duration,
     TextList,
-    /// Keys and texts of the user's.
+    /// A map of strings with user-defined keys.
     Map,
-    /// Anything, checked by whoever reads it (a driver).
+    /// Any value. Its consumer, such as a driver, validates it.
     Any,
     Block(&'static [Key]),
-    /// Blocks with a name each.
+    /// Labelled blocks.
     Named(&'static [Key]),
-    /// Blocks that are told apart by their key `name`, which defaults to `default`.
+    /// Blocks identified by their `name` key, which defaults to `default`.
     Clusters(&'static [Key]),
 }
 
-/// What a key does in this build.
+/// Whether nomadd implements a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Support {
     Supported,
@@ -31,7 +31,7 @@ pub enum Support {
     Rejected,
 }
 
-/// A key.
+/// A key's name, type and support status.
 #[derive(Clone, Copy, Debug)]
 pub struct Key(pub &'static str, pub Kind, pub Support);
 
@@ -462,13 +462,14 @@ const SERVER: &[Key] = &[
     Key("non_production", Bool, Ignored),
 ];
 
-/// Lists that files add to instead of replacing.
+/// Lists to which a later file appends.
 pub const APPENDED_LISTS: &[&str] = &["start_join", "retry_join", "servers", "enabled_schedulers"];
-/// Blocks that a later file replaces instead of adding to them: what a driver is told.
+/// Blocks that a later file replaces as a whole: the configuration of a driver.
 pub const REPLACED_BLOCKS: &[&str] = &["config"];
-/// Blocks in which a later file can turn off every switch.
+/// Blocks in which a later file can reset any boolean to `false`.
 pub const RESETTABLE_BLOCKS: &[&str] = &["ui", "vault", "consul", "artifact"];
-/// Switches that a later file can turn off, too (Nomad's pointers); all others can only be turned on.
+/// Booleans that a later file can reset to `false`, because they are pointers in Nomad. All others stay `true` once
+/// set.
 pub const RESETTABLE_FLAGS: &[&str] = &[
     "disable_update_check",
     "no_host_uuid",

@@ -1,4 +1,4 @@
-//! The configuration's stories: order, kinds, protections, addresses.
+//! Tests of merging, type checks, unsupported keys and address templates.
 
 mod checks;
 
@@ -238,9 +238,9 @@ fn addresses_come_from_templates() {
 #[test]
 fn a_floating_ip_is_not_chosen_as_the_host_address() {
     for (addresses, expected) in [
-        // As keepalived adds them: alone in its network, or with the length of the host's.
+        // keepalived adds floating IPs as /32 or with the prefix length of the host's address.
         ([("10.1.2.1", 32), ("10.1.2.3", 24), ("10.1.2.2", 24)], "10.1.2.3"),
-        // Of IPv6 the newest comes first; and DHCP gives an address alone.
+        // The kernel lists the newest IPv6 address first, and DHCPv6 assigns a /128.
         ([("fd00::9", 64), ("fd00::2", 64), ("fe80::1", 64)], "fd00::2"),
         ([("fd00::9", 128), ("fe80::1", 64), ("169.254.0.1", 16)], "fd00::9"),
     ] {

@@ -1,3 +1,3 @@
-//! One form for HCL and JSON: blocks of keys with places. The parser is that of every other kind of file.
+//! Re-exports the tree into which `nomadd_hcl` parses both HCL and JSON.
 
 pub use nomadd_hcl::data::{Entry, MAX_FILE, Node, parse};

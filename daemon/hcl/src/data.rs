@@ -17,9 +17,9 @@ use crate::native;
 use crate::source::File;
 use lower::Lower;
 
-/// The deepest nesting.
+/// The maximum nesting depth.
 pub const MAX_DEPTH: usize = 32;
-/// The largest file, in bytes.
+/// The maximum file size in bytes.
 pub const MAX_FILE: usize = 1 << 20;
 
 /// A position in a file.
@@ -27,9 +27,9 @@ pub const MAX_FILE: usize = 1 << 20;
 pub struct Place {
     /// The file, or `command line`.
     pub file: String,
-    /// Line and column, from 1; 0 where there is none (flags).
+    /// The line, from 1; 0 if the position is unknown.
     pub line: usize,
-    /// The column.
+    /// The column, from 1.
     pub column: usize,
 }
 
@@ -39,20 +39,20 @@ impl fmt::Display for Place {
     }
 }
 
-/// Why a file cannot be used.
+/// An error in a data file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{place}: {sentence}")]
 pub struct Problem {
-    /// Where.
+    /// The position of the error.
     pub place: Place,
-    /// What, with the key, the value and the next step.
+    /// The message, with the key, the value and the remedy.
     pub sentence: String,
 }
 
-/// A value with its place.
+/// A value with its position.
 #[derive(Clone, Debug)]
 pub struct Entry {
-    /// Where its key stands, or the value itself in a list.
+    /// The position of the key, or of the value itself in a list.
     pub place: Place,
     /// The value.
     pub node: Node,
@@ -61,7 +61,7 @@ pub struct Entry {
 /// A value.
 #[derive(Clone, Debug)]
 pub enum Node {
-    /// A text.
+    /// A string.
     Text(String),
     /// A number.
     Number(f64),
@@ -69,14 +69,14 @@ pub enum Node {
     Bool(bool),
     /// `null`.
     Null,
-    /// A list, or a block that stands several times.
+    /// A list, or a repeated block.
     List(Vec<Entry>),
     /// A block or an object.
     Block(BTreeMap<String, Entry>),
 }
 
 impl Node {
-    /// What it is, for people.
+    /// Returns the name of the value's type, with an article, for error messages.
     pub fn word(&self) -> &'static str {
         match self {
             Self::Text(_) => "a string",
@@ -87,7 +87,7 @@ impl Node {
             Self::Block(_) => "a block",
         }
     }
-    /// The value as it is shown in an error.
+    /// Describes the value for an error message.
     pub fn shown(&self) -> String {
         match self {
             Self::Text(text) => format!("{text:?}"),
@@ -107,7 +107,7 @@ pub enum Numbers {
     AsWritten,
 }
 
-/// Parses a file; `.json` and whatever begins with `{` is JSON.
+/// Parses a file. It is JSON if its name ends with `.json` or its text starts with `{`, and HCL otherwise.
 pub fn parse(file: &str, text: &str) -> Result<BTreeMap<String, Entry>, Problem> {
     parse_with(file, text, Numbers::AsValues)
 }

@@ -1,7 +1,7 @@
-//! What is reported about a file that cannot be used: place, sentence, source line, suggestion.
+//! Errors with a position, a source line and a suggestion.
 //!
-//! `Problem` is the inner form (a span and words); `Diagnostic` is what callers see. The first line of a diagnostic has
-//! the shape that Nomad prints.
+//! `Problem` is the internal form, with a byte span. `Diagnostic` is the public form, whose first line has Nomad's
+//! format.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -9,31 +9,31 @@ use std::ops::{Deref, DerefMut};
 
 use crate::source::{File, Span};
 
-/// One thing that is wrong, with its place.
+/// An error with its position.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Diagnostic {
     /// The file as it was named by the caller.
     pub file: String,
-    /// Line, from 1; 0 where there is no place.
+    /// The line, from 1; 0 if the error has no position.
     pub line: usize,
     /// Column in characters, from 1.
     pub column: usize,
-    /// The line that the place ends in.
+    /// The line in which the span ends.
     pub end_line: usize,
-    /// The column after the place.
+    /// The column after the span.
     pub end_column: usize,
-    /// A few words.
+    /// A short title.
     pub summary: String,
-    /// A sentence.
+    /// The explanation, in full sentences.
     pub detail: String,
-    /// The line of the file.
+    /// The source line of the error.
     pub source_line: String,
-    /// What was probably meant, or what helps.
+    /// A hint, such as the name that was probably meant.
     pub suggestion: Option<String>,
 }
 
 impl Diagnostic {
-    /// A diagnostic without a place in any text.
+    /// Creates a diagnostic for a file as a whole.
     pub fn without_position(file: &str, summary: &str, detail: String) -> Self {
         let (summary, file) = (summary.to_owned(), file.to_owned());
         Self {
@@ -49,7 +49,7 @@ impl Diagnostic {
         }
     }
 
-    /// The first line: place, summary and detail, as Nomad prints them.
+    /// Returns the first line: position, summary and detail, as Nomad prints them.
     pub fn headline(&self) -> String {
         let Self { file, line, column, end_line, end_column, summary, detail, .. } = self;
         if *line == 0 {
@@ -63,7 +63,7 @@ impl Diagnostic {
 
     pub fn at(file: &File<'_>, problem: Problem) -> Self {
         let Details { span, summary, detail, suggestion } = *problem.0;
-        let ((line, column), (end_line, end_column)) = (file.place(span.start), file.place(span.end));
+        let ((line, column), (end_line, end_column)) = (file.position(span.start), file.position(span.end));
         // One replacement for each control character keeps the carets aligned and the terminal safe.
         let printable = |c: char| if c != '\t' && nomadd_text::is_terminal_control(c) { '\u{fffd}' } else { c };
         let source_line = file.line(line).chars().take(MAX_LINE_CHARS).map(printable).collect();
@@ -72,7 +72,7 @@ impl Diagnostic {
     }
 }
 
-/// Longer source lines are cut before they are shown.
+/// Longer source lines are truncated.
 const MAX_LINE_CHARS: usize = 400;
 
 impl fmt::Display for Diagnostic {
@@ -96,7 +96,7 @@ impl fmt::Display for Diagnostic {
     }
 }
 
-/// Everything that is wrong, in the order of the file.
+/// All errors of a file, in source order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Errors(pub Vec<Diagnostic>);
 
@@ -115,7 +115,7 @@ impl fmt::Display for Errors {
 }
 
 impl Errors {
-    /// One line for each, without source lines: what the API answers.
+    /// Formats one line per error, without source lines, as the API returns them.
     pub fn headlines(&self) -> String {
         self.0.iter().map(Diagnostic::headline).collect::<Vec<_>>().join("\n")
     }
@@ -127,7 +127,7 @@ impl From<Diagnostic> for Errors {
     }
 }
 
-/// A thing that is wrong at a span of the text at hand.
+/// An error at a span of the text being parsed.
 #[derive(Clone, Debug)]
 pub struct Problem(Box<Details>);
 
@@ -159,7 +159,7 @@ impl Problem {
         Self(Box::new(Details { span, summary: summary.into(), detail: detail.into(), suggestion: None }))
     }
 
-    /// Adds a line that helps.
+    /// Adds a hint.
     pub fn hint(mut self, suggestion: impl Into<String>) -> Self {
         self.suggestion = Some(suggestion.into());
         self

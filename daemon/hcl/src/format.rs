@@ -1,6 +1,6 @@
-//! The canonical layout of HCL files: the one that `nomad fmt` writes.
+//! Formats HCL files in the canonical layout of `nomad fmt`.
 //!
-//! Only the blanks between tokens change, so comments, line breaks, heredocs and the order of everything stay.
+//! Only the spaces between tokens change. Comments, line breaks, heredocs and order are preserved.
 
 mod lexer;
 mod spacing;
@@ -27,7 +27,7 @@ pub fn format(name: &str, text: &str) -> Result<String, Box<Diagnostic>> {
     let syntax = syntax(&text).map_err(located)?;
     let tokens = lexer::tokens(&text, syntax);
     let formatted = layout(&tokens, syntax);
-    // Removing a blank can join two tokens, as in `1 . 2`. Such a file is left alone.
+    // Removing a space can join two tokens, as in `1 . 2`. Such a file is not formatted.
     let mut again = lexer::tokens(&formatted, syntax).into_iter();
     if let Some(changed) = tokens.iter().find(|token| again.next().is_none_or(|new| new.text != token.text)) {
         let span = Span::new(changed.offset, changed.offset + changed.text.len());
@@ -37,7 +37,7 @@ pub fn format(name: &str, text: &str) -> Result<String, Box<Diagnostic>> {
     Ok(formatted)
 }
 
-/// Decides how the file is read by the programs that use it. The error is that of HCL2.
+/// Detects the syntax in which the file will be parsed. On failure, returns the HCL2 error.
 fn syntax(text: &str) -> Result<Syntax, Problem> {
     match native::parse_body(text) {
         Ok(body) => {

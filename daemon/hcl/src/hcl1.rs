@@ -1,7 +1,7 @@
-//! The HCL1 fallback, for files that hcl-rs refuses: quoted keys, commas at the end of lines, everything on one line.
+//! The HCL1 parser, for files that hcl-rs rejects: quoted keys, trailing commas, several arguments on one line.
 //!
-//! HCL1 has no expressions. What stands in `${ }` stays as it is written. The result is the same tree as for HCL2.
-//! No error quotes a value, because it may be a secret that lacks its quotes.
+//! HCL1 has no expressions, so `${ }` is kept verbatim. The result is the same tree as for HCL2. Errors never quote a
+//! value, because it may be an unquoted secret.
 
 mod text;
 
@@ -23,7 +23,7 @@ const MAX_DEPTH: usize = 64;
 /// The kind of file, which decides a few points of the grammar.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Grammar {
-    /// Line ends count as blanks, and commas in lists are optional.
+    /// Line ends count as whitespace, and commas in lists are optional.
     Job,
     /// `null`, `key: value` and keys that begin with a digit are allowed; a key and its `=` or `{` share a line.
     Data,
@@ -43,7 +43,7 @@ pub(crate) fn parse(source: &str, grammar: Grammar) -> ParseResult<Body> {
     })
 }
 
-/// Whether nothing in a file speaks of HCL2: then it may be read as HCL1 without having been asked for.
+/// Returns whether the file uses no HCL2 feature, so that it may be read as HCL1 without `-hcl1`.
 pub fn has_no_hcl2_features(body: &Body) -> bool {
     body.items.iter().all(|item| match item {
         Item::Attribute(attribute) => is_literal_value(&attribute.value),
@@ -63,7 +63,7 @@ fn is_literal_value(value: &Expression) -> bool {
                 .match_indices("${")
                 .map(|(at, _)| (at, ["var.", "local."]))
                 .chain(text.match_indices("%{").map(|(at, _)| (at, ["if ", "for "])));
-            // HCL1 has neither escapes of templates nor functions: the task would get them as they are written.
+            // HCL1 has no template escapes or functions, so the task would receive them verbatim.
             let is_escaped = text.contains("$${") || text.contains("%%{");
             let is_call = |inside: &str| {
                 let of_name = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
@@ -75,7 +75,7 @@ fn is_literal_value(value: &Expression) -> bool {
                     !is_call(inside) && !words.iter().any(|word| inside.starts_with(word))
                 })
         }
-        Kind::List(items) => items.iter().all(is_plain_value),
+        Kind::List(items) => items.iter().all(is_literal_value),
         Kind::Object(items) => items.iter().all(|(_, value)| is_literal_value(value)),
         _ => true,
     }

@@ -1,10 +1,10 @@
-//! HCL text to a syntax tree with positions, for every kind of file.
+//! Parses HCL into a syntax tree with positions, for every kind of file.
 //!
-//! Pure: no file is opened here. Nesting is bounded, and no input panics.
+//! The crate does no I/O. Nesting is bounded, and no input panics.
 //!
-//! [`decode`] turns a file's bytes into text. [`native`] parses HCL2 with hcl-rs, and [`hcl1`] is the fallback for the older
-//! syntax; both give a [`tree`]. Job files evaluate that tree (`nomadd_jobspec`); all other files use [`data`].
-//! [`format`] gives a file of either syntax the canonical layout.
+//! [`native`] parses HCL2 with hcl-rs, and [`hcl1`] is the fallback for the older syntax; both produce a [`tree`].
+//! `nomadd_jobspec` evaluates that tree for job files, and all other files use [`data`]. [`format()`] applies the
+//! canonical layout to either syntax.
 
 pub mod data;
 pub mod diagnostic;

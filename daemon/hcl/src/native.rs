@@ -1,4 +1,4 @@
-//! HCL2 in its own syntax → the tree. The parser is that of hcl-rs; the positions and texts of its errors are made here.
+//! Parses HCL2's native syntax with hcl-rs, and rewrites that parser's errors to have Nomad's positions and wording.
 //!
 //! Only this module and its children use `hcl::edit`.
 
@@ -18,7 +18,7 @@ use crate::tree::{
     Access, Attribute, Binary, Block, Body, Call, Expression, For, Item, Kind, Label, Reference, Step, StepKind, Unary,
 };
 
-/// Summaries of errors that no HCL1 file has: such a file is meant to be HCL2.
+/// Summaries of errors that show a file is meant to be HCL2, so that it does not fall back to HCL1.
 pub const ONLY_HCL2: [&str; 6] = [
     "Attribute redefined",
     "Duplicate object key",
@@ -52,7 +52,7 @@ fn parse_structure(source: &str) -> ParseResult<structure::Body> {
     }
 }
 
-/// Reads an expression that stands alone. With `fixed` all spans are this one.
+/// Parses a standalone expression. If `fixed` is set, it replaces every span.
 pub fn parse_expression(source: &str, fixed: Option<Span>) -> ParseResult<Expression> {
     let at = |problem| place(problem, fixed);
     let source = source.trim();
@@ -68,7 +68,7 @@ pub fn parse_expression(source: &str, fixed: Option<Span>) -> ParseResult<Expres
     Lower { source, fixed }.expression(&expression)
 }
 
-/// Reads a text that may contain `${…}`, such as a string of a JSON file.
+/// Parses a string that may contain `${…}`, such as a string in a JSON file.
 pub fn parse_template(source: &str, fixed: Span) -> ParseResult<Expression> {
     if !source.contains("${") && !source.contains("%{") {
         return Ok(Expression { span: fixed, kind: Kind::Text(Arc::from(source)) });
@@ -279,10 +279,10 @@ fn binary(operator: BinaryOperator) -> Binary {
     }
 }
 
-/// Says what is wrong at the place where the parser stopped, in words for people who write job files.
+/// Translates an hcl-rs error into a message for the author of the file.
 fn syntax_problem(source: &str, error: &parser::Error) -> Problem {
     let mut at = error.location().offset();
-    // The parser points at the last character when it wants to point behind it.
+    // At the end of the input, the parser reports the last character instead of the position after it.
     if at + 1 >= source.len() && error.message().contains("newline") {
         at = source.len();
     }
@@ -373,7 +373,7 @@ fn syntax_problem(source: &str, error: &parser::Error) -> Problem {
         let detail = "A label in quotes, an opening brace or an equals sign must follow here.";
         return Problem::new(span, "Invalid block definition", detail);
     }
-    // Where a brace is wanted and a text stands, a template keeps that from being a label.
+    // If a brace is expected and a string is found, the string is a label that contains a template.
     if next == Some('"') && message.contains('{') {
         let detail = "A label must be a literal string, without ${…}. To compute a job's ID, use id = … instead.";
         return Problem::new(span, "Invalid string literal", detail);

@@ -1,6 +1,6 @@
-//! Numbers as job files have them: exact fractions, so that 0.1 + 0.2 is 0.3 and 9007199254740993 stays what it is.
+//! Exact rational numbers for job files, so that 0.1 + 0.2 is 0.3 and 9007199254740993 is not rounded.
 //!
-//! Size is bounded: what would need more than `MAX_BITS` bits is refused by the operation that makes it.
+//! An operation fails if its result would need more than `MAX_BITS` bits.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -9,11 +9,11 @@ use num_bigint::BigInt;
 use num_rational::BigRational;
 use num_traits::{One as _, Pow as _, Signed as _, ToPrimitive as _, Zero as _};
 
-/// How many bits numerator and denominator may have together: every 64-bit float has room, and none takes long.
+/// The maximum combined size of numerator and denominator. Every 64-bit float fits, and operations stay fast.
 const MAX_BITS: u64 = 2_048;
-/// Digits of a text that is read as a number, and zeros that its exponent adds.
+/// The maximum number of digits in a literal, and of zeros that its exponent adds.
 const MAX_LITERAL_BYTES: usize = 600;
-/// Digits after which a number that never ends is cut, as 512 bits of precision give them.
+/// The digits printed of a non-terminating decimal, equivalent to 512 bits of precision.
 const DIGITS: i64 = 154;
 
 /// An exact number.
@@ -57,7 +57,7 @@ impl Number {
         Self(number).bounded()
     }
 
-    /// The shortest decimal that means this float; none for infinities and NaN.
+    /// Converts via the shortest decimal that round-trips. Returns `None` for infinities and NaN.
     pub fn from_f64(float: f64) -> Option<Self> {
         if float.is_finite() { Self::parse(&format!("{float:e}")) } else { None }
     }
@@ -136,7 +136,8 @@ impl Number {
         if self.bits() <= MAX_BITS { Some(self) } else { None }
     }
 
-    /// What calculating with it costs, in bytes of the budget: finding common factors takes the square of its length.
+    /// The cost of arithmetic on this number, in bytes of the evaluation budget. Reducing a fraction takes quadratic
+    /// time.
     pub fn cost(&self) -> u64 {
         self.bits().pow(2) / 64
     }
@@ -156,8 +157,8 @@ impl Number {
     }
 }
 
-/// By the products across. The library's own comparison goes one call deeper for every quotient that two fractions share, and
-/// a short text can bring more of these than a stack has room for.
+/// Compares by cross-multiplication. The library's comparison recurses once per continued-fraction term that two
+/// numbers share, so a short input could overflow the stack.
 impl Ord for Number {
     fn cmp(&self, other: &Self) -> Ordering {
         (self.0.numer() * other.0.denom()).cmp(&(other.0.numer() * self.0.denom()))

@@ -1,17 +1,17 @@
-//! A look at the brackets, quotes, comments and heredocs of a file before the parser sees it.
+//! A pre-scan of brackets, quotes, comments and heredocs that runs before the parser.
 //!
-//! The parser reports an unclosed bracket or quote where it gave up; people need the place where it was opened.
-//! Here is also the first bound on nesting, so that nothing recursive ever meets a tower of brackets.
+//! The parser reports an unclosed bracket or quote where it gave up, but users need the position where it was opened.
+//! The scan also bounds nesting, which protects the recursive code after it.
 
 use crate::diagnostic::{ParseResult, Problem};
 use crate::source::Span;
 
 pub(crate) const UNCLOSED_BLOCK: &str = "Unclosed configuration block";
 
-/// Lines and items of one object: the parser compares each key with all before it.
+/// The limit on an object literal's lines and items, because the parser compares each key with all earlier ones.
 const MAX_OBJECT_ITEMS: usize = 4_000;
 
-/// Brackets, strings and templates inside each other.
+/// The maximum nesting of brackets, strings and templates.
 const MAX_DEPTH: usize = 120;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -41,13 +41,13 @@ struct Scanner<'a> {
     source: &'a str,
     at: usize,
     open: Vec<(Delimiter, usize)>,
-    /// Directives (`%{ if }`, `%{ for }`) that wait for their end: how many things were open, the word, where it is.
+    /// Unclosed `%{ if }` and `%{ for }` directives: nesting depth, keyword and offset.
     directives: Vec<(usize, &'static str, usize)>,
-    /// The last byte of code that was not blank: it tells a block's brace from an object's.
+    /// The last non-whitespace byte of code, which distinguishes a block's brace from an object's.
     last: u8,
-    /// A block whose closing brace looks like that of another: where it opened and where it was closed.
+    /// The opening and closing offsets of a block whose closing brace is indented like that of an outer block.
     suspect: Option<(usize, usize)>,
-    /// The line that was looked at last: where it begins, its first word, and up to where newlines were looked for.
+    /// A cache for `line`: the line's start, its first word, and the offset up to which newlines were searched.
     line: (usize, usize, usize),
 }
 
@@ -137,7 +137,7 @@ impl Scanner<'_> {
         Ok(())
     }
 
-    /// Only what stands in a block and follows a name or label is a block.
+    /// A brace opens a block only inside a block and after a name or label. Any other opens an object.
     fn begins_object(&self) -> bool {
         let in_block = matches!(self.open.last(), None | Some((Delimiter::Brace { .. }, _)));
         !in_block || matches!(self.last, b'=' | b'?' | b':' | b'&' | b'|' | b'<' | b'>' | b'!')
@@ -154,7 +154,7 @@ impl Scanner<'_> {
         Ok(())
     }
 
-    /// Where the current line and its first word begin. Lines are looked at once, however long they are.
+    /// Returns the offsets of the current line and of its first word. Each byte is searched only once.
     fn line(&mut self) -> (usize, usize) {
         let (start, first, looked) = self.line;
         let newline = self.text[looked..self.at].iter().rposition(|byte| *byte == b'\n').map(|at| looked + at + 1);
@@ -239,7 +239,7 @@ impl Scanner<'_> {
         let end = start + length;
         let rest = self.text.get(end..).unwrap_or_default();
         if length == 0 || !(rest.starts_with(b"\n") || rest.starts_with(b"\r\n")) {
-            // Not a heredoc: the parser says what it is.
+            // This is not a heredoc; the parser will report the error.
             self.at += 2;
             return Ok(());
         }

@@ -1,6 +1,6 @@
-//! A text that is being read, and places in it.
+//! Source text and positions in it.
 //!
-//! Spans are byte ranges; lines and columns (both from 1, columns in characters) are made only when somebody looks.
+//! Spans are byte ranges. Lines and columns start at 1, columns count characters, and both are computed on demand.
 
 use std::cell::OnceCell;
 
@@ -38,11 +38,11 @@ pub struct File<'a> {
 
 struct Lines {
     starts: Vec<u32>,
-    /// In lines that are very long: places on the way, with their columns. A whole file may be one line.
+    /// Offsets and their columns within very long lines, so that a lookup need not scan a file that is one line.
     checkpoints: Vec<(u32, u32)>,
 }
 
-/// How far apart the places on the way are, and how long a line must be to have some, in bytes.
+/// The distance between checkpoints, and the minimum length of a line that has any, in bytes.
 const CHECKPOINT_INTERVAL: usize = 2_048;
 
 impl Lines {
@@ -79,7 +79,7 @@ impl<'a> File<'a> {
     }
 
     /// Line and column of a byte offset.
-    pub fn place(&self, offset: u32) -> (usize, usize) {
+    pub fn position(&self, offset: u32) -> (usize, usize) {
         let offset = self.floor(offset);
         let Lines { starts, checkpoints } = self.lines();
         let line = starts.partition_point(|start| *start as usize <= offset);
@@ -107,9 +107,9 @@ impl<'a> File<'a> {
         self.text.get(span.start as usize..span.end as usize).unwrap_or_default()
     }
 
-    /// `file:line,column-column`, as Nomad names a place.
+    /// Formats a span as Nomad does: `file:line,column-column`.
     pub fn format_span(&self, span: Span) -> String {
-        let ((line, column), (end_line, end_column)) = (self.place(span.start), self.place(span.end));
+        let ((line, column), (end_line, end_column)) = (self.position(span.start), self.position(span.end));
         if line == end_line {
             format!("{}:{line},{column}-{end_column}", self.name)
         } else {

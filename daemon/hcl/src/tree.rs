@@ -1,13 +1,13 @@
-//! The one syntax tree that HCL2, HCL1 and JSON files are brought into, before anything is evaluated.
+//! The unevaluated syntax tree that HCL2, HCL1 and JSON files share.
 //!
-//! Spans point into the file; text that came out of a JSON string has the span of that string.
+//! Spans point into the file. An expression parsed from a JSON string has the span of that string.
 
 use std::sync::Arc;
 
 use crate::number::Number;
 use crate::source::Span;
 
-/// What stands in a file or between the braces of a block.
+/// The contents of a file or block.
 #[derive(Debug, Default)]
 pub struct Body {
     pub items: Vec<Item>,
@@ -76,16 +76,16 @@ pub enum Kind {
     For(Box<For>),
 }
 
-/// A name and what is taken out of it: `var.x[0].y`.
+/// A variable with its traversal, such as `var.x[0].y`.
 #[derive(Debug)]
 pub struct Reference {
     pub root: Arc<str>,
     pub steps: Vec<Step>,
-    /// The text that stays in the job when nobody here knows the name: `${attr.kernel.name}`.
+    /// The source text, which stays in the job if the name is a runtime variable such as `${attr.kernel.name}`.
     pub text: Arc<str>,
 }
 
-/// Something taken out of the result of an expression.
+/// A traversal applied to the result of an expression.
 #[derive(Debug)]
 pub struct Access {
     pub of: Expression,
@@ -154,7 +154,7 @@ pub struct For {
     pub group: bool,
 }
 
-/// A piece of a template.
+/// A part of a template.
 #[derive(Debug)]
 pub enum Part {
     Text(String),

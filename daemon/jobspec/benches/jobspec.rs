@@ -1,7 +1,7 @@
-//! Job files parsed per second, on one core: `cargo bench -p nomadd-jobspec`.
+//! Measures job files parsed per second on one core: `cargo bench -p nomadd-jobspec`.
 //!
-//! Reads the valid files of the corpus where it lies beside the repository, else two files written here. Prints one JSON
-//! object with name, unit, better, samples, value, goal.
+//! Uses the valid files of the corpus if it is next to the repository, and two built-in files otherwise. Prints one
+//! JSON object with name, unit, better, samples, value and goal.
 
 use std::path::Path;
 use std::time::Instant;

@@ -1,7 +1,7 @@
 //! Evaluates expressions of the syntax tree.
 //!
-//! A name that nobody here knows (`attr.kernel.name`, `NOMAD_PORT_http`) stays in the job as text, for the client.
-//! Work is bounded: every value and every call is paid for from one budget.
+//! An unknown name such as `attr.kernel.name` or `NOMAD_PORT_http` stays in the job as text, for the client to
+//! interpolate. Every value and call is charged to one budget, which bounds the work.
 
 mod access;
 mod loops;
@@ -22,9 +22,9 @@ use crate::source::Span;
 use crate::tree::{Access, Expression, Kind};
 use crate::value::{MAX_DEPTH, SIZE_LIMIT, Value};
 
-/// Bytes of values that one file may make.
+/// The evaluation budget: the total size of the values that one file may compute.
 const MAX_ALLOCATED_BYTES: u64 = 192 << 20;
-/// How deep evaluation may go: locals that refer to locals, whatever their expressions.
+/// The maximum depth of evaluation, including locals that refer to other locals.
 const MAX_RECURSION: u32 = 200;
 
 /// Names in scope.
@@ -54,7 +54,7 @@ impl<'s> Scope<'s> {
     }
 }
 
-/// A local value: evaluated when it is first asked for.
+/// A local value, evaluated on first use.
 pub(crate) struct Local<'t> {
     pub expression: &'t Expression,
     pub state: LocalState,
@@ -68,16 +68,16 @@ pub(crate) enum LocalState {
     Failed,
 }
 
-/// What a name that nobody here knows means.
+/// The treatment of an unknown name.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Unknown {
     /// It stays as text for the client.
     Text,
-    /// It is an error (files of variables).
+    /// It is an error, as in variable files.
     Error,
 }
 
-/// What functions get from outside, and the budget.
+/// The external inputs of functions, and the evaluation budget.
 pub(crate) struct Host<'a> {
     pub files: Option<&'a dyn Files>,
     pub now: Time,
@@ -87,7 +87,7 @@ pub(crate) struct Host<'a> {
 }
 
 impl Host<'_> {
-    /// Pays for work; refused when the budget is gone.
+    /// Charges work to the budget, and fails if that is exhausted.
     pub fn spend(&self, bytes: u64) -> Result<(), String> {
         let spent = self.spent.get().saturating_add(bytes);
         self.spent.set(spent);
@@ -98,7 +98,7 @@ impl Host<'_> {
         }
     }
 
-    /// A number that differs at each call, the same for the same file.
+    /// Returns a deterministic counter that differs for each call.
     pub fn next_count(&self) -> u64 {
         let count = self.counter.get();
         self.counter.set(count + 1);
@@ -117,7 +117,7 @@ pub(crate) struct Evaluator<'a> {
     depth: Cell<u32>,
 }
 
-/// The summary of a problem that has been reported where it arose.
+/// The summary that marks a problem as already reported.
 pub(crate) const REPORTED: &str = "";
 
 impl<'a> Evaluator<'a> {
@@ -138,7 +138,7 @@ impl<'a> Evaluator<'a> {
             .map_err(|detail| Problem::new(span, "Too much work", format!("Evaluation stopped: {detail}.")))
     }
 
-    /// Pays for a value and refuses one that is too large or too deep.
+    /// Charges a value to the budget, and rejects it if it is too large or too deep.
     fn check_limits(&self, span: Span, value: Value) -> ParseResult<Value> {
         if value.size() > SIZE_LIMIT || value.depth() > MAX_DEPTH {
             let detail = format!("A value may take {} MiB and be nested {MAX_DEPTH} deep.", SIZE_LIMIT >> 20);

@@ -1,4 +1,4 @@
-//! Values and variable files that stand alone: for commands that read HCL which is no job.
+//! Parses standalone values and variable files, for commands that read HCL other than jobs.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::source::File;
 use crate::variables::read_variable_file;
 use crate::{Source, native};
 
-/// Reads one expression such as `["a", 1 + 1]`; nothing but functions without files may be used in it.
+/// Evaluates one expression such as `["a", 1 + 1]`. Variables and file functions are unavailable.
 pub fn parse_value(source: Source<'_>) -> Result<Json, Errors> {
     let text = source.text.trim();
     let evaluator = Evaluator::new(None, Time(0), 0);

@@ -1,6 +1,6 @@
-//! The functions of the job file language: their table, and how a call is made and refused.
+//! The function table of the job file language, and the checks of a call.
 //!
-//! One file per family. Called by the evaluator only.
+//! Each family of functions has its own file. Only the evaluator calls them.
 
 mod collection;
 mod crypto;
@@ -29,7 +29,7 @@ use crate::tree::Call;
 use crate::types::Type;
 use crate::value::{List, Map, Value};
 
-/// One function: its name, its parameters in order (`?` optional, `...` any number), what it does.
+/// A function's name, parameters and implementation. A `?` marks an optional parameter and `...` a variadic one.
 pub(crate) struct Function {
     pub name: &'static str,
     pub parameters: &'static [&'static str],
@@ -72,7 +72,7 @@ static TABLE: LazyLock<BTreeMap<&'static str, &'static Function>> = LazyLock::ne
     families.into_iter().flatten().map(|function| (function.name, function)).collect()
 });
 
-/// Functions that look at their arguments before these are evaluated.
+/// Functions that receive their arguments unevaluated.
 const LAZY: [&str; 3] = ["can", "convert", "try"];
 
 /// The name of every function, in order.
@@ -82,7 +82,7 @@ pub fn names() -> Vec<&'static str> {
     names
 }
 
-/// What a function is called with.
+/// The evaluated arguments of a call.
 pub(crate) struct Arguments<'a> {
     pub host: &'a Host<'a>,
     pub values: &'a [Value],
@@ -93,7 +93,7 @@ impl Arguments<'_> {
         self.values.len()
     }
 
-    /// The argument, null where it was left out.
+    /// Returns an argument, or null if it was omitted.
     pub fn value(&self, index: usize) -> &Value {
         self.values.get(index).unwrap_or(&Value::Null)
     }
@@ -125,7 +125,7 @@ impl Arguments<'_> {
         self.present(index)?.as_map().ok_or_else(|| self.type_error(index, "a map"))
     }
 
-    /// The elements of a list as texts.
+    /// Returns a list argument as strings.
     pub fn texts(&self, index: usize) -> Result<Vec<Arc<str>>, FunctionError> {
         let items = self.list(index)?.items.iter().enumerate().map(|(at, item)| {
             item.to_text().ok_or_else(|| {
@@ -139,16 +139,16 @@ impl Arguments<'_> {
         FunctionError::Argument(index, format!("{need} is required, but have {}", self.value(index).type_name()))
     }
 
-    /// Pays for work that is not seen in the size of the result.
+    /// Charges work that the size of the result does not reflect.
     pub fn spend(&self, bytes: u64) -> Result<(), FunctionError> {
         self.host.spend(bytes).map_err(FunctionError::Call)
     }
 }
 
-/// What a mistake costs that `can` or `try` passes over: it was looked into and put into words all the same.
+/// The cost of an error that `can` or `try` suppresses, because its message was still built.
 const MISTAKE: u64 = 1 << 14;
 
-/// Calls a function as written.
+/// Evaluates a function call.
 pub(crate) fn call(evaluator: &Evaluator<'_>, call: &Call, span: Span, scope: &Scope<'_>) -> ParseResult<Value> {
     if LAZY.contains(&call.name.as_str()) {
         return lazy(evaluator, call, span, scope);
@@ -256,7 +256,7 @@ fn lazy(evaluator: &Evaluator<'_>, call: &Call, span: Span, scope: &Scope<'_>) -
     }
 }
 
-/// A list without duplicates and an own order is a set; all others stay what people see as lists.
+/// Builds a list value from strings.
 pub(crate) fn texts_to_list(texts: impl IntoIterator<Item = impl AsRef<str>>) -> Value {
     Value::list(crate::value::ListKind::List, texts.into_iter().map(Value::text).collect())
 }

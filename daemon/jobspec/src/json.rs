@@ -1,6 +1,6 @@
-//! JSON with places: for job files in JSON form, variable files in JSON form, and `jsondecode`.
+//! A JSON parser with spans, for job files and variable files in JSON and for `jsondecode`.
 //!
-//! Numbers stay exact, objects keep their order and their duplicates.
+//! Numbers stay exact, and objects keep their order and duplicate keys.
 
 use std::sync::Arc;
 
@@ -35,7 +35,7 @@ pub(crate) struct Member {
 }
 
 impl Node {
-    /// The plain value; of two members with one name the later one counts.
+    /// Converts to a value. For a duplicate key, the later member wins.
     pub fn to_value(&self) -> Value {
         match &self.kind {
             NodeKind::Null => Value::Null,

@@ -1,4 +1,5 @@
-//! A job file in JSON → the tree. The tables say which members are blocks and how many labels these have.
+//! Converts a job file in JSON to the syntax tree. The schema determines which members are blocks and how many labels
+//! they have.
 
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ pub(crate) fn parse_body(source: &str) -> ParseResult<Body> {
     body(&node, Content::Schema(&FILE))
 }
 
-/// Reads a file of variables: each member is one.
+/// Parses a variable file, in which each member is a variable.
 pub(crate) fn parse_attributes(source: &str) -> ParseResult<Body> {
     body(&read(source)?, Content::Free)
 }
@@ -66,7 +67,7 @@ fn member(member: &Member, content: Content, items: &mut Vec<Item>) -> ParseResu
     }
 }
 
-/// Blocks of one type: as many levels of objects as there are labels, lists for several.
+/// Converts the blocks of one type: one level of objects per label, and lists for repeated blocks.
 fn blocks(
     kind: &str,
     kind_span: Span,
@@ -87,7 +88,7 @@ fn blocks(
             result
         }),
         NodeKind::Object(_) => {
-            // The label is what tells this block from its like.
+            // Errors point at the label, which distinguishes this block from others of its type.
             let kind_span = labels.first().map_or(kind_span, |label| label.span);
             let body = body(node, content)?;
             items.push(Item::Block(Block {
@@ -148,7 +149,7 @@ fn attribute(member: &Member, items: &mut Vec<Item>) -> ParseResult<()> {
     Ok(())
 }
 
-/// JSON as an expression: texts are templates.
+/// Converts JSON to an expression, parsing strings as templates.
 fn expression(node: &Node) -> ParseResult<Expression> {
     let kind = match &node.kind {
         NodeKind::Null => Kind::Null,

@@ -1,11 +1,10 @@
-//! Job files (HCL2, HCL1, JSON) → the job as its author wrote it, with a place in every error.
+//! Parses job files in HCL2, HCL1 or JSON into the job as written, with a position in every error.
 //!
-//! Pure: no file, clock or randomness. The caller lends files for the functions that read some, a time and a seed; the
-//! server lends no files. Input is bounded in size, depth and work, and no input panics.
-//! Called by `http` (parse), `server` (submissions) and `ctl` (run, plan, validate).
+//! The crate does no I/O. The caller provides file access, the time and a random seed; the server provides no file
+//! access. Input is bounded in size, depth and work, and no input panics.
 //!
-//! The way of a file: `nomadd_hcl` or `json_body` (the syntax tree) → `variables` →
-//! `decode` by the tables of `schema`, evaluating with `evaluate` and `functions` → `rules` → the job.
+//! `nomadd_hcl` or `json_body` builds the syntax tree, and `variables` resolves its variables. `decode` then walks it
+//! by the tables in `schema`, using `evaluate` and `functions`, and `rules` applies the shorthands and inheritance.
 
 mod decode;
 mod evaluate;
@@ -41,39 +40,39 @@ use node::Node;
 use source::{File, Span};
 use tree::{Body, Item};
 
-/// The largest job file that is read, in bytes.
+/// The maximum size of a job file, in bytes.
 pub const SIZE_LIMIT: usize = 8 << 20;
 
 /// The number of user-defined names that are compared with a misspelt one. It bounds the cost of an error in a loop.
 const MAX_CANDIDATES: usize = 200;
 
-/// The largest value, and so the largest file that a job file reads, in bytes.
+/// The maximum size of a value, and therefore of a file read by `file()`, in bytes.
 pub use value::SIZE_LIMIT as VALUE_LIMIT;
 
-/// A text and the name that errors give it.
+/// A file's text and its name in errors.
 #[derive(Clone, Copy, Debug)]
 pub struct Source<'a> {
     pub name: &'a str,
     pub text: &'a str,
 }
 
-/// Values for a file's variables; later kinds win: env, files, inline, flags.
+/// Values for a file's variables. In increasing precedence: `env`, `files`, `inline`, `flags`.
 #[derive(Clone, Debug, Default)]
 pub struct Variables {
     /// `-var name=value`, split at the first equals sign.
     pub flags: Vec<(String, String)>,
-    /// Environment variables under their whole names; those without the prefix `NOMAD_VAR_` are ignored.
+    /// Environment variables by their full names. Those without the prefix `NOMAD_VAR_` are ignored.
     pub env: Vec<(String, String)>,
     /// Name and text of each variable file, in the order given.
     pub files: Vec<(String, String)>,
-    /// A variable file's text that came with the job.
+    /// The text of a variable file submitted with the job.
     pub inline: String,
 }
 
-/// Which language a file is in.
+/// The syntax of a job file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Dialect {
-    /// JSON by its first brace, else HCL2; HCL1 where that has a syntax error.
+    /// JSON if the file starts with a brace, otherwise HCL2, with a fallback to HCL1 on a syntax error.
     #[default]
     Auto,
     /// HCL1 only.
@@ -83,58 +82,58 @@ pub enum Dialect {
 /// Why a file could not be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FileError {
-    /// There is none of that name.
+    /// The file does not exist.
     #[error("no such file")]
     NotFound,
-    /// Anything else, in words.
+    /// Any other failure, with its message.
     #[error("{0}")]
     Failed(String),
 }
 
-/// Files for the functions `file`, `fileset` and their like. Relative paths are relative to what the caller chooses.
+/// File access for `file`, `fileset` and related functions. The implementation chooses the base of relative paths.
 pub trait Files {
     /// The content of a file.
     fn read(&self, path: &str) -> Result<Vec<u8>, FileError>;
-    /// Whether a regular file is there.
+    /// Returns whether `path` is a regular file.
     fn exists(&self, path: &str) -> Result<bool, FileError>;
-    /// All regular files below a folder, relative to it, with `/` between the steps.
+    /// Lists all regular files below `dir`, as relative paths separated by `/`.
     fn list(&self, dir: &str) -> Result<Vec<String>, FileError>;
-    /// What `~` means.
+    /// Returns the home directory, for `~`.
     fn home(&self) -> Option<String>;
-    /// The folder that relative paths are relative to.
+    /// Returns the base directory of relative paths.
     fn current(&self) -> String;
 }
 
-/// How a file is to be read.
+/// The options of [`parse`].
 #[derive(Clone, Default)]
 pub struct Options<'a> {
     pub variables: Variables,
     /// Whether a value for a variable that the file does not declare is an error, not a warning.
     pub strict: bool,
     pub dialect: Dialect,
-    /// None: functions on files are refused.
+    /// File access. With `None`, file functions fail.
     pub files: Option<&'a dyn Files>,
-    /// Goes into what functions make up (`uuidv4`), beside the seed.
+    /// The current time, which is mixed with the seed for `uuidv4`.
     pub now: Time,
     pub seed: u64,
 }
 
-/// A job file that was understood.
+/// A parsed job file.
 #[derive(Clone, Debug)]
 pub struct Parsed {
     pub job: Job,
-    /// What was left out or looks wrong, one sentence each.
+    /// Warnings about ignored or suspicious input.
     pub warnings: Vec<String>,
     /// The values of the file's variables.
     pub variables: BTreeMap<String, Json>,
-    /// Line and column of each block, by its path in the API's names: `TaskGroups[0].Tasks[1].Templates[0]`; the job
+    /// The line and column of each block, keyed by its API path such as `TaskGroups[0].Tasks[1].Templates[0]`. The job
     /// itself has the empty path.
     pub places: BTreeMap<String, (usize, usize)>,
-    /// The language that the file turned out to be in.
+    /// The detected syntax.
     pub dialect: Dialect,
 }
 
-/// Reads a job file. Errors are in the order of the file.
+/// Parses a job file. Errors are in source order.
 pub fn parse(source: Source<'_>, options: &Options<'_>) -> Result<Parsed, Errors> {
     if source.text.len() > SIZE_LIMIT {
         let detail = format!("The file has {} bytes; the limit is {SIZE_LIMIT}.", source.text.len());
@@ -163,7 +162,7 @@ pub fn parse(source: Source<'_>, options: &Options<'_>) -> Result<Parsed, Errors
         }
         Err(problem) => problem,
     };
-    // The error of HCL2 is the one to show, unless the file is good HCL1: HCL2 is what people write today.
+    // Report the HCL2 error unless the file is valid HCL1, because most files are meant to be HCL2.
     let foreign = !native::ONLY_HCL2.contains(&&*problem.summary);
     let mut errors = fail(problem);
     let old = hcl1::parse_body(text).ok().filter(|body| foreign && hcl1::has_no_hcl2_features(body));
@@ -202,7 +201,7 @@ fn evaluate(body: &Body, file: &File<'_>, dialect: decode::Dialect, options: &Op
     warnings.extend(more);
     problems.append(&mut evaluator.local_problems.borrow_mut());
     if problems.is_empty() {
-        // Locals that the job does not use are looked at as well, but never hide what is wrong with the job.
+        // Unused locals are evaluated too, but only if the job has no errors that theirs could hide.
         let names: Vec<String> = evaluator.locals.borrow().iter().flat_map(|locals| locals.keys().cloned()).collect();
         for name in names {
             let _ = evaluator.local_value(&name, Span::default());
@@ -254,7 +253,7 @@ fn decode_job(body: &Body, decoder: &mut Decoder<'_, '_>) -> Result<Node, Errors
         }
     }
     let Some((block, others)) = jobs.split_first() else {
-        // A file of another kind is wrong in every line: one sentence is enough, unless "job" is only misspelt.
+        // A file of another kind has an error in every line, so report only this one, unless "job" is misspelt.
         decoder.problems.retain(|problem| problem.detail.contains("Did you mean \"job\"?"));
         let detail = "A job file has one block of the form: job \"name\" { … }".to_owned();
         return Err(Diagnostic::without_position(decoder.file.name, "Missing job block", detail).into());
@@ -279,7 +278,7 @@ fn decode_job(body: &Body, decoder: &mut Decoder<'_, '_>) -> Result<Node, Errors
 /// Why a job in the API's JSON could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum JsonJobError {
-    /// No JSON, or a value of the wrong type; the place is in the message.
+    /// Invalid JSON or a value of the wrong type. The message has the position.
     #[error("{0}")]
     Json(#[from] serde_json::Error),
     /// A syntax error that an invisible or typographic character probably causes.
@@ -293,7 +292,7 @@ pub enum JsonJobError {
     /// More than `SIZE_LIMIT` bytes.
     #[error("the JSON has {0} bytes, more than {SIZE_LIMIT}")]
     TooLarge(usize),
-    /// JSON, but no object.
+    /// The JSON is not an object.
     #[error("a JSON object with the fields of a job is expected")]
     NotAnObject,
 }

@@ -1,31 +1,31 @@
-//! Places for what is found wrong with a task after its file was read: whoever checks the job has no file, and names group,
-//! task and key.
+//! Maps validation errors of a task back to positions in the job file.
 //!
-//! These are looked up in the tree as it is written; nothing is evaluated.
+//! Validation sees only the job, so it identifies an error by group, task and key. These are looked up in the
+//! unevaluated syntax tree.
 
 use crate::diagnostic::{Diagnostic, Errors, Problem};
 use crate::source::{File, Span};
 use crate::tree::{Block, Body, Item};
 use crate::{Source, hcl1, json_body, native};
 
-/// Something that is wrong with a task.
+/// A validation error of a task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault<'a> {
     pub group: &'a str,
     pub task: &'a str,
-    /// The names on the way from the task to what is wrong: `config`, `mount`, `source`.
+    /// The path from the task to the invalid key, such as `config`, `mount`, `source`.
     pub path: Vec<&'a str>,
-    /// A sentence.
+    /// The error message.
     pub text: &'a str,
 }
 
-/// Tells faults at their places in a file that `parse` has read. What is missing, or is there more than once, has the place
-/// of the block around it; a task that cannot be told from others has none and is left out.
+/// Returns the faults as diagnostics in a file that `parse` has accepted. A missing or ambiguous key gets the position
+/// of its enclosing block. A fault whose task cannot be identified is omitted.
 pub fn locate(source: Source<'_>, faults: &[Fault<'_>]) -> Errors {
     let text = &*nomadd_text::normalize(source.text);
     let body = match json_body::is_json(text) {
         true => json_body::parse_body(text),
-        // Names are at the same places in both languages.
+        // Both syntaxes give names the same positions.
         false => native::parse_body(text).or_else(|_| hcl1::parse_body(text)),
     };
     let body = body.unwrap_or_default();
@@ -39,7 +39,7 @@ pub fn locate(source: Source<'_>, faults: &[Fault<'_>]) -> Errors {
 
 fn span(body: &Body, fault: &Fault<'_>) -> Option<Span> {
     let job = Part { span: Span::default(), body: Some(body) }.inner("job", None)?;
-    // A task that stands in the job is a group by itself.
+    // A task directly in the job forms its own group.
     let group = job.inner("group", Some(fault.group)).unwrap_or(job);
     let mut part = group.inner("task", Some(fault.task))?;
     for name in &fault.path {
@@ -52,9 +52,9 @@ fn span(body: &Body, fault: &Fault<'_>) -> Option<Span> {
 /// A block or an argument.
 #[derive(Clone, Copy)]
 struct Part<'t> {
-    /// Where its name is.
+    /// The span of its name.
     span: Span,
-    /// What stands in a block.
+    /// The body, if it is a block.
     body: Option<&'t Body>,
 }
 
@@ -63,7 +63,8 @@ impl<'t> Part<'t> {
         Self { span: block.head(), body: Some(&block.body) }
     }
 
-    /// The only part of a name in this one, and of a label if one is given. What a dynamic block makes may have any label.
+    /// Returns the child with this name and, if given, label, provided that it is unique. A dynamic block matches any
+    /// label.
     fn inner(self, name: &str, label: Option<&str>) -> Option<Self> {
         let has = |block: &Block, label: &str| block.labels.first().is_some_and(|first| first.text == label);
         let mut found = self.body?.items.iter().filter_map(|item| match item {

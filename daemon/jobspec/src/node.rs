@@ -1,4 +1,4 @@
-//! A decoded block: fields by the API's names, inner blocks, and the place that each block was written at.
+//! A decoded block: its fields under their API names, its nested blocks and its span.
 
 use std::collections::BTreeMap;
 
@@ -54,7 +54,7 @@ impl Node {
         }
     }
 
-    /// Bytes, roughly.
+    /// Returns the approximate size in bytes.
     pub fn size(&self) -> u64 {
         let fields = self.fields.iter().map(|(_, field)| match field {
             Field::Plain(json) => size(json),
@@ -65,7 +65,7 @@ impl Node {
         fields.fold(64, |sum, field| sum + 64 + field)
     }
 
-    /// Sets a value, in place of one that is there. A field without an API name is not kept.
+    /// Sets or replaces a value. A field without an API name is dropped.
     pub fn set(&mut self, name: &'static str, json: Json) {
         self.put(name, Field::Plain(json));
     }
@@ -80,14 +80,14 @@ impl Node {
         }
     }
 
-    /// Sets a value where there is none.
+    /// Sets a value unless the field already has one.
     pub fn fill(&mut self, name: &'static str, json: Json) {
         if !self.has(name) {
             self.set(name, json);
         }
     }
 
-    /// Adds a block to those that are there.
+    /// Appends a block to a field.
     pub fn append(&mut self, name: &'static str, field: Field) {
         match (self.fields.iter_mut().find(|(known, _)| *known == name), field) {
             (Some((_, Field::Many(all))), Field::Many(more)) => all.extend(more),
@@ -124,9 +124,9 @@ impl Node {
         }
     }
 
-    /// JSON of this block, and the place of each block in it under its path (`TaskGroups[0].Tasks[1]`).
+    /// Converts to JSON, and records the position of each block under its path, such as `TaskGroups[0].Tasks[1]`.
     pub fn into_json(self, file: &File<'_>, path: &str, places: &mut BTreeMap<String, (usize, usize)>) -> Json {
-        places.insert(path.to_owned(), file.place(self.span.start));
+        places.insert(path.to_owned(), file.position(self.span.start));
         let below = |name: &str| if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") };
         let mut map = Map::new();
         for (name, field) in self.fields {

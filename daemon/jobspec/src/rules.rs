@@ -1,5 +1,5 @@
-//! What a job file means beyond its blocks: shortcuts of constraints, ports that are reserved, lone tasks, inherited
-//! Vault blocks and secrets, the default identity.
+//! Applies the rules that follow decoding: defaults, constraint shorthands, static ports, implicit groups, inheritance
+//! of Vault blocks and secrets, and the default identity.
 
 use serde_json::{Value as Json, json};
 
@@ -39,7 +39,7 @@ pub(crate) fn after_block(inner: &BlockSchema, block: &BlockInstance<'_>, node: 
     Ok(())
 }
 
-/// The shortcuts (`version = ">= 3"`) become operator and targets.
+/// Expands a shorthand such as `version = ">= 3"` into an operator and targets.
 fn operand(node: &mut Node) {
     for shortcut in ["version", "semver", "regexp", "set_contains", "set_contains_all", "set_contains_any"] {
         if let Some(Field::Plain(value)) = node.take(shortcut) {
@@ -61,7 +61,7 @@ fn operand(node: &mut Node) {
     }
 }
 
-/// Ports with a number of their own are reserved, the others are dynamic.
+/// Moves ports with a static number to the reserved ports.
 fn reserve_ports(node: &mut Node) {
     let mut reserved = node.take_many("ReservedPorts");
     let mut dynamic = Vec::new();
@@ -113,7 +113,7 @@ fn task_scaling(block: &BlockInstance<'_>, node: &mut Node) -> ParseResult<()> {
     Ok(())
 }
 
-/// Applies the rules of the whole job. Groups of old job files mean the default Consul, as the Nomad that read them said.
+/// Applies the job-level rules. In HCL1 files, groups get the default Consul cluster, as Nomad's HCL1 parser gave them.
 pub(crate) fn after_job(job: &mut Node, dialect: Dialect, evaluator: &Evaluator<'_>) -> ParseResult<()> {
     job.fill("ID", Json::from(""));
     if !job.has("Name")
@@ -122,7 +122,7 @@ pub(crate) fn after_job(job: &mut Node, dialect: Dialect, evaluator: &Evaluator<
         job.set("Name", Json::from(label));
     }
     job.take("Label");
-    let implicit = job.take_many("Tasks").into_iter().map(lone_group);
+    let implicit = job.take_many("Tasks").into_iter().map(implicit_group);
     let groups: Vec<Node> = implicit.chain(job.take_many("TaskGroups")).collect();
     let (job_vault, job_secrets) = (job.take_one("Vault"), job.take_many("Secrets"));
     let groups = groups.into_iter().map(|group| inherit(group, job_vault.as_ref(), &job_secrets, evaluator));
@@ -136,7 +136,7 @@ pub(crate) fn after_job(job: &mut Node, dialect: Dialect, evaluator: &Evaluator<
     Ok(())
 }
 
-/// A task that stands in the job makes a group of its own name.
+/// Wraps a task that is directly in the job in a group of the same name.
 fn implicit_group(task: Node) -> Node {
     let mut group = Node::new(task.span);
     group.set("Name", Json::from(task.text("Name").unwrap_or_default()));
@@ -144,7 +144,7 @@ fn implicit_group(task: Node) -> Node {
     group
 }
 
-/// The nearest Vault block wins whole; secrets of the job are added to each task's.
+/// Gives each task the nearest Vault block, without merging, and appends the job's secrets.
 fn inherit(
     mut group: Node,
     job_vault: Option<&Node>,
@@ -159,14 +159,14 @@ fn inherit(
             task.put("Vault", Field::One(vault.clone()));
         }
         let mut all = task.take_many("Secrets");
-        // As Nomad 2.0.5 does it: beside secrets of its own a task does not get the group's, but its own once more.
+        // As in Nomad 2.0.5, a task with its own secrets gets a second copy of them instead of the group's.
         let from_group = if all.is_empty() || secrets.is_empty() { secrets.clone() } else { all.clone() };
         all.extend(from_group.into_iter().chain(job_secrets.iter().cloned()));
         if !all.is_empty() {
             task.put("Secrets", Field::Many(all));
         }
         default_identity(task);
-        // Blocks of a few lines may be there as often as there are tasks now.
+        // Inherited blocks are copied into every task, so the copies are charged.
         evaluator.charge(task.span, task.size())?;
     }
     Ok(group)

@@ -1,7 +1,6 @@
-//! What may stand in a job file: for each block its labels, arguments and inner blocks, and the API's names for them.
+//! The schema of a job file: each block's labels, arguments and nested blocks, with their API names.
 //!
-//! The tables are read by the decoder, by the JSON reader (which must know what is a block), and for suggestions.
-//! One file per family of blocks.
+//! The decoder, the JSON reader and the suggestions use these tables. Each family of blocks has its own file.
 
 mod connect;
 mod group;
@@ -11,7 +10,7 @@ mod task;
 
 pub(crate) use job::FILE;
 
-/// What an argument is.
+/// The type of an argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Text,
@@ -22,7 +21,7 @@ pub(crate) enum Kind {
     Duration,
     Texts,
     Integers,
-    /// A map of texts.
+    /// A map of strings.
     TextMap,
 }
 
@@ -46,13 +45,13 @@ pub(crate) enum Cardinality {
     OnePerLabel,
 }
 
-/// What stands between the braces of a block.
+/// The kind of a block's body.
 #[derive(Clone, Copy)]
 pub(crate) enum Content {
     Schema(&'static Schema),
-    /// Any names; values are texts.
+    /// Any keys, with string values.
     TextMap,
-    /// Any names; values are lists of texts.
+    /// Any keys, with lists of strings as values.
     ListMap,
     /// Anything.
     Free,
@@ -79,7 +78,7 @@ pub(crate) struct Schema {
     pub labels: &'static [&'static str],
     pub arguments: &'static [Argument],
     pub blocks: &'static [BlockSchema],
-    /// Arguments that older versions knew: dropped, and said so.
+    /// Arguments of older Nomad versions, which are dropped with a warning.
     pub dropped: &'static [&'static str],
 }
 

@@ -1,4 +1,4 @@
-//! Tests of the language: functions, expressions, errors, and what no input may do.
+//! Tests of the job file language: functions, expressions, errors and resource limits.
 
 mod errors;
 mod functions;
@@ -11,7 +11,7 @@ use nomadd_model::value::Time;
 use crate::evaluate::{Evaluator, Scope};
 use crate::{Errors, Files, Options, Parsed, Source, native, parse};
 
-/// An expression's value as JSON text, or what is wrong with it.
+/// Evaluates an expression to JSON text or an error message.
 fn value_with(text: &str, files: Option<&dyn Files>) -> Result<String, String> {
     let evaluator = Evaluator::new(files, Time(0), 7);
     let value =

@@ -30,7 +30,7 @@ pub struct Field {
     default: Option<Value>,
 }
 
-/// Why a value is not of a type: where in it, and what is missing.
+/// A failed type conversion: the path within the value, and the requirement that it does not meet.
 #[derive(Debug)]
 pub struct Mismatch {
     path: String,
@@ -129,7 +129,7 @@ impl Type {
         }
     }
 
-    /// The type that a default gives its variable where none is written. Lists and maps may change their length and elements.
+    /// Infers the type of an untyped variable from its default. Lists and maps may have any length and elements.
     pub fn of(default: &Value) -> Self {
         match default {
             Value::Text(_) => Self::Text,
@@ -139,12 +139,12 @@ impl Type {
         }
     }
 
-    /// Whether the text of an environment variable or flag is taken as it is.
+    /// Returns whether a value from the environment or a flag is used verbatim instead of being parsed.
     pub fn is_literal_text(&self) -> bool {
         matches!(self, Self::Text | Self::Number)
     }
 
-    /// The type as it is written.
+    /// Formats the type for an error message.
     pub fn describe(&self) -> String {
         match self {
             Self::Any => "any".to_owned(),
@@ -268,7 +268,7 @@ impl Field {
     }
 }
 
-/// Brings the elements of a collection to one type, where strings can say what all of them are.
+/// Converts the elements of a collection to strings if their types differ and all of them can be converted.
 pub fn unify(items: &mut [Value]) {
     let scalar = |value: &Value| matches!(value, Value::Text(_) | Value::Number(_) | Value::Bool(_) | Value::Null);
     let mixed = items.iter().any(|item| matches!(item, Value::Text(_)))

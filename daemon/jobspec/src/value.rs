@@ -1,5 +1,5 @@
-//! Values of the job file language: shared, immutable, and each knows its whole size and depth, so that a small file
-//! cannot name something enormous.
+//! The values of the job file language. They are shared and immutable, and each tracks its total size and depth, so
+//! that a small file cannot expand to a huge value.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use crate::number::Number;
 
 /// How deep values may be nested.
 pub const MAX_DEPTH: u32 = 100;
-/// How large one value may be, in bytes, with everything in it counted as often as it occurs.
+/// The maximum size of one value in bytes. Shared parts count once per occurrence.
 pub const SIZE_LIMIT: u64 = 32 << 20;
 
 #[derive(Clone, Debug)]
@@ -86,7 +86,7 @@ impl Value {
         Self::map(MapKind::Object, items)
     }
 
-    /// Bytes, roughly.
+    /// Returns the approximate size in bytes.
     pub fn size(&self) -> u64 {
         match self {
             Self::Null | Self::Bool(_) => 16,
@@ -109,7 +109,7 @@ impl Value {
         matches!(self, Self::Null)
     }
 
-    /// The type's name as people say it.
+    /// Returns the name of the type for error messages.
     pub fn type_name(&self) -> &'static str {
         match self {
             Self::Null => "null",
@@ -166,7 +166,7 @@ impl Value {
         if let Self::Map(map) = self { Some(map) } else { None }
     }
 
-    /// Keys and values to go through; none for what is no collection.
+    /// Returns the keys and values for iteration, or `None` if this is not a collection.
     pub fn pairs(&self) -> Option<Vec<(Self, Self)>> {
         match self {
             Self::List(list) if list.kind == ListKind::Set => {
@@ -183,7 +183,7 @@ impl Value {
         }
     }
 
-    /// Whether the contents are equal, in whichever kinds of lists and maps.
+    /// Compares contents, ignoring the kinds of lists and maps.
     pub fn equals(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Null, Self::Null) => true,
@@ -217,7 +217,7 @@ impl Value {
         }
     }
 
-    /// A total order, in which sets are kept.
+    /// The total order by which sets are sorted.
     pub fn order(&self, other: &Self) -> Ordering {
         fn rank(value: &Value) -> u8 {
             match value {

@@ -1,6 +1,6 @@
-//! Variables and locals of a file: what is declared, what is given, types and rules.
+//! Resolves the variables and locals of a file: declarations, supplied values, types and validation rules.
 //!
-//! Later wins: default, environment, variable files in order, inline content, flags.
+//! In increasing precedence: default, environment, variable files in order, inline content, flags.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -114,7 +114,7 @@ impl<'a> Variables<'_, 'a> {
         if let Some(expression) = default {
             declared.value = self.default(expression, declared.kind.as_ref());
             if declared.value.is_none() {
-                // Its mistake is noted; it must not be called unset as well.
+                // The error is already reported, so the variable must not also be reported as unset.
                 declared.value = Some(Value::Null);
             }
         }
@@ -122,7 +122,7 @@ impl<'a> Variables<'_, 'a> {
     }
 
     fn read_type(&self, expression: &Expression) -> crate::diagnostic::ParseResult<Type> {
-        // In JSON the type is a text.
+        // In JSON the type is a string.
         if let Kind::Text(text) = &expression.kind {
             return Type::parse(&native::parse_expression(text, Some(expression.span))?, self.evaluator);
         }
@@ -171,7 +171,7 @@ impl<'a> Variables<'_, 'a> {
                 format!("A variable named {name:?} is already declared at {}.", self.file.format_span(before.span));
             return self.report(Problem::new(declared.span, "Duplicate variable", detail));
         }
-        // What is given in the place of a number is a number, too: `var.n == 3` holds with -var n=3.
+        // A value that overrides a numeric default is a number too, so that `var.n == 3` holds with `-var n=3`.
         declared.kind = declared.kind.or_else(|| declared.value.as_ref().map(Type::of));
         self.declared.insert(name.to_owned(), declared);
     }
@@ -235,7 +235,8 @@ impl<'a> Variables<'_, 'a> {
         self.problems.push(diagnostic);
     }
 
-    /// A value that came as text: literal for texts, numbers and variables without type, an expression for all others.
+    /// Sets a variable from a string. It is literal for strings, numbers and untyped variables, and an expression
+    /// otherwise.
     fn text(&mut self, name: &str, text: &str, origin: &str) {
         let kind = self.declared.get(name).and_then(|declared| declared.kind.clone());
         let title = format!("<value of {origin}>");
@@ -381,10 +382,10 @@ impl<'a> Variables<'_, 'a> {
     }
 }
 
-/// Name, place and value of one line of a variable file.
+/// The name, span and value of one assignment in a variable file.
 pub(crate) type Assignment = (String, Span, Value);
 
-/// The values of a variable file, in HCL or JSON, with their places.
+/// Parses a variable file in HCL or JSON.
 pub(crate) fn read_variable_file(text: &str, evaluator: &Evaluator<'_>) -> Result<Vec<Assignment>, Vec<Problem>> {
     let body = if json_body::is_json(text) { json_body::parse_attributes(text) } else { native::parse_body(text) };
     let body = body.map_err(|problem| vec![problem])?;

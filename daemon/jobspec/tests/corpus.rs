@@ -1,7 +1,7 @@
-//! The corpus of job files with known answers: valid ones must equal their golden JSON, invalid ones must be refused at
-//! the place where Nomad refuses them.
+//! Tests against the corpus of job files. Valid files must equal their golden JSON, and invalid ones must be rejected
+//! at the same position as in Nomad.
 //!
-//! The corpus lies beside the repository; where it is absent the test says so, with CI=true it is required.
+//! The corpus is next to the repository. Without it the tests are skipped, or fail if `CI=true`.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot read its files has failed")]
 

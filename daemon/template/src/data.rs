@@ -47,7 +47,7 @@ pub(crate) static FUNCTIONS: &[Function] = &[
     between("pkiCert", 1, usize::MAX, vault::pki_cert),
 ];
 
-/// What a listing does while nothing matches.
+/// The behaviour of a listing while nothing matches.
 #[derive(Clone, Copy, PartialEq)]
 enum WhenEmpty {
     Return,

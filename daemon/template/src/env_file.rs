@@ -10,11 +10,11 @@ const MAX_LINE_BYTES: usize = 64 << 10;
 pub struct EnvFileError {
     /// The number of the line, from 1.
     pub line: usize,
-    /// What is wrong with it.
+    /// The cause.
     pub problem: EnvProblem,
 }
 
-/// What is wrong with a line of an environment file.
+/// The reason why a line of an environment file is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EnvProblem {
     /// The line is too long.
@@ -23,7 +23,7 @@ pub enum EnvProblem {
     /// The line is not text.
     #[error("not UTF-8")]
     NotUtf8,
-    /// The line is no assignment.
+    /// The line is not an assignment.
     #[error("missing =; write a value that may contain a newline as KEY={{{{ .value | toJSON }}}}")]
     MissingEquals,
     /// The name is not valid.
@@ -32,7 +32,7 @@ pub enum EnvProblem {
     /// A quote is not closed on its line.
     #[error("unclosed quote; write a value that may contain a quote or a newline as KEY={{{{ .value | toJSON }}}}")]
     UnclosedQuote,
-    /// A backslash inside double quotes starts no escape of JSON.
+    /// A backslash inside double quotes does not start a JSON escape.
     #[error("invalid escape inside double quotes")]
     InvalidEscape,
     /// The value has a raw control character, or a NUL in any form.

@@ -1,4 +1,4 @@
-//! What can be wrong with a template, and where.
+//! Template errors and their positions.
 
 use std::fmt;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// Messages quote values, which can be of any size.
 const MAX_MESSAGE_CHARS: usize = 600;
 
-/// A place in the text of a template. Both numbers start at 1.
+/// A position in a template. Both numbers start at 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Position {
     /// The line.
@@ -43,9 +43,9 @@ pub enum ErrorKind {
 pub struct TemplateError {
     /// The class of the error.
     pub kind: ErrorKind,
-    /// Where it is, if it has a single place.
+    /// The position, if the error has one.
     pub position: Option<Position>,
-    /// What is wrong.
+    /// The message.
     pub message: String,
 }
 

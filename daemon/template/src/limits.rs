@@ -8,7 +8,7 @@ pub const MAX_TEMPLATE_BYTES: usize = 4 << 20;
 pub const MAX_OUTPUT_BYTES: usize = 16 << 20;
 /// The most services, variables and files that one template may read.
 pub const MAX_DEPENDENCIES: usize = 2048;
-/// The most actions in one template: its syntax tree is about a hundred times the size of the text inside them.
+/// The maximum total size of a template's actions. Their syntax tree is about a hundred times larger than their text.
 pub(crate) const MAX_ACTION_BYTES: usize = 512 << 10;
 pub(crate) const MAX_DELIMITER_BYTES: usize = 32;
 /// The longest list that a function may generate from a number.

@@ -1,4 +1,4 @@
-//! What goes into a pass and what comes out of it.
+//! The inputs and outputs of a render pass.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -51,15 +51,15 @@ pub struct Request {
     pub text: String,
     /// Its syntax.
     pub engine: Engine,
-    /// What opens an action; empty for `{{`.
+    /// The left delimiter; empty for `{{`.
     pub left_delim: String,
-    /// What closes an action; empty for `}}`.
+    /// The right delimiter; empty for `}}`.
     pub right_delim: String,
     /// Whether a key that a map lacks is an error.
     pub error_on_missing_key: bool,
     /// Globs of the functions that fail when they are called.
     pub function_denylist: Vec<String>,
-    /// What `env` reads.
+    /// The environment for `env`.
     pub env: Redacted<BTreeMap<String, String>>,
     /// The namespace of Nomad services, and the default one of variables.
     pub namespace: String,
@@ -73,7 +73,7 @@ pub struct Request {
     pub has_consul: bool,
 }
 
-/// What is asked of Vault.
+/// The kind of a request to Vault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum SecretOperation {
     /// Read the path.
@@ -87,7 +87,7 @@ pub enum SecretOperation {
 /// One request to Vault. Equal requests of a task share a response, so that a certificate and its key match.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SecretQuery {
-    /// What is asked.
+    /// The kind of request.
     pub operation: SecretOperation,
     /// The path below `/v1/`, which may end in a query string.
     pub path: String,
@@ -112,7 +112,7 @@ impl std::fmt::Display for SecretQuery {
 pub struct Inputs {
     /// Services, nodes and variables.
     pub data: BTreeMap<DataKey, Arc<DataValue>>,
-    /// What `file` reads, by its argument: the content, or why it cannot be read.
+    /// The files for `file`, by its argument: the content or the read error.
     pub files: Redacted<BTreeMap<String, Result<Bytes, String>>>,
     /// Vault's responses, in JSON.
     pub secrets: Redacted<BTreeMap<SecretQuery, Arc<str>>>,
@@ -127,9 +127,9 @@ pub struct Rendered {
     pub used: BTreeSet<DataKey>,
     /// The files that the pass read or tried to read.
     pub files: BTreeSet<String>,
-    /// What the pass asked of Vault.
+    /// The Vault requests of the pass.
     pub secrets: BTreeSet<SecretQuery>,
-    /// What the template waits for, named as Nomad names it: `nomad.var.block(PATH@NS.REGION)`.
+    /// The missing dependencies, in Nomad's notation: `nomad.var.block(PATH@NS.REGION)`.
     pub missing: BTreeSet<String>,
 }
 

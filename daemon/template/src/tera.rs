@@ -49,7 +49,7 @@ fn compile(text: &str, left: &str, right: &str, pass: &Arc<Pass>) -> Result<Tera
 }
 
 fn check_cost(text: &str) -> Result<(), TemplateError> {
-    // Whatever can precede a name that tera resolves, inside a tag or not.
+    // Counts the characters that can precede a name that tera resolves, inside or outside a tag.
     let references = |text: &str| {
         text.matches(['(', '|', '<']).count()
             + text
@@ -93,7 +93,7 @@ fn convert(error: &tera::Error, kind: ErrorKind) -> TemplateError {
     }
 }
 
-/// Says what is missing if the unknown function is one of consul-template's.
+/// Explains why a function is unavailable if it is one of consul-template's.
 fn explain_unknown(error: TemplateError) -> TemplateError {
     let Some(name) = error.message.strip_prefix("Unknown function `").and_then(|rest| rest.strip_suffix('`')) else {
         return error;

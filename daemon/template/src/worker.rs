@@ -1,7 +1,8 @@
-//! The worker process that renders for the agent, and the messages between the two.
+//! The worker process that renders templates for the agent, and its protocol.
 //!
-//! The worker is the agent's own program, started under the name [`PROGRAM_NAME`]. It reads one request at a time from its standard
-//! input and ends when that is closed. The kernel enforces its limits by ending it, which affects only the template in progress.
+//! The worker is the agent's binary, started under the name [`PROGRAM_NAME`]. It reads one request at a time from
+//! standard input and exits when that is closed. The kernel enforces its limits by killing it, which affects only the
+//! template in progress.
 
 use std::io::{self, Read, Write};
 use std::os::unix::process::ExitStatusExt as _;
@@ -16,9 +17,9 @@ use crate::error::{ErrorKind, TemplateError};
 use crate::limits::{MAX_OUTPUT_BYTES, STACK_BYTES};
 use crate::request::{Inputs, Rendered, Request, Sockaddr};
 
-/// The `argv[0]` that makes the agent's program a worker.
+/// The `argv[0]` that makes the agent's binary run as a worker.
 pub const PROGRAM_NAME: &str = "nomadd-template";
-/// The largest answer of a worker.
+/// The maximum size of a worker's response.
 pub const MAX_ANSWER_BYTES: usize = 2 * MAX_OUTPUT_BYTES;
 const MAX_CPU_SECONDS: u64 = 5;
 const MAX_MEMORY_BYTES: u64 = 512 << 20;
@@ -35,17 +36,17 @@ pub fn is_available() -> bool {
     IS_AVAILABLE.load(Ordering::Relaxed)
 }
 
-/// A request as the worker reads it: a length of four bytes, big-endian, and that many bytes. Answers have the same form.
+/// Encodes a request with a four-byte big-endian length prefix. Responses have the same framing.
 pub fn encode_request(request: &Request, inputs: &Inputs) -> io::Result<Vec<u8>> {
     encode(&(request, inputs))
 }
 
-/// Decodes the bytes that follow the length of an answer.
+/// Decodes a response without its length prefix.
 pub fn decode_answer(bytes: &[u8]) -> io::Result<Rendered> {
     rmp_serde::from_slice(bytes).map_err(io::Error::other)
 }
 
-/// The limit that a worker was ended for, or `None` if it ended for a reason that is not the template's fault.
+/// Returns the limit for which a worker was killed, or `None` if the template did not cause its exit.
 pub fn exceeded_limit(status: ExitStatus) -> Option<TemplateError> {
     let message = match Signal::from_named_raw(status.signal()?)? {
         Signal::XCPU => format!("the template takes more than {MAX_CPU_SECONDS} seconds of CPU time"),

@@ -1,4 +1,4 @@
-//! The `client` block: what a node offers, reserves and reaches.
+//! Decodes the `client` block.
 
 use std::path::{Component, Path};
 
@@ -35,7 +35,8 @@ impl Decoder {
             .named("host_network")
             .map(|(name, network)| {
                 let interface = network.text_or("interface", "");
-                // A template that gives nothing stays: it names a device that other hosts have, and not any.
+                // A template without a result is kept unexpanded. It then matches no interface, whereas an empty name
+                // would match all.
                 let device = address::expand(&interface, interfaces).ok().filter(|device| !device.is_empty());
                 let network = HostNetwork {
                     cidr: network.text_or("cidr", ""),
@@ -46,7 +47,7 @@ impl Decoder {
             })
             .collect();
         let amount = |decoder: &mut Self, block: Block<'_>, key: &str| decoder.integer(block, key, 0, 0..=i64::MAX);
-        // A development agent is not bothered by the disk of a laptop.
+        // In development mode, a nearly full laptop disk should not trigger garbage collection.
         let full = if development { 99.0 } else { 0.0 };
         Client {
             enabled,
@@ -122,7 +123,7 @@ impl Decoder {
         Some(path)
     }
 
-    /// The ports that no task gets: `22,80,8000-8100`.
+    /// Reads a list of ports and ranges such as `22,80,8000-8100`.
     fn reserved_ports(&mut self, block: Block<'_>) -> String {
         let text = block.text_or("reserved_ports", "");
         let port = |text: &str| text.trim().parse::<u16>().ok();
@@ -140,7 +141,7 @@ impl Decoder {
         text
     }
 
-    /// The cgroup above those of tasks.
+    /// Reads `cgroup_parent`, which must stay inside the cgroup hierarchy.
     fn cgroup_parent(&mut self, block: Block<'_>) -> String {
         let text = block.text_or("cgroup_parent", "");
         if Path::new(&text).components().any(|part| part == Component::ParentDir) {
@@ -150,7 +151,7 @@ impl Decoder {
         text
     }
 
-    /// The device whose addresses tasks get: its name, or a template that gives it.
+    /// Resolves `network_interface`, which is a name or a template.
     fn network_interface(&mut self, block: Block<'_>, text: &str, interfaces: &Interfaces) -> String {
         let name = address::expand(text, interfaces).and_then(|name| match name.trim() {
             "" if !text.is_empty() => Err(format!("{text:?} matches no network interface of this host")),
@@ -168,7 +169,7 @@ impl Decoder {
             text => text.to_owned(),
         };
         let bridge_name = text("bridge_network_name", "nomad");
-        // The kernel takes 15 bytes.
+        // Linux limits interface names to 15 bytes.
         let is_name = |letter: u8| letter.is_ascii_graphic() && !b"/:".contains(&letter);
         if bridge_name.len() > 15 || !bridge_name.bytes().all(is_name) || matches!(bridge_name.as_str(), "." | "..") {
             let sentence = format!(
@@ -202,7 +203,7 @@ impl Decoder {
     }
 }
 
-/// Whether a text is a range of addresses of a family, with room for more than the bridge itself.
+/// Returns whether `text` is a subnet of the given family with an address for more than the bridge itself.
 fn is_subnet(text: &str, ipv4: bool) -> bool {
     let Some((address, length)) = text.split_once('/') else { return false };
     match (address.parse::<IpAddr>(), length.parse::<u8>()) {

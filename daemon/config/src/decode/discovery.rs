@@ -1,16 +1,16 @@
-//! The `discovery` block, and the `template` block of a client.
+//! Decodes the `discovery` and `client.template` blocks.
 
 use nomadd_model::TemplateSettings;
 
 use super::*;
 
-/// The most recursors; a query may wait two seconds for each.
+/// The limit exists because a query may wait two seconds for each recursor.
 const MAX_RECURSORS: usize = 8;
 
 impl Decoder {
     pub(super) fn discovery(&mut self, top: Block<'_>) -> Discovery {
         let block = top.block("discovery");
-        // The default ports are those of a real Consul agent, so they are left to it.
+        // An external Consul agent needs the default ports for itself.
         let external_consul =
             top.block("consul").block("default").text("address").is_some_and(|address| !address.is_empty());
         let default = |port| (!external_consul).then(|| SocketAddr::from(([127, 0, 0, 1], port)));
@@ -78,7 +78,7 @@ impl Decoder {
         }
     }
 
-    /// A block with `min` and `max`. A default gives way to the other bound where only that one is set.
+    /// Reads a block with `min` and `max`. If only one is set, the other's default is clamped to it.
     fn wait_range(&mut self, parent: Block<'_>, key: &str, default: (Duration, Duration)) -> (Duration, Duration) {
         let block = parent.block(key);
         let min = block.duration("min", default.0.min(block.duration("max", default.1)));

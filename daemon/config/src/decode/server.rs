@@ -14,7 +14,7 @@ impl Decoder {
         self.one_of(scheduler, "scheduler_algorithm", &["binpack", "spread"]);
         let enabled = block.flag("enabled", false) || development;
         let join = self.join(block);
-        // A server that is told whom to join, and not how many form a new cluster, waits to be taken in.
+        // With join addresses and no `bootstrap_expect`, a server waits to join an existing cluster.
         let alone = i64::from(join.start.is_empty() && join.retry.is_empty());
         let bootstrap_expect = self.integer(block, "bootstrap_expect", alone, 0..=15).unsigned_abs();
         let max_priority = self.integer(block, "job_max_priority", 100, 100..=32_766);
@@ -26,7 +26,7 @@ impl Decoder {
             );
             1_000_000
         });
-        // Nomad's bound. With none a core would do nothing but look.
+        // The minimum is Nomad's. Zero would make the check a busy loop.
         let snapshot_interval = block.duration("raft_snapshot_interval", seconds(120));
         if snapshot_interval < Duration(5_000_000) {
             let sentence = format!("\"raft_snapshot_interval\" must be at least 5ms, not {snapshot_interval}");
@@ -85,7 +85,7 @@ impl Decoder {
         }
     }
 
-    /// `server_join`, and its keys as older files write them in the block around it.
+    /// Reads `server_join` and the deprecated keys of the same names in the enclosing block.
     pub(super) fn join(&mut self, block: Block<'_>) -> Join {
         let inner = block.block("server_join");
         let mut join = Join {
@@ -106,7 +106,7 @@ impl Decoder {
             );
         }
         for text in join.start.iter().chain(&join.retry).filter(|text| text.contains("provider=")) {
-            // What else is there may be the keys of an account.
+            // Only the provider is quoted, because the other arguments may be credentials.
             let provider = text.split_whitespace().find(|word| word.starts_with("provider=")).unwrap_or("provider=");
             self.error(
                 place_of(if join.start.is_empty() { "retry_join" } else { "start_join" }),

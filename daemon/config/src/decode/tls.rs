@@ -1,11 +1,11 @@
-//! The `tls` block and what `limits` says of callers.
+//! Decodes the `tls` and `limits` blocks.
 
 use nomadd_model::Duration;
 
 use super::{Block, Decoder, seconds};
 use crate::agent::{CIPHER_SUITES, Limits, Tls, TlsVersion};
 
-/// The longest handshake that anybody waits for.
+/// The upper bound of both handshake timeouts.
 const MAX_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(600);
 
 impl Decoder {
@@ -56,13 +56,13 @@ impl Decoder {
         TlsVersion::default()
     }
 
-    /// Names with commas between, as Nomad takes them.
+    /// Reads a comma-separated list of names, as in Nomad.
     fn cipher_suites(&mut self, block: Block<'_>) -> Vec<&'static str> {
         let text = block.text("tls_cipher_suites").unwrap_or_default();
         let mut suites = Vec::new();
         let mut unknown = Vec::new();
         for name in text.split(',').map(str::trim).filter(|name| !name.is_empty()) {
-            // Nomad leaves the hash of these two out of the name.
+            // Nomad omits the hash from the names of the two ChaCha20 suites.
             let full = if name.ends_with("_CHACHA20_POLY1305") { format!("{name}_SHA256") } else { name.to_owned() };
             match CIPHER_SUITES.iter().find(|known| **known == full) {
                 Some(known) => suites.push(*known),

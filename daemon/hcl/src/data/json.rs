@@ -28,7 +28,7 @@ pub(super) fn parse(file: &str, text: &str, numbers: Numbers) -> Result<BTreeMap
     }
 }
 
-/// The place at which brackets are nested too deeply for a parser that recurses.
+/// Returns the line and column at which nesting exceeds `MAX_DEPTH`, before a recursive parser sees the text.
 fn too_deep(text: &str) -> Option<(usize, usize)> {
     let (mut depth, mut line, mut column, mut in_text, mut escaped) = (0_usize, 1, 0, false, false);
     for c in text.chars() {
@@ -61,7 +61,7 @@ struct Reader<'a> {
 impl Reader<'_> {
     fn entry(&mut self) -> Entry {
         self.skip_separators();
-        let (line, column) = self.file.place((self.file.text.len() - self.rest.len()) as u32);
+        let (line, column) = self.file.position((self.file.text.len() - self.rest.len()) as u32);
         let node = if self.consume('{') {
             let mut block = BTreeMap::new();
             while !self.consume('}') {

@@ -1,4 +1,4 @@
-//! From the syntax tree to the entries of a data file.
+//! Converts the syntax tree to the entries of a data file.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ pub(super) struct Lower<'a> {
 
 impl Lower<'_> {
     pub fn place(&self, span: Span) -> Place {
-        let (line, column) = self.file.place(span.start);
+        let (line, column) = self.file.position(span.start);
         Place { file: self.file.name.to_owned(), line, column }
     }
 
@@ -95,7 +95,7 @@ fn set(entries: &mut Entries, key: &str, entry: Entry) -> Result<(), Problem> {
     }
 }
 
-/// Joins a block to its like: labelled ones by label, others as a list.
+/// Adds a block to earlier ones of its type. Labelled blocks are keyed by label, and others form a list.
 fn join(entries: &mut BTreeMap<String, Entry>, key: &str, entry: Entry, labelled: bool) {
     let Some(existing) = entries.get_mut(key) else {
         entries.insert(key.to_owned(), entry);

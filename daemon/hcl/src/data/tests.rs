@@ -1,4 +1,4 @@
-//! Data files as users write them, and their errors.
+//! Tests of data files and their errors.
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! Splits a file that is known to parse into tokens, comments and line ends included.
 
-/// How a file is read, which decides where blanks have a meaning.
+/// The file's syntax, which determines where spaces are significant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Syntax {
     /// HCL2 whose `${…}` hold expressions.
@@ -19,7 +19,7 @@ pub(super) enum Kind {
     Symbol,
     /// A quote or the start of a heredoc.
     TextStart,
-    /// What stands in a string or heredoc outside of sequences.
+    /// The literal part of a string or heredoc, outside template sequences.
     Text,
     TextEnd,
     /// `${` or `%{`, with a `~` if it has one.
@@ -130,7 +130,8 @@ impl<'a> Lexer<'a> {
         }
     }
 
-    /// Reads code up to the end of the file, or of the sequence that it stands in. The parser has bounded the recursion.
+    /// Reads code up to the end of the file or of the enclosing template sequence. The parser has already bounded the
+    /// nesting.
     fn code(&mut self, in_sequence: bool) {
         let is_hcl1 = self.syntax == Syntax::Hcl1;
         let mut braces = 0_usize;
@@ -217,7 +218,7 @@ impl<'a> Lexer<'a> {
     }
 }
 
-/// Whether a sequence is a name such as `${attr.kernel.name}`, which reaches the job with its blanks.
+/// Whether a sequence is a name such as `${attr.kernel.name}`, which is copied into the job with its spaces.
 fn is_runtime_variable(sequence: &[Token<'_>]) -> bool {
     let [start, root, next, ..] = sequence else { return false };
     let is_name = root.kind == Kind::Word && (next.is(".") || next.is("[") || next.kind == Kind::SequenceEnd);

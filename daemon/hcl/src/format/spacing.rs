@@ -1,4 +1,4 @@
-//! Where one blank stands between two tokens of a line.
+//! Decides which adjacent tokens are separated by a space.
 
 use super::lexer::{Kind, Syntax, Token};
 
@@ -18,7 +18,7 @@ pub(super) fn join(tokens: &[Token<'_>], syntax: Syntax) -> String {
     text
 }
 
-/// Whether a blank follows `token`. The first rule that applies decides.
+/// Returns whether a space follows `token`. The first matching rule wins.
 fn is_separated(before: Option<&Token<'_>>, token: &Token<'_>, next: &Token<'_>, syntax: Syntax) -> bool {
     let is_word = token.kind == Kind::Word;
     if matches!(token.kind, Kind::TextStart | Kind::Text) || matches!(next.kind, Kind::Text | Kind::TextEnd) {

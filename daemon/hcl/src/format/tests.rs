@@ -1,4 +1,4 @@
-//! The layout of each kind of construct.
+//! Tests of the layout of each construct.
 
 use super::format;
 

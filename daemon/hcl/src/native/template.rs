@@ -1,7 +1,8 @@
-//! Templates: which white space the strip markers (`~`) and an indented heredoc take away.
+//! Converts templates, removing whitespace for strip markers (`~`) and indented heredocs.
 //!
-//! Both work on the pieces that the language's own scanner sees: in a heredoc every line is a piece of its own, so a
-//! strip marker reaches to the end of its line, and a line whose beginning was stripped is not a line for the indent.
+//! Both follow the tokens of HCL's reference scanner, in which each line of a heredoc is a separate token. A strip
+//! marker therefore acts only up to the end of its line, and a line whose start was stripped does not count for the
+//! common indent.
 
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ pub(super) enum Form {
     IndentedHeredoc,
 }
 
-/// A template, flat.
+/// An element of a flattened template.
 enum Piece<'e> {
     Text(String),
     Value(&'e Interpolation, Option<std::ops::Range<usize>>),
@@ -67,7 +68,7 @@ impl Lower<'_> {
         for element in template {
             match element {
                 Element::Literal(text) if form == Form::Quoted => pieces.push(Piece::Text(text.as_str().to_owned())),
-                // The text as it is in the file: the parser has already taken an indent away, in its own way.
+                // Use the source text, because hcl-rs has already removed the indent by different rules.
                 Element::Literal(text) => {
                     let raw = self.slice(text.span()).replace("$${", "${").replace("%%{", "%{");
                     pieces.extend(raw.split_inclusive('\n').map(|line| Piece::Text(line.to_owned())));
@@ -93,7 +94,7 @@ impl Lower<'_> {
         }
     }
 
-    /// A bare name in `${ }` that only the client knows keeps the text between the braces as it was written.
+    /// Converts an interpolation. A runtime variable keeps the text between its braces verbatim, for the client.
     fn interpolated(
         &self,
         value: &Interpolation,
@@ -163,7 +164,7 @@ fn strip(pieces: &mut [Piece<'_>]) {
     }
 }
 
-/// Takes the indent that all lines have in common from each of them.
+/// Removes the indent that all lines share.
 fn unindent(pieces: &mut [Piece<'_>]) {
     let blanks = |text: &str| text[..text.len() - text.trim_start().len()].graphemes(true).count();
     let mut least = usize::MAX;

@@ -1,4 +1,4 @@
-//! Values of arguments → the API's types.
+//! Converts argument values to the API's types.
 
 use nomadd_model::value::Duration;
 use serde_json::{Map, Value as Json};
@@ -15,7 +15,7 @@ impl Decoder<'_, '_> {
         Problem::new(self.inside_quotes(expression.span), "Unsuitable value type", format!("Unsuitable value: {need}"))
     }
 
-    /// A quoted text is named by what is between its quotes.
+    /// Narrows the span of a quoted string to its contents.
     pub(super) fn inside_quotes(&self, span: Span) -> Span {
         let text = self.file.slice(span);
         if text.len() > 2 && text.starts_with('"') && text.ends_with('"') {
@@ -111,7 +111,7 @@ impl Decoder<'_, '_> {
     }
 }
 
-/// The place of one element, where the list is written out.
+/// Returns the expression of one element if the list is a literal, so that an error can point at it.
 fn element(expression: &Expression, index: usize) -> &Expression {
     match &expression.kind {
         tree::Kind::List(items) => items.get(index).unwrap_or(expression),

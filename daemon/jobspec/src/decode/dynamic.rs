@@ -1,4 +1,4 @@
-//! Dynamic blocks: their parts, and the rounds that each of them makes.
+//! Parses dynamic blocks and computes their iterations.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::source::Span;
 use crate::tree::{self, Block, Body, Expression, Item, Label};
 use crate::value::Value;
 
-/// The name that one made block brings into scope.
+/// The iterator variable of one generated block.
 pub(super) type Iteration = [(Arc<str>, Value); 1];
 
 /// The parts of a dynamic block.
@@ -98,7 +98,7 @@ impl<'t> DynamicForm<'t> {
         })
     }
 
-    /// The names that each made block brings into scope.
+    /// Evaluates `for_each` into one iterator variable per generated block.
     pub(super) fn iterations(&self, evaluator: &Evaluator<'_>, scope: &Scope<'_>) -> ParseResult<Vec<Iteration>> {
         let value = evaluator.evaluate(self.for_each, scope)?;
         let Some(pairs) = value.pairs() else {

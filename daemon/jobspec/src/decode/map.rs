@@ -1,4 +1,4 @@
-//! Blocks in which any name may stand: maps of texts, of lists, and the free ones (`config`).
+//! Decodes blocks with user-defined keys: maps of strings, maps of lists, and schemaless blocks such as `config`.
 
 use serde_json::{Map, Value as Json};
 
@@ -34,7 +34,7 @@ impl Decoder<'_, '_> {
         map
     }
 
-    /// Goes through the arguments of a block in which any name may stand, but no block.
+    /// Visits the arguments of a block that allows any name but no nested blocks.
     pub(super) fn map_items(
         &mut self,
         body: &Body,
@@ -48,7 +48,7 @@ impl Decoder<'_, '_> {
             match item {
                 Item::Attribute(attribute) => match self.evaluator.evaluate(&attribute.value, scope) {
                     Ok(Value::Null) => {}
-                    // A name gives its value for nothing, but here it is copied.
+                    // Evaluating a reference is free, but its value is copied here, so it is charged.
                     Ok(value) => match self.evaluator.charge(attribute.span, value.size()) {
                         Ok(()) => each(self, attribute, value),
                         Err(problem) => self.report(problem),
@@ -63,7 +63,8 @@ impl Decoder<'_, '_> {
         }
     }
 
-    /// A block without a schema. Blocks become lists, labels levels, and an object that is written out is a block too.
+    /// Decodes a block without a schema. Nested blocks become lists, labels become levels, and an object literal counts
+    /// as a block.
     pub(super) fn free(&mut self, body: &Body, scope: &Scope<'_>) -> Map<String, Json> {
         let mut map = Map::new();
         for item in &body.items {

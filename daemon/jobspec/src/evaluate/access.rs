@@ -1,4 +1,4 @@
-//! Names, and what is taken out of values: attributes, elements, splats.
+//! Evaluates references and traversals: attributes, indexes and splats.
 
 use std::sync::Arc;
 
@@ -106,7 +106,7 @@ impl Evaluator<'_> {
         }
     }
 
-    /// Forgets what locals failed on, so that `try` and `can` leave no trace.
+    /// Discards errors from locals, so that `try` and `can` have no side effects.
     pub fn undo_local_problems(&self, count: usize) {
         let mut problems = self.local_problems.borrow_mut();
         if problems.len() > count {

@@ -1,4 +1,4 @@
-//! `for` expressions and templates.
+//! Evaluates `for` expressions and templates.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -10,7 +10,7 @@ use crate::source::Span;
 use crate::tree::{Expression, For, Part, TemplateFor};
 use crate::value::{SIZE_LIMIT, Value};
 
-/// The names that one round of a loop brings into scope.
+/// The variables of one iteration.
 type Iteration = Vec<(Arc<str>, Value)>;
 
 impl Evaluator<'_> {
@@ -63,7 +63,7 @@ impl Evaluator<'_> {
         })
     }
 
-    /// The names that each round of a loop brings.
+    /// Returns the variables of each iteration.
     pub(super) fn iterate(
         &self,
         collection: &Expression,

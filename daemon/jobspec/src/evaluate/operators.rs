@@ -1,4 +1,4 @@
-//! Operators and conditions.
+//! Evaluates operators and conditionals.
 
 use super::{Evaluator, Scope};
 use crate::diagnostic::{ParseResult, Problem};
@@ -106,7 +106,8 @@ impl Evaluator<'_> {
         };
         let (chosen, other) = if holds { (yes, no) } else { (no, yes) };
         let value = self.evaluate(chosen, scope)?;
-        // Both sides have one type: a number beside a string is a string. What the other side fails on is of no interest.
+        // Both branches have one type, so a number is converted if the other branch is a string. Errors in the other
+        // branch are ignored.
         if let (Value::Number(_) | Value::Bool(_), Kind::Text(_) | Kind::Template(_)) = (&value, &other.kind)
             && let Some(text) = value.to_text()
         {

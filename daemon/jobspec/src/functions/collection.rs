@@ -88,7 +88,7 @@ fn contains(a: &Arguments<'_>) -> FunctionResult {
     Ok(Value::Bool(a.list(0)?.items.iter().any(|item| item.equals(wanted))))
 }
 
-/// The first of each value, in order. Sorted for the search, so that long lists stay cheap.
+/// Keeps the first occurrence of each value. The search uses a sorted copy, so that long lists stay cheap.
 fn distinct(a: &Arguments<'_>) -> FunctionResult {
     let list = a.list(0)?;
     let mut order: Vec<usize> = (0..list.items.len()).collect();
@@ -127,7 +127,7 @@ fn index(a: &Arguments<'_>) -> FunctionResult {
         .map_err(|problem| FunctionError::Call(problem.detail.trim_end_matches('.').to_owned()))
 }
 
-/// The kind of list that the keys and the values of a map are.
+/// Returns the list kind for the keys or values of a map.
 fn kind_of_parts(map: MapKind) -> ListKind {
     match map {
         MapKind::Object => ListKind::Tuple,
@@ -185,7 +185,7 @@ fn merge(a: &Arguments<'_>) -> FunctionResult {
     Ok(Value::map(kind, all))
 }
 
-/// More values than this are refused, as in Nomad.
+/// Nomad's limit on the result of `range`.
 const MAX_RANGE_ITEMS: usize = 1_024;
 
 fn range(a: &Arguments<'_>) -> FunctionResult {

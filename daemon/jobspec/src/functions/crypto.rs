@@ -1,4 +1,4 @@
-//! Hashes, UUIDs and `rsadecrypt`. What elsewhere is random comes from the caller's seed.
+//! Hashes, UUIDs and `rsadecrypt`. Random values are derived from the caller's seed.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -29,7 +29,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Sixteen bytes that nobody can foresee who does not know the seed.
+/// Returns sixteen bytes that are unpredictable without the seed.
 fn random(a: &Arguments<'_>) -> [u8; 16] {
     let mut digest = Sha256::new();
     digest.update(b"nomadd-jobspec");
@@ -90,7 +90,7 @@ fn bcrypt(a: &Arguments<'_>) -> FunctionResult {
     let Some(cost) = u32::try_from(cost).ok().filter(|cost| (4..=31).contains(cost)) else {
         return Err(FunctionError::Argument(1, format!("the cost is {cost}, but must be between 4 and 31")));
     };
-    // A cost of 10 takes about 50 ms: what would take minutes is refused.
+    // A cost of 10 takes about 50 ms. The budget rejects costs that would take minutes.
     a.spend(1 << (cost + 14).min(63))?;
     let parts = bcrypt::hash_with_salt(text.as_bytes(), cost, random(a))
         .map_err(|error| FunctionError::Call(error.to_string()))?;

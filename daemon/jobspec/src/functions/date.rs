@@ -1,4 +1,4 @@
-//! Functions on times as RFC 3339 text.
+//! Functions on RFC 3339 timestamps.
 
 use jiff::SignedDuration;
 use jiff::civil::DateTime;
@@ -13,7 +13,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
     Function { name: "timeadd", parameters: &["timestamp", "duration"], run: timeadd },
 ];
 
-/// A time as it was written: what the clock shows, and its offset from UTC in seconds.
+/// A wall-clock time and its offset from UTC in seconds.
 struct LocalTime {
     clock: DateTime,
     offset: i32,
@@ -62,7 +62,7 @@ const MONTHS: [&str; 12] = [
 ];
 const DAYS: [&str; 7] = ["Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday"];
 
-/// Letters stand for parts of the time by how often they occur, quoted text and everything else for itself.
+/// A run of one letter selects a part of the time and its width. Quoted text and other characters are literal.
 fn formatdate(a: &Arguments<'_>) -> FunctionResult {
     let (format, time) = (a.text(0)?, time(a, 1)?);
     let mut out = String::new();

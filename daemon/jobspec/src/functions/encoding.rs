@@ -35,7 +35,7 @@ fn base64decode(a: &Arguments<'_>) -> FunctionResult {
 
 fn jsondecode(a: &Arguments<'_>) -> FunctionResult {
     let text = a.text(0)?;
-    // A value takes much more room than the two letters that it may be written with.
+    // A decoded value takes much more memory than the two bytes that may encode it.
     let values = text.bytes().filter(|byte| matches!(byte, b',' | b'[' | b'{')).count();
     a.spend(128 * values as u64)?;
     let node = json::read(&text)

@@ -1,4 +1,4 @@
-//! Functions on files and paths. The caller lends the files; where it lends none (the server), all of these are refused.
+//! Functions on files and paths. The caller provides file access; without it, as on the server, they all fail.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -25,7 +25,7 @@ fn files<'a>(a: &Arguments<'a>) -> Result<&'a dyn Files, FunctionError> {
     })
 }
 
-/// A path with `~` replaced by the home folder.
+/// Replaces a leading `~` with the home directory.
 fn expanded(a: &Arguments<'_>, path: &str) -> Result<String, FunctionError> {
     let Some(rest) = path.strip_prefix('~').filter(|rest| rest.is_empty() || rest.starts_with('/')) else {
         return Ok(path.to_owned());
@@ -34,7 +34,7 @@ fn expanded(a: &Arguments<'_>, path: &str) -> Result<String, FunctionError> {
     Ok(format!("{}{rest}", home.trim_end_matches('/')))
 }
 
-/// A path from the root on.
+/// Makes a path absolute.
 fn absolute(files: &dyn Files, path: &str) -> String {
     if path.starts_with('/') { clean(path) } else { clean(&format!("{}/{path}", files.current())) }
 }
@@ -105,7 +105,7 @@ fn dirname(a: &Arguments<'_>) -> FunctionResult {
     }))
 }
 
-/// A path without empty, `.` and `..` steps, as far as words alone can tell.
+/// Removes empty, `.` and `..` components lexically.
 fn clean(path: &str) -> String {
     let rooted = path.starts_with('/');
     let mut steps: Vec<&str> = Vec::new();
@@ -140,7 +140,7 @@ fn fileset(a: &Arguments<'_>) -> FunctionResult {
     Ok(Value::list(ListKind::Set, found.collect()))
 }
 
-/// `*` and `?` within a step, `**` over steps, `[…]` and `{a,b}`.
+/// Compiles a glob: `*` and `?` within a path component, `**` across components, `[…]` and `{a,b}`.
 fn glob(pattern: &str) -> Option<Regex> {
     if pattern.len() > 1_024 {
         return None;

@@ -165,7 +165,7 @@ fn pad(verb: &Verb, text: &str, number: bool, out: &mut String) {
     }
 }
 
-/// One value by one verb; `None` for a verb that does not exist.
+/// Formats one value. The error is `None` for an unknown verb.
 fn one(verb: &Verb, letter: char, value: &Value) -> Result<String, Option<String>> {
     let number = || {
         value.to_number().ok_or_else(|| {

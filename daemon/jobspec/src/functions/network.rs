@@ -41,7 +41,7 @@ impl Net {
         if self.bits == 32 { IpAddr::V4(Ipv4Addr::from(number as u32)) } else { IpAddr::V6(Ipv6Addr::from(number)) }
     }
 
-    /// The prefix of a part of this network.
+    /// Returns the prefix length of a subnet with `newbits` more bits.
     fn extended(&self, newbits: i64, index: usize) -> Result<u32, FunctionError> {
         let prefix = u32::try_from(newbits).ok().and_then(|newbits| self.prefix.checked_add(newbits));
         prefix.filter(|prefix| *prefix <= self.bits).ok_or_else(|| {
@@ -51,7 +51,7 @@ impl Net {
         })
     }
 
-    /// How many bits there are behind a prefix, as a count; none for all of IPv6.
+    /// Returns the number of addresses after a prefix of `bits`, or `None` if that overflows, as for all of IPv6.
     fn count(&self, bits: u32) -> Option<u128> {
         1_u128.checked_shl(bits)
     }
@@ -108,7 +108,7 @@ fn cidrsubnets(a: &Arguments<'_>) -> FunctionResult {
         }
         let prefix = net.extended(newbits, index)?;
         let size = net.count(net.bits - prefix).ok_or("the network is too large")?;
-        // The next place that such a network can begin at.
+        // Find the next address that is aligned for a subnet of this size.
         let full = || {
             FunctionError::Argument(
                 index,

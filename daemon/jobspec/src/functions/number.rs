@@ -55,7 +55,7 @@ fn signum(a: &Arguments<'_>) -> FunctionResult {
     })))
 }
 
-/// Digits above 9 are letters; above base 36 the small letters come before the large ones.
+/// Digits above 9 are letters. Above base 36, lower case comes before upper case.
 fn parseint(a: &Arguments<'_>) -> FunctionResult {
     let (text, base) = (a.text(0)?, a.integer(1)?);
     if !(2..=62).contains(&base) {

@@ -1,4 +1,4 @@
-//! Functions on texts. Lengths and offsets count what a reader sees as one character.
+//! Functions on strings. Lengths and offsets count grapheme clusters.
 
 use regex::RegexBuilder;
 use unicode_segmentation::UnicodeSegmentation as _;
@@ -35,7 +35,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
     Function { name: "upper", parameters: &["str"], run: |a| Ok(Value::text(a.text(0)?.to_uppercase())) },
 ];
 
-/// Refuses a result that would be too large before it is made.
+/// Rejects an oversized result before it is allocated.
 pub(super) fn bounded(a: &Arguments<'_>, bytes: u64) -> Result<(), FunctionError> {
     if bytes > SIZE_LIMIT {
         return Err(FunctionError::Call(format!("the result would be larger than {} MiB", SIZE_LIMIT >> 20)));
@@ -80,7 +80,7 @@ fn regex_replace(a: &Arguments<'_>) -> FunctionResult {
     if pattern.len() > 4_096 {
         return Err(FunctionError::Argument(1, "a regular expression may have 4096 bytes".to_owned()));
     }
-    // Few letters may take long to compile.
+    // Even a short pattern may be slow to compile.
     a.spend(1 << 16)?;
     let regex = RegexBuilder::new(&pattern).size_limit(1 << 20).dfa_size_limit(1 << 20).nest_limit(50).build();
     let regex = regex.map_err(|error| {
@@ -88,7 +88,8 @@ fn regex_replace(a: &Arguments<'_>) -> FunctionResult {
         let reason = text.lines().last().unwrap_or_default().trim_start_matches("error: ");
         FunctionError::Argument(1, format!("invalid regular expression {pattern:?}: {reason}"))
     })?;
-    // A match costs about pattern times text; each one can bring every group, which is at most the text.
+    // Matching costs about pattern length times text length. Each match can capture every group, at most the whole
+    // text.
     a.spend((text.len() as u64).saturating_mul(1 + pattern.len() as u64 / 8))?;
     let mut out = String::new();
     let mut after = 0;
@@ -97,7 +98,7 @@ fn regex_replace(a: &Arguments<'_>) -> FunctionResult {
         out.push_str(&text[after..whole.start()]);
         found.expand(&to, &mut out);
         after = whole.end();
-        // The next one may be found only after a look at all that is left.
+        // Finding the next match may scan all of the remaining text.
         a.spend((to.len() + 16 + (text.len() - after) / 64) as u64)?;
         if out.len() as u64 > SIZE_LIMIT {
             return Err(FunctionError::Call(format!("the result would be larger than {} MiB", SIZE_LIMIT >> 20)));

@@ -1,4 +1,5 @@
-//! `yamldecode` and `yamlencode`. Aliases are resolved against the budget, so that a small text cannot name a huge value.
+//! `yamldecode` and `yamlencode`. Aliases are charged to the budget, so that a small document cannot expand to a huge
+//! value.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -155,7 +156,7 @@ fn write(value: &Value, indent: usize, place: Place, out: &mut String) {
     let space = if place == Place::Start { "" } else { " " };
     match value {
         Value::List(list) if !list.items.is_empty() => {
-            // Lists stand below their key at the key's own indent; in a list the first dash follows on the same line.
+            // A list starts below its key at the key's indent. Within a list, the first dash follows on the same line.
             let indent = if place == Place::Key { indent.saturating_sub(2) } else { indent };
             for (index, item) in list.items.iter().enumerate() {
                 match (index, place) {

@@ -1,4 +1,4 @@
-//! Service mesh blocks: they parse, and are refused when the job is registered.
+//! The schema of service mesh blocks. They parse, but are rejected at registration.
 
 use super::service::IDENTITY;
 use super::task::{LOGS, RESOURCES, VOLUME_MOUNT};

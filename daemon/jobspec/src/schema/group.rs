@@ -1,4 +1,4 @@
-//! The group and its blocks, networks included.
+//! The schema of the `group` block and its nested blocks.
 
 use super::job::{AFFINITY, CONSTRAINT, DEPENDS_ON, MIGRATE, RESCHEDULE, SPREAD, UPDATE};
 use super::service::SERVICE;

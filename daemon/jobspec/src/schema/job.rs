@@ -1,4 +1,4 @@
-//! The file, the job, and the blocks that stand in it (or in the groups below).
+//! The schema of the file, the `job` block and the blocks that a job or group may contain.
 
 use super::group::GROUP;
 use super::task::{SECRET, TASK, VAULT};
@@ -6,7 +6,7 @@ use super::{
     Schema, bool, duration, free, integer, labelled, many, map_block, one, schema, text, text_map, texts, unsigned,
 };
 
-/// The top level of a file. What variables and locals contain is looked at before the job is decoded.
+/// The top level of a file. Variables and locals are read before the job is decoded.
 pub(crate) static FILE: Schema =
     schema(&[], &[one("job", "Job", &JOB), many("variable", "", &VARIABLE), free("variables", ""), free("locals", "")]);
 

@@ -1,4 +1,4 @@
-//! Services, checks and identities.
+//! The schema of services, checks and identities.
 
 use super::connect::CONNECT;
 use super::{Schema, bool, duration, integer, list_map_block, many, map_block, one, schema, text, text_map, texts};

@@ -1,4 +1,4 @@
-//! The task and its blocks.
+//! The schema of the `task` block and its nested blocks.
 
 use super::group::{CONSUL, NETWORK, RESTART, TASK_SCALING};
 use super::job::{AFFINITY, CONSTRAINT};

@@ -1,9 +1,9 @@
-//! What people read when a job file is wrong.
+//! Tests of the error messages for invalid job files.
 
 use super::job;
 use crate::{Fault, Source, locate};
 
-/// The whole text of the errors of a file.
+/// Asserts the full error output for a file.
 fn check(text: &str, expected: &str) {
     let errors = job(text).map(|parsed| parsed.job).expect_err(text);
     assert_eq!(errors.to_string(), expected.trim_matches('\n'), "for:\n{text}");
@@ -245,7 +245,7 @@ fn headlines_are_nomads_lines() {
     assert_eq!(errors.headlines(), expected);
 }
 
-/// Line and column of what is wrong with a task.
+/// Returns the line and column to which a task's error is mapped.
 fn place(text: &str, group: &str, task: &str, path: &[&str]) -> Option<(usize, usize)> {
     let fault = Fault { group, task, path: path.to_vec(), text: "it is wrong" };
     let errors = locate(Source { name: "test.hcl", text }, &[fault]);
@@ -259,7 +259,7 @@ fn task_errors_are_mapped_to_their_position() {
         ("a", "t", &["driver"][..], Some((4, 7))),
         ("b", "t", &["config", "comand"], Some((10, 9))),
         ("b", "t", &["config", "auth", "user"], Some((12, 11))),
-        // What is not there is missing in the block around it; which of several is meant is not known.
+        // A missing or ambiguous key maps to its enclosing block.
         ("b", "t", &["config", "command"], Some((9, 7))),
         ("b", "t", &["config", "mount", "source"], Some((9, 7))),
         ("a", "t", &["config", "command"], Some((3, 5))),

@@ -1,4 +1,4 @@
-//! What each function answers.
+//! Tests of each function's results and errors.
 
 use std::collections::BTreeSet;
 
@@ -229,7 +229,7 @@ fn hashes_and_ids() {
 #[test]
 fn rsadecrypt_undoes_pkcs1_padding() {
     use num_bigint::BigUint;
-    // Textbook: padding around the message, then the public exponent by hand.
+    // Textbook RSA: pad the message, then apply the public exponent.
     let (modulus, public, pem) = super::robust::small_rsa_key();
     let mut padded = vec![0, 2];
     padded.extend(std::iter::repeat_n(7, 64 - 3 - 2));

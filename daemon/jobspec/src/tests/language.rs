@@ -1,4 +1,4 @@
-//! Expressions, templates, variables, locals, dynamic blocks, and both other syntaxes.
+//! Tests of expressions, templates, variables, locals, dynamic blocks, HCL1 and JSON.
 
 use serde_json::{Value as Json, json};
 

@@ -69,7 +69,7 @@ fn small_files_cannot_compute_enormous_values() {
         let lines: String = (1..90).map(|n| format!("  a{n} = {}\n", next(n - 1))).collect();
         format!("locals {{\n  a0 = {first}\n{lines}}}\njob \"j\" {{\n  name = jsonencode(local.a89)\n}}\n")
     };
-    // Fractions of neighbours in Fibonacci's row have the most quotients in common.
+    // Ratios of consecutive Fibonacci numbers share the most continued-fraction terms.
     let (mut small, mut large) = (BigUint::from(1_u8), BigUint::from(1_u8));
     for _ in 0..11_000 {
         small += &large;
@@ -169,7 +169,7 @@ pub(super) fn small_rsa_key() -> (BigUint, BigUint, String) {
     (modulus, public, format!("-----BEGIN RSA PRIVATE KEY-----\n{text}\n-----END RSA PRIVATE KEY-----\n"))
 }
 
-/// Files to begin from: those of the corpus where it is at hand, and a few that use everything.
+/// Returns the files to mutate: the corpus if it is available, and a few that use every feature.
 fn seeds() -> Vec<String> {
     fn walk(dir: &Path, out: &mut Vec<String>) {
         for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {

@@ -1,4 +1,4 @@
-//! What `.Name` means on each kind of value: a field, a key or a method.
+//! Resolves `.Name` on each kind of value, as a field, key or method.
 
 use std::collections::BTreeMap;
 

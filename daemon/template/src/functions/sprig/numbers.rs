@@ -1,4 +1,4 @@
-//! sprig's arithmetic. It converts its operands, and what is no number counts as 0.
+//! sprig's arithmetic. It converts its operands, and a non-numeric one counts as 0.
 
 use super::random_below;
 use crate::error::{CallResult, fail};
