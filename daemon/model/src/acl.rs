@@ -49,7 +49,7 @@ noun! {
         pub name: Text = "Name",
     }
 
-    /// A role of a token. The ID is stored; the name is for people.
+    /// A role of a token. The ID is stored; the name is for display.
     pub struct AclRoleLink {
         pub id: ObjectId = "ID",
         pub name: Text = "Name",
@@ -87,7 +87,7 @@ noun! {
         pub bootstrap_secret: Redacted<String> = "BootstrapSecret",
     }
 
-    /// The workload that an identity stands for.
+    /// The workload that an identity represents.
     pub struct Workload {
         pub namespace: Text = "Namespace",
         /// The parent's ID for periodic and dispatched jobs.
@@ -99,7 +99,7 @@ noun! {
 
     /// What a token or a workload identity resolves to. It holds no secret. The default grants nothing.
     pub struct Grant {
-        /// Why the secret is refused. Then nothing is granted.
+        /// The reason that the secret is rejected, in which case nothing is granted.
         pub refusal: Option<TokenRefusal> = "Refusal",
         /// The token's accessor, [`ANONYMOUS`], or empty for a workload.
         pub accessor_id: Text = "AccessorID",
@@ -129,7 +129,7 @@ words! {
 }
 
 impl TokenRefusal {
-    /// The body of the 403, which begins with Nomad's words.
+    /// The body of the 403 response, which starts with Nomad's message.
     pub const fn message(self) -> &'static str {
         match self {
             Self::NotFound => "Permission denied: ACL token not found",
@@ -151,7 +151,7 @@ impl AclToken {
         self.kind == Self::MANAGEMENT
     }
 
-    /// Whether its time is over.
+    /// Whether the token has expired.
     pub fn is_expired(&self, now: Time) -> bool {
         self.expiration_time.is_some_and(|time| time <= now)
     }
@@ -169,12 +169,12 @@ impl JobAcl {
 }
 
 impl Grant {
-    /// The grant of a secret that is refused.
+    /// The empty grant of a rejected secret.
     pub fn refused(refusal: TokenRefusal) -> Self {
         Self { refusal: Some(refusal), ..Self::default() }
     }
 
-    /// Why the grant does not hold at this time, if it does not.
+    /// The reason that the grant is invalid at this time, if it is.
     pub fn refusal_at(&self, now: Time) -> Option<TokenRefusal> {
         self.refusal.or_else(|| self.expires_at.filter(|time| *time <= now).map(|_| TokenRefusal::Expired))
     }

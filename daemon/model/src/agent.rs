@@ -1,4 +1,4 @@
-//! Answers about agents, servers and the operator's settings.
+//! API types for agents, servers and cluster-wide settings.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ noun! {
         pub server_region: String = "ServerRegion",
     }
 
-    /// An agent's own view of itself.
+    /// The response of `/v1/agent/self`.
     pub struct AgentSelf {
         pub config: Map<String, Value> = "config",
         pub member: AgentMember = "member",
@@ -38,13 +38,13 @@ noun! {
         pub tags: BTreeMap<String, String> = "Tags",
     }
 
-    /// How an agent is.
+    /// The response of `/v1/agent/health`.
     pub struct AgentHealthResponse {
         pub client: Option<AgentHealth> = "client" [omit],
         pub server: Option<AgentHealth> = "server" [omit],
     }
 
-    /// How one half of an agent is.
+    /// The health of an agent's server or client.
     pub struct AgentHealth {
         pub message: String = "message",
         pub ok: bool = "ok",
@@ -66,7 +66,7 @@ noun! {
         pub servers: Vec<RaftServer> = "Servers",
     }
 
-    /// How the scheduler works, cluster-wide.
+    /// The cluster-wide scheduler configuration.
     pub struct SchedulerConfiguration {
         pub create_index: u64 = "CreateIndex",
         pub memory_oversubscription_enabled: bool = "MemoryOversubscriptionEnabled",
@@ -78,7 +78,7 @@ noun! {
         pub scheduler_algorithm: String = "SchedulerAlgorithm",
     }
 
-    /// Which schedulers may preempt.
+    /// The schedulers for which preemption is enabled.
     pub struct PreemptionConfig {
         pub batch_scheduler_enabled: bool = "BatchSchedulerEnabled",
         pub service_scheduler_enabled: bool = "ServiceSchedulerEnabled",
@@ -86,12 +86,12 @@ noun! {
         pub system_scheduler_enabled: bool = "SystemSchedulerEnabled",
     }
 
-    /// The scheduler configuration.
+    /// The response to reading the scheduler configuration.
     pub struct SchedulerConfigurationResponse {
         pub scheduler_config: Option<SchedulerConfiguration> = "SchedulerConfig",
     }
 
-    /// Whether the scheduler configuration was set.
+    /// The response to setting the scheduler configuration.
     pub struct SchedulerSetConfigurationResponse {
         pub updated: bool = "Updated",
     }
@@ -112,7 +112,7 @@ noun! {
         pub vault_configuration: Option<NamespaceVaultConfiguration> = "VaultConfiguration",
     }
 
-    /// What jobs of a namespace may use.
+    /// The drivers and network modes that a namespace allows.
     pub struct NamespaceCapabilities {
         pub disabled_network_modes: Vec<String> = "DisabledNetworkModes",
         pub disabled_task_drivers: Vec<String> = "DisabledTaskDrivers",
@@ -120,29 +120,29 @@ noun! {
         pub enabled_task_drivers: Vec<String> = "EnabledTaskDrivers",
     }
 
-    /// Which node pools a namespace uses.
+    /// The node pools that a namespace allows.
     pub struct NamespaceNodePoolConfiguration {
-        /// Absent: every pool; empty: only the default one.
+        /// Absent allows every pool. Empty allows only the default one.
         pub allowed: Option<Vec<String>> = "Allowed",
         pub default: String = "Default",
         pub denied: Vec<String> = "Denied",
     }
 
-    /// Which Vault clusters a namespace uses.
+    /// The Vault clusters that a namespace allows.
     pub struct NamespaceVaultConfiguration {
         pub allowed: Vec<String> = "Allowed",
         pub default: String = "Default",
         pub denied: Vec<String> = "Denied",
     }
 
-    /// Which Consul clusters a namespace uses.
+    /// The Consul clusters that a namespace allows.
     pub struct NamespaceConsulConfiguration {
         pub allowed: Vec<String> = "Allowed",
         pub default: String = "Default",
         pub denied: Vec<String> = "Denied",
     }
 
-    /// A set of nodes that jobs ask for by name.
+    /// A named set of nodes that jobs can target.
     pub struct NodePool {
         pub create_index: u64 = "CreateIndex",
         pub description: String = "Description",
@@ -159,7 +159,7 @@ noun! {
         pub scheduler_algorithm: String = "SchedulerAlgorithm",
     }
 
-    /// A root key, without the key.
+    /// The metadata of a root key.
     pub struct RootKeyMeta {
         pub algorithm: String = "Algorithm",
         pub create_index: u64 = "CreateIndex",
@@ -186,7 +186,7 @@ noun! {
         pub value: f64 = "Value",
     }
 
-    /// Points.
+    /// A series of points.
     pub struct PointValue {
         pub name: String = "Name",
         pub points: Vec<f64> = "Points",

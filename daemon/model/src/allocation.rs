@@ -1,10 +1,11 @@
-//! Allocations: a group of a job placed on a node.
+//! Allocations: instances of a task group placed on nodes.
 //!
-//! The job is referred to by id and version and joined when the API answers (`AllocationView`).
+//! An allocation refers to its job by ID and version. The API joins the two in its responses.
 
 use std::sync::Arc;
 
 use crate::deployment::AllocDeploymentStatus;
+use crate::enums::{ClientStatus, DesiredStatus, TaskEventKind};
 use crate::job::Job;
 use crate::metric::AllocationMetric;
 use crate::noun;
@@ -13,10 +14,9 @@ use crate::small_map::SmallMap;
 use crate::spec::DNSConfig;
 use crate::task_state::{TaskEvent, TaskState};
 use crate::value::{AllocationId, DeploymentId, Duration, EvaluationId, NodeId, Text, Time};
-use crate::word::{ClientStatus, DesiredStatus, TaskEventKind};
 
-/// How clients describe an allocation that they ended because its job's `max_run_duration` was over. Its status is `complete`, as in
-/// Nomad.
+/// The client description of an allocation that was stopped for exceeding `max_run_duration`. Its status is `complete`,
+/// as in Nomad.
 pub const OVERRUN: &str = "allocation exceeded max_run_duration";
 
 noun! {
@@ -57,7 +57,7 @@ noun! {
         pub task_states: SmallMap<Text, TaskState> = "TaskStates",
     }
 
-    /// The network that an allocation got.
+    /// The network that an allocation was given.
     pub struct AllocNetworkStatus {
         pub address: String = "Address",
         pub address_i_pv6: String = "AddressIPv6",
@@ -65,13 +65,13 @@ noun! {
         pub interface_name: String = "InterfaceName",
     }
 
-    /// Where an allocation ran and failed before.
+    /// An allocation's history of reschedule attempts.
     pub struct RescheduleTracker {
         pub events: Vec<RescheduleEvent> = "Events",
         pub last_reschedule: String = "LastReschedule",
     }
 
-    /// One earlier try.
+    /// One reschedule attempt.
     pub struct RescheduleEvent {
         pub delay: Duration = "Delay",
         pub prev_alloc_id: AllocationId = "PrevAllocID",
@@ -79,7 +79,7 @@ noun! {
         pub reschedule_time: i64 = "RescheduleTime",
     }
 
-    /// What servers want to happen to an allocation next.
+    /// The actions that servers request for an allocation.
     pub struct DesiredTransition {
         pub force_reschedule: Option<bool> = "ForceReschedule",
         /// Not in Nomad: the client also stops poststop tasks, after their `kill_timeout`. Since command set 2.
@@ -90,7 +90,7 @@ noun! {
         pub reschedule: Option<bool> = "Reschedule",
     }
 
-    /// A change of the client status that later decisions need to know (disconnects).
+    /// A recorded change of the client status, which disconnect handling relies on.
     pub struct AllocState {
         pub field: String = "Field",
         pub time: Time = "Time",
@@ -105,7 +105,7 @@ impl Allocation {
             && (&self.namespace, &self.job_id) == (&job.namespace, &job.id)
     }
 
-    /// Whether tasks of it have run, also when they wait to begin again.
+    /// Whether any of its tasks has run, including those that are waiting to restart.
     pub fn has_run(&self) -> bool {
         let tells_of_it = |event: &TaskEvent| matches!(event.kind, TaskEventKind::Started | TaskEventKind::Terminated);
         // Only the last events of a task are kept.

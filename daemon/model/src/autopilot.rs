@@ -1,10 +1,10 @@
-//! How servers take care of each other, as the cluster keeps it.
+//! The stored autopilot configuration.
 
 use crate::noun;
 use crate::value::Duration;
 
 noun! {
-    /// Autopilot's configuration. In the API its spans are texts such as `200ms`; the HTTP room writes them so.
+    /// The autopilot configuration. The HTTP crate writes its durations as strings such as `200ms`.
     pub struct AutopilotConfiguration {
         pub cleanup_dead_servers: bool = "CleanupDeadServers",
         pub last_contact_threshold: Duration = "LastContactThreshold",

@@ -1,23 +1,23 @@
-//! From a job as written to the canonical job that servers keep, and back.
+//! Converts a submitted job to the canonical job that servers store, and back.
 //!
-//! `canonicalize` is total: every field of the written job is taken apart by name, so that a new one cannot be forgotten,
-//! and what was not written gets Nomad's default. It refuses only what has no canonical form; everything else that is
-//! wrong with a job is admission's to say. The way back gives a written job that canonicalizes to the same job again.
+//! `canonicalize` destructures every field, so that a new one cannot be forgotten, and applies Nomad's defaults. It
+//! rejects only jobs that have no canonical form; all other validation is in admission. The reverse conversion gives a
+//! job that canonicalizes to the same result.
 
 mod group;
 mod service;
 mod task;
 
+use crate::enums::{JobStatus, JobType};
 use crate::group::{Affinity, Spread};
 use crate::job::{Job, PeriodicConfig, UpdateStrategy};
 use crate::spec;
 use crate::value::{Duration, Text};
-use crate::word::{JobStatus, JobType};
 
-/// What a server fills in where the author wrote nothing.
+/// The server's defaults for fields that a job omits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// The region of the agent; also taken for `global`, which clients fill in unasked.
+    /// The agent's region. It also replaces `global`, which API clients fill in by default.
     pub region: Text,
     /// The namespace of the request.
     pub namespace: Text,
@@ -36,12 +36,12 @@ impl Default for Settings {
 /// A job without a canonical form.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CanonicalizeError {
-    /// The type is none of Nomad's four.
+    /// The job type is not one of Nomad's four.
     #[error("Invalid job type: {0:?}")]
     JobType(String),
 }
 
-/// Makes the canonical job of a written one.
+/// Converts a submitted job to its canonical form.
 pub fn canonicalize(mut written: spec::Job, settings: &Settings) -> Result<Job, CanonicalizeError> {
     if written.priority.unwrap_or_default() == 0 {
         written.priority = Some(settings.priority);
@@ -69,7 +69,7 @@ pub fn canonicalize(mut written: spec::Job, settings: &Settings) -> Result<Job, 
         spreads,
         periodic,
         parameterized_job,
-        // Groups have taken these over.
+        // These were merged into the groups.
         reschedule: _,
         migrate: _,
         meta,
@@ -94,7 +94,7 @@ pub fn canonicalize(mut written: spec::Job, settings: &Settings) -> Result<Job, 
     } = written;
     let kind = kind.unwrap_or_default();
     let kind: JobType = kind.parse().map_err(|_| CanonicalizeError::JobType(kind))?;
-    let place = Place {
+    let place = JobContext {
         namespace: namespace.unwrap_or_default().into(),
         job_id: id.clone().unwrap_or_default().into(),
         job: name.unwrap_or_default().into(),
@@ -152,15 +152,15 @@ pub fn canonicalize(mut written: spec::Job, settings: &Settings) -> Result<Job, 
     })
 }
 
-/// Where a part of a job stands.
-struct Place {
+/// The job that a block belongs to.
+struct JobContext {
     namespace: Text,
     job_id: Text,
     job: Text,
     kind: JobType,
 }
 
-/// Of a job's own update block servers keep the pace, if it has one; the rest has moved into the groups.
+/// Servers keep only `stagger` and `max_parallel` of a job-level update block. The rest was merged into the groups.
 fn of_job(update: Option<spec::UpdateStrategy>) -> UpdateStrategy {
     let spec::UpdateStrategy { stagger, max_parallel, .. } = update.unwrap_or_default();
     match max_parallel {
@@ -338,7 +338,7 @@ impl From<&PeriodicConfig> for spec::PeriodicConfig {
     }
 }
 
-/// An empty list was not written.
+/// Maps an empty list to `None`.
 fn some_list<T: Clone>(list: &[T]) -> Option<Vec<T>> {
     (!list.is_empty()).then(|| list.to_vec())
 }
@@ -353,7 +353,7 @@ fn some_map<K: Clone + Ord, V: Clone>(
     (!map.is_empty()).then(|| map.clone())
 }
 
-/// Zero was not written.
+/// Maps zero to `None`.
 fn some_number(number: i64) -> Option<i64> {
     (number != 0).then_some(number)
 }

@@ -6,11 +6,11 @@ use crate::registration::ServiceRegistration;
 use crate::value::{AllocationId, NodeId, Text};
 use crate::{noun, words};
 
-/// The most bytes of a check's output that a client reports to the servers.
+/// The maximum size of the check output that a client reports to the servers, in bytes.
 pub const MAX_REPORTED_CHECK_OUTPUT: usize = 256;
 
 words! {
-    /// Which discovery scheme a service is registered for.
+    /// The discovery provider of a service.
     pub enum Provider { #[default] Consul = "consul", Nomad = "nomad" }
 
     /// The state of a check, from best to worst. A check that has not run yet is critical.
@@ -67,7 +67,7 @@ noun! {
         pub alive: bool = "Alive",
     }
 
-    /// An entry of `/v1/service/NAME?provider=…`: Nomad's registration, and what Nomad does not keep.
+    /// An entry of `/v1/service/NAME?provider=…`: Nomad's registration, plus fields that Nomad does not store.
     pub struct ServiceDetail {
         pub address: Text = "Address",
         pub alloc_id: AllocationId = "AllocID",

@@ -3,11 +3,11 @@
 use crate::value::Text;
 use crate::{noun, words};
 
-/// The most `depends_on` blocks that one job or group may have.
+/// The maximum number of `depends_on` blocks in one job or group.
 pub const MAX_DEPENDENCIES: usize = 64;
 
 words! {
-    /// What must hold of a dependency before anything is placed.
+    /// The condition that a dependency must meet before anything is placed.
     pub enum DependencyCondition {
         /// All its allocations run.
         Running = "running",
@@ -21,7 +21,7 @@ words! {
     pub enum DependencyState {
         #[default] Waiting = "waiting",
         Met = "met",
-        /// The dependency has failed for good.
+        /// The dependency has failed permanently.
         Failed = "failed",
     }
 }

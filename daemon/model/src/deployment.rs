@@ -1,14 +1,14 @@
-//! Deployments: the watched roll-out of a version of a service job.
+//! Deployments: health-checked rollouts of a job version.
 
 use std::collections::BTreeMap;
 
+use crate::enums::DeploymentStatus;
 use crate::job::Job;
 use crate::noun;
 use crate::value::{AllocationId, DeploymentId, Duration, EvaluationId, Text, Time};
-use crate::word::DeploymentStatus;
 
 noun! {
-    /// The roll-out of one version.
+    /// The rollout of one job version.
     pub struct Deployment {
         pub create_index: u64 = "CreateIndex",
         pub create_time: i64 = "CreateTime",
@@ -28,7 +28,7 @@ noun! {
         pub task_groups: BTreeMap<Text, DeploymentState> = "TaskGroups",
     }
 
-    /// How far one group is.
+    /// The progress of one group in a deployment.
     pub struct DeploymentState {
         pub auto_promote: bool = "AutoPromote",
         pub auto_revert: bool = "AutoRevert",
@@ -51,7 +51,7 @@ noun! {
         pub timestamp: Time = "Timestamp",
     }
 
-    /// The answer to a change of a deployment.
+    /// The response to a deployment update.
     pub struct DeploymentUpdateResponse {
         pub deployment_modify_index: u64 = "DeploymentModifyIndex",
         pub eval_create_index: u64 = "EvalCreateIndex",

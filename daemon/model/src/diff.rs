@@ -1,7 +1,7 @@
-//! What differs between two canonical jobs, as `job plan` and the history of versions show it.
+//! Diffs between canonical jobs, for `job plan` and the version history.
 //!
-//! `diff` compares; `annotate` adds what the scheduler would do about it. Texts, types and order are Nomad's: the command
-//! line prints them as they are.
+//! `diff` compares two jobs, and `annotate` adds the scheduler's planned actions. Names, types and order follow Nomad,
+//! because the CLI prints them unchanged.
 
 mod annotate;
 mod group;
@@ -16,10 +16,10 @@ use crate::spec::{JobUIConfig, ParameterizedJobConfig, SpreadTarget};
 
 pub use annotate::annotate;
 
-use object::{Kind, edited, fields, flatten, plain, set, words};
+use object::{Kind, edited, fields, flatten, plain, set, string_set};
 
-/// Fields of a job that servers keep and nobody writes, and those that are compared in another way.
-const NOT_OF_THE_AUTHOR: &[&str] = &[
+/// Job fields that servers set, and those that are compared separately.
+const SKIPPED_JOB_FIELDS: &[&str] = &[
     "ID",
     "Status",
     "StatusDescription",
@@ -33,19 +33,19 @@ const NOT_OF_THE_AUTHOR: &[&str] = &[
     "Payload",
 ];
 
-/// Which fields of a changed block are shown.
+/// Selects the fields of a changed block that are shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Detail {
     /// Only those that differ.
     Changed,
-    /// All of them, so that a reader sees the change in its place.
+    /// All of them, as context for the change.
     Context,
 }
 
-/// Compares two versions of a job; `None` is the job that is not there.
+/// Compares two versions of a job. `None` means that the job does not exist on that side.
 pub fn diff(old: Option<&Job>, new: Option<&Job>, detail: Detail) -> JobDiff {
     let id = new.or(old).map(|job| job.id.to_string()).unwrap_or_default();
-    let job_fields = fields(&flatten(old, NOT_OF_THE_AUTHOR), &flatten(new, NOT_OF_THE_AUTHOR), Detail::Changed);
+    let job_fields = fields(&flatten(old, SKIPPED_JOB_FIELDS), &flatten(new, SKIPPED_JOB_FIELDS), Detail::Changed);
     let task_groups = group::groups(old, new, detail);
     let objects = objects(old, new, detail);
     let kind = match (old, new) {
@@ -63,7 +63,7 @@ pub fn diff(old: Option<&Job>, new: Option<&Job>, detail: Detail) -> JobDiff {
 fn objects(old: Option<&Job>, new: Option<&Job>, detail: Detail) -> Vec<ObjectDiff> {
     let mut objects = Vec::new();
     let datacenters = |job: Option<&Job>| job.map(|job| job.datacenters.clone()).unwrap_or_default();
-    objects.extend(words("Datacenters", &datacenters(old), &datacenters(new), detail));
+    objects.extend(string_set("Datacenters", &datacenters(old), &datacenters(new), detail));
     objects.extend(set("Constraint", of(old, |job| &job.constraints), of(new, |job| &job.constraints), detail));
     objects.extend(set("Affinity", of(old, |job| &job.affinities), of(new, |job| &job.affinities), detail));
     objects.extend(set("DependsOn", of(old, |job| &job.depends_on), of(new, |job| &job.depends_on), detail));
@@ -80,7 +80,7 @@ fn objects(old: Option<&Job>, new: Option<&Job>, detail: Detail) -> Vec<ObjectDi
     objects
 }
 
-/// A list of something that may not be there.
+/// A list field of an optional block, or an empty slice.
 fn of<T, U>(whole: Option<&T>, part: impl FnOnce(&T) -> &Vec<U>) -> &[U] {
     whole.map(|whole| part(whole).as_slice()).unwrap_or_default()
 }
@@ -93,9 +93,9 @@ fn parameterized_diff(
     let required = |config: Option<&ParameterizedJobConfig>| config.and_then(|config| config.meta_required.clone());
     let optional = |config: Option<&ParameterizedJobConfig>| config.and_then(|config| config.meta_optional.clone());
     let list = Option::unwrap_or_default;
-    let children = words("MetaOptional", &list(optional(old)), &list(optional(new)), detail)
+    let children = string_set("MetaOptional", &list(optional(old)), &list(optional(new)), detail)
         .into_iter()
-        .chain(words("MetaRequired", &list(required(old)), &list(required(new)), detail))
+        .chain(string_set("MetaRequired", &list(required(old)), &list(required(new)), detail))
         .collect();
     object::block("ParameterizedJob", old, new, &[], children, detail)
 }

@@ -1,31 +1,32 @@
-//! What holds for the allocations of a group whose node is out of contact.
+//! The rules for a group's allocations while their node is disconnected.
 //!
-//! Servers, the scheduler and clients each act by it: where they read a job in different ways, an allocation runs
+//! Servers, the scheduler and clients all use these. If they interpreted a job differently, an allocation could run
 //! twice.
 
 use crate::group::TaskGroup;
 use crate::value::Duration;
 
-/// What holds for the allocations of a group while their node is out of contact.
+/// The rules for a group's allocations while their node is disconnected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DisconnectRules {
-    /// How long they may come back; without it they are lost at once.
+    /// How long they may take to reconnect. If absent, they are lost immediately.
     pub lost_after: Option<Duration>,
-    /// After how long without a server their client ends them; without it they go on.
+    /// How long their client runs them without a server before stopping them. If absent, they keep running.
     pub stop_after: Option<Duration>,
-    /// Whether others take their place while they may come back.
+    /// Whether they are replaced while they may still reconnect.
     pub replace: bool,
 }
 
 impl Default for DisconnectRules {
-    /// Those of a group that says nothing.
+    /// The rules of a group without disconnect settings.
     fn default() -> Self {
         Self { lost_after: None, stop_after: None, replace: true }
     }
 }
 
 impl TaskGroup {
-    /// The rules of the `disconnect` block. The older fields count only where there is none: Nomad ignores them.
+    /// The rules of the `disconnect` block. The deprecated fields, which Nomad ignores, apply only if there is no such
+    /// block.
     pub fn disconnect_rules(&self) -> DisconnectRules {
         let (lost_after, stop_after, replace) = match &self.disconnect {
             Some(block) => (block.lost_after, block.stop_on_client_after, block.replace),
@@ -48,7 +49,8 @@ mod tests {
         let block = |lost_after, stop_on_client_after, replace| {
             Some(DisconnectStrategy { lost_after, stop_on_client_after, replace, ..DisconnectStrategy::default() })
         };
-        // The block; the older fields for the same three, the last one the other way round; what holds.
+        // Each case: the block, the three deprecated fields (the last is the inverse of `replace`), and the expected
+        // rules.
         for (disconnect, older, rules) in [
             (None, (None, None, false), (None, None, true)),
             (None, (hour, zero, false), (hour, None, true)),

@@ -1,13 +1,13 @@
-//! Evaluations: the wish that the scheduler looks at a job again, and what came of it.
+//! Evaluations: requests for the scheduler to process a job, and their results.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::enums::{EvaluationStatus, Trigger};
 use crate::metric::AllocationMetric;
 use crate::noun;
 use crate::plan::PlanAnnotations;
 use crate::value::{DeploymentId, Duration, EvaluationId, NodeId, Text, Time};
-use crate::word::{EvaluationStatus, Trigger};
 
 noun! {
     /// A request to bring a job to its desired state.
@@ -45,11 +45,11 @@ noun! {
         pub wait_until: Time = "WaitUntil" [omit],
         /// The groups that wait for a dependency. Such an evaluation is blocked until a condition changes.
         pub waiting_groups: Vec<Text> = "WaitingGroups" [omit],
-        /// The groups that will not run, because a dependency has failed for good.
+        /// The groups that will not run, because a dependency has failed permanently.
         pub failed_groups: Vec<Text> = "FailedGroups" [omit],
     }
 
-    /// An evaluation related to another, in short.
+    /// A summary of a related evaluation.
     pub struct EvaluationStub {
         pub blocked_eval: EvaluationId = "BlockedEval",
         pub create_index: u64 = "CreateIndex",

@@ -1,6 +1,6 @@
-//! What a field of a noun must know: whether it is zero, and how it is written and read.
+//! Serialization support for the fields of API structs: zero values, `null` handling and case-insensitive keys.
 //!
-//! Called by the code that `noun!` makes; nobody else needs it.
+//! Only the code that `api_struct!` generates needs this module.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use serde::de::{Deserialize, Deserializer, Error as _, MapAccess};
 use serde::ser::{Serialize, Serializer};
 
-/// A value that can stand in a noun.
+/// A type that can be a field of an API struct.
 pub trait Field {
     /// Whether this is the value that an absent field has.
     fn is_zero(&self) -> bool;
@@ -19,33 +19,33 @@ pub trait Field {
     }
 }
 
-/// Writes a field with Go's `null` for an empty list or map.
-pub struct Written<'a, T>(pub &'a T);
+/// Serializes a field, writing `null` for an empty list or map as Go does.
+pub struct NullIfEmpty<'a, T>(pub &'a T);
 
-impl<T: Field + Serialize> Serialize for Written<'_, T> {
+impl<T: Field + Serialize> Serialize for NullIfEmpty<'_, T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         if self.0.is_null() { serializer.serialize_none() } else { self.0.serialize(serializer) }
     }
 }
 
-/// An object in JSON.
+/// A JSON object.
 pub type Object = serde_json::Map<String, serde_json::Value>;
 
-/// Puts a field's zero value into an object that lacks it.
+/// Inserts a field's zero value into an object that lacks the key.
 pub fn complete<T: Field + Default + Serialize>(object: &mut Object, key: &str) {
     if !object.contains_key(key) {
-        // Every zero value can be written.
-        object.insert(key.to_owned(), serde_json::to_value(Written(&T::default())).unwrap_or_default());
+        // Serializing a zero value cannot fail.
+        object.insert(key.to_owned(), serde_json::to_value(NullIfEmpty(&T::default())).unwrap_or_default());
     }
 }
 
-/// A field name as it came in.
+/// A field name from the input.
 pub struct Key<'de>(Cow<'de, str>);
 
 impl Key<'_> {
-    /// The name's place among the `known` ones, in any letter case; their count when it is none of them. `next` is the place
-    /// that is expected: names come in the order in which they are written, mostly.
-    pub fn among(&self, known: &[&str], next: &mut usize) -> usize {
+    /// The position of the name in `known`, ignoring case, or `known.len()` if it is unknown. `next` is the expected
+    /// position, because fields usually arrive in declaration order.
+    pub fn position_in(&self, known: &[&str], next: &mut usize) -> usize {
         let (before, after) = known.split_at_checked(*next).unwrap_or((known, &[]));
         let place = |names: &[&str]| names.iter().position(|name| *name == self.0);
         let found = place(after).map(|at| before.len() + at).or_else(|| place(before));
@@ -87,9 +87,8 @@ pub fn read<'de, A: MapAccess<'de>, T: Deserialize<'de> + Default>(map: &mut A, 
     }
 }
 
-/// Makes a value of a text as it stands in what is read. serde's `Cow` copies each one first, and what servers keep and say of an
-/// allocation has a dozen of them.
-pub fn of_text<'de, D: Deserializer<'de>, T, E: std::fmt::Display>(
+/// Parses a value from a borrowed string. serde's `Cow` would copy it first, and an allocation has a dozen such fields.
+pub fn parse_str<'de, D: Deserializer<'de>, T, E: std::fmt::Display>(
     deserializer: D,
     make: fn(&str) -> Result<T, E>,
 ) -> Result<T, D::Error> {
@@ -106,33 +105,33 @@ pub fn of_text<'de, D: Deserializer<'de>, T, E: std::fmt::Display>(
     deserializer.deserialize_str(Visitor(make))
 }
 
-/// A field that clients expect and that never holds anything: "" on the way out, and no byte of memory.
+/// A zero-sized field that API clients expect. It always serializes as `""`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct NoText;
+pub struct EmptyString;
 
-impl Serialize for NoText {
+impl Serialize for EmptyString {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_str("")
     }
 }
-impl<'de> Deserialize<'de> for NoText {
+impl<'de> Deserialize<'de> for EmptyString {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         serde::de::IgnoredAny::deserialize(deserializer).map(|_| Self)
     }
 }
-impl Field for NoText {
+impl Field for EmptyString {
     fn is_zero(&self) -> bool {
         true
     }
 }
 
-/// A word that is not one of the known ones.
+/// A string that is not a variant of a string enum.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("unknown value {word:?}; one of {} is expected", known.join(", "))]
-pub struct UnknownWord {
-    /// What was given.
+pub struct UnknownVariant {
+    /// The given string.
     pub word: String,
-    /// What would have been understood.
+    /// The valid strings.
     pub known: &'static [&'static str],
 }
 

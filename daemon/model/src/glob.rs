@@ -18,7 +18,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stars_stand_for_any_text() {
+    fn a_star_matches_any_string() {
         for (pattern, name, expected) in [
             ("gpu", "gpu", true),
             ("gpu", "gpu1", false),

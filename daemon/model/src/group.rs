@@ -42,7 +42,7 @@ noun! {
         pub volumes: BTreeMap<String, VolumeRequest> = "Volumes",
     }
 
-    /// How often a task is restarted on its node.
+    /// The policy for restarting a task on its node.
     pub struct RestartPolicy {
         pub attempts: i64 = "Attempts",
         pub delay: Duration = "Delay",
@@ -51,7 +51,7 @@ noun! {
         pub render_templates: bool = "RenderTemplates",
     }
 
-    /// What happens while a client is out of contact.
+    /// The behaviour of allocations while their client is disconnected.
     pub struct DisconnectStrategy {
         pub lost_after: Option<Duration> = "LostAfter",
         pub reconcile: String = "Reconcile",
@@ -59,7 +59,7 @@ noun! {
         pub stop_on_client_after: Option<Duration> = "StopOnClientAfter",
     }
 
-    /// How often and when a failed allocation is placed again.
+    /// The policy for rescheduling a failed allocation.
     pub struct ReschedulePolicy {
         pub attempts: i64 = "Attempts",
         pub delay: Duration = "Delay",
@@ -69,7 +69,7 @@ noun! {
         pub unlimited: bool = "Unlimited",
     }
 
-    /// A wish for nodes; weight -100 to 100.
+    /// A placement preference, with a weight from -100 to 100.
     pub struct Affinity {
         pub l_target: String = "LTarget",
         pub operand: String = "Operand",
@@ -77,7 +77,7 @@ noun! {
         pub weight: i64 = "Weight",
     }
 
-    /// A wish to spread allocations over the values of an attribute; weight 1 to 100.
+    /// A preference for spreading allocations over the values of an attribute, with a weight from 1 to 100.
     pub struct Spread {
         pub attribute: String = "Attribute",
         pub spread_target: Vec<SpreadTarget> = "SpreadTarget",
@@ -91,7 +91,7 @@ noun! {
         pub sticky: bool = "Sticky",
     }
 
-    /// How allocations leave a node that is drained.
+    /// The strategy for migrating allocations off a draining node.
     pub struct MigrateStrategy {
         pub health_check: String = "HealthCheck",
         pub healthy_deadline: Duration = "HealthyDeadline",
@@ -115,7 +115,7 @@ noun! {
 }
 
 impl EphemeralDisk {
-    /// Whether its files go to who takes an allocation's place.
+    /// Whether a replacement allocation inherits its data.
     pub const fn is_kept(&self) -> bool {
         self.sticky || self.migrate
     }

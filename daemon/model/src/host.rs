@@ -3,7 +3,7 @@
 use crate::noun;
 
 noun! {
-    /// One agent in the answer of `/v1/agent/hosts`.
+    /// One agent in the response of `/v1/agent/hosts`.
     pub struct Host {
         /// The node's ID, or the server's if it has no client.
         pub id: String = "ID",

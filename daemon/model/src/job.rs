@@ -1,18 +1,18 @@
-//! The canonical job: total, what servers keep and the API answers.
+//! The canonical job, with all defaults applied, as servers store it and the API returns it.
 //!
-//! Made only by `canonicalize` from `spec::Job`; types without optional parts are shared with `spec`.
+//! `canonicalize` builds it from a `spec::Job`. Types without optional fields are shared with `spec`.
 
 use std::collections::BTreeMap;
 
 use crate::dependency::Dependency;
+use crate::enums::{JobStatus, JobType};
 use crate::group::{Affinity, Spread, TaskGroup};
 use crate::noun;
 use crate::spec::{Constraint, JobUIConfig, JobVersionTag, Multiregion, ParameterizedJobConfig};
 use crate::value::{Bytes, Duration, Text};
-use crate::word::{JobStatus, JobType};
 
 noun! {
-    /// A job as servers keep it.
+    /// A job as servers store it.
     pub struct Job {
         pub affinities: Vec<Affinity> = "Affinities",
         pub all_at_once: bool = "AllAtOnce",
@@ -53,7 +53,7 @@ noun! {
         pub version_tag: Option<JobVersionTag> = "VersionTag",
     }
 
-    /// When a job is launched by the clock.
+    /// The schedule of a periodic job.
     pub struct PeriodicConfig {
         pub enabled: bool = "Enabled",
         pub prohibit_overlap: bool = "ProhibitOverlap",
@@ -63,7 +63,7 @@ noun! {
         pub time_zone: String = "TimeZone",
     }
 
-    /// How a new version of a job replaces the old one.
+    /// The strategy for rolling out a new job version.
     pub struct UpdateStrategy {
         pub auto_promote: bool = "AutoPromote",
         pub auto_revert: bool = "AutoRevert",

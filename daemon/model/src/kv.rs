@@ -4,9 +4,9 @@ use crate::value::{Bytes, Text};
 use crate::variable::Redacted;
 use crate::{noun, words};
 
-/// The most bytes of one value, as in Consul.
+/// The maximum size of a value in bytes, as in Consul.
 pub const MAX_KV_VALUE_BYTES: usize = 512 << 10;
-/// The most bytes of one key.
+/// The maximum size of a key in bytes.
 pub const MAX_KV_KEY_BYTES: usize = 1024;
 
 words! {

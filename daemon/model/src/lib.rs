@@ -1,11 +1,11 @@
-//! The nouns of nomadd: jobs, nodes, allocations, evaluations, deployments, and what is said about them.
+//! The data model of nomadd: jobs, nodes, allocations, evaluations, deployments, and API requests and responses.
 //!
-//! Owns the types and both their encodings (the API's JSON and the stored MessagePack) from one definition each. Pure: no
-//! clock, no randomness, no I/O. Every other room uses it; it uses none.
+//! Each type has one definition, which gives both its API JSON and its stored MessagePack. This crate uses no clock,
+//! randomness or I/O, and depends on no other crate of the workspace.
 
 pub mod field;
 mod glob;
-mod noun;
+mod macros;
 pub mod small_map;
 pub mod value;
 
@@ -19,6 +19,7 @@ pub mod dependency;
 pub mod deployment;
 pub mod diff;
 pub mod disconnect;
+pub mod enums;
 pub mod evaluation;
 pub mod feature;
 pub mod group;
@@ -44,7 +45,6 @@ pub mod usage;
 pub mod variable;
 pub mod volume;
 pub mod watch;
-pub mod word;
 
 pub use acl::*;
 pub use agent::*;
@@ -54,6 +54,7 @@ pub use catalog::*;
 pub use dependency::*;
 pub use deployment::*;
 pub use disconnect::DisconnectRules;
+pub use enums::*;
 pub use evaluation::*;
 pub use feature::*;
 pub use glob::glob;
@@ -80,4 +81,3 @@ pub use value::*;
 pub use variable::*;
 pub use volume::*;
 pub use watch::*;
-pub use word::*;

@@ -1,4 +1,4 @@
-//! What the scheduler saw while it looked for a place.
+//! Placement metrics recorded by the scheduler.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use crate::resources::Resources;
 use crate::value::{Duration, NodeId, Text};
 
 noun! {
-    /// Why an allocation is where it is, or nowhere.
+    /// Explains where an allocation was placed, or why it could not be.
     pub struct AllocationMetric {
         pub allocation_time: Duration = "AllocationTime",
         pub class_exhausted: BTreeMap<String, i64> = "ClassExhausted",

@@ -1,14 +1,14 @@
-//! Nodes: the machines that run allocations, what they have and how they are.
+//! Nodes: the machines that run allocations, with their resources and status.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
+use crate::enums::{Eligibility, NodeStatus};
 use crate::noun;
 use crate::resources::NetworkResource;
 use crate::value::{Duration, NodeId, Text, Time};
-use crate::word::{Eligibility, NodeStatus};
 
 noun! {
     /// A machine that runs allocations.
@@ -48,7 +48,7 @@ noun! {
         pub tls_enabled: bool = "TLSEnabled",
     }
 
-    /// What a driver said of itself.
+    /// The fingerprint of a driver.
     pub struct DriverInfo {
         pub attributes: BTreeMap<String, String> = "Attributes" [empty],
         pub detected: bool = "Detected",
@@ -57,7 +57,7 @@ noun! {
         pub update_time: Time = "UpdateTime",
     }
 
-    /// A host folder that jobs may mount.
+    /// A host directory that jobs may mount.
     pub struct HostVolumeInfo {
         pub id: String = "ID",
         pub name: String = "Name",
@@ -73,7 +73,7 @@ noun! {
         pub reserved_ports: String = "ReservedPorts",
     }
 
-    /// How the last drain went.
+    /// The status and metadata of the last drain.
     pub struct DrainMetadata {
         pub accessor_id: String = "AccessorID",
         pub meta: BTreeMap<String, String> = "Meta" [empty],
@@ -82,7 +82,7 @@ noun! {
         pub updated_at: Time = "UpdatedAt",
     }
 
-    /// How a node is being drained.
+    /// The strategy of a drain in progress.
     pub struct DrainStrategy {
         pub deadline: Duration = "Deadline",
         pub force_deadline: Time = "ForceDeadline",
@@ -90,13 +90,13 @@ noun! {
         pub started_at: Time = "StartedAt",
     }
 
-    /// How a node shall be drained.
+    /// The parameters of a requested drain.
     pub struct DrainSpec {
         pub deadline: Duration = "Deadline",
         pub ignore_system_jobs: bool = "IgnoreSystemJobs",
     }
 
-    /// Something that happened to a node.
+    /// An event in a node's history.
     pub struct NodeEvent {
         pub create_index: u64 = "CreateIndex",
         pub details: BTreeMap<String, String> = "Details",
@@ -105,7 +105,7 @@ noun! {
         pub timestamp: Time = "Timestamp",
     }
 
-    /// What a node has.
+    /// The total resources of a node.
     pub struct NodeResources {
         pub cpu: NodeCpuResources = "Cpu",
         pub devices: Vec<NodeDeviceResource> = "Devices",
@@ -144,7 +144,7 @@ noun! {
         pub speed: i64 = "Speed",
     }
 
-    /// An address of a network device; ports are given out per alias.
+    /// An address of a network device. Ports are assigned per alias.
     pub struct NodeNetworkAddress {
         pub address: String = "Address",
         pub alias: String = "Alias",
@@ -153,7 +153,7 @@ noun! {
         pub reserved_ports: String = "ReservedPorts",
     }
 
-    /// What a node keeps for itself.
+    /// The resources that a node reserves for itself.
     pub struct NodeReservedResources {
         pub cpu: NodeReservedCpuResources = "Cpu",
         pub disk: NodeReservedDiskResources = "Disk",
@@ -182,7 +182,7 @@ noun! {
         pub reserved_host_ports: String = "ReservedHostPorts",
     }
 
-    /// A group of like devices.
+    /// A group of identical devices.
     pub struct NodeDeviceResource {
         pub attributes: BTreeMap<String, Attribute> = "Attributes",
         pub instances: Vec<NodeDevice> = "Instances",
@@ -199,7 +199,7 @@ noun! {
         pub locality: Option<NodeDeviceLocality> = "Locality",
     }
 
-    /// Where a device sits.
+    /// The location of a device.
     pub struct NodeDeviceLocality {
         pub pci_bus_id: String = "PciBusID",
     }
@@ -228,7 +228,7 @@ noun! {
         pub update_time: Time = "UpdateTime",
     }
 
-    /// What a CSI node plugin can do.
+    /// The capabilities of a CSI node plugin.
     pub struct CSINodeInfo {
         pub accessible_topology: Option<CSITopology> = "AccessibleTopology",
         pub id: String = "ID",
@@ -239,7 +239,7 @@ noun! {
         pub supports_stats: bool = "SupportsStats",
     }
 
-    /// What a CSI controller can do.
+    /// The capabilities of a CSI controller.
     pub struct CSIControllerInfo {
         pub supports_attach_detach: bool = "SupportsAttachDetach",
         pub supports_clone: bool = "SupportsClone",
@@ -255,7 +255,7 @@ noun! {
         pub supports_read_only_attach: bool = "SupportsReadOnlyAttach",
     }
 
-    /// Where a volume can be reached.
+    /// The topology segments from which a volume is accessible.
     pub struct CSITopology {
         pub segments: BTreeMap<String, String> = "Segments",
     }

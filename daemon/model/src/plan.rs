@@ -1,4 +1,4 @@
-//! Annotations and differences that `job plan` shows.
+//! The annotations and diffs that `job plan` shows.
 
 use std::collections::BTreeMap;
 
@@ -6,13 +6,13 @@ use crate::noun;
 use crate::stub::AllocationListStub;
 
 noun! {
-    /// What a plan would do, group by group.
+    /// The planned changes per group.
     pub struct PlanAnnotations {
         pub desired_tg_updates: BTreeMap<String, DesiredUpdates> = "DesiredTGUpdates",
         pub preempted_allocs: Vec<AllocationListStub> = "PreemptedAllocs",
     }
 
-    /// Counts of what would happen to one group.
+    /// Counts of the planned changes to one group.
     pub struct DesiredUpdates {
         pub canary: u64 = "Canary",
         pub destructive_update: u64 = "DestructiveUpdate",
@@ -28,7 +28,7 @@ noun! {
         pub stop: u64 = "Stop",
     }
 
-    /// What differs between two versions of a job.
+    /// The diff between two versions of a job.
     pub struct JobDiff {
         pub fields: Vec<FieldDiff> = "Fields",
         pub id: String = "ID",
@@ -37,7 +37,7 @@ noun! {
         pub kind: String = "Type",
     }
 
-    /// What differs in a group.
+    /// The diff of a group.
     pub struct TaskGroupDiff {
         pub fields: Vec<FieldDiff> = "Fields",
         pub name: String = "Name",
@@ -47,7 +47,7 @@ noun! {
         pub updates: BTreeMap<String, u64> = "Updates",
     }
 
-    /// What differs in a task.
+    /// The diff of a task.
     pub struct TaskDiff {
         pub annotations: Vec<String> = "Annotations",
         pub fields: Vec<FieldDiff> = "Fields",
@@ -65,7 +65,7 @@ noun! {
         pub kind: String = "Type",
     }
 
-    /// A block within a job.
+    /// The diff of a block within a job.
     pub struct ObjectDiff {
         pub fields: Vec<FieldDiff> = "Fields",
         pub name: String = "Name",

@@ -1,4 +1,4 @@
-//! Services as they are registered and found.
+//! Service registrations as Nomad's API shows them.
 
 use crate::noun;
 use crate::value::{AllocationId, NodeId};

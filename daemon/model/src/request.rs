@@ -1,4 +1,4 @@
-//! Bodies of requests and answers about jobs, nodes and allocations.
+//! Request and response bodies for jobs, nodes, allocations, evaluations, deployments and search.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ noun! {
         pub variables: String = "Variables",
     }
 
-    /// The job file as it was sent, kept for people to read.
+    /// The submitted source of a job, stored for display.
     pub struct JobSubmission {
         pub format: String = "Format",
         pub source: String = "Source",
@@ -38,7 +38,7 @@ noun! {
         pub region: Text = "Region",
     }
 
-    /// What is wrong with a job.
+    /// The result of validating a job.
     pub struct JobValidateResponse {
         pub driver_config_validated: bool = "DriverConfigValidated",
         pub error: String = "Error",
@@ -60,7 +60,7 @@ noun! {
         pub submission: Option<JobSubmission> = "Submission",
     }
 
-    /// A job was registered.
+    /// The response to a job registration.
     pub struct JobRegisterResponse {
         pub eval_create_index: u64 = "EvalCreateIndex",
         pub eval_id: EvaluationId = "EvalID",
@@ -68,14 +68,14 @@ noun! {
         pub warnings: String = "Warnings",
     }
 
-    /// A job was stopped.
+    /// The response to stopping a job.
     pub struct JobDeregisterResponse {
         pub eval_create_index: u64 = "EvalCreateIndex",
         pub eval_id: EvaluationId = "EvalID",
         pub job_modify_index: u64 = "JobModifyIndex",
     }
 
-    /// A job to be tried.
+    /// A request for a dry run of a job.
     pub struct JobPlanRequest {
         pub diff: bool = "Diff",
         pub job: Option<spec::Job> = "Job",
@@ -86,7 +86,7 @@ noun! {
         pub region: Text = "Region",
     }
 
-    /// What registering a job would do.
+    /// The result of a dry run.
     pub struct JobPlanResponse {
         pub annotations: Option<PlanAnnotations> = "Annotations",
         pub created_evals: Vec<Evaluation> = "CreatedEvals",
@@ -98,7 +98,7 @@ noun! {
         pub warnings: String = "Warnings",
     }
 
-    /// A version to return to.
+    /// A request to revert a job to a version.
     pub struct JobRevertRequest {
         pub enforce_prior_version: Option<u64> = "EnforcePriorVersion",
         pub job_id: String = "JobID",
@@ -116,7 +116,7 @@ noun! {
         pub stable: bool = "Stable",
     }
 
-    /// A version was marked.
+    /// The response to a stability change.
     pub struct JobStabilityResponse {
         pub job_modify_index: u64 = "JobModifyIndex",
     }
@@ -129,18 +129,18 @@ noun! {
         pub region: Text = "Region",
     }
 
-    /// How a job is evaluated again.
+    /// Options for re-evaluating a job.
     pub struct EvalOptions {
         pub force_reschedule: bool = "ForceReschedule",
     }
 
-    /// The versions of a job and what differs.
+    /// The versions of a job and the diffs between them.
     pub struct JobVersionsResponse {
         pub diffs: Vec<JobDiff> = "Diffs",
         pub versions: Vec<Arc<Job>> = "Versions",
     }
 
-    /// A name for a version.
+    /// A request to tag a version.
     pub struct TagVersionRequest {
         pub description: String = "Description",
         pub latest: bool = "Latest",
@@ -158,7 +158,7 @@ noun! {
         pub priority: i64 = "Priority",
     }
 
-    /// A job was dispatched.
+    /// The response to a dispatch.
     pub struct JobDispatchResponse {
         pub dispatched_job_id: String = "DispatchedJobID",
         pub eval_create_index: u64 = "EvalCreateIndex",
@@ -166,7 +166,7 @@ noun! {
         pub job_create_index: u64 = "JobCreateIndex",
     }
 
-    /// A periodic job was launched by hand.
+    /// The response to a forced periodic launch.
     pub struct PeriodicForceResponse {
         pub eval_create_index: u64 = "EvalCreateIndex",
         pub eval_id: EvaluationId = "EvalID",
@@ -181,7 +181,7 @@ noun! {
         pub task_name: Text = "TaskName",
     }
 
-    /// Jobs whose state is asked for.
+    /// A request for the statuses of specific jobs.
     pub struct JobStatusesRequest {
         pub include_children: bool = "IncludeChildren",
         pub jobs: Vec<NamespacedID> = "Jobs",
@@ -193,7 +193,7 @@ noun! {
         pub namespace: String = "Namespace",
     }
 
-    /// A count for a group, or a note about scaling.
+    /// A request to change a group's count, or to record a scaling event.
     pub struct ScalingRequest {
         pub count: Option<i64> = "Count",
         pub error: bool = "Error",
@@ -206,7 +206,7 @@ noun! {
         pub target: BTreeMap<String, String> = "Target",
     }
 
-    /// A change of a count, or a note about scaling.
+    /// A recorded change of count, or a message from an autoscaler.
     pub struct ScalingEvent {
         pub count: Option<i64> = "Count",
         pub create_index: u64 = "CreateIndex",
@@ -218,7 +218,7 @@ noun! {
         pub time: i64 = "Time",
     }
 
-    /// How a job is scaled.
+    /// The scaling status of a job.
     pub struct JobScaleStatusResponse {
         pub job_create_index: u64 = "JobCreateIndex",
         pub job_id: String = "JobID",
@@ -228,7 +228,7 @@ noun! {
         pub task_groups: BTreeMap<String, TaskGroupScaleStatus> = "TaskGroups",
     }
 
-    /// How a group is scaled.
+    /// The scaling status of a group.
     pub struct TaskGroupScaleStatus {
         pub desired: i64 = "Desired",
         pub events: Vec<ScalingEvent> = "Events",
@@ -248,7 +248,7 @@ noun! {
         pub kind: String = "Type",
     }
 
-    /// An allocation is being stopped.
+    /// The response to stopping an allocation.
     pub struct AllocStopResponse {
         pub eval_id: EvaluationId = "EvalID",
     }
@@ -265,13 +265,13 @@ noun! {
         pub task: String = "Task",
     }
 
-    /// Whether a node takes allocations.
+    /// A request to set a node's scheduling eligibility.
     pub struct NodeUpdateEligibilityRequest {
         pub eligibility: String = "Eligibility",
         pub node_id: String = "NodeID",
     }
 
-    /// The eligibility was set.
+    /// The response to an eligibility change.
     pub struct NodeEligibilityUpdateResponse {
         pub eval_create_index: u64 = "EvalCreateIndex",
         pub eval_ids: Vec<EvaluationId> = "EvalIDs",
@@ -286,14 +286,14 @@ noun! {
         pub node_id: String = "NodeID",
     }
 
-    /// The drain was set.
+    /// The response to a drain change.
     pub struct NodeDrainUpdateResponse {
         pub eval_create_index: u64 = "EvalCreateIndex",
         pub eval_ids: Vec<EvaluationId> = "EvalIDs",
         pub node_modify_index: u64 = "NodeModifyIndex",
     }
 
-    /// A node was removed.
+    /// The response to purging a node.
     pub struct NodePurgeResponse {
         pub eval_create_index: u64 = "EvalCreateIndex",
         pub eval_ids: Vec<EvaluationId> = "EvalIDs",
@@ -318,55 +318,55 @@ noun! {
         pub count: i64 = "Count",
     }
 
-    /// Ids that begin with a text.
+    /// A search for IDs by prefix.
     pub struct SearchRequest {
         pub context: String = "Context",
-        /// Where to look, unless the query's parameter says it.
+        /// The namespace to search, unless the query parameter sets it.
         pub namespace: Text = "Namespace",
         pub prefix: String = "Prefix",
     }
 
-    /// What was found.
+    /// The results of a prefix search.
     pub struct SearchResponse {
-        /// The ids of each kind; none is Go's `null`.
+        /// The matching IDs per context, with Go's `null` for none.
         pub matches: BTreeMap<String, Option<Vec<String>>> = "Matches" [empty],
         pub truncations: BTreeMap<String, bool> = "Truncations" [empty],
     }
 
-    /// Names that contain a text.
+    /// A search for names by substring.
     pub struct FuzzySearchRequest {
         pub context: String = "Context",
-        /// Where to look, unless the query's parameter says it.
+        /// The namespace to search, unless the query parameter sets it.
         pub namespace: Text = "Namespace",
         pub text: String = "Text",
     }
 
-    /// Something that was found, and where it stands.
+    /// A match, with the path of its parent objects.
     pub struct FuzzyMatch {
         pub id: String = "ID",
         pub scope: Vec<String> = "Scope" [omit],
     }
 
-    /// What was found.
+    /// The results of a fuzzy search.
     pub struct FuzzySearchResponse {
         pub matches: BTreeMap<String, Vec<FuzzyMatch>> = "Matches" [empty],
         pub truncations: BTreeMap<String, bool> = "Truncations" [empty],
     }
 
-    /// Whether a deployment goes on.
+    /// A request to pause or resume a deployment.
     pub struct DeploymentPauseRequest {
         pub deployment_id: String = "DeploymentID",
         pub pause: bool = "Pause",
     }
 
-    /// The canaries of these groups (or of all) become the new version.
+    /// A request to promote the canaries of some or all groups.
     pub struct DeploymentPromoteRequest {
         pub deployment_id: String = "DeploymentID",
         pub all: bool = "All",
         pub groups: Vec<String> = "Groups",
     }
 
-    /// Allocations that somebody found healthy or not.
+    /// A request to mark allocations healthy or unhealthy.
     pub struct DeploymentAllocHealthRequest {
         pub deployment_id: String = "DeploymentID",
         pub healthy_allocation_ids: Vec<String> = "HealthyAllocationIDs",

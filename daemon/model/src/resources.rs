@@ -1,4 +1,4 @@
-//! What a task may use, wanted and allocated: CPU in MHz, memory and disk in MB, networks, ports, devices.
+//! Requested and allocated resources: CPU in MHz, memory and disk in MB, networks, ports and devices.
 
 use crate::group::Affinity;
 use crate::noun;
@@ -6,13 +6,13 @@ use crate::small_map::SmallMap;
 use crate::spec::{CNIConfig, Constraint, DNSConfig, NUMAResource, TaskLifecycle};
 use crate::value::Text;
 
-/// The highest number that a port can have.
+/// The highest port number.
 pub const HIGHEST_PORT: i64 = 65_535;
-/// The CNI plugins that networks of mode `bridge` are made with. Nodes tell their versions, and jobs ask for them.
+/// The CNI plugins that `bridge` mode needs. Nodes report their versions, and jobs get implied constraints on them.
 pub const BRIDGE_PLUGINS: [&str; 5] = ["bridge", "firewall", "host-local", "loopback", "portmap"];
 
 noun! {
-    /// What a task may use: CPU in MHz, memory in MB.
+    /// The resources of a task: CPU in MHz, memory in MB.
     pub struct Resources {
         pub cpu: i64 = "CPU",
         pub cores: i64 = "Cores",
@@ -26,7 +26,7 @@ noun! {
         pub secrets_mb: i64 = "SecretsMB",
     }
 
-    /// Devices that a task wants.
+    /// A device request.
     pub struct RequestedDevice {
         pub affinities: Vec<Affinity> = "Affinities",
         pub constraints: Vec<Constraint> = "Constraints",
@@ -34,7 +34,7 @@ noun! {
         pub name: String = "Name",
     }
 
-    /// A network that a group or task wants, or has.
+    /// A requested or allocated network of a group or task.
     pub struct NetworkResource {
         pub cidr: String = "CIDR" [omit],
         pub cni: Option<CNIConfig> = "CNI" [omit],
@@ -48,7 +48,7 @@ noun! {
         pub reserved_ports: Vec<Port> = "ReservedPorts" [omit],
     }
 
-    /// A port that a group wants.
+    /// A requested port.
     pub struct Port {
         pub host_network: String = "HostNetwork" [omit],
         pub ignore_collision: bool = "IgnoreCollision" [omit],
@@ -57,14 +57,14 @@ noun! {
         pub value: i64 = "Value" [omit],
     }
 
-    /// What an allocation holds on its node.
+    /// The resources that an allocation holds on its node.
     pub struct AllocatedResources {
         pub shared: AllocatedSharedResources = "Shared",
         pub task_lifecycles: SmallMap<Text, Option<TaskLifecycle>> = "TaskLifecycles",
         pub tasks: SmallMap<Text, AllocatedTaskResources> = "Tasks",
     }
 
-    /// What one task holds on its node.
+    /// The resources of one task.
     pub struct AllocatedTaskResources {
         pub cpu: AllocatedCpuResources = "Cpu",
         pub devices: Vec<AllocatedDeviceResource> = "Devices",
@@ -72,14 +72,14 @@ noun! {
         pub networks: Vec<NetworkResource> = "Networks",
     }
 
-    /// What the tasks of an allocation hold together.
+    /// The resources that an allocation's tasks share.
     pub struct AllocatedSharedResources {
         pub disk_mb: i64 = "DiskMB",
         pub networks: Vec<NetworkResource> = "Networks",
         pub ports: Vec<PortMapping> = "Ports",
     }
 
-    /// A port that was given out.
+    /// An assigned port.
     pub struct PortMapping {
         pub host_ip: Text = "HostIP",
         pub label: Text = "Label",
@@ -87,19 +87,19 @@ noun! {
         pub value: i64 = "Value",
     }
 
-    /// CPU in MHz, and the cores that nobody else uses.
+    /// CPU in MHz, and reserved cores.
     pub struct AllocatedCpuResources {
         pub cpu_shares: i64 = "CpuShares",
         pub reserved_cores: Vec<u16> = "ReservedCores",
     }
 
-    /// Memory in MB: guaranteed, and the limit (0: the same, -1: none).
+    /// Memory in MB: the reservation, and the limit (0 means equal to the reservation, -1 means none).
     pub struct AllocatedMemoryResources {
         pub memory_mb: i64 = "MemoryMB",
         pub memory_max_mb: i64 = "MemoryMaxMB",
     }
 
-    /// Device instances that were given out.
+    /// Assigned device instances.
     pub struct AllocatedDeviceResource {
         pub device_ids: Vec<String> = "DeviceIDs",
         pub name: String = "Name",

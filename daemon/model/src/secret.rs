@@ -1,4 +1,4 @@
-//! Secrets that servers and nodes share. Their `Debug` prints nothing of them, and they are in no API noun.
+//! Secrets that servers and nodes share. They are hidden from `Debug` and appear in no API type.
 
 use std::fmt;
 
@@ -7,7 +7,7 @@ use serde::ser::{Serialize, Serializer};
 
 use crate::field::Field;
 
-/// What a node proves its identity with: 16 random bytes that it makes once.
+/// A node's secret ID: 16 random bytes that it generates once and authenticates with.
 #[derive(Clone, Copy, Default)]
 pub struct SecretId(pub [u8; 16]);
 
@@ -19,7 +19,7 @@ impl SecretId {
 }
 
 impl PartialEq for SecretId {
-    /// Takes the same time wherever the first difference is.
+    /// Compares in constant time.
     fn eq(&self, other: &Self) -> bool {
         self.0.iter().zip(&other.0).fold(0, |sum, (a, b)| sum | (a ^ b)) == 0
     }

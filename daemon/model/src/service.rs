@@ -62,7 +62,7 @@ noun! {
         pub kind: String = "Type",
     }
 
-    /// When failing checks restart a task.
+    /// The policy for restarting a task whose checks fail.
     pub struct CheckRestart {
         pub grace: Duration = "Grace",
         pub ignore_warnings: bool = "IgnoreWarnings",

@@ -1,7 +1,7 @@
-//! A map of few entries, sorted by key, in one allocation.
+//! A sorted map for few entries, stored in one vector.
 //!
-//! A `BTreeMap` node has room for eleven entries; an allocation has one or two tasks and a task event one detail, and
-//! there are a million of them. Reads and writes like a `BTreeMap`.
+//! A `BTreeMap` node has space for eleven entries, but an allocation typically has one or two tasks and a task event
+//! one detail, and a server may hold a million of them. The interface and encoding match `BTreeMap`.
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -12,8 +12,8 @@ use serde::ser::{Serialize, Serializer};
 
 use crate::field::Field;
 
-/// Room for more entries than these is not made because somebody claims to send them.
-const FEW: usize = 16;
+/// The maximum capacity to preallocate from an untrusted size hint.
+const MAX_PREALLOCATED: usize = 16;
 
 /// A map of few entries, in the order of their keys.
 #[derive(Clone, PartialEq)]
@@ -36,11 +36,11 @@ impl<K: Ord, V> SmallMap<K, V> {
     {
         self.0.binary_search_by(|(known, _)| known.borrow().cmp(key))
     }
-    /// Entries as somebody sent them; of a key that comes twice the last value counts. Put in order once: millions that come in the wrong
-    /// one would each move all the others.
-    fn received(mut entries: Vec<(K, V)>) -> Self {
+    /// Builds a map from unsorted entries; the last value of a duplicate key wins. It sorts once, because inserting
+    /// millions of entries in reverse order would take quadratic time.
+    fn from_unsorted(mut entries: Vec<(K, V)>) -> Self {
         if !entries.is_sorted_by(|(one, _), (next, _)| one < next) {
-            // The last value of a key comes first, and stays.
+            // After reversing, the last value of each key comes first and survives deduplication.
             entries.reverse();
             entries.sort_by(|(one, _), (other, _)| one.cmp(other));
             entries.dedup_by(|later, kept| later.0 == kept.0);
@@ -63,14 +63,14 @@ impl<K: Ord, V> SmallMap<K, V> {
     {
         self.find(key).ok().and_then(|at| self.0.get(at)).map(|(_, value)| value)
     }
-    /// The key as it is kept, with its value.
+    /// The stored key and its value.
     pub fn get_key_value<Q: Ord + ?Sized>(&self, key: &Q) -> Option<(&K, &V)>
     where
         K: Borrow<Q>,
     {
         self.find(key).ok().and_then(|at| self.0.get(at)).map(|(key, value)| (key, value))
     }
-    /// The value of a key, to be changed.
+    /// A mutable reference to the value of a key.
     pub fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
     where
         K: Borrow<Q>,
@@ -87,7 +87,7 @@ impl<K: Ord, V> SmallMap<K, V> {
     {
         self.find(key).is_ok()
     }
-    /// Sets a value; the earlier one comes back.
+    /// Sets a value and returns the previous one.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         match self.find(&key) {
             Ok(at) => Some(std::mem::replace(&mut self.0[at].1, value)),
@@ -98,7 +98,7 @@ impl<K: Ord, V> SmallMap<K, V> {
             }
         }
     }
-    /// The value of a key, made when it is absent.
+    /// The value of a key, which is inserted if absent.
     pub fn get_or_insert_with(&mut self, key: K, make: impl FnOnce() -> V) -> &mut V {
         let at = match self.find(&key) {
             Ok(at) => at,
@@ -110,7 +110,7 @@ impl<K: Ord, V> SmallMap<K, V> {
         };
         &mut self.0[at].1
     }
-    /// Takes an entry out.
+    /// Removes an entry.
     pub fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<V>
     where
         K: Borrow<Q>,
@@ -121,7 +121,7 @@ impl<K: Ord, V> SmallMap<K, V> {
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&K, &V)> + ExactSizeIterator + Clone {
         self.0.iter().map(|(key, value)| (key, value))
     }
-    /// All entries, the values to be changed.
+    /// All entries, with mutable values.
     pub fn iter_mut(&mut self) -> impl DoubleEndedIterator<Item = (&K, &mut V)> + ExactSizeIterator {
         self.0.iter_mut().map(|(key, value)| (&*key, value))
     }
@@ -133,11 +133,11 @@ impl<K: Ord, V> SmallMap<K, V> {
     pub fn values(&self) -> impl DoubleEndedIterator<Item = &V> + ExactSizeIterator + Clone {
         self.0.iter().map(|(_, value)| value)
     }
-    /// All values, to be changed.
+    /// All values, mutably.
     pub fn values_mut(&mut self) -> impl DoubleEndedIterator<Item = &mut V> + ExactSizeIterator {
         self.0.iter_mut().map(|(_, value)| value)
     }
-    /// Replaces every key by one that means the same (texts that are shared); the order must not change.
+    /// Replaces every key with an equal one, such as an interned string. The order must not change.
     pub fn replace_keys(&mut self, mut share: impl FnMut(&K) -> K) {
         for (key, _) in &mut self.0 {
             *key = share(key);
@@ -215,11 +215,11 @@ impl<'de, K: Ord + Deserialize<'de>, V: Deserialize<'de>> Deserialize<'de> for S
                 f.write_str("a map")
             }
             fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<Self::Value, A::Error> {
-                let mut entries = Vec::with_capacity(access.size_hint().unwrap_or(0).min(FEW));
+                let mut entries = Vec::with_capacity(access.size_hint().unwrap_or(0).min(MAX_PREALLOCATED));
                 while let Some(entry) = access.next_entry()? {
                     entries.push(entry);
                 }
-                Ok(SmallMap::received(entries))
+                Ok(SmallMap::from_unsorted(entries))
             }
         }
         deserializer.deserialize_map(Entries(PhantomData))
@@ -261,7 +261,7 @@ mod tests {
         const MANY: u32 = 10_000_000;
         let map: SmallMap<String, i32> = serde_json::from_str(r#"{"b":1,"c":2,"a":3,"b":4}"#).unwrap();
         assert_eq!(map, [("a".to_owned(), 3), ("b".to_owned(), 4), ("c".to_owned(), 2)].into());
-        // Were each put in its place as it comes, it would move all the others: this took hours.
+        // Inserting each entry in order would take quadratic time: hours for this input.
         let entries: MapDeserializer<'_, _, serde::de::value::Error> =
             MapDeserializer::new((0..MANY).rev().map(|key| (key, key)));
         let map = SmallMap::<u32, u32>::deserialize(entries).unwrap();

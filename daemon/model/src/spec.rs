@@ -1,7 +1,7 @@
-//! The job as written: everything optional, Nomad's JSON, what `job run -output` prints.
+//! The job as submitted: Nomad's JSON with every field optional, as `job run -output` prints it.
 //!
-//! Made by `jobspec` and by the API's decoder. `Job::fill_defaults` gives Nomad's client-side canonical form;
-//! `crate::canonicalize` makes the canonical `crate::Job` that servers keep.
+//! `jobspec` and the API's decoder produce it. `Job::fill_defaults` applies Nomad's client-side defaults, and
+//! `crate::canonicalize` builds the `crate::Job` that servers store.
 
 mod connect;
 mod defaults;
@@ -12,7 +12,7 @@ mod service;
 mod task;
 
 pub use connect::*;
-pub use defaults::LongName;
+pub use defaults::NameTooLong;
 pub use group::*;
 pub use job::*;
 pub use resources::*;

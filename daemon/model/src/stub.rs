@@ -1,10 +1,11 @@
-//! The short forms in which lists answer.
+//! The abbreviated objects that list endpoints return.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::allocation::{DesiredTransition, RescheduleTracker};
 use crate::deployment::AllocDeploymentStatus;
+use crate::enums::{ClientStatus, DesiredStatus, Eligibility, JobStatus, JobType, NodeStatus};
 use crate::node::{DrainMetadata, DriverInfo, HostVolumeInfo, NodeReservedResources, NodeResources};
 use crate::noun;
 use crate::resources::AllocatedResources;
@@ -13,7 +14,6 @@ use crate::spec::Multiregion;
 use crate::summary::JobSummary;
 use crate::task_state::TaskState;
 use crate::value::{AllocationId, EvaluationId, NodeId, Text};
-use crate::word::{ClientStatus, DesiredStatus, Eligibility, JobStatus, JobType, NodeStatus};
 
 noun! {
     /// An allocation in a list.

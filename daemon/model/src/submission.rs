@@ -1,20 +1,20 @@
-//! Plans: what the scheduler wants to change for one evaluation, and what came of it.
+//! Plans: the scheduler's changes for one evaluation, and their results.
 //!
-//! This is also what the log keeps: parts that placements share (resources, metrics) stand once per batch, so that an
-//! entry carries per allocation only what differs.
+//! The Raft log stores plans in this form. Resources and metrics that placements share are stored once per batch, so an
+//! entry carries only what differs per allocation.
 
 use std::sync::Arc;
 
 use crate::allocation::RescheduleTracker;
 use crate::deployment::Deployment;
+use crate::enums::{ClientStatus, DeploymentStatus, DesiredStatus};
 use crate::metric::AllocationMetric;
 use crate::noun;
 use crate::resources::AllocatedResources;
 use crate::value::{AllocationId, DeploymentId, EvaluationId, NodeId, Text};
-use crate::word::{ClientStatus, DeploymentStatus, DesiredStatus};
 
 noun! {
-    /// What the scheduler wants to change, for one evaluation of one job.
+    /// The scheduler's changes for one evaluation of one job.
     pub struct Plan {
         pub eval_id: EvaluationId = "EvalID",
         pub priority: i64 = "Priority",
@@ -22,17 +22,17 @@ noun! {
         pub all_at_once: bool = "AllAtOnce",
         pub namespace: Text = "Namespace",
         pub job_id: Text = "JobID",
-        /// The job version that is placed; the plan's placements are dropped when the job has moved on.
+        /// The job version to place. The placements are dropped if the job has changed since.
         pub job_version: u64 = "JobVersion",
-        /// Tells a job from a later one of the same name.
+        /// Distinguishes the job from a later one with the same ID.
         pub job_create_index: u64 = "JobCreateIndex",
-        /// The state that the scheduler saw.
+        /// The index of the state that the scheduler used.
         pub snapshot_index: u64 = "SnapshotIndex",
         pub placements: Vec<PlacementBatch> = "Placements",
         pub in_place: Vec<InPlaceUpdate> = "InPlace",
         pub stops: Vec<AllocationStop> = "Stops",
         pub preemptions: Vec<AllocationPreemption> = "Preemptions",
-        /// A deployment to create, or to replace by a newer form of itself.
+        /// A deployment to create or update.
         pub deployment: Option<Deployment> = "Deployment",
         pub deployment_updates: Vec<DeploymentStatusUpdate> = "DeploymentUpdates",
     }
@@ -53,44 +53,44 @@ noun! {
         pub node_id: NodeId = "NodeID",
         /// The number in the name `job.group[index]`.
         pub index: u64 = "Index",
-        /// What it holds, where that differs from the batch (ports, cores, devices).
+        /// Its resources, if they differ from the batch's (ports, cores, devices).
         pub resources: Option<Arc<AllocatedResources>> = "Resources",
-        /// What the scheduler saw, where that differs from the batch.
+        /// Its placement metrics, if they differ from the batch's.
         pub metrics: Option<Arc<AllocationMetric>> = "Metrics",
         /// The allocation that it replaces.
         pub previous: AllocationId = "Previous",
         pub deployment_id: DeploymentId = "DeploymentID",
         pub canary: bool = "Canary",
-        /// It is a reschedule after a failure: the tracker of the new allocation.
+        /// The reschedule history, if this replaces a failed allocation.
         pub reschedule_tracker: Option<Box<RescheduleTracker>> = "RescheduleTracker",
-        /// Allocations that make room for it.
+        /// The allocations that it preempts.
         pub preempted: Vec<AllocationId> = "Preempted",
     }
 
-    /// An allocation that goes on under a new version of its job.
+    /// An allocation that moves to a new job version without restarting.
     pub struct InPlaceUpdate {
         pub id: AllocationId = "ID",
         pub deployment_id: DeploymentId = "DeploymentID",
-        /// What it holds now, where that changed.
+        /// Its new resources, if they changed.
         pub resources: Option<Arc<AllocatedResources>> = "Resources",
         pub metrics: Option<Arc<AllocationMetric>> = "Metrics",
     }
 
-    /// An allocation that shall stop, is lost, is unknown, or is noted for a later reschedule.
+    /// Marks an allocation as stopped, lost or unknown, or links it to a later reschedule.
     pub struct AllocationStop {
         pub id: AllocationId = "ID",
         /// `run` leaves the desired status as it is (unknown allocations, follow-ups).
         pub desired_status: DesiredStatus = "DesiredStatus",
         pub desired_description: Text = "DesiredDescription",
-        /// What servers say in the client's place (`lost`, `unknown`, or `running` after a reconnect).
+        /// The client status to set on the client's behalf: `lost`, `unknown`, or `running` after a reconnect.
         pub client_status: Option<ClientStatus> = "ClientStatus",
-        /// The evaluation that will look at it again.
+        /// Its follow-up evaluation.
         pub followup_eval_id: EvaluationId = "FollowupEvalID",
         /// A failed allocation that is replaced: marks it as rescheduled.
         pub rescheduled: bool = "Rescheduled",
     }
 
-    /// An allocation that is evicted for a more important one.
+    /// An allocation that is evicted for one of higher priority.
     pub struct AllocationPreemption {
         pub id: AllocationId = "ID",
         pub by: AllocationId = "By",
@@ -103,15 +103,15 @@ noun! {
         pub description: Text = "StatusDescription",
     }
 
-    /// What came of a plan.
+    /// The result of applying a plan.
     pub struct PlanResult {
-        /// 0 when all of it was committed; else the state to look at before the rest is tried again.
+        /// 0 if the whole plan was committed; otherwise the state index to wait for before retrying the rest.
         pub refresh_index: u64 = "RefreshIndex",
         /// The index at which it was committed.
         pub index: u64 = "Index",
         /// How many placements were committed.
         pub placed: u64 = "Placed",
-        /// Nodes whose part did not hold.
+        /// The nodes whose part of the plan was rejected.
         pub rejected_nodes: Vec<NodeId> = "RejectedNodes",
         /// Allocations that were not placed.
         pub rejected: Vec<AllocationId> = "Rejected",

@@ -1,4 +1,4 @@
-//! Counts of a job's allocations, kept as they change.
+//! Job summaries: counts of allocations by status.
 
 use std::collections::BTreeMap;
 

@@ -53,7 +53,7 @@ noun! {
         pub volume_mounts: Vec<VolumeMount> = "VolumeMounts",
     }
 
-    /// How many log files a task keeps and how large, in MB.
+    /// Log rotation settings: the number of files and their size in MB.
     pub struct LogConfig {
         pub disabled: bool = "Disabled",
         pub max_file_size_mb: i64 = "MaxFileSizeMB",
@@ -94,7 +94,7 @@ noun! {
         pub wait: Option<WaitConfig> = "Wait",
     }
 
-    /// What is run when a template changes.
+    /// The script to run when a template changes.
     pub struct ChangeScript {
         pub args: Vec<String> = "Args",
         pub command: String = "Command",
@@ -103,7 +103,7 @@ noun! {
         pub timeout: Duration = "Timeout",
     }
 
-    /// What a task wants from Vault.
+    /// A task's Vault settings.
     pub struct Vault {
         pub allow_token_expiration: bool = "AllowTokenExpiration",
         pub change_mode: String = "ChangeMode",
@@ -116,7 +116,7 @@ noun! {
         pub role: String = "Role",
     }
 
-    /// Where a task mounts a volume of its group.
+    /// A task's mount of one of its group's volumes.
     pub struct VolumeMount {
         pub destination: String = "Destination",
         pub propagation_mode: String = "PropagationMode",
@@ -127,8 +127,8 @@ noun! {
 }
 
 impl Task {
-    /// Whether its driver's configuration asks for a container that changes the network around it: with the right to do so, or by
-    /// parameters of the kernel. One value may stand for a list of it.
+    /// Whether the driver configuration lets a container modify its network, through a capability, `privileged` or a
+    /// `net.*` sysctl. A single value is accepted in place of a list.
     pub fn changes_network(&self) -> bool {
         let items = |key: &str| {
             let value = self.config.get(key).unwrap_or(&Value::Null);

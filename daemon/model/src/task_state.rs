@@ -1,26 +1,26 @@
 //! The state of a task and its events.
 //!
-//! An event is kept as kind, time and details; the many legacy fields and the sentence that people read are made when
-//! the API writes it, so that a million allocations stay small.
+//! An event is stored as a kind, a time and details. The legacy fields and the display message are generated when the
+//! API serializes it, which keeps a million allocations small.
 
 use serde::de::{Deserialize, Deserializer};
 use serde::ser::{Serialize, SerializeMap, Serializer};
 
-use crate::field::{Field, NoText};
+use crate::enums::{TaskEventKind, TaskStatus};
+use crate::field::{EmptyString, Field};
 use crate::noun;
 use crate::small_map::SmallMap;
 use crate::value::{Duration, Text, Time};
-use crate::word::{TaskEventKind, TaskStatus};
 
 noun! {
-    /// How a task is and what happened to it; the last ten events are kept.
+    /// The state of a task, with its last ten events.
     pub struct TaskState {
         pub events: Vec<TaskEvent> = "Events",
         pub failed: bool = "Failed",
         pub finished_at: Time = "FinishedAt",
         pub last_restart: Time = "LastRestart",
-        /// Nomad Enterprise's pauses of tasks: there are none, and clients expect the name.
-        pub paused: NoText = "Paused",
+        /// Always empty: task pausing is a Nomad Enterprise feature, but API clients expect the field.
+        pub paused: EmptyString = "Paused",
         pub restarts: u64 = "Restarts",
         pub started_at: Time = "StartedAt",
         pub state: TaskStatus = "State",
@@ -62,12 +62,12 @@ noun! {
     }
 }
 
-/// Something that happened to a task. `details` has Nomad's keys, such as `exit_code`, `restart_reason`, `start_delay`.
+/// A task event. `details` uses Nomad's keys, such as `exit_code`, `restart_reason` and `start_delay`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct TaskEvent {
-    /// What happened.
+    /// The event type.
     pub kind: TaskEventKind,
-    /// When.
+    /// When it occurred.
     pub time: Time,
     details: Option<Box<SmallMap<Text, Text>>>,
 }
@@ -78,11 +78,11 @@ pub mod detail {
     pub const EXIT_CODE: &str = "exit_code";
     /// The signal that ended the task, a number.
     pub const SIGNAL: &str = "signal";
-    /// What the driver said of the exit.
+    /// The driver's message about the exit.
     pub const EXIT_MESSAGE: &str = "exit_message";
     /// `true` or `false`.
     pub const OOM_KILLED: &str = "oom_killed";
-    /// The span before a restart, in nanoseconds.
+    /// The delay before a restart, in nanoseconds.
     pub const START_DELAY: &str = "start_delay";
     /// Why it restarts, or does not.
     pub const RESTART_REASON: &str = "restart_reason";
@@ -92,17 +92,17 @@ pub mod detail {
     pub const SETUP_ERROR: &str = "setup_error";
     /// Why the driver could not start it.
     pub const DRIVER_ERROR: &str = "driver_error";
-    /// What the driver has to say.
+    /// A message from the driver.
     pub const DRIVER_MESSAGE: &str = "driver_message";
-    /// A sentence.
+    /// A free-form message.
     pub const MESSAGE: &str = "message";
     /// Why it is killed.
     pub const KILL_REASON: &str = "kill_reason";
-    /// The span before SIGKILL, in nanoseconds.
+    /// The time before SIGKILL, in nanoseconds.
     pub const KILL_TIMEOUT: &str = "kill_timeout";
     /// Why killing failed.
     pub const KILL_ERROR: &str = "kill_error";
-    /// What validation found.
+    /// The validation error.
     pub const VALIDATION_ERROR: &str = "validation_error";
     /// Why a download failed.
     pub const DOWNLOAD_ERROR: &str = "download_error";
@@ -112,7 +112,7 @@ pub mod detail {
     pub const TASK_SIGNAL: &str = "task_signal";
     /// Why it is sent.
     pub const TASK_SIGNAL_REASON: &str = "task_signal_reason";
-    /// A span to wait, in nanoseconds.
+    /// A delay, in nanoseconds.
     pub const DELAY: &str = "delay";
 }
 
@@ -142,7 +142,7 @@ impl TaskEvent {
         self.detail(key).parse().unwrap_or_default()
     }
 
-    /// The sentence that people read.
+    /// The message shown to users.
     pub fn display_message(&self) -> String {
         use TaskEventKind as Kind;
         let or = |key: &str, fallback: &str| match self.detail(key) {

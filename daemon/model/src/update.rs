@@ -1,8 +1,7 @@
-//! What a new version of a job means for a group that runs: whether its allocations must be replaced, and whether two
-//! jobs are the same specification at all.
+//! Compares job versions, to decide whether a registration creates a version and whether an update replaces
+//! allocations.
 //!
-//! Pure comparisons of canonical jobs. The scheduler's reconciler asks `tasks_updated` per group; registration asks
-//! `specification_changed` whether there is a new version.
+//! The reconciler calls `tasks_updated` for each group, and registration calls `specification_changed`. Both are pure.
 
 use std::collections::BTreeMap;
 
@@ -14,12 +13,12 @@ use crate::spec::{Consul, ConsulConnect};
 use crate::task::{CONTAINER_DRIVERS, Task};
 use crate::value::Text;
 
-/// The first thing found that makes an update destructive.
+/// The first difference found that makes an update destructive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Difference {
     /// The task in which it was found; `None` for the group itself.
     pub task: Option<Text>,
-    /// What differs, as a job file calls it: `driver`, `env`, `network`.
+    /// The setting that differs, as a job file names it: `driver`, `env`, `network`.
     pub what: &'static str,
 }
 
@@ -76,7 +75,7 @@ impl Job {
         self.task_groups.iter().find(|group| group.name == *name)
     }
 
-    /// What a task sees as its meta: the job's under the group's under its own.
+    /// A task's effective metadata. The task's overrides the group's, which overrides the job's.
     pub fn merged_meta(&self, group: &TaskGroup, task: &Task) -> BTreeMap<String, String> {
         let mut meta = self.meta.clone();
         meta.extend(group.meta.clone());
@@ -94,7 +93,7 @@ impl TaskGroup {
 
 fn task_updated(a: &Task, b: &Task, old: (&Job, &TaskGroup), new: (&Job, &TaskGroup)) -> Option<&'static str> {
     let Task {
-        // Applied to the allocation as it is, or compared in another way below.
+        // These are updated in place, or compared separately below.
         actions: _,
         affinities: _,
         constraints: _,
@@ -160,7 +159,7 @@ fn task_updated(a: &Task, b: &Task, old: (&Job, &TaskGroup), new: (&Job, &TaskGr
     (!is_same_meta && old.0.merged_meta(old.1, a) != new.0.merged_meta(new.1, b)).then_some("meta")
 }
 
-/// Networks by what was asked for; a port that a plan filled in is no difference.
+/// Compares networks as requested, ignoring assigned dynamic port numbers.
 fn networks_updated(a: &[NetworkResource], b: &[NetworkResource]) -> bool {
     a.len() != b.len() || a.iter().zip(b).any(|(a, b)| network_updated(a, b))
 }
@@ -196,7 +195,7 @@ fn network_updated(a: &NetworkResource, b: &NetworkResource) -> bool {
         || ports(a) != ports(b)
 }
 
-/// A block that comes or goes matters only when its namespace does.
+/// Adding or removing the block matters only if that changes the namespace.
 fn consul_updated(a: Option<&Consul>, b: Option<&Consul>) -> bool {
     let namespace = |consul: Option<&Consul>| consul.map(|consul| consul.namespace.clone()).unwrap_or_default();
     match (a, b) {
@@ -217,7 +216,7 @@ fn resources_updated(a: &Resources, b: &Resources) -> bool {
         || *secrets_mb != b.secrets_mb
 }
 
-/// Whether what runs beside the tasks for Connect changes; services are matched by name.
+/// Whether the Connect sidecars change. Services are matched by name.
 fn connect_updated(a: &[Service], b: &[Service]) -> bool {
     let with_connect = |services: &[Service]| services.iter().filter(|service| service.connect.is_some()).count();
     if with_connect(a) != with_connect(b) {
@@ -243,7 +242,7 @@ fn mesh_updated(a: &ConsulConnect, b: &ConsulConnect) -> bool {
         || port(a) != port(b)
 }
 
-/// Whether a registration of `new` over `old` makes a new version: anything but what servers keep about a job differs.
+/// Whether registering `new` over `old` creates a version, that is, whether any field that servers do not set differs.
 pub fn specification_changed(old: &Job, new: &Job) -> bool {
     let same = Job {
         create_index: old.create_index,
@@ -279,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_running_task_was_started_with_is_destructive() {
+    fn changing_start_time_settings_is_destructive() {
         assert_eq!(after(|job| job.task_groups[0].tasks[0].driver = "exec".into()), Some("driver"));
         assert_eq!(after(|job| job.task_groups[0].tasks[0].resources.cpu = 7), Some("resources"));
         assert_eq!(after(|job| job.task_groups[0].tasks[0].log_config.disabled = true), Some("logs.disabled"));
@@ -310,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn what_servers_and_services_use_is_in_place() {
+    fn scheduling_and_service_changes_are_in_place() {
         assert_eq!(after(|job| job.priority = 70), None);
         assert_eq!(after(|job| job.task_groups[0].count = 7), None);
         assert_eq!(after(|job| job.task_groups[0].restart_policy.attempts = 9), None);

@@ -1,4 +1,4 @@
-//! What hosts, allocations and tasks use right now.
+//! Resource usage statistics of hosts, allocations and tasks, and API types for files, logs and checks.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use crate::noun;
 use crate::value::{Bytes, Time};
 
 noun! {
-    /// What a host uses.
+    /// The resource usage of a host.
     pub struct HostStats {
         pub alloc_dir_stats: Option<HostDiskStats> = "AllocDirStats",
         pub cpu: Vec<HostCPUStats> = "CPU",
@@ -47,7 +47,7 @@ noun! {
         pub used_percent: f64 = "UsedPercent",
     }
 
-    /// What devices report.
+    /// The statistics of a device group.
     pub struct DeviceGroupStats {
         pub instance_stats: BTreeMap<String, DeviceStats> = "InstanceStats",
         pub name: String = "Name",
@@ -55,20 +55,20 @@ noun! {
         pub vendor: String = "Vendor",
     }
 
-    /// What one device reports.
+    /// The statistics of one device.
     pub struct DeviceStats {
         pub stats: Option<StatObject> = "Stats",
         pub summary: Option<StatValue> = "Summary",
         pub timestamp: Time = "Timestamp",
     }
 
-    /// A tree of figures.
+    /// A tree of statistics.
     pub struct StatObject {
         pub attributes: BTreeMap<String, StatValue> = "Attributes",
         pub nested: BTreeMap<String, StatObject> = "Nested",
     }
 
-    /// A figure.
+    /// One statistic.
     pub struct StatValue {
         pub bool_val: Option<bool> = "BoolVal" [omit],
         pub desc: String = "Desc" [omit],
@@ -104,21 +104,21 @@ noun! {
         pub user_mode: f64 = "UserMode",
     }
 
-    /// What a task uses.
+    /// Memory, CPU and device usage.
     pub struct ResourceUsage {
         pub cpu_stats: Option<CpuStats> = "CpuStats",
         pub device_stats: Vec<DeviceGroupStats> = "DeviceStats",
         pub memory_stats: Option<MemoryStats> = "MemoryStats",
     }
 
-    /// What a task uses, and when that was read.
+    /// The resource usage of a task, with its timestamp.
     pub struct TaskResourceUsage {
         pub pids: BTreeMap<String, ResourceUsage> = "Pids",
         pub resource_usage: Option<ResourceUsage> = "ResourceUsage",
         pub timestamp: i64 = "Timestamp",
     }
 
-    /// What an allocation uses.
+    /// The resource usage of an allocation.
     pub struct AllocResourceUsage {
         pub resource_usage: Option<ResourceUsage> = "ResourceUsage",
         pub tasks: BTreeMap<String, TaskResourceUsage> = "Tasks",
@@ -135,7 +135,7 @@ noun! {
         pub size: i64 = "Size",
     }
 
-    /// A piece of a file that is followed.
+    /// A chunk of a streamed file.
     pub struct StreamFrame {
         pub data: Bytes = "Data" [omit],
         pub file: String = "File" [omit],
@@ -143,14 +143,14 @@ noun! {
         pub offset: i64 = "Offset" [omit],
     }
 
-    /// A line that a task wrote, as its host's journal has it.
+    /// A line of a task's output from the host's journal.
     pub struct JournalLine {
         pub time: Time = "Time",
         pub alloc_id: String = "AllocID",
         pub task: String = "Task",
         pub kind: String = "Type",
         pub text: String = "Text",
-        /// How many lines it stands for that came too fast: they are only in the log files.
+        /// The number of lines that were dropped by rate limiting. They are only in the log files.
         pub missing: u64 = "Missing" [omit],
     }
 

@@ -1,4 +1,4 @@
-//! The small values that nouns are made of: text, ids, times, durations, bytes.
+//! Basic value types: shared strings, IDs, times, durations and bytes.
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -19,7 +19,7 @@ pub use id::{AllocationId, DeploymentId, EvaluationId, InvalidId, KeyId, NodeId,
 pub use text_duration::TextDuration;
 pub use time::{Duration, InvalidDuration, Time};
 
-/// Immutable shared text: a clone costs a counter, a million allocations share one job id.
+/// An immutable, reference-counted string. Cloning is cheap, so a million allocations can share one job ID.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Text(Arc<str>);
 
@@ -30,7 +30,7 @@ impl Default for Text {
     }
 }
 impl Text {
-    /// The text itself.
+    /// The string as a slice.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -93,7 +93,7 @@ impl Serialize for Text {
 }
 impl<'de> Deserialize<'de> for Text {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        crate::field::of_text(deserializer, |text| Ok::<_, std::convert::Infallible>(Self::from(text)))
+        crate::field::parse_str(deserializer, |text| Ok::<_, std::convert::Infallible>(Self::from(text)))
     }
 }
 impl Field for Text {

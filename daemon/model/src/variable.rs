@@ -9,7 +9,7 @@ use crate::field::Field;
 use crate::noun;
 use crate::value::{Bytes, Text};
 
-/// The most bytes that the keys and values of one variable may have together.
+/// The maximum total size of a variable's keys and values, in bytes.
 pub const MAX_VARIABLE_BYTES: usize = 64 << 10;
 
 /// A value that serializes as itself and whose `Debug` prints nothing of it.

@@ -39,7 +39,7 @@ noun! {
         pub state: String = "State",
     }
 
-    /// How a host volume may be used.
+    /// An access mode and attachment mode of a host volume.
     pub struct HostVolumeCapability {
         pub access_mode: String = "AccessMode",
         pub attachment_mode: String = "AttachmentMode",
@@ -106,13 +106,13 @@ noun! {
         pub write_allocs: BTreeMap<String, Option<AllocationListStub>> = "WriteAllocs" [empty],
     }
 
-    /// How a CSI volume may be used.
+    /// An access mode and attachment mode of a CSI volume.
     pub struct CSIVolumeCapability {
         pub access_mode: String = "AccessMode",
         pub attachment_mode: String = "AttachmentMode",
     }
 
-    /// Where a volume must or should be.
+    /// The required and preferred topologies of a volume.
     pub struct CSITopologyRequest {
         pub preferred: Vec<CSITopology> = "Preferred",
         pub required: Vec<CSITopology> = "Required",

@@ -1,4 +1,4 @@
-//! The canonical job: what servers answer for a written one, and that the way back and forth loses nothing.
+//! The canonical job matches Nomad's response for a submitted one, and converting back and forth loses nothing.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot read its input has failed")]
 
@@ -12,13 +12,13 @@ use nomadd_model::{Duration, Job, UpdateStrategy, spec};
 use serde_json::{Value, json};
 
 #[test]
-fn a_parsed_job_becomes_what_servers_answer() {
+fn a_parsed_job_canonicalizes_to_nomads_response() {
     let (Some((_, parsed)), Some((_, mut read))) = (peer::exchange("jobs/parse.http"), peer::exchange("job/read.http"))
     else {
         return;
     };
     let job = canonicalize(serde_json::from_value(parsed).unwrap(), &Settings::default()).unwrap();
-    // Set by servers when they keep the job, and constraints that admission adds.
+    // Ignore the fields that servers set at registration, and the constraints that admission adds.
     for name in ["CreateIndex", "JobModifyIndex", "ModifyIndex", "SubmitTime"] {
         read[name] = json!(0);
     }
@@ -76,7 +76,7 @@ fn a_server_fills_in_its_own_settings() {
 }
 
 #[test]
-fn names_targets_and_tasks_are_filled_in_where_they_stand() {
+fn names_targets_and_tasks_are_filled_in_from_the_enclosing_block() {
     let job = of(json!({"ID": "a", "TaskGroups": [{"Name": "g", "Count": 2, "Scaling": {"Max": 5},
         "Services": [{"Name": "${BASE}-x", "Checks": [{"Type": "tcp"}]}],
         "Tasks": [{"Name": "t", "ScalingPolicies": [{"Type": "vertical_cpu", "Max": 9}],

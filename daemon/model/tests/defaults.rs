@@ -35,7 +35,8 @@ fn golden_jobs_are_fixed_points_of_the_defaults() {
     assert_eq!(seen, 193);
 }
 
-/// Takes null, zero, empty and absent as equal: some goldens were made by an older program without later fields.
+/// Treats null, zero, empty and absent as equal, because some golden files come from an older release without later
+/// fields.
 fn pruned(value: &Value) -> Value {
     match value {
         Value::Object(fields) => fields

@@ -1,4 +1,4 @@
-//! Differences of jobs: every recorded plan's, and that equal jobs have none.
+//! Job diffs match every recorded plan, and equal jobs have an empty diff.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot read its input has failed")]
 
@@ -91,7 +91,7 @@ fn golden_jobs_do_not_differ_from_themselves_and_differ_wholly_from_nothing() {
             assert_eq!(task.annotations, ["forces create"], "{golden}");
         }
         if let Some(previous) = previous {
-            // Groups are matched by name, so the two directions speak of the same ones.
+            // Groups are matched by name, so both directions list the same groups.
             let there = diff(Some(&previous), Some(&job), Detail::Context);
             let back = diff(Some(&job), Some(&previous), Detail::Context);
             let names = |diff: &JobDiff| diff.task_groups.iter().map(|group| group.name.clone()).collect::<Vec<_>>();
@@ -154,7 +154,7 @@ fn a_change_is_found_in_its_block_and_labelled_by_what_it_forces() {
 }
 
 #[test]
-fn a_group_that_goes_takes_its_tasks_along() {
+fn deleting_a_group_deletes_its_tasks() {
     let without = job(|job| job["TaskGroups"] = json!([]));
     let mut diff = diff(Some(&job(|_| {})), Some(&without), Detail::Changed);
     annotate(&mut diff, None);

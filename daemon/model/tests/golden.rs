@@ -1,4 +1,5 @@
-//! The corpus' golden jobs go through the nouns unchanged: as they are, in random letter case, with nulls, and stored.
+//! The corpus's golden jobs round-trip through the API types: unchanged, in random letter case, with nulls, and in
+//! stored form.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot read its input has failed")]
 
@@ -7,7 +8,7 @@ use std::path::{Path, PathBuf};
 use nomadd_model::spec::Job;
 use serde_json::{Map, Value};
 
-/// The corpus beside the repository, or `None` (never when CI=true).
+/// The corpus next to the repository, or `None` if it is missing. With CI=true it is required.
 fn corpus() -> Option<PathBuf> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/corpus/jobs");
     if folder.join("manifest.json").exists() {
@@ -18,7 +19,7 @@ fn corpus() -> Option<PathBuf> {
     None
 }
 
-/// Every golden job by its path; those made by an older program are marked.
+/// Every golden job by its path, with a flag for those from an older release.
 fn goldens() -> Vec<(String, bool, Value)> {
     let Some(folder) = corpus() else { return Vec::new() };
     let read = |path: PathBuf| -> Value { serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap() };
@@ -33,7 +34,7 @@ fn goldens() -> Vec<(String, bool, Value)> {
     jobs
 }
 
-/// Takes null, zero, empty and absent as equal.
+/// Treats null, zero, empty and absent as equal.
 fn pruned(value: &Value) -> Value {
     match value {
         Value::Object(fields) => {

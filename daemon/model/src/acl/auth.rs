@@ -27,7 +27,7 @@ noun! {
         pub kind: Text = "Type",
     }
 
-    /// The provider of an auth method, and what its tokens must hold.
+    /// The provider of an auth method, and the claims that its tokens must have.
     pub struct AclAuthMethodConfig {
         pub allowed_redirect_uris: Vec<String> = "AllowedRedirectURIs",
         pub bound_audiences: Vec<String> = "BoundAudiences",
@@ -81,7 +81,7 @@ noun! {
         pub redirect_uri: String = "RedirectURI",
     }
 
-    /// Where the browser signs in.
+    /// The URL at which the browser signs in.
     pub struct OidcAuthUrlResponse {
         pub auth_url: String = "AuthURL",
     }

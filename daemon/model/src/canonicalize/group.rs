@@ -1,8 +1,9 @@
-//! The canonical group and its blocks, and the way back.
+//! Converts a group and its blocks to and from their canonical form.
 
 use std::collections::BTreeMap;
 
-use super::{Place, service, some_each, some_list, some_map, task};
+use super::{JobContext, service, some_each, some_list, some_map, task};
+use crate::enums::JobType;
 use crate::group::{
     Affinity, DisconnectStrategy, EphemeralDisk, MigrateStrategy, ReschedulePolicy, RestartPolicy, ScalingPolicy,
     Spread, TaskGroup,
@@ -11,9 +12,8 @@ use crate::job::UpdateStrategy;
 use crate::resources::{NetworkResource, Port};
 use crate::spec;
 use crate::value::{ObjectId, Text};
-use crate::word::JobType;
 
-pub(super) fn group(written: spec::TaskGroup, place: &Place) -> TaskGroup {
+pub(super) fn group(written: spec::TaskGroup, place: &JobContext) -> TaskGroup {
     let spec::TaskGroup {
         name,
         count,
@@ -83,7 +83,7 @@ pub(super) fn group(written: spec::TaskGroup, place: &Place) -> TaskGroup {
     }
 }
 
-/// `target` is what the policy scales; `count` is the least when none was written.
+/// `target` identifies what the policy scales. `count` is the default minimum.
 pub(super) fn scaling_policy(written: spec::ScalingPolicy, count: i64, target: &[(&str, &Text)]) -> ScalingPolicy {
     let spec::ScalingPolicy {
         min,
@@ -189,8 +189,8 @@ impl From<&ScalingPolicy> for spec::ScalingPolicy {
     }
 }
 
-/// Both ways for a block whose parts are optional when written and always there in the canonical form.
-macro_rules! both_ways {
+/// Defines both conversions for a block whose fields are optional when submitted and required in the canonical form.
+macro_rules! conversions {
     ($($name:ident { $($field:ident),* $(,)? })*) => {$(
         impl From<spec::$name> for $name {
             fn from(written: spec::$name) -> Self {
@@ -206,7 +206,7 @@ macro_rules! both_ways {
         }
     )*};
 }
-both_ways! {
+conversions! {
     RestartPolicy { interval, attempts, delay, mode, render_templates }
     ReschedulePolicy { attempts, interval, delay, delay_function, max_delay, unlimited }
     EphemeralDisk { sticky, migrate, size_mb }

@@ -1,14 +1,14 @@
-//! The canonical service and its checks, and the way back.
+//! Converts a service and its checks to and from their canonical form.
 
-use super::{Place, some_each, some_list, some_map};
+use super::{JobContext, some_each, some_list, some_map};
 use crate::service::{CheckRestart, Service, ServiceCheck};
 use crate::spec;
 use crate::value::{Duration, Text};
 
-/// `task` is the task that the service stands in, if it does not stand in the group.
+/// `task` is the task that contains the service, or `None` for a group service.
 pub(super) fn service(
     written: spec::Service,
-    place: &Place,
+    place: &JobContext,
     group: &Text,
     task: Option<&str>,
     consul_namespace: &str,
@@ -22,7 +22,7 @@ pub(super) fn service(
         address_mode,
         address,
         checks,
-        // Its checks have taken it over.
+        // This was merged into the checks.
         check_restart: _,
         connect,
         meta,
@@ -72,7 +72,7 @@ pub(super) fn service(
     }
 }
 
-/// A service's name with what servers know in the place of its references; those to a node stay.
+/// Resolves the references in a service name that servers know, and leaves the others for the client.
 fn named(written: &str, known: &[(&str, &str)]) -> String {
     let mut parts = written.split("${");
     let mut name = parts.next().unwrap_or_default().to_owned();
@@ -80,7 +80,7 @@ fn named(written: &str, known: &[(&str, &str)]) -> String {
         let found = part.split_once('}').and_then(|(reference, after)| {
             known.iter().find(|(word, _)| *word == reference).map(|(_, value)| [*value, after])
         });
-        // What is far too long for a name is refused, and need not grow until then.
+        // Stop expanding a name that is already far too long; admission will reject it.
         match found.filter(|_| name.len() < 1024) {
             Some(pieces) => name.extend(pieces),
             None => name.extend(["${", part]),

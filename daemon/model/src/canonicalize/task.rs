@@ -1,6 +1,6 @@
-//! The canonical task and its blocks, and the way back.
+//! Converts a task and its blocks to and from their canonical form.
 
-use super::{Place, group, seconds, service, some_each, some_list, some_map, some_number};
+use super::{JobContext, group, seconds, service, some_each, some_list, some_map, some_number};
 use crate::group::{Affinity, RestartPolicy};
 use crate::resources::{NetworkResource, RequestedDevice, Resources};
 use crate::spec;
@@ -12,7 +12,7 @@ const AUDIENCE: &str = "nomadproject.io";
 
 pub(super) fn task(
     written: spec::Task,
-    place: &Place,
+    place: &JobContext,
     group_name: &Text,
     group_restart: &RestartPolicy,
     consul_namespace: &str,
@@ -98,7 +98,7 @@ pub(super) fn task(
     }
 }
 
-/// The identity that every task has; its name and audience are not the author's to choose.
+/// The default identity of a task. A job cannot choose its name or audience.
 fn default_identity(written: Option<spec::WorkloadIdentity>) -> spec::WorkloadIdentity {
     spec::WorkloadIdentity {
         name: "default".into(),

@@ -1,4 +1,4 @@
-//! What the scheduler would do about a difference, in Nomad's words.
+//! Annotates a diff with the scheduler's planned actions, in Nomad's wording.
 
 use crate::plan::{DesiredUpdates, FieldDiff, JobDiff, PlanAnnotations, TaskDiff};
 
@@ -7,7 +7,7 @@ const DESTROY: &str = "forces destroy";
 const IN_PLACE: &str = "forces in-place update";
 const REPLACE: &str = "forces create/destroy update";
 
-/// Adds to a diff what the dry run of the scheduler found.
+/// Adds the results of the scheduler's dry run to a diff.
 pub fn annotate(diff: &mut JobDiff, annotations: Option<&PlanAnnotations>) {
     for group in &mut diff.task_groups {
         if let Some(updates) = annotations.and_then(|plan| plan.desired_tg_updates.get(&group.name)) {
@@ -50,7 +50,8 @@ fn annotate_count(field: &mut FieldDiff) {
     field.annotations = vec![if grows { CREATE } else { DESTROY }.to_owned()];
 }
 
-/// `whole` says that the task comes or goes with its group. Coarser than `update::tasks_updated`, as in Nomad.
+/// `whole` is whether the task is added or removed with its group. This is coarser than `update::tasks_updated`, as in
+/// Nomad.
 fn annotate_task(task: &mut TaskDiff, whole: bool) {
     let annotation = match task.kind.as_str() {
         "None" => return,

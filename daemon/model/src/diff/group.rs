@@ -1,9 +1,10 @@
-//! What differs in groups: their own fields and blocks, their networks and volumes, their tasks.
+//! Diffs of groups: their fields, blocks, networks, volumes and tasks.
 
 use std::collections::BTreeSet;
 
 use super::object::{
-    Flat, Kind, block, edited, fields, flatten, from_flat, index_by, named_blocks, plain, set, set_of_blocks, words,
+    Flat, Kind, block, edited, fields, flatten, from_flat, index_by, named_blocks, plain, set, set_of_blocks,
+    string_set,
 };
 use super::{Detail, of, service, spreads, task};
 use crate::group::{ScalingPolicy, TaskGroup};
@@ -13,7 +14,7 @@ use crate::resources::{NetworkResource, Port};
 use crate::spec::{CSIMountOptions, VolumeRequest};
 use crate::value::Text;
 
-/// The groups of two jobs, matched and ordered by name; those that are equal are there as `None`.
+/// Diffs the groups of two jobs, matched and sorted by name. Unchanged groups have the type `None`.
 pub(super) fn groups(old: Option<&Job>, new: Option<&Job>, detail: Detail) -> Vec<TaskGroupDiff> {
     let (old, new) = (of(old, |job| &job.task_groups), of(new, |job| &job.task_groups));
     let (old, new) = (index_by(old, |group| group.name.clone()), index_by(new, |group| group.name.clone()));
@@ -60,7 +61,7 @@ fn objects(old: Option<&TaskGroup>, new: Option<&TaskGroup>, detail: Detail) -> 
     plain_block!("Consul", consul, &[]);
     let (of_old, of_new) = (old.map(|group| &group.ephemeral_disk), new.map(|group| &group.ephemeral_disk));
     objects.extend(plain("EphemeralDisk", of_old, of_new, &[], detail));
-    // The pace between updates is the job's.
+    // `Stagger` is shown at the job level.
     plain_block!("Update", update, &["Stagger"]);
     objects.extend(networks(of(old, |group| &group.networks), of(new, |group| &group.networks), detail));
     objects.extend(service::services(of(old, |group| &group.services), of(new, |group| &group.services), detail));
@@ -87,11 +88,11 @@ fn objects(old: Option<&TaskGroup>, new: Option<&TaskGroup>, detail: Detail) -> 
 
 fn mount_options(old: Option<&CSIMountOptions>, new: Option<&CSIMountOptions>, detail: Detail) -> Option<ObjectDiff> {
     let flags = |options: Option<&CSIMountOptions>| options.and_then(|options| options.mount_flags.clone());
-    let flags = words("MountFlags", &flags(old).unwrap_or_default(), &flags(new).unwrap_or_default(), detail);
+    let flags = string_set("MountFlags", &flags(old).unwrap_or_default(), &flags(new).unwrap_or_default(), detail);
     block("MountOptions", old, new, &[], flags.into_iter().collect(), detail)
 }
 
-/// A scaling policy of a group or a task; ids and indexes are not the author's.
+/// Diffs a scaling policy of a group or task, ignoring its ID and indexes.
 pub(super) fn scaling_diff(
     old: Option<&ScalingPolicy>,
     new: Option<&ScalingPolicy>,
@@ -146,7 +147,7 @@ fn network(old: Option<&NetworkResource>, new: Option<&NetworkResource>, detail:
             ("Searches", old_dns.as_ref().map(|dns| &dns.searches), new_dns.as_ref().map(|dns| &dns.searches)),
             ("Options", old_dns.as_ref().map(|dns| &dns.options), new_dns.as_ref().map(|dns| &dns.options)),
         ] {
-            children.extend(words(name, &list(old), &list(new), detail));
+            children.extend(string_set(name, &list(old), &list(new), detail));
         }
         objects.extend(block("DNS", old_dns.as_ref(), new_dns.as_ref(), &[], children, detail));
     }

@@ -1,6 +1,6 @@
-//! The parts of every diff: fields, sets of words, blocks, and their order.
+//! Building blocks for diffs: fields, string sets, blocks, and their order.
 //!
-//! Blocks are compared by their API names: a block becomes a flat list of texts, so that no field can be forgotten.
+//! A block is flattened into a map of strings keyed by its API field names, so that no field can be forgotten.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::Detail;
 use crate::plan::{FieldDiff, ObjectDiff};
 
-/// What happened to a field or block.
+/// The type of change to a field or block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     None,
@@ -30,7 +30,7 @@ impl Kind {
         }
     }
 
-    /// By what is there on the two sides of something that differs.
+    /// The type of change, given which sides are present.
     pub(super) fn of<T>(old: Option<&T>, new: Option<&T>) -> Self {
         match (old, new) {
             (None, None) => Self::None,
@@ -52,14 +52,14 @@ pub(super) fn edited(differs: bool) -> Kind {
     if differs { Kind::Edited } else { Kind::None }
 }
 
-/// The names and texts of the fields of a block.
+/// The fields of a block as strings, by name.
 pub(super) type Flat = BTreeMap<String, String>;
 
-/// Fields that are maps of texts: shown by key.
+/// Fields that are string maps, which are shown per key.
 const MAPS: &[&str] =
     &["Meta", "Env", "CanaryMeta", "TaggedAddresses", "GetterOptions", "GetterHeaders", "Target", "Args"];
 
-/// Takes the plain fields of a block apart; lists and blocks within it are left out, absent fields too.
+/// Flattens the scalar fields of a block. Lists, nested blocks and absent fields are omitted.
 pub(super) fn flatten<T: Serialize>(block: Option<&T>, skip: &[&str]) -> Flat {
     let mut flat = Flat::new();
     let Some(Ok(Value::Object(fields))) = block.map(serde_json::to_value) else { return flat };
@@ -93,7 +93,7 @@ fn text(value: &Value) -> Option<String> {
     }
 }
 
-/// Takes a free map apart, all the way down: `args[0]`, `labels[0][name]`.
+/// Flattens a free-form map recursively: `args[0]`, `labels[0][name]`.
 pub(super) fn flatten_deep(map: &serde_json::Map<String, Value>) -> Flat {
     fn walk(place: String, value: &Value, flat: &mut Flat) {
         match value {
@@ -119,7 +119,7 @@ pub(super) fn flatten_deep(map: &serde_json::Map<String, Value>) -> Flat {
     flat
 }
 
-/// The fields that differ, with `Detail::Context` the others too; in the order of their names.
+/// The changed fields, sorted by name. `Detail::Context` includes unchanged ones.
 pub(super) fn fields(old: &Flat, new: &Flat, detail: Detail) -> Vec<FieldDiff> {
     let names: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
     let side = |flat: &Flat, name| flat.get(name).cloned().unwrap_or_default();
@@ -140,8 +140,8 @@ fn field(name: &str, old: String, new: String) -> FieldDiff {
     FieldDiff { annotations: Vec::new(), name: name.to_owned(), new, old, kind: kind.into() }
 }
 
-/// A set of words, one field for each.
-pub(super) fn words<T: AsRef<str>>(name: &str, old: &[T], new: &[T], detail: Detail) -> Option<ObjectDiff> {
+/// Diffs a set of strings, with one field per string.
+pub(super) fn string_set<T: AsRef<str>>(name: &str, old: &[T], new: &[T], detail: Detail) -> Option<ObjectDiff> {
     let side = |words: &[T]| -> BTreeSet<String> { words.iter().map(|word| word.as_ref().to_owned()).collect() };
     let (old, new) = (side(old), side(new));
     let mut fields: Vec<FieldDiff> =
@@ -162,7 +162,7 @@ pub(super) fn words<T: AsRef<str>>(name: &str, old: &[T], new: &[T], detail: Det
     Some(ObjectDiff { fields, name: name.to_owned(), objects: Vec::new(), kind: kind.into() })
 }
 
-/// A block of plain fields; nothing if none of them differs.
+/// Diffs a block of scalar fields. Returns `None` if none changed.
 pub(super) fn plain<T: Serialize>(
     name: &str,
     old: Option<&T>,
@@ -173,7 +173,7 @@ pub(super) fn plain<T: Serialize>(
     from_flat(name, &flatten(old, skip), &flatten(new, skip), detail)
 }
 
-/// As `plain`, for fields that were taken apart already.
+/// Like `plain`, for fields that are already flattened.
 pub(super) fn from_flat(name: &str, old: &Flat, new: &Flat, detail: Detail) -> Option<ObjectDiff> {
     let fields = fields(old, new, detail);
     let any = |kind: Kind| fields.iter().any(|field| field.kind == kind.as_str());
@@ -186,7 +186,7 @@ pub(super) fn from_flat(name: &str, old: &Flat, new: &Flat, detail: Detail) -> O
     Some(ObjectDiff { fields, name: name.to_owned(), objects: Vec::new(), kind: kind.into() })
 }
 
-/// A block with blocks in it; nothing if the two sides are equal.
+/// Diffs a block with nested blocks. Returns `None` if the two sides are equal.
 pub(super) fn block<T: Serialize + PartialEq>(
     name: &str,
     old: Option<&T>,
@@ -202,12 +202,12 @@ pub(super) fn block<T: Serialize + PartialEq>(
     Some(ObjectDiff { fields, name: name.to_owned(), objects, kind: Kind::of(old, new).into() })
 }
 
-/// A list of blocks of plain fields, whose order does not count.
+/// Diffs an unordered list of blocks with scalar fields.
 pub(super) fn set<T: Serialize + PartialEq>(name: &str, old: &[T], new: &[T], detail: Detail) -> Vec<ObjectDiff> {
     set_of_blocks(old, new, |old, new| plain(name, old, new, &[], detail))
 }
 
-/// As `set`; `compare` is called with one side only, for what the other side does not have.
+/// Like `set`. `compare` is called with a single side for each added or removed block.
 pub(super) fn set_of_blocks<T: Serialize + PartialEq>(
     old: &[T],
     new: &[T],
@@ -228,7 +228,7 @@ pub(super) fn set_of_blocks<T: Serialize + PartialEq>(
     objects
 }
 
-/// A list of blocks that `key` names; those with the same key are compared with each other.
+/// Diffs a list of blocks, matching them by `key`.
 pub(super) fn named_blocks<T, K: Ord>(
     old: &[T],
     new: &[T],
@@ -252,7 +252,7 @@ fn field_order(a: &FieldDiff, b: &FieldDiff) -> Ordering {
     (&a.name, &a.old, &a.new).cmp(&(&b.name, &b.old, &b.new))
 }
 
-/// By name; then what was edited, added, deleted; then the smaller one, then by content.
+/// Sorts by name, then by type (edited, added, deleted), then by size, then by content.
 pub(super) fn object_order(a: &ObjectDiff, b: &ObjectDiff) -> Ordering {
     let rank = |object: &ObjectDiff| match object.kind.as_str() {
         "Edited" => 0,

@@ -1,12 +1,12 @@
-//! What differs in services and their checks.
+//! Diffs of services and their checks.
 
-use super::object::{block, named_blocks, plain, words};
+use super::object::{block, named_blocks, plain, string_set};
 use super::{Detail, of, task};
 use crate::plan::ObjectDiff;
 use crate::service::{Service, ServiceCheck};
 use crate::spec::ConsulConnect;
 
-/// Services by name and port; a single one is compared with a single one whatever their names.
+/// Matches services by name and port. If each side has exactly one, they are compared regardless of name.
 pub(super) fn services(old: &[Service], new: &[Service], detail: Detail) -> Vec<ObjectDiff> {
     if let ([old], [new]) = (old, new) {
         return service(Some(old), Some(new), detail).into_iter().collect();
@@ -21,13 +21,13 @@ pub(super) fn services(old: &[Service], new: &[Service], detail: Detail) -> Vec<
 
 fn service(old: Option<&Service>, new: Option<&Service>, detail: Detail) -> Option<ObjectDiff> {
     let mut objects = Vec::new();
-    objects.extend(words(
+    objects.extend(string_set(
         "CanaryTags",
         of(old, |service| &service.canary_tags),
         of(new, |service| &service.canary_tags),
         detail,
     ));
-    objects.extend(words("Tags", of(old, |service| &service.tags), of(new, |service| &service.tags), detail));
+    objects.extend(string_set("Tags", of(old, |service| &service.tags), of(new, |service| &service.tags), detail));
     objects.extend(named_blocks(
         of(old, |service| &service.checks),
         of(new, |service| &service.checks),
@@ -45,7 +45,7 @@ fn service(old: Option<&Service>, new: Option<&Service>, detail: Detail) -> Opti
 
 fn check(old: Option<&ServiceCheck>, new: Option<&ServiceCheck>, detail: Detail) -> Option<ObjectDiff> {
     let mut objects = Vec::new();
-    objects.extend(words("Args", of(old, |check| &check.args), of(new, |check| &check.args), detail));
+    objects.extend(string_set("Args", of(old, |check| &check.args), of(new, |check| &check.args), detail));
     let header = |check: Option<&ServiceCheck>| check.map(|check| check.header.clone()).unwrap_or_default();
     let (old_header, new_header) = (header(old), header(new));
     if old_header != new_header {
@@ -55,7 +55,7 @@ fn check(old: Option<&ServiceCheck>, new: Option<&ServiceCheck>, detail: Detail)
             let of_name = |header: &std::collections::BTreeMap<String, Vec<String>>| {
                 header.get(name).cloned().unwrap_or_default()
             };
-            lines.extend(words(name, &of_name(&old_header), &of_name(&new_header), detail));
+            lines.extend(string_set(name, &of_name(&old_header), &of_name(&new_header), detail));
         }
         let present = |header: &std::collections::BTreeMap<String, Vec<String>>| (!header.is_empty()).then_some(());
         objects.push(ObjectDiff {
@@ -70,7 +70,7 @@ fn check(old: Option<&ServiceCheck>, new: Option<&ServiceCheck>, detail: Detail)
     block("Check", old, new, &[], objects, detail)
 }
 
-/// Connect is refused at registration; what is shown is that it came, went or changed, and its own fields.
+/// Registration rejects Connect, so this shows only the block's presence and its scalar fields.
 fn connect_diff(old: Option<&ConsulConnect>, new: Option<&ConsulConnect>, detail: Detail) -> Option<ObjectDiff> {
     let sidecar = |connect: Option<&ConsulConnect>| connect.and_then(|connect| connect.sidecar_service.clone());
     let task = |connect: Option<&ConsulConnect>| connect.and_then(|connect| connect.sidecar_task.clone());

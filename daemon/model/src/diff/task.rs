@@ -1,10 +1,10 @@
-//! What differs in tasks: their fields, driver configuration, resources and blocks.
+//! Diffs of tasks: their fields, driver configuration, resources and blocks.
 
 use std::collections::BTreeSet;
 
 use super::object::{
     Kind, block, edited, fields, flatten, flatten_deep, from_flat, index_by, named_blocks, plain, set, set_of_blocks,
-    words,
+    string_set,
 };
 use super::{Detail, group, of, service};
 use crate::plan::{ObjectDiff, TaskDiff};
@@ -13,7 +13,7 @@ use crate::spec::WorkloadIdentity;
 use crate::task::{Task, TaskArtifact, Template, Vault};
 use crate::value::Text;
 
-/// Tasks matched and ordered by name; those that are equal are there as `None`.
+/// Diffs tasks, matched and sorted by name. Unchanged tasks have the type `None`.
 pub(super) fn tasks(old: &[Task], new: &[Task], detail: Detail) -> Vec<TaskDiff> {
     let (old, new) = (index_by(old, |task| task.name.clone()), index_by(new, |task| task.name.clone()));
     let names: BTreeSet<&Text> = old.keys().chain(new.keys()).collect();
@@ -50,7 +50,7 @@ fn objects(old: Option<&Task>, new: Option<&Task>, detail: Detail) -> Vec<Object
     list!("Affinity", affinities);
     let config = |task: Option<&Task>| task.map(|task| flatten_deep(&task.config)).unwrap_or_default();
     let config = from_flat("Config", &config(old), &config(new), detail).map(|mut config| {
-        // A configuration that was there and still is was edited, even by a new key.
+        // A configuration that is present on both sides counts as edited, even if a key was only added.
         if old.is_some_and(|task| !task.config.is_empty()) && new.is_some_and(|task| !task.config.is_empty()) {
             config.kind = Kind::Edited.into();
         }
@@ -101,7 +101,7 @@ fn objects(old: Option<&Task>, new: Option<&Task>, detail: Detail) -> Vec<Object
             let arguments = |action: Option<&crate::spec::Action>| {
                 action.and_then(|action| action.args.clone()).unwrap_or_default()
             };
-            let children = words("Args", &arguments(old), &arguments(new), detail);
+            let children = string_set("Args", &arguments(old), &arguments(new), detail);
             block("Action", old, new, &[], children.into_iter().collect(), detail)
         },
     ));
@@ -139,14 +139,14 @@ fn affinities(device: &RequestedDevice) -> &Vec<crate::group::Affinity> {
 }
 
 fn vault_diff(old: Option<&Vault>, new: Option<&Vault>, detail: Detail) -> Option<ObjectDiff> {
-    let policies = words("Policies", of(old, |vault| &vault.policies), of(new, |vault| &vault.policies), detail);
+    let policies = string_set("Policies", of(old, |vault| &vault.policies), of(new, |vault| &vault.policies), detail);
     block("Vault", old, new, &[], policies.into_iter().collect(), detail)
 }
 
 fn template(old: Option<&Template>, new: Option<&Template>, detail: Detail) -> Option<ObjectDiff> {
     let script = |template: Option<&Template>| template.and_then(|template| template.change_script.clone());
     let (old_script, new_script) = (script(old), script(new));
-    let arguments = words(
+    let arguments = string_set(
         "Args",
         of(old_script.as_ref(), |script| &script.args),
         of(new_script.as_ref(), |script| &script.args),
@@ -173,6 +173,7 @@ pub(super) fn identity(
     detail: Detail,
 ) -> Option<ObjectDiff> {
     let audience = |identity: Option<&WorkloadIdentity>| identity.and_then(|identity| identity.audience.clone());
-    let audience = words("Audience", &audience(old).unwrap_or_default(), &audience(new).unwrap_or_default(), detail);
+    let audience =
+        string_set("Audience", &audience(old).unwrap_or_default(), &audience(new).unwrap_or_default(), detail);
     block("Identity", old, new, &[], audience.into_iter().collect(), detail)
 }

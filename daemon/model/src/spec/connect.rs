@@ -1,4 +1,4 @@
-//! Consul Connect blocks: accepted in job files so that they parse, refused at registration.
+//! Consul Connect blocks. Job files with them parse, but registration rejects them.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::spec::{LogConfig, Resources, VolumeMount, WorkloadIdentity};
 use crate::value::Duration;
 
 noun! {
-    /// A service mesh block (accepted in files, refused at registration).
+    /// A service mesh block, which parses but is rejected at registration.
     pub struct ConsulConnect {
         pub native: bool = "Native",
         pub gateway: Option<ConsulGateway> = "Gateway",

@@ -1,29 +1,28 @@
-//! Nomad's client-side defaults: what a job means where its author wrote nothing.
+//! Nomad's client-side defaults for omitted fields.
 //!
-//! `Job::fill_defaults` is what `job run`, `job plan` and `/v1/jobs/parse` (with `Canonicalize`) do before a server sees the
-//! job. It never refuses and never changes what was written; doing it twice changes nothing.
-//! Called by `jobspec`'s users and by `crate::canonicalize`.
+//! `job run`, `job plan` and `/v1/jobs/parse` (with `Canonicalize`) call `Job::fill_defaults` before a server sees the
+//! job. It never fails, never overrides a given value, and is idempotent.
 
 mod group;
 mod service;
 mod task;
 
+use crate::enums::JobType;
 use crate::spec::{
     Affinity, Job, Multiregion, MultiregionRegion, MultiregionStrategy, PeriodicConfig, Spread, UpdateStrategy,
 };
 use crate::value::Duration;
-use crate::word::JobType;
 
-/// The longest name in a job, in bytes: several times what anybody writes.
-const LONGEST_NAME: usize = 1024;
+/// The maximum length of a name in a job, in bytes, which is far above any realistic name.
+const MAX_NAME_BYTES: usize = 1024;
 
 /// A job with a name that is too long.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{start:?}… in the job has {length} bytes; a name may have {LONGEST_NAME}")]
-pub struct LongName {
-    /// How it begins.
+#[error("{start:?}… in the job is {length} bytes long; the limit for a name is {MAX_NAME_BYTES}")]
+pub struct NameTooLong {
+    /// The start of the name.
     pub start: String,
-    /// How many bytes it has.
+    /// Its length in bytes.
     pub length: usize,
 }
 
@@ -34,24 +33,24 @@ fn or<T>(slot: &mut Option<T>, value: T) {
     }
 }
 
-/// Fills an empty text.
+/// Fills an empty string.
 fn or_text(slot: &mut String, value: &str) {
     if slot.is_empty() {
         value.clone_into(slot);
     }
 }
 
-/// Takes the upper value where it was written.
-fn over<T: Clone>(slot: &mut Option<T>, upper: &Option<T>) {
+/// Overrides a value with `upper`, if that is set.
+fn override_with<T: Clone>(slot: &mut Option<T>, upper: &Option<T>) {
     if upper.is_some() {
         slot.clone_from(upper);
     }
 }
 
 impl Job {
-    /// Refuses what is too long among the names and words that the canonical form repeats in every block below them: copies of it
-    /// could fill the memory. To be asked before defaults are filled in, if the job comes from elsewhere.
-    pub fn check_names(&self) -> Result<(), LongName> {
+    /// Rejects overlong names and other strings that the canonical form copies into every nested block, because the
+    /// copies could exhaust memory. Call this on untrusted jobs before filling in defaults.
+    pub fn check_names(&self) -> Result<(), NameTooLong> {
         let groups = || self.task_groups.iter().flatten();
         let tasks = || groups().flat_map(|group| group.tasks.iter().flatten());
         let services = groups().map(|group| &group.services).chain(tasks().map(|task| &task.services));
@@ -74,8 +73,8 @@ impl Job {
             [&service.name, &service.task_name, &service.on_update].map(|text| Some(text.as_str()))
         });
         let mut names = of_job.into_iter().chain(of_groups).chain(of_tasks).chain(of_services).flatten();
-        match names.find(|name| name.len() > LONGEST_NAME) {
-            Some(name) => Err(LongName { start: name.chars().take(32).collect(), length: name.len() }),
+        match names.find(|name| name.len() > MAX_NAME_BYTES) {
+            Some(name) => Err(NameTooLong { start: name.chars().take(32).collect(), length: name.len() }),
             None => Ok(()),
         }
     }
@@ -106,7 +105,7 @@ impl Job {
         or(&mut self.priority, 50);
         or(&mut self.region, "global".into());
         or(&mut self.kind, JobType::Service.as_str().into());
-        // Other words stand for no job type at all; they are refused later, and get the defaults of batch here as in Nomad.
+        // An invalid job type is rejected later. As in Nomad, it gets the batch defaults here.
         let kind = self.kind.as_deref().unwrap_or_default().parse().unwrap_or(JobType::Batch);
         if let Some(periodic) = &mut self.periodic {
             periodic.fill_defaults();
@@ -164,7 +163,7 @@ impl UpdateStrategy {
         or(&mut self.auto_promote, false);
     }
 
-    /// Whether it asks for nothing: so servers show the block of a job that has none.
+    /// Whether every field is zero, which is how servers show a job without an update block.
     pub(super) fn is_empty(&self) -> bool {
         let Self {
             stagger,
@@ -185,7 +184,7 @@ impl UpdateStrategy {
             && health_check.as_deref().unwrap_or_default().is_empty()
     }
 
-    /// The fields of `upper` where they were written, else these.
+    /// Overrides these fields with those that `upper` sets.
     fn merge(&mut self, upper: &Self) {
         let Self {
             stagger,
@@ -198,15 +197,15 @@ impl UpdateStrategy {
             auto_revert,
             auto_promote,
         } = upper;
-        over(&mut self.stagger, stagger);
-        over(&mut self.max_parallel, max_parallel);
-        over(&mut self.health_check, health_check);
-        over(&mut self.min_healthy_time, min_healthy_time);
-        over(&mut self.healthy_deadline, healthy_deadline);
-        over(&mut self.progress_deadline, progress_deadline);
-        over(&mut self.canary, canary);
-        over(&mut self.auto_revert, auto_revert);
-        over(&mut self.auto_promote, auto_promote);
+        override_with(&mut self.stagger, stagger);
+        override_with(&mut self.max_parallel, max_parallel);
+        override_with(&mut self.health_check, health_check);
+        override_with(&mut self.min_healthy_time, min_healthy_time);
+        override_with(&mut self.healthy_deadline, healthy_deadline);
+        override_with(&mut self.progress_deadline, progress_deadline);
+        override_with(&mut self.canary, canary);
+        override_with(&mut self.auto_revert, auto_revert);
+        override_with(&mut self.auto_promote, auto_promote);
     }
 }
 

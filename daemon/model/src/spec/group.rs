@@ -1,4 +1,4 @@
-//! The group and the blocks that stand in it (or in the job above), as written.
+//! A submitted group and its blocks, some of which can also appear at the job level.
 
 use std::collections::BTreeMap;
 
@@ -38,7 +38,7 @@ noun! {
         pub depends_on: Vec<Dependency> = "DependsOn" [omit],
     }
 
-    /// How often a task is restarted on its node.
+    /// The policy for restarting a task on its node.
     pub struct RestartPolicy {
         pub interval: Option<Duration> = "Interval",
         pub attempts: Option<i64> = "Attempts",
@@ -47,7 +47,7 @@ noun! {
         pub render_templates: Option<bool> = "RenderTemplates",
     }
 
-    /// What happens while a client is out of contact.
+    /// The behaviour of allocations while their client is disconnected.
     pub struct DisconnectStrategy {
         pub lost_after: Option<Duration> = "LostAfter",
         pub stop_on_client_after: Option<Duration> = "StopOnClientAfter",
@@ -55,7 +55,7 @@ noun! {
         pub reconcile: Option<String> = "Reconcile",
     }
 
-    /// How often and when a failed allocation is placed again.
+    /// The policy for rescheduling a failed allocation.
     pub struct ReschedulePolicy {
         pub attempts: Option<i64> = "Attempts",
         pub interval: Option<Duration> = "Interval",
@@ -65,7 +65,7 @@ noun! {
         pub unlimited: Option<bool> = "Unlimited",
     }
 
-    /// A wish for nodes; weight -100 to 100.
+    /// A placement preference, with a weight from -100 to 100.
     pub struct Affinity {
         pub l_target: String = "LTarget",
         pub r_target: String = "RTarget",
@@ -80,7 +80,7 @@ noun! {
         pub operand: String = "Operand",
     }
 
-    /// A wish to spread allocations over the values of an attribute; weight 1 to 100.
+    /// A preference for spreading allocations over the values of an attribute, with a weight from 1 to 100.
     pub struct Spread {
         pub attribute: String = "Attribute",
         pub weight: Option<i64> = "Weight",
@@ -100,7 +100,7 @@ noun! {
         pub size_mb: Option<i64> = "SizeMB",
     }
 
-    /// How allocations leave a node that is drained.
+    /// The strategy for migrating allocations off a draining node.
     pub struct MigrateStrategy {
         pub max_parallel: Option<i64> = "MaxParallel",
         pub health_check: Option<String> = "HealthCheck",
@@ -108,7 +108,7 @@ noun! {
         pub healthy_deadline: Option<Duration> = "HealthyDeadline",
     }
 
-    /// How a new version of a job replaces the old one.
+    /// The strategy for rolling out a new job version.
     pub struct UpdateStrategy {
         pub stagger: Option<Duration> = "Stagger",
         pub max_parallel: Option<i64> = "MaxParallel",
@@ -121,7 +121,7 @@ noun! {
         pub auto_promote: Option<bool> = "AutoPromote",
     }
 
-    /// A volume that a group wants.
+    /// A volume that a group requests.
     pub struct VolumeRequest {
         pub name: String = "Name",
         pub kind: String = "Type",
@@ -132,11 +132,11 @@ noun! {
         pub attachment_mode: String = "AttachmentMode",
         pub mount_options: Option<CSIMountOptions> = "MountOptions",
         pub per_alloc: bool = "PerAlloc",
-        /// Not in Nomad: makes the volume if it is missing.
+        /// Not in Nomad: creates the volume if it is missing.
         pub create: Option<crate::volume::VolumeCreate> = "Create" [omit],
     }
 
-    /// How a volume is mounted.
+    /// The mount options of a CSI volume.
     pub struct CSIMountOptions {
         pub fs_type: String = "FSType",
         pub mount_flags: Option<Vec<String>> = "MountFlags",
@@ -156,7 +156,7 @@ noun! {
         pub modify_index: u64 = "ModifyIndex",
     }
 
-    /// Which Consul a block means.
+    /// Selects a Consul cluster, namespace and partition.
     pub struct Consul {
         pub namespace: String = "Namespace",
         pub cluster: String = "Cluster",

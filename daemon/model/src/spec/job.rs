@@ -10,7 +10,7 @@ use crate::spec::{Affinity, Constraint, MigrateStrategy, ReschedulePolicy, Sprea
 use crate::value::Bytes;
 
 noun! {
-    /// A job as its author wrote it; what is absent was not written.
+    /// A job as submitted. Omitted fields are `None`.
     pub struct Job {
         pub region: Option<String> = "Region",
         pub namespace: Option<String> = "Namespace",
@@ -53,13 +53,13 @@ noun! {
         pub depends_on: Vec<Dependency> = "DependsOn" [omit],
     }
 
-    /// A job that spans regions (accepted in files, refused at registration).
+    /// A job that spans regions, which parses but is rejected at registration.
     pub struct Multiregion {
         pub strategy: Option<MultiregionStrategy> = "Strategy",
         pub regions: Option<Vec<MultiregionRegion>> = "Regions",
     }
 
-    /// How a job moves through its regions.
+    /// The rollout strategy across regions.
     pub struct MultiregionStrategy {
         pub max_parallel: Option<i64> = "MaxParallel",
         pub on_failure: Option<String> = "OnFailure",
@@ -74,7 +74,7 @@ noun! {
         pub meta: Option<BTreeMap<String, String>> = "Meta",
     }
 
-    /// When a job is launched by the clock.
+    /// The schedule of a periodic job.
     pub struct PeriodicConfig {
         pub enabled: Option<bool> = "Enabled",
         pub spec: Option<String> = "Spec",
@@ -84,14 +84,14 @@ noun! {
         pub time_zone: Option<String> = "TimeZone",
     }
 
-    /// What a dispatch of the job must and may bring.
+    /// The payload and metadata that a dispatch must or may provide.
     pub struct ParameterizedJobConfig {
         pub payload: String = "Payload",
         pub meta_required: Option<Vec<String>> = "MetaRequired",
         pub meta_optional: Option<Vec<String>> = "MetaOptional",
     }
 
-    /// What a user interface shows of a job.
+    /// The description and links that the web UI shows for a job.
     pub struct JobUIConfig {
         pub description: String = "Description",
         pub links: Option<Vec<JobUILink>> = "Links",
@@ -103,7 +103,7 @@ noun! {
         pub url: String = "URL",
     }
 
-    /// The name that a person gave to a version of a job.
+    /// A tag on a job version.
     pub struct JobVersionTag {
         pub name: String = "Name",
         pub description: String = "Description",

@@ -1,4 +1,4 @@
-//! What a task may use and which networks it wants, as written.
+//! A task's submitted resources and networks.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use crate::noun;
 use crate::spec::{Affinity, Constraint};
 
 noun! {
-    /// What a task may use: CPU in MHz, memory in MB.
+    /// The resources of a task: CPU in MHz, memory in MB.
     pub struct Resources {
         pub cpu: Option<i64> = "CPU",
         pub cores: Option<i64> = "Cores",
@@ -20,13 +20,13 @@ noun! {
         pub iops: Option<i64> = "IOPS",
     }
 
-    /// NUMA wishes.
+    /// NUMA affinity settings.
     pub struct NUMAResource {
         pub affinity: String = "Affinity",
         pub devices: Option<Vec<String>> = "Devices",
     }
 
-    /// Devices that a task wants.
+    /// A device request.
     pub struct RequestedDevice {
         pub name: String = "Name",
         pub count: Option<u64> = "Count",
@@ -34,7 +34,7 @@ noun! {
         pub affinities: Option<Vec<Affinity>> = "Affinities",
     }
 
-    /// A network that a group or task wants, or has.
+    /// A requested or allocated network of a group or task.
     pub struct NetworkResource {
         pub mode: String = "Mode",
         pub device: String = "Device",
@@ -48,7 +48,7 @@ noun! {
         pub cni: Option<CNIConfig> = "CNI",
     }
 
-    /// A port that a group wants.
+    /// A requested port.
     pub struct Port {
         pub label: String = "Label",
         pub value: i64 = "Value",

@@ -62,7 +62,7 @@ noun! {
         pub on_update: String = "OnUpdate",
     }
 
-    /// When failing checks restart a task.
+    /// The policy for restarting a task whose checks fail.
     pub struct CheckRestart {
         pub limit: i64 = "Limit",
         pub grace: Option<Duration> = "Grace",

@@ -44,7 +44,7 @@ noun! {
         pub schedule: Option<TaskSchedule> = "Schedule",
     }
 
-    /// How many log files a task keeps and how large, in MB.
+    /// Log rotation settings: the number of files and their size in MB.
     pub struct LogConfig {
         pub max_files: Option<i64> = "MaxFiles",
         pub max_file_size_mb: Option<i64> = "MaxFileSizeMB",
@@ -57,7 +57,7 @@ noun! {
         pub file: String = "File",
     }
 
-    /// When a task runs, relative to the main tasks.
+    /// The lifecycle phase of a task, relative to the main tasks.
     pub struct TaskLifecycle {
         pub hook: String = "Hook",
         pub sidecar: bool = "Sidecar",
@@ -97,13 +97,13 @@ noun! {
         pub engine: Option<String> = "Engine" [omit],
     }
 
-    /// How long changes of a template are collected.
+    /// The quiescence timers that batch changes to a template.
     pub struct WaitConfig {
         pub min: Option<Duration> = "Min",
         pub max: Option<Duration> = "Max",
     }
 
-    /// What is run when a template changes.
+    /// The script to run when a template changes.
     pub struct ChangeScript {
         pub command: Option<String> = "Command",
         pub args: Option<Vec<String>> = "Args",
@@ -112,7 +112,7 @@ noun! {
         pub run_on_first_render: Option<bool> = "RunOnFirstRender",
     }
 
-    /// What a task wants from Vault.
+    /// A task's Vault settings.
     pub struct Vault {
         pub policies: Option<Vec<String>> = "Policies",
         pub role: String = "Role",
@@ -134,7 +134,7 @@ noun! {
         pub env: Option<BTreeMap<String, String>> = "Env",
     }
 
-    /// The CSI plugin that a task is.
+    /// Marks a task as a CSI plugin.
     pub struct TaskCSIPluginConfig {
         pub id: String = "ID",
         pub kind: String = "Type",
@@ -157,14 +157,14 @@ noun! {
         pub extra_claims: Option<Vec<String>> = "ExtraClaims",
     }
 
-    /// A command that people may run inside a task.
+    /// A predefined command that users can run inside a task.
     pub struct Action {
         pub name: String = "Name",
         pub command: String = "Command",
         pub args: Option<Vec<String>> = "Args",
     }
 
-    /// When a task may run.
+    /// The schedule on which a task may run.
     pub struct TaskSchedule {
         pub cron: Option<TaskScheduleCron> = "Cron",
     }
@@ -176,7 +176,7 @@ noun! {
         pub timezone: String = "Timezone",
     }
 
-    /// Where a task mounts a volume of its group.
+    /// A task's mount of one of its group's volumes.
     pub struct VolumeMount {
         pub volume: Option<String> = "Volume",
         pub destination: Option<String> = "Destination",

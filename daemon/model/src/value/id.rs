@@ -1,4 +1,4 @@
-//! The ids of nouns: 16 bytes, UUIDs in the API.
+//! Typed IDs: 16 bytes, shown as UUIDs in the API.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -17,11 +17,11 @@ macro_rules! ids {
         pub struct $name(pub [u8; 16]);
 
         impl $name {
-            /// No id.
+            /// The empty ID.
             pub const NONE: Self = Self([0; 16]);
-            /// Whether this names nothing.
+            /// Whether this is the empty ID.
             pub fn is_none(self) -> bool { self.0 == [0; 16] }
-            /// Whether this names something.
+            /// Whether this is not the empty ID.
             pub fn is_some(self) -> bool { !self.is_none() }
             /// Makes an id of 16 random bytes, as a UUID of version 4.
             pub const fn from_random(mut bytes: [u8; 16]) -> Self {
@@ -29,10 +29,10 @@ macro_rules! ids {
                 bytes[8] = (bytes[8] & 0x3f) | 0x80;
                 Self(bytes)
             }
-            /// The first eight characters, as people see ids.
+            /// The first eight characters, as the CLI shows IDs.
             pub fn short(self) -> String { let mut text = self.to_string(); text.truncate(8); text }
         }
-        /// By the bytes, as a number: tables are looked through by id all the time, and a call for 16 bytes takes longer.
+        /// Compares as one integer. Tables are searched by ID constantly, and calling `memcmp` for 16 bytes is slower.
         impl Ord for $name {
             fn cmp(&self, other: &Self) -> Ordering {
                 u128::from_be_bytes(self.0).cmp(&u128::from_be_bytes(other.0))
@@ -79,7 +79,7 @@ ids! {
     ObjectId,
 }
 
-/// A text that is no UUID.
+/// A string that is not a UUID.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidId {
     /// Wrong length.

@@ -1,4 +1,4 @@
-//! A duration that the API writes as Go's text.
+//! A duration that the API writes as a Go duration string.
 
 use serde::de::{Deserialize, Deserializer, Error as _};
 use serde::ser::{Serialize, Serializer};

@@ -1,4 +1,4 @@
-//! Spans and points of time in nanoseconds, with Go's texts and RFC 3339.
+//! Durations and timestamps in nanoseconds, with Go's duration syntax and RFC 3339.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -8,7 +8,7 @@ use serde::ser::{Serialize, Serializer};
 
 use crate::field::Field;
 
-/// A span of time in nanoseconds; the API writes the number and also reads Go's text ("1m30s").
+/// A duration in nanoseconds. The API writes the number, and also reads Go's syntax ("1m30s").
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Duration(pub i64);
 
@@ -29,12 +29,12 @@ impl Duration {
     pub fn as_secs_f64(self) -> f64 {
         self.0 as f64 / 1e9
     }
-    /// The standard library's form; a negative span is zero.
+    /// Converts to the standard library's type. A negative duration becomes zero.
     pub fn to_std(self) -> std::time::Duration {
         std::time::Duration::from_nanos(self.0.max(0) as u64)
     }
 
-    /// Reads Go's duration text: `300ms`, `-1.5h`, `2h45m`. Errors name the text.
+    /// Parses Go's duration syntax: `300ms`, `-1.5h`, `2h45m`.
     pub fn parse(text: &str) -> Result<Self, InvalidDuration> {
         let bad = || InvalidDuration(text.to_owned());
         let (negative, mut rest) = match text.as_bytes().first() {
@@ -83,7 +83,7 @@ impl Duration {
     }
 }
 
-/// A text that is no duration.
+/// A string that is not a duration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid duration {0:?}; a number with a unit is expected, such as 30s, 5m or 1h30m")]
 pub struct InvalidDuration(pub String);
@@ -167,11 +167,11 @@ impl Time {
     pub const fn unix_nanos(self) -> i64 {
         self.0
     }
-    /// This instant and a span.
+    /// Adds a duration.
     pub const fn plus(self, span: Duration) -> Self {
         Self(self.0.saturating_add(span.0))
     }
-    /// The span since an earlier instant.
+    /// The duration since an earlier instant.
     pub const fn since(self, earlier: Self) -> Duration {
         Duration(self.0.saturating_sub(earlier.0))
     }
@@ -266,7 +266,7 @@ impl fmt::Debug for Time {
 impl Serialize for Time {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         if serializer.is_human_readable() {
-            // Nomad writes a time that never was as null.
+            // Nomad writes an unset time as null.
             if self.0 == 0 { serializer.serialize_none() } else { serializer.serialize_str(&self.to_rfc3339()) }
         } else {
             serializer.serialize_i64(self.0)

@@ -18,11 +18,11 @@ noun! {
         pub access_mode: String = "AccessMode",
         pub attachment_mode: String = "AttachmentMode",
         pub read_only: bool = "ReadOnly",
-        /// The volume's options, with those of the job in their place where it sets them.
+        /// The volume's mount options, overridden by those that the job sets.
         pub mount_options: Option<CSIMountOptions> = "MountOptions",
     }
 
-    /// What an operation returned; each variant of [`VolumeOperation`] names the fields that it fills.
+    /// The result of an operation. Each variant of [`VolumeOperation`] names the fields that it fills.
     pub struct VolumeOutcome {
         pub external_id: String = "ExternalID",
         pub capacity: i64 = "Capacity",
@@ -60,7 +60,7 @@ pub enum VolumeOperation {
     Detach { volume: CSIVolume, external_node_id: String },
     /// `NodeExpandVolume` where the allocation has the volume published.
     NodeExpand { volume: CSIVolume, alloc_id: AllocationId, usage: VolumeUsage },
-    /// `NodeUnpublishVolume` and, for the last user, `NodeUnstageVolume`. Refused while the allocation's tasks run.
+    /// `NodeUnpublishVolume` and, for the last user, `NodeUnstageVolume`. Rejected while the allocation's tasks run.
     NodeUnpublish { volume: CSIVolume, alloc_id: AllocationId, usage: VolumeUsage },
     /// `CreateSnapshot`; fills `snapshots` with one entry.
     CreateSnapshot { snapshot: CSISnapshot },

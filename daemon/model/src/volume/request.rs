@@ -8,7 +8,7 @@ use crate::spec::VolumeRequest;
 use crate::value::Duration;
 use crate::variable::SecretMap;
 
-/// In a volume's `source`, this stands for the index of each allocation.
+/// In a volume's `source`, this is replaced by each allocation's index.
 pub const ALLOC_INDEX_PLACEHOLDER: &str = "${NOMAD_ALLOC_INDEX}";
 
 noun! {
@@ -100,7 +100,7 @@ noun! {
 }
 
 impl VolumeRequest {
-    /// Whether it asks for a CSI volume rather than a host volume.
+    /// Whether it requests a CSI volume rather than a host volume.
     pub fn is_csi(&self) -> bool {
         self.kind == "csi"
     }

@@ -1,12 +1,12 @@
-//! Reads the recorded HTTP exchanges that stand beside the repository.
+//! Reads the recorded HTTP exchanges next to the repository.
 
 use std::path::Path;
 
 use serde_json::Value;
 
-/// The request's and the answer's JSON of one exchange, `null` for none.
+/// The request and response JSON of one exchange, with `null` for an empty body.
 ///
-/// Nothing where the recordings are not there; with CI=true they are required.
+/// Returns `None` if the recordings are missing. With CI=true they are required.
 pub fn exchange(path: &str) -> Option<(Value, Value)> {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/peer/http").join(path);
     let Ok(text) = std::fs::read_to_string(&file) else {

@@ -1,12 +1,12 @@
-//! Defaults of a group, and what it takes over from its job: update, reschedule, migrate.
+//! Defaults of a group, and the update, reschedule and migrate blocks that it inherits from its job.
 
-use super::{or, or_text, over};
+use super::{or, or_text, override_with};
+use crate::enums::JobType;
 use crate::spec::{
     Consul, DisconnectStrategy, EphemeralDisk, Job, MigrateStrategy, ReschedulePolicy, RestartPolicy, ScalingPolicy,
     TaskGroup,
 };
 use crate::value::Duration;
-use crate::word::JobType;
 
 impl TaskGroup {
     pub(super) fn fill_defaults(&mut self, job: &Job, kind: JobType) {
@@ -93,14 +93,14 @@ impl RestartPolicy {
         or(&mut self.render_templates, false);
     }
 
-    /// The fields of `upper` where they were written, else these.
+    /// Overrides these fields with those that `upper` sets.
     pub(super) fn merge(&mut self, upper: &Self) {
         let Self { interval, attempts, delay, mode, render_templates } = upper;
-        over(&mut self.interval, interval);
-        over(&mut self.attempts, attempts);
-        over(&mut self.delay, delay);
-        over(&mut self.mode, mode);
-        over(&mut self.render_templates, render_templates);
+        override_with(&mut self.interval, interval);
+        override_with(&mut self.attempts, attempts);
+        override_with(&mut self.delay, delay);
+        override_with(&mut self.mode, mode);
+        override_with(&mut self.render_templates, render_templates);
     }
 }
 
@@ -109,7 +109,7 @@ impl ReschedulePolicy {
         let (attempts, interval, delay, function, max_delay, unlimited) = match kind {
             JobType::Service => (0, 0, 30, "exponential", 3600, true),
             JobType::Batch => (1, 24 * 3600, 5, "constant", 0, false),
-            // Refused by servers; Nomad's client fills in zeros.
+            // Servers reject this block for system jobs. Nomad's client fills in zeros.
             JobType::System | JobType::SystemBatch => (0, 0, 0, "", 0, false),
         };
         or(&mut self.attempts, attempts);
@@ -122,12 +122,12 @@ impl ReschedulePolicy {
 
     fn merge(&mut self, upper: &Self) {
         let Self { attempts, interval, delay, delay_function, max_delay, unlimited } = upper;
-        over(&mut self.attempts, attempts);
-        over(&mut self.interval, interval);
-        over(&mut self.delay, delay);
-        over(&mut self.delay_function, delay_function);
-        over(&mut self.max_delay, max_delay);
-        over(&mut self.unlimited, unlimited);
+        override_with(&mut self.attempts, attempts);
+        override_with(&mut self.interval, interval);
+        override_with(&mut self.delay, delay);
+        override_with(&mut self.delay_function, delay_function);
+        override_with(&mut self.max_delay, max_delay);
+        override_with(&mut self.unlimited, unlimited);
     }
 }
 
@@ -141,10 +141,10 @@ impl MigrateStrategy {
 
     fn merge(&mut self, upper: &Self) {
         let Self { max_parallel, health_check, min_healthy_time, healthy_deadline } = upper;
-        over(&mut self.max_parallel, max_parallel);
-        over(&mut self.health_check, health_check);
-        over(&mut self.min_healthy_time, min_healthy_time);
-        over(&mut self.healthy_deadline, healthy_deadline);
+        override_with(&mut self.max_parallel, max_parallel);
+        override_with(&mut self.health_check, health_check);
+        override_with(&mut self.min_healthy_time, min_healthy_time);
+        override_with(&mut self.healthy_deadline, healthy_deadline);
     }
 }
 

@@ -23,7 +23,7 @@ fn none_if_empty_map<V>(map: &mut Option<BTreeMap<String, V>>) {
 }
 
 impl Service {
-    /// `task` is the name of the task that the service stands in, if it does not stand in the group.
+    /// `task` is the task that contains the service, or `None` for a group service.
     pub(super) fn fill_defaults(&mut self, job: &Job, group: &str, task: Option<&str>) {
         if self.name.is_empty() {
             let job = job.name.as_deref().unwrap_or_default();

@@ -49,7 +49,7 @@ impl Task {
 
 impl Resources {
     pub(super) fn fill_defaults(&mut self) {
-        // Who asks for cores gets no shares on top.
+        // A task that reserves cores gets no default CPU shares.
         let shares = if self.cores.is_some() { 0 } else { 100 };
         or(&mut self.cpu, shares);
         or(&mut self.cores, 0);

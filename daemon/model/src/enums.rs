@@ -1,34 +1,34 @@
-//! The fixed words of the cluster: statuses, kinds, reasons. Each is an enum, written as Nomad writes it.
+//! The string enums of the API: statuses, types and triggers, serialized as Nomad writes them.
 
 use crate::words;
 
 words! {
-    /// What kind of work a job is.
+    /// The type of a job.
     pub enum JobType { #[default] Service = "service", Batch = "batch", System = "system", SystemBatch = "sysbatch" }
 
-    /// How a job is.
+    /// The status of a job.
     pub enum JobStatus { #[default] Pending = "pending", Running = "running", Dead = "dead" }
 
-    /// What servers want of an allocation.
+    /// The status that servers want an allocation to have.
     pub enum DesiredStatus { #[default] Run = "run", Stop = "stop", Evict = "evict" }
 
-    /// What a client says of an allocation.
+    /// The status of an allocation as its client reports it.
     pub enum ClientStatus {
         #[default] Pending = "pending", Running = "running", Complete = "complete", Failed = "failed", Lost = "lost", Unknown = "unknown",
     }
 
-    /// How a node is.
+    /// The status of a node.
     pub enum NodeStatus { #[default] Initializing = "initializing", Ready = "ready", Down = "down", Disconnected = "disconnected" }
 
-    /// Whether a node takes new allocations.
+    /// A node's scheduling eligibility.
     pub enum Eligibility { #[default] Eligible = "eligible", Ineligible = "ineligible" }
 
-    /// How far an evaluation is.
+    /// The status of an evaluation.
     pub enum EvaluationStatus {
         #[default] Pending = "pending", Blocked = "blocked", Complete = "complete", Failed = "failed", Canceled = "canceled",
     }
 
-    /// Why an evaluation was made.
+    /// The event that triggered an evaluation.
     pub enum Trigger {
         #[default] JobRegister = "job-register",
         JobDeregister = "job-deregister",
@@ -52,16 +52,16 @@ words! {
         Dependency = "dependency",
     }
 
-    /// How far a deployment is.
+    /// The status of a deployment.
     pub enum DeploymentStatus {
         #[default] Running = "running", Paused = "paused", Failed = "failed", Successful = "successful", Cancelled = "cancelled",
         Initializing = "initializing", Pending = "pending", Blocked = "blocked", Unblocking = "unblocking",
     }
 
-    /// How a task is.
+    /// The state of a task.
     pub enum TaskStatus { #[default] Pending = "pending", Running = "running", Dead = "dead" }
 
-    /// What happened to a task.
+    /// The type of a task event.
     pub enum TaskEventKind {
         #[default] Received = "Received",
         Setup = "Task Setup",
@@ -102,25 +102,25 @@ words! {
 }
 
 impl ClientStatus {
-    /// Whether the client is done with it for good.
+    /// Whether the allocation has finished on its client.
     pub const fn is_terminal(self) -> bool {
         matches!(self, Self::Complete | Self::Failed | Self::Lost)
     }
 }
 impl DesiredStatus {
-    /// Whether servers no longer want it.
+    /// Whether servers want the allocation stopped.
     pub const fn is_terminal(self) -> bool {
         matches!(self, Self::Stop | Self::Evict)
     }
 }
 impl EvaluationStatus {
-    /// Whether nothing more happens to it.
+    /// Whether the evaluation is finished.
     pub const fn is_terminal(self) -> bool {
         matches!(self, Self::Complete | Self::Failed | Self::Canceled)
     }
 }
 impl DeploymentStatus {
-    /// Whether it still goes on.
+    /// Whether the deployment is not yet terminal.
     pub const fn is_active(self) -> bool {
         matches!(
             self,
@@ -129,11 +129,11 @@ impl DeploymentStatus {
     }
 }
 impl JobType {
-    /// Whether one allocation runs on every fitting node.
+    /// Whether the job runs one allocation on every feasible node.
     pub const fn is_system(self) -> bool {
         matches!(self, Self::System | Self::SystemBatch)
     }
-    /// Whether its tasks are meant to end.
+    /// Whether the job's tasks are expected to exit.
     pub const fn is_batch(self) -> bool {
         matches!(self, Self::Batch | Self::SystemBatch)
     }

@@ -1,9 +1,9 @@
-//! `noun!`: one definition of a noun, two encodings of it.
+//! The `api_struct!` and `string_enum!` macros, which give one definition two encodings.
 //!
-//! The API's JSON is what a human-readable serializer gets: Nomad's names, every field present, an empty list or map
-//! as `null`. The stored form (MessagePack, anything not human-readable) has the same names and leaves out every field
-//! that is at its zero value, so that the previous and the next release read it.
-//! On the way in both are lenient like Go: any letter case, `null` is absent, unknown fields are ignored.
+//! A human-readable serializer gets the API's JSON: Nomad's field names, every field present, and `null` for an empty
+//! list or map. Any other serializer (MessagePack) gets the stored form, which has the same names but omits zero
+//! values, so that adjacent releases can read it. Decoding is as lenient as Go's: names match in any case, `null` means
+//! absent, and unknown fields are ignored.
 
 /// Defines structs with their API field names.
 ///
@@ -24,7 +24,7 @@ macro_rules! noun {
         impl $name {
             /// The API's field names, in order.
             pub const FIELDS: &'static [&'static str] = &[$($key),*];
-            /// Puts what the JSON leaves out at its zero value into an object, for programs that read every field.
+            /// Adds the zero values that the JSON omits to an object, for consumers that read every field.
             pub fn complete(object: &mut $crate::field::Object) {
                 let _ = &object;
                 $($crate::noun!(@complete object, $key, $ty $(, $flag)?);)*
@@ -56,16 +56,16 @@ macro_rules! noun {
                     }
                     fn visit_unit<E: ::serde::de::Error>(self) -> ::core::result::Result<$name, E> { Ok($name::default()) }
                     fn visit_map<A: ::serde::de::MapAccess<'de>>(self, mut map: A) -> ::core::result::Result<$name, A::Error> {
-                        #[allow(non_camel_case_types, reason = "they are the names of fields; a noun may have none")]
+                        #[allow(non_camel_case_types, reason = "the variants are field names, and a struct may have none")]
                         enum At { $($field),* }
-                        let (mut noun, mut next) = ($name::default(), 0);
+                        let (mut value, mut next) = ($name::default(), 0);
                         while let Some(key) = map.next_key::<$crate::field::Key<'de>>()? {
-                            match key.among($name::FIELDS, &mut next) {
-                                $(at if at == At::$field as usize => noun.$field = $crate::field::read(&mut map, $key)?,)*
+                            match key.position_in($name::FIELDS, &mut next) {
+                                $(at if at == At::$field as usize => value.$field = $crate::field::read(&mut map, $key)?,)*
                                 _ => drop(map.next_value::<::serde::de::IgnoredAny>()?),
                             }
                         }
-                        Ok(noun)
+                        Ok(value)
                     }
                 }
                 deserializer.deserialize_any(Visitor)
@@ -80,21 +80,21 @@ macro_rules! noun {
     )*};
     (@write $human:ident, $self:ident . $field:ident) => { ($human || !$crate::field::Field::is_zero(&$self.$field)) };
     (@write $human:ident, $self:ident . $field:ident, empty) => { ($human || !$crate::field::Field::is_zero(&$self.$field)) };
-    // Alike in both encodings.
+    // `omit` behaves the same in both encodings.
     (@write $human:ident, $self:ident . $field:ident, omit) => {{ let _ = $human; !$crate::field::Field::is_zero(&$self.$field) }};
     (@write $human:ident, $self:ident . $field:ident, stored) => { (!$human && !$crate::field::Field::is_zero(&$self.$field)) };
     (@complete $object:ident, $key:literal, $ty:ty) => {};
     (@complete $object:ident, $key:literal, $ty:ty, omit) => { $crate::field::complete::<$ty>($object, $key) };
     (@complete $object:ident, $key:literal, $ty:ty, $flag:ident) => {};
-    (@wrap $self:ident . $field:ident) => { $crate::field::Written(&$self.$field) };
+    (@wrap $self:ident . $field:ident) => { $crate::field::NullIfEmpty(&$self.$field) };
     (@wrap $self:ident . $field:ident, empty) => { $self.$field };
-    (@wrap $self:ident . $field:ident, omit) => { $crate::field::Written(&$self.$field) };
-    (@wrap $self:ident . $field:ident, stored) => { $crate::field::Written(&$self.$field) };
+    (@wrap $self:ident . $field:ident, omit) => { $crate::field::NullIfEmpty(&$self.$field) };
+    (@wrap $self:ident . $field:ident, stored) => { $crate::field::NullIfEmpty(&$self.$field) };
 }
 
-/// Defines an enum of fixed words: written as Nomad's text in the API, as the same text when stored.
+/// Defines an enum that is serialized as Nomad's string, both in the API and when stored.
 ///
-/// An unknown word is kept out with an error that lists the known ones.
+/// Decoding an unknown string fails with an error that lists the valid ones.
 #[macro_export]
 macro_rules! words {
     ($(
@@ -106,20 +106,20 @@ macro_rules! words {
         pub enum $name { $( $(#[$vmeta])* $variant, )* }
 
         impl $name {
-            /// Every word, in order.
+            /// Every variant, in order.
             pub const ALL: &'static [$name] = &[$($name::$variant),*];
-            /// The word as Nomad writes it.
+            /// The variant as Nomad writes it.
             pub const fn as_str(self) -> &'static str { match self { $($name::$variant => $text),* } }
         }
         impl ::core::fmt::Display for $name {
             fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result { f.pad(self.as_str()) }
         }
         impl ::core::str::FromStr for $name {
-            type Err = $crate::field::UnknownWord;
+            type Err = $crate::field::UnknownVariant;
             fn from_str(text: &str) -> ::core::result::Result<Self, Self::Err> {
                 match text {
                     $($text => Ok($name::$variant),)*
-                    _ => Err($crate::field::UnknownWord { word: text.to_owned(), known: &[$($text),*] }),
+                    _ => Err($crate::field::UnknownVariant { word: text.to_owned(), known: &[$($text),*] }),
                 }
             }
         }
@@ -130,7 +130,7 @@ macro_rules! words {
         }
         impl<'de> ::serde::Deserialize<'de> for $name {
             fn deserialize<D: ::serde::Deserializer<'de>>(deserializer: D) -> ::core::result::Result<Self, D::Error> {
-                $crate::field::of_text(deserializer, <$name as ::core::str::FromStr>::from_str)
+                $crate::field::parse_str(deserializer, <$name as ::core::str::FromStr>::from_str)
             }
         }
         impl $crate::field::Field for $name {
