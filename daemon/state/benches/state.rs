@@ -1,7 +1,9 @@
-//! Measures the state alone: allocations upserted by plan results while a snapshot is held, and memory per running one.
+//! Benchmarks the state alone: allocations upserted by plan results while a snapshot is held, and memory per running
+//! allocation.
 //!
-//! `cargo bench -p nomadd-state` prints one line of JSON per row; `NOMADD_BENCH_ALLOCATIONS` sets how many allocations
-//! (1,000,000). Memory is what the process gained, indexes included, over allocations that run with three task events.
+//! `cargo bench -p nomadd-state` prints one JSON line per measurement. `NOMADD_BENCH_ALLOCATIONS` sets the number of
+//! allocations (default 1,000,000). Memory is the growth of the process, including indexes, for running allocations
+//! with three task events each.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -45,7 +47,7 @@ fn resident() -> usize {
     status.split(' ').nth(1).and_then(|pages| pages.parse::<usize>().ok()).unwrap_or_default() * 4096
 }
 
-/// CPU time that this thread has used, in seconds; on a machine that others use it says more than the wall clock.
+/// CPU time of this thread in seconds, which is more reliable than wall time on a shared machine.
 fn cpu_seconds() -> f64 {
     let text = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     text.split(' ').next().and_then(|nanos| nanos.parse::<f64>().ok()).unwrap_or_default() / 1e9
@@ -97,7 +99,7 @@ fn plan(
     let near = random.next().to_le_bytes();
     let placements = (0..BATCH)
         .map(|at| {
-            // As the scheduler makes them: those of one evaluation are neighbours.
+            // As in the scheduler, the IDs of one evaluation share a prefix.
             let mut id = random.id();
             id[..2].copy_from_slice(&near[..2]);
             let id = AllocationId(id);
@@ -188,7 +190,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         assert!(matches!(&applied.response, Response::Plans(results) if results[0].placed == BATCH as u64));
         seconds += spent;
         slowest = slowest.max(spent);
-        // The reader of the batch before lets go, one of this batch holds on.
+        // Drop the previous batch's snapshot and hold one of this batch.
         held = state.clone();
         placed += ids.len();
         all.extend(ids);
@@ -243,7 +245,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 const LOWER: &str = "lower";
 const HIGHER: &str = "higher";
 
-/// One row of the table: what was measured, and what is to be reached where something is.
+/// Prints one measurement, with its goal if it has one.
 fn row(name: &str, unit: &str, better: &str, value: f64, goal: Option<u32>, allocations: usize) {
     let load =
         format!("{allocations} allocations with 3 task events on {NODES} nodes, a snapshot held across every batch");

@@ -1,7 +1,7 @@
-//! The only writer of the state: one committed command in, the next state, an answer and what changed out.
+//! The only writer of the state: applies one committed command, and returns its response and what changed.
 //!
-//! Total and deterministic: whatever arrives in whatever order, nothing panics, nothing fails half-way, and every server
-//! comes to the same state. A command that cannot be done changes nothing and is answered with `Refused`.
+//! `apply` is total and deterministic. For any commands in any order it never panics or fails half-way, and every
+//! server reaches the same state. A command that cannot be applied changes nothing and returns `Refused`.
 
 mod acl;
 mod allocations;
@@ -43,11 +43,11 @@ use crate::response::{Applied, Response};
 use crate::state::State;
 use crate::watch::{Table, WatchKey};
 
-/// How deep batches may nest; deeper ones are left out (nobody writes them).
+/// The maximum nesting of batches. Deeper ones, which no server writes, are skipped.
 const MAX_BATCH_DEPTH: usize = 4;
 
 impl State {
-    /// Applies the command at an index of the log; `now` is the leader's clock when it was proposed.
+    /// Applies the command at a log index. `now` is the leader's time when it was proposed.
     pub fn apply(&mut self, index: u64, now: Time, command: Command) -> Applied {
         let mut applier = Applier::new(self, index, now);
         let response = applier.command(command, 0);
@@ -55,7 +55,7 @@ impl State {
     }
 }
 
-/// What of a job was touched; its watchers are woken and its status is looked at once, at the end.
+/// The parts of a job that a command changed. Watchers are notified and the status is recomputed once, at the end.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Touched {
     pub(crate) job: bool,
@@ -65,7 +65,7 @@ pub(crate) struct Touched {
     pub(crate) summary: bool,
 }
 
-/// One command being applied.
+/// The context for applying one command.
 pub(crate) struct Applier<'a> {
     pub(crate) state: &'a mut State,
     pub(crate) index: u64,
@@ -75,15 +75,15 @@ pub(crate) struct Applier<'a> {
     changes: Vec<WatchKey>,
     events: Vec<Event>,
     assigned: Vec<(NodeId, AllocationId)>,
-    /// What all events of this command are called, where that is not up to their subjects.
+    /// The kind of all events of this command, unless it depends on their subjects.
     kind: Option<EventKind>,
-    /// The allocation that was written last: the event about it needs no look into the table.
+    /// The allocation that was written last, which saves a table lookup for its event.
     latest: Option<Arc<Allocation>>,
-    /// Deployments that have their event; one that many allocations change has it once.
-    told: BTreeSet<DeploymentId>,
+    /// Deployments that already have an event, so that many allocation updates produce only one.
+    deployments_with_event: BTreeSet<DeploymentId>,
 }
 
-/// What Nomad calls every event of a command.
+/// The event kind that Nomad uses for all events of a command.
 const fn kind_of(command: &Command) -> Option<EventKind> {
     match command {
         Command::JobRegister(_) | Command::JobScale(_) | Command::PeriodicLaunch(_) | Command::JobDispatch(_) => {
@@ -113,7 +113,7 @@ impl<'a> Applier<'a> {
             assigned: Vec::new(),
             kind: None,
             latest: None,
-            told: BTreeSet::new(),
+            deployments_with_event: BTreeSet::new(),
         }
     }
 
@@ -126,7 +126,7 @@ impl<'a> Applier<'a> {
                     .into_iter()
                     .map(|command| {
                         let response = self.command(command, depth + 1);
-                        // The next command sees the statuses that this one leads to.
+                        // The next command must see the job statuses that result from this one.
                         self.settle();
                         response
                     })
@@ -218,12 +218,12 @@ impl<'a> Applier<'a> {
         Applied { response, changes: self.changes, events: self.events, assigned: self.assigned }
     }
 
-    /// Brings the statuses of touched jobs up to date and drops records that nothing refers to.
+    /// Recomputes the statuses of touched jobs, and drops unreferenced records.
     fn settle(&mut self) {
         while let Some((key, touched)) = self.touched.pop_first() {
             let changed = self.update_status(&key);
             if changed && !touched.job {
-                // A new version has its event already; it shows the status that the job ends with.
+                // A new version already has an event, which will show the job's final status.
                 let kind = self.kind.unwrap_or(EventKind::EvaluationUpdated);
                 self.event(kind, Subject::Job(key.clone()));
             }
@@ -254,8 +254,8 @@ impl<'a> Applier<'a> {
         }
     }
 
-    /// Makes room for what is said of so many allocations.
-    pub(crate) fn expect(&mut self, allocations: usize) {
+    /// Reserves capacity for the changes and events of this many allocations.
+    pub(crate) fn reserve(&mut self, allocations: usize) {
         self.events.reserve(allocations);
         self.assigned.reserve(allocations);
         self.changes.reserve(2 * allocations);
@@ -272,31 +272,31 @@ impl<'a> Applier<'a> {
     pub(crate) fn event(&mut self, kind: EventKind, subject: Subject) {
         let kind = self.kind.unwrap_or(kind);
         let payload = match &subject {
-            Subject::Deployment(id) if !self.told.insert(*id) => return,
+            Subject::Deployment(id) if !self.deployments_with_event.insert(*id) => return,
             Subject::Allocation(id) => self.latest.take_if(|latest| latest.id == *id).map(Payload::Allocation),
             _ => None,
         };
         self.events.push(Event { kind, subject, payload });
     }
-    /// Notes that a node has to be told of an allocation.
+    /// Records that a node must be sent an allocation.
     pub(crate) fn assign(&mut self, node: NodeId, id: AllocationId) {
         self.assigned.push((node, id));
     }
-    /// Notes what happened to something that is gone.
+    /// Records an event with an explicit payload, for an object that is no longer stored.
     pub(crate) fn event_with(&mut self, kind: EventKind, subject: Subject, payload: Payload) {
         self.events.push(Event { kind, subject, payload: Some(payload) });
     }
-    /// Notes the allocation that was just written, for the event about it.
-    pub(crate) fn wrote(&mut self, allocation: &Arc<Allocation>) {
+    /// Remembers the allocation that was just written, for its event.
+    pub(crate) fn record_written(&mut self, allocation: &Arc<Allocation>) {
         self.latest = Some(Arc::clone(allocation));
     }
-    /// Notes that something of a job changed.
+    /// Marks a job as touched.
     pub(crate) fn touch(&mut self, key: &JobKey) -> &mut Touched {
         self.touched.entry(key.clone()).or_default()
     }
 }
 
-/// The thing that an event is about, as the command left it.
+/// The object of an event in its state after the command.
 fn payload(state: &State, event: &Event) -> Option<Payload> {
     Some(match &event.subject {
         Subject::Job(key) => Payload::Job(state.job(&key.namespace, &key.id)?.clone()),

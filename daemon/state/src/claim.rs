@@ -1,6 +1,6 @@
-//! The rules of CSI claims: who may share a volume, and when a claim may be released.
+//! The rules of CSI claims: which allocations may share a volume, and when a claim may be released.
 //!
-//! `apply` enforces them. The scheduler and the leader's release loop ask the same functions.
+//! `apply` enforces them. The scheduler and the leader's release loop call the same functions.
 
 use nomadd_model::{AllocationId, CSIVolumeCapability, Duration, NodeId, NodeStatus, Text, Time, noun, words};
 
@@ -14,7 +14,7 @@ pub const FENCE_GRACE: Duration = Duration::from_secs(120);
 const MULTI_WRITER: &str = "multi-node-multi-writer";
 
 words! {
-    /// How far the release of a claim has come. A claim excludes others in every phase.
+    /// The release phase of a claim. A claim excludes others in every phase.
     pub enum ClaimPhase {
         #[default] Taken = "taken",
         /// The allocation has ended, and the volume may still be mounted.
@@ -25,7 +25,8 @@ words! {
 }
 
 noun! {
-    /// An allocation's claim on a CSI volume. It holds all that its release needs, since allocation and node may go first.
+    /// An allocation's claim on a CSI volume. It holds everything that its release needs, because the allocation and
+    /// node may be removed first.
     pub struct StoredClaim {
         pub alloc_id: AllocationId = "AllocID",
         pub job_id: Text = "JobID",
@@ -46,7 +47,7 @@ noun! {
     }
 }
 
-/// What the leader does next about a claim.
+/// The leader's next action for a claim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReleaseAction {
     /// Nothing: the claim is in use.
@@ -69,7 +70,8 @@ impl StoredCsiVolume {
         self.claims.iter().find(|claim| claim.alloc_id == id)
     }
 
-    /// The modes for a request. Empty ones default to the first capability that fits. The error says what is offered.
+    /// Resolves the modes of a request. Empty ones default to the first matching capability. The error lists the
+    /// volume's capabilities.
     pub fn modes(&self, access: &str, attachment: &str, read_only: bool) -> Result<CSIVolumeCapability, String> {
         let offered = &self.volume.requested_capabilities;
         // Any volume can be read, so a reader may name a mode for reading that the volume does not list.
@@ -97,7 +99,7 @@ impl StoredCsiVolume {
         Ok(found)
     }
 
-    /// The claims that exclude a further one of this mode.
+    /// The existing claims that conflict with a new one of this mode.
     pub fn conflicts<'a>(&'a self, access: &'a str, read_only: bool) -> impl Iterator<Item = &'a StoredClaim> {
         self.claims.iter().filter(move |held| !admits(held, access, read_only))
     }
@@ -107,7 +109,7 @@ fn is_reader_only(access: &str) -> bool {
     access.ends_with("-reader-only")
 }
 
-/// Whether a claim tolerates a further one.
+/// Whether a claim is compatible with a new one.
 fn admits(held: &StoredClaim, access: &str, read_only: bool) -> bool {
     match (held.read_only, read_only) {
         (_, true) => held.access_mode.starts_with("multi-node-") && access.starts_with("multi-node-"),
@@ -146,7 +148,8 @@ impl State {
     }
 }
 
-/// Decides about a claim whose node has been unreachable `since`. The node may only be cut off, and its tasks may still write.
+/// Decides about a claim whose node has been unreachable since `since`. The node may only be partitioned, and its tasks
+/// may still write.
 fn fence(volume: &StoredCsiVolume, claim: &StoredClaim, can_detach: bool, since: Time, now: Time) -> ReleaseAction {
     let mut modes = volume.volume.requested_capabilities.iter().map(|capability| capability.access_mode.as_str());
     let is_harmless = claim.read_only || modes.all(|mode| mode == MULTI_WRITER || is_reader_only(mode));

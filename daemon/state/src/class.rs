@@ -1,8 +1,8 @@
-//! The computed class of a node: nodes of one class are alike to every constraint that names nothing unique.
+//! The computed node class. Nodes of one class are equivalent for every constraint that uses no unique attribute.
 
 use nomadd_model::Node;
 
-/// `v1:` and a hash of what constraints can see of a node, without what is unique to it (semantics: computed class).
+/// `v1:` followed by a hash of the node's non-unique attributes that constraints can refer to.
 pub fn computed_class(node: &Node) -> String {
     let mut hash = Hash::default();
     hash.text(&node.datacenter);
@@ -29,7 +29,7 @@ pub fn computed_class(node: &Node) -> String {
     format!("v1:{:016x}{:016x}", hash.0 as u64, (hash.0 >> 64) as u64)
 }
 
-/// FNV-1a of 128 bits: stable for ever, and collisions only cost a wasted try.
+/// 128-bit FNV-1a, which is stable across releases. A collision only causes a wasted scheduling attempt.
 struct Hash(u128);
 
 impl Default for Hash {

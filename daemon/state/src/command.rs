@@ -1,7 +1,7 @@
-//! Everything that can be written to the log: one variant per wish, one file per family.
+//! The Raft log commands: one variant per operation, and one file per resource.
 //!
-//! The encoding is MessagePack with names. Variants are append-only and their names never change; a field that is added
-//! is zero when an older release wrote it. A variant that this release does not know is an error, never skipped.
+//! The encoding is MessagePack with field names. Variants are append-only and are never renamed. An added field reads
+//! as zero in entries from older releases. An unknown variant is an error and is never skipped.
 
 mod acl;
 mod allocations;
@@ -40,7 +40,7 @@ pub use volumes::*;
 pub enum Command {
     /// Changes nothing.
     Noop,
-    /// Several changes at one index, in order. A refused one does not stop those after it.
+    /// Several commands at one index, in order. A rejected one does not stop the rest.
     Batch(Vec<Self>),
     /// Registers a job.
     JobRegister(JobRegister),
@@ -50,39 +50,39 @@ pub enum Command {
     JobDelete(JobDelete),
     /// Marks a version as stable or not.
     JobStability(JobStability),
-    /// Names a version, or takes its name away.
+    /// Tags or untags a job version.
     JobVersionTag(JobVersionTagSet),
-    /// Changes the count of a group, or notes an event of a scaler.
+    /// Changes a group's count, or records a scaling event.
     JobScale(JobScale),
-    /// Counts the summaries anew.
+    /// Recomputes all job summaries.
     JobSummariesReconcile,
-    /// Registers a node, or what changed on it.
+    /// Registers or updates a node.
     NodeRegister(NodeRegister),
     /// Removes nodes.
     NodeDeregister(NodeDeregister),
     /// Sets the status of a node.
     NodeStatus(NodeStatusSet),
-    /// Sets whether a node takes allocations.
+    /// Sets a node's scheduling eligibility.
     NodeEligibility(NodeEligibilitySet),
     /// Starts, changes or ends the drain of a node.
     NodeDrain(NodeDrainSet),
-    /// Notes what happened on nodes.
+    /// Records node events.
     NodeEvents(NodeEvents),
     /// Writes evaluations.
     EvaluationUpsert(EvaluationUpsert),
     /// Removes evaluations and allocations (garbage collection).
     EvaluationDelete(EvaluationDelete),
-    /// What clients say of their allocations.
+    /// Applies allocation updates from clients.
     AllocationClientUpdate(AllocationClientUpdates),
-    /// What servers want to happen to allocations.
+    /// Sets the desired transitions of allocations.
     AllocationDesiredTransition(AllocationDesiredTransitions),
-    /// What schedulers want, each plan checked once more.
+    /// Rechecks and commits scheduler plans.
     PlanResults(PlanResults),
-    /// A new status of a deployment.
+    /// Sets the status of a deployment.
     DeploymentStatus(DeploymentStatusSet),
     /// Promotes the canaries of a deployment.
     DeploymentPromote(DeploymentPromote),
-    /// Sets the health of allocations by hand, or by a watcher.
+    /// Sets the health of allocations, for an operator or the deployment watcher.
     DeploymentAllocHealth(DeploymentAllocHealth),
     /// Removes deployments (garbage collection).
     DeploymentDelete(DeploymentDelete),
@@ -102,11 +102,11 @@ pub enum Command {
     RootKeyDelete(RootKeyDelete),
     /// Sets autopilot's configuration.
     AutopilotConfigurationSet(AutopilotConfigurationSet),
-    /// Gives the cluster its name, once.
+    /// Sets the cluster ID, once.
     ClusterId(ClusterIdSet),
-    /// Lets the cluster use a newer set of commands.
+    /// Enables a newer command set.
     CommandSetRaise(CommandSetRaise),
-    /// Keeps a note (tests of upgrades).
+    /// Stores a note. Only upgrade tests use it.
     Rehearsal(Rehearsal),
     /// Removes a service instance.
     ServiceDelete(ServiceDelete),

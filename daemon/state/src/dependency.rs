@@ -1,7 +1,8 @@
-//! `depends_on`: which conditions hold, and so which groups of a job may be placed.
+//! `depends_on`: evaluates conditions to decide which groups of a job may be placed.
 //!
-//! The scheduler reads the gates to hold placements back, and apply reads the same gates to wake the job. Nothing here recurses, so
-//! a long chain of dependencies costs no stack: a failure crosses from job to job through each job's recorded failed groups.
+//! The scheduler reads these gates to hold back placements, and apply reads the same gates to unblock the job. Nothing
+//! here recurses, so a long chain of dependencies uses no stack: a failure propagates between jobs through each job's
+//! recorded failed groups.
 
 mod graph;
 mod progress;

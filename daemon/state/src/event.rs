@@ -1,4 +1,5 @@
-//! Events of the event stream: what happened, to what, and the thing as it was right after. Its JSON is made when it is read.
+//! Events for the event stream: a kind, a subject, and the object after the change. The JSON is produced when an event
+//! is read.
 
 mod acl;
 
@@ -13,7 +14,7 @@ pub use self::acl::AclObject;
 use crate::key::JobKey;
 
 words! {
-    /// What an event is about.
+    /// The topic of an event.
     pub enum Topic {
         #[default] Job = "Job",
         Node = "Node",
@@ -32,7 +33,7 @@ words! {
         AclBindingRule = "ACLBindingRule",
     }
 
-    /// What happened, in Nomad's words.
+    /// The type of an event, with Nomad's names.
     pub enum EventKind {
         #[default] JobRegistered = "JobRegistered",
         JobDeregistered = "JobDeregistered",
@@ -73,14 +74,14 @@ words! {
     }
 }
 
-/// What an event is about. Filter keys, namespace and payload come from the state by this; what was deleted is carried.
+/// The object that an event is about. It is used to look up the payload, so deleted objects are carried inline.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Subject {
-    /// A job that is there.
+    /// A stored job.
     Job(JobKey),
     /// A job as it was when it was deleted.
     DeletedJob(Arc<Job>),
-    /// A node that is there.
+    /// A stored node.
     Node(NodeId),
     /// A node as it was when it was deleted.
     DeletedNode(Arc<Node>),
@@ -104,7 +105,7 @@ pub enum Subject {
     Acl(Topic, Text),
 }
 
-/// A thing as it was right after the command that an event tells of.
+/// The object of an event, as it was after the command.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Payload {
     /// A job.
@@ -136,14 +137,14 @@ pub enum Payload {
     Acl(AclObject),
 }
 
-/// Something that happened.
+/// One event of the stream.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Event {
-    /// What.
+    /// Its type.
     pub kind: EventKind,
-    /// To what.
+    /// The object that it is about.
     pub subject: Subject,
-    /// The thing; absent when the same command removed it again.
+    /// The object's contents, or `None` if the same command removed it again.
     pub payload: Option<Payload>,
 }
 
@@ -164,7 +165,7 @@ impl Event {
             Subject::Acl(topic, _) => topic,
         }
     }
-    /// The key by which a subscriber asks for it.
+    /// The key that subscribers filter by.
     pub fn key(&self) -> String {
         match &self.subject {
             Subject::Job(key) | Subject::Variable(key) | Subject::CsiVolume(key) | Subject::HostVolume(key) => {
@@ -179,11 +180,11 @@ impl Event {
             Subject::Deployment(id) => id.to_string(),
         }
     }
-    /// Whether the thing was deleted, so that the payload is what it was before.
+    /// Whether the object was deleted, in which case the payload is its last state.
     pub const fn is_deletion(&self) -> bool {
         matches!(self.subject, Subject::DeletedJob(_) | Subject::DeletedNode(_))
     }
-    /// Other keys by which a subscriber may ask for it, as Nomad has them; `None` for things without.
+    /// The additional filter keys that Nomad defines for the object, if any.
     pub fn filter_keys(&self) -> Option<Vec<String>> {
         let text = |id: DeploymentId| if id.is_none() { String::new() } else { id.to_string() };
         match self.payload.as_ref()? {
@@ -197,7 +198,7 @@ impl Event {
             Payload::Job(_) | Payload::Node(_) | Payload::NodePool(_) | Payload::Variable { .. } => None,
         }
     }
-    /// The namespace of the thing; empty for what belongs to none.
+    /// The object's namespace, or empty if it has none.
     pub fn namespace(&self) -> &str {
         match &self.payload {
             Some(Payload::Allocation(found)) => &found.namespace,

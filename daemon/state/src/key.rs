@@ -1,6 +1,6 @@
-//! The key of a job: namespace and id.
+//! The key of a job: its namespace and ID.
 //!
-//! Lookups by borrowed text need no allocation (`Pair`).
+//! `Pair` allows lookups by borrowed strings, without allocating.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -18,7 +18,7 @@ noun! {
 }
 
 impl JobKey {
-    /// A key of shared texts.
+    /// Creates a key that shares the given strings.
     pub fn new(namespace: &Text, id: &Text) -> Self {
         Self { namespace: namespace.clone(), id: id.clone() }
     }

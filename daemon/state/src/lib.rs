@@ -1,7 +1,8 @@
-//! The replicated state: tables, the commands that change them, and the snapshots that carry them.
+//! The replicated state: tables, the commands that change them, and their snapshots.
 //!
-//! Pure: no clock, no randomness, no I/O beyond the `Read`/`Write` it is handed. `State::apply` is the only writer; it is
-//! deterministic and total. `raft` calls it with committed entries; `scheduler` and `server` read clones of `State`.
+//! This crate uses no clock, randomness or I/O beyond the `Read` or `Write` that it is given. `State::apply` is the
+//! only writer, and is deterministic and total. `raft` calls it with committed entries; `scheduler` and `server` read
+//! clones of `State`.
 
 mod apply;
 mod claim;
@@ -44,5 +45,5 @@ pub use table::kv::StoredKv;
 pub use table::nodes::{NodeChange, NodeRecord, NodeTable};
 pub use table::services::ServiceKey;
 pub use table::variables::StoredVariable;
-pub use usage::{Capacity, DeviceKey, Footprint, HeldPort, Misfit, NodeUsage};
+pub use usage::{Capacity, DeviceKey, FitError, Footprint, HeldPort, NodeUsage};
 pub use watch::{Table, WatchKey};

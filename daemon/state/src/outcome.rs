@@ -1,27 +1,27 @@
-//! How an allocation has ended. The scheduler and the dependency conditions must agree on this.
+//! Predicates for an allocation's outcome, shared so that the scheduler and dependency conditions agree.
 
 use nomadd_model::{AllocState, Allocation, ClientStatus, DesiredStatus, TaskEventKind, TaskState, detail};
 
-/// Whether an allocation is over, as servers or its client say.
+/// Whether the desired status or the client status of an allocation is terminal.
 pub fn is_terminal(allocation: &Allocation) -> bool {
     allocation.desired_status.is_terminal() || allocation.client_status.is_terminal()
 }
 
-/// Whether another allocation has taken the place of one. Where that was out of contact and came back it goes on: what had taken its
-/// place was stopped then.
+/// Whether an allocation has been replaced. One that disconnected and then returned has not: it continues, and its
+/// replacement was stopped.
 pub fn is_succeeded(allocation: &Allocation) -> bool {
-    let is_back = last_noted(allocation).is_some_and(|state| state.value == ClientStatus::Running.as_str());
+    let is_back = last_recorded_status(allocation).is_some_and(|state| state.value == ClientStatus::Running.as_str());
     let was_kept = is_back && allocation.desired_status == DesiredStatus::Run;
     allocation.next_allocation.is_some() && !was_kept
 }
 
 /// The last change of the client status that servers recorded.
-pub fn last_noted(allocation: &Allocation) -> Option<&AllocState> {
+pub fn last_recorded_status(allocation: &Allocation) -> Option<&AllocState> {
     allocation.alloc_states.last()
 }
 
-/// Whether a batch allocation has done its work. Clients call it complete as well when they have ended its tasks before, and when it
-/// never began there because servers no longer wanted it: then it has no tasks to tell of.
+/// Whether a batch allocation has completed its work. Clients also report `complete` for an allocation whose tasks they
+/// killed, and for one that was stopped before it started and therefore has no task states.
 pub fn is_done(allocation: &Allocation) -> bool {
     let tasks = &allocation.task_states;
     let was_ended = match allocation.desired_status {
@@ -31,8 +31,9 @@ pub fn is_done(allocation: &Allocation) -> bool {
     allocation.client_status == ClientStatus::Complete && !was_ended
 }
 
-/// Whether a client has ended tasks that servers want: none answered for too long, or they have gone back to a backup since they told it
-/// to. For what ends by its own rules, such as `max_run_duration`, it gives a reason.
+/// Whether a client killed tasks that should be running, because no server was reachable for too long or the servers
+/// were restored from a backup after ordering the stop. A kill under the job's own rules, such as `max_run_duration`,
+/// carries a reason instead.
 pub fn was_cut_off<'a>(mut tasks: impl Iterator<Item = &'a TaskState>) -> bool {
     tasks.any(|task| {
         let killing = task.events.iter().rev().find(|event| event.kind == TaskEventKind::Killing);
@@ -40,7 +41,7 @@ pub fn was_cut_off<'a>(mut tasks: impl Iterator<Item = &'a TaskState>) -> bool {
     })
 }
 
-/// Whether a task never began or was killed.
+/// Whether a task never started or was killed.
 fn was_interrupted(task: &TaskState) -> bool {
     task.started_at.unix_nanos() == 0 || was_killed(task)
 }

@@ -5,7 +5,7 @@
 pub struct PortRanges(Vec<(u16, u16)>);
 
 impl PortRanges {
-    /// Reads a list of ports and ranges; parts that are neither are left out (the client has refused them before).
+    /// Parses a list of ports and ranges, skipping invalid entries (the client has already rejected them).
     pub fn parse(text: &str) -> Self {
         let mut ranges: Vec<(u16, u16)> = text
             .split(',')

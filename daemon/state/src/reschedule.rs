@@ -1,35 +1,35 @@
-//! When a failed allocation is placed again: delays, limits, and the record of earlier tries.
+//! Rescheduling of failed allocations: delays, attempt limits and the reschedule history.
 
 use nomadd_model::{
     Allocation, ClientStatus, Duration, Job, RescheduleEvent, ReschedulePolicy, RescheduleTracker, Time,
 };
 
-/// How many earlier tries are kept when they are not limited.
-const KEPT_EVENTS: usize = 5;
-/// How much too early an allocation may be.
+/// The number of attempts retained in the history when attempts are unlimited.
+const MAX_EVENTS: usize = 5;
+/// An allocation that is due within this window is rescheduled immediately.
 pub const WINDOW: Duration = Duration::from_secs(1);
-/// What is due within this span is looked at together.
+/// Reschedules that are due within this window share one follow-up evaluation.
 pub const BATCH: Duration = Duration::from_secs(5);
 
-/// When it failed: the latest end of a task, else the last change.
+/// The failure time: when the last task finished, or else the allocation's last modification.
 pub fn failed_at(allocation: &Allocation) -> Time {
     let ended = allocation.task_states.values().map(|state| state.finished_at).max().unwrap_or_default();
     if ended.unix_nanos() > 0 { ended } else { Time(allocation.modify_time) }
 }
 
-/// The policy that an allocation was made with.
+/// The reschedule policy of an allocation's group in `job`.
 pub fn policy<'a>(job: Option<&'a Job>, allocation: &Allocation) -> Option<&'a ReschedulePolicy> {
     job?.group(&allocation.task_group)?.reschedule_policy.as_ref()
 }
 
-/// How long to wait after a failure, by the tries before it.
+/// The delay before the next attempt, given the earlier ones.
 pub fn next_delay(policy: &ReschedulePolicy, allocation: &Allocation) -> Duration {
     let events = allocation.reschedule_tracker.as_ref().map_or(&[][..], |tracker| &tracker.events);
     let Some(last) = events.last() else { return policy.delay };
     let mut delay = match policy.delay_function.as_str() {
         "exponential" => Duration(last.delay.0.saturating_mul(2)),
         "fibonacci" => match events.len().checked_sub(2).and_then(|at| events.get(at)) {
-            // After the ceiling the row starts again.
+            // After it reaches the maximum, the sequence restarts.
             Some(before) if before.delay == policy.max_delay && last.delay == policy.delay => last.delay,
             Some(before) => Duration(last.delay.0.saturating_add(before.delay.0)),
             None => policy.delay,
@@ -45,7 +45,7 @@ pub fn next_delay(policy: &ReschedulePolicy, allocation: &Allocation) -> Duratio
     delay
 }
 
-/// When a failed allocation is due; `None` when its policy does not let it be placed again.
+/// When a failed allocation should be rescheduled, or `None` if its policy forbids it.
 pub fn due(policy: Option<&ReschedulePolicy>, allocation: &Allocation, failed: Time) -> Option<Time> {
     let policy = policy?;
     if failed.unix_nanos() == 0 {
@@ -66,13 +66,13 @@ pub fn due(policy: Option<&ReschedulePolicy>, allocation: &Allocation, failed: T
     eligible.then(|| failed.plus(delay))
 }
 
-/// Whether a failed allocation may be due at all.
+/// Whether an allocation is eligible for rescheduling at all.
 pub fn is_candidate(allocation: &Allocation) -> bool {
     let failed_before = allocation.reschedule_tracker.as_ref().is_some_and(|t| t.last_reschedule == "no placement");
     allocation.client_status == ClientStatus::Failed && (!allocation.desired_status.is_terminal() || failed_before)
 }
 
-/// The record of a replacement.
+/// Builds the reschedule history of a replacement.
 pub fn tracker(policy: Option<&ReschedulePolicy>, previous: &Allocation, now: Time) -> RescheduleTracker {
     let earlier = previous.reschedule_tracker.as_ref().map_or(&[][..], |tracker| &tracker.events);
     let mut events: Vec<RescheduleEvent> = match policy {
@@ -81,7 +81,7 @@ pub fn tracker(policy: Option<&ReschedulePolicy>, previous: &Allocation, now: Ti
             .filter(|event| policy.interval.0 > 0 && now.since(Time(event.reschedule_time)) <= policy.interval)
             .cloned()
             .collect(),
-        _ => earlier.get(earlier.len().saturating_sub(KEPT_EVENTS)..).unwrap_or_default().to_vec(),
+        _ => earlier.get(earlier.len().saturating_sub(MAX_EVENTS)..).unwrap_or_default().to_vec(),
     };
     events.push(RescheduleEvent {
         delay: policy.map(|policy| next_delay(policy, previous)).unwrap_or_default(),

@@ -1,4 +1,4 @@
-//! What an applied command answers, and what it changed.
+//! The result of applying a command: its response and its changes.
 
 use nomadd_model::{AllocationId, EvaluationId, NodeId, PlanResult, Text, VariableMetadata};
 use serde::{Deserialize, Serialize};
@@ -9,18 +9,17 @@ use crate::watch::WatchKey;
 /// The outcome of one applied command.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Applied {
-    /// The answer for who proposed it.
+    /// The response for the proposer.
     pub response: Response,
-    /// What changed; a key may be there several times.
+    /// The watch keys that changed, possibly with duplicates.
     pub changes: Vec<WatchKey>,
-    /// What happened, for the event stream, in order.
+    /// The events for the event stream, in order.
     pub events: Vec<Event>,
-    /// Allocations that servers changed or removed, with their nodes, which have to be told. What nodes reported themselves
-    /// is not among them.
+    /// The allocations that servers changed or removed, with the nodes to notify. Client updates are not included.
     pub assigned: Vec<(NodeId, AllocationId)>,
 }
 
-/// The answer to a command.
+/// The response to a command.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Response {
     /// It was applied.
@@ -41,18 +40,18 @@ pub enum Response {
         /// Whether this command made a new version.
         changed: bool,
     },
-    /// How many things were deleted or changed.
+    /// A number of objects were deleted or changed.
     Count {
         /// The index of the change.
         index: u64,
-        /// How many.
+        /// The number of objects.
         count: u64,
     },
-    /// What came of each plan, in order.
+    /// The result of each plan, in order.
     Plans(Vec<PlanResult>),
-    /// What came of each command of a batch, in order.
+    /// The response to each command of a batch, in order.
     Batch(Vec<Self>),
-    /// Nothing was changed, and why.
+    /// The command was rejected and changed nothing.
     Refused(Refused),
     /// A variable was written, locked or unlocked.
     Variable(Box<VariableMetadata>),
@@ -83,7 +82,7 @@ pub enum ChildOutcome {
 }
 
 impl Response {
-    /// Whether the command was refused.
+    /// The rejection, if the command was rejected.
     pub const fn refused(&self) -> Option<&Refused> {
         match self {
             Self::Refused(reason) => Some(reason),
@@ -92,30 +91,30 @@ impl Response {
     }
 }
 
-/// Why a command changed nothing; the texts are Nomad's.
+/// The reason that a command was rejected. The messages follow Nomad's where it has one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Refused {
-    /// The caller wanted to create the job.
+    /// The caller expected the job not to exist.
     #[error("Enforcing job modify index 0: job already exists")]
     JobExists,
-    /// The job is not as the caller knows it.
+    /// The job's modify index is not the expected one.
     #[error("Enforcing job modify index {wanted}: job exists with conflicting job modify index: {found}")]
     JobModified {
-        /// What the caller knows.
+        /// The expected index.
         wanted: u64,
-        /// What it is.
+        /// The actual index.
         found: u64,
     },
-    /// The caller wanted to change a job that is not there.
+    /// The caller expected the job to exist.
     #[error("Enforcing job modify index {wanted}: job does not exist")]
     JobAbsent {
-        /// What the caller knows.
+        /// The expected index.
         wanted: u64,
     },
-    /// There is no such thing.
+    /// The object does not exist.
     #[error("{kind} {id:?} not found")]
     NotFound {
-        /// What was looked for.
+        /// The kind of object.
         kind: Text,
         /// Its name.
         id: Text,
@@ -128,38 +127,38 @@ pub enum Refused {
         /// The version.
         version: u64,
     },
-    /// Another version has that name.
+    /// Another version has that tag.
     #[error("version tag {name:?} already exists on a different version of job {job:?}")]
     TagTaken {
         /// The job.
         job: Text,
-        /// The name.
+        /// The tag.
         name: Text,
     },
-    /// The node proved another identity.
+    /// The node presented a different secret ID.
     #[error("node secret ID does not match")]
     NodeSecret,
-    /// The setting has changed meanwhile.
+    /// A check-and-set failed because the setting has changed.
     #[error("the {kind} has changed: it is at index {found}, not {wanted}")]
     Changed {
-        /// What was to be set.
+        /// The setting.
         kind: Text,
-        /// What the caller knows.
+        /// The expected index.
         wanted: u64,
-        /// What it is.
+        /// The actual index.
         found: u64,
     },
-    /// Something is still used, or built in.
+    /// The object is in use or built in.
     #[error("{kind} {id:?} cannot be deleted: {reason}")]
     InUse {
-        /// What was to be deleted.
+        /// The kind of object.
         kind: Text,
         /// Its name.
         id: Text,
-        /// Why not.
+        /// Why it cannot be deleted.
         reason: Text,
     },
-    /// The thing is in a state in which this cannot be done.
+    /// The object's current state does not allow the operation.
     #[error("{0}")]
     State(Text),
     /// A variable has another index than the caller expects, or its lock is not the caller's.

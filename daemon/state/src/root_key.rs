@@ -1,4 +1,4 @@
-//! Root keys as the log keeps them: what everyone may know, and the private part wrapped for each server.
+//! Root keys as the log stores them: the public part, and the private part wrapped for each server.
 
 use std::fmt;
 
@@ -18,7 +18,8 @@ noun! {
     }
 }
 
-/// A private key encrypted for one server; only that server's keystore opens it. Its `Debug` prints no ciphertext.
+/// A private key encrypted for one server, which only that server's keystore can decrypt. Its `Debug` omits the
+/// ciphertext.
 #[derive(Clone, Default, PartialEq)]
 pub struct Wrapping(WrappingParts);
 
@@ -36,7 +37,7 @@ impl Wrapping {
     pub fn new(server_id: Text, nonce: Vec<u8>, ciphertext: Vec<u8>) -> Self {
         Self(WrappingParts { server_id, nonce: Bytes(nonce), ciphertext: Bytes(ciphertext) })
     }
-    /// The server that can open it.
+    /// The server that can decrypt it.
     pub const fn server_id(&self) -> &Text {
         &self.0.server_id
     }

@@ -1,7 +1,8 @@
-//! The state as a stream of frames, written while writers go on, and read back whole or not at all.
+//! State snapshots as a stream of frames. Writing does not block other writers, and reading is all or nothing.
 //!
-//! A frame is a format byte, a type byte, the length (u32, little endian), a crc32c of all that, and MessagePack with names.
-//! Allocations stand behind their job; resources and metrics that several share stand once. Memory is bounded by one job.
+//! A frame is a format byte, a type byte, the length (u32, little endian), a CRC32C of the frame, and MessagePack with
+//! field names. Allocations follow their job. Shared resources and metrics are written once. Memory use is bounded by
+//! the size of one job.
 
 mod frame;
 mod read;
@@ -29,13 +30,13 @@ noun! {
     pub struct Header {
         pub kind: Text = "Kind",
         pub index: u64 = "Index",
-        pub ahead: u64 = "Ahead",
+        pub index_offset: u64 = "Ahead",
         pub table_indexes: BTreeMap<Text, u64> = "TableIndexes",
         pub next_number: u64 = "NextNumber",
         pub scheduler_configuration: SchedulerConfiguration = "SchedulerConfiguration",
         pub cluster: Option<ClusterIdSet> = "Cluster",
         pub autopilot: Option<AutopilotConfiguration> = "Autopilot",
-        /// The set of commands that the cluster may use; 0: the first.
+        /// The command set that the cluster may use; 0 means the first.
         pub command_set: u32 = "CommandSet",
         pub rehearsal: Text = "Rehearsal",
         pub second_set_index: u64 = "SecondSetIndex",
@@ -43,12 +44,12 @@ noun! {
         pub acl_bootstrap_index: u64 = "ACLBootstrapIndex",
     }
 
-    /// The last frame: how many came before it.
+    /// The last frame, with the number of frames before it.
     pub struct End {
         pub frames: u64 = "Frames",
     }
 
-    /// A node with what is not in the API.
+    /// A node with the fields that the API does not expose.
     pub struct StoredNode {
         pub node: Arc<Node> = "Node",
         pub secret: SecretId = "Secret",
@@ -62,7 +63,7 @@ noun! {
         pub index: u64 = "Index",
     }
 
-    /// A job record. Counts are made anew from what follows.
+    /// A job record. Its counts are recomputed from the frames that follow.
     pub struct StoredJob {
         pub key: JobKey = "Key",
         pub number: u64 = "Number",
@@ -79,7 +80,7 @@ noun! {
         pub failed_groups: Vec<Text> = "FailedGroups",
     }
 
-    /// An allocation of the job before it. Shared parts are referred to by their number, from 1; 0 is none.
+    /// An allocation of the preceding job. Shared parts are referenced by a number that starts at 1; 0 means none.
     pub struct StoredAllocation {
         pub allocation: Allocation = "Allocation",
         pub resources: u64 = "Resources",
@@ -88,7 +89,7 @@ noun! {
     }
 }
 
-/// What the first frame says it is.
+/// The marker in the header frame.
 pub(crate) const KIND: &str = "nomadd state";
 
 #[cfg(test)]
@@ -118,14 +119,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_back() {
+    fn frames_round_trip() {
         let state = small();
         assert_eq!(read(bytes(&state).as_slice()).unwrap(), state);
         assert_eq!(read(bytes(&State::new()).as_slice()).unwrap(), State::new());
     }
 
     #[test]
-    fn what_several_threads_take_apart_is_put_together_in_order() {
+    fn frames_decoded_in_parallel_are_applied_in_order() {
         let mut state = small();
         for number in 0..40_u8 {
             let name: Text = format!("{number}").repeat(100_000).into();
@@ -145,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_that_is_cut_anywhere_is_refused() {
+    fn a_snapshot_that_is_cut_anywhere_is_rejected() {
         let bytes = bytes(&small());
         for end in 0..bytes.len() {
             let error = read(&bytes[..end]).unwrap_err();

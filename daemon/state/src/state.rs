@@ -1,6 +1,6 @@
-//! The whole replicated state. A clone is cheap and never changes: it is the snapshot that readers hold.
+//! The whole replicated state. A clone is cheap and immutable, and serves as a reader's snapshot.
 //!
-//! Tables are persistent maps of shared values; what lies where is said in `table/`. Only `apply/` and `snapshot/` write.
+//! Tables are persistent maps of shared values, described in `table/`. Only `apply/` and `snapshot/` write to them.
 
 use imbl::{OrdMap, OrdSet};
 use std::sync::Arc;
@@ -28,8 +28,8 @@ use crate::watch::Table;
 #[derive(Clone, PartialEq)]
 pub struct State {
     pub(crate) index: u64,
-    /// How far indexes are above the numbers of the log's entries: a restored state may have counted further than the log.
-    pub(crate) ahead: u64,
+    /// The offset of state indexes from Raft log indexes. A restored state may have higher indexes than the log.
+    pub(crate) index_offset: u64,
     pub(crate) table_indexes: [u64; Table::ALL.len()],
     /// The number that the next job record gets; indexes refer to jobs by number.
     pub(crate) next_number: u64,
@@ -39,17 +39,17 @@ pub struct State {
     /// A job, and an unfinished job that depends on it.
     pub(crate) dependents: OrdSet<(JobKey, JobKey)>,
     pub(crate) nodes: OrdMap<NodeId, Arc<NodeRecord>>,
-    /// The number of the newest batch of what each node said of its allocations. Apart from the records of nodes: it changes often,
-    /// and nobody who watches nodes need look again.
+    /// The sequence number of each node's newest batch of allocation updates. It is separate from the node records
+    /// because it changes often and must not wake node watchers.
     pub(crate) reports: OrdMap<NodeId, u64>,
     pub(crate) allocations: OrdMap<AllocationId, Arc<Allocation>>,
     pub(crate) allocations_by_job: OrdSet<(u64, AllocationId)>,
-    /// A set for each node that has some: a plan for a thousand nodes copies the few leaves that it touches of these, not a path
-    /// through a million.
+    /// One set per node, so that a plan for a thousand nodes copies a few small leaves rather than paths through a tree
+    /// of a million entries.
     pub(crate) allocations_by_node: OrdMap<NodeId, OrdSet<AllocationId>>,
     pub(crate) allocations_by_evaluation: OrdSet<(EvaluationId, AllocationId)>,
     pub(crate) allocations_by_deployment: OrdSet<(DeploymentId, AllocationId)>,
-    /// Allocations that are not done and yet hold nothing: their room was promised to a successor, or taken from them.
+    /// Non-terminal allocations that hold no resources, because these were assigned to a successor or taken away.
     pub(crate) released: OrdSet<AllocationId>,
     pub(crate) evaluations: OrdMap<EvaluationId, Arc<Evaluation>>,
     pub(crate) evaluations_by_job: OrdSet<(u64, EvaluationId)>,
@@ -83,7 +83,7 @@ impl State {
     pub fn new() -> Self {
         let mut state = Self {
             index: 0,
-            ahead: 0,
+            index_offset: 0,
             table_indexes: [0; Table::ALL.len()],
             next_number: 1,
             jobs: OrdMap::new(),
@@ -137,9 +137,9 @@ impl State {
         self.index
     }
 
-    /// The index that everybody outside knows an entry of the log by.
+    /// Converts a Raft log index to the state index that the API shows.
     pub const fn index_of(&self, entry: u64) -> u64 {
-        entry + self.ahead
+        entry + self.index_offset
     }
 
     /// The index of the last change of a table.
@@ -148,16 +148,17 @@ impl State {
         index.max(oldest)
     }
 
-    /// The index that no table is older than: that of the last restore, as some tables are written only once.
+    /// A lower bound for all table indexes: the index of the last restore. It matters for tables that are written only
+    /// once.
     pub fn oldest_table_index(&self) -> u64 {
         self.table_indexes.into_iter().take(Table::FIRST_SET).min().unwrap_or(0)
     }
 
-    /// Takes the place of another state at an entry of the log. All that comes is newer than what either of them has, so indexes
-    /// go on above both, and whoever watches the other one has seen nothing of this one yet.
+    /// Replaces another state at a log entry. Indexes continue above those of both states, so every watcher of the old
+    /// state sees the restored one as a change.
     pub fn restore_at(&mut self, entry: u64, before: &Self) {
         self.index = before.index_of(entry).max(self.index + 1);
-        self.ahead = self.index - entry;
+        self.index_offset = self.index - entry;
         // The later tables follow through `oldest_table_index`, so that a snapshot of the first set never names them.
         self.table_indexes[..Table::FIRST_SET].fill(self.index);
     }

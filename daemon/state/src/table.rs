@@ -1,4 +1,4 @@
-//! The tables: what is kept, and the getters that read it. One file per table.
+//! The tables and their getters, one file per table.
 
 pub(crate) mod acl;
 pub(crate) mod allocations;
@@ -30,9 +30,9 @@ pub(crate) fn by_prefix<'a, T>(
         .map(|(_, row)| row)
 }
 
-/// The ids that begin with a text of hexadecimal digits (dashes where a UUID has them are optional): lowest and highest.
+/// The lowest and highest ID with a hexadecimal prefix, in which UUID dashes are optional.
 ///
-/// `None` when no id can begin so.
+/// Returns `None` if no ID can have the prefix.
 pub(crate) fn id_range(prefix: &str) -> Option<([u8; 16], [u8; 16])> {
     let (mut low, mut high) = ([0u8; 16], [0xffu8; 16]);
     let mut nibbles = 0usize;
@@ -55,9 +55,9 @@ pub(crate) fn id_range(prefix: &str) -> Option<([u8; 16], [u8; 16])> {
     Some((low, high))
 }
 
-/// What is sorted, in the order in which a tree takes it into the fewest nodes: one after the other would leave every node that
-/// was split half empty. The first round takes every other one, and those between then fill the halves.
-pub(crate) fn filling<T>(sorted: &[T]) -> impl Iterator<Item = &T> {
+/// Reorders sorted items so that inserting them fills a B-tree densely. Sequential inserts would leave every split node
+/// half empty. The first pass inserts every other item, and the second fills the gaps.
+pub(crate) fn dense_insert_order<T>(sorted: &[T]) -> impl Iterator<Item = &T> {
     sorted.iter().step_by(2).chain(sorted.iter().skip(1).step_by(2))
 }
 
@@ -67,8 +67,8 @@ mod tests {
 
     #[test]
     fn filling_takes_each_once() {
-        assert_eq!(filling(&[1, 2, 3, 4, 5]).copied().collect::<Vec<_>>(), [1, 3, 5, 2, 4]);
-        assert_eq!(filling::<u8>(&[]).count(), 0);
+        assert_eq!(dense_insert_order(&[1, 2, 3, 4, 5]).copied().collect::<Vec<_>>(), [1, 3, 5, 2, 4]);
+        assert_eq!(dense_insert_order::<u8>(&[]).count(), 0);
     }
 
     #[test]

@@ -1,7 +1,7 @@
-//! What allocations hold on a node, what a node has, and whether one more fits.
+//! Resource accounting: an allocation's footprint, a node's capacity and usage, and the fit check.
 //!
-//! The same arithmetic serves the scheduler, the plan applier and apply's own check, so that they cannot disagree. Sums are
-//! kept running per node; nothing here looks at more than one node.
+//! The scheduler, the plan applier and `apply` share this arithmetic, so they cannot disagree. Usage is a running total
+//! per node; nothing here reads more than one node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -10,10 +10,10 @@ use nomadd_model::{AllocatedResources, AllocatedTaskResources, NetworkResource, 
 
 use crate::ports::PortRanges;
 
-/// A group of like devices on a node: vendor, type, name.
+/// Identifies a device group: vendor, type and name.
 pub type DeviceKey = (String, String, String);
 
-/// What one allocation holds: CPU in MHz, memory and disk in MB, and what nobody else may have.
+/// The resources that one allocation holds: CPU in MHz, memory and disk in MB, and exclusive cores, ports and devices.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Footprint {
     /// MHz.
@@ -24,7 +24,7 @@ pub struct Footprint {
     pub memory_max_mb: i64,
     /// MB.
     pub disk_mb: i64,
-    /// Cores that nobody else uses, ascending.
+    /// Reserved cores, ascending.
     pub cores: Vec<u16>,
     /// Host ports.
     pub ports: Vec<HeldPort>,
@@ -39,15 +39,15 @@ pub struct HeldPort {
     pub address: Text,
     /// The port.
     pub port: u16,
-    /// The job says that others may use it too.
+    /// Whether the job sets `ignore_collision`.
     pub shared: bool,
 }
 
 impl Footprint {
-    /// What these resources hold. Tasks that do not run at the same time (prestart and poststop hooks beside the main
-    /// tasks) share: the largest phase counts, sidecars count always.
+    /// Computes the footprint of allocated resources. Prestart, main and poststop tasks do not run at the same time, so
+    /// only the largest phase counts. Sidecars always count.
     pub fn of(resources: &AllocatedResources) -> Self {
-        // A negative amount would make room that is not there.
+        // A negative amount would add capacity.
         let mut footprint = Self { disk_mb: resources.shared.disk_mb.max(0), ..Self::default() };
         let [mut sidecars, mut before, mut main, mut after] = [(0i64, 0i64, 0i64); 4];
         for (name, task) in &resources.tasks {
@@ -81,7 +81,7 @@ impl Footprint {
         footprint
     }
 
-    /// As `of`, with the ports that the group lets others use too.
+    /// Like `of`, but marks the group's `ignore_collision` ports as shared.
     pub fn of_group(resources: &AllocatedResources, group: &TaskGroup) -> Self {
         let mut footprint = Self::of(resources);
         let shared = |value: u16| {
@@ -94,7 +94,7 @@ impl Footprint {
         footprint
     }
 
-    /// Whether two hold the same.
+    /// Whether two footprints hold the same resources.
     pub fn same(a: &Self, b: &Self) -> bool {
         let ports = |footprint: &Self| -> BTreeSet<(Text, u16)> {
             footprint.ports.iter().map(|port| (port.address.clone(), port.port)).collect()
@@ -126,7 +126,7 @@ impl Footprint {
     }
 }
 
-/// What a node has for allocations: all of it less what it keeps for itself.
+/// A node's resources minus its reserved resources.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Capacity {
     /// MHz.
@@ -135,24 +135,25 @@ pub struct Capacity {
     pub memory_mb: i64,
     /// MB.
     pub disk_mb: i64,
-    /// Cores that can be given out, ascending.
+    /// Cores that allocations may reserve, ascending.
     pub cores: Vec<u16>,
-    /// How many allocations at most; 0: any number.
+    /// The maximum number of allocations; 0 means no limit.
     pub max_allocations: u64,
-    /// Ports that the node keeps on every address.
+    /// Ports that the node reserves on every address.
     pub reserved_ports: PortRanges,
-    /// Ports that the node keeps on one address.
+    /// Ports that the node reserves on one address.
     pub reserved_ports_of: BTreeMap<Text, PortRanges>,
     /// Instances of each group of devices.
     pub devices: BTreeMap<DeviceKey, BTreeSet<String>>,
 }
 
 impl Capacity {
-    /// What a node has.
+    /// Computes the capacity of a node.
     pub fn of(node: &Node) -> Self {
         let (has, keeps) = (&node.node_resources, &node.reserved_resources);
         let less = |has: i64, keeps: u64| has.saturating_sub(i64::try_from(keeps).unwrap_or(i64::MAX)).max(0);
-        // A set: a node may send two lists of millions, and to look through one for each entry of the other would stop all servers.
+        // Use a set: a node could send two lists with millions of entries, and a quadratic search would stall all
+        // servers.
         let kept: BTreeSet<u16> = keeps.cpu.reserved_cpu_cores.iter().copied().collect();
         let mut cores: Vec<u16> =
             has.cpu.reservable_cpu_cores.iter().copied().filter(|core| !kept.contains(core)).collect();
@@ -184,7 +185,7 @@ impl Capacity {
 /// Running sums over the allocations that hold resources on a node.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct NodeUsage {
-    /// How many allocations hold something.
+    /// The number of allocations that hold resources.
     pub allocations: u32,
     /// MHz.
     pub cpu_shares: i64,
@@ -199,18 +200,18 @@ pub struct NodeUsage {
     devices: BTreeMap<DeviceKey, BTreeMap<String, u32>>,
 }
 
-/// Why an allocation does not fit, in Nomad's words for dimensions.
+/// The exhausted dimension, with Nomad's names.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Misfit {
+pub enum FitError {
     /// A core is taken, or cannot be reserved.
     Cores,
-    /// Not enough MHz.
+    /// Not enough CPU.
     Cpu,
     /// Not enough memory.
     Memory,
     /// Not enough disk.
     Disk,
-    /// The node takes no more allocations.
+    /// The node has reached its maximum number of allocations.
     Allocations,
     /// A device is taken, or gone.
     Devices,
@@ -221,7 +222,7 @@ pub enum Misfit {
     },
 }
 
-impl fmt::Display for Misfit {
+impl fmt::Display for FitError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Cores => f.write_str("cores"),
@@ -256,7 +257,7 @@ fn subtract(counts: &mut Vec<(u16, u32)>, key: u16) {
 }
 
 impl NodeUsage {
-    /// Counts one more allocation.
+    /// Adds an allocation's footprint.
     pub fn add(&mut self, footprint: &Footprint) {
         self.allocations = self.allocations.saturating_add(1);
         self.cpu_shares = self.cpu_shares.saturating_add(footprint.cpu_shares);
@@ -276,7 +277,7 @@ impl NodeUsage {
         }
     }
 
-    /// Counts one allocation less; it must have been counted.
+    /// Subtracts a footprint that was added before.
     pub fn subtract(&mut self, footprint: &Footprint) {
         self.allocations = self.allocations.saturating_sub(1);
         self.cpu_shares = self.cpu_shares.saturating_sub(footprint.cpu_shares);
@@ -306,45 +307,45 @@ impl NodeUsage {
         }
     }
 
-    /// Whether one more allocation fits; the first dimension that does not is told, in Nomad's order.
-    pub fn fits(&self, capacity: &Capacity, more: &Footprint) -> Result<(), Misfit> {
+    /// Checks that one more allocation fits. Returns the first exhausted dimension, in Nomad's order.
+    pub fn fits(&self, capacity: &Capacity, more: &Footprint) -> Result<(), FitError> {
         let twice = |cores: &[u16]| cores.windows(2).any(|pair| pair[0] == pair[1]);
         let free = |core: &u16| capacity.cores.binary_search(core).is_ok() && count(&self.cores, *core) == 0;
         if !more.cores.iter().all(free) || twice(&more.cores) {
-            return Err(Misfit::Cores);
+            return Err(FitError::Cores);
         }
         let over = |used: i64, more: i64, has: i64| more > 0 && used.saturating_add(more) > has;
         if over(self.cpu_shares, more.cpu_shares, capacity.cpu_shares) {
-            return Err(Misfit::Cpu);
+            return Err(FitError::Cpu);
         }
         if over(self.memory_mb, more.memory_mb, capacity.memory_mb) {
-            return Err(Misfit::Memory);
+            return Err(FitError::Memory);
         }
         if over(self.disk_mb, more.disk_mb, capacity.disk_mb) {
-            return Err(Misfit::Disk);
+            return Err(FitError::Disk);
         }
         if capacity.max_allocations > 0 && u64::from(self.allocations) >= capacity.max_allocations {
-            return Err(Misfit::Allocations);
+            return Err(FitError::Allocations);
         }
         for (at, (key, id)) in more.devices.iter().enumerate() {
             let there = capacity.devices.get(key).is_some_and(|group| group.contains(id));
             let taken = self.devices.get(key).is_some_and(|group| group.contains_key(id));
             if !there || taken || more.devices[..at].iter().any(|earlier| earlier == &more.devices[at]) {
-                return Err(Misfit::Devices);
+                return Err(FitError::Devices);
             }
         }
         for (at, port) in more.ports.iter().enumerate() {
             let again = |earlier: &HeldPort| earlier.port == port.port && earlier.address == port.address;
             let taken = self.port_holders(&port.address, port.port) > 0 || more.ports[..at].iter().any(again);
             if !port.shared && (taken || capacity.reserves_port(&port.address, port.port)) {
-                return Err(Misfit::Port { port: port.port });
+                return Err(FitError::Port { port: port.port });
             }
         }
         Ok(())
     }
 
     /// Whether two allocations hold the same core, port or device.
-    pub fn holds_something_twice(&self) -> bool {
+    pub fn has_collision(&self) -> bool {
         self.cores.iter().any(|entry| entry.1 > 1)
             || self.ports.values().flatten().any(|entry| entry.1 > 1)
             || self.devices.values().flat_map(BTreeMap::values).any(|count| *count > 1)
@@ -376,7 +377,7 @@ impl NodeUsage {
 }
 
 impl Capacity {
-    /// Whether the node keeps a port of an address for itself.
+    /// Whether the node reserves a port on an address.
     pub fn reserves_port(&self, address: &str, port: u16) -> bool {
         self.reserved_ports.contains(port)
             || self.reserved_ports_of.get(address).is_some_and(|ports| ports.contains(port))
@@ -388,12 +389,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_node_has_is_known_soon_however_long_its_lists_are() {
+    fn capacity_is_computed_quickly_for_very_long_lists() {
         const MANY: usize = 20_000_000;
         let mut node = Node::default();
         node.node_resources.cpu.reservable_cpu_cores = vec![2; MANY];
         node.reserved_resources.cpu.reserved_cpu_cores = vec![1; MANY];
-        // Were one list looked through for each entry of the other, this took hours.
+        // A quadratic search would take hours here.
         assert_eq!(Capacity::of(&node).cores.len(), MANY);
     }
 }

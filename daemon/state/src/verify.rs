@@ -1,6 +1,6 @@
-//! Checks a state against itself: every index, count and sum is made anew from the rows and compared.
+//! Checks the state's consistency by recomputing every index, count and total from the rows.
 //!
-//! For property tests, the simulation and `doctor`; nobody calls it while serving.
+//! Property tests, the simulation and `doctor` use this. It is never called while serving requests.
 
 mod workloads;
 
@@ -17,7 +17,7 @@ use crate::table::children::{TokenKey, token_key};
 use crate::usage::{Footprint, NodeUsage};
 
 impl State {
-    /// What contradicts itself, in sentences; empty when all is well.
+    /// Describes each inconsistency. Empty if the state is consistent.
     pub fn verify(&self) -> Vec<String> {
         let mut wrong = Vec::new();
         self.verify_usage(&mut wrong);
@@ -48,7 +48,7 @@ impl State {
         }
         for id in &self.released {
             if self.allocations.get(id).is_none_or(|allocation| allocation.client_status.is_terminal()) {
-                wrong.push(format!("allocation {id} is noted as released, but is done or gone"));
+                wrong.push(format!("allocation {id} is marked as released, but is terminal or deleted"));
             }
         }
     }
@@ -129,14 +129,14 @@ impl State {
         }
     }
 
-    /// The nodes on which allocations hold more than the node has; none, unless a node has shrunk.
+    /// The nodes whose usage exceeds their capacity. Empty unless a node has shrunk.
     pub fn exceeded_nodes(&self) -> Vec<NodeId> {
         let over = |usage: &NodeUsage, record: &crate::table::nodes::NodeRecord| {
             usage.cpu_shares > record.capacity.cpu_shares
                 || usage.memory_mb > record.capacity.memory_mb
                 || usage.disk_mb > record.capacity.disk_mb
                 || record.capacity.max_allocations > 0 && u64::from(usage.allocations) > record.capacity.max_allocations
-                || usage.holds_something_twice()
+                || usage.has_collision()
         };
         self.nodes.iter().filter(|(_, record)| over(&record.usage, record)).map(|(id, _)| *id).collect()
     }

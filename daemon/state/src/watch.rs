@@ -1,4 +1,4 @@
-//! What an apply changed, as keys that blocking queries wait for.
+//! Watch keys: what an apply changed, in the form that blocking queries wait for.
 
 use nomadd_model::{AllocationId, DeploymentId, EvaluationId, NodeId, Text};
 
@@ -31,7 +31,7 @@ pub enum Table {
     SchedulerConfiguration,
     /// Root keys, wrapped.
     RootKeys,
-    /// The name of the cluster.
+    /// The cluster ID.
     Cluster,
     /// Service instances.
     Services,
@@ -122,10 +122,10 @@ impl Table {
     }
 }
 
-/// Something that changed.
+/// A table or object that changed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum WatchKey {
-    /// Anything of a table.
+    /// Any row of a table.
     Table(Table),
     /// A job: its definition, status, versions.
     Job(JobKey),

@@ -1,6 +1,6 @@
-//! What apply does with jobs, plans, client updates and deployments, as a story each.
+//! Scenarios for `apply`: jobs, plans, client updates and deployments.
 //!
-//! The rules are those of the compatible behaviour: job state, fit check, deployments. Properties are in `properties.rs`.
+//! Job status, the fit check and deployments follow Nomad's rules. Property tests are in `properties.rs`.
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests may panic as tests do")]
 
@@ -22,7 +22,7 @@ mod apply {
 
 const NODE: NodeId = NodeId([1; 16]);
 
-/// A state with the clock and index that a log would bring.
+/// A state with a simulated clock and log index.
 struct Cluster {
     state: State,
     index: u64,
@@ -52,7 +52,7 @@ impl Cluster {
         assert_eq!(applied.response.refused(), None);
         applied
     }
-    /// Applies a command that must be refused and change nothing.
+    /// Applies a command that must be rejected and change nothing.
     #[track_caller]
     fn refuse(&mut self, command: Command) -> Refused {
         let applied = self.apply(command);
@@ -181,7 +181,7 @@ fn stop(id: u8) -> AllocationStop {
 }
 
 #[test]
-fn a_plan_is_committed_as_far_as_its_nodes_have_room() {
+fn a_plan_is_committed_as_far_as_its_nodes_have_capacity() {
     let mut cluster = Cluster::new();
     let other = NodeId([2; 16]);
     cluster.add_node(other);
@@ -227,7 +227,7 @@ fn cores_ports_and_devices_are_given_once() {
 }
 
 #[test]
-fn a_negative_amount_makes_no_room() {
+fn a_negative_amount_adds_no_capacity() {
     let mut cluster = Cluster::new();
     cluster.register(2);
     assert_eq!(cluster.place(&[(1, -5000), (2, 900)]).placed, 2);
@@ -236,7 +236,7 @@ fn a_negative_amount_makes_no_room() {
 }
 
 #[test]
-fn a_stopped_allocation_holds_its_room_until_its_client_is_done_or_a_successor_takes_it() {
+fn a_stopped_allocation_holds_its_capacity_until_its_client_is_done_or_a_successor_takes_it() {
     let mut cluster = Cluster::new();
     cluster.register(1);
     cluster.place(&[(1, 800)]);
@@ -254,7 +254,8 @@ fn a_stopped_allocation_holds_its_room_until_its_client_is_done_or_a_successor_t
     assert_eq!(cluster.used(), 0);
     assert_eq!(cluster.place(&[(2, 800)]).placed, 1);
 
-    // A destructive update on a full node: the successor takes the room, the client starts it when the first has ended.
+    // A destructive update on a full node: the successor takes over the resources, and the client starts it once the
+    // first has stopped.
     let mut update = cluster.plan(&[(3, 900)]);
     update.stops = vec![stop(2)];
     update.placements[0].placements[0].previous = allocation(2);
@@ -266,7 +267,7 @@ fn a_stopped_allocation_holds_its_room_until_its_client_is_done_or_a_successor_t
 }
 
 #[test]
-fn what_a_slow_way_brings_after_a_newer_batch_of_the_node_is_not_taken() {
+fn a_delayed_batch_is_ignored_after_a_newer_one() {
     let mut cluster = Cluster::new();
     cluster.register(2);
     cluster.place(&[(1, 100), (2, 100)]);
@@ -301,7 +302,7 @@ fn what_a_slow_way_brings_after_a_newer_batch_of_the_node_is_not_taken() {
 }
 
 #[test]
-fn what_clients_say_alike_is_kept_once() {
+fn identical_client_descriptions_share_one_string() {
     let mut cluster = Cluster::new();
     cluster.register(2);
     cluster.place(&[(1, 100), (2, 100)]);
@@ -359,7 +360,7 @@ fn nodes_that_are_down_ineligible_or_draining_get_nothing() {
 }
 
 #[test]
-fn a_preempted_allocation_makes_room_for_the_one_that_evicts_it() {
+fn a_preempted_allocation_frees_capacity_for_the_one_that_evicts_it() {
     let mut cluster = Cluster::new();
     cluster.register(1);
     cluster.place(&[(1, 800)]);
@@ -389,7 +390,7 @@ fn nothing_is_evicted_for_a_job_that_is_purged_while_its_plan_is_on_the_way() {
 }
 
 #[test]
-fn nothing_is_stopped_for_a_successor_that_finds_no_room() {
+fn nothing_is_stopped_for_a_successor_that_finds_no_capacity() {
     let mut cluster = Cluster::new();
     let full = NodeId([2; 16]);
     cluster.add_node(full);
@@ -398,7 +399,7 @@ fn nothing_is_stopped_for_a_successor_that_finds_no_room() {
     before.placements[0].placements[1].node_id = full;
     cluster.commit(before);
 
-    // 4 replaces 1 on a node that is full meanwhile; 5 was to have the room of 1; 6 replaces 3 where there is room.
+    // 4 replaces 1 on a node that has since filled up; 5 counted on the resources of 1; 6 replaces 3 and fits.
     let mut update = cluster.plan(&[(4, 800), (5, 800), (6, 50)]);
     update.stops = vec![stop(1), stop(3)];
     update.placements[0].placements[0].node_id = full;
@@ -425,7 +426,7 @@ fn nothing_is_stopped_for_a_successor_that_finds_no_room() {
 }
 
 #[test]
-fn a_lost_allocation_whose_client_comes_back_gets_no_room_again() {
+fn a_lost_allocation_whose_client_comes_back_gets_no_capacity_again() {
     let mut cluster = Cluster::new();
     cluster.register(1);
     cluster.place(&[(1, 800)]);
@@ -440,7 +441,7 @@ fn a_lost_allocation_whose_client_comes_back_gets_no_room_again() {
 }
 
 #[test]
-fn an_allocation_that_is_out_of_contact_again_and_again_does_not_grow() {
+fn an_allocation_that_is_disconnected_again_and_again_does_not_grow() {
     let mut cluster = Cluster::new();
     cluster.register(1);
     cluster.place(&[(1, 100)]);
@@ -457,7 +458,7 @@ fn an_allocation_that_is_out_of_contact_again_and_again_does_not_grow() {
 }
 
 #[test]
-fn a_node_keeps_its_secret_and_what_servers_said_of_it() {
+fn a_node_keeps_its_secret_and_server_owned_fields() {
     let mut cluster = Cluster::new();
     let id = NodeId([3; 16]);
     let register = |secret: u8| {
@@ -508,7 +509,7 @@ fn events_are_called_after_their_command_and_carry_the_thing_as_it_is_then() {
 }
 
 #[test]
-fn nodes_are_told_of_what_servers_change_and_not_of_what_they_reported() {
+fn nodes_are_sent_server_changes_but_not_their_own_updates() {
     let mut cluster = Cluster::new();
     cluster.register(2);
     let plan = cluster.plan(&[(2, 10), (1, 10)]);
@@ -528,7 +529,7 @@ fn nodes_are_told_of_what_servers_change_and_not_of_what_they_reported() {
     stopping.stops = vec![stop(2)];
     let stopped = cluster.apply(Command::PlanResults(PlanResults { plans: vec![stopping], evaluations: vec![] }));
     assert_eq!(stopped.assigned, [(NODE, allocation(2))]);
-    // What is ending already may be told to hurry.
+    // The shutdown delay can be skipped for an allocation that is already stopping.
     let transition = DesiredTransition { no_shutdown_delay: Some(true), ..DesiredTransition::default() };
     let transitions = vec![AllocationTransition { id: allocation(2), transition }];
     let hurry = AllocationDesiredTransitions { transitions, evaluations: vec![] };

@@ -1,7 +1,7 @@
-//! Properties of the replicated state, whatever commands and plans arrive in whatever order.
+//! Properties of the replicated state, for any commands and plans in any order.
 //!
-//! apply never panics, never promises a node's resources twice, keeps its indexes, counts and sums; the same commands give
-//! the same state; a snapshot gives the same state back. Runs in `make test`.
+//! `apply` never panics, never assigns a node's resources twice, and keeps its indexes, counts and totals consistent.
+//! The same commands give the same state, and a snapshot restores the same state.
 
 use std::sync::Arc;
 
@@ -21,9 +21,9 @@ use nomadd_state::{
 };
 use proptest::prelude::*;
 
-/// One wish, made into a command against the state that it meets.
+/// An abstract operation, which is turned into a command against the current state.
 #[derive(Clone, Debug)]
-enum Wish {
+enum Operation {
     RegisterJob { job: u8, count: u8, enforce: Option<u8> },
     DeregisterJob { job: u8, purge: bool },
     DeleteJob { job: u8 },
@@ -38,7 +38,7 @@ enum Wish {
     Delete { evaluation: u8, allocation: u8 },
     Client { allocation: u8, status: u8, healthy: Option<bool> },
     Transition { allocation: u8 },
-    Plan(Vec<PlanWish>),
+    Plan(Vec<PlanSpec>),
     DeploymentStatus { deployment: u8, status: u8 },
     Health { deployment: u8, allocation: u8, healthy: bool },
     DeleteDeployment { deployment: u8 },
@@ -46,20 +46,20 @@ enum Wish {
 }
 
 #[derive(Clone, Debug)]
-struct PlanWish {
+struct PlanSpec {
     job: u8,
-    /// Nothing is added to the version, most of the time.
+    /// Whether the plan names the wrong job version. This is rare.
     stale: bool,
     all_at_once: bool,
     deployment: Option<u8>,
-    placements: Vec<PlaceWish>,
+    placements: Vec<PlacementSpec>,
     stops: Vec<(u8, u8)>,
     preemptions: Vec<(u8, u8)>,
     in_place: Vec<(u8, u8)>,
 }
 
 #[derive(Clone, Debug)]
-struct PlaceWish {
+struct PlacementSpec {
     allocation: u8,
     node: u8,
     size: u8,
@@ -67,38 +67,38 @@ struct PlaceWish {
     own: bool,
 }
 
-fn wish() -> impl Strategy<Value = Wish> {
+fn operation() -> impl Strategy<Value = Operation> {
     let small = 0u8..4;
     prop_oneof![
         3 => (small.clone(), 0u8..4, prop::option::weighted(0.2, 0u8..3))
-            .prop_map(|(job, count, enforce)| Wish::RegisterJob { job, count, enforce }),
-        1 => (small.clone(), any::<bool>()).prop_map(|(job, purge)| Wish::DeregisterJob { job, purge }),
-        1 => small.clone().prop_map(|job| Wish::DeleteJob { job }),
-        1 => (small.clone(), 0u8..3).prop_map(|(job, version)| Wish::Stable { job, version }),
-        1 => (small.clone(), 0u8..5).prop_map(|(job, count)| Wish::Scale { job, count }),
-        3 => small.clone().prop_map(|node| Wish::RegisterNode { node }),
-        1 => small.clone().prop_map(|node| Wish::DeregisterNode { node }),
-        1 => (small.clone(), small.clone()).prop_map(|(node, status)| Wish::Status { node, status }),
-        1 => (small.clone(), any::<bool>()).prop_map(|(node, eligible)| Wish::Eligible { node, eligible }),
-        1 => (small.clone(), any::<bool>()).prop_map(|(node, on)| Wish::Drain { node, on }),
+            .prop_map(|(job, count, enforce)| Operation::RegisterJob { job, count, enforce }),
+        1 => (small.clone(), any::<bool>()).prop_map(|(job, purge)| Operation::DeregisterJob { job, purge }),
+        1 => small.clone().prop_map(|job| Operation::DeleteJob { job }),
+        1 => (small.clone(), 0u8..3).prop_map(|(job, version)| Operation::Stable { job, version }),
+        1 => (small.clone(), 0u8..5).prop_map(|(job, count)| Operation::Scale { job, count }),
+        3 => small.clone().prop_map(|node| Operation::RegisterNode { node }),
+        1 => small.clone().prop_map(|node| Operation::DeregisterNode { node }),
+        1 => (small.clone(), small.clone()).prop_map(|(node, status)| Operation::Status { node, status }),
+        1 => (small.clone(), any::<bool>()).prop_map(|(node, eligible)| Operation::Eligible { node, eligible }),
+        1 => (small.clone(), any::<bool>()).prop_map(|(node, on)| Operation::Drain { node, on }),
         3 => (0u8..8, small.clone(), 0u8..5, 0u8..4)
-            .prop_map(|(evaluation, job, status, queued)| Wish::Evaluate { evaluation, job, status, queued }),
-        1 => (0u8..8, 0u8..24).prop_map(|(evaluation, allocation)| Wish::Delete { evaluation, allocation }),
+            .prop_map(|(evaluation, job, status, queued)| Operation::Evaluate { evaluation, job, status, queued }),
+        1 => (0u8..8, 0u8..24).prop_map(|(evaluation, allocation)| Operation::Delete { evaluation, allocation }),
         6 => (0u8..24, 0u8..6, prop::option::of(any::<bool>()))
-            .prop_map(|(allocation, status, healthy)| Wish::Client { allocation, status, healthy }),
-        1 => (0u8..24).prop_map(|allocation| Wish::Transition { allocation }),
-        12 => prop::collection::vec(plan(), 1..3).prop_map(Wish::Plan),
-        1 => (small.clone(), 0u8..5).prop_map(|(deployment, status)| Wish::DeploymentStatus { deployment, status }),
+            .prop_map(|(allocation, status, healthy)| Operation::Client { allocation, status, healthy }),
+        1 => (0u8..24).prop_map(|allocation| Operation::Transition { allocation }),
+        12 => prop::collection::vec(plan(), 1..3).prop_map(Operation::Plan),
+        1 => (small.clone(), 0u8..5).prop_map(|(deployment, status)| Operation::DeploymentStatus { deployment, status }),
         1 => (small.clone(), 0u8..24, any::<bool>())
-            .prop_map(|(deployment, allocation, healthy)| Wish::Health { deployment, allocation, healthy }),
-        1 => small.prop_map(|deployment| Wish::DeleteDeployment { deployment }),
-        1 => Just(Wish::Reconcile),
+            .prop_map(|(deployment, allocation, healthy)| Operation::Health { deployment, allocation, healthy }),
+        1 => small.prop_map(|deployment| Operation::DeleteDeployment { deployment }),
+        1 => Just(Operation::Reconcile),
     ]
 }
 
-fn plan() -> impl Strategy<Value = PlanWish> {
+fn plan() -> impl Strategy<Value = PlanSpec> {
     let placement = (0u8..24, 0u8..4, 0u8..6, 0u8..24, any::<bool>())
-        .prop_map(|(allocation, node, size, previous, own)| PlaceWish { allocation, node, size, previous, own });
+        .prop_map(|(allocation, node, size, previous, own)| PlacementSpec { allocation, node, size, previous, own });
     (
         0u8..4,
         prop::bool::weighted(0.15),
@@ -109,7 +109,7 @@ fn plan() -> impl Strategy<Value = PlanWish> {
         prop::collection::vec((0u8..24, 0u8..24), 0..2),
         prop::collection::vec((0u8..24, 0u8..6), 0..3),
     )
-        .prop_map(|(job, stale, all_at_once, deployment, placements, stops, preemptions, in_place)| PlanWish {
+        .prop_map(|(job, stale, all_at_once, deployment, placements, stops, preemptions, in_place)| PlanSpec {
             job,
             stale,
             all_at_once,
@@ -218,17 +218,17 @@ fn evaluation(number: u8, job: u8, status: EvaluationStatus, queued: u8) -> Eval
     }
 }
 
-fn command(state: &State, wish: &Wish) -> Command {
+fn command(state: &State, operation: &Operation) -> Command {
     let default = || nomadd_model::Text::from("default");
-    match wish.clone() {
-        Wish::RegisterJob { job: number, count, enforce } => Command::JobRegister(JobRegister {
+    match operation.clone() {
+        Operation::RegisterJob { job: number, count, enforce } => Command::JobRegister(JobRegister {
             job: Arc::new(job(number, count)),
             evaluation: Some(evaluation(number, number, EvaluationStatus::Pending, count)),
             enforce_index: enforce.map(u64::from),
             tracked_versions: 2,
             ..JobRegister::default()
         }),
-        Wish::DeregisterJob { job, purge } => Command::JobDeregister(JobDeregister {
+        Operation::DeregisterJob { job, purge } => Command::JobDeregister(JobDeregister {
             namespace: default(),
             id: name(job),
             purge,
@@ -236,54 +236,56 @@ fn command(state: &State, wish: &Wish) -> Command {
             evaluation: Some(evaluation(job + 4, job, EvaluationStatus::Pending, 0)),
             ..JobDeregister::default()
         }),
-        Wish::DeleteJob { job } => Command::JobDelete(JobDelete {
+        Operation::DeleteJob { job } => Command::JobDelete(JobDelete {
             jobs: vec![JobDeletion { key: JobKey { namespace: default(), id: name(job) }, modify_index: 0 }],
         }),
-        Wish::Stable { job, version } => Command::JobStability(JobStability {
+        Operation::Stable { job, version } => Command::JobStability(JobStability {
             namespace: default(),
             id: name(job),
             version: version.into(),
             stable: true,
         }),
-        Wish::Scale { job, count } => Command::JobScale(JobScale {
+        Operation::Scale { job, count } => Command::JobScale(JobScale {
             namespace: default(),
             id: name(job),
             group: "g".into(),
             count: Some(count.into()),
             ..JobScale::default()
         }),
-        Wish::RegisterNode { node: number } => Command::NodeRegister(NodeRegister {
+        Operation::RegisterNode { node: number } => Command::NodeRegister(NodeRegister {
             node: Arc::new(node(number)),
             secret: SecretId([1; 16]),
             evaluations: vec![],
         }),
-        Wish::DeregisterNode { node } => {
+        Operation::DeregisterNode { node } => {
             Command::NodeDeregister(NodeDeregister { ids: vec![node_id(node)], evaluations: vec![] })
         }
-        Wish::Status { node, status } => Command::NodeStatus(NodeStatusSet {
+        Operation::Status { node, status } => Command::NodeStatus(NodeStatusSet {
             id: node_id(node),
             status: of(NodeStatus::ALL, status),
             ..NodeStatusSet::default()
         }),
-        Wish::Eligible { node, eligible } => Command::NodeEligibility(NodeEligibilitySet {
+        Operation::Eligible { node, eligible } => Command::NodeEligibility(NodeEligibilitySet {
             id: node_id(node),
             eligibility: if eligible { Eligibility::Eligible } else { Eligibility::Ineligible },
             ..NodeEligibilitySet::default()
         }),
-        Wish::Drain { node, on } => Command::NodeDrain(NodeDrainSet {
+        Operation::Drain { node, on } => Command::NodeDrain(NodeDrainSet {
             id: node_id(node),
             strategy: on.then(DrainStrategy::default),
             mark_eligible: true,
             ..NodeDrainSet::default()
         }),
-        Wish::Evaluate { evaluation: number, job, status, queued } => Command::EvaluationUpsert(EvaluationUpsert {
-            evaluations: vec![evaluation(number, job, of(EvaluationStatus::ALL, status), queued)],
-        }),
-        Wish::Delete { evaluation, allocation } => Command::EvaluationDelete(EvaluationDelete {
+        Operation::Evaluate { evaluation: number, job, status, queued } => {
+            Command::EvaluationUpsert(EvaluationUpsert {
+                evaluations: vec![evaluation(number, job, of(EvaluationStatus::ALL, status), queued)],
+            })
+        }
+        Operation::Delete { evaluation, allocation } => Command::EvaluationDelete(EvaluationDelete {
             evaluations: vec![evaluation_id(evaluation)],
             allocations: vec![allocation_id(allocation)],
         }),
-        Wish::Client { allocation, status, healthy } => Command::AllocationClientUpdate(AllocationClientUpdates {
+        Operation::Client { allocation, status, healthy } => Command::AllocationClientUpdate(AllocationClientUpdates {
             updates: vec![AllocationClientUpdate {
                 id: allocation_id(allocation),
                 client_status: of(ClientStatus::ALL, status),
@@ -293,18 +295,18 @@ fn command(state: &State, wish: &Wish) -> Command {
             }],
             evaluations: vec![],
         }),
-        Wish::Transition { allocation } => Command::AllocationDesiredTransition(AllocationDesiredTransitions {
+        Operation::Transition { allocation } => Command::AllocationDesiredTransition(AllocationDesiredTransitions {
             transitions: vec![AllocationTransition {
                 id: allocation_id(allocation),
                 transition: DesiredTransition { migrate: Some(true), ..DesiredTransition::default() },
             }],
             evaluations: vec![],
         }),
-        Wish::Plan(plans) => Command::PlanResults(PlanResults {
+        Operation::Plan(plans) => Command::PlanResults(PlanResults {
             plans: plans.iter().map(|plan| plan_of(state, plan)).collect(),
             evaluations: vec![],
         }),
-        Wish::DeploymentStatus { deployment, status } => Command::DeploymentStatus(DeploymentStatusSet {
+        Operation::DeploymentStatus { deployment, status } => Command::DeploymentStatus(DeploymentStatusSet {
             update: DeploymentStatusUpdate {
                 deployment_id: deployment_id(deployment),
                 status: of(DeploymentStatus::ALL, status),
@@ -312,7 +314,7 @@ fn command(state: &State, wish: &Wish) -> Command {
             },
             ..DeploymentStatusSet::default()
         }),
-        Wish::Health { deployment, allocation, healthy } => {
+        Operation::Health { deployment, allocation, healthy } => {
             let ids = vec![allocation_id(allocation)];
             let (healthy, unhealthy) = if healthy { (ids, vec![]) } else { (vec![], ids) };
             Command::DeploymentAllocHealth(DeploymentAllocHealth {
@@ -322,17 +324,17 @@ fn command(state: &State, wish: &Wish) -> Command {
                 ..DeploymentAllocHealth::default()
             })
         }
-        Wish::DeleteDeployment { deployment } => {
+        Operation::DeleteDeployment { deployment } => {
             Command::DeploymentDelete(DeploymentDelete { ids: vec![deployment_id(deployment)] })
         }
-        Wish::Reconcile => Command::JobSummariesReconcile,
+        Operation::Reconcile => Command::JobSummariesReconcile,
     }
 }
 
-fn plan_of(state: &State, wish: &PlanWish) -> Plan {
-    let current = state.job("default", &name(wish.job));
+fn plan_of(state: &State, operation: &PlanSpec) -> Plan {
+    let current = state.job("default", &name(operation.job));
     let shared = Arc::new(resources(4));
-    let placements = wish
+    let placements = operation
         .placements
         .iter()
         .enumerate()
@@ -342,17 +344,17 @@ fn plan_of(state: &State, wish: &PlanWish) -> Plan {
             index: at as u64,
             resources: placement.own.then(|| Arc::new(resources(placement.size))),
             previous: if placement.previous < 12 { allocation_id(placement.previous) } else { AllocationId::NONE },
-            deployment_id: wish.deployment.map(deployment_id).unwrap_or_default(),
+            deployment_id: operation.deployment.map(deployment_id).unwrap_or_default(),
             canary: placement.size == 5,
             ..Placement::default()
         })
         .collect();
     Plan {
-        eval_id: evaluation_id(wish.job),
-        all_at_once: wish.all_at_once,
+        eval_id: evaluation_id(operation.job),
+        all_at_once: operation.all_at_once,
         namespace: "default".into(),
-        job_id: name(wish.job),
-        job_version: current.map_or(0, |job| job.version) + u64::from(wish.stale),
+        job_id: name(operation.job),
+        job_version: current.map_or(0, |job| job.version) + u64::from(operation.stale),
         job_create_index: current.map_or(0, |job| job.create_index),
         snapshot_index: state.index(),
         placements: vec![PlacementBatch {
@@ -361,17 +363,17 @@ fn plan_of(state: &State, wish: &PlanWish) -> Plan {
             placements,
             ..PlacementBatch::default()
         }],
-        in_place: wish
+        in_place: operation
             .in_place
             .iter()
             .map(|(id, size)| InPlaceUpdate {
                 id: allocation_id(*id),
-                deployment_id: wish.deployment.map(deployment_id).unwrap_or_default(),
+                deployment_id: operation.deployment.map(deployment_id).unwrap_or_default(),
                 resources: (*size > 2).then(|| Arc::new(resources(*size))),
                 metrics: None,
             })
             .collect(),
-        stops: wish
+        stops: operation
             .stops
             .iter()
             .map(|(id, kind)| AllocationStop {
@@ -385,15 +387,15 @@ fn plan_of(state: &State, wish: &PlanWish) -> Plan {
                 ..AllocationStop::default()
             })
             .collect(),
-        preemptions: wish
+        preemptions: operation
             .preemptions
             .iter()
             .map(|(id, by)| AllocationPreemption { id: allocation_id(*id), by: allocation_id(*by) })
             .collect(),
-        deployment: wish.deployment.map(|number| Deployment {
+        deployment: operation.deployment.map(|number| Deployment {
             id: deployment_id(number),
             namespace: "default".into(),
-            job_id: name(wish.job),
+            job_id: name(operation.job),
             job_version: current.map_or(0, |job| job.version),
             job_create_index: current.map_or(0, |job| job.create_index),
             task_groups: [(
@@ -411,11 +413,11 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 192, ..ProptestConfig::default() })]
 
     #[test]
-    fn whatever_arrives_the_state_holds_together(wishes in prop::collection::vec(wish(), 1..60)) {
+    fn whatever_arrives_the_state_holds_together(wishes in prop::collection::vec(operation(), 1..60)) {
         let (mut state, mut twin) = (State::new(), State::new());
-        for (at, wish) in wishes.iter().enumerate() {
+        for (at, operation) in wishes.iter().enumerate() {
             let (index, now) = (10 + at as u64, Time(1_000 + at as i64));
-            let command = command(&state, wish);
+            let command = command(&state, operation);
             let encoded = command.encode().unwrap();
             let held = state.clone();
             let before = held.verify();
@@ -424,8 +426,8 @@ proptest! {
             let again = twin.apply(index, now, Command::decode(&encoded).unwrap());
             prop_assert_eq!(&applied.response, &again.response);
             prop_assert_eq!(&applied.changes, &again.changes);
-            prop_assert_eq!(state.verify(), Vec::<String>::new(), "after {:?}", wish);
-            prop_assert_eq!(state.exceeded_nodes(), Vec::new(), "after {:?}", wish);
+            prop_assert_eq!(state.verify(), Vec::<String>::new(), "after {:?}", operation);
+            prop_assert_eq!(state.exceeded_nodes(), Vec::new(), "after {:?}", operation);
             prop_assert_eq!(state.index(), index);
         }
         prop_assert_eq!(&state, &twin);

@@ -1,4 +1,4 @@
-//! ACL objects are written and deleted, and the cluster is bootstrapped once. Their events never carry a secret.
+//! Applies ACL upserts, deletions and the bootstrap. Their events never carry a secret.
 
 use std::sync::Arc;
 

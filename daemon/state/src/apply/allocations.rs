@@ -1,6 +1,6 @@
-//! The one place where allocations are written: indexes, what their node holds, counts of their job, watchers.
+//! The single write path for allocations, which maintains indexes, node usage, job counts and watch keys.
 //!
-//! Also what servers want to happen to allocations. Plans, client updates and deployments come through here.
+//! Plans, client updates and deployments all write through it. It also applies desired transitions.
 
 use std::sync::Arc;
 
@@ -14,13 +14,13 @@ use crate::response::Response;
 use crate::usage::Footprint;
 use crate::watch::{Table, WatchKey};
 
-/// Whether it counts for the status of its job.
+/// Whether the allocation counts towards its job's status.
 pub(crate) fn is_live(allocation: &Allocation) -> bool {
     !allocation.desired_status.is_terminal() && !allocation.client_status.is_terminal()
 }
 
 impl Applier<'_> {
-    /// Changes an allocation; whether it is there. `holds` is what it holds afterwards where the caller knows it.
+    /// Modifies an allocation, and returns whether it exists. `holds` is its new footprint, if the caller knows it.
     pub(crate) fn change_allocation(
         &mut self,
         id: AllocationId,
@@ -34,7 +34,7 @@ impl Applier<'_> {
         true
     }
 
-    /// Writes an allocation with all that depends on it. `old` is what the table has under that id.
+    /// Writes an allocation and everything derived from it. `old` is the stored allocation with that ID.
     pub(crate) fn put_allocation(&mut self, old: Option<Arc<Allocation>>, new: Allocation, holds: Option<&Footprint>) {
         let (id, node) = (new.id, new.node_id);
         let key = JobKey::new(&new.namespace, &new.job_id);
@@ -47,13 +47,13 @@ impl Applier<'_> {
         self.put_usage(old.as_deref(), &new, holds);
         self.put_indexes(&key, old.as_deref(), &new);
         let new = Arc::new(new);
-        self.wrote(&new);
+        self.record_written(&new);
         self.state.allocations.insert(id, new);
         self.change(WatchKey::Allocation(id));
         self.change(WatchKey::NodeAllocations(node));
     }
 
-    /// Keeps the sum of the node. An allocation that was done holds nothing again: its room may be someone else's by now.
+    /// Updates the node's usage. A terminal allocation never regains its resources, which may have been reassigned.
     fn put_usage(&mut self, old: Option<&Allocation>, new: &Allocation, holds: Option<&Footprint>) {
         let held = old.is_some_and(|old| self.state.holds_resources(old));
         let done = |allocation: &Allocation| allocation.client_status.is_terminal();
@@ -101,7 +101,7 @@ impl Applier<'_> {
         }
     }
 
-    /// Takes what an allocation holds from it, for a successor; it is being stopped and will not get it back.
+    /// Releases the resources of a stopping allocation permanently, for its successor.
     pub(crate) fn release(&mut self, id: AllocationId) {
         let Some(allocation) = self.state.allocations.get(&id).cloned() else { return };
         if self.state.holds_resources(&allocation) {
@@ -157,7 +157,7 @@ impl Applier<'_> {
         }
     }
 
-    /// Removes an allocation (garbage collection); whether it was there and holds nothing any more.
+    /// Garbage collects an allocation. Returns whether it existed and no longer held resources.
     pub(crate) fn remove_allocation(&mut self, id: AllocationId) -> bool {
         let Some(old) = self.state.allocations.get(&id).cloned() else { return false };
         if self.state.holds_resources(&old) && self.state.nodes.contains_key(&old.node_id) {
@@ -209,7 +209,7 @@ impl Applier<'_> {
     }
 }
 
-/// What the later wish says counts; what it leaves open stays.
+/// Fields that `later` sets override the existing ones.
 fn merge(transition: &mut DesiredTransition, later: &DesiredTransition) {
     let DesiredTransition {
         force_reschedule,

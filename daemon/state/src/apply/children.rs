@@ -1,4 +1,5 @@
-//! Periodic launches and dispatches. Their guards are checked here, so they hold across leader changes and retries.
+//! Applies periodic launches and dispatches. Their preconditions are checked here, so they hold across leader changes
+//! and retries.
 
 use std::sync::Arc;
 
@@ -29,7 +30,7 @@ impl Applier<'_> {
             if time <= last_launch {
                 return Ok(self.child_response(&key, EvaluationId::NONE, ChildOutcome::Duplicate));
             }
-            // A skipped time is used up too, or the next leader would launch it late.
+            // A skipped launch time is recorded too, or the next leader would launch it late.
             self.record_mut(&JobKey::new(&namespace, &parent_id)).last_launch = time;
         }
         if let Some(existing) = self.state.job(&key.namespace, &key.id).cloned() {
@@ -86,7 +87,7 @@ impl Applier<'_> {
         Ok(self.create_child(&key, child, evaluation_id, Trigger::JobRegister))
     }
 
-    /// Restarts the schedule of a job whose new version begins to launch, or launches at other times.
+    /// Restarts the schedule of a job whose new version enables or changes its periodic launches.
     pub(crate) fn restart_schedule(&mut self, key: &JobKey, old: Option<&Job>, new: &Job) {
         let continues = old.is_some_and(|old| is_scheduled(old) && old.periodic == new.periodic);
         if is_scheduled(new) && !continues {

@@ -1,6 +1,7 @@
-//! What clients say of their allocations. Only their half changes: the desired status is the servers'.
+//! Applies allocation updates from clients. Only client-owned fields change; servers own the desired status.
 //!
-//! Batches of one node are numbered by it: what a slow way brings after a newer batch would put allocations back, so it is not taken.
+//! Each node numbers its batches. A delayed batch that arrives after a newer one is ignored, because it would roll
+//! allocations back.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use crate::watch::Table;
 
 impl Applier<'_> {
     pub(crate) fn client_updates(&mut self, command: AllocationClientUpdates) -> Response {
-        self.expect(command.updates.len());
+        self.reserve(command.updates.len());
         let mut count = 0;
         let mut nodes = BTreeSet::new();
         let mut batches = BTreeSet::new();
@@ -26,14 +27,14 @@ impl Applier<'_> {
                 if update.number <= self.state.reported(old.node_id) {
                     continue;
                 }
-                // Snapshots keep the numbers with the nodes: of one that is gone there must be none.
+                // Snapshots store batch numbers with their nodes, so a removed node must not have one.
                 if self.state.nodes.contains_key(&old.node_id) {
                     self.state.reports.insert(old.node_id, update.number);
                 }
                 batches.insert((old.node_id, update.number));
             }
             nodes.insert(old.node_id);
-            // Thousands say the same, one after the other: they share one text.
+            // Thousands of consecutive updates have the same description, so they share one string.
             if update.client_description != description {
                 description = update.client_description;
             }
@@ -42,7 +43,7 @@ impl Applier<'_> {
             count += 1;
         }
         for node in nodes {
-            self.note_contact(node);
+            self.record_reconnect(node);
         }
         self.evaluations(command.evaluations);
         if count > 0 {
@@ -79,7 +80,7 @@ impl Applier<'_> {
             new.network_status = network_status;
         }
         if let Some(said) = deployment_status.filter(|said| said.healthy.is_some()) {
-            // Whether it is a canary is the servers' to say.
+            // Only servers decide whether an allocation is a canary.
             let status = new.deployment_status.get_or_insert_default();
             status.healthy = said.healthy;
             status.timestamp = if said.timestamp.unix_nanos() == 0 { self.now } else { said.timestamp };
@@ -95,8 +96,8 @@ impl Applier<'_> {
         self.event(EventKind::AllocationUpdated, Subject::Allocation(id));
     }
 
-    /// A node that was out of contact has brought its allocations up to date.
-    fn note_contact(&mut self, id: NodeId) {
+    /// Records that a disconnected node has updated its allocations.
+    fn record_reconnect(&mut self, id: NodeId) {
         let index = self.index;
         let Some(record) = self.state.nodes.get(&id) else { return };
         if record.node.last_missed_heartbeat_index <= record.node.last_alloc_update_index {
@@ -110,7 +111,7 @@ impl Applier<'_> {
         self.table(Table::Nodes);
     }
 
-    /// Counts the health of an allocation in its deployment, as it changes.
+    /// Updates the deployment's health counts when an allocation's health changes.
     pub(crate) fn count_health(&mut self, old: Option<&Allocation>, new: &Allocation) {
         if new.deployment_id.is_none() {
             return;
@@ -151,7 +152,7 @@ impl Applier<'_> {
         });
     }
 
-    /// Changes a deployment; whether it is there.
+    /// Modifies a deployment, and returns whether it exists.
     pub(crate) fn change_deployment(
         &mut self,
         id: DeploymentId,
@@ -177,12 +178,12 @@ impl Applier<'_> {
     }
 }
 
-/// The name of a task as the resources of the allocation have it, so that both share one text.
+/// Returns the task name from the allocation's resources, so that both share one string.
 fn shared_task_name(allocation: &Allocation, name: &Text) -> Text {
     allocation.allocated_resources.tasks.get_key_value(name).map_or_else(|| name.clone(), |(shared, _)| shared.clone())
 }
 
-/// Gives back what a growing list had in reserve; a million of these are kept.
+/// Frees spare capacity, because a million of these may be stored.
 fn shrink(state: &mut TaskState) {
     state.events.shrink_to_fit();
 }

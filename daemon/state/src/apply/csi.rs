@@ -1,4 +1,5 @@
-//! CSI volumes are registered, claimed, released and removed. Claims are checked here, so they hold whoever leads.
+//! Applies CSI volume registration, claims, releases and removal. Claims are checked here, so the rules hold across
+//! leader changes.
 
 use std::sync::Arc;
 
@@ -118,7 +119,7 @@ impl Applier<'_> {
         let Some((info, node_info)) = info.and_then(|info| Some((info, info.node_info.as_ref()?))) else {
             return Err(wait(format!("CSI plugin {plugin} is not running on node {}", allocation.node_name)));
         };
-        // Only a controller can say whether it attaches volumes, and the release depends on that.
+        // Only a controller can report whether it attaches volumes, and the release depends on that.
         let controller = state.csi_controllers(plugin).find_map(|(_, info)| info.controller_info.as_ref());
         if info.requires_controller_plugin && controller.is_none() {
             return Err(wait(format!("no healthy controllers for CSI plugin: {plugin}")));

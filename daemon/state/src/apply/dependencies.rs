@@ -1,7 +1,7 @@
-//! Wakes jobs that wait for their dependencies, and records the groups that will never run.
+//! Unblocks jobs that wait for their dependencies, and records the groups that will never run.
 //!
-//! A waiting job has one blocked evaluation that names the waiting groups. It becomes pending in the same write that decides a
-//! condition, so no wake-up can be lost to a leader change.
+//! A waiting job has one blocked evaluation that names the waiting groups. It becomes pending in the same write that
+//! decides a condition, so a leader change cannot lose the wake-up.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ impl Applier<'_> {
         token_key(job).iter().for_each(|token| drop(self.state.dispatch_tokens.remove(token)));
     }
 
-    /// Wakes the job and its dependents, where a group no longer has to wait.
+    /// Unblocks the job and its dependents if one of their groups no longer has to wait.
     pub(crate) fn wake_dependents(&mut self, key: &JobKey, touched: Touched) {
         let state = &*self.state;
         // A new version may have dropped the blocks that the job waited for.
@@ -41,7 +41,7 @@ impl Applier<'_> {
         }
     }
 
-    /// The time that a group waited for a dependency is no lack of progress.
+    /// Time spent waiting for a dependency does not count against the progress deadline.
     fn restart_progress_deadlines(&mut self, waiting: &Evaluation) {
         let latest = self.state.latest_deployment(&waiting.namespace, &waiting.job_id);
         let Some(id) = latest.filter(|found| found.status.is_active()).map(|found| found.id) else { return };
@@ -67,7 +67,8 @@ impl Applier<'_> {
         }
     }
 
-    /// Takes over the failed groups from a processed evaluation. They have no allocations, and count as failed in the summary.
+    /// Copies the failed groups from a processed evaluation. They have no allocations, and count as failed in the
+    /// summary.
     pub(crate) fn record_failed_groups(&mut self, key: &JobKey, evaluation: &Evaluation) {
         let Some(record) = self.state.jobs.get(key) else { return };
         if evaluation.status != EvaluationStatus::Complete || record.failed_groups == evaluation.failed_groups {

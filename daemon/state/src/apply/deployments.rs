@@ -1,4 +1,4 @@
-//! Deployments come with plans, are judged, promoted, ended and collected.
+//! Applies deployment changes: creation by plans, health, promotion, status updates and garbage collection.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::response::{Refused, Response};
 use crate::watch::{Table, WatchKey};
 
 impl Applier<'_> {
-    /// Writes the deployment of a plan. What is counted here is not the scheduler's to say.
+    /// Writes the deployment of a plan. The state's own counts take precedence over the scheduler's.
     pub(crate) fn put_deployment(&mut self, mut new: Deployment) {
         if new.id.is_none() {
             return;
@@ -45,7 +45,7 @@ impl Applier<'_> {
                 group.require_progress_by = known.require_progress_by;
                 group.promoted |= known.promoted;
             }
-            // A plan that was made before somebody paused or ended it does not take that back.
+            // A plan that was made before the deployment was paused or ended must not undo that.
             new.status = old.status;
             new.status_description.clone_from(&old.status_description);
         }
@@ -63,7 +63,7 @@ impl Applier<'_> {
         self.event(EventKind::DeploymentStatusUpdate, Subject::Deployment(id));
     }
 
-    /// Sets the status of a deployment that is still active; whether it did. Success makes the job version stable.
+    /// Sets the status of an active deployment, and returns whether it did. Success marks the job version stable.
     pub(crate) fn update_deployment(&mut self, update: &DeploymentStatusUpdate) -> bool {
         let Some(deployment) = self.state.deployments.get(&update.deployment_id).cloned() else { return false };
         if !deployment.status.is_active() {
@@ -72,7 +72,7 @@ impl Applier<'_> {
         let now = self.now;
         self.change_deployment(update.deployment_id, |deployment| {
             if deployment.status == DeploymentStatus::Paused && update.status == DeploymentStatus::Running {
-                // The time that it stood still is no lack of progress.
+                // Time spent paused does not count against the progress deadline.
                 for group in deployment.task_groups.values_mut().filter(|group| group.require_progress_by.0 != 0) {
                     group.require_progress_by = now.plus(group.progress_deadline);
                 }

@@ -1,4 +1,4 @@
-//! Evaluations come, change and go.
+//! Applies evaluation upserts and deletions.
 
 use std::sync::Arc;
 
@@ -70,7 +70,7 @@ impl Applier<'_> {
         self.event(EventKind::EvaluationUpdated, Subject::Evaluation(id));
     }
 
-    /// What a successful evaluation placed, blocked ones of the job need not try again.
+    /// Cancels a job's blocked evaluations after another evaluation has placed everything.
     fn cancel_blocked(&mut self, key: &JobKey, by: EvaluationId) {
         if self.state.jobs.get(key).is_none_or(|record| record.blocked_evaluations == 0) {
             return;
@@ -111,7 +111,7 @@ impl Applier<'_> {
     }
 }
 
-/// Keeps a count of things with a property as one of them changes.
+/// Adjusts a count when one item's predicate changes from `before` to `after`.
 pub(crate) fn move_count(count: &mut u32, before: bool, after: bool) {
     match (before, after) {
         (false, true) => *count = count.saturating_add(1),

@@ -1,4 +1,4 @@
-//! Dynamic host volumes are registered and removed, and placements on them are checked and recorded.
+//! Applies registration and removal of dynamic host volumes, and checks and records placements on them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use nomadd_model::spec::VolumeRequest;
 use nomadd_model::{Allocation, AllocationId, HostVolume, Job, NodeId, ObjectId, TaskGroupHostVolumeClaim};
 
-use super::placements::Wanted;
+use super::placements::PendingPlacement;
 use super::{Applier, jobs};
 use crate::command::{HostVolumeDelete, HostVolumeDeleting, HostVolumeUpsert, StickyClaimDelete};
 use crate::event::{EventKind, Payload, Subject};
@@ -177,7 +177,7 @@ impl Applier<'_> {
         &self,
         job: &Job,
         node: NodeId,
-        placements: impl Iterator<Item = &'w Wanted<'w>>,
+        placements: impl Iterator<Item = &'w PendingPlacement<'w>>,
         stopping: &BTreeSet<AllocationId>,
     ) -> bool {
         let mut planned: Vec<(AllocationId, String, &VolumeRequest)> = Vec::new();

@@ -1,4 +1,4 @@
-//! Jobs come, change, stop and go.
+//! Applies job registration, deregistration and garbage collection.
 
 use std::sync::Arc;
 
@@ -75,7 +75,7 @@ impl Applier<'_> {
         job.status = existing.map_or(JobStatus::Pending, |job| job.status);
         job.stable = false;
         job.version_tag = None;
-        // All that refers to the job shares these texts.
+        // Everything that refers to the job shares these strings.
         job.namespace = key.namespace.clone();
         job.id = key.id.clone();
         let (status, parent) = (job.status, job.parent_id.clone());
@@ -117,7 +117,7 @@ impl Applier<'_> {
         }
     }
 
-    /// Takes a job from the children of one job to those of another; an empty name is no job.
+    /// Moves a job from one parent to another. An empty ID means no parent.
     fn change_parent(&mut self, key: &JobKey, status: JobStatus, old: &str, new: &str) {
         if old == new {
             return;
@@ -135,7 +135,7 @@ impl Applier<'_> {
         }
     }
 
-    /// What is answered about a job; its status may still change at the end of the command.
+    /// Builds the response for a job. Its status may still change at the end of the command.
     pub(crate) fn job_response(&self, key: &JobKey, changed: bool) -> Response {
         let job = self.state.jobs.get(key).and_then(|record| record.job.as_ref());
         Response::Job {
@@ -194,7 +194,8 @@ impl Applier<'_> {
         }
     }
 
-    /// Removes a job with all that is told of it. Its allocations, evaluations and deployments stay until they are collected.
+    /// Removes a job with its versions, summary, submissions and scaling events. Its allocations, evaluations and
+    /// deployments remain until garbage collection.
     fn remove_job(&mut self, key: &JobKey) {
         let Some(record) = self.existing_record_mut(key) else { return };
         let Some(job) = record.job.take() else { return };
@@ -236,7 +237,7 @@ impl Applier<'_> {
         Response::Count { index: self.index, count }
     }
 
-    /// Wakes who waits for one thing and its table.
+    /// Notifies the watchers of one key and of its table.
     pub(crate) fn changed_in(&mut self, table: Table, key: WatchKey) {
         self.table(table);
         self.change(key);

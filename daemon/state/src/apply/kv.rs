@@ -1,4 +1,4 @@
-//! Keys are written and deleted. Check-and-set is decided here, so it holds whoever leads.
+//! Applies KV writes and deletions. Check-and-set is decided here, so it holds across leader changes.
 
 use std::sync::Arc;
 

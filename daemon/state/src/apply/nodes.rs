@@ -1,4 +1,4 @@
-//! Nodes register, change their status, are drained, and go.
+//! Applies node registration, status changes, drains and deregistration.
 
 use std::sync::Arc;
 
@@ -14,8 +14,8 @@ use crate::table::settings::NODE_IDENTITY_TTL;
 use crate::usage::{Capacity, Footprint, NodeUsage};
 use crate::watch::{Table, WatchKey};
 
-/// How many events of a node are kept.
-const KEPT_EVENTS: usize = 10;
+/// The number of events retained per node.
+const MAX_EVENTS: usize = 10;
 
 impl Applier<'_> {
     pub(crate) fn node_register(&mut self, command: NodeRegister) -> Response {
@@ -46,7 +46,7 @@ impl Applier<'_> {
                 node.last_alloc_update_index = old.last_alloc_update_index;
                 node.last_missed_heartbeat_index = old.last_missed_heartbeat_index;
                 if old.name == node.name {
-                    // Allocations share this text.
+                    // Allocations share this string.
                     node.name = old.name.clone();
                 }
                 if old.status != node.status || node.status_updated_at == 0 {
@@ -67,7 +67,7 @@ impl Applier<'_> {
                 add_event(&mut node, cluster_event("Node registered"), self.index, self.now);
             }
         }
-        self.make_pool(&node.node_pool);
+        self.ensure_pool(&node.node_pool);
         let usage = match &known {
             Some(known) => known.usage.clone(),
             None => self.usage_of(id),
@@ -87,7 +87,7 @@ impl Applier<'_> {
         self.ok()
     }
 
-    /// What allocations hold on a node that comes back after it was removed.
+    /// Recomputes the usage of a node that registers again after it was removed.
     fn usage_of(&self, id: NodeId) -> NodeUsage {
         let mut usage = NodeUsage::default();
         for allocation in self.state.allocations_by_node(id) {
@@ -98,8 +98,8 @@ impl Applier<'_> {
         usage
     }
 
-    /// A pool is made by its first node.
-    fn make_pool(&mut self, name: &Text) {
+    /// Creates a node pool when its first node registers.
+    fn ensure_pool(&mut self, name: &Text) {
         if self.state.node_pools.contains_key(name) {
             return;
         }
@@ -163,7 +163,7 @@ impl Applier<'_> {
     pub(crate) fn node_drain(&mut self, command: NodeDrainSet) -> Response {
         let NodeDrainSet { id, strategy, mark_eligible, of, last_drain, event, evaluations } = command;
         if of.is_some() && self.state.node(id).is_some_and(|node| node.drain_strategy != of) {
-            return Response::Refused(Refused::State("the drain of the node has changed meanwhile".into()));
+            return Response::Refused(Refused::State("the node's drain strategy has changed".into()));
         }
         let changed = self.change_node(id, EventKind::NodeDrain, event, |node| {
             node.drain = strategy.is_some();
@@ -196,7 +196,7 @@ impl Applier<'_> {
         self.ok()
     }
 
-    /// Changes a node; whether it is there.
+    /// Modifies a node, and returns whether it exists.
     pub(crate) fn change_node(
         &mut self,
         id: NodeId,
@@ -219,13 +219,13 @@ impl Applier<'_> {
     }
 }
 
-/// Notes what happened to a node in the place of the oldest that is kept: the list need not grow for it.
+/// Adds a node event, dropping the oldest first so that the list does not grow.
 fn add_event(node: &mut Node, mut event: NodeEvent, index: u64, now: Time) {
     event.create_index = index;
     if event.timestamp.unix_nanos() == 0 {
         event.timestamp = now;
     }
-    let surplus = (node.events.len() + 1).saturating_sub(KEPT_EVENTS);
+    let surplus = (node.events.len() + 1).saturating_sub(MAX_EVENTS);
     node.events.drain(..surplus);
     node.events.push(Arc::new(event));
 }

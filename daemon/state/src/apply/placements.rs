@@ -1,6 +1,7 @@
-//! New allocations of a committed plan, written together: each table and each record is visited once, in key order.
+//! Writes the new allocations of a committed plan in bulk, visiting each table and record once, in key order.
 //!
-//! A plan may bring a thousand of them while a snapshot is held, and then every leaf that is touched is copied.
+//! A plan can place a thousand allocations while a snapshot is held, and every tree leaf that it touches is then
+//! copied.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,12 +15,12 @@ use super::Applier;
 use super::versions;
 use crate::event::{EventKind, Subject};
 use crate::key::JobKey;
-use crate::table::filling;
+use crate::table::dense_insert_order;
 use crate::usage::Footprint;
 use crate::watch::WatchKey;
 
-/// A placement with what it needs.
-pub(crate) struct Wanted<'p> {
+/// A placement with its batch, group and footprint.
+pub(crate) struct PendingPlacement<'p> {
     pub(crate) batch: &'p PlacementBatch,
     pub(crate) placement: &'p Placement,
     pub(crate) group: Text,
@@ -36,12 +37,12 @@ struct Joined {
 }
 
 impl Applier<'_> {
-    /// Writes the placements, which are in the order of their ids and have been checked.
-    pub(crate) fn place_all(&mut self, plan: &Plan, key: &JobKey, job: &Job, placed: &[&Wanted<'_>]) {
+    /// Writes placements, which must be checked and sorted by ID.
+    pub(crate) fn place_all(&mut self, plan: &Plan, key: &JobKey, job: &Job, placed: &[&PendingPlacement<'_>]) {
         if placed.is_empty() {
             return;
         }
-        self.expect(placed.len());
+        self.reserve(placed.len());
         let node_names = self.hold(placed);
         let number = self.count_new(key, job, placed);
         let mut name = String::new();
@@ -50,18 +51,18 @@ impl Applier<'_> {
             let allocation = self.allocation(plan, job, wanted, &mut name, node_name);
             let (id, allocation) = (allocation.id, Arc::new(allocation));
             self.record_sticky_claims(&allocation);
-            self.wrote(&allocation);
+            self.record_written(&allocation);
             self.event(EventKind::PlanResult, Subject::Allocation(id));
             new.push((id, allocation));
         }
-        self.state.allocations.extend(filling(&new).cloned());
-        for wanted in filling(placed) {
+        self.state.allocations.extend(dense_insert_order(&new).cloned());
+        for wanted in dense_insert_order(placed) {
             self.state.allocations_by_job.insert((number, wanted.placement.id));
         }
-        for wanted in filling(placed) {
+        for wanted in dense_insert_order(placed) {
             self.state.allocations_by_evaluation.insert((plan.eval_id, wanted.placement.id));
         }
-        for wanted in filling(placed).filter(|wanted| wanted.placement.deployment_id.is_some()) {
+        for wanted in dense_insert_order(placed).filter(|wanted| wanted.placement.deployment_id.is_some()) {
             let placement = wanted.placement;
             self.state.allocations_by_deployment.insert((placement.deployment_id, placement.id));
         }
@@ -79,8 +80,8 @@ impl Applier<'_> {
         }
     }
 
-    /// Adds to the sums of the nodes, node by node; the names of the nodes, one per placement.
-    fn hold(&mut self, placed: &[&Wanted<'_>]) -> Vec<Text> {
+    /// Adds the placements to their nodes' usage. Returns the node name for each placement.
+    fn hold(&mut self, placed: &[&PendingPlacement<'_>]) -> Vec<Text> {
         let mut names = vec![Text::default(); placed.len()];
         let mut by_node: Vec<(NodeId, usize)> =
             placed.iter().enumerate().map(|(at, wanted)| (wanted.placement.node_id, at)).collect();
@@ -104,8 +105,8 @@ impl Applier<'_> {
         names
     }
 
-    /// Counts them in the record of the job; its number.
-    fn count_new(&mut self, key: &JobKey, job: &Job, placed: &[&Wanted<'_>]) -> u64 {
+    /// Counts the placements in the job's record, and returns the record's number.
+    fn count_new(&mut self, key: &JobKey, job: &Job, placed: &[&PendingPlacement<'_>]) -> u64 {
         let index = self.index;
         let record = self.record_mut(key);
         let number = record.number;
@@ -137,17 +138,17 @@ impl Applier<'_> {
         number
     }
 
-    /// A new allocation. Texts that a million allocations have in common are the job's and the node's.
+    /// Builds a new allocation, sharing its strings with the job and the node.
     fn allocation(
         &self,
         plan: &Plan,
         job: &Job,
-        wanted: &Wanted<'_>,
+        wanted: &PendingPlacement<'_>,
         name: &mut String,
         node_name: Text,
     ) -> Allocation {
         use std::fmt::Write as _;
-        let Wanted { batch, placement, group, .. } = wanted;
+        let PendingPlacement { batch, placement, group, .. } = wanted;
         let nanos = self.now.unix_nanos();
         // A promotion may have overtaken the plan.
         let is_promoted = || {
@@ -160,7 +161,7 @@ impl Applier<'_> {
         name.clear();
         // Writing to a string does not fail.
         let _ = write!(name, "{}.{}[{}]", job.id, group, placement.index);
-        // Every field: a default one would make texts and resources only to let them go again.
+        // Every field is listed, because `..Default::default()` would allocate strings and resources only to drop them.
         Allocation {
             alloc_modify_index: self.index,
             alloc_states: Vec::new(),
@@ -199,8 +200,8 @@ impl Applier<'_> {
         }
     }
 
-    /// Counts them in their deployments; the first ones start the progress deadline.
-    fn join_deployments(&mut self, placed: &[&Wanted<'_>]) {
+    /// Counts the placements in their deployments. The first ones start the progress deadline.
+    fn join_deployments(&mut self, placed: &[&PendingPlacement<'_>]) {
         let mut joined: BTreeMap<(DeploymentId, &Text), Joined> = BTreeMap::new();
         for wanted in placed.iter().filter(|wanted| wanted.placement.deployment_id.is_some()) {
             let of_group = joined.entry((wanted.placement.deployment_id, &wanted.group)).or_default();

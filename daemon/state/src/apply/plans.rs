@@ -1,7 +1,8 @@
-//! Plans, checked once more against the state they meet, and committed as far as they hold.
+//! Rechecks plans against the current state, and commits the parts that are still valid.
 //!
-//! The last word on safety: a scheduler may have seen an older state, a leader may have been deposed. What does not hold is
-//! dropped per node (per plan when it is all-at-once), the same on every server, and the scheduler is told to look again.
+//! This is the final safety check, because a scheduler may have seen an older state or its leader may have been
+//! deposed. Invalid parts are dropped per node (per plan if it is all-at-once), identically on every server, and the
+//! scheduler retries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,32 +13,32 @@ use nomadd_model::{
 };
 
 use super::Applier;
-use super::placements::Wanted;
+use super::placements::PendingPlacement;
 use crate::command::{CommandSet, PlanResults};
 use crate::key::JobKey;
 use crate::response::Response;
 use crate::usage::Footprint;
 
-/// How a plan stands to its job.
-enum Standing {
+/// Whether a plan still matches its job.
+enum PlanValidity {
     /// The job is as the scheduler saw it.
     Current(Arc<Job>),
-    /// The job is stopped or gone: allocations may be stopped, none placed.
-    Over,
-    /// The job, or its allocations, have moved on since: nothing of the plan holds.
+    /// The job is stopped or purged, so the plan may stop allocations but not place any.
+    Stopped,
+    /// The job or its allocations have changed, so the whole plan is invalid.
     Stale,
 }
 
-/// What a plan wants of one node.
+/// The part of a plan that concerns one node.
 #[derive(Default)]
-struct Part<'p> {
+struct NodePlan<'p> {
     wanted: Vec<usize>,
     in_place: Vec<(&'p InPlaceUpdate, Option<Footprint>)>,
-    /// Allocations that make room.
+    /// Allocations whose resources the plan frees.
     released: BTreeSet<AllocationId>,
 }
 
-/// Whether a node takes new allocations.
+/// Whether a node accepts new allocations.
 pub(crate) fn takes_allocations(node: &Node) -> bool {
     node.status == NodeStatus::Ready
         && node.scheduling_eligibility == Eligibility::Eligible
@@ -51,28 +52,28 @@ impl Applier<'_> {
         Response::Plans(results)
     }
 
-    fn standing(&self, key: &JobKey, plan: &Plan) -> Standing {
-        let Some(record) = self.state.jobs.get(key) else { return Standing::Over };
+    fn validity(&self, key: &JobKey, plan: &Plan) -> PlanValidity {
+        let Some(record) = self.state.jobs.get(key) else { return PlanValidity::Stopped };
         if plan.snapshot_index > 0 && plan.snapshot_index < record.last_plan_index {
-            return Standing::Stale;
+            return PlanValidity::Stale;
         }
         match &record.job {
-            None => Standing::Over,
+            None => PlanValidity::Stopped,
             Some(job) if job.create_index != plan.job_create_index || job.version != plan.job_version => {
-                Standing::Stale
+                PlanValidity::Stale
             }
-            Some(job) if job.stop => Standing::Over,
-            Some(job) => Standing::Current(job.clone()),
+            Some(job) if job.stop => PlanValidity::Stopped,
+            Some(job) => PlanValidity::Current(job.clone()),
         }
     }
 
     fn plan(&mut self, plan: &Plan) -> PlanResult {
         let key = JobKey::new(&plan.namespace, &plan.job_id);
         let mut result = PlanResult { index: self.index, ..PlanResult::default() };
-        let job = match self.standing(&key, plan) {
-            Standing::Current(job) => Some(job),
-            Standing::Over => None,
-            Standing::Stale => {
+        let job = match self.validity(&key, plan) {
+            PlanValidity::Current(job) => Some(job),
+            PlanValidity::Stopped => None,
+            PlanValidity::Stale => {
                 result.rejected = placements(plan).map(|placement| placement.id).collect();
                 result.refresh_index = self.index;
                 return result;
@@ -81,22 +82,22 @@ impl Applier<'_> {
         let wanted = self.wanted(plan, job.as_deref(), &mut result.rejected);
         let (mut stops, mut preemptions) = self.valid_stops(&key, plan);
         if job.is_none() {
-            // Nothing is placed that could use their room.
+            // No placement remains that could use the preempted resources.
             preemptions.clear();
         }
         let mut parts = self.parts(&key, plan, job.as_deref(), &wanted, &stops, &preemptions);
         let mut rejected = BTreeSet::new();
         for (node, part) in &mut parts {
-            if !self.part_holds(job.as_deref(), *node, part, &wanted) {
-                part.released.extend(self.ending_namesakes(&key, *node, part, &wanted));
+            if !self.node_plan_fits(job.as_deref(), *node, part, &wanted) {
+                part.released.extend(self.stopping_with_same_name(&key, *node, part, &wanted));
                 rejected.insert(*node);
             }
         }
-        // Mostly everything holds, and nothing has to be looked at twice.
+        // Usually nothing is rejected, and this loop does not run.
         while !rejected.is_empty() {
             rejected = parts
                 .iter()
-                .filter(|(node, part)| !self.part_holds(job.as_deref(), **node, part, &wanted))
+                .filter(|(node, part)| !self.node_plan_fits(job.as_deref(), **node, part, &wanted))
                 .map(|(node, _)| *node)
                 .collect();
             if !self.keep_replaced(&wanted, &rejected, &mut stops, &mut parts) {
@@ -116,9 +117,14 @@ impl Applier<'_> {
         result
     }
 
-    /// The placements that make sense at all; the others are rejected.
-    fn wanted<'p>(&self, plan: &'p Plan, job: Option<&Job>, rejected: &mut Vec<AllocationId>) -> Vec<Wanted<'p>> {
-        let mut wanted: Vec<Wanted<'p>> = Vec::new();
+    /// Returns the well-formed placements, and rejects the others.
+    fn wanted<'p>(
+        &self,
+        plan: &'p Plan,
+        job: Option<&Job>,
+        rejected: &mut Vec<AllocationId>,
+    ) -> Vec<PendingPlacement<'p>> {
+        let mut wanted: Vec<PendingPlacement<'p>> = Vec::new();
         for batch in &plan.placements {
             let earlier = job.zip(batch.job_version).and_then(|(job, version)| {
                 self.state.record(&job.namespace, &job.id)?.version_of(job.create_index, version).cloned()
@@ -135,11 +141,17 @@ impl Applier<'_> {
                     Some(own) => Arc::new(Footprint::of_group(own, group)),
                     None => common.clone(),
                 };
-                wanted.push(Wanted { batch, placement, group: group.name.clone(), holds, earlier: earlier.clone() });
+                wanted.push(PendingPlacement {
+                    batch,
+                    placement,
+                    group: group.name.clone(),
+                    holds,
+                    earlier: earlier.clone(),
+                });
             }
         }
-        // In key order the tables are read and written with less effort; which of two that have one id stays is settled
-        // by their order in the plan.
+        // Tables are cheaper to read and write in key order. The sort is stable, so plan order decides between
+        // duplicate IDs.
         wanted.sort_by_key(|wanted| wanted.placement.id);
         let mut before = AllocationId::NONE;
         wanted.retain(|wanted| {
@@ -154,7 +166,7 @@ impl Applier<'_> {
         wanted
     }
 
-    /// The stops of allocations of this job, and the preemptions of live ones of any; each allocation once.
+    /// The plan's stops of this job's allocations and its preemptions of any live ones, without duplicates.
     fn valid_stops<'p>(
         &self,
         key: &JobKey,
@@ -170,7 +182,7 @@ impl Applier<'_> {
         let preemptions = plan
             .preemptions
             .iter()
-            .filter(|preemption| self.state.allocations.get(&preemption.id).is_some_and(|live| wanted_still(live)))
+            .filter(|preemption| self.state.allocations.get(&preemption.id).is_some_and(|live| is_active(live)))
             .map(|preemption| (preemption.id, preemption))
             .collect();
         (stops, preemptions)
@@ -181,19 +193,19 @@ impl Applier<'_> {
         key: &JobKey,
         plan: &'p Plan,
         job: Option<&Job>,
-        wanted: &[Wanted<'_>],
+        wanted: &[PendingPlacement<'_>],
         stops: &BTreeMap<AllocationId, &AllocationStop>,
         preemptions: &BTreeMap<AllocationId, &AllocationPreemption>,
-    ) -> BTreeMap<NodeId, Part<'p>> {
-        let mut parts: BTreeMap<NodeId, Part<'p>> = BTreeMap::new();
+    ) -> BTreeMap<NodeId, NodePlan<'p>> {
+        let mut parts: BTreeMap<NodeId, NodePlan<'p>> = BTreeMap::new();
         for (at, wanted) in wanted.iter().enumerate() {
             parts.entry(wanted.placement.node_id).or_default().wanted.push(at);
         }
         let stopping = stops.values().filter(|stop| stop.desired_status.is_terminal()).map(|stop| stop.id);
         for id in stopping.chain(preemptions.keys().copied()) {
             let Some(allocation) = self.state.allocations.get(&id) else { continue };
-            // One that was stopped before does not make room twice: it does so when its client is done with it.
-            if wanted_still(allocation) {
+            // An allocation that is already stopping frees its resources only when its client finishes it.
+            if is_active(allocation) {
                 parts.entry(allocation.node_id).or_default().released.insert(id);
             }
         }
@@ -204,7 +216,7 @@ impl Applier<'_> {
             let ours = allocation.job_id == key.id && allocation.namespace == key.namespace;
             let group = job.group(&allocation.task_group);
             let going = stops.contains_key(&update.id) || preemptions.contains_key(&update.id);
-            let (Some(group), true) = (group, ours && !going && wanted_still(allocation)) else { continue };
+            let (Some(group), true) = (group, ours && !going && is_active(allocation)) else { continue };
             if seen.insert(update.id) {
                 let holds = update.resources.as_ref().map(|resources| Footprint::of_group(resources, group));
                 parts.entry(allocation.node_id).or_default().in_place.push((update, holds));
@@ -213,13 +225,14 @@ impl Applier<'_> {
         parts
     }
 
-    /// Those of the same names that were stopped before and have not ended yet. Clients begin the new ones when they have.
-    fn ending_namesakes(
+    /// The stopping allocations that have the same names as the placements. Clients start the new ones once these have
+    /// stopped.
+    fn stopping_with_same_name(
         &self,
         key: &JobKey,
         node: NodeId,
-        part: &Part<'_>,
-        wanted: &[Wanted<'_>],
+        part: &NodePlan<'_>,
+        wanted: &[PendingPlacement<'_>],
     ) -> Vec<AllocationId> {
         let names: BTreeSet<String> = part
             .wanted
@@ -236,19 +249,19 @@ impl Applier<'_> {
             .collect()
     }
 
-    /// Keeps what would be stopped for a successor that was rejected: it serves, and has its files, until there is one.
-    /// Answers whether others had counted on its room.
+    /// Cancels the stops of allocations whose successors were rejected, so that they keep serving and keep their disks.
+    /// Returns whether other placements had counted on their resources.
     fn keep_replaced(
         &self,
-        wanted: &[Wanted<'_>],
+        wanted: &[PendingPlacement<'_>],
         rejected: &BTreeSet<NodeId>,
         stops: &mut BTreeMap<AllocationId, &AllocationStop>,
-        parts: &mut BTreeMap<NodeId, Part<'_>>,
+        parts: &mut BTreeMap<NodeId, NodePlan<'_>>,
     ) -> bool {
         let mut counted_on = false;
         for one in wanted.iter().filter(|one| rejected.contains(&one.placement.node_id)) {
             let previous = one.placement.previous;
-            // What is lost is so with a successor and without.
+            // A lost allocation is lost whether or not it has a successor.
             if stops.get(&previous).is_none_or(|stop| stop.client_status.is_some()) {
                 continue;
             }
@@ -261,14 +274,20 @@ impl Applier<'_> {
         counted_on
     }
 
-    /// Whether what a plan wants of a node can be had there.
-    fn part_holds(&self, job: Option<&Job>, node: NodeId, part: &Part<'_>, wanted: &[Wanted<'_>]) -> bool {
+    /// Whether a node's part of the plan fits on that node.
+    fn node_plan_fits(
+        &self,
+        job: Option<&Job>,
+        node: NodeId,
+        part: &NodePlan<'_>,
+        wanted: &[PendingPlacement<'_>],
+    ) -> bool {
         let resized = part.in_place.iter().any(|(_, holds)| holds.is_some());
         if part.wanted.is_empty() && !resized {
             return true;
         }
         let Some(record) = self.state.nodes.get(&node) else { return false };
-        // Servers of the first set know no host volumes, and must reach the same result.
+        // Servers of the first command set do not know host volumes, and must reach the same result.
         if let Some(job) = job.filter(|_| self.state.command_set >= CommandSet::SECOND) {
             let placements = part.wanted.iter().filter_map(|at| wanted.get(*at));
             if !self.host_volumes_admit(job, node, placements, &part.released) {
@@ -308,16 +327,16 @@ impl Applier<'_> {
         })
     }
 
-    #[expect(clippy::too_many_arguments, reason = "the parts of one plan, taken apart once by the only caller")]
+    #[expect(clippy::too_many_arguments, reason = "the only caller destructures one plan into these")]
     fn commit(
         &mut self,
         plan: &Plan,
         key: &JobKey,
         job: Option<&Job>,
-        wanted: &[Wanted<'_>],
+        wanted: &[PendingPlacement<'_>],
         stops: &BTreeMap<AllocationId, &AllocationStop>,
         preemptions: &BTreeMap<AllocationId, &AllocationPreemption>,
-        parts: &BTreeMap<NodeId, Part<'_>>,
+        parts: &BTreeMap<NodeId, NodePlan<'_>>,
         rejected: &BTreeSet<NodeId>,
         result: &mut PlanResult,
     ) {
@@ -326,8 +345,8 @@ impl Applier<'_> {
         if let (Some(deployment), true) = (&plan.deployment, job.is_some()) {
             self.put_deployment(deployment.clone());
         }
-        // What was to be replaced and is not was taken out before (`keep_replaced`). The rest ends also where nothing new has
-        // room: its successor may be on another node.
+        // `keep_replaced` has already removed the stops whose successors were rejected. The rest apply even on nodes
+        // where nothing new fits, because the successor may be on another node.
         for stop in stops.values() {
             self.stop(stop);
             changed = true;
@@ -342,7 +361,8 @@ impl Applier<'_> {
             if rejected.contains(node) {
                 continue;
             }
-            // Clients start a successor when its predecessors have ended; until then their room is the successor's.
+            // Clients start a successor only after its predecessors have stopped, so their resources can be assigned to
+            // it now.
             let resized = part.in_place.iter().any(|(_, holds)| holds.is_some());
             if !part.wanted.is_empty() || resized {
                 part.released.iter().for_each(|id| self.release(*id));
@@ -373,8 +393,8 @@ impl Applier<'_> {
     }
 }
 
-/// Whether neither servers nor the client are done with it.
-fn wanted_still(allocation: &Allocation) -> bool {
+/// Whether neither the desired status nor the client status is terminal.
+fn is_active(allocation: &Allocation) -> bool {
     super::allocations::is_live(allocation)
 }
 

@@ -1,4 +1,4 @@
-//! Access to the record of a job, made when it is absent.
+//! Mutable access to job records.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use crate::key::JobKey;
 use crate::table::jobs::JobRecord;
 
 impl Applier<'_> {
-    /// The record of a name, to be changed.
+    /// Returns a job's record, creating it if necessary.
     pub(crate) fn record_mut(&mut self, key: &JobKey) -> &mut JobRecord {
         let number = &mut self.state.next_number;
         match self.state.jobs.entry(key.clone()) {
@@ -22,7 +22,7 @@ impl Applier<'_> {
         }
     }
 
-    /// The record of a name, to be changed, if there is one.
+    /// Returns a job's record, if it exists.
     pub(crate) fn existing_record_mut(&mut self, key: &JobKey) -> Option<&mut JobRecord> {
         self.state.jobs.get_mut(key).map(Arc::make_mut)
     }

@@ -1,4 +1,4 @@
-//! Scaling: the count of a group, and what scalers say.
+//! Applies scaling: changes of a group's count, and scaling events.
 
 use std::sync::Arc;
 
@@ -11,8 +11,8 @@ use crate::key::JobKey;
 use crate::response::Response;
 use crate::watch::Table;
 
-/// How many events of a group are kept.
-const KEPT: usize = 20;
+/// The number of scaling events retained per group.
+const MAX_SCALING_EVENTS: usize = 20;
 
 impl Applier<'_> {
     pub(crate) fn job_scale(&mut self, command: JobScale) -> Response {
@@ -48,16 +48,16 @@ impl Applier<'_> {
             time: if event.time == 0 { self.now.unix_nanos() } else { event.time },
             ..event
         };
-        self.note_scaling(&key, group, event);
+        self.record_scaling_event(&key, group, event);
         self.evaluations(evaluation);
         self.job_response(&key, changed)
     }
 
-    fn note_scaling(&mut self, key: &JobKey, group: Text, event: ScalingEvent) {
+    fn record_scaling_event(&mut self, key: &JobKey, group: Text, event: ScalingEvent) {
         let Some(record) = self.existing_record_mut(key) else { return };
         let events = Arc::make_mut(record.scaling.entry(group).or_default());
         events.insert(0, event);
-        events.truncate(KEPT);
+        events.truncate(MAX_SCALING_EVENTS);
         self.table(Table::Scaling);
         self.touch(key).job = true;
     }

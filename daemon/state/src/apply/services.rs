@@ -14,12 +14,12 @@ use crate::table::services::{ServiceKey, ServiceRow};
 use crate::watch::{Table, WatchKey};
 
 impl Applier<'_> {
-    /// Makes these the instances of an allocation. Those that are unchanged keep their indexes and wake no watcher.
+    /// Replaces the instances of an allocation. Unchanged ones keep their indexes and notify no watcher.
     pub(crate) fn replace_services(&mut self, allocation: &Allocation, instances: Vec<ServiceInstance>) {
         let datacenter = self.state.node(allocation.node_id).map(|node| node.datacenter.clone());
         let mut wanted = BTreeMap::new();
         for mut instance in instances {
-            // The owner of an instance is what the servers know, whatever the client sent.
+            // The owner fields come from the servers' state, whatever the client sent.
             instance.alloc_id = allocation.id;
             instance.node_id = allocation.node_id;
             instance.namespace = allocation.namespace.clone();

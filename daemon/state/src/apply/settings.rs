@@ -1,4 +1,4 @@
-//! What is set cluster-wide.
+//! Applies changes to cluster-wide settings.
 
 use std::sync::Arc;
 
@@ -133,7 +133,7 @@ impl Applier<'_> {
         let mut key = command.key;
         let id = key.meta.key_id;
         if id.is_none() {
-            return Response::Refused(Refused::State("a root key without an id cannot be kept".into()));
+            return Response::Refused(Refused::State("a root key without an ID cannot be stored".into()));
         }
         key.meta.create_index = self.state.root_keys.get(&id).map_or(self.index, |key| key.meta.create_index);
         key.meta.modify_index = self.index;

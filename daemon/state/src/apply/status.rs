@@ -1,4 +1,4 @@
-//! The status of a job, from counts that are kept as things change.
+//! Derives a job's status from incrementally maintained counts.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use crate::key::JobKey;
 use crate::table::children::child_count;
 use crate::table::jobs::JobRecord;
 
-/// The status that a job has by its counts (semantics: job state).
+/// The status that follows from a job's counts.
 fn status_of(job: &Job, record: &JobRecord) -> JobStatus {
     if job.kind == JobType::System || (crate::is_parent(job) && !(job.dispatched && job.stop)) {
         return if job.stop { JobStatus::Dead } else { JobStatus::Running };
@@ -25,14 +25,14 @@ fn status_of(job: &Job, record: &JobRecord) -> JobStatus {
     }
 }
 
-/// Whether a job is over for good: it was stopped, or has done its work. A service of which only nothing runs at the moment, because it
-/// was scaled to nothing or has failed, is dead too, and may be wanted again.
+/// Whether a job is finished: it was stopped or has completed its work. A service job that is scaled to zero or has
+/// failed is also dead, but is not finished, because it may be needed again.
 pub fn job_is_over(job: &Job) -> bool {
     job.status == JobStatus::Dead && (job.stop || job.kind.is_batch())
 }
 
 impl Applier<'_> {
-    /// Sets the status anew; whether it changed.
+    /// Recomputes the status, and returns whether it changed.
     pub(crate) fn update_status(&mut self, key: &JobKey) -> bool {
         let Some(record) = self.state.jobs.get(key) else { return false };
         let Some(job) = &record.job else { return false };
@@ -42,7 +42,7 @@ impl Applier<'_> {
         }
         let (old, parent) = (job.status, job.parent_id.clone());
         let index = self.index;
-        // Whether the job is over decides whether it counts as a dependent.
+        // Only an unfinished job counts as a dependent.
         let dependent = crate::has_dependencies(job).then(|| Arc::clone(job));
         self.change_current(key, |job| {
             job.status = status;
@@ -63,7 +63,7 @@ impl Applier<'_> {
     pub(crate) fn change_current(&mut self, key: &JobKey, change: impl FnOnce(&mut Job)) {
         let Some(record) = self.existing_record_mut(key) else { return };
         let Some(current) = record.job.take() else { return };
-        // The list of versions holds the same job: let go of it first, so that it is not copied without need.
+        // The version list holds the same `Arc`. Release it first to avoid a copy.
         let listed = record.versions.first().is_some_and(|first| Arc::ptr_eq(first, &current));
         if listed {
             record.versions.remove(0);
@@ -76,7 +76,7 @@ impl Applier<'_> {
         record.job = Some(job);
     }
 
-    /// Counts a child of a job that came, went or changed its status.
+    /// Updates a parent's summary when a child is added, is removed or changes status.
     pub(crate) fn count_child(&mut self, parent: &JobKey, old: Option<JobStatus>, new: Option<JobStatus>) {
         let index = self.index;
         let Some(record) = self.existing_record_mut(parent) else { return };

@@ -1,4 +1,4 @@
-//! Allocations that a plan stops, calls lost or unknown, evicts, or updates in place.
+//! Applies a plan's changes to existing allocations: stops, lost and unknown statuses, evictions and in-place updates.
 
 use nomadd_model::{AllocState, AllocationPreemption, AllocationStop, DesiredStatus, InPlaceUpdate, Job};
 
@@ -6,9 +6,9 @@ use super::Applier;
 use crate::event::{EventKind, Subject};
 use crate::usage::Footprint;
 
-/// How many changes of an allocation's status are kept. A node on a bad line is out of contact thousands of times a year, and only the
-/// last ones are asked for.
-const KEPT_STATES: usize = 10;
+/// The number of status changes retained per allocation. A node with a poor connection can disconnect thousands of
+/// times a year, and only the latest changes are read.
+const MAX_STATES: usize = 10;
 
 impl Applier<'_> {
     pub(crate) fn stop(&mut self, stop: &AllocationStop) {
@@ -20,9 +20,9 @@ impl Applier<'_> {
             if !stop.desired_description.is_empty() {
                 allocation.desired_description = stop.desired_description.clone();
             }
-            // What a client said of the end while the plan was made stands.
+            // A terminal status that the client reported while the plan was being made takes precedence.
             if let Some(status) = stop.client_status.filter(|_| !allocation.client_status.is_terminal()) {
-                let surplus = (allocation.alloc_states.len() + 1).saturating_sub(KEPT_STATES);
+                let surplus = (allocation.alloc_states.len() + 1).saturating_sub(MAX_STATES);
                 allocation.alloc_states.drain(..surplus);
                 allocation.alloc_states.push(AllocState {
                     field: "client_status".to_owned(),
@@ -63,7 +63,7 @@ impl Applier<'_> {
         }
     }
 
-    /// The allocation goes on under this version of its job.
+    /// Moves the allocation to this version of its job.
     pub(crate) fn update_in_place(
         &mut self,
         update: &InPlaceUpdate,
@@ -84,7 +84,7 @@ impl Applier<'_> {
         }
         if new.deployment_id != update.deployment_id {
             new.deployment_id = update.deployment_id;
-            // Its health counts anew in the new deployment.
+            // The new deployment determines its health again.
             new.deployment_status = None;
         }
         new.modify_index = self.index;

@@ -1,4 +1,4 @@
-//! Summaries of jobs: counts per group, kept as allocations and evaluations change.
+//! Job summaries: per-group counts, updated as allocations and evaluations change.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ pub(crate) fn fresh(job: &Job, index: u64) -> JobSummary {
     }
 }
 
-/// Adds groups that a new version of the job brings; counts of groups that are gone stay readable.
+/// Adds the groups of a new job version. Counts of removed groups are kept.
 pub(crate) fn extend(summary: &mut JobSummary, job: &Job, index: u64) {
     for group in &job.task_groups {
         summary.summary.entry(group.name.clone()).or_default();
@@ -45,9 +45,9 @@ fn counter(group: &mut TaskGroupSummary, status: ClientStatus) -> &mut i64 {
     }
 }
 
-/// Counts an allocation that came or changed; whether a count changed. One that is deleted stays counted.
+/// Counts a new or changed allocation, and returns whether a count changed. Deleted allocations stay counted.
 pub(crate) fn count(record: &mut JobRecord, old: Option<&Allocation>, new: &Allocation, index: u64) -> bool {
-    // One that goes on under a new job of the same name is not in that job's summary yet.
+    // An allocation that is adopted by a new job of the same name is not yet in that job's summary.
     let counted = old.filter(|old| old.job_create_index == new.job_create_index);
     let status = counted.map(|old| old.client_status);
     if status == Some(new.client_status) {
@@ -73,7 +73,7 @@ pub(crate) fn count(record: &mut JobRecord, old: Option<&Allocation>, new: &Allo
 }
 
 impl Applier<'_> {
-    /// Takes over how many allocations an evaluation could not place.
+    /// Copies an evaluation's queued counts to the summary.
     pub(crate) fn count_queued(&mut self, key: &JobKey, evaluation: &Evaluation) {
         if evaluation.queued_allocations.is_empty() {
             return;
@@ -81,7 +81,7 @@ impl Applier<'_> {
         let index = self.index;
         let Some(record) = self.state.jobs.get(key) else { return };
         let Some(summary) = &record.summary else { return };
-        // It names every group that its job has: of others nothing waits any more.
+        // The evaluation lists every group of its job, so other groups have nothing queued.
         let queued = |group: &Text| evaluation.queued_allocations.get(group).map_or(0, |queued| (*queued).max(0));
         if summary.summary.iter().all(|(group, counts)| counts.queued == queued(group)) {
             return;
@@ -95,7 +95,7 @@ impl Applier<'_> {
         self.touch(key).summary = true;
     }
 
-    /// Counts every summary anew from what is there.
+    /// Recomputes every summary from the stored allocations.
     pub(crate) fn summaries_reconcile(&mut self) -> Response {
         let keys: Vec<JobKey> = self.state.jobs.keys().cloned().collect();
         for key in keys {

@@ -1,4 +1,5 @@
-//! Variables are written, deleted and locked. Check-and-set and locks are decided here, so they hold whoever leads.
+//! Applies variable writes, deletions and locks. Check-and-set and locks are decided here, so they hold across leader
+//! changes.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Versions of a job: which are kept, which are stable, what they are called.
+//! Job version history: retention, stability and tags.
 
 use std::sync::Arc;
 
@@ -11,11 +11,10 @@ use crate::key::JobKey;
 use crate::response::{Refused, Response};
 use crate::table::jobs::JobRecord;
 
-/// How many versions are kept when a command does not say.
-const TRACKED: usize = 6;
+/// The default number of versions to retain.
+const DEFAULT_TRACKED_VERSIONS: usize = 6;
 
-/// Makes a job the current version of its record and drops what is beyond the limit; `tracked` 0 keeps the limit
-/// that the job had.
+/// Makes a job the current version of its record, and trims the history. If `tracked` is 0, the limit is unchanged.
 pub(crate) fn push(record: &mut JobRecord, job: Job, tracked: u64) {
     let job = Arc::new(job);
     record.versions.insert(0, job.clone());
@@ -26,11 +25,11 @@ pub(crate) fn push(record: &mut JobRecord, job: Job, tracked: u64) {
     trim(record);
 }
 
-/// Drops the oldest untagged versions beyond the limit. When that would drop the newest stable one, the second oldest goes
-/// instead, so that there is always something to go back to.
+/// Drops the oldest untagged versions beyond the limit. The newest stable version is skipped, so that there is always
+/// one to revert to.
 fn trim(record: &mut JobRecord) {
     let limit = match record.tracked_versions {
-        0 => TRACKED,
+        0 => DEFAULT_TRACKED_VERSIONS,
         tracked => usize::try_from(tracked).unwrap_or(usize::MAX),
     };
     loop {
@@ -63,18 +62,18 @@ pub(crate) fn forget_all(record: &mut JobRecord) {
     }
 }
 
-/// Notes that an allocation refers to a version.
+/// Records that an allocation refers to a version.
 pub(crate) fn pin(record: &mut JobRecord, create_index: u64, version: u64) {
     pin_many(record, create_index, version, 1);
 }
 
-/// Notes that allocations refer to a version.
+/// Records that `count` allocations refer to a version.
 pub(crate) fn pin_many(record: &mut JobRecord, create_index: u64, version: u64, count: u32) {
     let pin = record.pins.entry((create_index, version)).or_default();
     pin.allocations = pin.allocations.saturating_add(count);
 }
 
-/// Notes that an allocation no longer refers to a version.
+/// Records that an allocation no longer refers to a version.
 pub(crate) fn unpin(record: &mut JobRecord, create_index: u64, version: u64) {
     let Some(pin) = record.pins.get_mut(&(create_index, version)) else { return };
     pin.allocations = pin.allocations.saturating_sub(1);
@@ -93,7 +92,7 @@ impl Applier<'_> {
         Response::Refused(Refused::VersionNotFound { job: command.id.clone(), version: command.version })
     }
 
-    /// Marks a tracked version; whether there is such a version.
+    /// Sets the stability of a tracked version, and returns whether the version exists.
     pub(crate) fn set_stable(&mut self, key: &JobKey, create_index: Option<u64>, version: u64, stable: bool) -> bool {
         self.change_version(
             key,
@@ -139,13 +138,13 @@ impl Applier<'_> {
         if found { self.ok() } else { Response::Refused(Refused::VersionNotFound { job: id, version }) }
     }
 
-    /// Changes a tracked version; whether there is one.
+    /// Modifies a tracked version, and returns whether it exists.
     fn change_version(&mut self, key: &JobKey, which: impl Fn(&Job) -> bool, change: impl FnOnce(&mut Job)) -> bool {
         let index = self.index;
         let Some(record) = self.existing_record_mut(key) else { return false };
         let Some(at) = record.versions.iter().position(|job| which(job)) else { return false };
         if at == 0 {
-            // The current version stands in the list and as the job.
+            // The current version is stored both in the list and as the record's job.
             self.change_current(key, |job| {
                 change(job);
                 job.modify_index = index;

@@ -1,4 +1,4 @@
-//! Commands about allocations: plans, what clients say, what servers want.
+//! Allocation commands: plans, client updates and desired transitions.
 
 use nomadd_model::{
     AllocDeploymentStatus, AllocNetworkStatus, AllocationId, ClientStatus, DesiredTransition, Evaluation, Plan,
@@ -6,38 +6,39 @@ use nomadd_model::{
 };
 
 noun! {
-    /// What a client says of one allocation.
+    /// A client's update of one allocation.
     pub struct AllocationClientUpdate {
         pub id: AllocationId = "ID",
         pub client_status: ClientStatus = "ClientStatus",
         pub client_description: Text = "ClientDescription",
-        /// All tasks; empty: as they were.
+        /// The states of all tasks. Empty means unchanged.
         pub task_states: SmallMap<Text, TaskState> = "TaskStates",
-        /// Health as the client judges it; absent: as it was.
+        /// The health that the client determined. Absent means unchanged.
         pub deployment_status: Option<AllocDeploymentStatus> = "DeploymentStatus",
-        /// Absent: as it was.
+        /// Absent means unchanged.
         pub network_status: Option<Box<AllocNetworkStatus>> = "NetworkStatus",
-        /// When the client saw it; zero: when it is applied.
+        /// When the client observed the change. Zero means the time of the apply.
         pub time: Time = "Time",
-        /// The number of its node's batch. Not taken after a batch with a higher one; zero: taken in any order.
+        /// The sequence number of the node's batch. The update is ignored after a batch with a higher number. Zero
+        /// disables this check.
         pub number: u64 = "Number",
         /// All service instances of the allocation; if absent, they stay as they are.
         pub services: Option<Vec<ServiceInstance>> = "Services" [omit],
     }
 
-    /// What clients say of their allocations; unknown ones are ignored.
+    /// Allocation updates from clients. Unknown allocations are ignored.
     pub struct AllocationClientUpdates {
         pub updates: Vec<AllocationClientUpdate> = "Updates",
         pub evaluations: Vec<Evaluation> = "Evaluations",
     }
 
-    /// What servers want to happen to one allocation; absent parts stay as they are.
+    /// The desired transition of one allocation. Absent fields are unchanged.
     pub struct AllocationTransition {
         pub id: AllocationId = "ID",
         pub transition: DesiredTransition = "Transition",
     }
 
-    /// What servers want to happen to allocations.
+    /// Sets the desired transitions of allocations.
     pub struct AllocationDesiredTransitions {
         pub transitions: Vec<AllocationTransition> = "Transitions",
         pub evaluations: Vec<Evaluation> = "Evaluations",
@@ -46,7 +47,7 @@ noun! {
     /// Plans to be checked and committed, in order.
     pub struct PlanResults {
         pub plans: Vec<Plan> = "Plans",
-        /// Written with them (jobs whose allocations were preempted).
+        /// Evaluations for the jobs whose allocations were preempted.
         pub evaluations: Vec<Evaluation> = "Evaluations",
     }
 }

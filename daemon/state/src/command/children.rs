@@ -13,7 +13,8 @@ noun! {
         pub parent: Text = "Parent",
         /// The planned time, which names the child. It must be later than the parent's last launch.
         pub time: Time = "Time",
-        /// An operator asked for it: `prohibit_overlap` and the last launch are neither checked nor changed.
+        /// An operator forced the launch, so `prohibit_overlap` and the last launch time are neither checked nor
+        /// changed.
         pub forced: bool = "Forced",
         pub evaluation_id: EvaluationId = "EvalID",
     }

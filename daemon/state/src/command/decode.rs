@@ -4,7 +4,7 @@ use serde::Deserialize as _;
 
 use super::Command;
 
-/// Why an entry of the log is no command.
+/// A log entry that cannot be decoded.
 #[derive(Debug, thiserror::Error)]
 pub enum DecodeError {
     /// Another release wrote it.
@@ -13,36 +13,36 @@ pub enum DecodeError {
         /// The name of the command.
         name: String,
     },
-    /// It is damaged.
-    #[error("a command of the log cannot be decoded")]
-    Damaged(#[source] rmp_serde::decode::Error),
-    /// Something follows it.
-    #[error("something follows a command of the log")]
+    /// It is corrupt.
+    #[error("a log entry cannot be decoded")]
+    Corrupt(#[source] rmp_serde::decode::Error),
+    /// It has trailing bytes.
+    #[error("a log entry has trailing bytes after its command")]
     Trailing,
 }
 
 impl Command {
-    /// The stored form.
+    /// Encodes the command.
     pub fn encode(&self) -> Result<Vec<u8>, rmp_serde::encode::Error> {
         let mut stored = Vec::new();
         self.encode_into(&mut stored)?;
         Ok(stored)
     }
 
-    /// Adds the stored form to what is there.
+    /// Appends the encoded command to a buffer.
     pub fn encode_into(&self, stored: &mut Vec<u8>) -> Result<(), rmp_serde::encode::Error> {
         rmp_serde::encode::write_named(stored, self)
     }
 
-    /// Reads the stored form; unknown fields are ignored, an unknown command is an error that names it.
+    /// Decodes a command. Unknown fields are ignored; an unknown command is an error that names it.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        // Borrows what it reads: names of fields are compared where they stand.
+        // This deserializer borrows from the input, so field names are compared without a copy.
         let mut reader = rmp_serde::Deserializer::from_read_ref(bytes);
         let command = match Self::deserialize(&mut reader) {
             Ok(command) => command,
-            Err(error) => return Err(unknown(&error).unwrap_or(DecodeError::Damaged(error))),
+            Err(error) => return Err(unknown(&error).unwrap_or(DecodeError::Corrupt(error))),
         };
-        // Whatever is there is no unit that may follow; only at the end there is no marker.
+        // Reading a marker fails only at the end of the input. Any other result means trailing bytes.
         match <()>::deserialize(&mut reader) {
             Err(rmp_serde::decode::Error::InvalidMarkerRead(_)) => Ok(command),
             _ => Err(DecodeError::Trailing),
@@ -50,7 +50,7 @@ impl Command {
     }
 }
 
-/// serde names an unknown variant only in its text.
+/// serde reports an unknown variant only in its error message.
 fn unknown(error: &rmp_serde::decode::Error) -> Option<DecodeError> {
     let rmp_serde::decode::Error::Syntax(text) = error else { return None };
     let (name, _) = text.strip_prefix("unknown variant `")?.split_once('`')?;
@@ -65,12 +65,12 @@ mod tests {
     fn nothing_may_follow_a_command() {
         let stored = Command::Rehearsal(Default::default()).encode().unwrap();
         assert!(Command::decode(&stored).is_ok());
-        // A nil, a list whose element is missing, a number, a text that is cut.
+        // A nil, a truncated list, a number and a truncated string.
         for more in [0xc0, 0x91, 7, 0xa5] {
             let longer = [stored.as_slice(), &[more]].concat();
             assert!(matches!(Command::decode(&longer), Err(DecodeError::Trailing)), "{more:x}");
         }
-        assert!(matches!(Command::decode(&stored[..stored.len() - 1]), Err(DecodeError::Damaged(_))));
+        assert!(matches!(Command::decode(&stored[..stored.len() - 1]), Err(DecodeError::Corrupt(_))));
     }
 
     #[test]
@@ -83,11 +83,11 @@ mod tests {
     }
 
     #[test]
-    fn damaged_and_longer_entries_are_refused() {
+    fn damaged_and_longer_entries_are_rejected() {
         let mut bytes = Command::Noop.encode().unwrap();
         assert_eq!(Command::decode(&bytes).unwrap(), Command::Noop);
         bytes.push(0);
         assert!(matches!(Command::decode(&bytes), Err(DecodeError::Trailing)));
-        assert!(matches!(Command::decode(&[0xc1, 3]), Err(DecodeError::Damaged(_))));
+        assert!(matches!(Command::decode(&[0xc1, 3]), Err(DecodeError::Corrupt(_))));
     }
 }

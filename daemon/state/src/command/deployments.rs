@@ -5,11 +5,11 @@ use nomadd_model::{AllocationId, DeploymentId, DeploymentStatusUpdate, Evaluatio
 use super::jobs::JobRegister;
 
 noun! {
-    /// A new status of a deployment. A finished one is not changed any more.
+    /// Sets the status of a deployment, unless it is terminal.
     pub struct DeploymentStatusSet {
         pub update: DeploymentStatusUpdate = "Update",
         pub evaluation: Option<Evaluation> = "Evaluation",
-        /// An earlier version to go back to.
+        /// An earlier job version to revert to.
         pub revert: Option<JobRegister> = "Revert",
     }
 

@@ -8,16 +8,16 @@ use nomadd_model::{Evaluation, Job, JobSubmission, ScalingEvent, Text, noun};
 use crate::key::JobKey;
 
 noun! {
-    /// Registers a job: a new one, a new version, or nothing when the specification is the same.
+    /// Registers a new job or a new version. An unchanged specification creates no version.
     pub struct JobRegister {
         /// Canonical and admitted; its indexes, version and status are set by apply.
         pub job: Arc<Job> = "Job",
         pub submission: Option<JobSubmission> = "Submission",
-        /// Written with it; job indexes are filled in.
+        /// An evaluation to write with it. Apply fills in the job indexes.
         pub evaluation: Option<Evaluation> = "Evaluation",
-        /// The job modify index that the job must have; 0: it must not exist.
+        /// The job modify index that the job must have; 0 means that it must not exist.
         pub enforce_index: Option<u64> = "EnforceIndex",
-        /// How many versions are kept; 0: six.
+        /// The number of versions to retain; 0 means six.
         pub tracked_versions: u64 = "TrackedVersions",
     }
 
@@ -32,7 +32,7 @@ noun! {
         pub no_shutdown_delay: bool = "NoShutdownDelay",
     }
 
-    /// A job to delete, if it is still as it was seen.
+    /// A job to delete, unless it has changed.
     pub struct JobDeletion {
         pub key: JobKey = "Key",
         /// The modify index at which it was found dead.
@@ -52,7 +52,7 @@ noun! {
         pub stable: bool = "Stable",
     }
 
-    /// Names a version (`tag`), or takes the name `name` away.
+    /// Tags a version with `tag`, or removes the tag called `name`.
     pub struct JobVersionTagSet {
         pub namespace: Text = "Namespace",
         pub id: Text = "ID",
@@ -61,7 +61,7 @@ noun! {
         pub name: Text = "Name",
     }
 
-    /// Changes the count of a group (a new version), or only notes an event.
+    /// Changes a group's count, which creates a version, or only records a scaling event.
     pub struct JobScale {
         pub namespace: Text = "Namespace",
         pub id: Text = "ID",
@@ -71,7 +71,7 @@ noun! {
         pub evaluation: Option<Evaluation> = "Evaluation",
         pub enforce_index: Option<u64> = "EnforceIndex",
         pub submit_time: i64 = "SubmitTime",
-        /// How many versions are kept; 0: six.
+        /// The number of versions to retain; 0 means six.
         pub tracked_versions: u64 = "TrackedVersions",
     }
 }

@@ -7,11 +7,11 @@ use nomadd_model::{
 };
 
 noun! {
-    /// Registers a node, or what changed on it. Eligibility, drain and events of a known node are kept; its status is the one
-    /// that is given here.
+    /// Registers or updates a node. A known node keeps its eligibility, drain and events, and takes the status given
+    /// here.
     pub struct NodeRegister {
         pub node: Arc<Node> = "Node",
-        /// What the node proves itself with from now on; a known node must bring the same.
+        /// The node's secret ID. A known node must present the same one.
         pub secret: SecretId = "Secret",
         pub evaluations: Vec<Evaluation> = "Evaluations",
     }
@@ -31,7 +31,7 @@ noun! {
         pub evaluations: Vec<Evaluation> = "Evaluations",
     }
 
-    /// Sets whether a node takes allocations.
+    /// Sets a node's scheduling eligibility.
     pub struct NodeEligibilitySet {
         pub id: NodeId = "ID",
         pub eligibility: Eligibility = "Eligibility",
@@ -45,22 +45,22 @@ noun! {
         pub strategy: Option<DrainStrategy> = "Strategy",
         /// Ending the drain makes the node eligible again.
         pub mark_eligible: bool = "MarkEligible",
-        /// Holds only while the node is drained like this; absent: always. Who ends a drain that is done must not end
-        /// one that an operator has changed meanwhile.
+        /// If set, the command applies only while the node has this drain strategy. This keeps the drainer from
+        /// completing a drain that an operator has just changed.
         pub of: Option<DrainStrategy> = "Of",
-        /// What is told of the drain afterwards; absent: as it was.
+        /// The drain metadata to store. Absent means unchanged.
         pub last_drain: Option<DrainMetadata> = "LastDrain",
         pub event: Option<NodeEvent> = "Event",
         pub evaluations: Vec<Evaluation> = "Evaluations",
     }
 
-    /// Something that happened on a node.
+    /// An event of one node.
     pub struct NodeEventEntry {
         pub id: NodeId = "ID",
         pub event: NodeEvent = "Event",
     }
 
-    /// Notes what happened on nodes; the last ten events of a node are kept.
+    /// Records node events. Each node retains its last ten.
     pub struct NodeEvents {
         pub events: Vec<NodeEventEntry> = "Events",
     }

@@ -1,8 +1,8 @@
-//! Which commands came with which release: a rolling upgrade must not write what a server of the previous one cannot apply.
+//! Command sets: during a rolling upgrade, the leader must not write a command that an older server cannot apply.
 //!
-//! A set is a number that only grows; a release can apply all sets up to its own. The state holds the set that the cluster may
-//! use: the leader raises it (`CommandSetRaise`) once every server can apply the next one, and until then refuses commands of
-//! it. `raft` keeps both: `Command::since` is compared before a command is written and before one is applied.
+//! Each release can apply all sets up to its own. The state stores the set that the cluster may use. The leader raises
+//! it (`CommandSetRaise`) once every server supports the next one, and rejects newer commands until then. `raft`
+//! compares `Command::since` with it both before proposing and before applying a command.
 
 use std::fmt;
 
@@ -15,16 +15,16 @@ use super::{AllocationClientUpdate, Command, DeploymentAllocHealth, DeploymentSt
 pub struct CommandSet(u32);
 
 impl CommandSet {
-    /// What the first release could apply.
+    /// The commands of release 0.1.
     pub const FIRST: Self = Self(1);
     /// Release 0.2: services, variables, volumes, child jobs, canaries, dependencies, ACLs and KV.
     pub const SECOND: Self = Self(2);
-    /// What this release can apply.
+    /// The newest set that this release can apply.
     pub const CURRENT: Self = Self::SECOND;
-    /// What the next release will be able to apply. Its only command so far is `Rehearsal`, for tests of upgrades.
+    /// The set of the next release. Its only command so far is `Rehearsal`, for upgrade tests.
     pub const NEXT: Self = Self(Self::CURRENT.0 + 1);
 
-    /// The set of a number, as messages and snapshots carry it; 0 is that of who does not know of sets.
+    /// The set with a number from a message or snapshot. A release that predates command sets sends 0.
     pub const fn of(number: u32) -> Self {
         if number == 0 { Self::FIRST } else { Self(number) }
     }
@@ -41,20 +41,20 @@ impl fmt::Display for CommandSet {
 }
 
 noun! {
-    /// From now on commands of this set may be written. It never goes down.
+    /// Enables a command set. The cluster's set never decreases.
     pub struct CommandSetRaise {
         pub set: u32 = "Set",
     }
 
-    /// Keeps a note, in a field that the release before does not have: what a rolling upgrade is rehearsed with.
+    /// Stores a note in a field that the previous release lacks, to test rolling upgrades.
     pub struct Rehearsal {
         pub note: Text = "Note",
     }
 }
 
 impl Command {
-    /// The set that a server must be able to apply for this command. This is the table: who adds a command says here with which
-    /// set it comes, and who adds a field that changes what is done looks at that field here.
+    /// The oldest command set that can apply this command. Every new command must be listed here, and every new field
+    /// that changes behaviour must be checked here.
     pub fn since(&self) -> CommandSet {
         match self {
             Self::Batch(commands) => commands.iter().map(Self::since).max().unwrap_or(CommandSet::FIRST),

@@ -1,4 +1,4 @@
-//! Commands about what is set cluster-wide: the scheduler, namespaces, node pools, root keys, the cluster's name.
+//! Commands for cluster-wide settings: the scheduler, namespaces, node pools, root keys and the cluster ID.
 
 use nomadd_model::{AutopilotConfiguration, KeyId, Namespace, NodePool, SchedulerConfiguration, Text, noun};
 
@@ -48,7 +48,7 @@ noun! {
         pub id: KeyId = "ID",
     }
 
-    /// Gives the cluster its name; a second one is ignored.
+    /// Sets the cluster ID. Later attempts are ignored.
     pub struct ClusterIdSet {
         pub id: Text = "ID",
         pub create_time: i64 = "CreateTime",

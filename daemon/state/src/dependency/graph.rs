@@ -50,7 +50,7 @@ impl State {
         self.record(namespace, id).map_or(&[], |record| &record.failed_groups)
     }
 
-    /// The blocked evaluations with which a job waits for its dependencies.
+    /// The blocked evaluations of a job that wait for its dependencies.
     pub fn waiting_evaluations(&self, namespace: &str, id: &str) -> impl Iterator<Item = &Arc<Evaluation>> {
         let waits =
             |found: &&Arc<Evaluation>| found.status == EvaluationStatus::Blocked && !found.waiting_groups.is_empty();
@@ -59,7 +59,7 @@ impl State {
         may_wait.into_iter().flatten().filter(waits)
     }
 
-    /// The refusal of a job that would close a cycle of dependencies between jobs. Stopped jobs do not count: they are checked when
+    /// Rejects a job that would create a dependency cycle between jobs. Stopped jobs are ignored; they are checked when
     /// they are started again.
     pub fn dependency_cycle(&self, job: &Job) -> Option<Refused> {
         if job.stop {

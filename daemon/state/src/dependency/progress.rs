@@ -1,4 +1,4 @@
-//! How far the allocations of a group have come, and what that means for a condition.
+//! Counts the progress of a group's allocations, and evaluates dependency conditions against it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -146,21 +146,21 @@ impl Instances {
             for set in [&mut self.placed, &mut self.running, &mut self.healthy, &mut self.complete] {
                 set.insert(instance);
             }
-        } else if (has_overrun && is_done(allocation)) || has_failed_for_good(state, allocation) {
+        } else if (has_overrun && is_done(allocation)) || has_failed_permanently(state, allocation) {
             self.placed.insert(instance);
             self.failed.insert(instance);
         }
     }
 }
 
-/// Clients judge health only for deployments and migrations. Any other allocation is healthy once it runs.
+/// Clients determine health only for deployments and migrations. Any other allocation is healthy once it runs.
 fn is_healthy(job: &Job, allocation: &Allocation) -> bool {
     let migrates = || job.group(&allocation.task_group).is_some_and(|group| group.migrate.is_some());
     let is_judged = || allocation.deployment_id.is_some() || (job.kind == JobType::Service && migrates());
     allocation.deployment_status.as_ref().and_then(|status| status.healthy).unwrap_or_else(|| !is_judged())
 }
 
-fn has_failed_for_good(state: &State, allocation: &Allocation) -> bool {
+fn has_failed_permanently(state: &State, allocation: &Allocation) -> bool {
     let policy = reschedule::policy(state.job_of(allocation).map(AsRef::as_ref), allocation);
     allocation.client_status == ClientStatus::Failed
         && allocation.desired_status == DesiredStatus::Run

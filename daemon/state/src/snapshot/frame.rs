@@ -1,20 +1,20 @@
-//! Frames: what holds for every part of a snapshot, whatever it is. A value that is longer than a frame may be is written in
-//! several: all but the last are of a type of their own.
+//! Snapshot framing. A value that exceeds the maximum frame size is split, and all its frames but the last have a
+//! continuation type.
 
 use std::io::{self, BufWriter, Read, Write};
 
 use serde::Serialize;
 
-/// The format of all frames. Another one means another layout of the frame itself.
+/// The version of the frame layout.
 const FORMAT: u8 = 1;
-/// The most bytes of one frame; a length beyond it is damage, or an attack.
+/// The maximum frame size. A larger length means corruption or an attack.
 const MAX_FRAME: usize = 64 << 20;
-/// The type of a frame whose value goes on in the next one.
-const PART: u8 = 254;
-/// Format, type, length, checksum.
-const HEAD: usize = 10;
+/// The type of a frame whose value continues in the next one.
+const CONTINUATION: u8 = 254;
+/// The size of the frame header: format, type, length and checksum.
+const HEADER_BYTES: usize = 10;
 
-/// What a frame holds.
+/// The type of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Kind {
@@ -78,30 +78,30 @@ impl Kind {
 /// Why a snapshot cannot be written or read.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// It ends too early.
-    #[error("the snapshot ends within frame {frame}; it was not written to its end, or cut")]
+    /// The snapshot is truncated.
+    #[error("the snapshot is truncated in frame {frame}")]
     Truncated {
         /// The number of the frame, from 1.
         frame: u64,
     },
-    /// Bits have changed.
-    #[error("the checksum of frame {frame} of the snapshot does not match; it is damaged")]
+    /// A checksum does not match.
+    #[error("corrupt snapshot: checksum mismatch in frame {frame}")]
     Checksum {
         /// The number of the frame.
         frame: u64,
     },
-    /// A length that cannot be.
-    #[error("frame {frame} of the snapshot claims {length} bytes, more than the {limit} that one may have")]
+    /// A frame's length exceeds the limit.
+    #[error("corrupt snapshot: frame {frame} declares {length} bytes, above the limit of {limit}")]
     Oversized {
         /// The number of the frame.
         frame: u64,
-        /// What it claims.
+        /// The declared length.
         length: u64,
-        /// What it may have.
+        /// The maximum length.
         limit: u64,
     },
-    /// Another release wrote it, or it is something else.
-    #[error("this is no snapshot of a known format (found {found}, known is {known})")]
+    /// Another release wrote it, or it is not a snapshot.
+    #[error("unknown snapshot format {found}; this release reads format {known}")]
     UnknownVersion {
         /// The format that was found.
         found: u8,
@@ -116,27 +116,27 @@ pub enum SnapshotError {
         /// The type.
         found: u8,
     },
-    /// The content is no such thing.
+    /// A frame's content cannot be decoded.
     #[error("frame {frame} of the snapshot cannot be decoded")]
     Decode {
         /// The number of the frame.
         frame: u64,
-        /// Why.
+        /// The cause.
         #[source]
         source: rmp_serde::decode::Error,
     },
     /// The content contradicts itself.
-    #[error("frame {frame} of the snapshot does not fit the others: {reason}")]
+    #[error("corrupt snapshot: {reason} (frame {frame})")]
     Inconsistent {
         /// The number of the frame.
         frame: u64,
-        /// What is wrong.
+        /// The inconsistency.
         reason: &'static str,
     },
-    /// Something follows the last frame.
-    #[error("something follows the end of the snapshot")]
+    /// Data follows the last frame.
+    #[error("the snapshot has trailing data")]
     Trailing,
-    /// Something cannot be encoded.
+    /// A value cannot be encoded.
     #[error("a part of the state cannot be encoded")]
     Encode(#[from] rmp_serde::encode::Error),
     /// Reading or writing failed.
@@ -149,13 +149,13 @@ pub(crate) struct Frames<'a> {
     out: BufWriter<&'a mut dyn Write>,
     buffer: Vec<u8>,
     count: u64,
-    /// The most bytes of one frame.
-    most: usize,
+    /// The maximum frame size.
+    max_frame: usize,
 }
 
 impl<'a> Frames<'a> {
     pub(crate) fn new(out: &'a mut dyn Write) -> Self {
-        Self { out: BufWriter::with_capacity(1 << 16, out), buffer: Vec::new(), count: 0, most: MAX_FRAME }
+        Self { out: BufWriter::with_capacity(1 << 16, out), buffer: Vec::new(), count: 0, max_frame: MAX_FRAME }
     }
     pub(crate) const fn count(&self) -> u64 {
         self.count
@@ -164,9 +164,9 @@ impl<'a> Frames<'a> {
         self.buffer.clear();
         rmp_serde::encode::write_named(&mut self.buffer, value)?;
         let mut rest = self.buffer.as_slice();
-        while rest.len() > self.most {
-            let (part, after) = rest.split_at(self.most);
-            write_frame(&mut self.out, PART, part)?;
+        while rest.len() > self.max_frame {
+            let (part, after) = rest.split_at(self.max_frame);
+            write_frame(&mut self.out, CONTINUATION, part)?;
             self.count += 1;
             rest = after;
         }
@@ -203,18 +203,18 @@ impl<'a> Reader<'a> {
         self.count
     }
 
-    /// Reads the next value behind what is in `into`.
+    /// Reads the next value and appends it to `into`.
     pub(crate) fn next(&mut self, into: &mut Vec<u8>) -> Result<Kind, SnapshotError> {
         loop {
             let found = self.frame(into)?;
-            if found != PART {
+            if found != CONTINUATION {
                 let unknown = SnapshotError::UnknownFrame { frame: self.count, found };
                 return Kind::ALL.into_iter().find(|kind| *kind as u8 == found).ok_or(unknown);
             }
         }
     }
 
-    /// Reads one frame. Its type.
+    /// Reads one frame and returns its type.
     fn frame(&mut self, into: &mut Vec<u8>) -> Result<u8, SnapshotError> {
         self.count += 1;
         let frame = self.count;
@@ -222,7 +222,7 @@ impl<'a> Reader<'a> {
             io::ErrorKind::UnexpectedEof => SnapshotError::Truncated { frame },
             _ => SnapshotError::Io(error),
         };
-        let mut head = [0; HEAD];
+        let mut head = [0; HEADER_BYTES];
         self.source.read_exact(&mut head[..1]).map_err(cut)?;
         if head[0] != FORMAT {
             return Err(SnapshotError::UnknownVersion { found: head[0], known: FORMAT });
@@ -234,7 +234,7 @@ impl<'a> Reader<'a> {
             return Err(SnapshotError::Oversized { frame, length, limit });
         }
         let start = into.len();
-        // Grows with what is there, not with what is claimed.
+        // The buffer grows with the actual data, not with the declared length.
         let read = (&mut *self.source).take(u64::from(length)).read_to_end(into)?;
         if read < length as usize {
             return Err(SnapshotError::Truncated { frame });
@@ -262,10 +262,10 @@ mod tests {
     use crate::snapshot::{Header, KIND, read};
 
     #[test]
-    fn a_value_that_is_too_long_for_a_frame_goes_on_in_the_next() {
+    fn a_value_that_is_too_long_for_a_frame_continues_in_the_next() {
         let values = ["a".repeat(100), String::new(), "b".repeat(31), "c".repeat(7)];
         let mut bytes = Vec::new();
-        let mut frames = Frames { most: 32, ..Frames::new(&mut bytes) };
+        let mut frames = Frames { max_frame: 32, ..Frames::new(&mut bytes) };
         for value in &values {
             frames.write(Kind::Job, value).unwrap();
         }
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_that_say_nothing_are_refused_before_they_fill_the_memory() {
+    fn empty_frames_are_rejected_before_they_exhaust_memory() {
         let mut bytes = Vec::new();
         let mut frames = Frames::new(&mut bytes);
         frames.write(Kind::Header, &Header { kind: KIND.into(), ..Header::default() }).unwrap();

@@ -1,4 +1,4 @@
-//! Reads a state, frame by frame. Indexes, counts and sums are made anew.
+//! Reads a snapshot frame by frame, rebuilding indexes, counts and usage.
 
 use std::collections::VecDeque;
 use std::io::Read;
@@ -17,35 +17,35 @@ use crate::apply::{is_live, pin};
 use crate::command::CommandSet;
 use crate::key::{JobKey, Pair};
 use crate::state::State;
-use crate::table::filling;
+use crate::table::dense_insert_order;
 use crate::table::host_volumes::sticky_key;
 use crate::table::jobs::{JobRecord, Pin};
 use crate::table::nodes::NodeRecord;
 use crate::usage::{Capacity, Footprint, NodeUsage};
 use crate::watch::Table;
 
-/// Every thread keeps some memory of its own for what it makes.
-const MOST_THREADS: usize = 8;
+/// The number of decoder threads is capped, because each retains its own allocator arena.
+const MAX_THREADS: usize = 8;
 
-/// Reads a whole state, or says what is wrong with it.
+/// Reads a complete state.
 pub fn read(mut source: impl Read) -> Result<State, SnapshotError> {
     read_from(&mut source)
 }
 
-/// Once in the program, not for each kind of reader: the decoding of all nouns is in here.
+/// Not generic, so that the decoders of all types are compiled only once.
 fn read_from(source: &mut dyn Read) -> Result<State, SnapshotError> {
     let mut reader = Reader::new(source);
     let mut builder = Builder::start(&mut reader)?;
-    // One core is this thread's.
+    // This thread uses one core itself.
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let threads = (cores - 1).clamp(1, MOST_THREADS);
+    let threads = (cores - 1).clamp(1, MAX_THREADS);
     std::thread::scope(|scope| {
         let mut under_way = VecDeque::new();
         loop {
             let batch = Batch::read(&mut reader)?;
             if batch.is_last() {
                 under_way.into_iter().try_for_each(|thread| builder.take(joined(thread)?))?;
-                // Here, so that a small state needs no other thread.
+                // Decode on this thread, so that a small state needs no other.
                 return builder.take(batch.values()?);
             }
             let batch = Arc::new(batch);
@@ -53,7 +53,7 @@ fn read_from(source: &mut dyn Read) -> Result<State, SnapshotError> {
             let thread = std::thread::Builder::new().name("snapshot".to_owned());
             match thread.spawn_scoped(scope, move || of_thread.values()) {
                 Ok(thread) => under_way.push_back(thread),
-                // Where no more threads are allowed it is done here, in its turn.
+                // If no thread can be spawned, decode on this thread, in order.
                 Err(_) => {
                     under_way.drain(..).try_for_each(|thread| builder.take(joined(thread)?))?;
                     builder.take(batch.values()?)?;
@@ -80,10 +80,10 @@ struct Builder {
     job: Option<(JobKey, JobRecord)>,
     /// The allocations of that job.
     of_job: Vec<Arc<Allocation>>,
-    /// All allocations so far. They go into their tables together, in the order of the keys: one by one each would look for
-    /// its place in memory that no cache has.
+    /// All allocations so far. They are inserted together in key order, because inserting them one by one would miss
+    /// the CPU cache every time.
     all: Vec<(AllocationId, Arc<Allocation>)>,
-    /// Where they are, and what they hold there if they still do.
+    /// Each allocation's node, and its footprint if it still holds resources.
     on_nodes: Vec<(NodeId, AllocationId, Option<Arc<Footprint>>)>,
     resources: Vec<(Arc<AllocatedResources>, Arc<Footprint>)>,
     metrics: Vec<Arc<AllocationMetric>>,
@@ -95,15 +95,15 @@ impl Builder {
         let kind = reader.next(&mut bytes)?;
         let frame = reader.count();
         if kind != Kind::Header {
-            return Err(SnapshotError::Inconsistent { frame, reason: "the first frame is no header" });
+            return Err(SnapshotError::Inconsistent { frame, reason: "the first frame is not a header" });
         }
         let header: Header = decode(frame, &bytes)?;
         if header.kind != KIND {
-            return Err(SnapshotError::Inconsistent { frame, reason: "it is a snapshot of something else" });
+            return Err(SnapshotError::Inconsistent { frame, reason: "the header is not that of a nomadd state" });
         }
         let mut state = State::new();
         state.index = header.index;
-        state.ahead = header.ahead;
+        state.index_offset = header.index_offset;
         state.next_number = header.next_number;
         state.namespaces.clear();
         state.node_pools.clear();
@@ -193,7 +193,9 @@ impl Builder {
             Value::AclBindingRule(rule) => drop(self.state.acl.binding_rules.insert(rule.id, Arc::new(rule))),
             Value::OneTimeToken(token) => self.state.acl.insert_one_time_token(token),
             Value::Kv(entry) => drop(self.state.kv.insert(entry.key.clone(), Arc::new(entry))),
-            Value::End(End { frames }) if frames + 1 != frame => return Err("the number of frames differs"),
+            Value::End(End { frames }) if frames + 1 != frame => {
+                return Err("the frame count does not match the trailer");
+            }
             Value::End(_) => {}
         }
         Ok(())
@@ -258,11 +260,11 @@ impl Builder {
         metrics: u64,
         released: bool,
     ) -> Result<(), &'static str> {
-        // Nobody else has it yet, so this is no copy.
+        // This is the only reference, so nothing is copied.
         let allocation = Arc::make_mut(&mut stored);
-        let Some((key, record)) = &mut self.job else { return Err("an allocation stands behind no job") };
+        let Some((key, record)) = &mut self.job else { return Err("allocation record before any job record") };
         if allocation.namespace != key.namespace || allocation.job_id != key.id {
-            return Err("an allocation stands behind another job");
+            return Err("allocation record after another job's record");
         }
         let at = |number: u64| usize::try_from(number).ok().and_then(|number| number.checked_sub(1));
         let (resources, holds) = at(resources)
@@ -304,34 +306,36 @@ impl Builder {
         Ok(())
     }
 
-    /// The indexes that have the allocations of a job side by side.
+    /// Builds the indexes in which a job's allocations are adjacent.
     fn index_job(&mut self, number: u64) {
         let (state, all) = (&mut self.state, &mut self.of_job);
         all.sort_unstable_by_key(|allocation| allocation.id);
-        state.allocations_by_job.extend(filling(all).map(|allocation| (number, allocation.id)));
+        state.allocations_by_job.extend(dense_insert_order(all).map(|allocation| (number, allocation.id)));
         all.sort_unstable_by_key(|allocation| (allocation.eval_id, allocation.id));
-        state.allocations_by_evaluation.extend(filling(all).map(|allocation| (allocation.eval_id, allocation.id)));
+        state
+            .allocations_by_evaluation
+            .extend(dense_insert_order(all).map(|allocation| (allocation.eval_id, allocation.id)));
         all.retain(|allocation| allocation.deployment_id.is_some());
         all.sort_unstable_by_key(|allocation| (allocation.deployment_id, allocation.id));
         state
             .allocations_by_deployment
-            .extend(filling(all).map(|allocation| (allocation.deployment_id, allocation.id)));
+            .extend(dense_insert_order(all).map(|allocation| (allocation.deployment_id, allocation.id)));
         all.clear();
     }
 
-    /// The table of allocations and what lies on the nodes.
+    /// Builds the allocation table, the index by node and the nodes' usage.
     fn index_all(&mut self) -> Result<(), &'static str> {
         let (mut all, mut on_nodes) = (std::mem::take(&mut self.all), std::mem::take(&mut self.on_nodes));
         all.sort_unstable_by_key(|(id, _)| *id);
         if all.windows(2).any(|pair| pair[0].0 == pair[1].0) {
-            return Err("an allocation stands there twice");
+            return Err("duplicate allocation");
         }
-        self.state.allocations.extend(filling(&all).cloned());
+        self.state.allocations.extend(dense_insert_order(&all).cloned());
         drop(all);
         on_nodes.sort_unstable_by_key(|(node, id, _)| (*node, *id));
         for on_node in on_nodes.chunk_by(|one, next| one.0 == next.0) {
             let Some((node, ..)) = on_node.first() else { continue };
-            self.state.put_on_node(*node, filling(on_node).map(|(_, id, _)| *id));
+            self.state.put_on_node(*node, dense_insert_order(on_node).map(|(_, id, _)| *id));
             let Some(record) = self.state.nodes.get_mut(node) else { continue };
             let usage = &mut Arc::make_mut(record).usage;
             on_node.iter().filter_map(|(_, _, holds)| holds.as_ref()).for_each(|holds| usage.add(holds));
@@ -347,7 +351,7 @@ impl Builder {
         let number = record.number;
         self.state.evaluations_by_job.insert((number, evaluation.id));
         if self.state.evaluations.insert(evaluation.id, Arc::new(evaluation)).is_some() {
-            return Err("an evaluation stands there twice");
+            return Err("duplicate evaluation");
         }
         Ok(())
     }
@@ -359,20 +363,20 @@ impl Builder {
         let number = record.number;
         self.state.deployments_by_job.insert((number, deployment.create_index, deployment.id));
         if self.state.deployments.insert(deployment.id, Arc::new(deployment)).is_some() {
-            return Err("a deployment stands there twice");
+            return Err("duplicate deployment");
         }
         Ok(())
     }
 
     fn record(&mut self, namespace: &str, id: &str) -> Result<&mut JobRecord, &'static str> {
-        let record = self.state.jobs.get_mut(&Pair(namespace, id)).ok_or("the job that is referred to is missing")?;
+        let record = self.state.jobs.get_mut(&Pair(namespace, id)).ok_or("a referenced job is missing")?;
         Ok(Arc::make_mut(record))
     }
 
     fn finish(mut self) -> Result<State, &'static str> {
         self.index_all()?;
         if self.state.jobs.values().any(|record| record.number >= self.state.next_number) {
-            return Err("a job has a number that was not given out");
+            return Err("a job has an unassigned record number");
         }
         Ok(self.state)
     }

@@ -1,4 +1,4 @@
-//! What frames hold, taken apart. That is most of the work of reading a state, so other threads do it while more is read.
+//! Decodes frames. This is most of the work of reading a snapshot, so other threads do it while reading continues.
 
 use std::sync::Arc;
 
@@ -16,10 +16,10 @@ use crate::table::host_volumes::StoredHostVolume;
 use crate::table::kv::StoredKv;
 use crate::table::variables::StoredVariable;
 
-/// About how many bytes a thread takes apart at a time.
+/// The approximate number of bytes that a thread decodes at a time.
 const BATCH: usize = 2 << 20;
 
-/// What one of the frames behind the first holds.
+/// The decoded content of a frame other than the header.
 pub(crate) enum Value {
     Namespace(Namespace),
     NodePool(NodePool),
@@ -28,7 +28,7 @@ pub(crate) enum Value {
     Job(StoredJob),
     Resources(AllocatedResources),
     Metrics(AllocationMetric),
-    /// With the numbers of its resources and metrics among its job's, and whether it is released.
+    /// An allocation, the numbers of its shared resources and metrics within its job, and whether it is released.
     Allocation(Arc<Allocation>, u64, u64, bool),
     Evaluation(Evaluation),
     Deployment(Deployment),
@@ -48,18 +48,18 @@ pub(crate) enum Value {
     End(End),
 }
 
-/// Frames in a row, as they were read.
+/// Consecutive undecoded frames.
 pub(crate) struct Batch {
     bytes: Vec<u8>,
-    /// Number, type, and where the value ends.
+    /// Each frame's number, type and end offset.
     frames: Vec<(u64, Kind, usize)>,
 }
 
 impl Batch {
-    /// Reads until there is enough for a thread, or to the last frame.
+    /// Reads one batch, or up to the last frame.
     pub(crate) fn read(reader: &mut Reader<'_>) -> Result<Self, SnapshotError> {
         let mut batch = Self { bytes: Vec::new(), frames: Vec::new() };
-        // A frame may say nothing, and takes room all the same.
+        // Count a fixed cost per frame, because even an empty frame uses memory.
         while batch.bytes.len() + batch.frames.len() * size_of::<(u64, Value)>() < BATCH && !batch.is_last() {
             let kind = reader.next(&mut batch.bytes)?;
             batch.frames.push((reader.count(), kind, batch.bytes.len()));
@@ -73,7 +73,7 @@ impl Batch {
 
     /// The values with the numbers of their frames.
     pub(crate) fn values(&self) -> Result<Vec<(u64, Value)>, SnapshotError> {
-        let (mut start, mut texts) = (0, Texts::default());
+        let (mut start, mut texts) = (0, Interner::default());
         let values = self.frames.iter().map(|(frame, kind, end)| {
             let bytes = self.bytes.get(start..*end).unwrap_or_default();
             start = *end;
@@ -83,7 +83,7 @@ impl Batch {
     }
 }
 
-fn value(frame: u64, kind: Kind, bytes: &[u8], texts: &mut Texts) -> Result<Value, SnapshotError> {
+fn value(frame: u64, kind: Kind, bytes: &[u8], texts: &mut Interner) -> Result<Value, SnapshotError> {
     Ok(match kind {
         Kind::Header => return Err(SnapshotError::Inconsistent { frame, reason: "there is a second header" }),
         Kind::Namespace => Value::Namespace(decode(frame, bytes)?),
@@ -117,13 +117,13 @@ fn value(frame: u64, kind: Kind, bytes: &[u8], texts: &mut Texts) -> Result<Valu
     })
 }
 
-/// Texts that many allocations have.
+/// Interns strings that many allocations share.
 #[derive(Default)]
-struct Texts(Vec<Text>);
+struct Interner(Vec<Text>);
 
-impl Texts {
-    /// More are not looked through for each allocation.
-    const MOST: usize = 64;
+impl Interner {
+    /// Bounds the linear search that each allocation performs.
+    const MAX_INTERNED: usize = 64;
 
     fn share(&mut self, allocation: &mut Allocation) {
         for text in [
@@ -145,7 +145,7 @@ impl Texts {
         if let Some(known) = self.0.iter().find(|known| *known == text) {
             return known.clone();
         }
-        if self.0.len() < Self::MOST {
+        if self.0.len() < Self::MAX_INTERNED {
             self.0.push(text.clone());
         }
         text.clone()

@@ -1,4 +1,4 @@
-//! Writes a state, frame by frame.
+//! Writes a snapshot frame by frame.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -14,17 +14,17 @@ use crate::table::jobs::JobRecord;
 use crate::table::services::ServiceTable;
 use crate::watch::Table;
 
-/// Writes the whole state. The state is a snapshot already: writers go on meanwhile.
+/// Writes the whole state. A `State` is immutable, so this does not block writers.
 pub fn write(state: &State, mut out: impl Write) -> Result<(), SnapshotError> {
     write_to(state, &mut out)
 }
 
-/// Once in the program, not for each kind of writer: the encoding of all nouns is in here.
+/// Not generic, so that the encoders of all types are compiled only once.
 fn write_to(state: &State, out: &mut dyn Write) -> Result<(), SnapshotError> {
     // No `..` here: a field that is added to the state does not compile until it is written or named as derived.
     let State {
         index,
-        ahead,
+        index_offset,
         table_indexes,
         next_number,
         jobs,
@@ -67,13 +67,14 @@ fn write_to(state: &State, out: &mut dyn Write) -> Result<(), SnapshotError> {
         csi_volumes_by_node: _,
         host_volumes_by_name: _,
     } = state;
-    // The tables of later sets are named once they are used, so a snapshot of the first set is what release 0.1 writes.
+    // Tables of later command sets are listed only once they are used, so a snapshot of the first set matches what
+    // release 0.1 writes.
     let tables = Table::ALL.into_iter().zip(*table_indexes);
     let tables = tables.filter(|(table, index)| (*table as usize) < Table::FIRST_SET || *index > 0);
     let header = Header {
         kind: KIND.into(),
         index: *index,
-        ahead: *ahead,
+        index_offset: *index_offset,
         table_indexes: tables.map(|(table, index)| (table.name().into(), index)).collect(),
         next_number: *next_number,
         scheduler_configuration: (**scheduler_configuration).clone(),

@@ -52,7 +52,7 @@ impl State {
     pub const fn acl_bootstrap_index(&self) -> u64 {
         self.acl.bootstrap_index
     }
-    /// A policy.
+    /// Looks up a policy by name.
     pub fn acl_policy(&self, name: &str) -> Option<&Arc<AclPolicy>> {
         self.acl.policies.get(name)
     }

@@ -24,14 +24,14 @@ impl State {
     pub fn allocation_count(&self) -> usize {
         self.allocations.len()
     }
-    /// The allocations whose id begins with hexadecimal digits, by id.
+    /// The allocations whose ID starts with a hexadecimal prefix, by ID.
     pub fn allocations_by_prefix(&self, prefix: &str) -> impl DoubleEndedIterator<Item = &Arc<Allocation>> {
         id_range(prefix)
             .into_iter()
             .flat_map(|(low, high)| self.allocations.range(AllocationId(low)..=AllocationId(high)))
             .map(|(_, allocation)| allocation)
     }
-    /// The allocations of a job by id, also of an earlier job of that name.
+    /// The allocations of a job by ID, including those of an earlier job with the same name.
     pub fn allocations_by_job(&self, namespace: &str, id: &str) -> impl DoubleEndedIterator<Item = &Arc<Allocation>> {
         self.record(namespace, id)
             .into_iter()
@@ -52,7 +52,7 @@ impl State {
             }
         }
     }
-    /// Takes one out of the index by node.
+    /// Removes an allocation from the index by node.
     pub(crate) fn take_from_node(&mut self, node: NodeId, id: AllocationId) {
         let Some(there) = self.allocations_by_node.get_mut(&node) else { return };
         there.remove(&id);
@@ -72,8 +72,8 @@ impl State {
             .range((id, LOWEST)..=(id, HIGHEST))
             .filter_map(|(_, id)| self.allocations.get(id))
     }
-    /// Whether an allocation holds its resources on its node: the client is not done with it, and its room was not
-    /// given to a successor.
+    /// Whether an allocation holds resources on its node: its client status is not terminal, and they were not released
+    /// to a successor.
     pub fn holds_resources(&self, allocation: &Allocation) -> bool {
         !allocation.client_status.is_terminal() && !self.released.contains(&allocation.id)
     }

@@ -21,7 +21,7 @@ pub(crate) fn is_dispatchable(job: &Job) -> bool {
     job.parameterized_job.is_some() && !job.dispatched
 }
 
-/// Whether the clock launches a job.
+/// Whether a job has an active periodic schedule.
 pub(crate) fn is_scheduled(job: &Job) -> bool {
     job.periodic.as_ref().is_some_and(|periodic| periodic.enabled) && !job.stop && !is_dispatchable(job)
 }
@@ -55,13 +55,13 @@ impl State {
             .filter(|_| found.namespace == *namespace && found.id == *parent && *found_token == *token)
     }
 
-    /// The time after which the next launch of a job is due: its last planned launch, or the start of its schedule. `None` if the
-    /// clock does not launch the job.
+    /// The time after which a job's next launch is due: its last planned launch, or the start of its schedule. `None`
+    /// if it has no active schedule.
     pub fn last_launch(&self, namespace: &str, id: &str) -> Option<Time> {
         scheduled(self.record(namespace, id)?).map(|(_, time)| time)
     }
 
-    /// All jobs that the clock launches, each with its [`Self::last_launch`]. This visits every job.
+    /// All jobs with an active schedule, each with its [`Self::last_launch`]. This visits every job.
     pub fn periodic_jobs(&self) -> impl Iterator<Item = (&Arc<Job>, Time)> {
         self.jobs.values().filter_map(|record| scheduled(record))
     }

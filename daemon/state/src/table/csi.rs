@@ -17,7 +17,7 @@ noun! {
         /// The specification, without secrets and without anything that is computed.
         pub volume: CSIVolume = "Volume",
         pub secrets: Option<Sealed> = "Secrets",
-        /// Its plugin was asked to delete it, so it takes no claim.
+        /// Its plugin is deleting it, so it accepts no claim.
         pub deleting: bool = "Deleting",
         /// The oldest comes first.
         pub claims: Vec<StoredClaim> = "Claims",
@@ -64,7 +64,8 @@ impl State {
         self.csi_volumes.insert(key, Arc::new(stored));
     }
 
-    /// Whether a specification may be registered. What the plugin derived from a volume's first one cannot change.
+    /// Checks that a specification may be registered. Fields that the plugin derived from the first specification
+    /// cannot change.
     pub fn check_csi_volume(&self, new: &CSIVolume) -> Result<(), Refused> {
         let id = &new.id;
         let refuse = |text: String| Err(Refused::State(text.into()));

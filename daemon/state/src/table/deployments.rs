@@ -39,7 +39,7 @@ impl State {
             .map(|_| 1)
             .sum()
     }
-    /// The deployments whose id begins with hexadecimal digits, by id.
+    /// The deployments whose ID starts with a hexadecimal prefix, by ID.
     pub fn deployments_by_prefix(&self, prefix: &str) -> impl DoubleEndedIterator<Item = &Arc<Deployment>> {
         id_range(prefix)
             .into_iter()

@@ -28,7 +28,7 @@ impl State {
             .flat_map(move |record| self.evaluations_by_job.range(bounds(record.number)))
             .filter_map(|(_, id)| self.evaluations.get(id))
     }
-    /// The evaluations whose id begins with hexadecimal digits, by id.
+    /// The evaluations whose ID starts with a hexadecimal prefix, by ID.
     pub fn evaluations_by_prefix(&self, prefix: &str) -> impl DoubleEndedIterator<Item = &Arc<Evaluation>> {
         id_range(prefix)
             .into_iter()

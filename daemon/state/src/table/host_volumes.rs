@@ -16,7 +16,7 @@ noun! {
     pub struct StoredHostVolume {
         /// Without its state and its allocations, which are computed.
         pub volume: HostVolume = "Volume",
-        /// Its plugin was asked to delete it, so nothing is placed on it.
+        /// Its plugin is deleting it, so nothing is placed on it.
         pub deleting: bool = "Deleting",
     }
 }

@@ -1,6 +1,7 @@
-//! Jobs: one record per name, with versions, summary, submissions, scaling events and the counts that make its status.
+//! Jobs: one record per job ID, with versions, summary, submissions, scaling events and the counts that determine its
+//! status.
 //!
-//! A record outlives its job while allocations, evaluations or deployments of that name are there.
+//! A record outlives its job while allocations, evaluations or deployments refer to it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,32 +11,32 @@ use nomadd_model::{Allocation, Job, JobSubmission, JobSummary, ScalingEvent, Tex
 use crate::key::{JobKey, Pair};
 use crate::state::State;
 
-/// What is kept under the name of a job.
+/// Everything stored under one job ID.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct JobRecord {
-    /// What indexes call it.
+    /// The number by which secondary indexes refer to the record.
     pub(crate) number: u64,
     pub(crate) job: Option<Arc<Job>>,
     /// Tracked and tagged versions, newest first; the first is `job`.
     pub(crate) versions: Vec<Arc<Job>>,
-    /// By create index and version: how many allocations refer to it, and its text once it is no longer tracked.
+    /// The versions that allocations refer to, by create index and version.
     pub(crate) pins: BTreeMap<(u64, u64), Pin>,
     pub(crate) summary: Option<Arc<JobSummary>>,
     pub(crate) submissions: BTreeMap<u64, Arc<JobSubmission>>,
     pub(crate) scaling: BTreeMap<Text, Arc<Vec<ScalingEvent>>>,
     pub(crate) allocations: u32,
-    /// Neither stopped by servers nor done by the client's word.
+    /// The number of non-terminal allocations.
     pub(crate) live_allocations: u32,
     pub(crate) evaluations: u32,
     pub(crate) live_evaluations: u32,
     pub(crate) blocked_evaluations: u32,
     pub(crate) deployments: u32,
     pub(crate) active_deployments: u32,
-    /// Since the job was created it had an evaluation or allocation, perhaps deleted by now.
+    /// Whether the job has ever had an evaluation or allocation, even one that was since deleted.
     pub(crate) has_history: bool,
-    /// How many versions are kept; 0: the usual number.
+    /// The number of versions to retain; 0 means the default.
     pub(crate) tracked_versions: u64,
-    /// When a plan last changed its allocations; a plan that has not seen that is stale.
+    /// The index of the last plan that changed its allocations. A plan from an earlier snapshot is stale.
     pub(crate) last_plan_index: u64,
     /// The last planned time of a periodic job that was launched or skipped, or the start of its schedule.
     pub(crate) last_launch: Time,
@@ -82,7 +83,7 @@ impl State {
     pub fn jobs_in(&self, namespace: &str) -> impl Iterator<Item = &Arc<Job>> {
         self.jobs_by_prefix(namespace, "")
     }
-    /// The jobs of a namespace whose id begins with a text, by id.
+    /// The jobs of a namespace whose ID starts with a prefix, by ID.
     pub fn jobs_by_prefix(&self, namespace: &str, prefix: &str) -> impl Iterator<Item = &Arc<Job>> {
         self.records_from(namespace, prefix)
             .take_while(move |(key, _)| key.namespace == *namespace && key.id.starts_with(prefix))
@@ -106,7 +107,7 @@ impl State {
             record.pins.iter().rev().find(|((_, pinned), _)| *pinned == version).and_then(|(_, pin)| pin.job.as_ref())
         })
     }
-    /// The job as an allocation was made from it.
+    /// The job version that an allocation runs.
     pub fn job_of(&self, allocation: &Allocation) -> Option<&Arc<Job>> {
         self.record(&allocation.namespace, &allocation.job_id)?
             .version_of(allocation.job_create_index, allocation.job_version)
@@ -119,7 +120,7 @@ impl State {
     pub fn job_summary(&self, namespace: &str, id: &str) -> Option<&Arc<JobSummary>> {
         self.record(namespace, id)?.summary.as_ref()
     }
-    /// The job file of a version as it was sent.
+    /// The submitted source of a job version.
     pub fn job_submission(&self, namespace: &str, id: &str, version: u64) -> Option<&Arc<JobSubmission>> {
         self.record(namespace, id)?.submissions.get(&version)
     }

@@ -1,4 +1,4 @@
-//! Nodes: what they are, what they have, what is held of it, and the secret that they prove themselves with.
+//! Nodes, with their capacity, usage and secret ID.
 
 use std::sync::Arc;
 
@@ -10,18 +10,19 @@ use super::id_range;
 use crate::state::State;
 use crate::usage::{Capacity, NodeUsage};
 
-/// What is kept of a node. A change makes a new record, so that who keeps one sees by its address whether it still holds.
+/// The stored record of a node. Every change creates a new record, so pointer equality shows whether a cached one is
+/// current.
 #[derive(Clone, Debug, Default)]
 pub struct NodeRecord {
     pub(crate) node: Arc<Node>,
     pub(crate) capacity: Arc<Capacity>,
     pub(crate) usage: NodeUsage,
     pub(crate) secret: SecretId,
-    /// The index of the last change that matters to whether something fits.
+    /// The index of the last change that affects whether an allocation fits.
     pub(crate) generation: u64,
 }
 
-/// The same record is equal without a look into it: tables are compared with earlier ones often.
+/// Compares pointers first, because tables are often diffed against earlier ones.
 impl PartialEq for NodeRecord {
     fn eq(&self, other: &Self) -> bool {
         if std::ptr::eq(self, other) {
@@ -36,16 +37,16 @@ impl PartialEq for NodeRecord {
     }
 }
 
-/// The nodes of a state at one time, kept to ask later what has changed (`State::node_changes`).
+/// A snapshot of the node table, for `State::node_changes`.
 #[derive(Clone, Debug, Default)]
 pub struct NodeTable(OrdMap<NodeId, Arc<NodeRecord>>);
 
 /// How a node differs from an earlier state.
 #[derive(Clone, Copy, Debug)]
 pub enum NodeChange<'a> {
-    /// It was there, and is otherwise now.
+    /// It was modified.
     Changed(&'a Arc<NodeRecord>),
-    /// It came or went.
+    /// It was added or removed.
     Other,
 }
 
@@ -54,7 +55,7 @@ impl NodeRecord {
     pub fn node(&self) -> &Arc<Node> {
         &self.node
     }
-    /// What allocations hold on it.
+    /// The resources that allocations hold on it.
     pub fn usage(&self) -> &NodeUsage {
         &self.usage
     }
@@ -73,14 +74,14 @@ impl State {
     pub fn node_table(&self) -> NodeTable {
         NodeTable(self.nodes.clone())
     }
-    /// What differs from an earlier time, by id. Costs about as much as there are changes, not nodes.
+    /// The changes since an earlier snapshot, by ID. The cost is proportional to the number of changes, not of nodes.
     pub fn node_changes<'a>(&'a self, since: &'a NodeTable) -> impl Iterator<Item = NodeChange<'a>> {
         since.0.diff(&self.nodes).map(|difference| match difference {
             DiffItem::Update { new: (_, record), .. } => NodeChange::Changed(record),
             DiffItem::Add(..) | DiffItem::Remove(..) => NodeChange::Other,
         })
     }
-    /// What is kept of all nodes, by id.
+    /// All node records by ID.
     pub fn node_records(&self) -> impl DoubleEndedIterator<Item = &Arc<NodeRecord>> {
         self.nodes.values()
     }
@@ -88,30 +89,30 @@ impl State {
     pub fn node_count(&self) -> usize {
         self.nodes.len()
     }
-    /// The nodes whose id begins with hexadecimal digits, by id.
+    /// The nodes whose ID starts with a hexadecimal prefix, by ID.
     pub fn nodes_by_prefix(&self, prefix: &str) -> impl DoubleEndedIterator<Item = &Arc<Node>> {
         id_range(prefix)
             .into_iter()
             .flat_map(|(low, high)| self.nodes.range(NodeId(low)..=NodeId(high)))
             .map(|(_, record)| &record.node)
     }
-    /// What allocations hold on a node.
+    /// The resources that allocations hold on a node.
     pub fn node_usage(&self, id: NodeId) -> Option<&NodeUsage> {
         self.nodes.get(&id).map(|record| &record.usage)
     }
-    /// What a node has for allocations.
+    /// The resources of a node that are available to allocations.
     pub fn node_capacity(&self, id: NodeId) -> Option<&Arc<Capacity>> {
         self.nodes.get(&id).map(|record| &record.capacity)
     }
-    /// A number that changes whenever something changes that matters to whether an allocation fits on a node.
+    /// A counter that changes with anything that affects whether an allocation fits on a node.
     pub fn node_generation(&self, id: NodeId) -> Option<u64> {
         self.nodes.get(&id).map(|record| record.generation)
     }
-    /// The number of a node's newest batch of what became of its allocations; 0 before the first numbered one.
+    /// The sequence number of a node's newest batch of allocation updates, or 0 before the first numbered one.
     pub fn reported(&self, id: NodeId) -> u64 {
         self.reports.get(&id).copied().unwrap_or(0)
     }
-    /// What a node proves itself with.
+    /// A node's secret ID.
     pub fn node_secret(&self, id: NodeId) -> Option<SecretId> {
         self.nodes.get(&id).map(|record| record.secret)
     }

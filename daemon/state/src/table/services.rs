@@ -95,7 +95,7 @@ impl ServiceRow {
 pub(crate) struct ServiceTable {
     /// Every name that has instances, with the index of its last change.
     pub(crate) names: OrdMap<Arc<ServiceKey>, u64>,
-    /// The index at which a name last lost its last instance. It stands for all names without instances.
+    /// The index at which a name last lost its last instance. It is the index of every name without instances.
     pub(crate) removed_index: u64,
     /// The rows of each allocation, by service and ID. No client can therefore replace another allocation's instance.
     pub(crate) by_allocation: OrdMap<AllocationId, Arc<[Arc<ServiceRow>]>>,

@@ -1,4 +1,4 @@
-//! What is set cluster-wide: scheduler configuration, namespaces, node pools, root keys, the cluster's name.
+//! Cluster-wide settings: scheduler configuration, namespaces, node pools, root keys and the cluster ID.
 
 use std::sync::Arc;
 
@@ -11,12 +11,12 @@ use crate::command::CommandSet;
 use crate::root_key::RootKey;
 use crate::state::State;
 
-/// The namespace that is always there.
+/// The built-in namespace.
 pub(crate) const DEFAULT_NAMESPACE: &str = "default";
-/// The node pools that are always there; the second has every node.
+/// The built-in node pools. The second contains every node.
 pub(crate) const BUILT_IN_POOLS: [(&str, &str); 2] =
     [("default", "Default node pool."), ("all", "Node pool with all nodes in the cluster.")];
-/// How long the identities of a pool's nodes count, unless the pool says otherwise: Nomad's 24 h.
+/// The default lifetime of node identities in a pool: 24 hours, as in Nomad.
 pub(crate) const NODE_IDENTITY_TTL: Duration = Duration::from_secs(24 * 3600);
 
 impl State {
@@ -47,15 +47,15 @@ impl State {
         });
     }
 
-    /// How schedulers work.
+    /// The scheduler configuration.
     pub fn scheduler_configuration(&self) -> &SchedulerConfiguration {
         &self.scheduler_configuration
     }
-    /// How servers take care of each other, once the first leader has said so.
+    /// The autopilot configuration, once the first leader has written it.
     pub fn autopilot_configuration(&self) -> Option<&AutopilotConfiguration> {
         self.autopilot_configuration.as_deref()
     }
-    /// Whether tasks in a node pool may use more memory than they reserve: as the pool says, or else the cluster.
+    /// Whether memory oversubscription is enabled in a node pool. The pool's setting overrides the cluster's.
     pub fn memory_oversubscription(&self, pool: &str) -> bool {
         let of_pool = self.node_pool(pool).and_then(|pool| pool.scheduler_configuration.as_ref());
         of_pool
@@ -86,11 +86,11 @@ impl State {
     pub fn root_key(&self, id: KeyId) -> Option<&Arc<RootKey>> {
         self.root_keys.get(&id)
     }
-    /// The name of the cluster, once it has one.
+    /// The cluster ID, once it is set.
     pub fn cluster_id(&self) -> Option<&Text> {
         self.cluster.as_ref().map(|cluster| &cluster.id)
     }
-    /// When the cluster got its name; zero before.
+    /// When the cluster ID was set, or zero before that.
     pub fn founded(&self) -> Time {
         Time(self.cluster.as_ref().map_or(0, |cluster| cluster.create_time))
     }
@@ -105,7 +105,7 @@ impl State {
         let is_older = (1..self.second_set_index).contains(&job.job_modify_index);
         self.command_set >= CommandSet::SECOND && !is_older
     }
-    /// The note of the last rehearsal of an upgrade.
+    /// The note of the last `Rehearsal` command.
     pub const fn rehearsal(&self) -> &Text {
         &self.rehearsal
     }

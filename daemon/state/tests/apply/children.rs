@@ -72,7 +72,7 @@ fn a_planned_time_launches_once_even_after_its_child_is_gone() {
 }
 
 #[test]
-fn prohibit_overlap_skips_a_time_for_good_but_not_a_forced_launch() {
+fn prohibit_overlap_skips_a_time_permanently_but_not_a_forced_launch() {
     let mut cluster = Cluster::new();
     cluster.register_with(|job| periodic(job, true));
     child(&mut cluster, launch("j", 1, false));

@@ -1,4 +1,4 @@
-//! Dynamic host volumes: their state, the plans that they refuse, and sticky claims.
+//! Dynamic host volumes: their state, plan rejection, and sticky claims.
 
 use nomadd_model::spec::VolumeRequest;
 

@@ -135,7 +135,7 @@ fn a_job_is_counted_where_its_newest_version_belongs() {
 }
 
 #[test]
-fn a_job_is_deleted_when_it_is_over_and_not_because_nothing_of_it_runs() {
+fn a_job_is_deleted_when_finished_and_not_merely_when_idle() {
     for (kind, stopped, goes) in
         [(JobType::Service, false, false), (JobType::Service, true, true), (JobType::Batch, false, true)]
     {
@@ -187,7 +187,7 @@ fn nothing_is_queued_of_a_group_that_the_job_no_longer_has() {
 }
 
 #[test]
-fn what_goes_on_under_a_new_job_of_the_same_name_is_counted_there() {
+fn an_allocation_adopted_by_a_new_job_is_counted_in_its_summary() {
     let mut cluster = Cluster::new();
     cluster.register(1);
     cluster.place(&[(1, 10)]);

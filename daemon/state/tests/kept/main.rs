@@ -1,5 +1,5 @@
-//! What each release wrote to its log and its snapshots is read by this one, field by field. `commands.json` says what the
-//! commands are: one of each kind, with every part that a command can have. New ones are added at its end.
+//! Checks that this release reads the log entries and snapshots of every earlier release, field by field.
+//! `commands.json` has one sample of each command, with every field set. Append new samples to it.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot read what is kept has failed")]
 
@@ -9,11 +9,11 @@ use nomadd_kept::Kept;
 use nomadd_model::Time;
 use nomadd_state::{Command, CommandSetRaise, State, snapshot};
 
-/// So many commands there were when the first snapshots were kept.
+/// The number of commands when the first snapshot fixtures were written.
 const FIRST: usize = 33;
 /// The number of commands that release 0.1 had.
 const RELEASE_0_1: usize = 35;
-/// The number of commands when the snapshot with services, variables and volumes was kept.
+/// The number of commands when the snapshot fixture with services, variables and volumes was written.
 const WITH_VOLUMES: usize = 56;
 
 fn commands() -> Vec<Command> {
@@ -24,8 +24,8 @@ fn kept() -> Kept {
     Kept::of(env!("CARGO_MANIFEST_DIR"), env!("CARGO_PKG_VERSION"))
 }
 
-/// The state after a small history that places allocations, then these commands twice, so that whatever needs another thing first
-/// finds it.
+/// The state after a short history that places allocations, followed by these commands twice, so that every command
+/// finds the objects that it needs.
 fn state(commands: &[Command]) -> State {
     continued(State::new(), commands)
 }
@@ -39,7 +39,7 @@ fn state_of_0_1(commands: &[Command]) -> State {
 
 fn continued(mut state: State, commands: &[Command]) -> State {
     let begun: Vec<Command> = serde_json::from_str(include_str!("history.json")).unwrap();
-    // What takes away again would leave nothing to look at.
+    // Skip deletions, which would leave nothing to compare.
     let stays = |command: &&Command| {
         let name = serde_json::to_value(command).unwrap();
         let name = name.as_object().map_or_else(String::new, |map| map.keys().next().unwrap().clone());
@@ -53,11 +53,11 @@ fn continued(mut state: State, commands: &[Command]) -> State {
 }
 
 #[test]
-fn what_every_release_wrote_is_read_as_it_was_meant() {
+fn the_fixtures_of_every_release_are_read_correctly() {
     let (mut kept, commands) = (kept(), commands());
     let read = |bytes: &[u8]| {
         let command = Command::decode(bytes).unwrap();
-        // A field whose name is no longer known is passed over in silence: here it would be missing afterwards.
+        // Decoding silently ignores a field whose name has changed, but it would then be missing here.
         assert_eq!(command.encode().unwrap(), bytes, "{command:?}");
         command
     };
@@ -84,7 +84,7 @@ fn what_every_release_wrote_is_read_as_it_was_meant() {
 
 #[test]
 fn every_command_is_among_the_samples() {
-    // serde names all variants when it meets one that is not there.
+    // serde lists all variants in its error for an unknown one.
     let error = serde_json::from_str::<Command>("\"?\"").unwrap_err().to_string();
     let known: BTreeSet<String> = error.split('`').skip(3).step_by(2).map(str::to_owned).collect();
     let name = |command: &Command| match serde_json::to_value(command).unwrap() {
