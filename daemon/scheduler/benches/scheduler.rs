@@ -1,6 +1,6 @@
-//! How fast the scheduler is alone, and how good: `cargo bench -p nomadd-scheduler`.
+//! Scheduler speed and placement quality: `cargo bench -p nomadd-scheduler`.
 //!
-//! Prints one JSON object per line with name, unit, better, samples, value, goal. No timing decides a test.
+//! Prints one JSON object per line, with name, unit, better, samples, value and goal. No test depends on these timings.
 #![expect(clippy::unwrap_used, reason = "a measurement that cannot go on ends")]
 
 use std::collections::BTreeMap;
@@ -62,7 +62,7 @@ fn growth() {
             };
             let (once, twice) = (nanos(COUNT), nanos(2 * COUNT));
             let cost = median(&once) / COUNT as f64;
-            // What an evaluation pays once for looking at the fleet is not in this.
+            // The difference excludes the fixed cost of scanning the fleet.
             let of_one = (median(&twice) - median(&once)) / COUNT as f64;
             if nodes == 500 {
                 (base, base_of_one) = (cost, of_one);
@@ -108,7 +108,7 @@ fn shape(at: usize, node: &mut Node) {
     let size = [1, 2, 2, 4][at % 4];
     node.node_resources.cpu.cpu_shares = 8_000 * size;
     node.node_resources.memory.memory_mb = 16_384 * size;
-    // What others use already, as if reserved.
+    // Model existing usage as reserved resources.
     let used = (at as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40;
     node.reserved_resources.cpu.cpu_shares = used % 4_000;
     node.reserved_resources.memory.memory_mb = (used >> 4) % 8_192;
@@ -140,7 +140,7 @@ fn wanted(id: &str, with: bool, count: i64) -> Job {
     job
 }
 
-/// Placements per second of evaluations one after the other, each of another job, their plans committed in between.
+/// Placements per second over consecutive evaluations of different jobs, with each plan committed in between.
 fn rates(nodes: usize, with: bool, count: i64) -> Vec<f64> {
     let mut world = fleet(nodes);
     let mut rates = Vec::new();
@@ -149,7 +149,7 @@ fn rates(nodes: usize, with: bool, count: i64) -> Vec<f64> {
         world.register(wanted(&id, with, count));
         let evaluation = world.evaluation(&id, Trigger::JobRegister);
         let start = cpu_seconds();
-        let outcome = black_box(world.look(&evaluation));
+        let outcome = black_box(world.dry_run(&evaluation));
         let seconds = cpu_seconds() - start;
         let plan = outcome.plan.as_ref().map_or(0, |plan| plan.placements.iter().map(|b| b.placements.len()).sum());
         assert_eq!(plan as i64, count, "everything finds a place");
@@ -159,7 +159,7 @@ fn rates(nodes: usize, with: bool, count: i64) -> Vec<f64> {
             world.write(&outcome);
         }
     }
-    // The first pays for the fleet, which later evaluations keep.
+    // The first evaluation builds the fleet, which later ones reuse.
     rates.split_off(1)
 }
 
@@ -171,7 +171,7 @@ fn rates_cold(nodes: usize, with: bool) -> Vec<f64> {
             world.scheduler = Default::default();
             let evaluation = world.evaluation("cold", Trigger::JobRegister);
             let start = cpu_seconds();
-            black_box(world.look(&evaluation));
+            black_box(world.dry_run(&evaluation));
             COUNT as f64 / (cpu_seconds() - start)
         })
         .collect()
@@ -189,7 +189,7 @@ fn small_jobs() {
         let evaluations: Vec<_> = ids.iter().map(|id| world.evaluation(id, Trigger::JobRegister)).collect();
         let start = cpu_seconds();
         for evaluation in &evaluations {
-            black_box(world.look(evaluation));
+            black_box(world.dry_run(evaluation));
         }
         samples.push(evaluations.len() as f64 / (cpu_seconds() - start));
     }
@@ -203,7 +203,7 @@ fn small_jobs() {
     );
 }
 
-/// Replays plans against an exhaustive search by the formulas.
+/// Compares plans with an exhaustive search that uses the same formulas.
 fn quality(with: bool) {
     let mut world = fleet(5_000);
     let (mut chosen_sum, mut best_sum, mut worst_spread) = (0.0, 0.0, 0.0f64);
@@ -213,7 +213,7 @@ fn quality(with: bool) {
         let id = format!("quality-{round}");
         let job = world.register(wanted(&id, with, COUNT));
         let evaluation = world.evaluation(&id, Trigger::JobRegister);
-        let outcome = world.look(&evaluation);
+        let outcome = world.dry_run(&evaluation);
         let mut replay = Replay::new(&world, &job);
         let plan = outcome.plan.clone().unwrap();
         // Placements are numbered in the order in which they were made.
@@ -313,7 +313,7 @@ impl Replay {
         Some(scores.iter().sum::<f64>() / scores.len() as f64)
     }
 
-    /// The best score there was, and the one that was taken.
+    /// The best available score, and the score of the chosen node.
     fn place(&mut self, node: nomadd_model::NodeId) -> (f64, Option<f64>) {
         let best = self.rows.iter().filter_map(|row| self.score(row)).fold(f64::NEG_INFINITY, f64::max);
         let at = self.by_id[&node];

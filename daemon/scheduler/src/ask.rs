@@ -1,6 +1,7 @@
-//! What a task group asks of a node, parsed once per evaluation: rules, resources, ports, volumes, devices.
+//! A task group's requirements, parsed once per evaluation: constraints, resources, ports, volumes and devices.
 //!
-//! Pure data made from the job; `feasible` checks it against nodes, `rank` scores with it, `offer` fulfils it.
+//! This is plain data derived from the job. `feasible` checks it against nodes, `rank` scores nodes with it, and
+//! `offer` assigns the resources.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use nomadd_model::{
 
 use nomadd_state::{Footprint, State};
 
-use crate::constraint::Test;
+use crate::constraint::Predicate;
 use crate::rank::binpack::Amount;
 use crate::target::Target;
 
@@ -25,19 +26,19 @@ pub struct Rule {
     /// The right side.
     pub right: Target,
     /// The operator.
-    pub test: Test,
-    /// `left operator right`, as metrics name it.
+    pub test: Predicate,
+    /// `left operator right`, as placement metrics show it.
     pub text: String,
-    /// Whether nodes of one class may differ in it.
+    /// Whether the result can differ between nodes of one class.
     pub unique: bool,
 }
 
 impl Rule {
-    /// Parses the three parts.
+    /// Parses the attribute, operator and value.
     pub fn new(left: &str, operator: &str, right: &str) -> Self {
         let (left_target, right_target) = (Target::parse(left), Target::parse(right));
         Self {
-            test: Test::parse(operator, right_target.literal()).for_attribute(left),
+            test: Predicate::parse(operator, right_target.literal()).for_attribute(left),
             text: format!("{left} {operator} {right}"),
             unique: left_target.is_unique() || right_target.is_unique(),
             left: left_target,
@@ -56,7 +57,7 @@ impl Rule {
     }
 }
 
-/// Whose allocations a `distinct_*` constraint counts.
+/// The allocations that a `distinct_*` constraint counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Scope {
     /// All allocations of the job.
@@ -74,22 +75,22 @@ pub struct DistinctProperty {
     pub target: Target,
     /// How many allocations may share a value.
     pub allowed: u64,
-    /// Whose allocations count.
+    /// The allocations that count towards the limit.
     pub scope: Scope,
 }
 
-/// A spread block with what it wants of each value.
+/// A spread block with its target counts.
 #[derive(Debug, Clone)]
 pub struct SpreadAsk {
     /// The attribute.
     pub target: Target,
-    /// Its weight; 0 counts as 0.
+    /// The block's weight.
     pub weight: f64,
-    /// The wanted number of allocations by value, `*` for all others; empty: an even spread.
+    /// The target number of allocations per value, with `*` for all other values. Empty for an even spread.
     pub desired: BTreeMap<String, f64>,
 }
 
-/// What one group asks.
+/// The requirements of one group.
 #[derive(Debug)]
 pub struct Ask<'a> {
     /// The job.
@@ -98,7 +99,7 @@ pub struct Ask<'a> {
     pub group: &'a TaskGroup,
     /// CPU of the tasks without reserved cores, memory with secrets, and the shared disk.
     pub amount: Amount,
-    /// How many cores are wanted for this alone.
+    /// The number of cores to reserve exclusively.
     pub cores: usize,
     /// Drivers by name, sorted.
     pub drivers: Vec<&'a str>,
@@ -106,9 +107,9 @@ pub struct Ask<'a> {
     pub job_rules: Vec<Rule>,
     /// The constraints of the group and its tasks.
     pub group_rules: Vec<Rule>,
-    /// Which `distinct_hosts` is on, if any; the job's is the stricter.
+    /// The scope of `distinct_hosts`, if it is set. Job scope takes precedence because it is stricter.
     pub distinct_hosts: Option<Scope>,
-    /// All `distinct_property`.
+    /// The `distinct_property` constraints.
     pub distinct_properties: Vec<DistinctProperty>,
     /// Affinities with their weights.
     pub affinities: Vec<(Rule, f64)>,
@@ -118,7 +119,7 @@ pub struct Ask<'a> {
     pub spread_weights: f64,
     /// The first network of the group.
     pub network: Option<&'a NetworkResource>,
-    /// The first network of a task, which old jobs have.
+    /// The first network of each task that has one (a deprecated form).
     pub task_networks: Vec<(&'a Text, &'a NetworkResource)>,
     /// The host volumes that a node must already have.
     pub host_volumes: Vec<&'a VolumeRequest>,
@@ -128,9 +129,10 @@ pub struct Ask<'a> {
     pub features: Vec<Feature>,
     /// Devices by task.
     pub devices: Vec<(&'a Text, &'a RequestedDevice)>,
-    /// Whether metrics may count nodes by class for blocked evaluations.
+    /// Whether the group escapes the computed node class, so that a blocked evaluation cannot track eligibility by
+    /// class.
     pub escaped: bool,
-    /// Whether `memory_max` counts for anything.
+    /// Whether memory oversubscription is enabled, so that `memory_max` applies.
     pub oversubscription: bool,
     /// The resources of an allocation without ports, cores and devices.
     pub template: Arc<AllocatedResources>,
@@ -200,7 +202,7 @@ impl<'a> Ask<'a> {
         self.job_rules.iter().chain(&self.group_rules)
     }
 
-    /// Whether its allocations differ in the volumes that they need.
+    /// Whether each allocation needs its own volume.
     pub fn has_volume_per_allocation(&self) -> bool {
         self.group.volumes.values().any(VolumeRequest::is_per_allocation)
     }
@@ -221,7 +223,7 @@ impl<'a> Ask<'a> {
         let Constraint { l_target, r_target, operand } = constraint;
         self.escaped |= crate::target::escapes_class(l_target) || crate::target::escapes_class(r_target);
         match operand.as_str() {
-            // Each group of a system job runs once on every node, beside the others.
+            // Each group of a system job already runs once per node, alongside the other groups.
             "distinct_hosts" if self.job.kind.is_system() => {}
             "distinct_hosts" => {
                 if !matches!(r_target.as_str(), "false" | "0" | "f" | "F" | "FALSE" | "False") {
@@ -297,7 +299,7 @@ impl<'a> Ask<'a> {
         }
     }
 
-    /// Whether allocations of it differ in what they hold: ports, cores, devices.
+    /// Whether each allocation needs its own assignment of ports, cores or devices.
     pub fn is_individual(&self) -> bool {
         self.cores > 0 || !self.devices.is_empty() || !self.task_networks.is_empty() || self.network.is_some()
     }

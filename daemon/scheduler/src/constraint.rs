@@ -1,8 +1,7 @@
-//! Constraint operators: what `left operator right` means, and which right sides make no sense.
+//! Constraint operators: evaluation and validation of `left operator right`.
 //!
-//! A right side is parsed once (`Test::parse`) and then checked against many nodes. Where the values come from is
-//! `target`'s matter; `distinct_hosts` and `distinct_property` look at allocations and live in `feasible::distinct`.
-//! Called by feasibility, by affinities, and by admission (`validate`).
+//! The right side is parsed once (`Predicate::parse`) and then checked against many nodes. `target` resolves the values.
+//! `distinct_hosts` and `distinct_property` depend on allocations and are in `feasible::distinct`.
 
 use std::cmp::Ordering;
 
@@ -12,43 +11,43 @@ use crate::constraint::version::{Requirements, Version};
 
 pub mod version;
 
-/// Why a constraint cannot be meant as written.
+/// An invalid constraint.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConstraintError {
-    /// Nobody knows this operator.
+    /// The operator is unknown.
     #[error("unknown constraint operator {0:?}")]
     UnknownOperator(String),
     /// The operator is missing.
     #[error("missing constraint operand")]
     MissingOperator,
-    /// The operator compares with something, and nothing is given.
+    /// The operator needs a right side, and none is given.
     #[error("operator {0:?} requires an RTarget")]
     MissingRight(String),
-    /// The operator looks at an attribute, and none is given.
+    /// The operator needs an attribute, and none is given.
     #[error("no LTarget provided but is required by constraint")]
     MissingLeft,
-    /// The right side is no regular expression.
+    /// The right side is not a valid regular expression.
     #[error("regular expression failed to compile: {0}")]
     Regexp(String),
-    /// The right side is no list of version requirements.
+    /// The right side is not a list of version requirements.
     #[error("version constraint is invalid: {0}")]
     Version(#[from] version::VersionError),
-    /// `distinct_property` counts up to a number of at least 1.
+    /// The limit of `distinct_property` is not a number of at least 1.
     #[error("distinct_property must have an allowed count of 1 or greater: {0}")]
     DistinctCount(String),
-    /// `distinct_hosts` is a switch.
+    /// The value of `distinct_hosts` is not a boolean.
     #[error("distinct_hosts takes true or false, not {0:?}")]
     DistinctHosts(String),
 }
 
 /// An operator with its right side, parsed.
 #[derive(Debug, Clone)]
-pub enum Test {
-    /// Text equality.
+pub enum Predicate {
+    /// String equality.
     Equal,
-    /// Text inequality; a missing left side differs from everything but a missing right side.
+    /// String inequality. A missing side counts as the empty string.
     Different,
-    /// Integers, else floats, else bytes are compared.
+    /// Compares as integers if possible, then as floats, and otherwise as bytes.
     Order(Comparison),
     /// Version requirements; `None` when the right side is only known per node or does not parse.
     Version {
@@ -73,7 +72,7 @@ pub enum Test {
     Unknown,
 }
 
-/// The four orders.
+/// An ordering operator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Comparison {
     /// `<`
@@ -98,8 +97,8 @@ impl Comparison {
     }
 }
 
-impl Test {
-    /// Parses an operator; `right` is the right side where it is the same for all nodes.
+impl Predicate {
+    /// Parses an operator. Pass `right` if it is a literal, so that it is parsed only once.
     pub fn parse(operator: &str, right: Option<&str>) -> Self {
         match operator {
             "=" | "==" | "is" => Self::Equal,
@@ -148,7 +147,7 @@ impl Test {
         }
     }
 
-    /// Whether `left` and `right` (absent: the attribute does not exist) satisfy it.
+    /// Whether `left` and `right` satisfy the test. `None` is a missing attribute.
     pub fn holds(&self, left: Option<&str>, right: Option<&str>) -> bool {
         match self {
             Self::IsSet => left.is_some(),
@@ -182,12 +181,12 @@ impl Test {
     }
 }
 
-/// Whether `left operator right` holds; `None` stands for something that does not exist.
+/// Whether `left operator right` holds. `None` is a missing attribute.
 pub fn check(operator: &str, left: Option<&str>, right: Option<&str>) -> bool {
-    Test::parse(operator, None).holds(left, right)
+    Predicate::parse(operator, None).holds(left, right)
 }
 
-/// Whether a constraint can be meant as written; admission refuses a job otherwise.
+/// Checks that a constraint is well-formed.
 pub fn validate(operator: &str, left: &str, right: &str) -> Result<(), ConstraintError> {
     let interpolated = right.starts_with("${");
     let needs_right = || match right {
@@ -244,7 +243,7 @@ pub fn validate(operator: &str, left: &str, right: &str) -> Result<(), Constrain
     }
 }
 
-/// The last line of a multi-line error says what is wrong.
+/// Returns the last line of a multi-line regex error, which states the cause.
 fn one_line(text: &str) -> String {
     text.lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned()
 }
@@ -253,7 +252,7 @@ fn items(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim)
 }
 
-/// Integers when both are, else floats when both are, else bytes.
+/// Compares as integers if both sides are integers, then as floats, and otherwise as bytes.
 fn order(left: &str, right: &str) -> Ordering {
     if let (Ok(left), Ok(right)) = (left.parse::<i64>(), right.parse::<i64>()) {
         return left.cmp(&right);
@@ -317,7 +316,9 @@ mod tests {
             "6.6.31+rpt-rpi-v8",
         ];
         let holds = |left, operator, right| {
-            Test::parse(operator, Some(right)).for_attribute("${attr.kernel.version}").holds(Some(left), Some(right))
+            Predicate::parse(operator, Some(right))
+                .for_attribute("${attr.kernel.version}")
+                .holds(Some(left), Some(right))
         };
         for (kernel, operator) in kernels.into_iter().flat_map(|kernel| [(kernel, "version"), (kernel, "semver")]) {
             assert!(holds(kernel, operator, ">= 4.19.0, < 7"), "{kernel} {operator}");

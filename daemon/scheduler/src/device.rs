@@ -1,18 +1,19 @@
-//! Devices: which groups of a node fulfil a request, and which instances are given out.
+//! Device matching and assignment.
 //!
-//! Called by `feasible` (are there enough healthy ones at all) and by `offer` (which are free, with their affinities).
+//! `feasible` checks that a node has enough healthy devices. `offer` assigns free instances according to their
+//! affinities.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use nomadd_model::{AllocatedDeviceResource, AllocatedResources, Attribute, Node, NodeDeviceResource, RequestedDevice};
 
-use crate::constraint::{Comparison, Test};
+use crate::constraint::{Comparison, Predicate};
 
-/// Names a group of devices of a node: vendor, type, name.
+/// Identifies a device group: vendor, type and name.
 type Group = (String, String, String);
 
-/// Which device instances are taken on a node.
+/// The device instances that are in use on a node.
 #[derive(Debug, Clone, Default)]
 pub struct DeviceTable {
     taken: BTreeMap<Group, BTreeSet<String>>,
@@ -30,8 +31,8 @@ impl DeviceTable {
         }
     }
 
-    /// Takes instances for a request: the group with the highest sum of affinities that has enough free ones.
-    /// Answers them with the sum of matched affinity weights.
+    /// Assigns instances from the device group with the highest affinity score that has enough free ones. Returns them
+    /// with the sum of the matched affinity weights.
     pub fn assign(&mut self, node: &Node, request: &RequestedDevice) -> Result<(AllocatedDeviceResource, f64), String> {
         let mut best: Option<(f64, &NodeDeviceResource, Vec<String>)> = None;
         let mut matched = false;
@@ -65,7 +66,7 @@ impl DeviceTable {
     }
 }
 
-/// Whether a node has enough healthy devices for all requests, were they all free.
+/// Whether a node has enough healthy devices for all requests, ignoring current use.
 pub fn has_devices<'a>(node: &Node, requests: impl Iterator<Item = &'a RequestedDevice>) -> bool {
     let mut table = DeviceTable::default();
     requests.into_iter().all(|request| table.assign(node, request).is_ok())
@@ -95,11 +96,11 @@ fn fits(group: &NodeDeviceResource, request: &RequestedDevice) -> bool {
     named && request.constraints.iter().all(|rule| holds(group, &rule.l_target, &rule.operand, &rule.r_target))
 }
 
-/// A value of a device, or a literal: a number in its base unit, a truth value, or text.
+/// A device attribute or a literal: a number in its base unit, a boolean or a string.
 #[derive(Debug, Clone, PartialEq)]
 enum Value<'a> {
     Number(f64, &'static str),
-    Truth(bool),
+    Boolean(bool),
     Text(Cow<'a, str>),
 }
 
@@ -121,17 +122,17 @@ fn holds(group: &NodeDeviceResource, left: &str, operator: &str, right: &str) ->
         ">=" => Comparison::GreaterOrEqual,
         _ => {
             let (Some(left), Some(right)) = (text_of(&left), text_of(&right)) else { return false };
-            return Test::parse(operator, Some(&right)).holds(Some(&left), Some(&right));
+            return Predicate::parse(operator, Some(&right)).holds(Some(&left), Some(&right));
         }
     };
     compare(&left, &right).is_some_and(|ordering| comparison.holds(ordering))
 }
 
-/// `None` when the two cannot be compared (different kinds or units): then nothing is satisfied.
+/// Returns `None` if the kinds or units differ. No operator matches in that case.
 fn compare(left: &Value<'_>, right: &Value<'_>) -> Option<std::cmp::Ordering> {
     match (left, right) {
         (Value::Number(left, unit), Value::Number(right, other)) if unit == other => left.partial_cmp(right),
-        (Value::Truth(left), Value::Truth(right)) => Some(left.cmp(right)),
+        (Value::Boolean(left), Value::Boolean(right)) => Some(left.cmp(right)),
         (Value::Text(left), Value::Text(right)) => Some(left.as_bytes().cmp(right.as_bytes())),
         _ => None,
     }
@@ -141,7 +142,7 @@ fn text_of(value: &Value<'_>) -> Option<String> {
     match value {
         Value::Text(text) => Some(text.clone().into_owned()),
         Value::Number(number, "") => Some(number.to_string()),
-        Value::Number(..) | Value::Truth(_) => None,
+        Value::Number(..) | Value::Boolean(_) => None,
     }
 }
 
@@ -166,7 +167,7 @@ fn resolve<'a>(group: &'a NodeDeviceResource, target: &'a str) -> Option<Value<'
                     let (scale, base) = scale_of(unit)?;
                     Some(Value::Number(number * scale, base))
                 }
-                (_, Some(truth), _) => Some(Value::Truth(*truth)),
+                (_, Some(truth), _) => Some(Value::Boolean(*truth)),
                 (_, _, Some(string)) => text(string),
                 _ => None,
             }
@@ -174,7 +175,7 @@ fn resolve<'a>(group: &'a NodeDeviceResource, target: &'a str) -> Option<Value<'
     }
 }
 
-/// `24 GiB`, `1.5`, `true`, or text.
+/// Parses `24 GiB`, `1.5`, `true` or a string.
 fn literal(text: &str) -> Value<'_> {
     let trimmed = text.trim();
     let digits = trimmed.find(|c: char| !matches!(c, '0'..='9' | '.' | '-' | '+')).unwrap_or(trimmed.len());
@@ -183,13 +184,13 @@ fn literal(text: &str) -> Value<'_> {
         return Value::Number(number * scale, base);
     }
     match trimmed {
-        "true" => Value::Truth(true),
-        "false" => Value::Truth(false),
+        "true" => Value::Boolean(true),
+        "false" => Value::Boolean(false),
         _ => Value::Text(Cow::Borrowed(text)),
     }
 }
 
-/// The factor to the base unit, and that unit.
+/// Returns the factor that converts a unit to its base unit, and the base unit.
 fn scale_of(unit: &str) -> Option<(f64, &'static str)> {
     let (per_second, unit) = match unit.strip_suffix("/s") {
         Some(rest) => (true, rest),

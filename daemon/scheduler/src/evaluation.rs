@@ -1,4 +1,4 @@
-//! What comes of an evaluation: its status, what is queued and failed, and the evaluations it makes.
+//! Builds the outcome of an evaluation: its status, its queued and failed placements, and its follow-up evaluations.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,15 +11,15 @@ use nomadd_model::{
 use nomadd_state::State;
 
 use crate::ids::Random;
-use crate::reconcile::classify::is_beyond_reach;
-use crate::reconcile::{Later, LaterKind};
+use crate::reconcile::classify::is_node_gone;
+use crate::reconcile::{FollowUp, FollowUpKind};
 use crate::{Context, Outcome};
 
-/// Texts of evaluations.
+/// Status descriptions of evaluations.
 pub mod text {
     /// A blocked evaluation for failed placements.
     pub const PLACE_REMAINING: &str = "created to place remaining allocations";
-    /// A blocked evaluation because plans kept being refused.
+    /// A blocked evaluation that follows repeated plan rejections.
     pub const CONFLICTS: &str = "created due to placement conflicts";
     /// A blocked evaluation for groups whose dependencies do not hold.
     pub const DEPENDENCIES: &str = "created to wait for dependencies";
@@ -29,16 +29,16 @@ pub mod text {
     pub const DELAYED: &str = "created for delayed rescheduling";
 }
 
-/// Collects what one evaluation does.
+/// Accumulates the results of one evaluation.
 pub(crate) struct Report<'a> {
     pub(crate) evaluation: &'a Evaluation,
     pub(crate) plan: Plan,
     pub(crate) queued: BTreeMap<Text, i64>,
     pub(crate) failed: BTreeMap<Text, Arc<AllocationMetric>>,
     pub(crate) annotations: PlanAnnotations,
-    pub(crate) later: Vec<Later>,
+    pub(crate) later: Vec<FollowUp>,
     pub(crate) deployment_id: DeploymentId,
-    /// Whether something that frees resources, or a new node, would help.
+    /// Whether freed resources or a new node could resolve a failed placement.
     pub(crate) waits: bool,
     /// Groups that `depends_on` holds back.
     pub(crate) waiting_groups: Vec<Text>,
@@ -72,7 +72,7 @@ impl<'a> Report<'a> {
         self.annotations.desired_tg_updates.insert(group.to_owned(), desired.clone());
     }
 
-    /// Notes which allocations have to go for one of a group.
+    /// Records the allocations that are preempted for a new one.
     pub(crate) fn preempt(&mut self, group: &Text, by: AllocationId, victims: &[AllocationId]) {
         for victim in victims {
             self.plan.preemptions.push(AllocationPreemption { id: *victim, by });
@@ -89,7 +89,7 @@ impl<'a> Report<'a> {
         }
     }
 
-    /// Notes that a group could not be placed, and which classes of nodes could run it.
+    /// Records a failed placement, and the node classes that could run the group.
     pub(crate) fn fail(
         &mut self,
         group: &Text,
@@ -100,17 +100,18 @@ impl<'a> Report<'a> {
         self.failed.insert(group.clone(), Arc::new(metric));
         self.escaped |= escaped;
         for (class, eligible) in eligibility {
-            // What any failed group could use is worth waking up for.
+            // A class that is eligible for any failed group should unblock the evaluation.
             *self.eligibility.entry(class).or_insert(false) |= eligible;
         }
     }
 
-    /// What is stopped on a node that is gone has ended: its client will not say so.
-    fn bury_stopped(&mut self, state: &State) {
+    /// Gives stopped allocations on unreachable nodes a terminal client status, because their clients cannot report
+    /// one.
+    fn mark_stopped_terminal(&mut self, state: &State) {
         let is_gone = |found: &Allocation| {
             let group = state.job_of(found).and_then(|job| job.group(&found.task_group));
             let rules = group.map(TaskGroup::disconnect_rules).unwrap_or_default();
-            is_beyond_reach(state.node(found.node_id).map(AsRef::as_ref), rules)
+            is_node_gone(state.node(found.node_id).map(AsRef::as_ref), rules)
         };
         for stop in self.plan.stops.iter_mut().filter(|stop| stop.desired_status.is_terminal()) {
             let living = state.allocation(stop.id).filter(|found| !found.client_status.is_terminal());
@@ -120,7 +121,8 @@ impl<'a> Report<'a> {
         }
     }
 
-    /// Notes on an evaluation what `depends_on` held back, and returns the blocked evaluation that apply wakes when that changes.
+    /// Records the groups that `depends_on` held back, and returns the blocked evaluation that apply unblocks when a
+    /// condition changes.
     fn wait_for_dependencies(
         &mut self,
         state: &State,
@@ -137,7 +139,7 @@ impl<'a> Report<'a> {
                 evaluation.status_description = text::DEPENDENCY_FAILED.into();
             }
         }
-        // One that stays blocked cancels nothing, so the job's waiting evaluation still stands.
+        // An evaluation that stays blocked cancels no others, so the job's existing waiting evaluation remains valid.
         let stands = || {
             let mut waiting = state.waiting_evaluations(&evaluation.namespace, &evaluation.job_id);
             evaluation.status == EvaluationStatus::Blocked
@@ -151,10 +153,10 @@ impl<'a> Report<'a> {
         })
     }
 
-    /// The outcome: the plan (if it changes anything), the evaluation, and what it makes.
+    /// Returns the plan (unless it is empty), the updated evaluation and its follow-ups.
     pub(crate) fn finish(&mut self, state: &State, ids: &mut Random, context: &Context) -> Outcome {
         self.annotate(state);
-        self.bury_stopped(state);
+        self.mark_stopped_terminal(state);
         let mut evaluation = self.evaluation.clone();
         let mut created = Vec::new();
         evaluation.snapshot_index = self.plan.snapshot_index;
@@ -165,7 +167,7 @@ impl<'a> Report<'a> {
         if !self.deployment_id.is_none() {
             evaluation.deployment_id = self.deployment_id;
         }
-        // Stored evaluations keep the counts; the list of victims is only for who asked for a dry run.
+        // Stored evaluations keep only the counts. The list of preempted allocations is for dry runs.
         evaluation.plan_annotations = Some(match evaluation.annotate_plan {
             true => self.annotations.clone(),
             false => PlanAnnotations { preempted_allocs: Vec::new(), ..self.annotations.clone() },
@@ -173,10 +175,10 @@ impl<'a> Report<'a> {
         let eligibility = if self.escaped { BTreeMap::new() } else { std::mem::take(&mut self.eligibility) };
         if self.waits && !evaluation.failed_tg_allocs.is_empty() {
             if self.evaluation.status == EvaluationStatus::Blocked {
-                // It was woken up and still finds nothing: the same evaluation waits on.
+                // The evaluation was unblocked and still cannot place anything, so it is blocked again.
                 evaluation.status = EvaluationStatus::Blocked;
                 evaluation.status_description = self.evaluation.status_description.clone();
-                // As in Nomad without counts: they would count once more when it is cancelled.
+                // As in Nomad, it carries no queued counts, which would be counted again when it is cancelled.
                 evaluation.queued_allocations.clear();
                 evaluation.class_eligibility = eligibility;
                 evaluation.escaped_computed_class = self.escaped;
@@ -194,13 +196,14 @@ impl<'a> Report<'a> {
             }
         }
         created.extend(self.wait_for_dependencies(state, &mut evaluation, ids, context));
-        for Later { id, at, kind } in self.later.drain(..) {
+        for FollowUp { id, at, kind } in self.later.drain(..) {
             let trigger = match kind {
-                LaterKind::Reschedule => Trigger::Reschedule,
-                LaterKind::Disconnect => Trigger::MaxDisconnectTimeout,
-                LaterKind::ClientStop => Trigger::RetryFailedAlloc,
+                FollowUpKind::Reschedule => Trigger::Reschedule,
+                FollowUpKind::Disconnect => Trigger::MaxDisconnectTimeout,
+                FollowUpKind::ClientStop => Trigger::RetryFailedAlloc,
             };
-            // Not named in `next_eval`: who watches an evaluation follows that, and would wait until this one is due.
+            // This is not linked through `next_eval`, because a monitor would follow the link and wait until the
+            // evaluation is due.
             created.push(Evaluation {
                 wait_until: at,
                 status_description: text::DELAYED.into(),
@@ -217,7 +220,7 @@ impl<'a> Report<'a> {
     }
 }
 
-/// A victim, as `job plan` lists it.
+/// A preempted allocation as `job plan` lists it.
 fn stub(state: &State, allocation: &Allocation) -> AllocationListStub {
     AllocationListStub {
         client_description: allocation.client_description.clone(),
@@ -242,7 +245,7 @@ fn stub(state: &State, allocation: &Allocation) -> AllocationListStub {
     }
 }
 
-/// An evaluation of the same job that follows another.
+/// Creates a follow-up evaluation for the same job.
 pub(crate) fn follow_up(previous: &Evaluation, id: EvaluationId, trigger: Trigger, context: &Context) -> Evaluation {
     Evaluation {
         create_time: context.now.unix_nanos(),
@@ -271,7 +274,7 @@ pub fn is_empty(plan: &Plan) -> bool {
         && plan.deployment_updates.is_empty()
 }
 
-/// The outcome when plans of an evaluation were refused too often: it fails, and a blocked one tries again later.
+/// The outcome after too many rejected plans: the evaluation fails, and a blocked evaluation retries later.
 pub fn out_of_attempts(evaluation: &Evaluation, limit: u32, context: &Context) -> Outcome {
     let mut ids = Random::new(context.seed, evaluation.id);
     let blocked = Evaluation {

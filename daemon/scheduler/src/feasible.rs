@@ -1,7 +1,7 @@
-//! Feasibility: which nodes may run a group at all, before resources are looked at.
+//! Feasibility: filters the nodes that can run a group, regardless of free resources.
 //!
-//! Everything that nodes of one class share is decided once per class; only unique attributes and device health are
-//! looked at node by node. Reasons have Nomad's texts, as metrics and `job why` show them.
+//! Checks run once per node class. Only unique attributes and device health are checked per node. The reasons use
+//! Nomad's wording, because placement metrics and `job why` show them.
 
 use std::collections::BTreeMap;
 
@@ -16,13 +16,13 @@ use crate::target::{Target, datacenter_matches};
 pub mod distinct;
 pub mod volumes;
 
-/// Why a node is filtered.
+/// The reason that a node is filtered out.
 pub type Reason = String;
 
 /// The name of the pool that holds every node.
 const ALL_POOL: &str = "all";
 
-/// Whether the nodes of a class are a job's to use: its pool and its datacenters.
+/// Whether a node is in the job's node pool and datacenters.
 pub fn is_in_reach(job: &Job, node: &Node) -> bool {
     (*job.node_pool == *ALL_POOL
         || node.node_pool == job.node_pool
@@ -30,7 +30,7 @@ pub fn is_in_reach(job: &Job, node: &Node) -> bool {
         && job.datacenters.iter().any(|pattern| datacenter_matches(pattern, &node.datacenter))
 }
 
-/// Decides for all nodes of a class, by one of them.
+/// Runs the checks that apply to a whole class, on a sample node.
 pub fn class_verdict(ask: &Ask<'_>, node: &Node) -> Result<(), Reason> {
     job_verdict(ask, node)?;
     check_features(ask, node)?;
@@ -40,24 +40,24 @@ pub fn class_verdict(ask: &Ask<'_>, node: &Node) -> Result<(), Reason> {
     check_volumes(ask, node)
 }
 
-/// The part of the class' verdict that stands for as long as a node is of its computed class. Drivers that recover, volumes and
-/// networks that the operator adds leave that class as it is: a job that lacks them looks again.
+/// Runs the class checks whose result cannot change while a node keeps its computed class. A recovered driver or a new
+/// volume or network does not change that class, so a job that lacks one must be evaluated again.
 pub fn lasting_verdict(ask: &Ask<'_>, node: &Node) -> Result<(), Reason> {
     job_verdict(ask, node)?;
     failing(ask.group_rules.iter().filter(|rule| !rule.unique), node)
 }
 
-/// The part of the class' verdict that is about the job and not the group.
+/// Runs the job-level class checks.
 pub fn job_verdict(ask: &Ask<'_>, node: &Node) -> Result<(), Reason> {
     failing(ask.job_rules.iter().filter(|rule| !rule.unique), node)
 }
 
-/// Whether nodes of one class may get different verdicts.
+/// Whether the result can differ between nodes of one class.
 pub fn needs_node_verdict(ask: &Ask<'_>) -> bool {
     !ask.devices.is_empty() || ask.rules().any(|rule| rule.unique)
 }
 
-/// Decides what a class leaves open.
+/// Runs the checks that are specific to a node.
 pub fn node_verdict(ask: &Ask<'_>, node: &Node) -> Result<(), Reason> {
     failing(ask.rules().filter(|rule| rule.unique), node)?;
     if !ask.devices.is_empty() && !device::has_devices(node, ask.devices.iter().map(|(_, request)| *request)) {
@@ -66,7 +66,7 @@ pub fn node_verdict(ask: &Ask<'_>, node: &Node) -> Result<(), Reason> {
     Ok(())
 }
 
-/// Both verdicts of one node.
+/// Runs both the class checks and the node checks.
 pub fn verdict(ask: &Ask<'_>, node: &Node) -> Result<(), Reason> {
     class_verdict(ask, node)?;
     node_verdict(ask, node)
@@ -83,7 +83,7 @@ fn failing<'a>(mut rules: impl Iterator<Item = &'a Rule>, node: &Node) -> Result
 pub fn missing_drivers<'a>(ask: &Ask<'a>, node: &Node) -> Vec<&'a str> {
     let usable = |name: &str| match node.drivers.get(name) {
         Some(info) => info.detected && info.healthy,
-        // Nodes of before driver health only say so in an attribute.
+        // Older nodes do not report driver health, and only set an attribute.
         None => node
             .attributes
             .get(format!("driver.{name}").as_str())
@@ -96,7 +96,7 @@ fn check_drivers(ask: &Ask<'_>, node: &Node) -> Result<(), Reason> {
     if missing_drivers(ask, node).is_empty() { Ok(()) } else { Err("missing drivers".to_owned()) }
 }
 
-/// Whether a node has the kind of network that is asked for, and the host networks of its ports.
+/// Checks that a node supports the requested network mode and has the host networks of the ports.
 pub(crate) fn check_network(ask: &Ask<'_>, node: &Node) -> Result<(), Reason> {
     let Some(network) = ask.network else { return Ok(()) };
     let mode = network.mode.as_str();
@@ -109,7 +109,7 @@ pub(crate) fn check_network(ask: &Ask<'_>, node: &Node) -> Result<(), Reason> {
     }
     let is_default = |name: &str| matches!(name, "" | "default");
     for port in network.reserved_ports.iter().chain(&network.dynamic_ports) {
-        // In what is unique nodes of one class differ: that shows when the port is given out.
+        // A unique attribute differs within a class, so it is checked when the port is assigned.
         if is_default(&port.host_network) || Target::parse(&port.host_network).is_unique() {
             continue;
         }
@@ -125,7 +125,7 @@ pub(crate) fn check_network(ask: &Ask<'_>, node: &Node) -> Result<(), Reason> {
     Ok(())
 }
 
-/// The host network that a port means on a node; a job may leave its name to the node, as in `${meta.uplink}`.
+/// Resolves a port's host network on a node. The name may be a reference such as `${meta.uplink}`.
 pub fn host_network(port: &Port, node: &Node) -> Option<String> {
     distinct::value_of(&Target::parse(&port.host_network), node)
 }
@@ -134,9 +134,9 @@ fn check_volumes(ask: &Ask<'_>, node: &Node) -> Result<(), Reason> {
     if missing_volumes(ask, node).next().is_none() { Ok(()) } else { Err("missing compatible host volumes".to_owned()) }
 }
 
-/// The host volumes that a node lacks, or has only for reading where they are to be written.
+/// The host volumes that a node lacks, or has read-only although the group writes to them.
 pub(crate) fn missing_volumes<'a>(ask: &Ask<'a>, node: &Node) -> impl Iterator<Item = &'a str> {
-    // A volume per allocation has the allocation's index in its name; any index makes the node a candidate.
+    // A per-allocation volume has the allocation's index in its name. Any index makes the node a candidate.
     let has = move |request: &VolumeRequest| {
         let stem = request.source.split(ALLOC_INDEX_PLACEHOLDER).next().unwrap_or_default();
         node.host_volumes.iter().any(|(name, volume)| {
@@ -163,41 +163,42 @@ fn check_features(ask: &Ask<'_>, node: &Node) -> Result<(), Reason> {
     }
 }
 
-/// What was seen of the fleet for one job: how many nodes are in reach, by datacenter and by class.
+/// Counts of the ready nodes in a job's pool and datacenters.
 #[derive(Debug, Clone, Default)]
-pub struct Reach {
-    /// Ready nodes by class, in the order of `Fleet::classes`; 0 for classes out of reach.
+pub struct ReadyNodes {
+    /// Ready nodes by class, in the order of `Fleet::classes`. Classes that the job cannot use have 0.
     pub by_class: Vec<u32>,
-    /// Ready nodes in reach by datacenter.
+    /// Ready nodes by datacenter.
     pub by_datacenter: BTreeMap<String, i64>,
-    /// Their sum.
+    /// The sum over all datacenters.
     pub total: i64,
-    /// Ready nodes that are in the pool, in whatever datacenter.
+    /// Ready nodes in the pool, in any datacenter.
     pub in_pool: i64,
 }
 
-impl Reach {
-    /// Looks at a fleet for a job.
+impl ReadyNodes {
+    /// Counts the nodes that a job can use.
     pub fn new(fleet: &Fleet, job: &Job) -> Self {
-        let mut reach = Self { by_class: vec![0; fleet.classes().len()], ..Self::default() };
-        for (count, (class, ready)) in reach.by_class.iter_mut().zip(fleet.classes().iter().zip(fleet.ready_by_class()))
+        let mut ready_nodes = Self { by_class: vec![0; fleet.classes().len()], ..Self::default() };
+        for (count, (class, ready)) in
+            ready_nodes.by_class.iter_mut().zip(fleet.classes().iter().zip(fleet.ready_by_class()))
         {
             if is_in_reach(job, &class.sample) {
                 *count = *ready;
             }
         }
-        for (count, class) in reach.by_class.iter().zip(fleet.classes()) {
+        for (count, class) in ready_nodes.by_class.iter().zip(fleet.classes()) {
             if *count > 0 {
-                *reach.by_datacenter.entry(class.sample.datacenter.to_string()).or_default() += i64::from(*count);
-                reach.total += i64::from(*count);
+                *ready_nodes.by_datacenter.entry(class.sample.datacenter.to_string()).or_default() += i64::from(*count);
+                ready_nodes.total += i64::from(*count);
             }
         }
-        reach.in_pool = reach.total;
-        reach
+        ready_nodes.in_pool = ready_nodes.total;
+        ready_nodes
     }
 }
 
-/// The pool's own scheduler settings, where it has some.
+/// The node pool's scheduler algorithm, if it overrides the cluster's.
 pub fn pool_algorithm(pool: Option<&NodePool>) -> Option<Text> {
     let configuration = pool?.scheduler_configuration.as_ref()?;
     Some(Text::from(&configuration.scheduler_algorithm)).filter(|name| !name.is_empty())

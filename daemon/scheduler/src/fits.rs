@@ -1,4 +1,4 @@
-//! Whether an allocation that runs would still be allowed where it is, under a new version of its job.
+//! Checks whether a running allocation can stay on its node under a new job version.
 
 use nomadd_model::{Allocation, Node};
 use nomadd_state::Footprint;
@@ -9,8 +9,8 @@ use crate::offer::amount_on;
 use crate::placer::{Placer, is_live};
 use crate::rank::binpack::Amount;
 
-/// Checks constraints, drivers, volumes and resources again, the allocation's own use discounted. Ports, devices and
-/// reserved cores are kept and not asked anew.
+/// Rechecks constraints, drivers, volumes and resources, excluding the allocation's own usage. It keeps its ports,
+/// devices and reserved cores.
 pub fn in_place(placer: &Placer<'_>, ask: &Ask<'_>, allocation: &Allocation) -> bool {
     let Some(row) = placer.fleet.find(allocation.node_id) else { return false };
     let Some((found, node)) = placer.fleet.row(row).zip(placer.fleet.node(row)) else { return false };
@@ -21,7 +21,7 @@ pub fn in_place(placer: &Placer<'_>, ask: &Ask<'_>, allocation: &Allocation) -> 
     found.used.minus(own).exceeds(amount_on(ask, node), found.capacity).is_none()
 }
 
-/// Whether the other allocations of the job let this one be here.
+/// Whether the allocation still satisfies `distinct_hosts` and `distinct_property`.
 fn distinct(placer: &Placer<'_>, ask: &Ask<'_>, allocation: &Allocation, node: &Node) -> bool {
     let state = placer.state;
     let is_other = |other: &Allocation| other.id != allocation.id && is_live(other) && !placer.is_stopped(other.id);

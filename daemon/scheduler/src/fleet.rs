@@ -1,7 +1,7 @@
-//! The fleet: all nodes as dense rows, sorted by id, made from a state and brought up to the next one cheaply.
+//! The fleet: all nodes as dense rows sorted by ID, updated incrementally from state to state.
 //!
-//! A worker keeps one between evaluations, so that an evaluation pays for the nodes that changed and not for all. Rows
-//! are lent to one evaluation at a time, which puts them back as they were (`restore`). Called by the placer.
+//! Each worker caches one between evaluations, so an evaluation only pays for the nodes that changed. An evaluation
+//! borrows the rows, modifies them, and reverts its changes with `restore`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,29 +12,29 @@ use nomadd_state::{NodeChange, NodeRecord, NodeTable, State};
 use crate::rank::binpack::{Algorithm, Amount};
 use crate::rank::index::Entry;
 
-/// What the inner loop reads of a node.
+/// The node data that the placement loop reads.
 #[derive(Debug, Clone, Copy)]
 pub struct Row {
-    /// What allocations may use: resources minus what the node reserves.
+    /// The node's resources minus its reserved resources.
     pub capacity: Amount,
-    /// What they use, with the changes of the evaluation that holds the fleet.
+    /// The resources in use, including the current evaluation's changes.
     pub used: Amount,
-    /// How many allocations there are.
+    /// The number of allocations.
     pub allocations: u32,
-    /// How many there may be; 0: any number.
+    /// The maximum number of allocations; 0 means no limit.
     pub max_allocations: u32,
     /// Its class.
     pub class: u32,
     /// Ready, eligible and not draining.
     pub ready: bool,
-    /// Whether the evaluation that holds the fleet changed what is used.
+    /// Whether the current evaluation has changed `used`.
     pub changed: bool,
 }
 
 impl Row {
-    /// The dimension in which an ask does not fit, if any.
+    /// The dimension that `ask` would exhaust, if any.
     #[inline]
-    pub fn misfit(&self, ask: Amount) -> Option<&'static str> {
+    pub fn exhausted_dimension(&self, ask: Amount) -> Option<&'static str> {
         match self.used.exceeds(ask, self.capacity) {
             None if self.max_allocations > 0 && self.allocations >= self.max_allocations => {
                 Some("max allocation exceeded")
@@ -44,11 +44,11 @@ impl Row {
     }
 }
 
-/// Class, readiness and change of a row in four bytes: a look at all nodes reads little else of most.
+/// A row's class and its ready and changed flags in four bytes. A scan of all nodes reads little else for most rows.
 #[derive(Debug, Clone, Copy)]
-pub struct Mark(u32);
+pub struct RowFlags(u32);
 
-impl Mark {
+impl RowFlags {
     fn of(row: &Row) -> Self {
         Self(row.class << 2 | u32::from(row.changed) << 1 | u32::from(row.ready))
     }
@@ -62,21 +62,21 @@ impl Mark {
     pub fn is_ready(self) -> bool {
         self.0 & 1 == 1
     }
-    /// Whether the evaluation that holds the fleet changed what is used.
+    /// Whether the current evaluation has changed the row's usage.
     #[inline]
     pub fn is_changed(self) -> bool {
         self.0 & 2 == 2
     }
 }
 
-/// Nodes that are alike in everything but unique attributes.
+/// Nodes that differ only in unique attributes.
 #[derive(Debug, Clone)]
 pub struct Class {
     /// The computed class, as blocked evaluations name it.
     pub computed: Text,
     /// One of its nodes.
     pub sample: Arc<Node>,
-    /// The number of its node class (`Node::node_class`), which metrics count by.
+    /// The index of its `Node::node_class`, by which metrics are grouped.
     pub node_class: u32,
 }
 
@@ -86,49 +86,49 @@ pub struct Fleet {
     ids: Vec<NodeId>,
     records: Vec<Arc<NodeRecord>>,
     rows: Vec<Row>,
-    /// Of each row what a look at the whole fleet needs first, close together.
-    marks: Vec<Mark>,
+    /// A compact array of the fields that a full scan reads first.
+    flags: Vec<RowFlags>,
     classes: Vec<Class>,
     class_ids: HashMap<String, u32>,
     node_classes: Vec<Text>,
     ready_by_class: Vec<u32>,
     touched: Vec<(u32, Row)>,
-    /// The nodes that the rows are made from.
+    /// The node table that the rows were built from.
     table: NodeTable,
-    memos: Vec<Memo>,
-    /// Lists as long as the fleet, which the runs of one evaluation after the other use.
+    score_caches: Vec<ScoreCache>,
+    /// Reusable buffers with one element per node.
     pub buffers: Buffers,
 }
 
-/// Lists that are used again: to make some of the fleet's length for each group costs more than to fill them.
+/// A pool of buffers. Allocating fleet-sized buffers for each group costs more than filling them.
 #[derive(Debug, Default, Clone)]
 pub struct Buffers {
     numbers: Vec<Vec<u32>>,
-    /// Entries of an index.
+    /// Buffers for ranking index entries.
     pub entries: Vec<Vec<Entry>>,
 }
 
-/// How many asks are remembered with their scores; a fleet runs few sizes of groups again and again.
-const MEMOS: usize = 4;
+/// The number of resource asks whose scores are cached. A cluster tends to run the same few group sizes.
+const MAX_SCORE_CACHES: usize = 4;
 
-/// How well an ask fills each node, as the state has the nodes: what a group of the same size found need not be reckoned again.
+/// Cached bin-packing scores of one resource ask on each node, reused by later groups of the same size.
 #[derive(Debug, Default, Clone)]
-pub struct Memo {
+pub struct ScoreCache {
     algorithm: Algorithm,
     ask: Amount,
-    /// By row; not a number where it is not known.
+    /// The score of each row, or NaN if it is not cached.
     pub fills: Vec<f64>,
 }
 
 impl Buffers {
-    /// A list of zeros.
+    /// Takes a zeroed buffer from the pool.
     pub fn take(&mut self, length: usize) -> Vec<u32> {
         let mut list = self.numbers.pop().unwrap_or_default();
         list.clear();
         list.resize(length, 0);
         list
     }
-    /// Gives a list back.
+    /// Returns a buffer to the pool.
     pub fn put(&mut self, list: Vec<u32>) {
         if list.capacity() > 0 && self.numbers.len() < 8 {
             self.numbers.push(list);
@@ -137,14 +137,14 @@ impl Buffers {
 }
 
 impl Fleet {
-    /// The fleet of a state.
+    /// Builds the fleet of a state.
     pub fn new(state: &State) -> Self {
         let mut fleet = Self::default();
         fleet.rebuild(state);
         fleet
     }
 
-    /// Brings the fleet up (or back) to a state.
+    /// Updates the fleet to match a state, which may be newer or older.
     pub fn refresh(&mut self, state: &State) {
         self.restore();
         let before = std::mem::take(&mut self.table);
@@ -155,33 +155,40 @@ impl Fleet {
             };
             match row {
                 Some((at, record)) => self.update(at, record),
-                // Nodes that came or went move all rows behind them.
+                // Adding or removing a node shifts all later rows.
                 None => return self.rebuild(state),
             }
         }
-        // Classes that nobody is in any more pile up.
+        // Rebuild once too many empty classes have accumulated.
         if self.classes.len() > 2 * self.records.len() + 64 {
             return self.rebuild(state);
         }
         self.table = state.node_table();
     }
 
-    /// Takes the memo of an ask out, or an empty one; `remember` puts it back.
-    pub fn recall(&mut self, algorithm: Algorithm, ask: Amount) -> Memo {
-        let known = self.memos.iter().position(|memo| memo.algorithm == algorithm && memo.ask == ask);
+    /// Takes the cached scores for an ask, or an empty entry. The caller must put it back afterwards.
+    pub fn take_score_cache(&mut self, algorithm: Algorithm, ask: Amount) -> ScoreCache {
+        let known = self
+            .score_caches
+            .iter()
+            .position(|score_cache| score_cache.algorithm == algorithm && score_cache.ask == ask);
         match known {
-            Some(at) => self.memos.remove(at),
+            Some(at) => self.score_caches.remove(at),
             None => {
-                let mut fills = if self.memos.len() < MEMOS { Vec::new() } else { self.memos.remove(0).fills };
+                let mut fills = if self.score_caches.len() < MAX_SCORE_CACHES {
+                    Vec::new()
+                } else {
+                    self.score_caches.remove(0).fills
+                };
                 fills.clear();
                 fills.resize(self.rows.len(), f64::NAN);
-                Memo { algorithm, ask, fills }
+                ScoreCache { algorithm, ask, fills }
             }
         }
     }
-    /// Keeps a memo for the next group that asks the same; the one that was asked for longest ago goes.
-    pub fn remember(&mut self, memo: Memo) {
-        self.memos.push(memo);
+    /// Caches scores for the next group with the same ask, evicting the least recently used entry.
+    pub fn put_score_cache(&mut self, score_cache: ScoreCache) {
+        self.score_caches.push(score_cache);
     }
 
     fn update(&mut self, at: usize, record: &Arc<NodeRecord>) {
@@ -195,7 +202,7 @@ impl Fleet {
             *place = row;
         }
         self.mark(at);
-        for fill in self.memos.iter_mut().filter_map(|memo| memo.fills.get_mut(at)) {
+        for fill in self.score_caches.iter_mut().filter_map(|score_cache| score_cache.fills.get_mut(at)) {
             *fill = f64::NAN;
         }
     }
@@ -208,14 +215,14 @@ impl Fleet {
             self.count_ready(row, true);
             self.ids.push(record.node().id);
             self.records.push(record.clone());
-            self.marks.push(Mark::of(&row));
+            self.flags.push(RowFlags::of(&row));
             self.rows.push(row);
         }
     }
 
     fn mark(&mut self, at: usize) {
-        if let (Some(mark), Some(row)) = (self.marks.get_mut(at), self.rows.get(at)) {
-            *mark = Mark::of(row);
+        if let (Some(mark), Some(row)) = (self.flags.get_mut(at), self.rows.get(at)) {
+            *mark = RowFlags::of(row);
         }
     }
 
@@ -225,7 +232,7 @@ impl Fleet {
         }
     }
 
-    /// The class of a node; the computed class of clients does not cover driver health and host volumes, this does.
+    /// The class of a node. Unlike the computed class, this also covers driver health and host volumes.
     fn class_of(&mut self, node: &Arc<Node>) -> u32 {
         let computed = match node.computed_class.as_str() {
             "" => Text::from(nomadd_state::class::computed_class(node)),
@@ -291,8 +298,8 @@ impl Fleet {
         &self.rows
     }
     /// The marks of all rows, in the same order.
-    pub fn marks(&self) -> &[Mark] {
-        &self.marks
+    pub fn flags(&self) -> &[RowFlags] {
+        &self.flags
     }
     /// One row.
     #[inline]
@@ -309,7 +316,7 @@ impl Fleet {
         self.ids.binary_search(&id).ok().map(|at| at as u32)
     }
 
-    /// Changes what a row uses, for this evaluation only.
+    /// Changes a row's usage for the current evaluation only.
     #[inline]
     pub fn charge(&mut self, row: u32, amount: Amount, allocations: i32) {
         if let Some(found) = self.rows.get_mut(row as usize) {
@@ -321,7 +328,7 @@ impl Fleet {
         }
     }
 
-    /// Puts all rows back as the state has them.
+    /// Reverts the current evaluation's changes.
     pub fn restore(&mut self) {
         while let Some((row, old)) = self.touched.pop() {
             if let Some(found) = self.rows.get_mut(row as usize) {
@@ -332,7 +339,7 @@ impl Fleet {
     }
 }
 
-/// Whether new allocations may go to a node.
+/// Whether a node accepts new allocations.
 pub fn is_ready(node: &Node) -> bool {
     node.status == NodeStatus::Ready
         && node.scheduling_eligibility == Eligibility::Eligible
@@ -340,7 +347,7 @@ pub fn is_ready(node: &Node) -> bool {
         && node.drain_strategy.is_none()
 }
 
-/// What allocations may use of a node.
+/// The resources of a node that are available to allocations.
 pub fn capacity(node: &Node) -> Amount {
     let (has, keeps) = (&node.node_resources, &node.reserved_resources);
     let less = |has: i64, keeps: u64| has.saturating_sub(i64::try_from(keeps).unwrap_or(i64::MAX)).max(0);

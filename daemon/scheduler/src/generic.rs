@@ -1,4 +1,4 @@
-//! Service and batch jobs: reconcile each group, place what is missing, say what came of it.
+//! The scheduler for service and batch jobs: reconciles each group and places the missing allocations.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -14,21 +14,21 @@ use nomadd_state::State;
 use crate::ask::Ask;
 use crate::dependencies::Gatekeeper;
 use crate::evaluation::Report;
-use crate::feasible::Reach;
+use crate::feasible::ReadyNodes;
 use crate::fits;
 use crate::fleet::Fleet;
 use crate::ids::Random;
 use crate::placer::{Choice, Placer, Request, Run};
-use crate::reconcile::classify::bury;
+use crate::reconcile::classify::mark_terminal;
 use crate::reconcile::deployment::{self, text};
 use crate::reconcile::names::index_of;
-use crate::reconcile::{self, GroupResult, Place, Situation, Update, reconnect, reschedule};
+use crate::reconcile::{self, GroupResult, PendingPlacement, ReconcileContext, Update, reconnect, reschedule};
 use crate::{Context, Outcome};
 
-/// Up to this many placements of a group each carry a metric of their own.
-const DETAILED: usize = 16;
+/// Up to this many placements of a group get individual metrics.
+const MAX_INDIVIDUAL_METRICS: usize = 16;
 
-/// Looks at a service or batch job.
+/// Processes an evaluation of a service or batch job.
 pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>, context: &Context) -> Outcome {
     let evaluation = report.evaluation;
     let job = state.job(&evaluation.namespace, &evaluation.job_id).cloned();
@@ -40,12 +40,12 @@ pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>,
     let mut deployments = deployments.rev().filter(|_| is_service);
     let latest = deployments.next().map(|found| &**found);
     let (current, cancelled) = deployment::current(job.as_deref(), latest);
-    report.plan.deployment_updates.extend(cancelled.into_iter().chain(deployment::overtaken(deployments)));
+    report.plan.deployment_updates.extend(cancelled.into_iter().chain(deployment::cancel_superseded(deployments)));
 
     let node = |id: NodeId| state.node(id).cloned();
     let job_of = |allocation: &Allocation| state.job_of(allocation).cloned();
     let followup_of = |allocation: &Allocation| state.evaluation(allocation.followup_eval_id).cloned();
-    let situation = Situation {
+    let cx = ReconcileContext {
         job: job.as_deref(),
         batch: job.as_ref().is_some_and(|job| job.kind.is_batch()),
         now: context.now,
@@ -57,7 +57,7 @@ pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>,
         followup_of: &followup_of,
     };
 
-    // A job that is to stop needs no nodes to be looked at.
+    // A stopped job does not need the fleet.
     let empty = Job::default();
     let mut ids = Random::new(context.seed, evaluation.id);
     let random = Random::new(context.seed ^ 0x5eed, evaluation.id);
@@ -67,13 +67,13 @@ pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>,
     let specified: HashMap<_, _> = specified.collect();
     let mut results: Vec<(Text, GroupResult)> = Vec::new();
     for (name, mut allocations) in groups {
-        report.plan.stops.extend(bury(&situation, &mut allocations));
-        reconnect::await_nodes(&situation, &mut allocations);
+        report.plan.stops.extend(mark_terminal(&cx, &mut allocations));
+        reconnect::await_nodes(&cx, &mut allocations);
         let group = specified.get(&name).copied();
         let mut updates = Updates::new(state, job.as_deref(), &name);
         let mut new_id = || EvaluationId(ids.id());
         let mut result = reconcile::group::reconcile(
-            &situation,
+            &cx,
             group,
             allocations,
             &mut |allocation| updates.decide(&mut placer, allocation),
@@ -106,8 +106,8 @@ pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>,
                 && let Some(earlier) = state.job_version(&job.namespace, &job.id, baseline.version)
                 && let Some(group) = earlier.group(&name)
             {
-                // The earlier version goes to its own datacenters and node pool.
-                let reach = std::mem::replace(&mut placer.reach, Reach::new(placer.fleet, earlier));
+                // The earlier version uses its own datacenters and node pool.
+                let ready_nodes = std::mem::replace(&mut placer.ready_nodes, ReadyNodes::new(placer.fleet, earlier));
                 let (ask, deployment_id) = (&Ask::new(earlier, group, state), baseline.deployment);
                 GroupPlacement {
                     report,
@@ -120,7 +120,7 @@ pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>,
                     ending: &mut ending,
                 }
                 .place(Vec::new(), place);
-                placer.reach = reach;
+                placer.ready_nodes = ready_nodes;
             }
             let ask = &Ask::new(job, group, state);
             GroupPlacement {
@@ -136,7 +136,7 @@ pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>,
             .place(destructive, place);
         }
     }
-    // Every evaluation names the job's newest deployment, so that who follows the one can follow the other.
+    // Every evaluation links to the job's newest deployment, so that a monitor can follow it.
     if let Some((found, job)) = latest.zip(job.as_deref())
         && found.job_create_index == job.create_index
     {
@@ -152,7 +152,7 @@ pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>,
     report.finish(state, &mut ids, context)
 }
 
-/// The allocations of a job by group, with every group that the job has.
+/// The allocations of a job by group. Every group of the job has an entry.
 pub(crate) fn by_group(
     state: &State,
     namespace: &str,
@@ -181,7 +181,7 @@ pub(crate) fn by_group(
     groups
 }
 
-/// What the new version means for the allocations of a group; what two versions differ in is found once.
+/// Decides how a group's allocations are updated. Each pair of job versions is compared only once.
 pub(crate) struct Updates<'a> {
     state: &'a State,
     job: Option<&'a Job>,
@@ -226,7 +226,7 @@ impl<'a> Updates<'a> {
     }
 }
 
-/// The deployment that placements belong to, new or extended when a group asks for it.
+/// Returns the deployment that placements join, creating or extending it for groups that need one.
 fn deploy(
     job: Option<&Job>,
     report: &Report<'_>,
@@ -248,7 +248,7 @@ fn deploy(
     deployment
 }
 
-/// A deployment of a job's version, without groups.
+/// Creates a deployment without groups for a job version.
 pub(crate) fn new_deployment(id: DeploymentId, job: &Job, priority: i64, context: &Context) -> Deployment {
     Deployment {
         id,
@@ -267,13 +267,13 @@ pub(crate) fn new_deployment(id: DeploymentId, job: &Job, priority: i64, context
     }
 }
 
-/// Ends a deployment whose groups have nothing left to do.
+/// Marks a deployment successful once all its groups are complete.
 fn finish_deployment(current: Option<&Deployment>, results: &[(Text, GroupResult)]) -> Option<DeploymentStatusUpdate> {
     let current = current.filter(|found| found.status == DeploymentStatus::Running && !found.task_groups.is_empty())?;
     results.iter().all(|(_, result)| result.complete).then(|| deployment::success(current.id))
 }
 
-/// Writes the stops, notes and in-place updates of a group into the plan.
+/// Adds a group's stops, status changes and in-place updates to the plan.
 fn apply_changes(
     report: &mut Report<'_>,
     placer: &mut Placer<'_>,
@@ -321,26 +321,27 @@ struct GroupPlacement<'a, 'b, 'c> {
 type StoppingAllocations = HashMap<(Text, u64), Vec<Arc<Allocation>>>;
 
 impl GroupPlacement<'_, '_, '_> {
-    fn place(mut self, destructive: Vec<Place>, mut place: Vec<Place>) {
+    fn place(mut self, destructive: Vec<PendingPlacement>, mut place: Vec<PendingPlacement>) {
         let total = destructive.len() + place.len();
         if total == 0 {
             return;
         }
-        let detailed = total <= DETAILED;
+        let detailed = total <= MAX_INDIVIDUAL_METRICS;
         let name = &self.ask.group.name;
         let mut run = Run::new(self.placer, self.ask);
-        // Who can go on where its files are comes first: one that has to move could take that node, and both lose them.
-        place.sort_by_key(|one| self.home(one).is_none_or(|row| !run.is_candidate(row)));
+        // Allocations that can stay with their sticky disk go first. Otherwise one that has to move could take that
+        // node, and both would lose their data.
+        place.sort_by_key(|one| self.sticky_row(one).is_none_or(|row| !run.is_candidate(row)));
         let mut batches = Batches::new(name, self.ask);
-        let mut todo: Vec<Place> = destructive.into_iter().chain(place).collect();
+        let mut todo: Vec<PendingPlacement> = destructive.into_iter().chain(place).collect();
         let is_each_alike = !self.ask.has_volume_per_allocation();
         let mut failure: Option<AllocationMetric>;
         loop {
             failure = None;
-            let mut failed: Vec<Place> = Vec::new();
+            let mut failed: Vec<PendingPlacement> = Vec::new();
             let mut freed = false;
             for one in todo {
-                // What one did not find, the next of the same kind does not find either, unless each has its own volume.
+                // After one placement fails, identical ones fail too, unless each has its own volume.
                 let hopeless = is_each_alike && failure.is_some() && one.stops_previous.is_none();
                 if !hopeless && self.place_one(&mut run, &mut batches, &one, detailed) {
                     freed |= one.stops_previous.is_some() && !failed.is_empty();
@@ -353,7 +354,7 @@ impl GroupPlacement<'_, '_, '_> {
                 failed.push(one);
             }
             todo = failed;
-            // What was replaced after a failure may have left room for it.
+            // An allocation that was replaced after the failure may have freed capacity.
             if !freed {
                 break;
             }
@@ -372,8 +373,14 @@ impl GroupPlacement<'_, '_, '_> {
         run.finish(self.placer);
     }
 
-    /// Places one; what it replaces is only stopped when that succeeds.
-    fn place_one(&mut self, run: &mut Run<'_, '_>, batches: &mut Batches<'_, '_>, one: &Place, detailed: bool) -> bool {
+    /// Places one allocation. Its predecessor is stopped only if this succeeds.
+    fn place_one(
+        &mut self,
+        run: &mut Run<'_, '_>,
+        batches: &mut Batches<'_, '_>,
+        one: &PendingPlacement,
+        detailed: bool,
+    ) -> bool {
         let replaced = one.previous.as_ref().zip(one.stops_previous);
         if let Some((allocation, _)) = replaced {
             run.stop(self.placer, allocation);
@@ -381,7 +388,7 @@ impl GroupPlacement<'_, '_, '_> {
         let request = self.request(one, detailed);
         let choice = run
             .place(self.placer, &request)
-            .or_else(|| self.place_after_namesakes(run, &request))
+            .or_else(|| self.place_after_stopping(run, &request))
             .or_else(|| crate::preempt::place(run, self.placer, &request));
         let found = choice.and_then(|choice| Some((self.placer.fleet.node(choice.row)?.id, choice)));
         let Some((node, choice)) = found else {
@@ -408,11 +415,11 @@ impl GroupPlacement<'_, '_, '_> {
         true
     }
 
-    /// Finds a place in the room of those of the same name that servers no longer want and that have not ended yet: clients begin it
-    /// when they have. So a job that is stopped and run again need not wait for its own ports.
-    fn place_after_namesakes(&mut self, run: &mut Run<'_, '_>, request: &Request) -> Option<Choice> {
+    /// Places an allocation into the capacity of stopping allocations with the same name; the client starts it once
+    /// they have stopped. This lets a job that is stopped and run again reuse its own ports.
+    fn place_after_stopping(&mut self, run: &mut Run<'_, '_>, request: &Request) -> Option<Choice> {
         let (state, job, group) = (self.state, self.ask.job, &self.ask.group.name);
-        // Once for all: a job of twenty thousand that is run again would else be looked through twenty thousand times.
+        // Built once, because scanning the job's allocations for every placement would take quadratic time.
         let by_index = self.ending.get_or_insert_with(|| {
             let mut by_index = StoppingAllocations::new();
             let ending = state
@@ -437,16 +444,16 @@ impl GroupPlacement<'_, '_, '_> {
         choice
     }
 
-    /// The row of the node where the files are that an allocation keeps.
-    fn home(&self, place: &Place) -> Option<u32> {
+    /// The row of the node that holds the allocation's sticky disk.
+    fn sticky_row(&self, place: &PendingPlacement) -> Option<u32> {
         let group = self.ask.group;
         let keeps_files = group.ephemeral_disk.is_kept() || group.volumes.values().any(|volume| volume.sticky);
         let previous = place.previous.as_ref().filter(|_| keeps_files)?;
         self.placer.fleet.find(previous.node_id)
     }
 
-    fn request(&self, place: &Place, detailed: bool) -> Request {
-        let preferred = self.home(place);
+    fn request(&self, place: &PendingPlacement, detailed: bool) -> Request {
+        let preferred = self.sticky_row(place);
         let mut request = Request { index: place.index, detailed, preferred, ..Request::default() };
         let Some(previous) = &place.previous else { return request };
         if previous.client_status == ClientStatus::Failed {
@@ -458,13 +465,13 @@ impl GroupPlacement<'_, '_, '_> {
         request
     }
 
-    fn placement(&self, id: AllocationId, place: &Place, choice: &Choice, node: NodeId) -> Placement {
+    fn placement(&self, id: AllocationId, place: &PendingPlacement, choice: &Choice, node: NodeId) -> Placement {
         let tracker = place.previous.as_ref().filter(|_| place.reschedule).map(|previous| {
             let made_from = self.state.job_of(previous);
             let policy = reschedule::policy(made_from.map(|job| &**job), previous);
             Box::new(reschedule::tracker(policy, previous, self.context.now))
         });
-        // A replacement that is no new try keeps the record of the earlier ones.
+        // A replacement that is not a reschedule inherits the reschedule history.
         let kept = || {
             let previous = place.previous.as_ref().filter(|_| place.stops_previous.is_none())?;
             previous.reschedule_tracker.clone()
@@ -484,7 +491,7 @@ impl GroupPlacement<'_, '_, '_> {
     }
 }
 
-/// Placements grouped by what they share. Beyond a few, those with about the same score share a metric too.
+/// Groups placements by their shared fields. In large plans, placements with similar scores also share their metrics.
 struct Batches<'a, 'b> {
     name: &'b Text,
     ask: &'b Ask<'a>,
@@ -532,7 +539,7 @@ impl<'a, 'b> Batches<'a, 'b> {
     }
 }
 
-/// Scores that are the same to people.
+/// Rounds a score, so that nearly equal scores compare equal.
 fn coarse(score: f64) -> u32 {
     (score as f32).to_bits() & 0xffff_0000
 }

@@ -1,7 +1,7 @@
-//! Ids and random choices, made from a seed: the same evaluation, state and seed give the same plan.
+//! Seeded IDs and random choices: the same evaluation, state and seed give the same plan.
 //!
-//! The seed is the caller's randomness; the evaluation's id is mixed in, so that workers that share a seed by accident
-//! still make different ids.
+//! The caller supplies the seed. The evaluation's ID is mixed in, so workers that happen to share a seed still generate
+//! different IDs.
 
 use nomadd_model::{AllocationId, EvaluationId};
 
@@ -9,14 +9,14 @@ use nomadd_model::{AllocationId, EvaluationId};
 #[derive(Debug, Clone)]
 pub struct Random {
     state: [u64; 4],
-    /// How many allocations got their id here.
+    /// The number of allocation IDs generated so far.
     allocations: u32,
-    /// The first two bytes that many of them have in common, and where the next two begin.
+    /// The two-byte prefix that clustered IDs share, and the starting value of the next two bytes.
     near: [u16; 2],
 }
 
-/// The first so many allocations of an evaluation get ids from everywhere.
-const FAR: u32 = 32;
+/// The first allocations of an evaluation, up to this many, get fully random IDs.
+const UNCLUSTERED_IDS: u32 = 32;
 
 impl Random {
     /// A generator for one run over one evaluation.
@@ -33,14 +33,14 @@ impl Random {
         }
         let mut random = Self { state, allocations: 0, near: [0; 2] };
         for _ in 0..4 {
-            random.draw();
+            random.next_u64();
         }
         random
     }
 
     /// The next 64 bits.
     #[inline]
-    pub fn draw(&mut self) -> u64 {
+    pub fn next_u64(&mut self) -> u64 {
         let state = &mut self.state;
         let result = state[1].wrapping_mul(5).rotate_left(7).wrapping_mul(9);
         let shifted = state[1] << 17;
@@ -55,31 +55,31 @@ impl Random {
 
     /// A number below `limit` (0 when that is 0).
     pub fn below(&mut self, limit: u64) -> u64 {
-        ((u128::from(self.draw()) * u128::from(limit)) >> 64) as u64
+        ((u128::from(self.next_u64()) * u128::from(limit)) >> 64) as u64
     }
 
     /// The bytes of a new id.
     pub fn id(&mut self) -> [u8; 16] {
         let mut bytes = [0; 16];
         let (high, low) = bytes.split_at_mut(8);
-        high.copy_from_slice(&self.draw().to_be_bytes());
-        low.copy_from_slice(&self.draw().to_be_bytes());
+        high.copy_from_slice(&self.next_u64().to_be_bytes());
+        low.copy_from_slice(&self.next_u64().to_be_bytes());
         bytes
     }
 
-    /// The id of a new allocation. Where an evaluation makes many, they are neighbours: tables of a million allocations are
-    /// written in few places then, on every server. The eight digits that people see stay different within the evaluation, and
-    /// meet those of others as rarely as random ones do.
+    /// Generates an allocation ID. The IDs of a large evaluation share a prefix, so that inserting them touches few
+    /// tree nodes on every server. Their eight-digit short forms are unique within the evaluation, and collide with
+    /// others no more often than random IDs do.
     pub fn allocation(&mut self) -> AllocationId {
         let mut id = self.id();
         let number = self.allocations;
         self.allocations = number.wrapping_add(1);
-        if let Some(number) = number.checked_sub(FAR) {
+        if let Some(number) = number.checked_sub(UNCLUSTERED_IDS) {
             if number.is_multiple_of(1 << 16) {
-                self.near = [self.draw() as u16, self.draw() as u16];
+                self.near = [self.next_u64() as u16, self.next_u64() as u16];
             }
             let [first, second] = self.near;
-            // An odd step meets every value once, and makes the next digits look like no sequence.
+            // An odd step visits every value once, and does not look sequential.
             let second = second.wrapping_add((number as u16).wrapping_mul(0x9e37));
             id[..2].copy_from_slice(&first.to_be_bytes());
             id[2..4].copy_from_slice(&second.to_be_bytes());
@@ -88,7 +88,7 @@ impl Random {
     }
 }
 
-/// splitmix64's finaliser: spreads the bits of a number.
+/// The splitmix64 finaliser, which scrambles the bits of a number.
 #[inline]
 pub const fn mix(value: u64) -> u64 {
     let value = value.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -104,10 +104,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn allocations_of_one_evaluation_are_neighbours_and_differ_in_what_people_see() {
+    fn ids_of_one_evaluation_are_clustered_with_distinct_short_forms() {
         let mut random = Random::new(1, EvaluationId([1; 16]));
-        let ids: Vec<AllocationId> = (0..FAR + 60_000).map(|_| random.allocation()).collect();
-        let (far, near) = ids.split_at(FAR as usize);
+        let ids: Vec<AllocationId> = (0..UNCLUSTERED_IDS + 60_000).map(|_| random.allocation()).collect();
+        let (far, near) = ids.split_at(UNCLUSTERED_IDS as usize);
         let begin = |ids: &[AllocationId], bytes: usize| -> BTreeSet<Vec<u8>> {
             ids.iter().map(|id| id.0[..bytes].to_vec()).collect()
         };

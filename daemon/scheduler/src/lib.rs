@@ -1,7 +1,7 @@
-//! The scheduler: where allocations go, and what changes when a job or a node changes.
+//! The scheduler: decides where allocations run, and what changes when a job or node changes.
 //!
-//! Pure: `process` is a function of a state, an evaluation, a time and a seed. Workers of the server call it on the
-//! compute pool; the plan applier and `apply` check its plans again. It never writes state.
+//! `process` is a pure function of a state, an evaluation, a time and a seed. The server's workers call it on the
+//! compute pool. It never writes state, and `apply` rechecks its plans.
 
 use nomadd_model::{Evaluation, EvaluationStatus, Plan, PlanAnnotations, Text, Time, Trigger};
 use nomadd_state::State;
@@ -32,29 +32,29 @@ pub use evaluation::{is_empty, out_of_attempts, text};
 use fleet::Fleet;
 pub use why::{Explanation, why};
 
-/// What an evaluation needs besides the state.
+/// The inputs of an evaluation besides the state.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Context {
-    /// The clock.
+    /// The current time.
     pub now: Time,
     /// Randomness for ids, ports and ties.
     pub seed: u64,
 }
 
-/// What came of an evaluation.
+/// The result of processing an evaluation.
 #[derive(Debug, Clone)]
 pub struct Outcome {
-    /// What is to change; `None` when nothing is.
+    /// The changes to make, or `None` if there are none.
     pub plan: Option<Plan>,
-    /// The evaluation with its new status and counts. It holds if the plan is committed whole.
+    /// The evaluation with its new status and counts. It is valid only if the whole plan commits.
     pub evaluation: Evaluation,
-    /// Evaluations to write with it: a blocked one, later ones.
+    /// Blocked and follow-up evaluations to write with it.
     pub created: Vec<Evaluation>,
-    /// What would happen, group by group.
+    /// The planned changes per group, for `job plan`.
     pub annotations: Option<PlanAnnotations>,
 }
 
-/// How often a worker tries an evaluation again whose plans are refused, without any progress.
+/// The number of attempts that a worker makes on an evaluation whose plans are rejected without progress.
 pub const fn attempts(kind: nomadd_model::JobType) -> u32 {
     match kind {
         nomadd_model::JobType::Service | nomadd_model::JobType::System => 5,
@@ -62,8 +62,8 @@ pub const fn attempts(kind: nomadd_model::JobType) -> u32 {
     }
 }
 
-/// Whether a job has nothing to be placed and nothing that was: its evaluation takes microseconds and looks at no node, so who
-/// asks need not send it to another thread. Jobs that were scaled to nothing, stopped or purged are like that.
+/// Whether a job has no allocations and needs none, as after it was scaled to zero, stopped or purged. Evaluating it
+/// takes microseconds and reads no node, so the caller need not use another thread.
 pub fn is_idle(state: &State, namespace: &str, job_id: &str) -> bool {
     let wants = |job: &nomadd_model::Job| {
         job.kind.is_system() || (!job.stop && job.task_groups.iter().any(|group| group.count != 0))
@@ -72,19 +72,19 @@ pub fn is_idle(state: &State, namespace: &str, job_id: &str) -> bool {
         && state.allocations_by_job(namespace, job_id).next().is_none()
 }
 
-/// Looks at the job of an evaluation once.
+/// Processes one evaluation.
 pub fn process(state: &State, evaluation: &Evaluation, context: &Context) -> Outcome {
     Scheduler::default().process(state, evaluation, context)
 }
 
-/// A scheduler that remembers the fleet between evaluations; each worker has one. Answers are those of `process`.
+/// A scheduler that caches the fleet between evaluations. Each worker has one. Its results equal those of `process`.
 #[derive(Debug, Default)]
 pub struct Scheduler {
     fleet: Fleet,
 }
 
 impl Scheduler {
-    /// Looks at the job of an evaluation.
+    /// Processes one evaluation.
     pub fn process(&mut self, state: &State, evaluation: &Evaluation, context: &Context) -> Outcome {
         if evaluation.triggered_by == Trigger::Scheduled {
             let mut evaluation = evaluation.clone();
@@ -106,7 +106,7 @@ impl Scheduler {
             ..Plan::default()
         };
         let mut report = Report::new(evaluation, plan);
-        // Also of a stopped job: nothing of it waits any more.
+        // This includes a stopped job, whose queued counts must drop to zero.
         let groups = job.into_iter().flat_map(|job| &job.task_groups);
         report.queued.extend(groups.map(|group| (group.name.clone(), 0)));
         let is_system = match job {

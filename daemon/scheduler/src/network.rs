@@ -1,7 +1,7 @@
-//! Ports: which a group gets on a node, address by address.
+//! Port assignment on a node.
 //!
-//! Static ports go to the first address of their host network where they are free, dynamic ones are drawn at random
-//! from the node's range. Called by `offer`; the plan's re-check repeats the collision test.
+//! Static ports go to the first address of their host network. Dynamic ports are drawn at random from the node's range.
+//! `apply` repeats the collision check when it commits the plan.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use nomadd_model::{
 
 use crate::ids::Random;
 
-/// Nomad's range for dynamic ports, where a node does not say otherwise.
+/// Nomad's default range for dynamic ports.
 const DYNAMIC_RANGE: (i64, i64) = (20_000, 32_000);
 const RANDOM_TRIES: usize = 20;
 
@@ -19,7 +19,7 @@ const RANDOM_TRIES: usize = 20;
 #[derive(Debug, Clone, Default)]
 pub struct PortTable {
     addresses: Vec<Address>,
-    /// The address that the network of an allocation shows.
+    /// The address that an allocation's network reports.
     first_host_address: String,
     dynamic: (i64, i64),
     reserved: Vec<(i64, i64)>,
@@ -34,7 +34,7 @@ struct Address {
     used: BTreeSet<i64>,
 }
 
-/// Why a node has no ports for a group; the text is Nomad's dimension without its `network: `.
+/// The reason that ports cannot be assigned. The message is Nomad's exhausted dimension without the `network: ` prefix.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PortError {
     /// A static port is taken on every address.
@@ -45,7 +45,7 @@ pub enum PortError {
         /// Its number.
         port: i64,
     },
-    /// No such port.
+    /// The number is not a valid port.
     #[error("invalid port {0} (out of range)")]
     OutOfRange(i64),
     /// The node has no address of the host network.
@@ -57,7 +57,7 @@ pub enum PortError {
 }
 
 impl PortTable {
-    /// The ports that a node has and keeps for itself.
+    /// Builds the table from a node's addresses and reserved ports.
     pub fn new(node: &Node) -> Self {
         let resources = &node.node_resources;
         let mut addresses = Vec::new();
@@ -72,7 +72,7 @@ impl PortTable {
                 });
             }
         }
-        // Nodes that only know the older form have one unnamed network with an address.
+        // Nodes that report networks in the older form have one unnamed network with an address.
         if addresses.is_empty() {
             for network in resources.networks.iter().filter(|network| !network.ip.is_empty()) {
                 addresses.push(Address {
@@ -95,13 +95,14 @@ impl PortTable {
         Self {
             addresses,
             first_host_address,
-            // Each port of the range may be looked at: one without an end, all of it reserved, would hold up every scheduler for good.
+            // The search may visit every port in the range, so an unbounded, fully reserved range would hang every
+            // scheduler.
             dynamic: if low > 0 && high >= low && high <= HIGHEST_PORT { (low, high) } else { DYNAMIC_RANGE },
             reserved: parse_ranges(&node.reserved_resources.networks.reserved_host_ports),
         }
     }
 
-    /// The device of an address, as the networks of tasks name it.
+    /// The network device that has an address.
     pub fn device_of(&self, ip: &str) -> String {
         let found = self.addresses.iter().find(|address| &*address.ip == ip);
         found.map(|address| address.device.clone()).unwrap_or_default()
@@ -124,9 +125,9 @@ impl PortTable {
         }
     }
 
-    /// An address that the node no longer has, as when DHCP gave it another, stands for all: who listens there mostly
-    /// does so on every one, and packets to the port are led there. One of a named host network, such as that of a VPN
-    /// that is away, stands for that network only: packets to its ports come in there alone.
+    /// Marks a port as used. If the node no longer has the address (for example after a DHCP change), the port is used
+    /// on all addresses, because the task probably listens on all of them and its traffic is forwarded there. If the
+    /// address belonged to a named host network, such as a VPN that is down, the port is used on that network only.
     fn take(&mut self, ip: &str, port: i64, host_network: &str) {
         let is_gone = !self.addresses.iter().any(|address| &*address.ip == ip);
         let is_default = matches!(host_network, "" | "default");
@@ -139,14 +140,15 @@ impl PortTable {
         }
     }
 
-    /// An address may have several names: what is used or kept under one of them is gone for all, as `apply` counts it.
+    /// An address can have several aliases. A port that is used or reserved under one is unavailable under all, as
+    /// `apply` counts it.
     fn is_free(&self, address: &Address, port: i64) -> bool {
         let keeps = |ranges: &[(i64, i64)]| ranges.iter().any(|(low, high)| (*low..=*high).contains(&port));
         let mut same = self.addresses.iter().filter(|other| other.ip == address.ip);
         !keeps(&self.reserved) && !same.any(|other| other.used.contains(&port) || keeps(&other.reserved))
     }
 
-    /// The ports of a network ask, taken from the table. On an error the table is as before.
+    /// Assigns the ports of a network. On error, the table is unchanged.
     pub fn assign(
         &mut self,
         ask: &NetworkResource,
@@ -212,8 +214,8 @@ impl PortTable {
         if !(0..=HIGHEST_PORT).contains(&port.value) {
             return Err(PortError::OutOfRange(port.value));
         }
-        // The first address alone, as Nomad: who listens there mostly listens on all of them, so that the next one's port only
-        // looks free.
+        // Like Nomad, try only the first address: a task that listens there usually listens on all addresses, so the
+        // port would only appear free on the others.
         let free = |at: &usize| {
             port.ignore_collision || self.addresses.get(*at).is_some_and(|address| self.is_free(address, port.value))
         };
@@ -240,7 +242,7 @@ impl PortTable {
     }
 }
 
-/// Reads `22,80,8000-8100`; what is no port is skipped (the agent's configuration refuses it).
+/// Parses `22,80,8000-8100`, skipping invalid entries (the agent's configuration rejects them).
 fn parse_ranges(text: &str) -> Vec<(i64, i64)> {
     text.split(',')
         .filter_map(|part| {
@@ -295,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_taken_or_kept_under_one_name_of_an_address_is_so_under_all() {
+    fn a_port_in_use_under_one_alias_is_unavailable_under_all() {
         let mut node = node(&[("10.0.0.1", "default"), ("10.0.0.1", "public")]);
         node.node_resources.node_networks[0].addresses[1].reserved_ports = "80".into();
         let mut table = PortTable::new(&node);
@@ -324,7 +326,7 @@ mod tests {
         let (network, ports) = PortTable::new(&node(&[private, vpn])).assign(&ask, &mut random()).unwrap();
         let mut held = AllocatedResources::default();
         (held.shared.networks, held.shared.ports) = (vec![network], ports);
-        // It is back at another address.
+        // The host network returns with another address.
         let mut table = PortTable::new(&node(&[private, ("10.8.0.2", "vpn")]));
         table.add(&held);
         assert_eq!(table.assign(&ask, &mut random()).unwrap_err().to_string(), "reserved port collision http=8080");

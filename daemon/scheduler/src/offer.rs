@@ -1,7 +1,7 @@
-//! Offers: the ports, cores and devices that one allocation gets on one node.
+//! Assigns ports, cores and devices to one allocation on one node.
 //!
-//! A node's table is made from its allocations when the first candidate asks, and kept for the evaluation. Groups that
-//! ask for none of these never come here. Called by the placer.
+//! A node's ledger is built from its allocations on first use and cached for the evaluation. Groups that request none
+//! of these resources skip this module.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -16,7 +16,7 @@ use crate::ids::Random;
 use crate::network::PortTable;
 use crate::rank::binpack::Amount;
 
-/// What is taken of a node one by one.
+/// The ports, cores and devices that are in use on a node.
 #[derive(Debug, Clone, Default)]
 pub struct Ledger {
     ports: PortTable,
@@ -25,7 +25,7 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    /// A node with the allocations that hold something of it.
+    /// Builds the ledger from the resources that allocations hold on the node.
     pub fn new<'a>(node: &Node, held: impl Iterator<Item = &'a AllocatedResources>) -> Self {
         let mut ledger = Self { ports: PortTable::new(node), cores: BTreeSet::new(), devices: DeviceTable::default() };
         for resources in held {
@@ -40,7 +40,7 @@ impl Ledger {
         self.cores.extend(resources.tasks.values().flat_map(|task| &task.cpu.reserved_cores));
     }
 
-    /// What an allocation of the group gets here, taken from the ledger; else the dimension that is exhausted.
+    /// Assigns resources for one allocation of the group, or returns the exhausted dimension.
     pub fn offer(
         &mut self,
         ask: &Ask<'_>,
@@ -95,7 +95,7 @@ impl Ledger {
     }
 }
 
-/// A network with the host networks that its ports mean on a node.
+/// Resolves the host networks of a network's ports on a node.
 fn on_node<'a>(network: &'a NetworkResource, node: &Node) -> Cow<'a, NetworkResource> {
     let mut network = Cow::Borrowed(network);
     if network.reserved_ports.iter().chain(&network.dynamic_ports).any(|port| port.host_network.starts_with("${")) {
@@ -122,7 +122,7 @@ pub fn core_shares(node: &Node, cores: usize) -> i64 {
     if total <= 0 { 0 } else { cpu.cpu_shares / total * i64::try_from(cores).unwrap_or_default() }
 }
 
-/// What an allocation of the group uses of a node, reserved cores included.
+/// The resources that one allocation of the group uses on a node, including reserved cores.
 pub fn amount_on(ask: &Ask<'_>, node: &Node) -> Amount {
     let mut amount = ask.amount;
     if ask.cores > 0 {

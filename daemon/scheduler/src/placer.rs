@@ -1,8 +1,7 @@
-//! The placer: finds a node for each allocation of a group, and keeps count of what the plan takes and frees.
+//! The placer: selects a node for each allocation of a group, and tracks the resources that the plan uses and frees.
 //!
-//! One `Placer` serves an evaluation; it lends the fleet and puts it back. One `Run` serves a group: its feasible nodes
-//! in an index, its counts, and why each other node is out. Called by the generic and the system scheduler and by
-//! in-place updates.
+//! One `Placer` serves an evaluation. It borrows the fleet and restores it when dropped. One `Run` serves a group: it
+//! holds the ranked feasible nodes, the allocation counts, and the reason that each other node is excluded.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -12,33 +11,33 @@ use nomadd_state::{Footprint, State};
 
 use crate::ask::Ask;
 use crate::feasible::volumes::Planned;
-use crate::feasible::{self, Reach};
+use crate::feasible::{self, ReadyNodes};
 use crate::fleet::Fleet;
 use crate::ids::Random;
 use crate::offer::Ledger;
 use crate::rank::binpack::{Algorithm, Amount};
 
 mod metric;
+mod row_status;
 mod run;
-mod standing;
 
 pub use run::Run;
 
-/// What one evaluation takes and frees.
+/// Tracks the resources that one evaluation uses and frees.
 pub struct Placer<'a> {
-    /// The state that is looked at.
+    /// The state snapshot.
     pub state: &'a State,
     /// Its nodes.
     pub fleet: &'a mut Fleet,
-    /// Which of them the job may use.
-    pub reach: Reach,
+    /// Counts of the nodes that the job can use.
+    pub ready_nodes: ReadyNodes,
     /// Ids and random choices.
     pub random: Random,
     job: &'a Job,
     algorithm: Algorithm,
     /// The rows of the job's allocations that count for anti-affinity, spreads and `distinct_*`, by group.
     live: BTreeMap<Text, BTreeMap<AllocationId, u32>>,
-    /// The rows that this plan takes, where they count for the groups that come after.
+    /// The rows of this plan's placements, which later groups must count.
     placed: Vec<u32>,
     ledgers: HashMap<u32, Ledger>,
     planned: HashMap<u32, Vec<Arc<AllocatedResources>>>,
@@ -47,38 +46,38 @@ pub struct Placer<'a> {
     preempted: HashMap<(Text, Text, Text), i64>,
 }
 
-/// Where an allocation goes and what it gets there.
+/// The selected node and the resources assigned on it.
 #[derive(Debug, Clone)]
 pub struct Choice {
     /// The node's row.
     pub row: u32,
     /// The index in the allocation's name.
     pub index: u64,
-    /// Ports, cores and devices, where the group asks for some.
+    /// Ports, cores and devices, if the group requests any.
     pub resources: Option<Arc<AllocatedResources>>,
     /// The mean of its scores.
     pub score: f64,
-    /// What was seen, when it was asked for.
+    /// Placement metrics, if they were requested.
     pub metrics: Option<Arc<AllocationMetric>>,
-    /// Allocations that have to go for it.
+    /// The allocations to preempt.
     pub preempted: Vec<AllocationId>,
 }
 
-/// What is known of the one allocation to place.
+/// The parameters of one placement.
 #[derive(Debug, Clone, Default)]
 pub struct Request {
-    /// Rows where it failed before.
+    /// Rows on which earlier attempts failed.
     pub penalties: Vec<u32>,
     /// The row to try first (a sticky disk).
     pub preferred: Option<u32>,
     /// The number in its name.
     pub index: u64,
-    /// Whether to describe what was seen.
+    /// Whether to produce placement metrics.
     pub detailed: bool,
 }
 
 impl<'a> Placer<'a> {
-    /// Looks at a state for a job.
+    /// Creates a placer for a job.
     pub fn new(state: &'a State, fleet: &'a mut Fleet, job: &'a Job, random: Random) -> Self {
         if !crate::is_idle(state, &job.namespace, &job.id) {
             fleet.refresh(state);
@@ -93,7 +92,7 @@ impl<'a> Placer<'a> {
             }
         }
         Self {
-            reach: Reach::new(fleet, job),
+            ready_nodes: ReadyNodes::new(fleet, job),
             state,
             fleet,
             random,
@@ -108,12 +107,12 @@ impl<'a> Placer<'a> {
         }
     }
 
-    /// How the fleet is filled.
+    /// The scheduler algorithm in effect.
     pub fn algorithm(&self) -> Algorithm {
         self.algorithm
     }
 
-    /// Frees what an allocation holds, as the plan stops it.
+    /// Frees the resources of an allocation that the plan stops.
     pub fn stop(&mut self, allocation: &Allocation) {
         if !self.changes.stopped.insert(allocation.id) {
             return;
@@ -124,7 +123,7 @@ impl<'a> Placer<'a> {
         self.charge(allocation, false);
     }
 
-    /// Takes a stop back.
+    /// Reverts a stop.
     pub fn unstop(&mut self, allocation: &Allocation) {
         if !self.changes.stopped.remove(&allocation.id) {
             return;
@@ -156,7 +155,7 @@ impl<'a> Placer<'a> {
         self.ledgers.remove(&row);
     }
 
-    /// How many allocations of an allocation's group this plan preempts already.
+    /// The number of allocations of this allocation's group that the plan already preempts.
     pub fn preempted_of(&self, allocation: &Allocation) -> i64 {
         self.preempted.get(&group_key(allocation)).copied().unwrap_or(0)
     }
@@ -171,7 +170,7 @@ impl<'a> Placer<'a> {
         self.changes.stopped.contains(&id)
     }
 
-    /// What is taken of a row's node one by one.
+    /// The ledger of a row's node.
     pub fn ledger(&mut self, row: u32) -> Option<&mut Ledger> {
         let node = self.fleet.node(row)?.clone();
         let (state, stopped, planned) = (self.state, &self.changes.stopped, &self.planned);
@@ -199,7 +198,7 @@ impl<'a> Placer<'a> {
         Ok(Some(resources))
     }
 
-    /// Takes an offer back.
+    /// Reverts an offer.
     pub fn withdraw(&mut self, row: u32, resources: &Arc<AllocatedResources>) {
         if let Some(planned) = self.planned.get_mut(&row) {
             planned.retain(|other| !Arc::ptr_eq(other, resources));
@@ -218,7 +217,7 @@ impl Drop for Placer<'_> {
     }
 }
 
-/// Whether an allocation counts as one of its job's: wanted, and not ended.
+/// Whether neither the desired status nor the client status of an allocation is terminal.
 pub fn is_live(allocation: &Allocation) -> bool {
     !allocation.desired_status.is_terminal() && !allocation.client_status.is_terminal()
 }

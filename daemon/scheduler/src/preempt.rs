@@ -1,7 +1,6 @@
-//! Preemption: which allocations of less important jobs have to go so that one of this job fits (facts 1.4).
+//! Preemption: selects allocations of lower-priority jobs to evict so that a placement fits.
 //!
-//! Tried when no node is free, for the kinds of jobs that the scheduler configuration names. Called by the generic and
-//! the system scheduler.
+//! Both schedulers try it when no node has capacity, for the job types that the scheduler configuration enables.
 
 use std::cmp::{Ordering, Reverse};
 use std::sync::Arc;
@@ -13,11 +12,11 @@ use crate::offer::amount_on;
 use crate::placer::{Choice, Placer, Request, Run};
 use crate::rank::binpack::{self, Amount};
 
-/// How much less important a victim has to be.
+/// The minimum priority difference between the job and a victim.
 const PRIORITY_DISTANCE: i64 = 10;
-/// How many nodes with victims are compared; a fleet may have thousands.
-const NODES_COMPARED: usize = 256;
-/// What taking one more than `max_parallel` of a group costs.
+/// The maximum number of nodes whose victims are compared, because a fleet may have thousands.
+const MAX_NODES_COMPARED: usize = 256;
+/// The penalty for each victim beyond its group's `max_parallel`.
 const PARALLEL_PENALTY: f64 = 50.0;
 
 /// Whether jobs of a kind may preempt.
@@ -31,17 +30,17 @@ pub fn is_enabled(configuration: &SchedulerConfiguration, kind: JobType) -> bool
     }
 }
 
-/// An allocation that may have to go.
+/// An allocation that could be preempted.
 #[derive(Debug, Clone)]
 struct Victim {
     allocation: Arc<Allocation>,
     priority: i64,
     amount: Amount,
-    /// How many of its group may go at once; 0: any number.
+    /// How many allocations of its group may be evicted at once; 0 means no limit.
     parallel: i64,
 }
 
-/// Finds the node where preempting costs least, and takes it.
+/// Places an allocation on the node where preemption costs least.
 pub fn place(run: &mut Run<'_, '_>, placer: &mut Placer<'_>, request: &Request) -> Option<Choice> {
     let state = placer.state;
     if !is_enabled(state.scheduler_configuration(), run.ask.job.kind) {
@@ -51,9 +50,9 @@ pub fn place(run: &mut Run<'_, '_>, placer: &mut Placer<'_>, request: &Request) 
     let start = placer.random.below(rows.len() as u64) as usize;
     let mut options = Vec::new();
     for row in rows.iter().cycle().skip(start).take(rows.len()).copied() {
-        if let Some((score, victims)) = option_on(run, placer, row) {
+        if let Some((score, victims)) = victims_on(run, placer, row) {
             options.push((score, row, victims));
-            if options.len() == NODES_COMPARED {
+            if options.len() == MAX_NODES_COMPARED {
                 break;
             }
         }
@@ -62,23 +61,23 @@ pub fn place(run: &mut Run<'_, '_>, placer: &mut Placer<'_>, request: &Request) 
     options.into_iter().find_map(|(_, row, victims)| take(run, placer, request, row, victims))
 }
 
-/// Preempts on one certain node (system jobs).
+/// Preempts on one specific node, for system jobs.
 pub fn place_on(run: &mut Run<'_, '_>, placer: &mut Placer<'_>, request: &Request, row: u32) -> Option<Choice> {
     if !is_enabled(placer.state.scheduler_configuration(), run.ask.job.kind) {
         return None;
     }
-    let (_, victims) = option_on(run, placer, row)?;
+    let (_, victims) = victims_on(run, placer, row)?;
     take(run, placer, request, row, victims)
 }
 
-/// Whether preempting would make room on a node, as far as numbers say.
-pub fn makes_room_on(run: &Run<'_, '_>, placer: &Placer<'_>, row: u32) -> bool {
+/// Whether preemption could free enough CPU, memory and disk on a node.
+pub fn frees_enough_on(run: &Run<'_, '_>, placer: &Placer<'_>, row: u32) -> bool {
     is_enabled(placer.state.scheduler_configuration(), run.ask.job.kind)
-        && option_on(run, placer, row).is_some_and(|(_, victims)| !victims.is_empty())
+        && victims_on(run, placer, row).is_some_and(|(_, victims)| !victims.is_empty())
 }
 
-/// The victims on a node that make room in numbers, and the score of the node without them.
-fn option_on(run: &Run<'_, '_>, placer: &Placer<'_>, row: u32) -> Option<(f64, Vec<Victim>)> {
+/// The victims that free enough CPU, memory and disk on a node, and the node's score without them.
+fn victims_on(run: &Run<'_, '_>, placer: &Placer<'_>, row: u32) -> Option<(f64, Vec<Victim>)> {
     let (found, node) = placer.fleet.row(row).zip(placer.fleet.node(row))?;
     if found.allocations == 0 {
         return None;
@@ -98,7 +97,7 @@ fn option_on(run: &Run<'_, '_>, placer: &Placer<'_>, row: u32) -> Option<(f64, V
     Some((score, victims))
 }
 
-/// Takes a node with its victims; ports, cores and devices may need more of them.
+/// Places on a node by evicting its victims. Ports, cores and devices may require further victims.
 fn take(
     run: &mut Run<'_, '_>,
     placer: &mut Placer<'_>,
@@ -112,7 +111,7 @@ fn take(
     run.update(placer, row);
     let mut choice = run.place_on(placer, row, request);
     if choice.is_none() && run.ask.is_individual() {
-        for victim in candidates(placer, run, row).into_iter().filter(holds_named) {
+        for victim in candidates(placer, run, row).into_iter().filter(holds_exclusive) {
             run.stop(placer, &victim.allocation);
             victims.push(victim);
             run.update(placer, row);
@@ -142,7 +141,8 @@ fn take(
     choice
 }
 
-/// Lets those go on whose port, core or device nobody needs; the last one made the difference. Answers the place without them.
+/// Spares the victims whose port, core or device is not needed; the last victim is always needed. Returns the resulting
+/// choice.
 fn spare(
     run: &mut Run<'_, '_>,
     placer: &mut Placer<'_>,
@@ -172,13 +172,13 @@ fn spare(
     Some(choice)
 }
 
-/// Whether it holds something that has a name: a port, a core, a device.
-fn holds_named(victim: &Victim) -> bool {
+/// Whether the victim holds a port, core or device.
+fn holds_exclusive(victim: &Victim) -> bool {
     let footprint = Footprint::of(&victim.allocation.allocated_resources);
     !(footprint.ports.is_empty() && footprint.cores.is_empty() && footprint.devices.is_empty())
 }
 
-/// What may go on a node: other jobs' allocations that are less important by far, least important first.
+/// The possible victims on a node: other jobs' allocations of sufficiently lower priority, lowest first.
 fn candidates(placer: &Placer<'_>, run: &Run<'_, '_>, row: u32) -> Vec<Victim> {
     let (state, job) = (placer.state, run.ask.job);
     let Some(node) = placer.fleet.node(row) else { return Vec::new() };
@@ -208,7 +208,8 @@ fn victim(state: &State, allocation: &Arc<Allocation>) -> Option<Victim> {
     })
 }
 
-/// Chooses victims, by priority and then by how close they are to what is missing; none when that is not enough.
+/// Chooses victims by priority, and then by how closely they match the shortfall. Returns `None` if they do not free
+/// enough.
 fn choose(
     ask: Amount,
     mut free: Amount,
@@ -240,7 +241,7 @@ fn choose(
         needed = needed.minus(victim.amount);
         chosen.push(victim);
     }
-    // A large one may have made those before it needless; the most important of them stay first.
+    // A large victim may make earlier ones unnecessary. Spare those with the highest priority first.
     chosen.sort_by_key(|victim| Reverse(victim.priority));
     chosen.retain(|victim| {
         let without = free.minus(victim.amount);

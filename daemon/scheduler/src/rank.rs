@@ -1,4 +1,4 @@
-//! Ranking: which of the feasible nodes is best.
+//! Ranking: scores the feasible nodes.
 
 pub mod binpack;
 pub mod index;

@@ -1,7 +1,7 @@
-//! Reconciliation: what has to happen to the allocations of a group so that they become what its job wants.
+//! Reconciliation: computes the changes that bring a group's allocations to the job's desired state.
 //!
-//! A pure function of a group's allocations, job, nodes and deployment. It answers lists and counts; finding nodes for
-//! what is to be placed is the generic scheduler's matter. Systems have their own (`system`).
+//! This is a pure function of the allocations, job, nodes and deployment. It returns lists and counts; the generic
+//! scheduler then finds nodes for the placements. System jobs have their own reconciler in `system`.
 
 use std::sync::Arc;
 
@@ -19,11 +19,11 @@ pub mod reconnect;
 
 pub use nomadd_state::reschedule;
 
-/// The texts that stopped allocations carry; scripts read them.
+/// The descriptions of stopped allocations. Scripts depend on them.
 pub mod reason {
-    /// Count went down, the group or the job is gone.
+    /// The count was lowered, or the group or job was removed.
     pub const NOT_NEEDED: &str = "alloc not needed due to job update";
-    /// A reconnected or replacement allocation lost.
+    /// After a reconnect, this allocation lost against its original or its replacement.
     pub const RECONNECTED: &str = "alloc not needed due to disconnected client reconnect";
     /// The node is drained.
     pub const MIGRATING: &str = "alloc is being migrated";
@@ -33,47 +33,48 @@ pub mod reason {
     pub const LOST: &str = "alloc is lost since its node is down";
     /// The node is disconnected.
     pub const UNKNOWN: &str = "alloc is unknown since its node is disconnected";
-    /// A system allocation on a node that takes none any more.
+    /// A system allocation on a node that no longer accepts any.
     pub const TAINTED: &str = "alloc not needed as node is tainted";
     /// A failed allocation that has a replacement.
     pub const RESCHEDULED: &str = "alloc was rescheduled because it failed";
 }
 
-/// What the reconciler looks at.
+/// The inputs of the reconciler.
 #[derive(Clone, Copy)]
-pub struct Situation<'a> {
-    /// The job as it shall be; `None` when it was purged.
+pub struct ReconcileContext<'a> {
+    /// The desired job, or `None` if it was purged.
     pub job: Option<&'a Job>,
-    /// Allocations that complete count as done.
+    /// Whether this is a batch job, whose completed allocations are not replaced.
     pub batch: bool,
-    /// The clock.
+    /// The current time.
     pub now: Time,
     /// The evaluation that is processed.
     pub evaluation: EvaluationId,
     /// The deployment of this version, if there is one.
     pub deployment: Option<&'a Deployment>,
-    /// The newest deployment of the job, over or not.
+    /// The job's newest deployment, active or not.
     pub latest: Option<&'a Deployment>,
     /// Nodes by id.
     pub node: &'a dyn Fn(NodeId) -> Option<Arc<Node>>,
-    /// The job as an allocation was made from it.
+    /// Looks up the job version that an allocation runs.
     pub job_of: &'a dyn Fn(&Allocation) -> Option<Arc<Job>>,
-    /// The evaluation that was made for later because of an allocation.
+    /// Looks up an allocation's follow-up evaluation.
     pub followup_of: &'a dyn Fn(&Allocation) -> Option<Arc<Evaluation>>,
 }
 
-impl Situation<'_> {
-    /// Whether the job is gone or shall stop.
+impl ReconcileContext<'_> {
+    /// Whether the job is stopped or purged.
     pub fn is_stopped(&self) -> bool {
         self.job.is_none_or(|job| job.stop)
     }
-    /// Whether this version had a deployment of a group before; it gets no second one.
+    /// Whether a group was already deployed in this version. It is never deployed twice.
     pub fn was_deployed(&self, group: &str) -> bool {
         let of_version = |found: &&Deployment| self.job.is_some_and(|job| found.is_of(job));
         self.latest.filter(of_version).is_some_and(|found| found.task_groups.contains_key(group))
     }
-    /// Whether a failed or lost allocation is looked at again later. What is due does not count: this evaluation can do the same.
-    /// Nor does the end of a disconnect that the allocation has survived.
+    /// Whether a failed or lost allocation has a pending follow-up evaluation. One that is already due does not count,
+    /// because this evaluation can do its work. Nor does the timeout of a disconnect from which the allocation has
+    /// recovered.
     pub fn is_followed_up(&self, allocation: &Allocation) -> bool {
         (self.followup_of)(allocation).is_some_and(|followup| {
             !followup.status.is_terminal()
@@ -82,28 +83,28 @@ impl Situation<'_> {
                 && followup.wait_until > self.now.plus(reschedule::WINDOW)
         })
     }
-    /// Whether this evaluation was made to look at an allocation again.
+    /// Whether this evaluation is the allocation's follow-up.
     pub fn follows_up(&self, allocation: &Allocation) -> bool {
         allocation.followup_eval_id == self.evaluation && !allocation.followup_eval_id.is_none()
     }
-    /// What holds for an allocation out of contact, as the job says that it was made from: its client goes by that.
+    /// The disconnect rules of the job version that an allocation runs, which are the ones that its client applies.
     pub fn disconnect_rules(&self, allocation: &Allocation) -> DisconnectRules {
         let made_from = (self.job_of)(allocation);
         let group = made_from.as_deref().and_then(|job| job.group(&allocation.task_group));
         group.map(TaskGroup::disconnect_rules).unwrap_or_default()
     }
-    /// Whether an allocation is of the version that is wanted.
+    /// Whether an allocation runs the desired job version.
     pub fn is_current(&self, allocation: &Allocation) -> bool {
         self.job.is_some_and(|job| allocation.is_of(job))
     }
 }
 
-/// What a new version means for an allocation.
+/// The effect of a new job version on an allocation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Update {
-    /// Nothing.
+    /// No change is needed.
     Ignore,
-    /// It goes on under the new version.
+    /// It keeps running under the new version.
     InPlace,
     /// It has to be replaced.
     Destructive,
@@ -111,76 +112,76 @@ pub enum Update {
 
 /// An allocation to place.
 #[derive(Debug, Clone)]
-pub struct Place {
+pub struct PendingPlacement {
     /// The number in its name.
     pub index: u64,
-    /// What it replaces.
+    /// The allocation that it replaces.
     pub previous: Option<Arc<Allocation>>,
-    /// What it replaces failed: its node is penalised and the try is noted.
+    /// Whether the predecessor failed. Its node is then penalised, and the attempt is recorded.
     pub reschedule: bool,
-    /// What it replaces is stopped only when this finds a place.
+    /// If set, the predecessor is stopped with this description, but only if the placement succeeds.
     pub stops_previous: Option<&'static str>,
-    /// It tries a new version out.
+    /// Whether it is a canary.
     pub canary: bool,
 }
 
-/// A change of an allocation that exists.
+/// A change to an existing allocation.
 #[derive(Debug, Clone)]
-pub struct Change {
-    /// Which.
+pub struct AllocationChange {
+    /// The allocation.
     pub allocation: Arc<Allocation>,
-    /// Whether it shall stop; otherwise the desired status stays.
+    /// Whether to stop it. Otherwise its desired status is unchanged.
     pub stop: bool,
-    /// Why.
+    /// The reason.
     pub description: &'static str,
-    /// What servers say in the client's place.
+    /// The client status to set on the client's behalf.
     pub client_status: Option<ClientStatus>,
-    /// The evaluation that looks at it again.
+    /// Its follow-up evaluation.
     pub followup: EvaluationId,
 }
 
-/// An evaluation for later.
+/// A delayed follow-up evaluation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Later {
+pub struct FollowUp {
     /// Its id.
     pub id: EvaluationId,
-    /// When.
+    /// When it is due.
     pub at: Time,
-    /// Why.
-    pub kind: LaterKind,
+    /// Its purpose.
+    pub kind: FollowUpKind,
 }
 
-/// Why an evaluation is made for later.
+/// The purpose of a follow-up evaluation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LaterKind {
-    /// A failed allocation is due then.
+pub enum FollowUpKind {
+    /// A failed allocation becomes due for rescheduling.
     Reschedule,
-    /// An unknown allocation is lost then.
+    /// An unknown allocation's `lost_after` expires.
     Disconnect,
-    /// The client has stopped a lost allocation by then.
+    /// The client will have stopped a lost allocation by then.
     ClientStop,
 }
 
-/// What has to happen to a group.
+/// The changes that one group needs.
 #[derive(Debug, Default)]
 pub struct GroupResult {
     /// Allocations to replace by ones of the new version, in order.
-    pub destructive: Vec<Place>,
+    pub destructive: Vec<PendingPlacement>,
     /// Other allocations to place, in order.
-    pub place: Vec<Place>,
+    pub place: Vec<PendingPlacement>,
     /// Allocations to place with an earlier version, because the group's canaries have not been promoted.
-    pub baseline: Option<(canary::Baseline, Vec<Place>)>,
-    /// Allocations that go on under the new version.
+    pub baseline: Option<(canary::Baseline, Vec<PendingPlacement>)>,
+    /// Allocations to update in place.
     pub in_place: Vec<Arc<Allocation>>,
-    /// Stops and notes.
-    pub changes: Vec<Change>,
-    /// Evaluations for later.
-    pub later: Vec<Later>,
+    /// Stops and status changes.
+    pub changes: Vec<AllocationChange>,
+    /// Follow-up evaluations.
+    pub later: Vec<FollowUp>,
     /// The counts that `job plan` shows.
     pub desired: DesiredUpdates,
-    /// The group's part of a deployment that has to be made or extended.
+    /// The group's deployment state, if a deployment must be created or extended.
     pub deployment: Option<DeploymentState>,
-    /// Nothing is left to do for the deployment in this group.
+    /// Whether the group's part of the deployment is complete.
     pub complete: bool,
 }
 
@@ -198,7 +199,7 @@ impl GroupResult {
         description: &'static str,
         client_status: Option<ClientStatus>,
     ) {
-        self.changes.push(Change {
+        self.changes.push(AllocationChange {
             allocation: allocation.clone(),
             stop: true,
             description,
@@ -208,5 +209,5 @@ impl GroupResult {
     }
 }
 
-/// A set of allocations by id: what `classify` sorts them into.
-pub type Set = std::collections::BTreeMap<AllocationId, Arc<Allocation>>;
+/// A set of allocations, keyed by ID.
+pub type AllocationSet = std::collections::BTreeMap<AllocationId, Arc<Allocation>>;

@@ -1,7 +1,7 @@
-//! System and sysbatch jobs: one allocation of each group on every node that can run it.
+//! The scheduler for system and sysbatch jobs: one allocation of each group on every feasible node.
 //!
-//! Shares feasibility, scores, updates and preemption with the generic scheduler; what differs is that each node is
-//! asked on its own, so there is nothing to rank.
+//! It shares feasibility, scoring, updates and preemption with the generic scheduler. Each node is considered on its
+//! own, so there is no ranking.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,21 +22,21 @@ use crate::generic::{Updates, by_group, new_deployment};
 use crate::ids::Random;
 use crate::placer::{Choice, Placer, Request, Run};
 use crate::reconcile::canary::is_canary;
-use crate::reconcile::classify::{self, bury, is_expired, is_healthy, is_terminal, needs_reconnect};
+use crate::reconcile::classify::{self, is_expired, is_healthy, is_terminal, mark_terminal, needs_reconnect};
 use crate::reconcile::deployment::{self, strategy};
 use crate::reconcile::names::index_of;
-use crate::reconcile::{Later, LaterKind, Situation, Update, reason, reconnect};
+use crate::reconcile::{FollowUp, FollowUpKind, ReconcileContext, Update, reason, reconnect};
 use crate::target::Target;
 use crate::{Context, Outcome};
 
-/// Looks at a system or sysbatch job.
+/// Processes an evaluation of a system or sysbatch job.
 pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>, context: &Context) -> Outcome {
     let evaluation = report.evaluation;
     let job = state.job(&evaluation.namespace, &evaluation.job_id).cloned();
     let mut deployments = state.deployments_by_job(&evaluation.namespace, &evaluation.job_id).rev();
     let latest = deployments.next().map(|found| &**found);
     let (current, cancelled) = deployment::current(job.as_deref(), latest);
-    report.plan.deployment_updates.extend(cancelled.into_iter().chain(deployment::overtaken(deployments)));
+    report.plan.deployment_updates.extend(cancelled.into_iter().chain(deployment::cancel_superseded(deployments)));
     let empty = Job::default();
     let mut ids = Random::new(context.seed, evaluation.id);
     let random = Random::new(context.seed ^ 0x5eed, evaluation.id);
@@ -44,7 +44,7 @@ pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>,
     let node = |id: NodeId| state.node(id).cloned();
     let job_of = |allocation: &Allocation| state.job_of(allocation).cloned();
     let followup_of = |allocation: &Allocation| state.evaluation(allocation.followup_eval_id).cloned();
-    let situation = Situation {
+    let cx = ReconcileContext {
         job: job.as_deref(),
         batch: job.as_ref().is_some_and(|job| job.kind.is_batch()),
         now: context.now,
@@ -60,14 +60,14 @@ pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>,
     let mut complete = true;
     let gatekeeper = &Gatekeeper::new(state, job.as_deref());
     for (name, mut allocations) in by_group(state, &evaluation.namespace, &evaluation.job_id, job.as_deref()) {
-        report.plan.stops.extend(bury(&situation, &mut allocations));
-        reconnect::await_nodes(&situation, &mut allocations);
+        report.plan.stops.extend(mark_terminal(&cx, &mut allocations));
+        reconnect::await_nodes(&cx, &mut allocations);
         let group =
             job.as_deref().filter(|job| !job.stop).and_then(|job| job.group(&name)).filter(|group| group.count > 0);
-        let mut sorted = Sorted { waits_since, ..Sorted::default() };
+        let mut sorted = NodePartition { waits_since, ..NodePartition::default() };
         let mut updates = Updates::new(state, job.as_deref(), &name);
         for allocation in allocations {
-            sorted.sort(&situation, &mut placer, &mut updates, group, allocation);
+            sorted.sort(&cx, &mut placer, &mut updates, group, allocation);
         }
         sorted.write(report, &mut placer, &mut ids);
         let (Some(job), Some(group)) = (job.as_deref(), group) else {
@@ -78,19 +78,19 @@ pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>,
         let ending = std::mem::take(&mut sorted.ending);
         let mut system =
             SystemGroup { report, placer: &mut placer, ask: &ask, ids: &mut ids, deployment: None, ending, gatekeeper };
-        complete &= system.run(&situation, sorted, &mut made, context);
+        complete &= system.run(&cx, sorted, &mut made, context);
     }
     if let Some(made) = made.as_mut().filter(|made| complete && is_done(made)) {
         match current {
             Some(_) => report.plan.deployment_updates.push(deployment::success(made.id)),
-            // No node can run any of it, and nobody would look again to say so.
+            // No node can run any group, and no later evaluation would record that.
             None => {
                 made.status = DeploymentStatus::Successful;
                 made.status_description = deployment::text::SUCCESSFUL.to_owned();
             }
         }
     }
-    // As of service jobs: every evaluation names the newest deployment.
+    // As for service jobs, every evaluation links to the newest deployment.
     if let Some((found, job)) = latest.zip(job.as_deref())
         && found.job_create_index == job.create_index
     {
@@ -106,21 +106,21 @@ pub(crate) fn process(state: &State, fleet: &mut Fleet, report: &mut Report<'_>,
     report.finish(state, &mut ids, context)
 }
 
-/// Whether a deployment runs and everything of it is healthy.
+/// Whether a deployment is running and all its allocations are healthy.
 fn is_done(made: &Deployment) -> bool {
     made.status == DeploymentStatus::Running && made.task_groups.keys().all(|name| deployment::is_healthy(made, name))
 }
 
-/// The allocations of one group by what becomes of them.
+/// The allocations of one group, partitioned by the action that they need.
 #[derive(Default)]
-struct Sorted {
-    /// The index at which the evaluation began to wait for room, where it does.
+struct NodePartition {
+    /// The index at which the evaluation was blocked on capacity, if it was.
     waits_since: Option<u64>,
-    /// Nodes that have theirs.
+    /// The allocations that stay, by node.
     kept: BTreeMap<NodeId, Arc<Allocation>>,
-    /// What ended on a node, as the predecessor of a new one.
+    /// The terminal allocation on each node that a new one succeeds.
     ended: BTreeMap<NodeId, Arc<Allocation>>,
-    /// What is no longer wanted on a node and has not ended yet.
+    /// The allocations on each node that are stopping but not yet terminal.
     ending: BTreeMap<NodeId, Vec<Arc<Allocation>>>,
     destructive: Vec<Arc<Allocation>>,
     in_place: Vec<Arc<Allocation>>,
@@ -131,47 +131,47 @@ struct Sorted {
     desired: DesiredUpdates,
 }
 
-impl Sorted {
+impl NodePartition {
     fn sort(
         &mut self,
-        situation: &Situation<'_>,
+        cx: &ReconcileContext<'_>,
         placer: &mut Placer<'_>,
         updates: &mut Updates<'_>,
         group: Option<&TaskGroup>,
         allocation: Arc<Allocation>,
     ) {
-        self.had_version |= situation.is_current(&allocation);
-        let node = (situation.node)(allocation.node_id);
+        self.had_version |= cx.is_current(&allocation);
+        let node = (cx.node)(allocation.node_id);
         let gone = node.as_ref().is_none_or(|node| node.status == NodeStatus::Down);
         if is_terminal(&allocation) {
             if placer.state.holds_resources(&allocation) {
                 self.ending.entry(allocation.node_id).or_default().push(allocation.clone());
             }
-            self.end(situation, allocation);
+            self.end(cx, allocation);
             return;
         }
         if gone {
             self.stops.push((allocation, reason::LOST, Some(ClientStatus::Lost)));
             return;
         }
-        // A purged service of the same name may have left several on one node, of which one at most has the number 0.
+        // A purged service job of the same name may have left several on one node. At most one has index 0.
         if group.is_none() || index_of(&allocation) != 0 {
             self.stops.push((allocation, reason::NOT_NEEDED, None));
             return;
         }
         if allocation.desired_transition.migrate == Some(true) {
-            // Where its node still takes allocations, the next one is placed there at once.
-            self.precede(allocation.clone());
+            // If its node still accepts allocations, the successor is placed there immediately.
+            self.record_predecessor(allocation.clone());
             self.stops.push((allocation, reason::TAINTED, None));
             return;
         }
         if node.as_ref().is_some_and(|node| node.status == NodeStatus::Disconnected) {
-            self.disconnect(situation, allocation);
+            self.disconnect(cx, allocation);
             return;
         }
-        // A node that takes nothing new keeps what it has; one that has left the job's pool or datacenters does not.
+        // An ineligible node keeps its allocations. A node that has left the job's pool or datacenters does not.
         let ready = node.as_ref().filter(|node| crate::fleet::is_ready(node));
-        if situation.job.zip(ready).is_some_and(|(job, node)| !feasible::is_in_reach(job, node)) {
+        if cx.job.zip(ready).is_some_and(|(job, node)| !feasible::is_in_reach(job, node)) {
             self.stops.push((allocation, reason::NOT_NEEDED, None));
             return;
         }
@@ -193,47 +193,50 @@ impl Sorted {
         }
     }
 
-    /// What ended: a sysbatch ran its course there, also when servers had given it up by then; a system allocation has to run again.
-    fn end(&mut self, situation: &Situation<'_>, allocation: Arc<Allocation>) {
+    /// Handles a terminal allocation. A sysbatch job has finished on that node, even if servers had considered it lost;
+    /// a system job must run again.
+    fn end(&mut self, cx: &ReconcileContext<'_>, allocation: Arc<Allocation>) {
         let stopped = allocation.desired_status.is_terminal();
         let failed = !stopped && allocation.client_status == ClientStatus::Failed;
         let ran = classify::is_done(&allocation) || failed;
-        // Its end makes room, which wakes who waits for some on other nodes: that would begin it anew here, again and again.
+        // Its failure frees capacity, which unblocks the evaluation that waits for other nodes. Without this check,
+        // that evaluation would restart it here in a loop.
         let is_not_waited_for = failed
             && allocation.next_allocation.is_none()
             && self.waits_since.is_some_and(|index| allocation.create_index > index);
-        if (situation.batch && ran || is_not_waited_for) && situation.is_current(&allocation) {
+        if (cx.batch && ran || is_not_waited_for) && cx.is_current(&allocation) {
             self.desired.ignore += 1;
             self.kept.insert(allocation.node_id, allocation);
         } else if !stopped && allocation.next_allocation.is_none()
-            || situation.job.is_some_and(|job| classify::is_left_behind(job, &allocation))
+            || cx.job.is_some_and(|job| classify::is_left_behind(job, &allocation))
         {
-            self.precede(allocation);
+            self.record_predecessor(allocation);
         }
     }
 
-    /// Notes whose files the next allocation of a node takes over: those of the newest one.
-    fn precede(&mut self, allocation: Arc<Allocation>) {
+    /// Records the newest allocation of a node, whose ephemeral disk the successor inherits.
+    fn record_predecessor(&mut self, allocation: Arc<Allocation>) {
         let last = self.ended.entry(allocation.node_id).or_insert_with(|| allocation.clone());
         if last.create_index < allocation.create_index {
             *last = allocation;
         }
     }
 
-    fn disconnect(&mut self, situation: &Situation<'_>, allocation: Arc<Allocation>) {
-        let Some(lost_after) = situation.disconnect_rules(&allocation).lost_after else {
+    fn disconnect(&mut self, cx: &ReconcileContext<'_>, allocation: Arc<Allocation>) {
+        let Some(lost_after) = cx.disconnect_rules(&allocation).lost_after else {
             self.stops.push((allocation, reason::LOST, Some(ClientStatus::Lost)));
             return;
         };
         match allocation.client_status {
-            ClientStatus::Unknown if is_expired(situation, &allocation, lost_after) => {
+            ClientStatus::Unknown if is_expired(cx, &allocation, lost_after) => {
                 self.stops.push((allocation, reason::LOST, Some(ClientStatus::Lost)));
             }
-            // Also one that ended in order with its host: it is to be lost as well if that never comes back.
+            // This includes an allocation that was suspended by a host shutdown, which must become lost if the host
+            // never returns.
             ClientStatus::Running | ClientStatus::Pending => {
                 self.desired.disconnect += 1;
                 self.kept.insert(allocation.node_id, allocation.clone());
-                self.unknown.push((allocation, situation.now.plus(lost_after)));
+                self.unknown.push((allocation, cx.now.plus(lost_after)));
             }
             _ => {
                 self.desired.ignore += 1;
@@ -242,7 +245,7 @@ impl Sorted {
         }
     }
 
-    /// Writes what does not depend on nodes into the plan.
+    /// Adds the changes that need no placement to the plan.
     fn write(&mut self, report: &mut Report<'_>, placer: &mut Placer<'_>, ids: &mut Random) {
         self.desired.stop += self.stops.len() as u64;
         for (allocation, description, client_status) in self.stops.drain(..) {
@@ -253,7 +256,7 @@ impl Sorted {
             let known = report.later.iter().find(|later| later.at == at).map(|later| later.id);
             let id = known.unwrap_or_else(|| {
                 let id = EvaluationId(ids.id());
-                report.later.push(Later { id, at, kind: LaterKind::Disconnect });
+                report.later.push(FollowUp { id, at, kind: FollowUpKind::Disconnect });
                 id
             });
             report.plan.stops.push(AllocationStop {
@@ -282,8 +285,8 @@ fn stop(allocation: &Allocation, description: &str) -> AllocationStop {
     }
 }
 
-/// Whether a new version that does not fit the node of an allocation leaves it: the old one would still fit there, or
-/// people have excluded the node, by a new constraint or by what they say of it.
+/// Whether an allocation should stop because the new version excludes its node: either the old version would still fit
+/// there, or an operator excluded the node with a new constraint or a change to its metadata.
 fn is_excluded(ask: &Ask<'_>, state: &State, allocation: &Allocation) -> bool {
     let Some((job, node)) = state.job_of(allocation).zip(state.node(allocation.node_id)) else { return true };
     let Some(group) = job.group(&allocation.task_group) else { return true };
@@ -293,11 +296,11 @@ fn is_excluded(ask: &Ask<'_>, state: &State, allocation: &Allocation) -> bool {
     }
     let old = Ask::new(job, group, state);
     let is_new = |rule: &Rule| !old.rules().any(|known| known.text == rule.text);
-    // What an agent finds out by itself are attributes.
-    let is_said = |target: &Target| {
+    // Attributes are fingerprinted by the agent, not set by an operator.
+    let is_set_by_operator = |target: &Target| {
         matches!(target, Target::Meta(_) | Target::NodeClass | Target::NodePool | Target::Datacenter | Target::NodeName)
     };
-    let excludes = |rule: &Rule| is_new(rule) || is_said(&rule.left) || is_said(&rule.right);
+    let excludes = |rule: &Rule| is_new(rule) || is_set_by_operator(&rule.left) || is_set_by_operator(&rule.right);
     feasible::verdict(&old, node).is_ok() || ask.rules().any(|rule| !rule.holds(node) && excludes(rule))
 }
 
@@ -308,17 +311,17 @@ struct SystemGroup<'a, 'b, 'c> {
     ask: &'b Ask<'a>,
     ids: &'b mut Random,
     deployment: Option<DeploymentId>,
-    /// By node, what still holds the room of a new one.
+    /// By node, the stopping allocations that still hold the capacity that a new one needs.
     ending: BTreeMap<NodeId, Vec<Arc<Allocation>>>,
     gatekeeper: &'b Gatekeeper,
 }
 
 impl SystemGroup<'_, '_, '_> {
-    /// Answers whether nothing is left to do.
+    /// Returns whether nothing is left to do.
     fn run(
         &mut self,
-        situation: &Situation<'_>,
-        mut sorted: Sorted,
+        cx: &ReconcileContext<'_>,
+        mut sorted: NodePartition,
         made: &mut Option<Deployment>,
         context: &Context,
     ) -> bool {
@@ -327,8 +330,8 @@ impl SystemGroup<'_, '_, '_> {
         let (mut update, misplaced): (Vec<_>, Vec<_>) = std::mem::take(&mut sorted.destructive)
             .into_iter()
             .partition(|allocation| self.placer.fleet.find(allocation.node_id).is_some_and(|row| run.is_suitable(row)));
-        // An update on a node that no longer fits is a plain stop, unless it is the node that has changed: what it
-        // lacks may be back soon, as the network of a VPN, or the plugins that an agent names a moment after its start.
+        // An update on a node that no longer fits is a plain stop, unless the node itself changed. What it lacks may
+        // return soon, such as a VPN's network, or the plugins that an agent reports shortly after it starts.
         let (state, ask) = (self.placer.state, self.ask);
         let (gone, stranded): (Vec<_>, Vec<_>) =
             misplaced.into_iter().partition(|allocation| is_excluded(ask, state, allocation));
@@ -348,7 +351,7 @@ impl SystemGroup<'_, '_, '_> {
             })
             .collect();
         let mut to_place: Vec<u32> = free.iter().copied().filter(|row| run.is_feasible(*row)).collect();
-        self.deploy(situation, &sorted, update.len(), made, context);
+        self.deploy(cx, &sorted, update.len(), made, context);
         let of_deployment = |found: &&Arc<Allocation>| Some(found.deployment_id) == self.deployment;
         let unjudged = sorted.kept.values().filter(of_deployment).filter(|found| !is_healthy(found)).count();
         let updated_in_place = sorted.in_place.len();
@@ -360,10 +363,11 @@ impl SystemGroup<'_, '_, '_> {
                 ..InPlaceUpdate::default()
             });
         }
-        // A deployment that has failed or is paused keeps what runs from being replaced. Nodes that have nothing get theirs.
-        let held = deployment::holds_back(situation);
+        // A failed or paused deployment blocks replacements, but nodes without an allocation still get one.
+        let held = deployment::blocks_progress(cx);
         let canaries = self.missing_canaries(&sorted, update.len(), made.as_mut());
-        let mut room = if held { 0 } else { canaries.unwrap_or_else(|| self.room(situation, &sorted, update.len())) };
+        let mut update_budget =
+            if held { 0 } else { canaries.unwrap_or_else(|| self.update_budget(cx, &sorted, update.len())) };
         let mut withheld = 0;
         if !self.gatekeeper.is_open(&group.name) {
             sorted.desired.place += to_place.len() as u64;
@@ -376,14 +380,15 @@ impl SystemGroup<'_, '_, '_> {
             resources: self.ask.template.clone(),
             ..PlacementBatch::default()
         };
-        // A node that lacks something counts as one without room: a deployment does not wait for it until it fails. It
-        // waits, for as long as it takes, for a group that has reached no node at all: nobody has judged that one yet.
+        // A node that lacks something counts as exhausted, so the deployment does not wait for it and time out. It does
+        // wait, indefinitely, for a group that is on no node at all, because that group's health is still unknown.
         let (mut exhausted, mut waiting) = (stranded.len() as i64, 0);
         for allocation in &update {
-            if room == 0 {
-                match self.has_room_instead(&mut run, allocation) {
+            if update_budget == 0 {
+                match self.fits_replacement(&mut run, allocation) {
                     true if held || self.deployment.is_some() => waiting += 1,
-                    // Without a deployment nobody leads these: the end of what is replaced now wakes who waits.
+                    // Without a deployment nothing else triggers these updates. The exit of the allocations replaced
+                    // now unblocks the evaluation.
                     _ => exhausted += 1,
                 }
                 continue;
@@ -394,7 +399,7 @@ impl SystemGroup<'_, '_, '_> {
             let row = self.placer.fleet.find(allocation.node_id);
             match row.and_then(|row| self.place(&mut run, row, Some(allocation))) {
                 Some(placement) => {
-                    room -= 1;
+                    update_budget -= 1;
                     self.report.plan.stops.push(stop(allocation, reason::UPDATING));
                     batch.placements.push(Placement { canary: canaries.is_some(), ..placement });
                 }
@@ -414,10 +419,10 @@ impl SystemGroup<'_, '_, '_> {
             }
         }
         let changed = updated_in_place + batch.placements.len() + waiting + withheld;
-        // Nodes without room do not count: the deployment would wait for them until it fails.
+        // Exhausted nodes are not counted, or the deployment would wait for them until it fails.
         let part = made.as_mut().and_then(|made| made.task_groups.get_mut(&group.name));
         if let Some(part) = part.filter(|_| self.deployment.is_some()) {
-            // Who was healthy and is gone stays counted as healthy.
+            // An allocation that was healthy and is gone stays counted as healthy.
             part.desired_total = part.healthy_allocs + (unjudged + changed) as i64;
         }
         let nothing_runs = batch.placements.is_empty() && sorted.kept.is_empty() && withheld == 0;
@@ -428,7 +433,7 @@ impl SystemGroup<'_, '_, '_> {
             metric.coalesced_failures = (exhausted - 1).max(0);
             let eligibility = run.class_eligibility(self.placer);
             self.report.fail(&group.name, metric, eligibility, self.ask.escaped);
-            // Nodes that the constraints exclude are nothing to wait for.
+            // Nodes that the constraints exclude are no reason to block.
             self.report.waits |= exhausted > 0;
         }
         if !batch.placements.is_empty() {
@@ -442,22 +447,23 @@ impl SystemGroup<'_, '_, '_> {
         changed == 0 && !(nothing_runs && exhausted > 0)
     }
 
-    /// Whether the node of an allocation would take one of this version in its place.
-    fn has_room_instead(&mut self, run: &mut Run<'_, '_>, allocation: &Allocation) -> bool {
+    /// Whether an allocation's node would fit the new version in its place.
+    fn fits_replacement(&mut self, run: &mut Run<'_, '_>, allocation: &Allocation) -> bool {
         let Some(row) = self.placer.fleet.find(allocation.node_id) else { return false };
         run.stop(self.placer, allocation);
         let choice = run.place_on(self.placer, row, &Request::default());
         if let Some(resources) = choice.as_ref().and_then(|choice| choice.resources.as_ref()) {
             self.placer.withdraw(row, resources);
         }
-        let has_room = choice.is_some() || crate::preempt::makes_room_on(run, self.placer, row);
+        let has_room = choice.is_some() || crate::preempt::frees_enough_on(run, self.placer, row);
         run.unstop(self.placer, allocation);
         has_room
     }
 
     fn place(&mut self, run: &mut Run<'_, '_>, row: u32, previous: Option<&Arc<Allocation>>) -> Option<Placement> {
         let request = Request::default();
-        let choice = run.place_on(self.placer, row, &request).or_else(|| self.make_room(run, row, &request))?;
+        let choice =
+            run.place_on(self.placer, row, &request).or_else(|| self.place_on_full_node(run, row, &request))?;
         run.take(self.placer, &choice);
         let id = self.ids.allocation();
         self.report.preempt(&self.ask.group.name, id, &choice.preempted);
@@ -472,9 +478,9 @@ impl SystemGroup<'_, '_, '_> {
         })
     }
 
-    /// Places on a full node: in the room of what the job no longer wants there and what has not ended yet, as clients begin the new
-    /// one after that; and only where this is not enough in that of others.
-    fn make_room(&mut self, run: &mut Run<'_, '_>, row: u32, request: &Request) -> Option<Choice> {
+    /// Places on a full node. First uses the capacity of the job's own stopping allocations, which the client waits
+    /// for, and preempts others only if that is not enough.
+    fn place_on_full_node(&mut self, run: &mut Run<'_, '_>, row: u32, request: &Request) -> Option<Choice> {
         let placer = &mut *self.placer;
         let ending = self.ending.remove(&placer.fleet.node(row)?.id).unwrap_or_default();
         ending.iter().for_each(|one| run.stop(placer, one));
@@ -488,41 +494,41 @@ impl SystemGroup<'_, '_, '_> {
     }
 
     /// How many more nodes get a canary; `None` if the group does not wait for a promotion. A canary replaces its node's allocation.
-    fn missing_canaries(&self, sorted: &Sorted, updates: usize, made: Option<&mut Deployment>) -> Option<usize> {
+    fn missing_canaries(&self, sorted: &NodePartition, updates: usize, made: Option<&mut Deployment>) -> Option<usize> {
         let made = made.filter(|made| Some(made.id) == self.deployment)?;
         let part = made
             .task_groups
             .get_mut(&self.ask.group.name)
             .filter(|part| part.desired_canaries > 0 && !part.promoted)?;
         let placed = sorted.kept.values().filter(|found| found.deployment_id == made.id && is_canary(found)).count();
-        // Nodes may have left since the deployment began, and a promotion must stay possible.
+        // Nodes may have left since the deployment started, and a promotion must stay possible.
         part.desired_canaries = part.desired_canaries.min((placed + updates) as i64);
         Some(usize::try_from(part.desired_canaries).unwrap_or(0).saturating_sub(placed))
     }
 
     /// How many allocations may be replaced now.
-    fn room(&self, situation: &Situation<'_>, sorted: &Sorted, wanted: usize) -> usize {
+    fn update_budget(&self, cx: &ReconcileContext<'_>, sorted: &NodePartition, wanted: usize) -> usize {
         let Some(update) = strategy(self.ask.group).filter(|_| self.ask.job.kind == JobType::System) else {
             return wanted;
         };
         let parallel = usize::try_from(update.max_parallel).unwrap_or(0);
-        let Some(found) = situation.deployment else { return parallel };
-        let mut room = parallel;
+        let Some(found) = cx.deployment else { return parallel };
+        let mut update_budget = parallel;
         for allocation in sorted.kept.values().filter(|allocation| allocation.deployment_id == found.id) {
             match allocation.deployment_status.as_ref().and_then(|status| status.healthy) {
                 Some(false) => return 0,
                 Some(true) => {}
-                None => room = room.saturating_sub(1),
+                None => update_budget = update_budget.saturating_sub(1),
             }
         }
-        room
+        update_budget
     }
 
-    /// Makes the group's part of a deployment when this version needs one.
+    /// Adds the group to a deployment, if this version needs one.
     fn deploy(
         &mut self,
-        situation: &Situation<'_>,
-        sorted: &Sorted,
+        cx: &ReconcileContext<'_>,
+        sorted: &NodePartition,
         updates: usize,
         made: &mut Option<Deployment>,
         context: &Context,
@@ -530,7 +536,7 @@ impl SystemGroup<'_, '_, '_> {
         let job = self.ask.job;
         let name = &self.ask.group.name;
         let Some(update) = strategy(self.ask.group).filter(|_| job.kind == JobType::System) else { return };
-        if !situation.was_deployed(name) && (!sorted.had_version || updates > 0 || !sorted.in_place.is_empty()) {
+        if !cx.was_deployed(name) && (!sorted.had_version || updates > 0 || !sorted.in_place.is_empty()) {
             let made = made.get_or_insert_with(|| {
                 new_deployment(DeploymentId(self.ids.id()), job, self.report.evaluation.priority, context)
             });
@@ -538,7 +544,7 @@ impl SystemGroup<'_, '_, '_> {
             let percent = usize::try_from(update.canary).ok().filter(|_| job.version > 0).unwrap_or(0).min(100);
             let canaries = ((updates * percent).div_ceil(100) as i64).min(update.max_parallel);
             made.task_groups.insert(name.clone(), deployment::state_for(update, 0, canaries));
-            if situation.deployment.is_none() {
+            if cx.deployment.is_none() {
                 deployment::running_description(made).clone_into(&mut made.status_description);
             }
         }

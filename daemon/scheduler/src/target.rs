@@ -4,10 +4,10 @@
 
 use nomadd_model::Node;
 
-/// Where a value comes from.
+/// The source of a value.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Target {
-    /// The text itself.
+    /// A literal string.
     Literal(String),
     /// `${node.unique.id}`
     NodeId,
@@ -23,7 +23,7 @@ pub enum Target {
     Attribute(String),
     /// `${meta.KEY}`
     Meta(String),
-    /// Anything else in `${}`: never found.
+    /// Any other `${}` reference, which never resolves.
     Nothing,
 }
 
@@ -46,7 +46,7 @@ impl Target {
         }
     }
 
-    /// Whether nodes of one class may differ in it.
+    /// Whether the value can differ between nodes of one class.
     pub fn is_unique(&self) -> bool {
         match self {
             Self::NodeId | Self::NodeName => true,
@@ -63,7 +63,8 @@ impl Target {
         }
     }
 
-    /// The value on a node, if there is one. `id` is the node's id as text, made by the caller only when needed.
+    /// The value on a node, if it has one. `id` is the node's ID as a string, which the caller formats only when it is
+    /// needed.
     pub fn resolve<'a>(&'a self, node: &'a Node, id: &'a str) -> Option<&'a str> {
         match self {
             Self::Literal(text) => Some(text),
@@ -78,8 +79,8 @@ impl Target {
         }
     }
 
-    /// The attribute or metadata of a node, as a job writes it, whose name is at most two slips of the pen from this one's. Names
-    /// that differ in a digit are no slips: `rack1` is not `rack2`.
+    /// Suggests the node attribute or metadata key that this target probably misspells, in the form that a job uses. A
+    /// different digit is not a typo: `rack1` is not `rack2`.
     pub fn likely_meant(&self, node: &Node) -> Option<String> {
         let (kind, wrong, known) = match self {
             Self::Attribute(key) => ("attr", key, &node.attributes),
@@ -124,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_misspelt_is_told_from_what_is_another_thing() {
+    fn only_likely_typos_get_a_suggestion() {
         let mut node = Node::default();
         node.attributes.extend(["kernel.name", "cpu.os"].map(|key| (key.into(), "x".into())));
         node.meta.extend(["rack1", "storage"].map(|key| (key.into(), "x".into())));

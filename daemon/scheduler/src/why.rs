@@ -1,6 +1,6 @@
-//! Why something of a job is not placed or not running, in plain words, and what would help.
+//! Explains why a job's allocations are not placed or not running, and suggests remedies, for `nomadctl job why`.
 //!
-//! A pure look at a state, for `nomadctl job why`. It asks the same feasibility and the same sums as a placement would.
+//! This is a pure function of the state. It uses the same feasibility checks and resource arithmetic as placement.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,29 +28,29 @@ mod obstacles;
 mod services;
 mod volumes;
 
-/// How many nodes with room are asked what they lack for a group.
-const TRIED: usize = 64;
+/// The number of nodes with free capacity on which port, core and device assignment is tried.
+const MAX_OFFERS_TRIED: usize = 64;
 
-/// What is wrong with one group (or the whole job), and what would help.
+/// The problem of one group or of the whole job, with suggested remedies.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Explanation {
-    /// The group; empty: the job.
+    /// The group, or empty for the whole job.
     pub group: Text,
-    /// One sentence.
+    /// A one-sentence summary.
     pub summary: String,
-    /// Why, most important first.
+    /// The causes, most important first.
     pub reasons: Vec<String>,
-    /// What would help.
+    /// Suggested remedies.
     pub suggestions: Vec<String>,
 }
 
-/// Explains a job; empty when everything is as it shall be.
+/// Explains a job. Returns nothing if the job is in its desired state.
 pub fn why(state: &State, job: &Job) -> Vec<Explanation> {
     let mut explanations = Vec::new();
     if job.stop {
         explanations.push(Explanation {
             summary: format!("job {:?} is stopped", job.id),
-            reasons: vec!["somebody stopped it, so nothing of it shall run".to_owned()],
+            reasons: vec!["the job was stopped, so none of its allocations run".to_owned()],
             suggestions: vec![format!("start it again with {}", command("job start", &job.namespace, &job.id))],
             ..Explanation::default()
         });
@@ -75,18 +75,18 @@ pub fn why(state: &State, job: &Job) -> Vec<Explanation> {
     explanations
 }
 
-/// An evaluation that nobody has looked at yet, or that failed.
+/// Reports an evaluation that is unprocessed or has failed.
 fn explain_evaluations(state: &State, job: &Job) -> Option<Explanation> {
     let newest = state.evaluations_by_job(&job.namespace, &job.id).max_by_key(|evaluation| evaluation.modify_index)?;
     let (summary, suggestion) = match newest.status {
         EvaluationStatus::Pending if newest.wait_until.unix_nanos() == 0 => (
             "an evaluation of the job has not been processed yet",
-            "wait a moment; if it stays so, evaluate the job again",
+            "wait a moment; if this persists, evaluate the job again",
         ),
         EvaluationStatus::Failed => ("the last evaluation of the job failed", "evaluate the job again"),
-        // Those that lack a place are told of with their groups.
+        // Failed placements are reported with their groups.
         EvaluationStatus::Blocked if newest.failed_tg_allocs.is_empty() && newest.waiting_groups.is_empty() => {
-            ("an evaluation of the job is blocked", "wait a moment; if it stays so, evaluate the job again")
+            ("an evaluation of the job is blocked", "wait a moment; if this persists, evaluate the job again")
         }
         _ => return None,
     };
@@ -123,10 +123,10 @@ fn explain_group(
     let allocations: Vec<_> = allocations
         .iter()
         .filter(|one| one.job_create_index == job.create_index)
-        // A batch that ended under an older version says nothing about this one.
+        // A batch allocation that finished under an older version does not count for this one.
         .filter(|one| !(job.kind.is_batch() && is_old(one) && is_terminal(one)))
         .collect();
-    // The canaries of a service run beside its count.
+    // The canaries of a service job are in addition to its count.
     let beside = |one: &Allocation| !job.kind.is_system() && is_canary(one);
     let done = |one: &Allocation| job.kind.is_batch() && is_done(one);
     let counted = allocations.iter().filter(|one| !is_terminal(one) && !beside(one) || done(one)).count();
@@ -148,11 +148,11 @@ fn explain_group(
     };
     let missing = wanted.saturating_sub(counted);
     let outdated = wanted.min(counted).saturating_sub(counted - old);
-    // Failed ones hold their places: their own story, below, says whether and when they are tried again.
-    let failed = allocations.iter().filter(|one| holds_as_failed(one)).count().min(missing);
+    // Failed allocations keep their slots. Their own explanations, below, cover rescheduling.
+    let failed = allocations.iter().filter(|one| is_failed_and_unreplaced(one)).count().min(missing);
     // A system job does not count the nodes that it cannot use, but those that only need an upgrade are worth naming.
     let awaits_upgrade = |node: &Arc<Node>| {
-        obstacles::reach(job, node).is_ok()
+        obstacles::check_scope(job, node).is_ok()
             && !feasible::missing_features(&ask, node).is_empty()
             && ask.rules().all(|rule| rule.holds(node))
     };
@@ -162,7 +162,7 @@ fn explain_group(
     if gate != DependencyState::Met && missing + outdated > 0 {
         dependencies::explain(state, job, group, gates, &mut explanation);
     } else if missing > failed || is_blocked || lacks_nodes {
-        // A system job lacks no place where it has one.
+        // A system job needs no placement on a node that already runs it.
         let is_served = |one: &Allocation| job.kind.is_system() && !is_old(one) && (!is_terminal(one) || done(one));
         let served = allocations.iter().filter(|one| is_served(one)).map(|one| one.node_id).collect();
         explain_missing(state, fleet, job, &ask, &served, &mut explanation);
@@ -176,7 +176,7 @@ fn explain_group(
                 DeploymentStatus::Paused => {
                     format!("resume it with {}", command("deployment resume", &job.namespace, &found.id.short()))
                 }
-                _ => "repair the job and run it again, or revert to the version before".to_owned(),
+                _ => "fix the job and run it again, or revert to the previous version".to_owned(),
             });
         } else if current && found.status == DeploymentStatus::Running && !deployment::is_healthy(found, &group.name) {
             explain_deployment(state, found, group, &mut explanation);
@@ -186,7 +186,7 @@ fn explain_group(
     explanation.suggestions.sort();
     explanation.suggestions.dedup();
     explanation.summary = match missing {
-        0 if outdated > 0 => format!("{outdated} of {wanted} are still of an older version, {running} are running"),
+        0 if outdated > 0 => format!("{outdated} of {wanted} still run an older version, {running} are running"),
         0 if explanation.reasons.is_empty() => return None,
         0 if job.kind.is_batch() => format!("{ended} of {wanted} are complete, {running} are running"),
         0 => format!("{running} of {wanted} are running"),
@@ -206,14 +206,14 @@ fn explain_group(
     Some(explanation)
 }
 
-/// Whether an allocation failed and nothing has taken its place.
-fn holds_as_failed(allocation: &Allocation) -> bool {
+/// Whether an allocation has failed and has no replacement.
+fn is_failed_and_unreplaced(allocation: &Allocation) -> bool {
     allocation.client_status == ClientStatus::Failed
         && !is_succeeded(allocation)
         && !allocation.desired_status.is_terminal()
 }
 
-/// A command for something in a namespace, as it can be copied.
+/// Formats a command, with its namespace flag, so that it can be copied.
 fn command(name: &str, namespace: &str, arguments: &str) -> String {
     match namespace {
         "" | "default" => format!("`nomadctl {name} {arguments}`"),
@@ -221,7 +221,7 @@ fn command(name: &str, namespace: &str, arguments: &str) -> String {
     }
 }
 
-/// The deployment that the scheduler heeds for a job.
+/// The deployment that the scheduler treats as current.
 fn current_deployment<'a>(state: &'a State, job: &Job) -> Option<&'a Deployment> {
     let latest = state.latest_deployment(&job.namespace, &job.id).map(|found| &**found);
     deployment::current(Some(job), latest).0
@@ -245,7 +245,7 @@ fn explain_deployment(cluster: &State, found: &Deployment, group: &TaskGroup, ex
             .reasons
             .push(format!("{} of the new version are unhealthy, so no more are replaced", state.unhealthy_allocs));
     } else if waiting > 0 && group.update.as_ref().is_some_and(|update| update.health_check == "manual") {
-        explanation.reasons.push(format!("{waiting} of the new version wait for their health to be set by hand"));
+        explanation.reasons.push(format!("{waiting} of the new version wait for their health to be set manually"));
         explanation.suggestions.push(format!("set it with PUT /v1/deployment/allocation-health/{}", found.id));
     } else if waiting > 0 {
         let span = group.update.as_ref().map(|update| update.min_healthy_time).unwrap_or_default();
@@ -256,7 +256,7 @@ fn explain_deployment(cluster: &State, found: &Deployment, group: &TaskGroup, ex
     }
 }
 
-/// Why the nodes do not take it, and what is nearest to fitting.
+/// Explains why no node accepts the group, and which node comes closest.
 fn explain_missing(
     state: &State,
     fleet: &Fleet,
@@ -267,7 +267,7 @@ fn explain_missing(
 ) {
     let nodes: Vec<&Node> = state.nodes().map(|node| &**node).collect();
     if nodes.is_empty() {
-        explanation.reasons.push("there is no node at all".to_owned());
+        explanation.reasons.push("the cluster has no nodes".to_owned());
         explanation.suggestions.push("start an agent with its client enabled".to_owned());
         return;
     }
@@ -280,7 +280,7 @@ fn explain_missing(
     let unplaced = volumes::Unplaced::new(state, ask);
     let mut general = BTreeSet::new();
     for node in nodes {
-        if let Err((reason, help)) = obstacles::reach(job, node) {
+        if let Err((reason, help)) = obstacles::check_scope(job, node) {
             note(reason, help);
             continue;
         }
@@ -320,8 +320,15 @@ fn explain_missing(
     }
 }
 
-/// There is room in numbers: then `distinct_*`, ports, devices or the deployment are in the way, or it takes a moment.
-fn explain_named(state: &State, ask: &Ask<'_>, nodes: &[&Node], fitting: &[&Node], explanation: &mut Explanation) {
+/// Explains a group that is unplaced despite free capacity: `distinct_*`, ports, devices or the deployment block it, or
+/// the scheduler has not run yet.
+fn explain_unplaced_with_capacity(
+    state: &State,
+    ask: &Ask<'_>,
+    nodes: &[&Node],
+    fitting: &[&Node],
+    explanation: &mut Explanation,
+) {
     let mut free = fitting.to_vec();
     let ruled_out = distinct::rule_out(state, ask, &mut free);
     if !ruled_out.is_empty() {
@@ -351,45 +358,48 @@ fn explain_named(state: &State, ask: &Ask<'_>, nodes: &[&Node], fitting: &[&Node
     if free.is_empty() {
         return;
     }
-    if let Some(lacking) = lacking(state, ask, &free) {
+    if let Some(lacking) = offer_failures(state, ask, &free) {
         let lacking: Vec<String> = lacking.into_iter().collect();
-        explanation.reasons.push(format!("nodes with room cannot give all that is asked: {}", lacking.join("; ")));
+        explanation.reasons.push(format!(
+            "nodes with free capacity cannot assign the requested ports, cores or devices: {}",
+            lacking.join("; ")
+        ));
         return;
     }
     let (count, job) = (free.len(), ask.job);
     let current = current_deployment(state, job);
-    // Nodes that have nothing of a system job get theirs whatever its deployment has come to.
-    if !job.kind.is_system() && !deployment::lets_add(current, &ask.group.name) {
+    // A system job is placed on new nodes regardless of its deployment's status.
+    if !job.kind.is_system() && !deployment::allows_new_placements(current, &ask.group.name) {
         let holds = match current.map(|found| found.status) {
-            Some(DeploymentStatus::Failed) => "has failed, a changed version is needed",
-            _ => "lets no more be placed",
+            Some(DeploymentStatus::Failed) => "has failed; submit a changed version",
+            _ => "allows no further placements",
         };
-        explanation.reasons.push(format!("{count} nodes have room now, but the deployment {holds}"));
+        explanation.reasons.push(format!("{count} nodes have capacity now, but the deployment {holds}"));
         return;
     }
-    explanation.reasons.push(format!("{count} nodes have room now, the scheduler has not looked again yet"));
-    explanation.suggestions.push(format!("{} makes it look now", command("job eval", &job.namespace, &job.id)));
+    explanation.reasons.push(format!("{count} nodes have capacity now, but the job has not been re-evaluated yet"));
+    explanation.suggestions.push(format!("{} re-evaluates it now", command("job eval", &job.namespace, &job.id)));
 }
 
-/// What nodes cannot give a group, such as ports that they keep for themselves; `None` when one of them has it all.
-fn lacking(state: &State, ask: &Ask<'_>, nodes: &[&Node]) -> Option<BTreeSet<String>> {
+/// The reasons that port, core or device assignment fails on these nodes, or `None` if it succeeds on one.
+fn offer_failures(state: &State, ask: &Ask<'_>, nodes: &[&Node]) -> Option<BTreeSet<String>> {
     let mut random = Random::new(0, EvaluationId::NONE);
     let mut lacks = |node: &Node| {
         let held = state.allocations_by_node(node.id).filter(|one| state.holds_resources(one));
         Ledger::new(node, held.map(|one| &*one.allocated_resources)).offer(ask, node, &mut random).err()
     };
-    nodes.iter().take(TRIED).map(|node| lacks(node)).collect()
+    nodes.iter().take(MAX_OFFERS_TRIED).map(|node| lacks(node)).collect()
 }
 
-/// Why allocations do not run. What is the same for several is said once, of the first.
+/// Explains why allocations are not running. Identical reasons are reported once, for the first allocation.
 fn explain_allocations(state: &State, job: &Job, allocations: &[&Arc<Allocation>], explanation: &mut Explanation) {
-    let mut said: BTreeMap<String, (String, Option<String>, usize)> = BTreeMap::new();
+    let mut findings: BTreeMap<String, (String, Option<String>, usize)> = BTreeMap::new();
     for allocation in allocations {
         for (text, help) in explain_allocation(state, job, allocation) {
-            said.entry(text).or_insert_with(|| (allocation.id.short(), help, 0)).2 += 1;
+            findings.entry(text).or_insert_with(|| (allocation.id.short(), help, 0)).2 += 1;
         }
     }
-    for (text, (first, help, count)) in said {
+    for (text, (first, help, count)) in findings {
         explanation.reasons.push(match count {
             1 => format!("allocation {first}{text}"),
             _ => format!("allocation {first} (and {} more){text}", count - 1),
@@ -398,30 +408,30 @@ fn explain_allocations(state: &State, job: &Job, allocations: &[&Arc<Allocation>
     }
 }
 
-/// Why an allocation does not run: what there is to say after its name, and what would help.
+/// Explains why an allocation is not running, as pairs of a text that follows its ID and an optional remedy.
 fn explain_allocation(state: &State, job: &Job, allocation: &Allocation) -> Vec<(String, Option<String>)> {
-    let mut said = Vec::new();
+    let mut findings = Vec::new();
     if allocation.desired_status.is_terminal() || is_succeeded(allocation) {
-        return said;
+        return findings;
     }
     match allocation.client_status {
         ClientStatus::Failed => {
             for (name, task) in allocation.task_states.iter().filter(|(_, task)| task.failed) {
-                said.push((format!(" failed: task {name}: {}", last_word(task)), logs(allocation, name, task)));
+                findings.push((format!(" failed: task {name}: {}", last_cause(task)), logs(allocation, name, task)));
             }
-            if said.is_empty() {
-                said.push((format!(" failed: {}", allocation.client_description), None));
+            if findings.is_empty() {
+                findings.push((format!(" failed: {}", allocation.client_description), None));
             }
             let policy = reschedule::policy(state.job_of(allocation).map(|job| &**job), allocation);
             let is_final = deployment::has_failed_with(current_deployment(state, job), allocation);
             match reschedule::due(policy, allocation, reschedule::failed_at(allocation)) {
                 _ if is_final && !job.kind.is_system() => {
-                    let text = " stays failed: its deployment has failed, a changed version is needed";
-                    said.push((text.to_owned(), None));
+                    let text = " stays failed: its deployment has failed; submit a changed version";
+                    findings.push((text.to_owned(), None));
                 }
-                Some(at) => said.push((format!(" is placed again at {at}"), None)),
+                Some(at) => findings.push((format!(" will be rescheduled at {at}"), None)),
                 None if !job.kind.is_system() => {
-                    said.push((" stays failed: its reschedule policy allows no further try".to_owned(), None));
+                    findings.push((" stays failed: its reschedule policy allows no further attempt".to_owned(), None));
                 }
                 None => {}
             }
@@ -429,51 +439,51 @@ fn explain_allocation(state: &State, job: &Job, allocation: &Allocation) -> Vec<
         ClientStatus::Unknown => {
             let is_away = state.node(allocation.node_id).is_some_and(|node| node.status != NodeStatus::Ready);
             let help = format!(
-                "if its host is gone for good: `nomadctl operator api -X PUT /v1/node/{}/purge` has its work placed \
+                "if its host is permanently gone, `nomadctl operator api -X PUT /v1/node/{}/purge` reschedules its work \
                  elsewhere now",
                 allocation.node_id
             );
-            let text = format!(" is unknown: node {} is out of contact", allocation.node_name);
-            said.push((text, is_away.then_some(help)));
+            let text = format!(" is unknown: node {} is disconnected", allocation.node_name);
+            findings.push((text, is_away.then_some(help)));
         }
         ClientStatus::Pending | ClientStatus::Running => {
             let node = state.node(allocation.node_id);
             if let Some(node) = node.filter(|node| node.status != NodeStatus::Ready) {
-                said.push((format!(" is on node {}, which is {}", node.name, node.status), None));
+                findings.push((format!(" is on node {}, which is {}", node.name, node.status), None));
             }
             for (name, task) in allocation.task_states.iter().filter(|(_, task)| task.state == TaskStatus::Pending) {
                 if let Some(wait) = services::template_wait(&allocation.namespace, name, task) {
-                    said.push(wait);
+                    findings.push(wait);
                     continue;
                 }
                 let help = logs(allocation, name, task);
                 let text = if help.is_some() { "is restarting" } else { "has not started" };
-                said.push((format!(": task {name} {text}: {}", last_word(task)), help));
+                findings.push((format!(": task {name} {text}: {}", last_cause(task)), help));
             }
-            said.extend(services::failing_checks(state, allocation));
+            findings.extend(services::failing_checks(state, allocation));
             if allocation.client_status == ClientStatus::Pending {
-                said.extend(volumes::waits(state, allocation));
+                findings.extend(volumes::waits(state, allocation));
             }
             if allocation.task_states.is_empty() && allocation.client_status == ClientStatus::Pending {
-                said.push((format!(": node {} has not started it yet", allocation.node_name), None));
+                findings.push((format!(": node {} has not started it yet", allocation.node_name), None));
             }
         }
         ClientStatus::Complete | ClientStatus::Lost => {}
     }
-    said
+    findings
 }
 
-/// How to read what a task wrote; one that never started wrote nothing.
+/// The command that shows a task's logs, unless it never started.
 fn logs(allocation: &Allocation, name: &str, task: &nomadd_model::TaskState) -> Option<String> {
     if task.started_at.unix_nanos() == 0 {
         return None;
     }
     let arguments = format!("-stdout -stderr {} {name}", allocation.id.short());
-    Some(format!("look at its logs: {}", command("alloc logs", &allocation.namespace, &arguments)))
+    Some(format!("check its logs: {}", command("alloc logs", &allocation.namespace, &arguments)))
 }
 
-/// What the last event of a task says that tells a cause, and not only what came of it.
-fn last_word(task: &nomadd_model::TaskState) -> String {
+/// The message of the last task event that states a cause rather than a consequence.
+fn last_cause(task: &nomadd_model::TaskState) -> String {
     let telling = task.events.iter().rev().find(|event| {
         !matches!(
             event.kind,

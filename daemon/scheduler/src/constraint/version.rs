@@ -1,16 +1,15 @@
-//! Versions and requirements on them, loose (`version`) and by SemVer 2.0 precedence (`semver`).
-//!
-//! Called by `constraint` only.
+//! Versions and version requirements, with the loose rules of the `version` operator and the SemVer 2.0 rules of
+//! `semver`.
 
 use std::cmp::Ordering;
 
-/// Why a text is no list of requirements.
+/// An invalid list of version requirements.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum VersionError {
     /// Not an operator and a version.
     #[error("malformed constraint {0:?}")]
     Malformed(String),
-    /// `~>` needs the loose rules.
+    /// `~>` is only allowed with the `version` operator.
     #[error("operator ~> is not allowed in semver constraint {0:?}")]
     PessimisticInSemver(String),
 }
@@ -37,7 +36,7 @@ impl Version {
         }
         let numbers_end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
         let (numbers, rest) = text.split_at(numbers_end);
-        // `1.2beta` is a pre-release too; a dash alone is none.
+        // `1.2beta` is a pre-release too, but a trailing dash is invalid.
         let prerelease = rest.strip_prefix('-').unwrap_or(rest);
         if rest.starts_with('-') && prerelease.is_empty() || !prerelease.is_empty() && !is_identifiers(prerelease) {
             return None;
@@ -127,7 +126,8 @@ fn is_identifiers(text: &str) -> bool {
         .all(|part| !part.is_empty() && part.bytes().all(|c| c.is_ascii_alphanumeric() || c == b'-' || c == b'~'))
 }
 
-/// SemVer 2.0, section 11: numbers by value and below texts, a longer list wins when all before is equal.
+/// SemVer 2.0, section 11: numeric identifiers compare by value and sort before alphanumeric ones. If one list is a
+/// prefix of the other, the longer one is greater.
 fn compare_prereleases(left: &str, right: &str) -> Ordering {
     let (mut left, mut right) = (left.split('.'), right.split('.'));
     loop {
@@ -203,7 +203,8 @@ impl Requirements {
             Operator::Different => return ordering.is_ne(),
             _ => {}
         }
-        // By the loose rules a pre-release only satisfies a requirement that itself names one of the same base.
+        // Under the loose rules, a pre-release only satisfies a requirement that names a pre-release of the same
+        // version.
         let (is, named) = (version.is_prerelease(), !version.is_packaged && !wanted.prerelease.is_empty());
         let bases_differ = version.compare_segments(wanted).is_ne();
         if !self.strict && (is && (!named || bases_differ) || operator == Operator::Pessimistic && !is && named) {

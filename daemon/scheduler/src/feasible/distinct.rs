@@ -1,7 +1,7 @@
-//! `distinct_hosts` and `distinct_property`: how many allocations of a job or group share a node or a value.
+//! `distinct_hosts` and `distinct_property`: counts of the allocations that share a node or a property value.
 //!
-//! Counts existing allocations that are not terminal and not stopped by the plan, plus what the plan places. The placer
-//! keeps them up to date.
+//! The counts cover existing non-terminal allocations that the plan does not stop, plus the plan's placements. The
+//! placer updates them.
 
 use std::collections::HashMap;
 
@@ -10,24 +10,24 @@ use nomadd_model::Node;
 use crate::ask::{Ask, DistinctProperty, Scope};
 use crate::target::Target;
 
-/// The counts of all `distinct_property` of one group.
+/// The counts for all `distinct_property` constraints of one group.
 #[derive(Debug, Default)]
 pub struct Properties {
     all: Vec<(DistinctProperty, HashMap<String, u64>)>,
 }
 
 impl Properties {
-    /// Properties without counts.
+    /// Creates empty counts.
     pub fn new(ask: &Ask<'_>) -> Self {
         Self { all: ask.distinct_properties.iter().map(|property| (property.clone(), HashMap::new())).collect() }
     }
 
-    /// Whether there are none.
+    /// Whether the group has no `distinct_property` constraint.
     pub fn is_empty(&self) -> bool {
         self.all.is_empty()
     }
 
-    /// Counts an allocation on a node, or takes it away; `same_group` says whether it is one of the group's.
+    /// Adds or removes an allocation on a node. `same_group` is whether it belongs to the group being placed.
     pub fn count(&mut self, node: &Node, same_group: bool, add: bool) {
         for (property, counts) in &mut self.all {
             if property.scope == Scope::Group && !same_group {
@@ -39,12 +39,12 @@ impl Properties {
         }
     }
 
-    /// Whether one more allocation may be on a node.
+    /// Checks that a node can take one more allocation.
     pub fn check(&self, node: &Node) -> Result<(), String> {
         self.refusal(node).map_or(Ok(()), |(_, reason)| Err(reason))
     }
 
-    /// The first property that allows no more on a node, and why.
+    /// The first property whose limit a node has reached, with the reason.
     pub fn refusal(&self, node: &Node) -> Option<(&DistinctProperty, String)> {
         self.all.iter().find_map(|(property, counts)| {
             let Some(value) = value_of(&property.target, node) else {

@@ -1,7 +1,7 @@
-//! Whether a node can give one allocation its volumes.
+//! Checks that a node can provide the volumes of one allocation.
 //!
-//! This is checked per placement and not per class: a source may contain the allocation's index, and claims, topology and
-//! plugin health differ between nodes of one class. Placement reserves no CSI volume; the claim is taken when the node asks.
+//! This runs per placement rather than per class: a source may contain the allocation's index, and claims, topology and
+//! plugin health differ within a class. Placement does not reserve a CSI volume; the client claims it later.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use nomadd_state::{State, StoredCsiVolume, StoredHostVolume, allocation_index, h
 use crate::ask::Ask;
 use crate::placer::is_live;
 
-/// What the plan has changed so far.
+/// The changes that the plan has made so far.
 #[derive(Debug, Default)]
 pub struct Planned {
     /// The allocations that it stops.
@@ -38,7 +38,7 @@ impl Planned {
     }
 }
 
-/// Why an allocation cannot have a volume on a node.
+/// The reason that an allocation cannot use a volume on a node.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Obstacle {
     /// No CSI volume has this ID.
@@ -67,7 +67,7 @@ pub enum Obstacle {
     HostInUse { name: String },
     /// The host volume is static, so it cannot be sticky.
     HostStatic { name: String },
-    /// The group's data is in a volume on another node; `claim` is the ID of the sticky claim that says so, if any.
+    /// The group's data is in a volume on another node. `claim` is the ID of the sticky claim, if there is one.
     HostElsewhere { name: String, node: NodeId, claim: Option<String> },
 }
 
@@ -99,7 +99,7 @@ impl Obstacle {
     }
 }
 
-/// The volumes of one allocation, with everything looked up that does not depend on the node.
+/// The volumes of one allocation, with all node-independent lookups done.
 #[derive(Debug)]
 pub struct Needs<'a> {
     /// The allocation's index.
@@ -113,7 +113,7 @@ struct CsiNeed<'a> {
     request: &'a VolumeRequest,
     id: String,
     volume: Option<Arc<StoredCsiVolume>>,
-    /// What rules the volume out on every node.
+    /// An obstacle that applies to every node.
     unusable: Option<Obstacle>,
 }
 
@@ -200,7 +200,8 @@ fn unusable(state: &State, ask: &Ask<'_>, request: &VolumeRequest, stored: &Stor
         Ok(modes) => modes,
         Err(reason) => return Some(Obstacle::CsiUnusable { id, reason }),
     };
-    // A claim of the same job passes: the new allocation usually replaces its holder, and waits for it on the client.
+    // A claim of the same job is not a conflict: the new allocation usually replaces its holder, and waits for it on
+    // the client.
     let mut conflicts = stored.conflicts(&modes.access_mode, read_only);
     let held = conflicts.find(|held| held.job_id != ask.job.id || state.allocation(held.alloc_id).is_none())?;
     Some(Obstacle::Claimed { id, holder: state.describe_claim(stored, held), read_only })
@@ -231,7 +232,7 @@ impl CsiNeed<'_> {
     }
 }
 
-/// The nodes that already hold the data that an allocation must find.
+/// The nodes that already hold the allocation's data.
 fn homes(
     state: &State,
     ask: &Ask<'_>,
@@ -286,7 +287,7 @@ impl HostNeed<'_> {
         match (state.host_volume_on(node.id, &self.name), advertised, &request.create) {
             (Some(stored), ..) => self.check_dynamic(state, ask, stored)?,
             (None, Some(found), _) if found.id.is_empty() => {
-                // Job versions from before dynamic volumes existed go on using static ones.
+                // Job versions that predate dynamic volumes keep using static ones.
                 let must_stick = request.sticky && !ask.features.is_empty();
                 return if must_stick { Err(Obstacle::HostStatic { name: name() }) } else { Ok(()) };
             }
@@ -298,7 +299,7 @@ impl HostNeed<'_> {
             }
             (None, ..) => return Err(Obstacle::HostMissing { name: name() }),
         }
-        // A client starts an allocation only after its predecessor of the same name has ended.
+        // A client starts an allocation only after its predecessor of the same name has stopped.
         let is_replaced = |user: &Allocation| {
             (user.desired_status.is_terminal() || planned.stopped.contains(&user.id))
                 && (&user.job_id, &user.task_group, allocation_index(user)) == (&ask.job.id, &ask.group.name, index)

@@ -1,21 +1,21 @@
-//! What a run tells people: the scores of nodes, why others are out, which classes are worth waiting for.
+//! Placement metrics: node scores, the reasons that nodes were excluded, and class eligibility for blocked evaluations.
 
 use std::collections::BTreeMap;
 
 use nomadd_model::{AllocationMetric, NodeScoreMeta, Resources, TaskGroup};
 
+use super::row_status::ExclusionKind;
 use super::run::get;
-use super::standing::OutKind;
 use super::{Placer, Request, Run};
 use crate::feasible;
 use crate::offer::amount_on;
 use crate::rank::binpack;
 
-/// How many alternatives a metric names.
-const TOP: usize = 5;
+/// The number of top-scoring nodes in a metric.
+const TOP_SCORES: usize = 5;
 
 impl Run<'_, '_> {
-    /// The scores of a row, before it is taken.
+    /// The scores of a row before the placement is charged to it.
     pub fn explain(&self, placer: &Placer<'_>, row: u32, penalties: &[u32]) -> NodeScoreMeta {
         let mut scores = BTreeMap::new();
         let Some((found, node)) = placer.fleet.row(row).zip(placer.fleet.node(row)) else {
@@ -47,12 +47,12 @@ impl Run<'_, '_> {
         NodeScoreMeta { node_id: node.id, norm_score, scores }
     }
 
-    /// What was seen, with the best nodes; `row` is the one that is about to be taken.
+    /// Builds metrics that include the top-scoring nodes. `row` is the selected node.
     pub fn describe(&mut self, placer: &Placer<'_>, row: u32, request: &Request) -> AllocationMetric {
         let mut metric = self.metric(placer);
         metric.score_meta_data.push(self.explain(placer, row, &request.penalties));
         let mut others = Vec::new();
-        while others.len() < TOP - 1 {
+        while others.len() < TOP_SCORES - 1 {
             let Some(entry) = self.index.pop() else { break };
             others.push(entry);
         }
@@ -65,21 +65,21 @@ impl Run<'_, '_> {
         metric
     }
 
-    /// What was seen of the fleet so far: exact over all nodes that the job may use.
+    /// Builds the current metrics, which are exact over all nodes that the job can use.
     pub fn metric(&self, placer: &Placer<'_>) -> AllocationMetric {
         let mut metric = AllocationMetric {
-            nodes_evaluated: placer.reach.total,
-            nodes_in_pool: placer.reach.in_pool,
-            nodes_available: placer.reach.by_datacenter.clone(),
+            nodes_evaluated: placer.ready_nodes.total,
+            nodes_in_pool: placer.ready_nodes.in_pool,
+            nodes_available: placer.ready_nodes.by_datacenter.clone(),
             node_pool: self.ask.job.node_pool.clone(),
             ..AllocationMetric::default()
         };
-        for out in &self.standings.reasons {
+        for out in &self.statuses.reasons {
             let count: i64 = out.rows.iter().sum();
             if count == 0 {
                 continue;
             }
-            let (total, reasons, classes) = if out.kind != OutKind::Exhausted {
+            let (total, reasons, classes) = if out.kind != ExclusionKind::Exhausted {
                 (&mut metric.nodes_filtered, &mut metric.constraint_filtered, &mut metric.class_filtered)
             } else {
                 (&mut metric.nodes_exhausted, &mut metric.dimension_exhausted, &mut metric.class_exhausted)
@@ -98,11 +98,11 @@ impl Run<'_, '_> {
         metric
     }
 
-    /// Which computed classes may run the group, for a blocked evaluation. A class is eligible when its nodes lack only what can
-    /// come without making them another class.
+    /// The eligibility of each computed class, for a blocked evaluation. A class is eligible if everything its nodes
+    /// lack can appear without changing their class.
     pub fn class_eligibility(&self, placer: &Placer<'_>) -> BTreeMap<String, bool> {
         let mut eligibility = BTreeMap::new();
-        for (class, ready) in placer.fleet.classes().iter().zip(&placer.reach.by_class) {
+        for (class, ready) in placer.fleet.classes().iter().zip(&placer.ready_nodes.by_class) {
             if *ready > 0 {
                 let eligible = feasible::lasting_verdict(self.ask, &class.sample).is_ok();
                 *eligibility.entry(class.computed.to_string()).or_insert(false) |= eligible;

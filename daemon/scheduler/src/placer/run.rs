@@ -1,52 +1,52 @@
-//! The placements of one group: its feasible nodes in an index, its counts, and why each other node is out.
+//! Places the allocations of one group: ranks the feasible nodes and records why the others are excluded.
 
 use std::sync::Arc;
 
 use nomadd_model::{AllocatedResources, Allocation, Node};
 
-use super::standing::{CANDIDATE, OutKind, Standings, UNSEEN};
+use super::row_status::{CANDIDATE, ExclusionKind, OUT_OF_SCOPE, RowStatuses};
 use super::{Choice, Placer, Request};
 use crate::ask::{Ask, Scope};
 use crate::feasible;
 use crate::feasible::distinct::Properties;
 use crate::feasible::volumes::Needs;
-use crate::fleet::{Memo, Row};
+use crate::fleet::{Row, ScoreCache};
 use crate::offer::amount_on;
 use crate::rank::binpack::{self, Amount};
 use crate::rank::index::{Cost, Entry, Index};
 use crate::rank::spread::Spreads;
 
-/// The placements of one group.
+/// The placement state of one group.
 pub struct Run<'a, 'b> {
-    /// What is asked.
+    /// The group's requirements.
     pub ask: &'b Ask<'a>,
     pub(super) index: Index,
-    pub(super) standings: Standings,
+    pub(super) statuses: RowStatuses,
     pub(super) tuples: Vec<u32>,
     pub(super) affinity: Vec<f64>,
     pub(super) group_count: Vec<u32>,
     job_count: Vec<u32>,
-    /// What the choice that is to be taken cost the spreads' budget.
+    /// The part of the spread budget that the pending choice uses.
     cost: Cost,
     properties: Properties,
     property_parked: Vec<u32>,
     /// Rows without the volume of the allocation that is being placed.
     volume_parked: Vec<u32>,
-    /// The volumes of that allocation, kept while nodes are tried for it.
+    /// That allocation's volumes, cached while nodes are tried.
     needs: Option<Needs<'a>>,
 }
 
 impl<'a, 'b> Run<'a, 'b> {
-    /// Looks at all nodes for a group.
+    /// Checks and scores all nodes for a group.
     pub fn new(placer: &mut Placer<'_>, ask: &'b Ask<'a>) -> Self {
         let nodes = placer.fleet.len();
-        let seed = placer.random.draw();
+        let seed = placer.random.next_u64();
         let buffers = &mut placer.fleet.buffers;
         let spreads = Spreads::new(&ask.spreads, ask.spread_weights, ask.group.count);
         let mut run = Self {
             ask,
             index: Index::new(buffers.take(nodes), std::mem::take(&mut buffers.entries), seed, spreads),
-            standings: Standings::new(buffers.take(nodes)),
+            statuses: RowStatuses::new(buffers.take(nodes)),
             tuples: buffers.take(if ask.spreads.is_empty() { 0 } else { nodes }),
             affinity: if ask.affinities.is_empty() { Vec::new() } else { vec![0.0; nodes] },
             group_count: buffers.take(nodes),
@@ -59,26 +59,26 @@ impl<'a, 'b> Run<'a, 'b> {
         };
         run.count_live(placer);
         // Reserved cores take a different share of each node.
-        let mut memo = (ask.cores == 0).then(|| placer.fleet.recall(placer.algorithm, ask.amount));
-        run.look(placer, &mut memo);
-        if let Some(memo) = memo {
-            placer.fleet.remember(memo);
+        let mut score_cache = (ask.cores == 0).then(|| placer.fleet.take_score_cache(placer.algorithm, ask.amount));
+        run.find_candidates(placer, &mut score_cache);
+        if let Some(score_cache) = score_cache {
+            placer.fleet.put_score_cache(score_cache);
         }
         run.index.settle();
         run
     }
 
-    /// Gives back what it lent.
+    /// Returns the borrowed buffers to the fleet.
     pub fn finish(self, placer: &mut Placer<'_>) {
-        let Self { standings, tuples, group_count, job_count, index, .. } = self;
+        let Self { statuses, tuples, group_count, job_count, index, .. } = self;
         let (stamps, entries) = index.into_lists();
-        for list in [standings.of, tuples, group_count, job_count, stamps] {
+        for list in [statuses.of, tuples, group_count, job_count, stamps] {
             placer.fleet.buffers.put(list);
         }
         placer.fleet.buffers.entries = entries;
     }
 
-    /// Counts what is there already.
+    /// Counts the existing allocations.
     fn count_live(&mut self, placer: &Placer<'_>) {
         let ask = self.ask;
         let own = placer.live.get(&ask.group.name).into_iter().flat_map(|rows| rows.values());
@@ -103,17 +103,17 @@ impl<'a, 'b> Run<'a, 'b> {
         }
     }
 
-    /// Finds the candidates and why the others are none.
-    fn look(&mut self, placer: &Placer<'_>, memo: &mut Option<Memo>) {
+    /// Finds the candidates, and records why the other nodes are excluded.
+    fn find_candidates(&mut self, placer: &Placer<'_>, score_cache: &mut Option<ScoreCache>) {
         let ask = self.ask;
         let per_node = feasible::needs_node_verdict(ask);
         let unique_affinity = ask.affinities.iter().any(|(rule, _)| rule.unique);
         let unique_spread = self.index.spreads.is_unique();
-        // What a class decides for all its nodes: the reason against it, or affinity and tuple.
+        // Cached per class: the exclusion reason, or the affinity score and spread tuple.
         let mut classes: Vec<Option<(u32, f64, u32)>> = vec![None; placer.fleet.classes().len()];
-        for (at, mark) in placer.fleet.marks().iter().enumerate() {
+        for (at, mark) in placer.fleet.flags().iter().enumerate() {
             let class = mark.class();
-            if !mark.is_ready() || placer.reach.by_class.get(class).is_none_or(|count| *count == 0) {
+            if !mark.is_ready() || placer.ready_nodes.by_class.get(class).is_none_or(|count| *count == 0) {
                 continue;
             }
             let number = at as u32;
@@ -122,7 +122,7 @@ impl<'a, 'b> Run<'a, 'b> {
                 None => {
                     let Some(entry) = placer.fleet.classes().get(class) else { continue };
                     let known = match feasible::class_verdict(ask, &entry.sample) {
-                        Err(reason) => (self.reason(reason, OutKind::Filtered), 0.0, 0),
+                        Err(reason) => (self.reason(reason, ExclusionKind::Filtered), 0.0, 0),
                         Ok(()) => {
                             let affinity = if unique_affinity { 0.0 } else { affinity_of(ask, &entry.sample) };
                             let tuple = if unique_spread { 0 } else { self.index.spreads.tuple(&entry.sample) };
@@ -136,14 +136,14 @@ impl<'a, 'b> Run<'a, 'b> {
                 }
             };
             if verdict != CANDIDATE {
-                self.stand(placer, number, verdict);
+                self.set_status(placer, number, verdict);
                 continue;
             }
             if per_node || unique_affinity || unique_spread {
                 let Some(node) = placer.fleet.node(number) else { continue };
                 if per_node && let Err(reason) = feasible::node_verdict(ask, node) {
-                    let reason = self.reason(reason, OutKind::Filtered);
-                    self.stand(placer, number, reason);
+                    let reason = self.reason(reason, ExclusionKind::Filtered);
+                    self.set_status(placer, number, reason);
                     continue;
                 }
                 if unique_affinity {
@@ -155,17 +155,20 @@ impl<'a, 'b> Run<'a, 'b> {
             }
             set(&mut self.tuples, number, tuple);
             set(&mut self.affinity, number, affinity);
-            self.stand(placer, number, CANDIDATE);
-            let mut memo = memo.as_mut().and_then(|memo| memo.fills.get_mut(at)).filter(|_| !mark.is_changed());
-            // Only what fits is remembered, and whether other allocations are in the way is not.
-            let known = memo.as_deref().copied().filter(|fill| !fill.is_nan() && ask.distinct_hosts.is_none());
+            self.set_status(placer, number, CANDIDATE);
+            let mut score_cache = score_cache
+                .as_mut()
+                .and_then(|score_cache| score_cache.fills.get_mut(at))
+                .filter(|_| !mark.is_changed());
+            // The cache holds scores only for nodes that fit, and does not cover `distinct_hosts`.
+            let known = score_cache.as_deref().copied().filter(|fill| !fill.is_nan() && ask.distinct_hosts.is_none());
             let fill = match known {
                 Some(fill) => fill,
                 None => {
                     let Some(row) = placer.fleet.row(number) else { continue };
                     let Some(amount) = self.amount(placer, number, row) else { continue };
                     let fill = binpack::fill(placer.algorithm, row.used.plus(amount), row.capacity);
-                    if let Some(slot) = &mut memo {
+                    if let Some(slot) = &mut score_cache {
                         **slot = fill;
                     }
                     fill
@@ -176,47 +179,48 @@ impl<'a, 'b> Run<'a, 'b> {
         }
     }
 
-    /// Whether a row's node is ready and one of those that the job may use.
+    /// Whether a row's node is ready and in the job's pool and datacenters.
     pub fn is_in_reach(&self, row: u32) -> bool {
-        self.standings.get(row) != UNSEEN
+        self.statuses.get(row) != OUT_OF_SCOPE
     }
 
-    /// Whether a row can take one more of the group, as far as is known before it is tried.
+    /// Whether a row is a candidate for another allocation. The final checks can still reject it.
     pub fn is_candidate(&self, row: u32) -> bool {
-        self.standings.get(row) == CANDIDATE
+        self.statuses.get(row) == CANDIDATE
     }
 
-    /// Whether a row is feasible for the group, whatever its resources.
+    /// Whether a row is feasible for the group, regardless of free resources.
     pub fn is_feasible(&self, row: u32) -> bool {
-        self.standings.get(row) == CANDIDATE || self.standings.out_kind(row) == Some(OutKind::Exhausted)
+        self.statuses.get(row) == CANDIDATE || self.statuses.exclusion_kind(row) == Some(ExclusionKind::Exhausted)
     }
 
-    /// Whether a row could run the group, were no other allocation there.
+    /// Whether a row could run the group if it had no other allocations.
     pub fn is_suitable(&self, row: u32) -> bool {
-        self.is_feasible(row) || self.standings.out_kind(row) == Some(OutKind::Distinct)
+        self.is_feasible(row) || self.statuses.exclusion_kind(row) == Some(ExclusionKind::Distinct)
     }
 
     /// The rows that only lack resources.
     pub fn feasible_rows(&self) -> Vec<u32> {
-        (0..self.standings.of.len() as u32).filter(|row| self.is_feasible(*row)).collect()
+        (0..self.statuses.of.len() as u32).filter(|row| self.is_feasible(*row)).collect()
     }
 
-    fn stand(&mut self, placer: &Placer<'_>, row: u32, standing: u32) {
-        self.standings.set(placer.fleet, row, standing);
+    fn set_status(&mut self, placer: &Placer<'_>, row: u32, status: u32) {
+        self.statuses.set(placer.fleet, row, status);
     }
 
-    fn reason(&mut self, text: impl Into<String> + AsRef<str>, kind: OutKind) -> u32 {
-        self.standings.reason(text, kind)
+    fn reason(&mut self, text: impl Into<String> + AsRef<str>, kind: ExclusionKind) -> u32 {
+        self.statuses.reason(text, kind)
     }
 
-    /// Number and sum of the scores of a row without spread and penalty; none when it is out, with its standing set.
+    /// The count and sum of a row's scores, without spread and penalty. For an excluded row, records the reason and
+    /// returns `None`.
     fn score(&mut self, placer: &Placer<'_>, row: u32) -> Option<(u32, f64)> {
         let found = placer.fleet.row(row)?;
         let amount = self.amount(placer, row, found)?;
         Some(self.sum(row, binpack::fill(placer.algorithm, found.used.plus(amount), found.capacity)))
     }
 
-    /// What the group would take of a row; none when it is out, with its standing set.
+    /// The resources that the group would use on a row. For an excluded row, records the reason and returns `None`.
     fn amount(&mut self, placer: &Placer<'_>, row: u32, found: &Row) -> Option<Amount> {
         let taken = match self.ask.distinct_hosts {
             Some(Scope::Job) => get(&self.job_count, row) > 0,
@@ -224,23 +228,23 @@ impl<'a, 'b> Run<'a, 'b> {
             None => false,
         };
         if taken {
-            let reason = self.reason("distinct_hosts", OutKind::Distinct);
-            self.stand(placer, row, reason);
+            let reason = self.reason("distinct_hosts", ExclusionKind::Distinct);
+            self.set_status(placer, row, reason);
             return None;
         }
         let amount = match (self.ask.cores, placer.fleet.node(row)) {
             (1.., Some(node)) => amount_on(self.ask, node),
             _ => self.ask.amount,
         };
-        if let Some(dimension) = found.misfit(amount) {
-            let reason = self.reason(dimension, OutKind::Exhausted);
-            self.stand(placer, row, reason);
+        if let Some(dimension) = found.exhausted_dimension(amount) {
+            let reason = self.reason(dimension, ExclusionKind::Exhausted);
+            self.set_status(placer, row, reason);
             return None;
         }
         Some(amount)
     }
 
-    /// Number and sum of the scores of a row that it would fill so far.
+    /// The count and sum of a row's scores, given its bin-packing score.
     fn sum(&self, row: u32, fill: f64) -> (u32, f64) {
         let (mut scores, mut sum) = (1, fill);
         let collisions = get(&self.group_count, row);
@@ -255,27 +259,27 @@ impl<'a, 'b> Run<'a, 'b> {
         (scores, sum)
     }
 
-    /// Scores a row anew and puts it where it belongs.
+    /// Rescores a row and repositions it in the index.
     pub fn update(&mut self, placer: &Placer<'_>, row: u32) {
         if !self.is_suitable(row) {
             return;
         }
         self.index.remove(row);
-        self.stand(placer, row, CANDIDATE);
+        self.set_status(placer, row, CANDIDATE);
         if let Some((scores, sum)) = self.score(placer, row) {
             let tuple = get(&self.tuples, row);
             self.index.put(row, tuple, scores, sum);
         }
     }
 
-    /// Stops an allocation (of whatever job) for the placements to come.
+    /// Stops an allocation of any job, freeing its resources for later placements.
     pub fn stop(&mut self, placer: &mut Placer<'_>, allocation: &Allocation) {
         let counted = placer.live_row(allocation);
         placer.stop(allocation);
         self.recount(placer, allocation, counted, false);
     }
 
-    /// Takes a stop back.
+    /// Reverts a stop.
     pub fn unstop(&mut self, placer: &mut Placer<'_>, allocation: &Allocation) {
         placer.unstop(allocation);
         let counted = placer.live_row(allocation);
@@ -290,18 +294,18 @@ impl<'a, 'b> Run<'a, 'b> {
             let by = if add { 1 } else { -1 };
             self.count(placer, row, same_group, by);
             if !add {
-                // A freed value may let nodes in again that were set aside for it.
+                // Freeing a property value may make parked nodes candidates again.
                 let parked = std::mem::take(&mut self.property_parked);
-                self.let_in(placer, parked);
+                self.unpark(placer, parked);
             }
         }
         self.update(placer, row);
     }
 
-    /// Makes rows candidates again that were set aside.
-    fn let_in(&mut self, placer: &Placer<'_>, parked: Vec<u32>) {
+    /// Makes parked rows candidates again.
+    fn unpark(&mut self, placer: &Placer<'_>, parked: Vec<u32>) {
         for row in parked {
-            self.stand(placer, row, CANDIDATE);
+            self.set_status(placer, row, CANDIDATE);
             self.update(placer, row);
         }
     }
@@ -312,8 +316,8 @@ impl<'a, 'b> Run<'a, 'b> {
         if same_group {
             bump(&mut self.group_count, row, by);
             if !self.index.spreads.is_empty() {
-                // Existing allocations may be on nodes that are no candidates and have no tuple of their own.
-                let known = self.standings.get(row) == CANDIDATE;
+                // Existing allocations may be on nodes that are not candidates and have no cached tuple.
+                let known = self.statuses.get(row) == CANDIDATE;
                 let tuple = if known { get(&self.tuples, row) } else { self.index.spreads.tuple(node) };
                 self.index.count(tuple, by);
             }
@@ -321,11 +325,11 @@ impl<'a, 'b> Run<'a, 'b> {
         self.properties.count(node, same_group, by > 0);
     }
 
-    /// Finds the best node for one allocation. What is found has to be taken (`take`) before the next is looked for.
+    /// Finds the best node for one allocation. Call `take` with the result before placing the next one.
     pub fn place(&mut self, placer: &mut Placer<'_>, request: &Request) -> Option<Choice> {
-        // Where the one before had no volume this one may have its own.
+        // A node that lacked the previous allocation's volume may have this one's.
         let parked = std::mem::take(&mut self.volume_parked);
-        self.let_in(placer, parked);
+        self.unpark(placer, parked);
         if let Some(choice) = request.preferred.and_then(|row| self.place_on(placer, row, request)) {
             return Some(choice);
         }
@@ -346,7 +350,7 @@ impl<'a, 'b> Run<'a, 'b> {
                 }
                 continue;
             }
-            // A node where it failed before is still better than one that scores lower.
+            // A penalised node still wins if its score after the penalty is higher.
             if let Some((held, best)) = penalised.take_if(|(_, best)| *best > score)
                 && let Some(resources) = self.verify(placer, held.row, request)
             {
@@ -376,9 +380,9 @@ impl<'a, 'b> Run<'a, 'b> {
         Some(Choice { row: entry.row, index: request.index, resources, score, metrics, preempted: Vec::new() })
     }
 
-    /// Finds one certain node, when it fits.
+    /// Tries one specific node.
     pub fn place_on(&mut self, placer: &mut Placer<'_>, row: u32, request: &Request) -> Option<Choice> {
-        if self.standings.get(row) != CANDIDATE {
+        if self.statuses.get(row) != CANDIDATE {
             return None;
         }
         let resources = self.verify(placer, row, request)?;
@@ -389,7 +393,7 @@ impl<'a, 'b> Run<'a, 'b> {
         Some(Choice { row, index: request.index, resources, score, metrics, preempted: Vec::new() })
     }
 
-    /// What only shows when a node is about to be taken; a node that fails is out.
+    /// Runs the final checks on the selected node, and excludes the node if they fail.
     fn verify(
         &mut self,
         placer: &mut Placer<'_>,
@@ -398,28 +402,28 @@ impl<'a, 'b> Run<'a, 'b> {
     ) -> Option<Option<Arc<AllocatedResources>>> {
         let node = placer.fleet.node(row)?.clone();
         if let Err(reason) = self.properties.check(&node) {
-            let reason = self.reason(reason, OutKind::Distinct);
-            self.out(placer, row, reason);
+            let reason = self.reason(reason, ExclusionKind::Distinct);
+            self.exclude(placer, row, reason);
             self.property_parked.push(row);
             return None;
         }
         if let Some(reason) = self.volume_obstacle(placer, &node, request.index) {
-            let reason = self.reason(reason, OutKind::Filtered);
-            self.out(placer, row, reason);
+            let reason = self.reason(reason, ExclusionKind::Filtered);
+            self.exclude(placer, row, reason);
             self.volume_parked.push(row);
             return None;
         }
         match placer.offer(self.ask, row) {
             Ok(resources) => Some(resources),
             Err(dimension) => {
-                let reason = self.reason(dimension, OutKind::Exhausted);
-                self.out(placer, row, reason);
+                let reason = self.reason(dimension, ExclusionKind::Exhausted);
+                self.exclude(placer, row, reason);
                 None
             }
         }
     }
 
-    /// Why a node cannot give the allocation with this index its volumes.
+    /// The reason that a node cannot provide the volumes of the allocation with this index.
     fn volume_obstacle(&mut self, placer: &Placer<'_>, node: &Node, index: u64) -> Option<String> {
         let (state, ask, planned) = (placer.state, self.ask, &placer.changes);
         if ask.group.volumes.is_empty() {
@@ -430,19 +434,19 @@ impl<'a, 'b> Run<'a, 'b> {
         needs.obstacles(state, ask, node, planned).next().map(|obstacle| obstacle.metric(node))
     }
 
-    /// Finds out again why a row is out, after stops on it were taken back.
+    /// Recomputes why a row is excluded after stops on it were reverted.
     pub fn recheck(&mut self, placer: &mut Placer<'_>, row: u32, request: &Request) {
         self.update(placer, row);
-        if self.standings.get(row) == CANDIDATE
+        if self.statuses.get(row) == CANDIDATE
             && let Some(Some(resources)) = self.verify(placer, row, request)
         {
             placer.withdraw(row, &resources);
         }
     }
 
-    fn out(&mut self, placer: &Placer<'_>, row: u32, reason: u32) {
+    fn exclude(&mut self, placer: &Placer<'_>, row: u32, reason: u32) {
         self.index.remove(row);
-        self.stand(placer, row, reason);
+        self.set_status(placer, row, reason);
     }
 
     fn with_penalty(&self, entry: &Entry) -> f64 {
@@ -452,7 +456,7 @@ impl<'a, 'b> Run<'a, 'b> {
         crate::rank::index::mean(entry.sum - 1.0, scores, self.index.spreads.boost(tuple))
     }
 
-    /// Takes what was found: charges the node, counts the allocation, scores the node anew.
+    /// Commits a choice: charges the node, counts the allocation and rescores the node.
     pub fn take(&mut self, placer: &mut Placer<'_>, choice: &Choice) {
         let row = choice.row;
         self.index.spend(self.cost);

@@ -1,10 +1,8 @@
-//! The scores that look at a node alone: bin packing, anti-affinity, preemption, and their mean.
-//!
-//! Formulas of Nomad's ranking (facts 1.1). Called by `rank::index` and by the system kernel.
+//! Per-node scores: bin packing, job anti-affinity and preemption. The formulas are Nomad's.
 
 use nomadd_state::Footprint;
 
-/// What allocations use of a node, or ask of it: CPU in MHz, memory and disk in MB.
+/// An amount of resources: CPU in MHz, memory and disk in MB.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Amount {
     /// CPU in MHz.
@@ -16,14 +14,14 @@ pub struct Amount {
 }
 
 impl Amount {
-    /// The part of a footprint that is counted and not named.
+    /// The CPU, memory and disk of a footprint.
     pub const fn of(footprint: &Footprint) -> Self {
         Self { cpu: footprint.cpu_shares, memory: footprint.memory_mb, disk: footprint.disk_mb }
     }
     /// The sum.
     #[must_use]
     pub const fn plus(self, other: Self) -> Self {
-        // Jobs may ask for any number.
+        // Saturate, because a job can request any amount.
         Self {
             cpu: self.cpu.saturating_add(other.cpu),
             memory: self.memory.saturating_add(other.memory),
@@ -39,7 +37,8 @@ impl Amount {
             disk: self.disk.saturating_sub(other.disk),
         }
     }
-    /// The first dimension in which `self` and `more` are more than `capacity`. What is not asked cannot be exhausted.
+    /// The first dimension in which `self` plus `more` exceeds `capacity`. Dimensions that `more` does not request are
+    /// ignored.
     #[inline]
     pub const fn exceeds(self, more: Self, capacity: Self) -> Option<&'static str> {
         if more.cpu > 0 && self.cpu.saturating_add(more.cpu) > capacity.cpu {
@@ -54,7 +53,7 @@ impl Amount {
     }
 }
 
-/// How a fleet is filled.
+/// The scheduler algorithm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Algorithm {
     /// Full nodes first.
@@ -76,7 +75,7 @@ pub fn fill(algorithm: Algorithm, used: Amount, capacity: Amount) -> f64 {
     }
 }
 
-/// The `job-anti-affinity` score; only a score when there are collisions.
+/// The `job-anti-affinity` score, which applies only if there are collisions.
 #[inline]
 pub fn anti_affinity(collisions: u32, count: i64) -> f64 {
     -(f64::from(collisions) + 1.0) / count.max(1) as f64

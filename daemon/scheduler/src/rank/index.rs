@@ -1,9 +1,8 @@
-//! The candidates of one group, best first, kept in order while placements change a node at a time.
+//! A priority index of one group's candidate nodes, updated one node at a time as placements are made.
 //!
-//! Nodes lie in buckets by (spread tuple, number of scores): within a bucket the order does not depend on spreads, so
-//! that a placement moves one entry of one heap and looks at one number per bucket. In large fleets scores that differ
-//! by less than 0.8 % count as equal and the seed decides, so that concurrent workers do not run for the same nodes.
-//! Called by the placer.
+//! Nodes are bucketed by spread tuple and number of scores. Within a bucket the order does not depend on spreads, so a
+//! placement moves one heap entry and compares one number per bucket. In large fleets, scores within 0.8 % count as
+//! equal and the seed breaks the tie, so that concurrent workers do not compete for the same nodes.
 
 use std::cmp::Ordering;
 use std::collections::{BinaryHeap, HashMap};
@@ -11,13 +10,13 @@ use std::collections::{BinaryHeap, HashMap};
 use crate::ids::mix;
 use crate::rank::spread::Spreads;
 
-/// From this many nodes on near ties are broken by the seed.
-const COARSE_FROM: usize = 64;
-/// How many lists of entries are kept for the next index.
-const KEPT_LISTS: usize = 32;
-/// What better spreads may cost of the scores of all placements so far, as a share.
+/// The fleet size from which near ties are broken by the seed.
+const MIN_NODES_FOR_COARSE_SCORES: usize = 64;
+/// The number of entry buffers retained for the next index.
+const MAX_SPARE_BUFFERS: usize = 32;
+/// The fraction of the total score so far that may be traded for a better spread.
 const SPREAD_BUDGET: f64 = 0.015;
-/// What one placement may cost for a better spread, as a share of the best score.
+/// The fraction of the best score that one placement may trade for a better spread.
 const SPREAD_LIMIT: f64 = 0.5;
 
 /// A node that fits, with the sum of its scores without spread and penalty.
@@ -49,7 +48,7 @@ impl Ord for Entry {
     }
 }
 
-/// The best score there was, and what was given away of it for a better spread.
+/// The best available score, and the part of it that was traded for a better spread.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Cost {
     best: f64,
@@ -69,34 +68,33 @@ pub struct Index {
     buckets: Vec<Bucket>,
     ids: HashMap<(u32, u32), u32>,
     by_tuple: Vec<Vec<u32>>,
-    /// The final score of the first of each bucket; -inf when it is empty.
+    /// The final score of each bucket's top entry, or -inf for an empty bucket.
     finals: Vec<f64>,
-    /// Only an entry with its row's stamp counts; others are left behind by changes.
+    /// The current stamp of each row. Entries with another stamp are stale.
     stamps: Vec<u32>,
     seed: u64,
     coarse: bool,
     spare: Vec<Vec<Entry>>,
-    /// While it is filled: the bucket of the last candidate, and the lists of all buckets.
+    /// During bulk insertion: the key and bucket of the previous candidate.
     filling: ((u32, u32), u32),
     lists: Vec<Vec<Entry>>,
-    /// The best scores so far, and what was given away of them for spreads.
+    /// The sum of the best scores so far. `given` is the part of it that was traded for spreads.
     best_sum: f64,
     given: f64,
     last: Cost,
-    /// What the group spreads over.
+    /// The group's spread state.
     pub spreads: Spreads,
 }
 
 impl Index {
-    /// No candidates yet; `stamps` is a list of zeros as long as the fleet, `spare` are lists of before
-    /// whose room is used again.
+    /// Creates an empty index. `stamps` must be zeroed and as long as the fleet; `spare` holds buffers to reuse.
     pub fn new(stamps: Vec<u32>, spare: Vec<Vec<Entry>>, seed: u64, spreads: Spreads) -> Self {
         Self {
             buckets: Vec::new(),
             ids: HashMap::new(),
             by_tuple: Vec::new(),
             finals: Vec::new(),
-            coarse: stamps.len() >= COARSE_FROM,
+            coarse: stamps.len() >= MIN_NODES_FOR_COARSE_SCORES,
             stamps,
             spare,
             filling: ((u32::MAX, u32::MAX), 0),
@@ -109,7 +107,7 @@ impl Index {
         }
     }
 
-    /// Gives the lists of `new` back.
+    /// Returns the buffers that were passed to `new`.
     pub fn into_lists(self) -> (Vec<u32>, Vec<Vec<Entry>>) {
         let Self { stamps, mut spare, buckets, .. } = self;
         for bucket in buckets {
@@ -117,16 +115,16 @@ impl Index {
             list.clear();
             spare.push(list);
         }
-        // The largest are worth keeping, and are used first.
+        // Keep the largest buffers, and use them first.
         spare.sort_by_key(Vec::capacity);
-        spare.drain(..spare.len().saturating_sub(KEPT_LISTS));
+        spare.drain(..spare.len().saturating_sub(MAX_SPARE_BUFFERS));
         (stamps, spare)
     }
 
     fn key(&self, row: u32, sum: f64) -> u64 {
         let bits = (sum as f32).to_bits();
         let ordered = if bits >> 31 == 1 { !bits } else { bits | 0x8000_0000 };
-        // 7 bits of mantissa stay: steps of 0.4 to 0.8 %.
+        // Keeping 7 bits of the mantissa gives steps of 0.4 to 0.8 %.
         let ordered = if self.coarse { ordered & 0xffff_0000 } else { ordered };
         (u64::from(ordered) << 32) | (mix(self.seed ^ u64::from(row)) >> 32)
     }
@@ -149,7 +147,7 @@ impl Index {
         id
     }
 
-    /// Adds a candidate to an index that is being filled; `settle` ends that.
+    /// Adds a candidate during bulk insertion, which `settle` completes.
     #[inline]
     pub fn add(&mut self, row: u32, tuple: u32, scores: u32, sum: f64) {
         let (of, bucket) = self.filling;
@@ -165,7 +163,7 @@ impl Index {
         }
     }
 
-    /// Brings what was added into order.
+    /// Builds the heaps from the added candidates.
     pub fn settle(&mut self) {
         for (bucket, list) in self.buckets.iter_mut().zip(std::mem::take(&mut self.lists)) {
             bucket.heap = BinaryHeap::from(list);
@@ -174,7 +172,7 @@ impl Index {
         self.refresh_finals();
     }
 
-    /// Adds a row, or puts it where its new score belongs.
+    /// Inserts a row, or repositions it for a new score.
     pub fn put(&mut self, row: u32, tuple: u32, scores: u32, sum: f64) {
         let stamp = self.remove(row);
         let bucket = self.bucket(tuple, scores);
@@ -182,7 +180,7 @@ impl Index {
         self.put_back(entry);
     }
 
-    /// Puts an entry back that `pop` gave, unchanged.
+    /// Reinserts an entry that `pop` returned.
     pub fn put_back(&mut self, entry: Entry) {
         if let Some(bucket) = self.buckets.get_mut(entry.bucket as usize) {
             bucket.heap.push(entry);
@@ -190,7 +188,7 @@ impl Index {
         self.refresh_final(entry.bucket as usize);
     }
 
-    /// Takes a row out; entries of it that lie in a heap no longer count.
+    /// Removes a row by marking its heap entries stale.
     pub fn remove(&mut self, row: u32) -> u32 {
         match self.stamps.get_mut(row as usize) {
             Some(stamp) => {
@@ -201,7 +199,7 @@ impl Index {
         }
     }
 
-    /// Whether an entry still says how its row is.
+    /// Whether an entry is not stale.
     fn is_current(&self, entry: &Entry) -> bool {
         self.stamps.get(entry.row as usize) == Some(&entry.stamp)
     }
@@ -213,18 +211,18 @@ impl Index {
             .map_or(f64::NEG_INFINITY, |bucket| mean(entry.sum, bucket.scores, self.spreads.boost(bucket.tuple)))
     }
 
-    /// What the entry that `pop` gave last cost.
+    /// The cost of the entry that `pop` last returned.
     pub fn last_cost(&self) -> Cost {
         self.last
     }
 
-    /// Notes that an entry was taken for this.
+    /// Charges a chosen entry's cost to the spread budget.
     pub fn spend(&mut self, cost: Cost) {
         self.best_sum += cost.best.abs();
         self.given += cost.given;
     }
 
-    /// Takes the best candidate out.
+    /// Removes and returns the best candidate.
     pub fn pop(&mut self) -> Option<Entry> {
         loop {
             let (at, cost) = self.best_bucket()?;
@@ -253,7 +251,7 @@ impl Index {
         if self.spreads.is_empty() {
             return Some((at, Cost { best, given: 0.0 }));
         }
-        // Values that still miss something come first, as long as the budget lasts.
+        // Spread values below their target come first, while the budget lasts.
         let budget = SPREAD_BUDGET * (self.best_sum + best.abs()) - self.given;
         let floor = best - budget.min(SPREAD_LIMIT * best.abs());
         let mut chosen = (floor, None);
@@ -268,7 +266,7 @@ impl Index {
 
     fn refresh_final(&mut self, at: usize) {
         let Some(bucket) = self.buckets.get_mut(at) else { return };
-        // Only what is current may stand on top, or an empty bucket would look best.
+        // Drop stale entries from the top, or a bucket without live entries could rank best.
         while bucket.heap.peek().is_some_and(|top| self.stamps.get(top.row as usize) != Some(&top.stamp)) {
             bucket.heap.pop();
         }
@@ -284,7 +282,7 @@ impl Index {
         }
     }
 
-    /// Counts an allocation for the spreads (or takes it away) and scores anew what that concerns.
+    /// Adds or removes an allocation in the spread counts, and rescores the affected buckets.
     pub fn count(&mut self, tuple: u32, by: i64) {
         if self.spreads.is_empty() {
             return;
@@ -304,7 +302,7 @@ impl Index {
     }
 }
 
-/// The mean of the scores and, when it is one, the spread.
+/// The mean of the scores, including the spread score unless it is zero.
 #[inline]
 pub fn mean(sum: f64, scores: u32, boost: f64) -> f64 {
     if boost == 0.0 { sum / f64::from(scores.max(1)) } else { (sum + boost) / f64::from(scores + 1) }

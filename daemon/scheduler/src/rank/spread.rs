@@ -1,7 +1,7 @@
-//! The `allocation-spread` score: how much a value of an attribute still wants allocations.
+//! The `allocation-spread` score, which measures how far an attribute value is below its target. The formulas are
+//! Nomad's.
 //!
-//! Nodes with the same values for all spread attributes form a tuple; a tuple's score only changes when a count does.
-//! Formulas of Nomad's spread (facts 1.2). Called by `rank::index`.
+//! Nodes with the same values for all spread attributes form a tuple. A tuple's score changes only when a count does.
 
 use std::collections::HashMap;
 
@@ -21,13 +21,13 @@ struct Block {
     share: f64,
     targets: bool,
     values: HashMap<String, u32>,
-    /// What each value wants: `None` when nothing covers it.
+    /// The target count of each value, or `None` if no target covers it.
     desired: Vec<Option<f64>>,
     /// All values that the implicit target covers share one count.
     pool: Vec<u32>,
     used: Vec<i64>,
     rest: Option<f64>,
-    /// Which tuples have a value.
+    /// The tuples that contain each value.
     tuples: Vec<Vec<u32>>,
 }
 
@@ -40,11 +40,11 @@ pub struct Spreads {
     ids: HashMap<Vec<u32>, u32>,
     /// The score of each tuple.
     boosts: Vec<f64>,
-    /// Whether one more would be too many for a value of the tuple.
+    /// Whether one more allocation would exceed the target of one of the tuple's values.
     full: Vec<bool>,
     count: f64,
     lowest: f64,
-    /// (min, max) of each even block when `boosts` was made.
+    /// The minimum and maximum count of each even spread when `boosts` was computed.
     bounds: Vec<(i64, i64)>,
     scratch: Vec<u32>,
 }
@@ -141,7 +141,7 @@ impl Spreads {
         self.boosts.len()
     }
 
-    /// Counts an allocation on a node of this tuple (`by` 1), or takes it away (-1). Scores are stale until `refresh`.
+    /// Adds (`by` = 1) or removes (-1) an allocation on a node of this tuple. Scores are stale until `refresh`.
     pub fn count(&mut self, tuple: u32, by: i64) {
         let Some(values) = self.tuples.get(tuple as usize) else { return };
         for (block, value) in self.blocks.iter_mut().zip(values) {
@@ -153,20 +153,20 @@ impl Spreads {
         }
     }
 
-    /// The score of a tuple; 0 is no score.
+    /// The score of a tuple; 0 means that it does not count.
     #[inline]
     pub fn boost(&self, tuple: u32) -> f64 {
         self.boosts.get(tuple as usize).copied().unwrap_or(0.0)
     }
 
-    /// Whether a value of a tuple has what it wants, so that others come first. (Scores alone let a slightly fuller
-    /// node draw a spread away from its targets once they are nearly reached.)
+    /// Whether one of a tuple's values has reached its target, so that other tuples come first. With scores alone, a
+    /// slightly fuller node would pull a nearly complete spread off target.
     #[inline]
     pub fn is_full(&self, tuple: u32) -> bool {
         self.full.get(tuple as usize).copied().unwrap_or(false)
     }
 
-    /// Makes all scores anew.
+    /// Recomputes all scores.
     pub fn refresh_all(&mut self) {
         self.bounds = self.blocks.iter().map(Block::bounds).collect();
         for tuple in 0..self.tuples.len() {
@@ -174,7 +174,7 @@ impl Spreads {
         }
     }
 
-    /// Makes the scores anew that a change of this tuple's counts concerns, and says which; all when `None`.
+    /// Recomputes the scores that depend on this tuple's counts. Returns the affected tuples, or `None` for all.
     pub fn refresh(&mut self, tuple: u32) -> Option<Vec<u32>> {
         let lowest = self.lowest;
         let moved =
@@ -218,7 +218,7 @@ impl Block {
     fn intern(&mut self, value: &str, desired: Option<f64>) -> u32 {
         let id = self.used.len() as u32;
         self.values.insert(value.to_owned(), id);
-        // What no target names falls under the implicit one, which counts its values together.
+        // Values without a target fall under the implicit target, which counts them together.
         let pooled = desired.is_none() && self.rest.is_some();
         let first = if pooled { (0..id).find(|other| self.is_pooled(*other)) } else { None };
         self.pool.push(first.unwrap_or(id));
@@ -237,7 +237,7 @@ impl Block {
         self.used.get(pool as usize).copied().unwrap_or(0)
     }
 
-    /// The least and the most allocations over the values in use.
+    /// The minimum and maximum count over the values in use.
     fn bounds(&self) -> (i64, i64) {
         let mut bounds: Option<(i64, i64)> = None;
         if !self.targets {
@@ -248,7 +248,7 @@ impl Block {
         bounds.unwrap_or((0, 0))
     }
 
-    /// Whether one more would be more than the value wants (of an even spread: its part).
+    /// Whether one more allocation would exceed the value's target, or its share of an even spread.
     fn is_full(&self, value: u32, count: f64) -> bool {
         let wanted = match self.targets {
             true => self.desired.get(value as usize).copied().flatten().or(self.rest).unwrap_or(0.0),
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_target_names_shares_the_rest() {
+    fn values_without_a_target_share_the_remainder() {
         let ask = || ask(&[("dc1", 5.0), ("*", 5.0)]);
         assert_eq!(boosts(ask(), &[("dc2", 1), ("dc3", 2), ("dc1", 0)]), [0.2, 0.2, 0.8]);
     }

@@ -1,4 +1,4 @@
-//! Canaries of service jobs: allocations of a new version that run beside the old ones until they are promoted.
+//! Canaries of service jobs: allocations of a new version that run alongside the old ones until they are promoted.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use nomadd_model::{Allocation, AllocationId, DeploymentId, DeploymentStatus, Tas
 use crate::reconcile::classify::{is_replaced, is_terminal};
 use crate::reconcile::deployment::{self, strategy};
 use crate::reconcile::names::index_of;
-use crate::reconcile::{Set, Situation};
+use crate::reconcile::{AllocationSet, ReconcileContext};
 
 /// The allocations of a group by their role in a rollout.
 #[derive(Default)]
@@ -36,10 +36,10 @@ pub fn is_canary(allocation: &Allocation) -> bool {
 }
 
 impl Roles {
-    /// Sorts the allocations of a group.
-    pub fn new(situation: &Situation<'_>, allocations: Vec<Arc<Allocation>>) -> Self {
+    /// Partitions the allocations of a group.
+    pub fn new(cx: &ReconcileContext<'_>, allocations: Vec<Arc<Allocation>>) -> Self {
         let mut roles = Self::default();
-        let current = situation.deployment.filter(|found| found.status != DeploymentStatus::Failed);
+        let current = cx.deployment.filter(|found| found.status != DeploymentStatus::Failed);
         for allocation in allocations {
             let role = match current {
                 _ if !is_canary(&allocation) => &mut roles.regular,
@@ -54,26 +54,24 @@ impl Roles {
 
 impl Baseline {
     /// The newest earlier version among the regular allocations. They pin it, so it can be placed even when it is no longer tracked.
-    pub fn of(situation: &Situation<'_>, regular: &[Arc<Allocation>]) -> Option<Self> {
-        let earlier = regular.iter().filter(|found| is_of_earlier_version(situation, found));
+    pub fn of(cx: &ReconcileContext<'_>, regular: &[Arc<Allocation>]) -> Option<Self> {
+        let earlier = regular.iter().filter(|found| is_of_earlier_version(cx, found));
         let newest = earlier.max_by_key(|found| (found.job_version, found.deployment_id))?;
         Some(Self { version: newest.job_version, deployment: newest.deployment_id })
     }
 }
 
-fn is_of_earlier_version(situation: &Situation<'_>, allocation: &Allocation) -> bool {
-    situation
-        .job
-        .is_some_and(|job| job.create_index == allocation.job_create_index && job.version != allocation.job_version)
+fn is_of_earlier_version(cx: &ReconcileContext<'_>, allocation: &Allocation) -> bool {
+    cx.job.is_some_and(|job| job.create_index == allocation.job_create_index && job.version != allocation.job_version)
 }
 
-/// How many canaries a group has to have before its update may go on; 0 once they are promoted, or if it needs none.
-pub fn wanted(situation: &Situation<'_>, group: &TaskGroup, destructive: &Set) -> usize {
-    // Canaries protect what runs. An allocation that has failed is simply replaced, as after a revert.
-    let is_update = || destructive.values().any(|found| !is_terminal(found) && is_of_earlier_version(situation, found));
-    let wanted = match situation.deployment.and_then(|found| found.task_groups.get(&group.name)) {
-        Some(state) if deployment::is_canarying(situation.deployment, &group.name) => state.desired_canaries,
-        None if !situation.batch && !situation.was_deployed(&group.name) && is_update() => {
+/// The number of canaries that a group needs before its update can proceed; 0 if they are promoted or none are needed.
+pub fn wanted(cx: &ReconcileContext<'_>, group: &TaskGroup, destructive: &AllocationSet) -> usize {
+    // Canaries protect running allocations. A failed allocation is replaced directly, as after a revert.
+    let is_update = || destructive.values().any(|found| !is_terminal(found) && is_of_earlier_version(cx, found));
+    let wanted = match cx.deployment.and_then(|found| found.task_groups.get(&group.name)) {
+        Some(state) if deployment::is_canarying(cx.deployment, &group.name) => state.desired_canaries,
+        None if !cx.batch && !cx.was_deployed(&group.name) && is_update() => {
             strategy(group).map_or(0, |update| update.canary)
         }
         _ => 0,
@@ -82,14 +80,14 @@ pub fn wanted(situation: &Situation<'_>, group: &TaskGroup, destructive: &Set) -
 }
 
 /// The indexes for new canaries: first those of the allocations to replace, then the lowest ones that no canary has.
-pub fn indexes(destructive: &Set, mut taken: BTreeSet<u64>, count: usize) -> Vec<u64> {
+pub fn indexes(destructive: &AllocationSet, mut taken: BTreeSet<u64>, count: usize) -> Vec<u64> {
     let to_replace: BTreeSet<u64> = destructive.values().map(|found| index_of(found)).collect();
     to_replace.into_iter().chain(0..).filter(|index| taken.insert(*index)).take(count).collect()
 }
 
 /// The old allocations whose names promoted canaries have taken over.
-pub fn superseded(situation: &Situation<'_>, group: &str, untainted: &Set) -> Vec<AllocationId> {
-    let state = situation.latest.and_then(|found| found.task_groups.get(group));
+pub fn superseded(cx: &ReconcileContext<'_>, group: &str, untainted: &AllocationSet) -> Vec<AllocationId> {
+    let state = cx.latest.and_then(|found| found.task_groups.get(group));
     let placed = state.filter(|state| state.promoted).map_or(&[][..], |state| &state.placed_canaries);
     let live = placed.iter().filter_map(|id| untainted.get(id)).filter(|found| !is_terminal(found));
     let (names, version): (BTreeSet<u64>, Vec<u64>) = live.map(|found| (index_of(found), found.job_version)).unzip();

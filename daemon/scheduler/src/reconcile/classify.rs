@@ -1,37 +1,38 @@
-//! Sorting the allocations of a group by what has become of them and of their nodes.
+//! Classifies a group's allocations by their own status and that of their nodes.
 
 use std::sync::Arc;
 
 use nomadd_model::{
     Allocation, AllocationStop, ClientStatus, DesiredStatus, DisconnectRules, Duration, Job, Node, NodeStatus, Time,
 };
-use nomadd_state::outcome::last_noted;
+use nomadd_state::outcome::last_recorded_status;
 pub use nomadd_state::outcome::{is_done, is_succeeded, is_terminal, was_cut_off};
 
-use crate::reconcile::{Set, Situation, reason, reschedule};
+use crate::reconcile::{AllocationSet, ReconcileContext, reason, reschedule};
 
-/// The allocations of a group, sorted.
+/// The allocations of a group, by class.
 #[derive(Debug, Default)]
 pub struct Classes {
-    /// Nothing has happened to them (terminal ones are here too).
-    pub untainted: Set,
-    /// They shall move.
-    pub migrate: Set,
-    /// Their node is down or gone.
-    pub lost: Set,
-    /// Their node is out of contact and they may come back.
-    pub disconnecting: Set,
-    /// They have come back.
-    pub reconnecting: Set,
+    /// Allocations on healthy nodes, including terminal ones.
+    pub untainted: AllocationSet,
+    /// Allocations that are marked for migration.
+    pub migrate: AllocationSet,
+    /// Allocations whose node is down or removed.
+    pub lost: AllocationSet,
+    /// Allocations whose node is disconnected and may reconnect.
+    pub disconnecting: AllocationSet,
+    /// Allocations whose node has reconnected.
+    pub reconnecting: AllocationSet,
 }
 
-/// Whether the last that servers noted of an allocation's status is that it is unknown.
+/// Whether the last client status that servers recorded for an allocation is `unknown`.
 pub fn needs_reconnect(allocation: &Allocation) -> bool {
-    last_noted(allocation).is_some_and(|state| state.value == ClientStatus::Unknown.as_str())
+    last_recorded_status(allocation).is_some_and(|state| state.value == ClientStatus::Unknown.as_str())
 }
 
-/// Whether an allocation was lost or had to move while there was no place for another, had to make room for a more
-/// important one, or its client has ended it though it is wanted: the next of its name takes its place, and its files.
+/// Whether an allocation stopped without a replacement: it was lost or migrated while no node had capacity, it was
+/// preempted, or its client stopped it although it should run. The next allocation with its name succeeds it and
+/// inherits its ephemeral disk.
 pub fn is_left_behind(job: &Job, allocation: &Allocation) -> bool {
     let has_work = !(job.kind.is_batch() && is_done(allocation));
     let is_left = match allocation.desired_status {
@@ -44,70 +45,71 @@ pub fn is_left_behind(job: &Job, allocation: &Allocation) -> bool {
     is_left && allocation.next_allocation.is_none() && allocation.job_create_index == job.create_index
 }
 
-/// Whether an allocation has been unknown for as long as it may. It is noted as unknown when the plan is written, a moment
-/// after its follow-up was planned: for that one its time is over.
-pub fn is_expired(situation: &Situation<'_>, allocation: &Allocation, lost_after: Duration) -> bool {
+/// Whether an allocation has been unknown for `lost_after`. The status is recorded slightly after its follow-up
+/// evaluation is planned, so that evaluation always treats it as expired.
+pub fn is_expired(cx: &ReconcileContext<'_>, allocation: &Allocation, lost_after: Duration) -> bool {
     let until = unknown_since(allocation).plus(lost_after);
     allocation.client_status == ClientStatus::Unknown
-        && (situation.follows_up(allocation) || until <= situation.now.plus(reschedule::WINDOW))
+        && (cx.follows_up(allocation) || until <= cx.now.plus(reschedule::WINDOW))
 }
 
 /// When an allocation became unknown.
 fn unknown_since(allocation: &Allocation) -> Time {
-    match last_noted(allocation) {
+    match last_recorded_status(allocation) {
         Some(state) if state.value == ClientStatus::Unknown.as_str() => state.time,
         _ => Time(allocation.modify_time),
     }
 }
 
-/// Whether the client has called an allocation healthy; that stays so when it fails later.
+/// Whether the client reported an allocation healthy. This remains true if it fails later.
 pub fn is_healthy(allocation: &Allocation) -> bool {
     allocation.deployment_status.as_ref().is_some_and(|status| status.healthy == Some(true))
 }
 
-/// Whether an allocation does its work, as far as anybody knows.
-pub fn serves(allocation: &Allocation) -> bool {
+/// Whether an allocation is doing its work, as far as the servers know.
+pub fn is_serving(allocation: &Allocation) -> bool {
     match allocation.client_status {
         ClientStatus::Running => is_healthy(allocation),
         status => status == ClientStatus::Unknown,
     }
 }
 
-/// An unknown allocation whose replacement runs does not count twice.
+/// Whether an unknown allocation has a replacement, so that the two must count as one.
 pub fn is_replaced(allocation: &Allocation) -> bool {
     allocation.client_status == ClientStatus::Unknown && !allocation.next_allocation.is_none()
 }
 
-/// Whether nobody hears of an allocation that has served and may do so again, and no other has taken its place.
-pub fn is_out_of_reach(situation: &Situation<'_>, allocation: &Allocation) -> bool {
-    if !serves(allocation) || is_replaced(allocation) {
+/// Whether an allocation was serving, is now unreachable but may return, and has no replacement.
+pub fn is_unreachable(cx: &ReconcileContext<'_>, allocation: &Allocation) -> bool {
+    if !is_serving(allocation) || is_replaced(allocation) {
         return false;
     }
-    // Its node may have gone a moment ago, before any plan has noted it as unknown.
+    // Its node may have disconnected just now, before any plan marked the allocation unknown.
     allocation.client_status == ClientStatus::Unknown
-        || (situation.node)(allocation.node_id).is_none_or(|node| node.status != NodeStatus::Ready)
+        || (cx.node)(allocation.node_id).is_none_or(|node| node.status != NodeStatus::Ready)
 }
 
-/// Whether an update waits for an allocation that has served: its host shuts down, nobody hears of it, or it begins
-/// anew after that. Without `lost_after` it may be out of contact for ever: that is not waited for.
-pub fn is_waited_for(situation: &Situation<'_>, allocation: &Allocation) -> bool {
-    let node = (situation.node)(allocation.node_id);
+/// Whether an update must wait for an allocation that was serving, because its host is shutting down, it is
+/// unreachable, or it is restarting after either. Without `lost_after` it could be unreachable forever, so the update
+/// does not wait.
+pub fn blocks_update(cx: &ReconcileContext<'_>, allocation: &Allocation) -> bool {
+    let node = (cx.node)(allocation.node_id);
     let host_stops = node.is_some_and(|node| node.status == NodeStatus::Initializing);
-    // One of an older version is updated itself, before any that serves.
-    let begins_anew = allocation.client_status == ClientStatus::Pending
+    // An allocation of an older version is itself updated, before any that is serving.
+    let is_restarting = allocation.client_status == ClientStatus::Pending
         && (host_stops || needs_reconnect(allocation))
         && is_healthy(allocation)
-        && situation.is_current(allocation);
-    (begins_anew || is_out_of_reach(situation, allocation))
-        && (host_stops || situation.disconnect_rules(allocation).lost_after.is_some())
+        && cx.is_current(allocation);
+    (is_restarting || is_unreachable(cx, allocation))
+        && (host_stops || cx.disconnect_rules(allocation).lost_after.is_some())
 }
 
-/// Says in their clients' place that allocations have ended which were told to stop and whose node went before it could say so. Nobody
-/// else would, and a successor that waits for their files would wait for ever.
-pub fn bury(situation: &Situation<'_>, allocations: &mut [Arc<Allocation>]) -> Vec<AllocationStop> {
+/// Sets a terminal client status on stopped allocations whose node went away before reporting one. Otherwise a
+/// successor that waits for their ephemeral disk would wait forever.
+pub fn mark_terminal(cx: &ReconcileContext<'_>, allocations: &mut [Arc<Allocation>]) -> Vec<AllocationStop> {
     let is_gone = |found: &Allocation| {
-        let node = (situation.node)(found.node_id);
-        is_beyond_reach(node.as_deref(), situation.disconnect_rules(found))
+        let node = (cx.node)(found.node_id);
+        is_node_gone(node.as_deref(), cx.disconnect_rules(found))
     };
     let mut buried = Vec::new();
     for allocation in allocations {
@@ -126,9 +128,9 @@ pub fn bury(situation: &Situation<'_>, allocations: &mut [Arc<Allocation>]) -> V
     buried
 }
 
-/// Whether the node of an allocation with these rules is gone, or is out of contact and waited for because of others
-/// only.
-pub fn is_beyond_reach(node: Option<&Node>, rules: DisconnectRules) -> bool {
+/// Whether an allocation with these rules must be treated as lost: its node is down or removed, or is disconnected only
+/// for the sake of other allocations.
+pub fn is_node_gone(node: Option<&Node>, rules: DisconnectRules) -> bool {
     node.is_none_or(|node| match node.status {
         NodeStatus::Down => true,
         NodeStatus::Disconnected => rules.lost_after.is_none(),
@@ -137,25 +139,26 @@ pub fn is_beyond_reach(node: Option<&Node>, rules: DisconnectRules) -> bool {
 }
 
 impl Classes {
-    /// Sorts the allocations of a group.
-    pub fn new(situation: &Situation<'_>, allocations: impl Iterator<Item = Arc<Allocation>>) -> Self {
+    /// Classifies the allocations of a group.
+    pub fn new(cx: &ReconcileContext<'_>, allocations: impl Iterator<Item = Arc<Allocation>>) -> Self {
         let mut classes = Self::default();
         for allocation in allocations {
-            let set = classes.set_for(situation, &allocation);
+            let set = classes.set_for(cx, &allocation);
             set.insert(allocation.id, allocation);
         }
         classes
     }
 
-    fn set_for(&mut self, situation: &Situation<'_>, allocation: &Allocation) -> &mut Set {
-        let rules = situation.disconnect_rules(allocation);
+    fn set_for(&mut self, cx: &ReconcileContext<'_>, allocation: &Allocation) -> &mut AllocationSet {
+        let rules = cx.disconnect_rules(allocation);
         let supports = rules.lost_after.is_some();
         let status = allocation.client_status;
-        // One that came back and was stopped is decided: another loss of contact must not revive it.
+        // An allocation that reconnected and was stopped stays stopped. Another disconnect must not revive it.
         let is_decided = allocation.desired_status.is_terminal() && status != ClientStatus::Unknown;
         let may_reconnect = match status {
             ClientStatus::Unknown | ClientStatus::Running => true,
-            // Where no other took its place it has failed like any: its policy decides, and the next one gets its files.
+            // Without a replacement this is an ordinary failure: the reschedule policy applies, and the successor
+            // inherits its disk.
             ClientStatus::Failed => allocation.next_allocation.is_some(),
             _ => false,
         };
@@ -166,31 +169,33 @@ impl Classes {
         if is_terminal(allocation) && !reconnect {
             return &mut self.untainted;
         }
-        let expired = rules.lost_after.is_some_and(|span| is_expired(situation, allocation, span));
-        let node = (situation.node)(allocation.node_id);
+        let expired = rules.lost_after.is_some_and(|span| is_expired(cx, allocation, span));
+        let node = (cx.node)(allocation.node_id);
         let node_status = node.as_ref().map(|node| node.status);
         if expired {
             return &mut self.lost;
         }
-        // Where no other may run beside it, one that has yet to begin with another's files may do so unseen.
+        // If no replacement may run alongside it, a pending allocation that inherits a disk must be assumed to start
+        // while disconnected.
         let may_begin = !rules.replace && allocation.previous_allocation.is_some();
-        // What ended in order with its host, or waits to be restarted, goes on there like what runs.
+        // An allocation that was suspended by a host shutdown, or is waiting to restart, resumes on its node like a
+        // running one.
         let goes_on = status == ClientStatus::Pending && (allocation.has_run() || may_begin);
         let status = if goes_on { ClientStatus::Running } else { status };
         if node_status == Some(NodeStatus::Disconnected) {
             return match status {
                 ClientStatus::Unknown => &mut self.untainted,
                 ClientStatus::Pending => &mut self.lost,
-                // The node may be waited for because of others only.
+                // The node may be `disconnected` only because of other allocations.
                 _ if !supports && rules.replace => &mut self.lost,
                 _ => &mut self.disconnecting,
             };
         }
-        // Before its client has spoken after a loss of contact, the next one would take its files for out of reach.
-        let is_unheard = status == ClientStatus::Unknown
+        // Until its client reports after the reconnect, a successor would consider its disk unreachable.
+        let awaits_update = status == ClientStatus::Unknown
             && matches!(node_status, Some(NodeStatus::Ready | NodeStatus::Initializing));
         let moves = allocation.desired_transition.migrate == Some(true) && !allocation.desired_status.is_terminal();
-        if moves && !is_unheard {
+        if moves && !awaits_update {
             return &mut self.migrate;
         }
         match node_status {
@@ -198,7 +203,7 @@ impl Classes {
                 if reconnect && node_status == Some(NodeStatus::Ready) && status == ClientStatus::Running {
                     &mut self.reconnecting
                 } else {
-                    // An unknown one waits for its client's first word after the reconnect.
+                    // An unknown allocation waits for its client's first update after the reconnect.
                     &mut self.untainted
                 }
             }

@@ -1,4 +1,4 @@
-//! The deployment of a service job: which one counts, when a new one is made, when a group's part is done.
+//! Deployment rules: selects the current deployment, and decides when to create one and when a group is complete.
 
 use std::sync::Arc;
 
@@ -7,16 +7,16 @@ use nomadd_model::{
     UpdateStrategy,
 };
 
-use crate::reconcile::Situation;
+use crate::reconcile::ReconcileContext;
 use crate::reconcile::classify::{self, is_replaced};
 
-/// The descriptions that deployments carry.
+/// Status descriptions of deployments.
 pub mod text {
-    /// It goes on.
+    /// The deployment is in progress.
     pub const RUNNING: &str = "Deployment is running";
-    /// It goes on once an operator promotes its canaries.
+    /// It continues once an operator promotes its canaries.
     pub const NEEDS_PROMOTION: &str = "Deployment is running but requires manual promotion";
-    /// It goes on once its canaries are healthy.
+    /// It continues once its canaries are healthy.
     pub const AUTO_PROMOTION: &str = "Deployment is running pending automatic promotion";
     /// All groups are healthy.
     pub const SUCCESSFUL: &str = "Deployment completed successfully";
@@ -24,16 +24,16 @@ pub mod text {
     pub const STOPPED: &str = "Cancelled because job is stopped";
     /// A newer version took over.
     pub const NEWER: &str = "Cancelled due to newer version of job";
-    /// Another one was begun at the same time.
-    pub const OVERTAKEN: &str = "Cancelled due to newer deployment of job";
+    /// Another deployment was created concurrently.
+    pub const SUPERSEDED: &str = "Cancelled due to newer deployment of job";
 }
 
-/// The update block of a group, when it asks for a deployment.
+/// A group's update strategy, if it requires a deployment.
 pub fn strategy(group: &TaskGroup) -> Option<&UpdateStrategy> {
     group.update.as_ref().filter(|update| update.max_parallel > 0)
 }
 
-/// The deployment that counts for a job's version, and the one that has to be cancelled.
+/// Returns the deployment of the job's current version, and the cancellation of an outdated one.
 pub fn current<'a>(
     job: Option<&Job>,
     latest: Option<&'a Deployment>,
@@ -50,22 +50,23 @@ pub fn current<'a>(
     if !deployment.is_of(job) {
         return (None, cancel(text::NEWER));
     }
-    // What is done does not hold anything back any more.
+    // A successful deployment no longer limits anything.
     if deployment.status == DeploymentStatus::Successful { (None, None) } else { (Some(deployment), None) }
 }
 
-/// Ends what goes on of a job's deployments beside the newest: whoever began that one had not seen it yet, and nobody else looks at it.
-pub fn overtaken<'a>(
+/// Cancels active deployments other than the newest. The scheduler that created the newest had not seen them, and
+/// nothing else would end them.
+pub fn cancel_superseded<'a>(
     earlier: impl Iterator<Item = &'a Arc<Deployment>>,
 ) -> impl Iterator<Item = DeploymentStatusUpdate> {
     earlier.filter(|found| found.status.is_active()).map(|found| DeploymentStatusUpdate {
         deployment_id: found.id,
         status: DeploymentStatus::Cancelled,
-        description: text::OVERTAKEN.into(),
+        description: text::SUPERSEDED.into(),
     })
 }
 
-/// The end of a deployment that went well.
+/// The status update for a successful deployment.
 pub fn success(id: DeploymentId) -> DeploymentStatusUpdate {
     DeploymentStatusUpdate {
         deployment_id: id,
@@ -74,7 +75,7 @@ pub fn success(id: DeploymentId) -> DeploymentStatusUpdate {
     }
 }
 
-/// A group's part of a new deployment.
+/// A group's initial state in a new deployment.
 pub fn state_for(update: &UpdateStrategy, desired_total: i64, desired_canaries: i64) -> DeploymentState {
     DeploymentState {
         auto_promote: update.auto_promote,
@@ -98,45 +99,48 @@ pub fn running_description(deployment: &Deployment) -> &'static str {
     }
 }
 
-/// Whether a deployment lets nothing new happen.
-pub fn holds_back(situation: &Situation<'_>) -> bool {
-    situation
-        .deployment
+/// Whether the deployment currently blocks placements and updates.
+pub fn blocks_progress(cx: &ReconcileContext<'_>) -> bool {
+    cx.deployment
         .is_some_and(|deployment| matches!(deployment.status, DeploymentStatus::Paused | DeploymentStatus::Failed))
 }
 
-/// How many of `most` allocations of a group may be replaced now, by those of the `others` that are a deployment's: one
-/// fewer for each that is not judged yet, and none while one is unhealthy.
-pub fn room<'a>(deployment: &Deployment, others: impl Iterator<Item = &'a Arc<Allocation>>, most: usize) -> usize {
-    let mut room = most;
+/// How many more allocations may be replaced now. Each of the deployment's allocations in `others` whose health is
+/// undecided lowers the limit by one, and an unhealthy one lowers it to zero.
+pub fn update_budget<'a>(
+    deployment: &Deployment,
+    others: impl Iterator<Item = &'a Arc<Allocation>>,
+    most: usize,
+) -> usize {
+    let mut update_budget = most;
     for other in others.filter(|other| other.deployment_id == deployment.id && !is_replaced(other)) {
         match other.deployment_status.as_ref().and_then(|status| status.healthy) {
             Some(false) => return 0,
             Some(true) => {}
-            None => room = room.saturating_sub(1),
+            None => update_budget = update_budget.saturating_sub(1),
         }
     }
-    room
+    update_budget
 }
 
-/// Whether an allocation was never healthy and its deployment has failed: when it fails, nothing takes its place.
+/// Whether an allocation was never healthy and its deployment has failed. Such an allocation is not rescheduled.
 pub fn has_failed_with(current: Option<&Deployment>, allocation: &Allocation) -> bool {
     let has_failed =
         |found: &Deployment| found.status == DeploymentStatus::Failed && found.id == allocation.deployment_id;
     current.is_some_and(has_failed) && !classify::is_healthy(allocation)
 }
 
-/// Whether allocations of a group may be placed that take nobody's place.
-pub fn lets_add(current: Option<&Deployment>, group: &str) -> bool {
+/// Whether the deployment allows placements that do not replace another allocation.
+pub fn allows_new_placements(current: Option<&Deployment>, group: &str) -> bool {
     match current {
-        Some(found) if found.status == DeploymentStatus::Failed => may_work(found, group),
+        Some(found) if found.status == DeploymentStatus::Failed => is_not_known_broken(found, group),
         Some(found) if found.status == DeploymentStatus::Paused => false,
         _ => true,
     }
 }
 
-/// Whether a group may work in this version for all that is known: a deployment also fails when there is no room for all.
-fn may_work(deployment: &Deployment, group: &str) -> bool {
+/// Whether nothing shows that a group is broken in this version. A deployment can also fail for lack of capacity.
+fn is_not_known_broken(deployment: &Deployment, group: &str) -> bool {
     let state = deployment.task_groups.get(group);
     state.is_none_or(|state| state.healthy_allocs > 0 || state.unhealthy_allocs == 0)
 }
@@ -147,7 +151,7 @@ pub fn is_canarying(current: Option<&Deployment>, group: &str) -> bool {
     state.is_some_and(|state| state.desired_canaries > 0 && !state.promoted)
 }
 
-/// Whether a group's part is healthy to the last allocation.
+/// Whether all of a group's allocations in the deployment are healthy.
 pub fn is_healthy(deployment: &Deployment, group: &str) -> bool {
     deployment.task_groups.get(group).is_none_or(|state| {
         state.healthy_allocs >= state.desired_total.max(state.desired_canaries)

@@ -1,6 +1,6 @@
-//! One group: from its allocations to what has to happen.
+//! Reconciles one group.
 //!
-//! The order of steps is Nomad's, because the counts that `job plan` prints depend on it.
+//! The steps run in Nomad's order, because the counts that `job plan` prints depend on it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,36 +9,39 @@ use nomadd_model::{Allocation, ClientStatus, DesiredStatus, EvaluationId, NodeSt
 
 use crate::reconcile::canary::{self, Baseline, Roles, is_canary};
 use crate::reconcile::classify::{
-    Classes, is_done, is_healthy, is_left_behind, is_out_of_reach, is_replaced, is_succeeded, is_terminal,
-    is_waited_for, serves,
+    Classes, blocks_update, is_done, is_healthy, is_left_behind, is_replaced, is_serving, is_succeeded, is_terminal,
+    is_unreachable,
 };
 use crate::reconcile::deployment::{self, strategy};
 use crate::reconcile::names::{Names, index_of};
 use crate::reconcile::reschedule;
-use crate::reconcile::{Change, GroupResult, Later, LaterKind, Place, Set, Situation, Update, reason, reconnect};
+use crate::reconcile::{
+    AllocationChange, AllocationSet, FollowUp, FollowUpKind, GroupResult, PendingPlacement, ReconcileContext, Update,
+    reason, reconnect,
+};
 
-/// Reconciles the allocations of one group. `group` is `None` when the job no longer has it (or is to stop).
-/// `decide` says what the new version means for an allocation; `new_id` makes ids of evaluations.
+/// Reconciles the allocations of one group. `group` is `None` if the job no longer has it or is stopped. `decide`
+/// chooses how an allocation is updated, and `new_id` generates evaluation IDs.
 pub fn reconcile(
-    situation: &Situation<'_>,
+    cx: &ReconcileContext<'_>,
     group: Option<&TaskGroup>,
     allocations: Vec<Arc<Allocation>>,
     decide: &mut dyn FnMut(&Allocation) -> Update,
     new_id: &mut dyn FnMut() -> EvaluationId,
 ) -> GroupResult {
     let mut result = GroupResult::default();
-    let Some(group) = group.filter(|_| !situation.is_stopped()) else {
-        stop_all(situation, allocations, &mut result);
+    let Some(group) = group.filter(|_| !cx.is_stopped()) else {
+        stop_all(cx, allocations, &mut result);
         result.complete = true;
         return result;
     };
-    Reconciler { situation, group, result: &mut result, decide, new_id }.run(allocations);
+    Reconciler { cx, group, result: &mut result, decide, new_id }.run(allocations);
     result
 }
 
-fn stop_all(situation: &Situation<'_>, allocations: Vec<Arc<Allocation>>, result: &mut GroupResult) {
+fn stop_all(cx: &ReconcileContext<'_>, allocations: Vec<Arc<Allocation>>, result: &mut GroupResult) {
     let before = result.changes.len();
-    let classes = Classes::new(situation, allocations.into_iter());
+    let classes = Classes::new(cx, allocations.into_iter());
     let Classes { untainted, migrate, lost, disconnecting, reconnecting } = classes;
     for allocation in lost.values() {
         result.stop(allocation, reason::LOST, Some(ClientStatus::Lost));
@@ -52,33 +55,33 @@ fn stop_all(situation: &Situation<'_>, allocations: Vec<Arc<Allocation>>, result
 }
 
 struct Reconciler<'a, 'b> {
-    situation: &'b Situation<'a>,
+    cx: &'b ReconcileContext<'a>,
     group: &'b TaskGroup,
     result: &'b mut GroupResult,
     decide: &'b mut dyn FnMut(&Allocation) -> Update,
     new_id: &'b mut dyn FnMut() -> EvaluationId,
 }
 
-/// What has to be placed again, now or later.
+/// The allocations to reschedule, now or later.
 #[derive(Default)]
 struct Rescheduled {
-    now: Set,
+    now: AllocationSet,
     later: Vec<(Time, Arc<Allocation>)>,
 }
 
-/// Allocations by what has become of them and of their nodes.
-struct Sorted {
-    untainted: Set,
-    migrate: Set,
-    lost: Set,
+/// Allocations partitioned by their own status and that of their nodes.
+struct Partition {
+    untainted: AllocationSet,
+    migrate: AllocationSet,
+    lost: AllocationSet,
     rescheduled: Rescheduled,
     /// A client may still be stopping a lost allocation, so nothing is placed yet.
     waits: bool,
 }
 
-impl Sorted {
-    /// The indexes in use. An allocation that is out of contact and was replaced has given its index away, even if its replacement is
-    /// gone.
+impl Partition {
+    /// The name indexes in use. A disconnected allocation that was replaced has released its index, even if the
+    /// replacement is gone.
     fn names(&self) -> Names {
         let named = self.untainted.values().chain(self.lost.values()).filter(|allocation| !is_replaced(allocation));
         Names::new(named.chain(self.migrate.values()).chain(self.rescheduled.now.values()))
@@ -91,15 +94,15 @@ impl Reconciler<'_, '_> {
     }
 
     fn run(&mut self, allocations: Vec<Arc<Allocation>>) {
-        let had_version = allocations.iter().any(|allocation| self.situation.is_current(allocation));
+        let had_version = allocations.iter().any(|allocation| self.cx.is_current(allocation));
         let (old, allocations): (Vec<_>, Vec<_>) = allocations.into_iter().partition(|allocation| {
-            // A batch that ended under an older version says nothing about this one.
-            self.situation.batch && !self.situation.is_current(allocation) && is_terminal(allocation)
+            // A batch allocation that finished under an older version does not count for this one.
+            self.cx.batch && !self.cx.is_current(allocation) && is_terminal(allocation)
         });
         self.result.desired.ignore += old.len() as u64;
-        let Roles { canaries, abandoned, regular } = Roles::new(self.situation, allocations);
+        let Roles { canaries, abandoned, regular } = Roles::new(self.cx, allocations);
         self.stop_abandoned(abandoned);
-        let baseline = Baseline::of(self.situation, &regular);
+        let baseline = Baseline::of(self.cx, &regular);
         let mut left_behind = self.left_behind(&regular);
 
         let mut sorted = self.sort(regular);
@@ -108,31 +111,32 @@ impl Reconciler<'_, '_> {
         self.stop_surplus(&mut sorted.untainted, &mut sorted.migrate, &mut sorted.rescheduled.now, &mut names);
         let destructive = self.update(&sorted.untainted);
 
-        let wanted_canaries = canary::wanted(self.situation, self.group, &destructive);
+        let wanted_canaries = canary::wanted(self.cx, self.group, &destructive);
         let canarying = wanted_canaries > 0;
-        let ready = !deployment::holds_back(self.situation) && !canarying;
-        let mut room = self.room_for_updates(&sorted.untainted, &destructive, &sorted.migrate, canarying);
+        let ready = !deployment::blocks_progress(self.cx) && !canarying;
+        let mut update_budget =
+            self.remaining_update_budget(&sorted.untainted, &destructive, &sorted.migrate, canarying);
         let mut place = self.placements(&sorted, self.count(), |missing| names.next(missing, self.count() as u64));
-        let Sorted { untainted, migrate, rescheduled, .. } = sorted;
+        let Partition { untainted, migrate, rescheduled, .. } = sorted;
         for new in place.iter_mut().filter(|one| one.previous.is_none()) {
             new.previous = left_behind.remove(&new.index);
         }
         let (place_count, update_count) = (place.len(), destructive.len() + self.result.in_place.len());
-        // What is out of contact is not waited for once another runs in its place.
+        // The deployment does not wait for a disconnected allocation that has a replacement.
         let unawaited = self.result.in_place.iter().filter(|one| is_replaced(one)).count();
         let left = place_count + update_count + migrate.len() + rescheduled.now.len() + rescheduled.later.len();
         self.result.desired.reschedule_now = rescheduled.now.len() as u64;
         self.result.desired.reschedule_later = rescheduled.later.len() as u64;
-        room = self.take_placements(place, &rescheduled.now, ready, room);
+        update_budget = self.take_placements(place, &rescheduled.now, ready, update_budget);
         let mut in_turn: Vec<_> = destructive.values().cloned().collect();
-        // What does not work goes first: the way out of a bad version must not begin with the only one that does.
-        // What is out of reach goes last: it may still run, and would do so beside the new one.
-        in_turn.sort_by_cached_key(|one| (serves(one), is_out_of_reach(self.situation, one), index_of(one)));
-        let now = if ready { room.min(in_turn.len()) } else { 0 };
+        // Replace broken allocations first, so that recovery from a bad version does not start with the only working
+        // one. Replace unreachable ones last, because they may still be running alongside their replacements.
+        in_turn.sort_by_cached_key(|one| (is_serving(one), is_unreachable(self.cx, one), index_of(one)));
+        let now = if ready { update_budget.min(in_turn.len()) } else { 0 };
         self.result.desired.ignore += (in_turn.len() - now) as u64;
         self.result.desired.destructive_update += now as u64;
         for allocation in in_turn.into_iter().take(now) {
-            self.result.destructive.push(Place {
+            self.result.destructive.push(PendingPlacement {
                 index: index_of(&allocation),
                 previous: Some(allocation),
                 reschedule: false,
@@ -149,31 +153,32 @@ impl Reconciler<'_, '_> {
         self.result.complete = left == 0 && self.is_deployed(&untainted);
     }
 
-    /// Sorts allocations, and records what follows from their failure or from the loss of their nodes.
-    fn sort(&mut self, allocations: Vec<Arc<Allocation>>) -> Sorted {
+    /// Partitions allocations, and records the consequences of failures and lost nodes.
+    fn sort(&mut self, allocations: Vec<Arc<Allocation>>) -> Partition {
         let waits = self.waits_for_clients(&allocations);
         let Classes { untainted, migrate, lost, disconnecting, reconnecting } =
-            Classes::new(self.situation, allocations.into_iter());
+            Classes::new(self.cx, allocations.into_iter());
         let mut rescheduled = Rescheduled::default();
         let mut untainted = self.sort_failed(untainted, false, &mut rescheduled);
-        reconnect::reconcile(self.situation, reconnecting, &mut untainted, self.result);
-        // A replacement that lost against its original may have been about to be placed again itself.
+        reconnect::reconcile(self.cx, reconnecting, &mut untainted, self.result);
+        // A replacement that lost against its original may itself have been due for rescheduling.
         self.disconnect(disconnecting, &mut untainted, &mut rescheduled);
         self.plan_later(&rescheduled.later);
-        let delayed = self.lose(&lost);
-        Sorted { untainted, migrate, lost, rescheduled, waits: waits || delayed }
+        let delayed = self.stop_lost(&lost);
+        Partition { untainted, migrate, lost, rescheduled, waits: waits || delayed }
     }
 
-    /// Keeps the wanted number of canaries. They fail, move and get lost like other allocations, and their replacements are canaries.
-    fn place_canaries(&mut self, canaries: Vec<Arc<Allocation>>, wanted: usize, destructive: &Set) {
+    /// Maintains the desired number of canaries. They fail, migrate and get lost like other allocations, and their
+    /// replacements are canaries.
+    fn place_canaries(&mut self, canaries: Vec<Arc<Allocation>>, wanted: usize, destructive: &AllocationSet) {
         let sorted = self.sort(canaries);
         self.result.desired.ignore += sorted.untainted.len() as u64;
         let place =
             self.placements(&sorted, wanted, |missing| canary::indexes(destructive, sorted.names().into(), missing));
-        if !deployment::holds_back(self.situation) {
+        if !deployment::blocks_progress(self.cx) {
             self.result.desired.canary += place.len() as u64;
             self.result.desired.stop += place.iter().filter(|one| one.stops_previous.is_some()).count() as u64;
-            self.result.place.extend(place.into_iter().map(|one| Place { canary: true, ..one }));
+            self.result.place.extend(place.into_iter().map(|one| PendingPlacement { canary: true, ..one }));
             self.migrate(sorted.migrate);
         } else {
             self.result.desired.stop += sorted.migrate.len() as u64;
@@ -188,22 +193,22 @@ impl Reconciler<'_, '_> {
         for allocation in failed.iter().filter(|one| !one.desired_status.is_terminal()) {
             self.result.stop(allocation, reason::NOT_NEEDED, None);
         }
-        stop_all(self.situation, others, self.result);
+        stop_all(self.cx, others, self.result);
     }
 
     /// Stops the old allocations whose names promoted canaries have taken over.
-    fn stop_superseded(&mut self, untainted: &mut Set) {
-        for id in canary::superseded(self.situation, &self.group.name, untainted) {
+    fn stop_superseded(&mut self, untainted: &mut AllocationSet) {
+        for id in canary::superseded(self.cx, &self.group.name, untainted) {
             let Some(allocation) = untainted.remove(&id) else { continue };
             self.result.stop(&allocation, reason::NOT_NEEDED, None);
             self.result.desired.stop += 1;
         }
     }
 
-    /// Whether the deployment waits for nobody here. Its counts keep who was healthy and is gone, and must not hide one that is there
-    /// and is not healthy.
-    fn is_deployed(&self, untainted: &Set) -> bool {
-        let Some(found) = self.situation.deployment else { return true };
+    /// Whether the deployment has no allocation left to wait for in this group. Its healthy count includes allocations
+    /// that are gone, which must not mask a present one that is not healthy.
+    fn is_deployed(&self, untainted: &AllocationSet) -> bool {
+        let Some(found) = self.cx.deployment else { return true };
         let waits = |one: &Arc<Allocation>| one.deployment_id == found.id && !is_replaced(one) && !is_healthy(one);
         deployment::is_healthy(found, &self.group.name) && !untainted.values().any(waits)
     }
@@ -213,19 +218,19 @@ impl Reconciler<'_, '_> {
         allocations.iter().any(|allocation| {
             allocation.client_status == ClientStatus::Lost
                 && allocation.next_allocation.is_none()
-                && self.situation.is_followed_up(allocation)
+                && self.cx.is_followed_up(allocation)
         })
     }
 
-    /// When the client of an allocation that is lost now has stopped it by itself, if it does so, and the follow-up is
-    /// due: that counts as much earlier as is added here.
+    /// The time for the follow-up evaluation of a lost allocation whose client stops it by itself
+    /// (`stop_on_client_after`). It includes a margin, because follow-ups count as due slightly early.
     fn stopped_at(&self, allocation: &Allocation) -> Option<Time> {
-        // Its client goes by this version, whatever is wanted now.
-        let made_from = (self.situation.job_of)(allocation)?;
+        // The client follows the version that the allocation runs, not the current one.
+        let made_from = (self.cx.job_of)(allocation)?;
         let group = made_from.group(&allocation.task_group)?;
         let stop_after = group.disconnect_rules().stop_after?;
-        let begins = self.situation.now.plus(stop_after).plus(group.shutdown_delay.unwrap_or_default());
-        // One after the other: the leader, the other tasks, the sidecars.
+        let begins = self.cx.now.plus(stop_after).plus(group.shutdown_delay.unwrap_or_default());
+        // Tasks stop in phases: the leader, then the other tasks, then the sidecars.
         let turn = |task: &Task| match &task.lifecycle {
             _ if task.leader => 0,
             Some(lifecycle) if lifecycle.sidecar => 2,
@@ -238,31 +243,31 @@ impl Reconciler<'_, '_> {
         Some(ended.plus(reschedule::WINDOW))
     }
 
-    /// What was left behind, by the number in its name.
+    /// The allocations that stopped without a replacement, by name index.
     fn left_behind(&self, allocations: &[Arc<Allocation>]) -> BTreeMap<u64, Arc<Allocation>> {
-        let is_left = |found: &&Arc<Allocation>| self.situation.job.is_some_and(|job| is_left_behind(job, found));
+        let is_left = |found: &&Arc<Allocation>| self.cx.job.is_some_and(|job| is_left_behind(job, found));
         let mut left: Vec<_> = allocations.iter().filter(is_left).collect();
         left.sort_by_key(|found| found.create_index);
         left.into_iter().map(|found| (index_of(found), found.clone())).collect()
     }
 
-    /// Sorts out what failed: what is due now, what later; the rest stays.
-    fn sort_failed(&self, set: Set, disconnecting: bool, rescheduled: &mut Rescheduled) -> Set {
-        let mut stay = Set::new();
+    /// Moves failed allocations into `rescheduled`, as due now or later, and returns the rest.
+    fn sort_failed(&self, set: AllocationSet, disconnecting: bool, rescheduled: &mut Rescheduled) -> AllocationSet {
+        let mut stay = AllocationSet::new();
         for (id, allocation) in set {
-            // What has a successor is done with.
+            // A terminal allocation that has a successor needs nothing more.
             if is_succeeded(&allocation) && is_terminal(&allocation) {
                 continue;
             }
             let disconnecting = disconnecting || self.lacks_replacement(&allocation);
             if !disconnecting {
-                match self.standing(&allocation) {
-                    Standing::Stays => {
+                match self.disposition(&allocation) {
+                    Disposition::Stays => {
                         stay.insert(id, allocation);
                         continue;
                     }
-                    Standing::Gone => continue,
-                    Standing::Failed => {}
+                    Disposition::Gone => continue,
+                    Disposition::Failed => {}
                 }
             }
             match self.due(&allocation, disconnecting) {
@@ -270,7 +275,7 @@ impl Reconciler<'_, '_> {
                     rescheduled.now.insert(id, allocation);
                 }
                 Some((false, at)) => {
-                    if !self.situation.is_followed_up(&allocation) {
+                    if !self.cx.is_followed_up(&allocation) {
                         rescheduled.later.push((at, allocation.clone()));
                     }
                     stay.insert(id, allocation);
@@ -283,74 +288,80 @@ impl Reconciler<'_, '_> {
         stay
     }
 
-    /// Whether an allocation went out of contact while there was no place for another: that is due until there is one.
+    /// Whether an allocation disconnected while no node had capacity for a replacement. It stays due until one is
+    /// placed.
     fn lacks_replacement(&self, allocation: &Allocation) -> bool {
         allocation.client_status == ClientStatus::Unknown
             && allocation.desired_status == DesiredStatus::Run
             && allocation.next_allocation.is_none()
-            && (self.situation.node)(allocation.node_id).is_some_and(|node| node.status == NodeStatus::Disconnected)
+            && (self.cx.node)(allocation.node_id).is_some_and(|node| node.status == NodeStatus::Disconnected)
     }
 
-    fn standing(&self, allocation: &Allocation) -> Standing {
+    fn disposition(&self, allocation: &Allocation) -> Disposition {
         let failed_before =
             allocation.reschedule_tracker.as_ref().is_some_and(|tracker| tracker.last_reschedule == "no placement");
-        if self.situation.batch {
+        if self.cx.batch {
             return match (allocation.desired_status, allocation.client_status) {
-                (DesiredStatus::Stop | DesiredStatus::Evict, _) if is_done(allocation) => Standing::Stays,
-                (DesiredStatus::Stop, _) if failed_before => Standing::Failed,
-                (DesiredStatus::Stop | DesiredStatus::Evict, _) => Standing::Gone,
-                (DesiredStatus::Run, ClientStatus::Failed) => Standing::Failed,
-                (DesiredStatus::Run, ClientStatus::Lost) => Standing::Gone,
-                (DesiredStatus::Run, ClientStatus::Complete) if !is_done(allocation) => Standing::Gone,
-                (DesiredStatus::Run, _) => Standing::Stays,
+                (DesiredStatus::Stop | DesiredStatus::Evict, _) if is_done(allocation) => Disposition::Stays,
+                (DesiredStatus::Stop, _) if failed_before => Disposition::Failed,
+                (DesiredStatus::Stop | DesiredStatus::Evict, _) => Disposition::Gone,
+                (DesiredStatus::Run, ClientStatus::Failed) => Disposition::Failed,
+                (DesiredStatus::Run, ClientStatus::Lost) => Disposition::Gone,
+                (DesiredStatus::Run, ClientStatus::Complete) if !is_done(allocation) => Disposition::Gone,
+                (DesiredStatus::Run, _) => Disposition::Stays,
             };
         }
         match (allocation.desired_status, allocation.client_status) {
-            (DesiredStatus::Stop, _) if failed_before => Standing::Failed,
-            (DesiredStatus::Stop | DesiredStatus::Evict, _) => Standing::Gone,
-            (DesiredStatus::Run, ClientStatus::Complete | ClientStatus::Lost) => Standing::Gone,
-            (DesiredStatus::Run, _) => Standing::Failed,
+            (DesiredStatus::Stop, _) if failed_before => Disposition::Failed,
+            (DesiredStatus::Stop | DesiredStatus::Evict, _) => Disposition::Gone,
+            (DesiredStatus::Run, ClientStatus::Complete | ClientStatus::Lost) => Disposition::Gone,
+            (DesiredStatus::Run, _) => Disposition::Failed,
         }
     }
 
-    /// Whether a failed (or disconnecting) allocation is due, and when; `None` when it is left alone.
+    /// Whether a failed or disconnecting allocation is due now, and its due time. `None` if it is not rescheduled.
     fn due(&self, allocation: &Allocation, disconnecting: bool) -> Option<(bool, Time)> {
         let transition = &allocation.desired_transition;
         let marked = [transition.reschedule, transition.force_reschedule].contains(&Some(true));
-        // A deployment judges its own allocations until they are healthy; it marks those that may be placed again.
-        let judged = self.situation.deployment.is_some_and(|deployment| {
+        // A deployment controls its allocations until they are healthy, and marks those that may be rescheduled.
+        let judged = self.cx.deployment.is_some_and(|deployment| {
             allocation.deployment_id == deployment.id && deployment.status.is_active() && !is_healthy(allocation)
         });
         if judged && !marked && !disconnecting {
             return None;
         }
-        let now = self.situation.now;
+        let now = self.cx.now;
         if transition.force_reschedule == Some(true) {
             return Some((true, now));
         }
         if disconnecting {
-            return self.situation.disconnect_rules(allocation).replace.then_some((true, now));
+            return self.cx.disconnect_rules(allocation).replace.then_some((true, now));
         }
         if !reschedule::is_candidate(allocation) {
             return None;
         }
-        let made_from = (self.situation.job_of)(allocation);
+        let made_from = (self.cx.job_of)(allocation);
         let policy = reschedule::policy(made_from.as_deref(), allocation);
-        // Its client's clock may be ahead, or this one was set back since: no failure lies in the future.
+        // Clamp the failure time to now: the client's clock may be ahead, or this clock may have been set back.
         let failed = reschedule::failed_at(allocation).min(now);
         let at = reschedule::due(policy, allocation, failed)?;
-        Some((self.situation.follows_up(allocation) || at <= now.plus(reschedule::WINDOW), at))
+        Some((self.cx.follows_up(allocation) || at <= now.plus(reschedule::WINDOW), at))
     }
 
-    /// Marks allocations as unknown and asks to look again when they expire.
-    fn disconnect(&mut self, disconnecting: Set, untainted: &mut Set, rescheduled: &mut Rescheduled) {
+    /// Marks allocations as unknown, and schedules a follow-up for when they expire.
+    fn disconnect(
+        &mut self,
+        disconnecting: AllocationSet,
+        untainted: &mut AllocationSet,
+        rescheduled: &mut Rescheduled,
+    ) {
         self.result.desired.disconnect += disconnecting.len() as u64;
         for allocation in disconnecting.values() {
-            let followup = match self.situation.disconnect_rules(allocation).lost_after {
-                Some(span) => self.later(self.situation.now.plus(span), LaterKind::Disconnect),
+            let followup = match self.cx.disconnect_rules(allocation).lost_after {
+                Some(span) => self.schedule_follow_up(self.cx.now.plus(span), FollowUpKind::Disconnect),
                 None => EvaluationId::NONE,
             };
-            self.result.changes.push(Change {
+            self.result.changes.push(AllocationChange {
                 allocation: allocation.clone(),
                 stop: false,
                 description: reason::UNKNOWN,
@@ -362,8 +373,8 @@ impl Reconciler<'_, '_> {
         untainted.extend(stay);
     }
 
-    /// An evaluation for later; what is due at about the same time shares one.
-    fn later(&mut self, at: Time, kind: LaterKind) -> EvaluationId {
+    /// Schedules a follow-up evaluation. Those due at about the same time are merged.
+    fn schedule_follow_up(&mut self, at: Time, kind: FollowUpKind) -> EvaluationId {
         let known = self
             .result
             .later
@@ -373,7 +384,7 @@ impl Reconciler<'_, '_> {
             return later.id;
         }
         let id = (self.new_id)();
-        self.result.later.push(Later { id, at, kind });
+        self.result.later.push(FollowUp { id, at, kind });
         id
     }
 
@@ -381,8 +392,8 @@ impl Reconciler<'_, '_> {
         let mut later = later.to_vec();
         later.sort_by_key(|(at, allocation)| (*at, allocation.id));
         for (at, allocation) in later {
-            let followup = self.later(at, LaterKind::Reschedule);
-            self.result.changes.push(Change {
+            let followup = self.schedule_follow_up(at, FollowUpKind::Reschedule);
+            self.result.changes.push(AllocationChange {
                 allocation,
                 stop: false,
                 description: "",
@@ -392,13 +403,14 @@ impl Reconciler<'_, '_> {
         }
     }
 
-    /// Stops what is lost; answers whether replacements have to wait for clients to have stopped it.
-    fn lose(&mut self, lost: &Set) -> bool {
+    /// Stops lost allocations. Returns whether replacements must wait until the clients have stopped them.
+    fn stop_lost(&mut self, lost: &AllocationSet) -> bool {
         // The group waits for the last of them.
         let stopped_at = lost.values().filter_map(|allocation| self.stopped_at(allocation)).max();
-        let followup = stopped_at.map_or(EvaluationId::NONE, |at| self.later(at, LaterKind::ClientStop));
+        let followup =
+            stopped_at.map_or(EvaluationId::NONE, |at| self.schedule_follow_up(at, FollowUpKind::ClientStop));
         for allocation in lost.values() {
-            self.result.changes.push(Change {
+            self.result.changes.push(AllocationChange {
                 allocation: allocation.clone(),
                 stop: true,
                 description: reason::LOST,
@@ -410,10 +422,16 @@ impl Reconciler<'_, '_> {
         stopped_at.is_some()
     }
 
-    /// Stops what is more than the count: what failed first, then migrating ones, then those out of contact, then the
-    /// highest names. Where each has a volume of its own, the highest names go whatever has become of the others, whose
-    /// data would be left behind.
-    fn stop_surplus(&mut self, untainted: &mut Set, migrate: &mut Set, due: &mut Set, names: &mut Names) {
+    /// Stops allocations above the count: failed ones first, then migrating ones, then disconnected ones, then the
+    /// highest indexes. With per-allocation volumes, the highest indexes always go first, so that the data of lower
+    /// ones is not orphaned.
+    fn stop_surplus(
+        &mut self,
+        untainted: &mut AllocationSet,
+        migrate: &mut AllocationSet,
+        due: &mut AllocationSet,
+        names: &mut Names,
+    ) {
         let counted =
             untainted.values().filter(|allocation| !is_replaced(allocation)).count() + migrate.len() + due.len();
         let mut surplus = counted.saturating_sub(self.count());
@@ -425,7 +443,8 @@ impl Reconciler<'_, '_> {
         }
         let failed =
             |found: &Allocation| found.client_status == ClientStatus::Failed && !found.desired_status.is_terminal();
-        // What took the place of one that is back goes first: else that number is there twice, and another is missing.
+        // First stop the replacement of a reconnected allocation. Otherwise its index would be duplicated and another
+        // one missing.
         let stays = untainted.values().filter(|found| !is_terminal(found) && !is_replaced(found));
         let held: BTreeSet<_> = stays.map(|found| index_of(found)).collect();
         let is_back = |found: &Allocation| held.contains(&index_of(found));
@@ -439,8 +458,8 @@ impl Reconciler<'_, '_> {
         surplus -= self.stop_by(due, names, surplus, |_| true);
         let highest = Names::new(migrate.values()).take_highest(surplus);
         surplus -= self.stop_by(migrate, names, surplus, |allocation| highest.contains(&index_of(allocation)));
-        // What failed and waits to be placed again counts too, and is given up before anything that runs.
-        let mut stoppable: Set = untainted
+        // Failed allocations that await rescheduling count too, and are dropped before any running one.
+        let mut stoppable: AllocationSet = untainted
             .iter()
             .filter(|(_, found)| !is_terminal(found) || failed(found))
             .filter(|(_, found)| self.count() == 0 || !is_replaced(found))
@@ -448,13 +467,13 @@ impl Reconciler<'_, '_> {
             .collect();
         let before: BTreeSet<_> = stoppable.keys().copied().collect();
         surplus -= self.stop_by(&mut stoppable, names, surplus, failed);
-        // Each number of a batch is a part of its work.
-        let is_batch = self.situation.batch;
+        // Each index of a batch job is a distinct part of its work.
+        let is_batch = self.cx.batch;
         let is_away = |found: &Allocation| found.client_status == ClientStatus::Unknown && !is_batch;
         surplus -= self.stop_by(&mut stoppable, names, surplus, is_away);
         let highest = Names::new(untainted.values()).take_highest(surplus);
         surplus -= self.stop_by(&mut stoppable, names, surplus, |allocation| highest.contains(&index_of(allocation)));
-        // Names can be there twice; then any goes.
+        // Names can be duplicated, in which case any allocation is stopped.
         self.stop_by(&mut stoppable, names, surplus, |_| true);
         for id in before.iter().filter(|id| !stoppable.contains_key(id)) {
             untainted.remove(id);
@@ -463,9 +482,9 @@ impl Reconciler<'_, '_> {
 
     fn stop_highest(
         &mut self,
-        untainted: &mut Set,
-        migrate: &mut Set,
-        due: &mut Set,
+        untainted: &mut AllocationSet,
+        migrate: &mut AllocationSet,
+        due: &mut AllocationSet,
         names: &mut Names,
         most: usize,
     ) -> usize {
@@ -482,7 +501,13 @@ impl Reconciler<'_, '_> {
         most - left
     }
 
-    fn stop_by(&mut self, set: &mut Set, names: &mut Names, most: usize, which: impl Fn(&Allocation) -> bool) -> usize {
+    fn stop_by(
+        &mut self,
+        set: &mut AllocationSet,
+        names: &mut Names,
+        most: usize,
+        which: impl Fn(&Allocation) -> bool,
+    ) -> usize {
         let mut chosen: Vec<_> = set.values().filter(|allocation| which(allocation)).cloned().collect();
         chosen.sort_by_key(|allocation| std::cmp::Reverse(index_of(allocation)));
         chosen.truncate(most);
@@ -495,9 +520,9 @@ impl Reconciler<'_, '_> {
         chosen.len()
     }
 
-    /// Sorts out what the new version means; answers what has to be replaced.
-    fn update(&mut self, untainted: &Set) -> Set {
-        let mut destructive = Set::new();
+    /// Applies the new version in place where possible, and returns the allocations to replace.
+    fn update(&mut self, untainted: &AllocationSet) -> AllocationSet {
+        let mut destructive = AllocationSet::new();
         for (id, allocation) in untainted {
             match (self.decide)(allocation) {
                 Update::Ignore => self.result.desired.ignore += 1,
@@ -505,7 +530,7 @@ impl Reconciler<'_, '_> {
                     self.result.desired.in_place_update += 1;
                     self.result.in_place.push(allocation.clone());
                 }
-                // Its replacement is updated; itself it has to go should it come back.
+                // Its replacement is updated instead. This one is stopped if it reconnects.
                 Update::Destructive if is_replaced(allocation) => self.result.desired.ignore += 1,
                 Update::Destructive => {
                     destructive.insert(*id, allocation.clone());
@@ -515,43 +540,56 @@ impl Reconciler<'_, '_> {
         destructive
     }
 
-    /// How many allocations may be replaced now. Those count as away, too, that move, that are out of reach, that go on
-    /// in place and do not serve yet, and that are of a newer version, have failed and are placed again later.
-    fn room_for_updates(&self, untainted: &Set, destructive: &Set, migrate: &Set, canarying: bool) -> usize {
+    /// How many allocations may be replaced now. These count as unavailable too: migrating ones, unreachable ones,
+    /// those updated in place that are not serving yet, and failed ones of a newer version that will be rescheduled
+    /// later.
+    fn remaining_update_budget(
+        &self,
+        untainted: &AllocationSet,
+        destructive: &AllocationSet,
+        migrate: &AllocationSet,
+        canarying: bool,
+    ) -> usize {
         let Some(update) = strategy(self.group).filter(|_| !destructive.is_empty()) else { return self.count() };
-        let starting = self.result.in_place.iter().filter(|one| !serves(one)).count();
-        // What failed and is no newer than what is to be replaced is no part of the update, and its delay may be long.
+        let starting = self.result.in_place.iter().filter(|one| !is_serving(one)).count();
+        // A failed allocation that is no newer than those to replace is not part of the update, and its reschedule
+        // delay may be long.
         let version = |one: &Arc<Allocation>| (one.job_create_index, one.job_version);
         let newest = destructive.values().map(version).max();
         let is_put_off = |one: &&Arc<Allocation>| {
             one.client_status == ClientStatus::Failed && Some(version(one)) > newest && self.due(one, false).is_some()
         };
-        // What the deployment has not found healthy it counts by itself.
-        let is_unjudged = |one: &Allocation| {
-            self.situation.deployment.is_some_and(|found| found.id == one.deployment_id) && !is_healthy(one)
+        // The deployment already counts its own allocations that are not yet healthy.
+        let is_health_undecided = |one: &Allocation| {
+            self.cx.deployment.is_some_and(|found| found.id == one.deployment_id) && !is_healthy(one)
         };
-        let is_away = |one: &&Arc<Allocation>| is_waited_for(self.situation, one) && !is_unjudged(one);
+        let is_away = |one: &&Arc<Allocation>| blocks_update(self.cx, one) && !is_health_undecided(one);
         let away = migrate.len() + starting + untainted.values().filter(|one| is_put_off(one) || is_away(one)).count();
-        // To replace what does not work takes nothing away.
-        let idle = destructive.values().filter(|one| !serves(one)).count();
+        // Replacing a broken allocation does not reduce availability.
+        let idle = destructive.values().filter(|one| !is_serving(one)).count();
         let parallel = usize::try_from(update.max_parallel).unwrap_or(0);
-        let room = parallel.saturating_sub(away).max(parallel.min(idle));
-        let Some(deployment) = self.situation.deployment else { return room };
-        if deployment::holds_back(self.situation) || canarying {
+        let update_budget = parallel.saturating_sub(away).max(parallel.min(idle));
+        let Some(deployment) = self.cx.deployment else { return update_budget };
+        if deployment::blocks_progress(self.cx) || canarying {
             return 0;
         }
-        deployment::room(deployment, untainted.values(), room)
+        deployment::update_budget(deployment, untainted.values(), update_budget)
     }
 
-    /// What is missing, in the order in which it is placed.
-    fn placements(&self, sorted: &Sorted, count: usize, new_indexes: impl FnOnce(usize) -> Vec<u64>) -> Vec<Place> {
-        let Sorted { untainted, migrate, lost, rescheduled: Rescheduled { now: due, .. }, waits } = sorted;
+    /// The missing allocations, in placement order.
+    fn placements(
+        &self,
+        sorted: &Partition,
+        count: usize,
+        new_indexes: impl FnOnce(usize) -> Vec<u64>,
+    ) -> Vec<PendingPlacement> {
+        let Partition { untainted, migrate, lost, rescheduled: Rescheduled { now: due, .. }, waits } = sorted;
         if *waits {
             return Vec::new();
         }
-        let mut place: Vec<Place> = by_index(due)
+        let mut place: Vec<PendingPlacement> = by_index(due)
             .into_iter()
-            .map(|allocation| Place {
+            .map(|allocation| PendingPlacement {
                 index: index_of(&allocation),
                 reschedule: true,
                 stops_previous: (!needs_no_stop(&allocation)).then_some(reason::RESCHEDULED),
@@ -566,7 +604,7 @@ impl Reconciler<'_, '_> {
                 break;
             }
             existing += 1;
-            place.push(Place {
+            place.push(PendingPlacement {
                 index: index_of(&allocation),
                 reschedule: false,
                 stops_previous: None,
@@ -575,29 +613,41 @@ impl Reconciler<'_, '_> {
             });
         }
         for index in new_indexes(count.saturating_sub(existing)) {
-            place.push(Place { index, previous: None, reschedule: false, stops_previous: None, canary: false });
+            place.push(PendingPlacement {
+                index,
+                previous: None,
+                reschedule: false,
+                stops_previous: None,
+                canary: false,
+            });
         }
         place
     }
 
-    /// Takes the placements that the deployment allows; answers the room that is left for updates.
-    fn take_placements(&mut self, place: Vec<Place>, due: &Set, ready: bool, room: usize) -> usize {
+    /// Accepts the placements that the deployment allows, and returns the remaining limit for updates.
+    fn take_placements(
+        &mut self,
+        place: Vec<PendingPlacement>,
+        due: &AllocationSet,
+        ready: bool,
+        update_budget: usize,
+    ) -> usize {
         let desired = &mut self.result.desired;
         if ready {
             desired.place += place.len() as u64;
             let failed = due.values().filter(|allocation| allocation.client_status == ClientStatus::Failed).count();
             desired.stop += failed as u64;
-            let left = room.saturating_sub(place.len());
+            let left = update_budget.saturating_sub(place.len());
             self.result.place.extend(place);
             return left;
         }
-        // What was running and is gone is replaced even so, unless the deployment has failed with it.
-        let current = self.situation.deployment;
+        // An allocation that was running and is gone is still replaced, unless it caused the deployment to fail.
+        let current = self.cx.deployment;
         for one in place {
             let allowed = match &one.previous {
                 Some(previous) => !one.reschedule || !deployment::has_failed_with(current, previous),
-                // It found no room before, or servers have forgotten what was there.
-                None => deployment::lets_add(current, &self.group.name),
+                // It could not be placed earlier, or its predecessor was garbage collected.
+                None => deployment::allows_new_placements(current, &self.group.name),
             };
             if allowed {
                 desired.place += 1;
@@ -605,17 +655,17 @@ impl Reconciler<'_, '_> {
                 self.result.place.push(one);
             }
         }
-        room
+        update_budget
     }
 
-    fn migrate(&mut self, migrate: Set) {
+    fn migrate(&mut self, migrate: AllocationSet) {
         self.result.desired.migrate += migrate.len() as u64;
         for allocation in by_index(&migrate) {
             self.result.stop(&allocation, reason::MIGRATING, None);
             if allocation.desired_transition.migrate_disable_placement == Some(true) {
                 continue;
             }
-            self.result.place.push(Place {
+            self.result.place.push(PendingPlacement {
                 index: index_of(&allocation),
                 reschedule: false,
                 stops_previous: None,
@@ -625,34 +675,34 @@ impl Reconciler<'_, '_> {
         }
     }
 
-    /// The group's part of a new deployment, when this version needs one.
+    /// Adds the group to a new deployment, if this version needs one.
     fn deploy(&mut self, had_version: bool, total: usize, updates: bool, canaries: usize) {
-        if self.situation.batch || had_version && !updates || total == 0 {
+        if self.cx.batch || had_version && !updates || total == 0 {
             return;
         }
         let Some(update) = strategy(self.group) else { return };
-        if !self.situation.was_deployed(&self.group.name) {
+        if !self.cx.was_deployed(&self.group.name) {
             self.result.deployment = Some(deployment::state_for(update, total as i64, canaries as i64));
         }
     }
 }
 
-/// How an allocation whose node is fine stands.
-enum Standing {
-    /// It counts.
+/// The disposition of an allocation on a healthy node.
+enum Disposition {
+    /// It counts towards the group's count.
     Stays,
-    /// It does not.
+    /// It does not count.
     Gone,
-    /// It may be due to be placed again.
+    /// It may need rescheduling.
     Failed,
 }
 
-/// A disconnecting allocation goes on as unknown; only a failed one is stopped with its replacement.
+/// A disconnecting allocation continues as unknown. Only a failed one is stopped when it is replaced.
 fn needs_no_stop(allocation: &Allocation) -> bool {
     allocation.client_status != ClientStatus::Failed && allocation.desired_transition.force_reschedule != Some(true)
 }
 
-fn by_index(set: &Set) -> Vec<Arc<Allocation>> {
+fn by_index(set: &AllocationSet) -> Vec<Arc<Allocation>> {
     let mut all: Vec<_> = set.values().cloned().collect();
     all.sort_by_key(|allocation| (index_of(allocation), allocation.id));
     all

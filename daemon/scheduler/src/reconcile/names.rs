@@ -1,4 +1,4 @@
-//! The numbers in allocation names (`job.group[3]`): which are free, which go first.
+//! The indexes in allocation names (`job.group[3]`): finds free ones, and those to stop first.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,27 +6,27 @@ use std::sync::Arc;
 use nomadd_model::Allocation;
 pub use nomadd_state::allocation_index as index_of;
 
-/// The numbers in use.
+/// The name indexes in use.
 #[derive(Debug, Default)]
 pub struct Names(BTreeSet<u64>);
 
 impl Names {
-    /// The numbers of some allocations.
+    /// Collects the indexes of some allocations.
     pub fn new<'a>(allocations: impl IntoIterator<Item = &'a Arc<Allocation>>) -> Self {
         Self(allocations.into_iter().map(|allocation| index_of(allocation)).collect())
     }
 
-    /// The highest numbers in use, which are freed by that.
+    /// Frees and returns the highest indexes in use.
     pub fn take_highest(&mut self, count: usize) -> BTreeSet<u64> {
         (0..count).map_while(|_| self.0.pop_last()).collect()
     }
 
-    /// Frees a number.
+    /// Frees an index.
     pub fn free(&mut self, index: u64) {
         self.0.remove(&index);
     }
 
-    /// New numbers: the lowest free ones below `limit`, then from 0 again.
+    /// Takes the lowest free indexes below `limit`, and then reuses indexes from 0.
     pub fn next(&mut self, count: usize, limit: u64) -> Vec<u64> {
         let mut next: Vec<u64> = (0..limit).filter(|index| !self.0.contains(index)).take(count).collect();
         let mut again = 0;
@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lowest_free_numbers_are_given_and_the_highest_taken() {
+    fn the_lowest_free_indexes_are_assigned_and_the_highest_freed() {
         let mut names = Names(BTreeSet::from([0, 2, 5]));
         assert_eq!(names.next(2, 4), [1, 3]);
         assert_eq!(names.take_highest(2), BTreeSet::from([5, 3]));

@@ -1,42 +1,47 @@
-//! A client came back: does the original allocation go on, or its replacement (facts 3.3)?
+//! Decides whether the original allocation or its replacement keeps running after a client reconnects.
 
 use std::sync::Arc;
 
 use nomadd_model::{Allocation, ClientStatus, DesiredStatus, Job, NodeStatus, Time};
 
-use crate::reconcile::Change;
-use crate::reconcile::classify::{is_done, is_healthy, is_terminal, needs_reconnect, serves};
-use crate::reconcile::{GroupResult, Set, Situation, deployment, reason};
+use crate::reconcile::AllocationChange;
+use crate::reconcile::classify::{is_done, is_healthy, is_serving, is_terminal, needs_reconnect};
+use crate::reconcile::{AllocationSet, GroupResult, ReconcileContext, deployment, reason};
 
-/// Takes for unknown what is heard of while its node still counts as out of contact: a client's report may come before
-/// its heartbeat, and a node that is lost again and again is held back. What has taken its place stands until the node
-/// is back; then it is decided which goes on.
-pub fn await_nodes(situation: &Situation<'_>, allocations: &mut [Arc<Allocation>]) {
+/// Keeps treating allocations as unknown while their node is still disconnected. A client's update can arrive before
+/// its heartbeat, and a flapping node is held back. The replacement stays until the node is ready, and only then is one
+/// of the two chosen.
+pub fn await_nodes(cx: &ReconcileContext<'_>, allocations: &mut [Arc<Allocation>]) {
     for allocation in allocations {
         let is_heard = matches!(allocation.client_status, ClientStatus::Running | ClientStatus::Pending);
         let is_wanted = allocation.desired_status == DesiredStatus::Run;
-        if is_heard && is_wanted && needs_reconnect(allocation) && is_awaited(situation, allocation) {
+        if is_heard && is_wanted && needs_reconnect(allocation) && is_awaited(cx, allocation) {
             Arc::make_mut(allocation).client_status = ClientStatus::Unknown;
         }
     }
 }
 
-/// Whether the node of an allocation that was noted as unknown is still away, and it is not lost for that.
-fn is_awaited(situation: &Situation<'_>, allocation: &Allocation) -> bool {
-    let Some(node) = (situation.node)(allocation.node_id) else { return false };
-    let rules = situation.disconnect_rules(allocation);
+/// Whether an unknown allocation's node is still away, without the allocation being lost.
+fn is_awaited(cx: &ReconcileContext<'_>, allocation: &Allocation) -> bool {
+    let Some(node) = (cx.node)(allocation.node_id) else { return false };
+    let rules = cx.disconnect_rules(allocation);
     if rules.replace {
         return node.status == NodeStatus::Disconnected && rules.lost_after.is_some();
     }
-    // The note may be of an earlier loss: not everything is noted as back.
+    // The `unknown` record may be from an earlier disconnect, because not every reconnect is recorded.
     let is_away = matches!(node.status, NodeStatus::Disconnected | NodeStatus::Down);
     is_away && allocation.alloc_modify_index > node.last_missed_heartbeat_index
 }
 
-/// Decides for every reconnecting allocation; kept ones join the untainted, losers leave them.
-pub fn reconcile(situation: &Situation<'_>, reconnecting: Set, untainted: &mut Set, result: &mut GroupResult) {
+/// Decides for every reconnecting allocation. Winners join the untainted set and losers leave it.
+pub fn reconcile(
+    cx: &ReconcileContext<'_>,
+    reconnecting: AllocationSet,
+    untainted: &mut AllocationSet,
+    result: &mut GroupResult,
+) {
     result.desired.reconnect += reconnecting.len() as u64;
-    // The node of a replacement may have been away as well: each is compared with what came after it.
+    // A replacement's node may have disconnected too, so each allocation is compared with its successors.
     let mut newest_first: Vec<_> = reconnecting.into_iter().collect();
     newest_first.sort_by_key(|(_, original)| std::cmp::Reverse(original.create_index));
     for (id, original) in newest_first {
@@ -45,12 +50,11 @@ pub fn reconcile(situation: &Situation<'_>, reconnecting: Set, untainted: &mut S
             result.stop(&original, reason::RESCHEDULED, None);
             continue;
         }
-        // Where a replacement has done the work of a batch, the original would take the place of another part of it.
-        let is_needless =
-            situation.batch && untainted.values().any(|other| other.name == original.name && is_done(other));
+        // If a replacement has completed the batch work, keeping the original would displace another part of that work.
+        let is_needless = cx.batch && untainted.values().any(|other| other.name == original.name && is_done(other));
         let transition = &original.desired_transition;
         let unwanted = is_needless
-            || is_outdated(situation, &original)
+            || is_outdated(cx, &original)
             || original.desired_status != DesiredStatus::Run
             || [transition.migrate, transition.reschedule, transition.force_reschedule].contains(&Some(true));
         if unwanted {
@@ -64,13 +68,12 @@ pub fn reconcile(situation: &Situation<'_>, reconnecting: Set, untainted: &mut S
             .filter(|other| !is_terminal(other))
             .cloned()
             .collect();
-        let job = (situation.job_of)(&original);
+        let job = (cx.job_of)(&original);
         let loses = replacements.iter().any(|replacement| {
-            let has_begun = !situation.is_current(&original)
-                && situation.is_current(replacement)
+            let has_begun = !cx.is_current(&original)
+                && cx.is_current(replacement)
                 && replacement.client_status != ClientStatus::Unknown;
-            has_begun && is_next(situation, &original, untainted)
-                || replacement_wins(job.as_deref(), &original, replacement)
+            has_begun && is_next(cx, &original, untainted) || replacement_wins(job.as_deref(), &original, replacement)
         });
         if loses {
             result.desired.stop += 1;
@@ -82,7 +85,7 @@ pub fn reconcile(situation: &Situation<'_>, reconnecting: Set, untainted: &mut S
             result.stop(replacement, reason::RECONNECTED, None);
             untainted.remove(&replacement.id);
         }
-        result.changes.push(Change {
+        result.changes.push(AllocationChange {
             allocation: original.clone(),
             stop: false,
             description: "",
@@ -93,25 +96,24 @@ pub fn reconcile(situation: &Situation<'_>, reconnecting: Set, untainted: &mut S
     }
 }
 
-/// Whether an allocation has to go because of its version. As long as the deployment of the wanted one has not
-/// succeeded, an older one is better than none: the update replaces it in its turn.
-fn is_outdated(situation: &Situation<'_>, original: &Allocation) -> bool {
-    let has_turn = situation.deployment.is_some_and(|found| {
+/// Whether an allocation must stop because of its version. Until the current deployment succeeds, an old version is
+/// better than none, and the update replaces it in due course.
+fn is_outdated(cx: &ReconcileContext<'_>, original: &Allocation) -> bool {
+    let has_turn = cx.deployment.is_some_and(|found| {
         found.job_create_index == original.job_create_index && found.task_groups.contains_key(&original.task_group)
     });
-    !situation.is_current(original) && !has_turn
+    !cx.is_current(original) && !has_turn
 }
 
-/// Whether the update would take an allocation of an older version away at once: then what it has begun in its place
-/// goes on.
-fn is_next(situation: &Situation<'_>, original: &Allocation, untainted: &Set) -> bool {
-    let Some(found) = situation.deployment.filter(|_| !deployment::holds_back(situation)) else { return false };
-    let group = situation.job.and_then(|job| job.group(&original.task_group));
+/// Whether the update would replace this old-version allocation immediately. If so, its existing replacement is kept.
+fn is_next(cx: &ReconcileContext<'_>, original: &Allocation, untainted: &AllocationSet) -> bool {
+    let Some(found) = cx.deployment.filter(|_| !deployment::blocks_progress(cx)) else { return false };
+    let group = cx.job.and_then(|job| job.group(&original.task_group));
     let parallel = group.and_then(deployment::strategy).map_or(0, |update| update.max_parallel);
     let others: Vec<_> = untainted.values().filter(|other| other.name != original.name).collect();
-    // The update begins with what does not work.
-    let before = others.iter().filter(|other| !situation.is_current(other) && !serves(other)).count();
-    deployment::room(found, others.into_iter(), usize::try_from(parallel).unwrap_or(0)) > before
+    // The update replaces broken allocations first.
+    let before = others.iter().filter(|other| !cx.is_current(other) && !is_serving(other)).count();
+    deployment::update_budget(found, others.into_iter(), usize::try_from(parallel).unwrap_or(0)) > before
 }
 
 fn replacement_wins(job: Option<&Job>, original: &Allocation, replacement: &Allocation) -> bool {
@@ -147,7 +149,7 @@ fn best_score(allocation: &Allocation) -> f64 {
     own.or_else(|| scores.first()).map_or(0.0, |score| score.norm_score)
 }
 
-/// When the leader started, else the first of the main tasks.
+/// The start time of the leader task, or else of the first main task.
 fn started(job: Option<&Job>, allocation: &Allocation) -> Option<Time> {
     let group = job?.group(&allocation.task_group)?;
     let start = |name: &str| allocation.task_states.get(name).map(|state| state.started_at).filter(|time| time.0 > 0);

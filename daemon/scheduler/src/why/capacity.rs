@@ -5,20 +5,20 @@ use std::collections::BTreeMap;
 use nomadd_model::{Node, Task};
 use nomadd_state::State;
 
-use super::{Explanation, explain_named};
+use super::{Explanation, explain_unplaced_with_capacity};
 use crate::ask::Ask;
 use crate::fleet::Fleet;
 use crate::offer::{amount_on, usable_cores};
 use crate::rank::binpack::Amount;
 
-/// No node may run it: what none of them would have room for either is said at once, not after the rest was mended.
+/// For a group with no feasible node, also reports missing capacity, so that the user sees every problem at once.
 pub(super) fn explain_size(fleet: &Fleet, ask: &Ask<'_>, nodes: &[&Node], explanation: &mut Explanation) {
     let Some(asked) = nodes.first().map(|node| amount_on(ask, node)) else { return };
     for ((dimension, asked, unit), best) in dimensions(asked).into_iter().zip(most_free(fleet, nodes)) {
         if let Some((most, node)) = best.filter(|(most, _)| *most < asked) {
             explanation.reasons.push(format!(
                 "none of these has enough free {dimension} either: largest free {dimension} is {most} {unit} on node {}, \
-                 the group asks {asked} {unit}",
+                 the group needs {asked} {unit}",
                 node.name
             ));
         }
@@ -30,7 +30,7 @@ fn dimensions(Amount { cpu, memory, disk }: Amount) -> [(&'static str, i64, &'st
     [("cpu", cpu, "MHz"), ("memory", memory, "MB"), ("disk", disk, "MB")]
 }
 
-/// For each of the dimensions: the most that one of the nodes has free, and that node.
+/// The largest free amount in each dimension, with the node that has it.
 fn most_free<'n>(fleet: &Fleet, nodes: &[&'n Node]) -> [Option<(i64, &'n Node)>; 3] {
     let mut best = [None; 3];
     for node in nodes {
@@ -44,7 +44,7 @@ fn most_free<'n>(fleet: &Fleet, nodes: &[&'n Node]) -> [Option<(i64, &'n Node)>;
     best
 }
 
-/// The nodes may run it and have no room: what is free at most, against what is asked.
+/// For feasible nodes without capacity, compares the largest free amount with the request.
 pub(super) fn explain_resources(
     state: &State,
     fleet: &Fleet,
@@ -56,7 +56,7 @@ pub(super) fn explain_resources(
     let (mut fitting, mut out_of_cores) = (Vec::new(), 0);
     for node in nodes {
         let Some(row) = fleet.find(node.id).and_then(|row| fleet.row(row)) else { continue };
-        match row.misfit(amount_on(ask, node)) {
+        match row.exhausted_dimension(amount_on(ask, node)) {
             Some(dimension) => *short.entry(dimension).or_default() += 1,
             None if cores_free(state, node) < ask.cores => out_of_cores += 1,
             None => fitting.push(*node),
@@ -66,8 +66,8 @@ pub(super) fn explain_resources(
     for ((dimension, asked, unit), best) in dimensions(asked).into_iter().zip(most_free(fleet, nodes)) {
         let (Some(count), Some((most, node))) = (short.get(dimension), best) else { continue };
         explanation.reasons.push(format!(
-            "{count} of {} suitable nodes have not enough free {dimension}: largest free {dimension} is {most} {unit} \
-             on node {}, the group asks {asked} {unit}",
+            "{count} of {} suitable nodes lack enough free {dimension}: largest free {dimension} is {most} {unit} \
+             on node {}, the group needs {asked} {unit}",
             nodes.len(),
             node.name,
         ));
@@ -80,7 +80,9 @@ pub(super) fn explain_resources(
         explanation.suggestions.push(help);
     }
     if let Some(count) = short.get("max allocation exceeded") {
-        explanation.reasons.push(format!("{count} of {} suitable nodes take no more allocations", nodes.len()));
+        explanation
+            .reasons
+            .push(format!("{count} of {} suitable nodes have reached their allocation limit", nodes.len()));
     }
     if out_of_cores > 0 {
         let text = format!("{out_of_cores} of {} suitable nodes do not have {} free cores", nodes.len(), ask.cores);
@@ -93,7 +95,7 @@ pub(super) fn explain_resources(
         }
     }
     if !fitting.is_empty() {
-        explain_named(state, ask, nodes, &fitting, explanation);
+        explain_unplaced_with_capacity(state, ask, nodes, &fitting, explanation);
     }
 }
 

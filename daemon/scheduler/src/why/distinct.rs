@@ -1,4 +1,4 @@
-//! Which nodes `distinct_hosts` and `distinct_property` rule out: those where allocations of the job are already.
+//! Explains the nodes that `distinct_hosts` and `distinct_property` exclude because of the job's existing allocations.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,8 @@ use crate::ask::{Ask, Scope};
 use crate::feasible::distinct::Properties;
 use crate::placer::is_live;
 
-/// Takes out of `nodes` those that may have no more of the group. Answers how many by each rule, in words.
+/// Removes the excluded nodes from `nodes`. Returns a description of each rule with the number of nodes that it
+/// excluded.
 pub(super) fn rule_out(state: &State, ask: &Ask<'_>, nodes: &mut Vec<&Node>) -> BTreeMap<String, usize> {
     if ask.distinct_hosts.is_none() && ask.distinct_properties.is_empty() {
         return BTreeMap::new();
@@ -39,8 +40,8 @@ pub(super) fn rule_out(state: &State, ask: &Ask<'_>, nodes: &mut Vec<&Node>) -> 
     ruled_out
 }
 
-/// The allocations that are in the way. While the group lacks none, its own of an older version are not: each makes
-/// room for its successor.
+/// The allocations that count against the constraints. While the group is at its full count, its old-version
+/// allocations do not, because each is stopped for its successor.
 fn counted<'a>(state: &'a State, ask: &Ask<'_>) -> Vec<&'a Allocation> {
     let job = ask.job;
     let all = state.allocations_by_job(&job.namespace, &job.id).map(|one| &**one);

@@ -1,5 +1,5 @@
-//! What keeps a group off a node, whatever room that has, and what would help. The scheduler stops at the first obstacle; people
-//! are told all of them, or they would mend one only to learn of the next.
+//! Explains what excludes a node for a group, regardless of capacity, with remedies. The scheduler stops at the first
+//! obstacle, but this reports all of them so that they can be fixed together.
 
 use nomadd_model::{Feature, Job, Node, NodeStatus};
 
@@ -7,17 +7,17 @@ use crate::ask::{Ask, Rule};
 use crate::target::Target;
 use crate::{feasible, fleet};
 
-/// The attributes that tell which CNI plugins a node has.
+/// The prefix of the attributes that list a node's CNI plugins.
 const CNI_PLUGINS: &str = "plugins.cni.version.";
 
 /// How many nodes a suggestion names.
 const MAX_NAMED: usize = 10;
 
-/// What is said of such nodes ("lack driver exec"), and what would help; that may be empty.
+/// A phrase about the affected nodes ("lack driver exec"), and a remedy, which may be empty.
 pub(super) type Obstacle = (String, String);
 
-/// Whether a node is the job's to use, and if not why.
-pub(super) fn reach(job: &Job, node: &Node) -> Result<(), Obstacle> {
+/// Checks that a node is ready and in the job's pool and datacenters.
+pub(super) fn check_scope(job: &Job, node: &Node) -> Result<(), Obstacle> {
     let none = String::new;
     if node.status != NodeStatus::Ready {
         return Err((format!("are {}", node.status), none()));
@@ -44,16 +44,16 @@ pub(super) fn reach(job: &Job, node: &Node) -> Result<(), Obstacle> {
     }
 }
 
-/// Why a node that is the job's to use may not run the group, each reason once; nothing when it may.
+/// The distinct reasons that a ready node cannot run the group. Empty if it can.
 pub(super) fn all(ask: &Ask<'_>, node: &Node) -> Vec<Obstacle> {
     let Err(first) = feasible::verdict(ask, node) else { return Vec::new() };
     let excluded = |reason| (format!("are excluded: {reason}"), String::new());
     let mut found: Vec<Obstacle> =
-        ask.rules().filter(|rule| !rule.holds(node)).map(|rule| broken(rule, node)).collect();
+        ask.rules().filter(|rule| !rule.holds(node)).map(|rule| violated(rule, node)).collect();
     found.extend(features(ask, node));
     found.extend(drivers(ask, node));
-    // A node without CNI plugins has no bridge: that is said already.
-    if !ask.rules().any(|rule| is_of_plugins(rule) && !rule.holds(node)) {
+    // Missing CNI plugins, reported above, already explain a missing bridge.
+    if !ask.rules().any(|rule| is_cni_constraint(rule) && !rule.holds(node)) {
         found.extend(feasible::check_network(ask, node).err().map(excluded));
     }
     found.extend(feasible::missing_volumes(ask, node).map(|source| volume(source, node)));
@@ -65,12 +65,12 @@ pub(super) fn all(ask: &Ask<'_>, node: &Node) -> Vec<Obstacle> {
     found
 }
 
-/// Whether servers have added the constraint to a group on a bridge: the job's author has none to change.
-fn is_of_plugins(rule: &Rule) -> bool {
+/// Whether this is an implied CNI constraint, which the job's author cannot change.
+fn is_cni_constraint(rule: &Rule) -> bool {
     matches!(&rule.left, Target::Attribute(key) if key.starts_with(CNI_PLUGINS))
 }
 
-fn broken(rule: &Rule, node: &Node) -> Obstacle {
+fn violated(rule: &Rule, node: &Node) -> Obstacle {
     let (id, name) = (node.id.to_string(), &node.name);
     let help = match rule.left.resolve(node, &id) {
         Some(value) => {
@@ -78,7 +78,7 @@ fn broken(rule: &Rule, node: &Node) -> Obstacle {
             let cause = cause.map(|cause| format!(", which {cause}")).unwrap_or_default();
             format!("change the constraint `{}`: on {name} it is {value:?}{cause}", rule.text)
         }
-        None if is_of_plugins(rule) => {
+        None if is_cni_constraint(rule) => {
             format!("install the CNI plugins on {name} (`nomadctl doctor` there names the package)")
         }
         None => match rule.left.likely_meant(node) {
@@ -120,7 +120,7 @@ fn drivers(ask: &Ask<'_>, node: &Node) -> Option<Obstacle> {
     });
     let help = match unhealthy.as_deref() {
         None | Some("") => format!("enable or install driver {names} on a node"),
-        Some(text) => format!("driver {names} on {} says: {text}", node.name),
+        Some(text) => format!("driver {names} on {} reports: {text}", node.name),
     };
     Some((format!("lack driver {names}"), help))
 }
@@ -129,7 +129,7 @@ fn volume(source: &str, node: &Node) -> Obstacle {
     if node.host_volumes.get(source).is_some_and(|volume| volume.read_only) {
         let help =
             format!("set `read_only = true` in the `volume` whose source is {source:?}, if nothing writes there");
-        return (format!("have host volume {source:?} only for reading"), help);
+        return (format!("have host volume {source:?} only as read-only"), help);
     }
     let help = format!("add `host_volume {source:?}` to the `client` block of a node, and reload its agent");
     (format!("lack host volume {source:?}"), help)

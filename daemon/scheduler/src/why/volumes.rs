@@ -13,7 +13,7 @@ use crate::placer::is_live;
 /// How many unplaced allocations with volumes of their own are examined.
 const MAX_EXAMINED: usize = 8;
 
-/// A reason and what would help; the help may be empty.
+/// A reason and a remedy, which may be empty.
 pub(super) enum Finding {
     /// It holds for every node, and is a sentence of its own.
     General(String, String),
@@ -21,7 +21,7 @@ pub(super) enum Finding {
     OfNode(String, String),
 }
 
-/// The volumes of the allocations that wait for a place.
+/// The volumes of the unplaced allocations.
 pub(super) struct Unplaced<'a> {
     needs: Vec<Needs<'a>>,
     planned: Planned,
@@ -48,7 +48,7 @@ impl<'a> Unplaced<'a> {
         Self { needs, planned }
     }
 
-    /// What keeps them off a node; nothing if one of them could have its volumes there.
+    /// The obstacles on a node. Empty if at least one allocation could get its volumes there.
     pub(super) fn findings(&self, state: &State, ask: &Ask<'_>, node: &Node) -> Vec<Finding> {
         let mut all = BTreeSet::new();
         for needs in &self.needs {
@@ -93,7 +93,7 @@ fn finding(state: &State, namespace: &str, node: &Node, obstacle: Obstacle) -> F
         Obstacle::Topology { id } => OfNode(format!("are outside the topology of CSI volume {id}"), status(&id)),
         Obstacle::HostMissing { name } => OfNode(
             format!("lack host volume {name:?}"),
-            format!("make it with {}", command("volume create", namespace, "FILE")),
+            format!("create it with {}", command("volume create", namespace, "FILE")),
         ),
         Obstacle::HostPluginMissing { plugin } => OfNode(
             format!("lack host volume plugin {plugin}"),
@@ -122,7 +122,7 @@ fn finding(state: &State, namespace: &str, node: &Node, obstacle: Obstacle) -> F
             };
             OfNode(
                 format!("do not have the data of host volume {name:?}: that is on node {home}"),
-                format!("make room on that node or bring it back; to start without the data, run {give_up}"),
+                format!("free capacity on that node or bring it back; to start without the data, run {give_up}"),
             )
         }
     }
@@ -136,7 +136,7 @@ fn plugin_status(plugin: &str) -> String {
     format!("see `nomadctl plugin status {plugin}`")
 }
 
-/// Why a placed allocation has not got its CSI volumes, each with what would help.
+/// The reasons that a placed allocation has not got its CSI volumes, each with a remedy.
 pub(super) fn waits(state: &State, allocation: &Allocation) -> Vec<(String, Option<String>)> {
     let group = state.job_of(allocation).and_then(|job| job.group(&allocation.task_group));
     let Some((group, node)) = group.zip(state.node(allocation.node_id)) else { return Vec::new() };

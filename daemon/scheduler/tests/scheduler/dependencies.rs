@@ -1,4 +1,4 @@
-//! `depends_on`: what is held back, what wakes it, and how failures travel.
+//! `depends_on`: holding back placements, unblocking them, and propagating failures.
 
 use std::sync::Arc;
 
@@ -43,7 +43,8 @@ fn cluster() -> World {
     world
 }
 
-/// Processes the evaluations that apply has woken, on a state that went through a snapshot as on a new leader. Returns their number.
+/// Processes the evaluations that apply has unblocked, on a state restored from a snapshot as on a new leader. Returns
+/// their number.
 fn work(world: &mut World) -> usize {
     let mut bytes = Vec::new();
     snapshot::write(&world.state, &mut bytes).unwrap();
@@ -99,14 +100,14 @@ fn a_condition_that_comes_true_while_the_scheduler_works_is_not_missed() {
     world.run(job("db", 1));
     world.register(after(job("web", 1), "db", Running));
     let evaluation = world.evaluation("web", nomadd_model::Trigger::JobRegister);
-    let outcome = world.look(&evaluation);
+    let outcome = world.dry_run(&evaluation);
     world.all_run("db");
     world.write(&outcome);
     assert_eq!((work(&mut world), world.live("web").len()), (1, 1));
 }
 
 #[test]
-fn what_runs_is_neither_stopped_nor_updated_while_its_dependency_is_away() {
+fn running_allocations_are_neither_stopped_nor_updated_while_a_dependency_is_down() {
     let mut world = cluster();
     world.run(job("db", 1));
     world.all_run("db");
@@ -140,7 +141,7 @@ fn a_pipeline_runs_step_by_step_and_is_not_dead_in_between() {
 }
 
 #[test]
-fn a_failure_for_good_fails_later_steps_and_batch_jobs_while_services_keep_waiting() {
+fn a_permanent_failure_fails_later_steps_and_batch_jobs_while_services_keep_waiting() {
     let mut world = cluster();
     world.run(pipeline(&["a", "b", "c"]));
     world.run(after(batch("report"), "etl", Complete));
@@ -176,7 +177,7 @@ fn a_step_that_will_be_rescheduled_has_not_failed() {
 }
 
 #[test]
-fn a_cycle_between_jobs_is_refused_with_its_path() {
+fn a_cycle_between_jobs_is_rejected_with_its_path() {
     let mut world = cluster();
     world.register(after(job("a", 1), "b", Running));
     world.register(with(job("b", 1), |job| job.task_groups[0].depends_on = on("c", Running)));

@@ -1,4 +1,4 @@
-//! Stories of deployments: the order of updates, what they wait for, and what is left after one that failed.
+//! Deployments: the order of updates, what they wait for, and the state after a failed one.
 
 use nomadd_model::{
     ClientStatus, DeploymentStatus, DesiredStatus, DesiredTransition, DisconnectStrategy, Duration, NodeStatus, Trigger,
@@ -58,13 +58,13 @@ fn a_newer_version_cancels_the_deployment_of_the_older() {
 }
 
 #[test]
-fn of_deployments_that_were_begun_at_the_same_time_only_the_newest_goes_on() {
+fn only_the_newest_of_concurrent_deployments_continues() {
     let mut world = World::new();
     world.register(with(job("web", 1), |job| job.task_groups[0].update = update(1)));
-    // There is no node yet, and neither of two workers has seen what the other one began.
+    // There is no node yet, and neither worker has seen the other's deployment.
     let outcomes = [(), ()].map(|()| {
         let evaluation = world.evaluation("web", Trigger::JobRegister);
-        world.look(&evaluation)
+        world.dry_run(&evaluation)
     });
     outcomes.iter().for_each(|outcome| world.write(outcome));
     let active = |world: &World| world.state.deployments().filter(|found| found.status.is_active()).count();
@@ -94,9 +94,9 @@ fn a_deployment_waits_for_the_last_one_also_when_another_took_a_place_meanwhile(
 }
 
 #[test]
-fn an_update_goes_on_where_a_new_allocation_is_out_of_contact_and_replaced() {
+fn an_update_continues_where_a_new_allocation_is_disconnected_and_replaced() {
     let mut world = World::new();
-    // A node has room for one.
+    // Each node fits one allocation.
     world.add_nodes(4, |_, node| node.node_resources.cpu.cpu_shares = 600);
     let version = |value: &str| versioned(disconnecting(2, true), value);
     world.run(version("1"));
@@ -115,11 +115,11 @@ fn an_update_goes_on_where_a_new_allocation_is_out_of_contact_and_replaced() {
 }
 
 #[test]
-fn an_update_takes_nothing_away_while_one_is_out_of_contact_that_may_come_back() {
+fn an_update_waits_for_a_disconnected_allocation_that_may_reconnect() {
     // The update may also be the first to see it.
     for noted in [true, false] {
         let mut world = World::new();
-        // A node has room for one.
+        // Each node fits one allocation.
         world.add_nodes(4, |_, node| node.node_resources.cpu.cpu_shares = 600);
         let version = |value: &str| versioned(disconnecting(3, false), value);
         world.run(version("1"));
@@ -139,7 +139,7 @@ fn an_update_takes_nothing_away_while_one_is_out_of_contact_that_may_come_back()
         world.evaluate("web");
         assert_eq!(wanted(&world, first.id), DesiredStatus::Stop, "noted: {noted}");
 
-        // One of the new version is away as well, though it was healthy.
+        // A healthy allocation of the new version is disconnected too.
         let updated = world.live("web")[0].clone();
         world.healthy(updated.id, true);
         world.node_status(updated.node_id, NodeStatus::Disconnected);
@@ -147,7 +147,7 @@ fn an_update_takes_nothing_away_while_one_is_out_of_contact_that_may_come_back()
         assert_eq!(wanted(&world, second.id), DesiredStatus::Run, "noted: {noted}");
         assert!(world.evaluate("web").plan.is_none(), "noted: {noted}");
 
-        // Its host has booted, and it begins anew.
+        // Its host has booted, and it restarts.
         world.node_status(updated.node_id, NodeStatus::Ready);
         world.client(updated.id, ClientStatus::Pending);
         world.evaluate("web");
@@ -161,7 +161,7 @@ fn an_update_takes_nothing_away_while_one_is_out_of_contact_that_may_come_back()
 #[test]
 fn an_update_takes_nothing_away_while_a_host_shuts_down() {
     let mut world = World::new();
-    // A node has room for one.
+    // Each node fits one allocation.
     world.add_nodes(3, |_, node| node.node_resources.cpu.cpu_shares = 600);
     let version = |value: &str| versioned(job("web", 2), value);
     world.run(version("1"));
@@ -176,19 +176,19 @@ fn an_update_takes_nothing_away_while_a_host_shuts_down() {
     world.evaluate("web");
     assert_eq!(wanted(&world, first.id), DesiredStatus::Stop);
 
-    // One of the new version has ended with its host.
+    // An allocation of the new version was suspended by a host shutdown.
     let updated = world.live("web")[0].clone();
     world.healthy(updated.id, true);
     world.node_status(updated.node_id, NodeStatus::Initializing);
-    world.put_off(updated.id);
+    world.suspend(updated.id);
     world.evaluate("web");
     assert_eq!(wanted(&world, second.id), DesiredStatus::Run);
 }
 
 #[test]
-fn an_update_does_not_wait_for_what_may_be_out_of_contact_for_ever() {
+fn an_update_does_not_wait_for_a_disconnect_without_a_timeout() {
     let mut world = World::new();
-    // A node has room for one.
+    // Each node fits one allocation.
     world.add_nodes(3, |_, node| node.node_resources.cpu.cpu_shares = 600);
     let version = |value: &str| {
         let without_end = Some(DisconnectStrategy::default());
@@ -206,7 +206,7 @@ fn an_update_does_not_wait_for_what_may_be_out_of_contact_for_ever() {
 }
 
 #[test]
-fn a_deployment_does_not_wait_for_what_was_out_of_contact_and_replaced_before() {
+fn a_deployment_does_not_wait_for_a_replaced_disconnected_allocation() {
     let mut world = World::new();
     world.add_nodes(2, |_, _| {});
     let web = |count| with(disconnecting(count, true), |job| job.task_groups[0].update = update(1));
@@ -226,7 +226,7 @@ fn a_deployment_does_not_wait_for_what_was_out_of_contact_and_replaced_before() 
 }
 
 #[test]
-fn an_update_begins_with_what_does_not_work() {
+fn an_update_replaces_broken_allocations_first() {
     let mut world = World::new();
     world.add_nodes(2, |_, _| {});
     let version = |value: &str| versioned(job("web", 2), value);
@@ -262,7 +262,7 @@ fn a_change_in_place_during_an_update_takes_nothing_more_away_until_what_that_be
         assert_eq!(wanted(&world), DesiredStatus::Run, "{begun}");
         assert!(world.evaluate("web").plan.is_none(), "{begun}");
 
-        // What has failed is placed again now.
+        // The failed allocation is now due for rescheduling.
         world.pass(30);
         world.evaluate("web");
         assert_eq!(wanted(&world), DesiredStatus::Run, "{begun}");
@@ -291,7 +291,7 @@ fn an_update_takes_nothing_away_while_as_many_move_as_may_be_away() {
 }
 
 #[test]
-fn what_does_not_work_is_replaced_while_others_move_but_not_after_an_unhealthy_one() {
+fn broken_allocations_are_replaced_during_migrations_but_not_after_an_unhealthy_one() {
     let mut world = World::new();
     world.add_nodes(3, |_, _| {});
     let version = |value: &str| versioned(job("web", 3), value);
@@ -332,7 +332,7 @@ fn an_update_does_not_wait_for_what_failed_before_it() {
 }
 
 #[test]
-fn what_worked_in_a_failed_deployment_is_replaced_when_it_fails_and_the_rest_is_not() {
+fn only_once_healthy_allocations_of_a_failed_deployment_are_rescheduled() {
     let mut world = World::new();
     world.add_nodes(2, |_, _| {});
     world.run(with(job("web", 2), |job| job.task_groups[0].update = update(2)));
@@ -350,7 +350,7 @@ fn what_worked_in_a_failed_deployment_is_replaced_when_it_fails_and_the_rest_is_
 }
 
 #[test]
-fn what_was_lost_for_long_is_replaced_also_after_a_failed_deployment() {
+fn a_long_lost_allocation_is_replaced_after_a_failed_deployment() {
     let mut world = World::new();
     let node = world.add_nodes(1, |_, _| {})[0];
     world.run(with(job("web", 1), |job| job.task_groups[0].update = update(1)));
@@ -359,7 +359,7 @@ fn what_was_lost_for_long_is_replaced_also_after_a_failed_deployment() {
     let lost = world.live("web")[0].id;
     world.node_status(node, NodeStatus::Down);
     world.evaluate("web");
-    // Servers forget it.
+    // Garbage collection removes it.
     world.apply(Command::EvaluationDelete(EvaluationDelete { allocations: vec![lost], ..EvaluationDelete::default() }));
     world.node_status(node, NodeStatus::Ready);
     world.evaluate("web");
@@ -367,7 +367,7 @@ fn what_was_lost_for_long_is_replaced_also_after_a_failed_deployment() {
 }
 
 #[test]
-fn what_had_no_room_before_a_deployment_failed_gets_it_later_unless_nothing_of_the_version_worked() {
+fn unplaced_allocations_of_a_failed_deployment_are_placed_later_unless_none_was_healthy() {
     for (healthy, expected) in [(true, 2), (false, 1)] {
         let mut world = World::new();
         world.add_nodes(1, |_, node| node.node_resources.memory.memory_mb = 300);

@@ -1,14 +1,14 @@
-//! What the scheduler decides: stories of clusters, properties of any, and its explanations.
+//! Scheduler tests: cluster scenarios, properties, and `job why`.
 #![expect(clippy::unwrap_used, reason = "a story that cannot go on has failed")]
 
 mod canaries;
-mod contact;
 mod dependencies;
 mod deployments;
+mod disconnect;
+mod jobs;
 mod nodes;
 mod pools;
 mod properties;
-mod stories;
 mod system;
 mod volumes;
 mod why;

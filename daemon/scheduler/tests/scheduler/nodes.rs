@@ -1,4 +1,4 @@
-//! Stories of nodes that lack something for a while, as when a VPN is away or an agent starts, or are away themselves.
+//! Nodes that temporarily lack something, as when a VPN is down or an agent is starting, or that are down themselves.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use crate::world::{World, constraint, job, versioned, with};
 
 const PLUGIN: &str = "plugins.cni.version.bridge";
 
-/// Registers a node anew.
+/// Re-registers a node.
 fn change(world: &mut World, id: NodeId, change: impl FnOnce(&mut Node)) {
     let mut node = Node::clone(world.state.node(id).unwrap());
     change(&mut node);
@@ -17,7 +17,7 @@ fn change(world: &mut World, id: NodeId, change: impl FnOnce(&mut Node)) {
     world.apply(Command::NodeRegister(NodeRegister { node, secret, evaluations: Vec::new() }));
 }
 
-/// Registers nodes anew, with the plugin or without it.
+/// Re-registers nodes, with or without the plugin.
 fn register(world: &mut World, nodes: &[NodeId], has_plugin: bool) {
     for id in nodes {
         change(world, *id, |node| match has_plugin {
@@ -65,7 +65,7 @@ fn an_update_waits_for_nodes_that_lack_what_the_old_version_needs_too() {
     register(&mut world, &nodes, true);
     world.evaluate("proxy");
     assert_eq!(versions(&world), [0, 1]);
-    // A version that excludes the nodes leaves them.
+    // A version that excludes the nodes stops its allocations there.
     world.run(with(proxy("2"), |job| job.constraints.push(constraint("${attr.kernel.name}", "=", "plan9"))));
     assert!(world.live("proxy").is_empty());
 }
@@ -83,14 +83,14 @@ fn nodes_that_are_back_after_a_deployment_has_ended_are_all_updated() {
     register(&mut world, &nodes[1..], true);
     let waiting = world.evaluate("proxy").created[0].id;
     assert_eq!(versions(&world), [0, 1, 1]);
-    // The end of the one that was replaced wakes it.
+    // The replaced allocation's exit unblocks the evaluation.
     let woken = world.state.evaluation(waiting).unwrap().clone();
     world.process(&woken);
     assert_eq!(versions(&world), [1, 1, 1]);
 }
 
 #[test]
-fn an_update_leaves_nodes_that_people_have_excluded_whatever_else_they_lack() {
+fn an_update_leaves_nodes_that_operators_have_excluded_whatever_else_they_lack() {
     let (mut world, nodes) = begin(2);
     register(&mut world, &nodes, false);
     world.run(with(proxy("1"), |job| job.constraints.push(constraint("${attr.kernel.name}", "=", "plan9"))));

@@ -1,4 +1,4 @@
-//! Node pools: their nodes alone are used, and their scheduler settings count instead of the cluster's.
+//! Node pools: a job uses only its pool's nodes, and the pool's scheduler settings override the cluster's.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! What holds whatever jobs and nodes there are: no overcommit, no forbidden node, a second look changes nothing,
-//! unchanged allocations stay, and the same seed gives the same plan.
+//! Properties for any jobs and nodes: no overcommit, no infeasible node, a second evaluation changes nothing, unchanged
+//! allocations stay, and the same seed gives the same plan.
 use std::collections::BTreeSet;
 
 use nomadd_model::{
@@ -103,7 +103,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 fn build(id: u8, spec: &JobSpec) -> Job {
-    // The kind belongs to the name: a job cannot change it.
+    // The job type is derived from the name, because a job cannot change its type.
     let mut made = job(&format!("j{id}"), spec.count);
     made.kind = [JobType::Service, JobType::Batch, JobType::System][usize::from(id) % 3];
     let group = &mut made.task_groups[0];
@@ -187,7 +187,7 @@ fn check_allowed(world: &World, job: &Job, outcome: &Outcome) {
         let all: BTreeSet<_> = live.iter().map(|one| one.node_id).collect();
         assert_eq!(all.len(), live.len(), "two of a system job on one node");
     } else {
-        // What is out of contact may come back beside its replacement, and say so before its node does.
+        // A disconnected allocation may return alongside its replacement, and report before its node does.
         let is_away = |id| world.state.node(id).is_some_and(|node| node.status != NodeStatus::Ready);
         let known = live.iter().filter(|one| one.client_status != ClientStatus::Unknown && !is_away(one.node_id));
         let known = known.count();
@@ -201,7 +201,7 @@ fn settle(world: &mut World, id: &str, trigger: Trigger) {
     let fresh = process(&world.state, &evaluation, &context);
     let again = Scheduler::default().process(&world.state, &evaluation, &context);
     assert_eq!(fresh.plan, again.plan, "the same seed, another plan");
-    let outcome = world.look(&evaluation);
+    let outcome = world.dry_run(&evaluation);
     assert_eq!(fresh.plan, outcome.plan, "a kept fleet, another plan");
     assert_eq!(fresh.evaluation, outcome.evaluation);
     world.write(&outcome);
@@ -212,7 +212,7 @@ fn settle(world: &mut World, id: &str, trigger: Trigger) {
         assert_eq!(queued > 0, outcome.created.iter().any(|one| one.triggered_by == Trigger::QueuedAllocs));
     }
     let second = world.evaluation(id, trigger);
-    let second = world.look(&second);
+    let second = world.dry_run(&second);
     assert!(second.plan.is_none(), "a second look changes something: {:#?}\nafter {:#?}", second.plan, outcome.plan);
 }
 

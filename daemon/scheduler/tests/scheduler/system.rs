@@ -1,4 +1,4 @@
-//! Stories of system and sysbatch jobs, of preemption, ports, cores and the other things that one node gives out.
+//! System and sysbatch jobs, preemption, and the assignment of ports, cores and devices.
 
 use std::sync::Arc;
 
@@ -54,12 +54,12 @@ fn disconnecting() -> (World, Arc<Allocation>) {
 }
 
 #[test]
-fn an_unknown_allocation_of_a_system_job_is_lost_when_its_time_is_over() {
+fn an_unknown_allocation_of_a_system_job_is_lost_after_its_timeout() {
     let (mut world, one) = disconnecting();
     world.node_status(one.node_id, NodeStatus::Disconnected);
     let evaluation = world.evaluation("agent", Trigger::NodeUpdate);
-    let outcome = world.look(&evaluation);
-    // The plan is written a moment later: that is when the allocation is noted as unknown.
+    let outcome = world.dry_run(&evaluation);
+    // The plan is applied slightly later, which is when the allocation is marked unknown.
     world.pass(2);
     world.write(&outcome);
     assert_eq!(world.state.allocation(one.id).unwrap().client_status, ClientStatus::Unknown);
@@ -69,7 +69,7 @@ fn an_unknown_allocation_of_a_system_job_is_lost_when_its_time_is_over() {
 }
 
 #[test]
-fn an_allocation_of_a_system_job_that_speaks_before_its_node_is_back_is_not_marked_anew() {
+fn a_system_allocation_that_reports_before_its_node_is_not_marked_again() {
     let (mut world, one) = disconnecting();
     world.node_status(one.node_id, NodeStatus::Disconnected);
     world.evaluate("agent");
@@ -78,7 +78,7 @@ fn an_allocation_of_a_system_job_that_speaks_before_its_node_is_back_is_not_mark
 }
 
 #[test]
-fn an_allocation_of_a_system_job_may_come_back_as_the_version_says_that_it_is_of() {
+fn a_system_allocation_follows_the_disconnect_rules_of_its_own_version() {
     let (mut world, one) = disconnecting();
     world.register(system("agent"));
     world.node_status(one.node_id, NodeStatus::Disconnected);
@@ -87,14 +87,14 @@ fn an_allocation_of_a_system_job_may_come_back_as_the_version_says_that_it_is_of
 }
 
 #[test]
-fn what_ended_in_order_with_a_host_that_never_comes_back_is_lost_when_its_time_is_over() {
+fn a_suspended_allocation_is_lost_if_its_host_never_returns() {
     let mut world = World::new();
     world.add_nodes(1, |_, _| {});
     let mut agent = system("agent");
     agent.task_groups[0].disconnect = disconnect(false);
     world.run(agent);
     let one = world.live("agent")[0].clone();
-    world.put_off(one.id);
+    world.suspend(one.id);
     world.node_status(one.node_id, NodeStatus::Disconnected);
     world.evaluate("agent");
     world.pass(600);
@@ -116,7 +116,7 @@ fn a_system_job_leaves_a_node_that_leaves_its_pool() {
 }
 
 #[test]
-fn a_system_job_that_is_stopped_and_run_again_pushes_nobody_out_of_the_way_of_its_own_end() {
+fn a_restarted_system_job_reuses_its_own_capacity_without_preempting() {
     let mut world = World::new();
     world.add_nodes(1, |_, _| {});
     let mut agent = system("agent");
@@ -183,14 +183,14 @@ fn a_full_node_blocks_a_system_job() {
 }
 
 #[test]
-fn a_system_job_that_waits_for_a_full_node_does_not_begin_for_ever_where_it_fails() {
+fn a_system_job_blocked_on_a_full_node_does_not_restart_in_a_loop_elsewhere() {
     let mut world = World::new();
     world.add_nodes(2, |at, node| node.node_resources.memory.memory_mb = if at == 0 { 100 } else { 1_000 });
     let waiting = world.run(system("agent")).created[0].id;
     for begun in [1, 0] {
         let last = world.live("agent")[0].id;
         world.client(last, ClientStatus::Failed);
-        // The room that it leaves wakes the evaluation.
+        // The freed capacity unblocks the evaluation.
         let woken = world.state.evaluation(waiting).unwrap().clone();
         world.process(&woken);
         assert_eq!(world.live("agent").len(), begun);
@@ -279,7 +279,7 @@ fn a_full_node_does_not_keep_a_deployment_from_its_end() {
     assert_eq!(done.plan.unwrap().deployment_updates[0].status, DeploymentStatus::Successful);
     assert_eq!(done.evaluation.queued_allocations["g"], 1);
 
-    // What cannot be replaced on one node is replaced on the next.
+    // If the update does not fit on one node, it continues on the next.
     let mut larger = rolling("agent");
     larger.task_groups[0].tasks[0].resources.memory_mb = 900;
     let mut other = job("other", 1);
@@ -382,7 +382,7 @@ fn a_preempted_batch_job_does_its_work_later_unless_it_had_done_it() {
         world.run(high);
         match (killed, began) {
             (true, true) => world.killed(first),
-            (true, false) => world.never_began(first),
+            (true, false) => world.never_started(first),
             (false, _) => world.client(first, ClientStatus::Complete),
         }
         let outcome = world.evaluate("backup");
@@ -409,7 +409,7 @@ fn jobs_of_nearly_the_same_priority_are_left_alone() {
 }
 
 #[test]
-fn a_static_port_is_taken_from_the_less_important() {
+fn a_static_port_is_preempted_from_a_lower_priority_job() {
     let mut world = World::new();
     world.add_nodes(1, |_, _| {});
     preempting(&mut world, true);
@@ -435,7 +435,7 @@ fn a_port_that_a_node_keeps_under_another_name_of_its_address_is_found_on_the_ne
     let mut world = World::new();
     let nodes = world.add_nodes(2, |at, node| {
         if at == 0 {
-            // The better place but for the port.
+            // This node would be the best, except for the port.
             node.node_resources.memory.memory_mb = 1_000;
             let public = NodeNetworkAddress {
                 address: "10.0.0.1".into(),
@@ -532,7 +532,7 @@ fn dynamic_ports_of_a_node_never_collide() {
     assert_eq!(metric.coalesced_failures, 4);
 }
 
-/// A job of so many groups that are alike, with a constraint of the whole job.
+/// A job with `count` identical groups and one job-level constraint.
 fn distinct_groups(mut job: Job, count: usize, left: &str, operator: &str) -> Job {
     let group = job.task_groups[0].clone();
     job.task_groups = vec![group; count];
@@ -544,7 +544,7 @@ fn distinct_groups(mut job: Job, count: usize, left: &str, operator: &str) -> Jo
 }
 
 #[test]
-fn what_is_distinct_in_a_job_is_so_between_its_groups() {
+fn job_level_distinct_constraints_apply_across_groups() {
     for (left, operator, expected) in [("", "distinct_hosts", 3), ("${meta.rack}", "distinct_property", 2)] {
         let mut world = World::new();
         world.add_nodes(3, |at, node| {

@@ -1,4 +1,4 @@
-//! What `job why` says.
+//! The output of `job why`.
 
 use nomadd_model::spec::VolumeRequest;
 use nomadd_model::{
@@ -51,7 +51,7 @@ fn missing_drivers_constraints_and_memory_are_counted_and_the_nearest_node_is_na
         "g: 1 of 1 are not placed, 0 are running\n\
          - 1 of 4 nodes do not satisfy `${attr.kernel.name} = linux`\n\
          - 1 of 4 nodes lack driver raw_exec\n\
-         - 2 of 2 suitable nodes have not enough free memory: largest free memory is 1500 MB on node n3, the group asks 2048 MB\n\
+         - 2 of 2 suitable nodes lack enough free memory: largest free memory is 1500 MB on node n3, the group needs 2048 MB\n\
          > change the constraint `${attr.kernel.name} = linux`: on n1 it is \"plan9\"\n\
          > enable or install driver raw_exec on a node\n\
          > no suitable node has that much memory at all (largest: 1500 MB): lower `memory` of task t, or add a node"
@@ -83,7 +83,7 @@ fn a_value_that_is_no_version_is_named_as_the_cause() {
 }
 
 #[test]
-fn all_that_keeps_a_group_off_a_node_is_said_at_once() {
+fn all_obstacles_on_a_node_are_reported_together() {
     let mut world = World::new();
     world.add_nodes(1, |_, node| {
         node.name = "n".into();
@@ -103,7 +103,7 @@ fn all_that_keeps_a_group_off_a_node_is_said_at_once() {
          - 1 of 1 nodes do not satisfy `${meta.rack} = r1`\n\
          - 1 of 1 nodes lack driver raw_exec\n\
          - 1 of 1 nodes lack host volume \"data\"\n\
-         - none of these has enough free memory either: largest free memory is 512 MB on node n, the group asks 2048 MB\n\
+         - none of these has enough free memory either: largest free memory is 512 MB on node n, the group needs 2048 MB\n\
          > add `host_volume \"data\"` to the `client` block of a node, and reload its agent\n\
          > change the constraint `${attr.kernel.nmae} = linux`: n does not have it, but has ${attr.kernel.name}\n\
          > change the constraint `${meta.rack} = r1`: n does not have it\n\
@@ -112,7 +112,7 @@ fn all_that_keeps_a_group_off_a_node_is_said_at_once() {
 }
 
 #[test]
-fn an_unhealthy_driver_says_why_and_a_node_that_is_down_is_counted() {
+fn an_unhealthy_driver_reports_why_and_a_node_that_is_down_is_counted() {
     let mut world = World::new();
     let nodes = world.add_nodes(2, |_, node| {
         let info = DriverInfo { detected: true, health_description: "no cgroups".into(), ..DriverInfo::default() };
@@ -144,7 +144,7 @@ fn a_system_job_is_explained_by_the_nodes_that_lack_it() {
     assert_eq!(
         explain(&world, "agent"),
         "g: 1 of 2 are not placed, 1 are running\n\
-         - 1 of 1 suitable nodes have not enough free memory: largest free memory is 100 MB on node n0, the group asks 256 MB\n\
+         - 1 of 1 suitable nodes lack enough free memory: largest free memory is 100 MB on node n0, the group needs 256 MB\n\
          > no suitable node has that much memory at all (largest: 100 MB): lower `memory` of task t"
     );
 }
@@ -159,7 +159,7 @@ fn a_port_that_nodes_keep_for_themselves_is_named() {
     assert_eq!(
         explain(&world, "web"),
         "g: 1 of 1 are not placed, 0 are running\n\
-         - nodes with room cannot give all that is asked: network: reserved port collision http=80"
+         - nodes with free capacity cannot assign the requested ports, cores or devices: network: reserved port collision http=80"
     );
 }
 
@@ -174,14 +174,14 @@ fn a_failed_allocation_and_a_stopped_job_are_explained() {
     world.client(id, ClientStatus::Failed);
     let text = explain(&world, "sum");
     assert!(text.contains(&format!("- allocation {} failed", id.short())), "{text}");
-    assert!(text.contains("stays failed: its reschedule policy allows no further try"), "{text}");
+    assert!(text.contains("stays failed: its reschedule policy allows no further attempt"), "{text}");
     assert!(text.starts_with("g: 1 of 1 have failed, 0 are running\n"), "{text}");
-    assert!(!text.contains("have room now") && !text.contains("job eval"), "it does not lack a place: {text}");
+    assert!(!text.contains("have capacity now") && !text.contains("job eval"), "it does not lack a place: {text}");
     assert!(!text.contains("alloc logs"), "nothing of it has started: {text}");
     world.stop("sum");
     assert_eq!(
         explain(&world, "sum"),
-        ": job \"sum\" is stopped\n- somebody stopped it, so nothing of it shall run\n\
+        ": job \"sum\" is stopped\n- the job was stopped, so none of its allocations run\n\
          > start it again with `nomadctl job start sum`"
     );
 }
@@ -198,8 +198,8 @@ fn a_new_version_is_explained_while_the_old_one_runs() {
     world.run(web.clone());
     assert_eq!(
         explain(&world, "web"),
-        "g: 3 of 3 are still of an older version, 3 are running\n\
-         - 1 of 1 suitable nodes have not enough free memory: largest free memory is 7424 MB on node n, the group asks 900000 MB\n\
+        "g: 3 of 3 still run an older version, 3 are running\n\
+         - 1 of 1 suitable nodes lack enough free memory: largest free memory is 7424 MB on node n, the group needs 900000 MB\n\
          > no suitable node has that much memory at all (largest: 8192 MB): lower `memory` of task t, or add a node"
     );
     web.task_groups[0].tasks[0].resources.memory_mb = 300;
@@ -209,13 +209,13 @@ fn a_new_version_is_explained_while_the_old_one_runs() {
     }
     assert_eq!(
         explain(&world, "web"),
-        "g: 2 of 3 are still of an older version, 3 are running\n\
+        "g: 2 of 3 still run an older version, 3 are running\n\
          - 1 of 3 of the new version are healthy so far"
     );
 }
 
 #[test]
-fn a_blocked_evaluation_is_told_of_although_all_run() {
+fn a_blocked_evaluation_is_reported_although_all_allocations_run() {
     let mut world = World::new();
     world.add_nodes(1, |_, _| {});
     world.run(job("web", 1));
@@ -227,8 +227,8 @@ fn a_blocked_evaluation_is_told_of_although_all_run() {
     assert!(text.starts_with(": an evaluation of the job is blocked\n"), "{text}");
 }
 
-/// What the client says of the task of an allocation that does not run.
-fn tell(world: &mut World, id: AllocationId, task: TaskState) {
+/// Reports the task state of an allocation that is not running.
+fn report(world: &mut World, id: AllocationId, task: TaskState) {
     let task_states = [("t".into(), task)].into_iter().collect();
     world.update(AllocationClientUpdate { id, task_states, ..AllocationClientUpdate::default() });
 }
@@ -244,23 +244,23 @@ fn a_task_that_does_not_start_is_explained_by_what_failed_and_has_logs_only_if_i
     let failure = event(TaskEventKind::DriverFailure).with(detail::DRIVER_ERROR, "port 80 is taken");
     let events = vec![failure, event(TaskEventKind::Restarting), event(TaskEventKind::AllocUnhealthy)];
     let task = TaskState { events, ..TaskState::default() };
-    tell(&mut world, id, task.clone());
+    report(&mut world, id, task.clone());
     assert_eq!(
         explain(&world, "web"),
         format!("g: 0 of 1 are running\n- allocation {short}: task t has not started: port 80 is taken")
     );
-    tell(&mut world, id, TaskState { started_at: now, ..task });
+    report(&mut world, id, TaskState { started_at: now, ..task });
     assert_eq!(
         explain(&world, "web"),
         format!(
             "g: 0 of 1 are running\n- allocation {short}: task t is restarting: port 80 is taken\n\
-             > look at its logs: `nomadctl alloc logs -stdout -stderr {short} t`"
+             > check its logs: `nomadctl alloc logs -stdout -stderr {short} t`"
         )
     );
 }
 
 #[test]
-fn of_a_node_out_of_contact_it_says_what_to_do_if_that_never_comes_back() {
+fn a_disconnected_node_comes_with_advice_to_purge_it() {
     let mut world = World::new();
     let node = world.add_node(|node| node.name = "n".into());
     world.run(disconnecting(1, false));
@@ -271,15 +271,15 @@ fn of_a_node_out_of_contact_it_says_what_to_do_if_that_never_comes_back() {
     assert_eq!(
         explain(&world, "web"),
         format!(
-            "g: 0 of 1 are running\n- allocation {short} is unknown: node n is out of contact\n\
-             > if its host is gone for good: `nomadctl operator api -X PUT /v1/node/{node}/purge` has its work placed \
+            "g: 0 of 1 are running\n- allocation {short} is unknown: node n is disconnected\n\
+             > if its host is permanently gone, `nomadctl operator api -X PUT /v1/node/{node}/purge` reschedules its work \
              elsewhere now"
         )
     );
 }
 
 #[test]
-fn what_is_the_same_for_several_allocations_is_said_once() {
+fn identical_reasons_are_reported_once() {
     let mut world = World::new();
     world.add_nodes(1, |_, node| node.name = "n".into());
     world.run(job("web", 3));
@@ -291,7 +291,7 @@ fn what_is_the_same_for_several_allocations_is_said_once() {
 }
 
 #[test]
-fn after_a_failed_deployment_nobody_is_told_to_wait_for_what_was_never_healthy() {
+fn a_never_healthy_allocation_of_a_failed_deployment_is_reported_as_final() {
     let mut world = World::new();
     world.add_nodes(2, |_, _| {});
     world.run(with(job("web", 2), |job| job.task_groups[0].update = update(2)));
@@ -303,14 +303,15 @@ fn after_a_failed_deployment_nobody_is_told_to_wait_for_what_was_never_healthy()
     world.client(worked, ClientStatus::Failed);
     world.client(never, ClientStatus::Failed);
     let text = explain(&world, "web");
-    let stays = format!("- allocation {} stays failed: its deployment has failed, a changed version", never.short());
-    let returns = format!("- allocation {} is placed again at ", worked.short());
+    let stays =
+        format!("- allocation {} stays failed: its deployment has failed; submit a changed version", never.short());
+    let returns = format!("- allocation {} will be rescheduled at ", worked.short());
     assert!(text.contains(&stays) && text.contains(&returns), "{text}");
 }
 
 #[test]
-fn what_had_no_room_before_its_deployment_failed_is_not_said_to_be_placed_by_another_look() {
-    for (healthy, expected) in [(true, "the scheduler has not looked again"), (false, "the deployment has failed")] {
+fn re_evaluation_is_not_advised_if_a_failed_deployment_blocks_placement() {
+    for (healthy, expected) in [(true, "the job has not been re-evaluated"), (false, "the deployment has failed")] {
         let mut world = World::new();
         world.add_nodes(1, |_, node| node.node_resources.memory.memory_mb = 300);
         world.run(with(job("web", 2), |job| job.task_groups[0].update = update(2)));
@@ -320,7 +321,7 @@ fn what_had_no_room_before_its_deployment_failed_is_not_said_to_be_placed_by_ano
         world.end_deployment(deployment, DeploymentStatus::Failed);
         world.add_nodes(1, |_, _| {});
         let text = explain(&world, "web");
-        assert!(text.contains("1 nodes have room now, ") && text.contains(expected), "{text}");
+        assert!(text.contains("1 nodes have capacity now, ") && text.contains(expected), "{text}");
         assert_eq!(text.contains("job eval"), healthy, "{text}");
     }
 }
@@ -330,7 +331,7 @@ fn commands_name_a_namespace_that_is_not_the_default_one() {
     let mut world = World::new();
     world.add_nodes(1, |_, _| {});
     for (stop, expected) in [
-        (false, "`nomadctl job eval -namespace staging web` makes it look now"),
+        (false, "`nomadctl job eval -namespace staging web` re-evaluates it now"),
         (true, "start it again with `nomadctl job start -namespace staging web`"),
     ] {
         let web = with(job("web", 1), |job| (job.namespace, job.stop) = ("staging".into(), stop));
@@ -339,7 +340,7 @@ fn commands_name_a_namespace_that_is_not_the_default_one() {
 }
 
 #[test]
-fn nobody_is_told_to_change_a_constraint_that_servers_have_added() {
+fn changing_an_implied_constraint_is_never_advised() {
     let mut world = World::new();
     world.add_nodes(1, |_, node| node.name = "n".into());
     let plugin = constraint("${attr.plugins.cni.version.bridge}", "semver", ">= 0.4.0");
@@ -367,7 +368,7 @@ fn distinct_hosts_and_properties_are_named_for_the_nodes_that_they_rule_out() {
         explain(&world, "web"),
         "g: 1 of 1 are not placed, 0 are running\n\
          - distinct_hosts allows one allocation per node: that rules out 1 of 2 suitable nodes\n\
-         - nodes with room cannot give all that is asked: network: reserved port collision http=80\n\
+         - nodes with free capacity cannot assign the requested ports, cores or devices: network: reserved port collision http=80\n\
          > add nodes, or lower the count"
     );
     let datacenter = constraint("${node.datacenter}", "distinct_property", "1");
@@ -391,7 +392,7 @@ fn distinct_hosts_is_not_in_the_way_of_an_update() {
     world.run(with(web, |job| job.task_groups[0].networks = static_port("http", 80)));
     assert_eq!(
         explain(&world, "web"),
-        "g: 1 of 1 are still of an older version, 1 are running\n\
-         - nodes with room cannot give all that is asked: network: reserved port collision http=80"
+        "g: 1 of 1 still run an older version, 1 are running\n\
+         - nodes with free capacity cannot assign the requested ports, cores or devices: network: reserved port collision http=80"
     );
 }

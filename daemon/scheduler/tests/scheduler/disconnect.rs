@@ -1,4 +1,4 @@
-//! Stories of nodes out of contact: who replaces what ran there, and who stays when it is back.
+//! Disconnected nodes: when allocations are replaced, and which ones survive a reconnect.
 
 use nomadd_model::spec::VolumeRequest;
 use nomadd_model::{
@@ -32,7 +32,7 @@ fn a_disconnected_allocation_is_replaced_and_its_return_stops_the_replacement() 
 }
 
 #[test]
-fn what_speaks_before_its_node_is_back_is_not_stopped_for_that() {
+fn an_allocation_that_reports_before_its_node_is_not_stopped() {
     let mut world = World::new();
     world.add_nodes(2, |_, _| {});
     world.run(disconnecting(1, true));
@@ -49,7 +49,7 @@ fn what_speaks_before_its_node_is_back_is_not_stopped_for_that() {
 }
 
 #[test]
-fn a_disconnected_allocation_is_replaced_as_soon_as_there_is_room() {
+fn a_disconnected_allocation_is_replaced_as_soon_as_there_is_capacity() {
     let mut world = World::new();
     world.add_nodes(1, |_, _| {});
     world.run(disconnecting(1, true));
@@ -68,9 +68,9 @@ fn a_disconnected_allocation_is_replaced_as_soon_as_there_is_room() {
 }
 
 #[test]
-fn what_is_out_of_contact_and_was_replaced_leaves_its_number_to_the_next() {
+fn a_replaced_disconnected_allocation_releases_its_index() {
     let mut world = World::new();
-    // A node has room for one.
+    // Each node fits one allocation.
     world.add_nodes(6, |_, node| node.node_resources.cpu.cpu_shares = 600);
     let web = |count| disconnecting(count, true);
     world.run(web(2));
@@ -89,8 +89,8 @@ fn what_is_out_of_contact_and_was_replaced_leaves_its_number_to_the_next() {
 }
 
 #[test]
-fn what_survived_a_disconnect_and_fails_later_is_placed_again() {
-    // Also where another one had taken its place meanwhile.
+fn an_allocation_that_fails_after_a_reconnect_is_rescheduled() {
+    // With and without a replacement in the meantime.
     for replace in [false, true] {
         let mut world = World::new();
         world.add_nodes(2, |_, _| {});
@@ -114,14 +114,14 @@ fn what_survived_a_disconnect_and_fails_later_is_placed_again() {
 }
 
 #[test]
-fn a_batch_that_was_out_of_contact_is_done_once_and_all_of_it() {
-    // The original goes on, unless its replacement has done its work.
+fn a_disconnected_batch_job_completes_each_index_once() {
+    // The original keeps running, unless its replacement has completed the work.
     for replaced in [false, true] {
         let mut world = World::new();
         world.add_nodes(3, |_, _| {});
         world.run(with(disconnecting(1, true), |job| {
             (job.kind, job.task_groups[0].count) = (JobType::Batch, 2);
-            // A node has room for one.
+            // Each node fits one allocation.
             job.task_groups[0].tasks[0].resources.cpu = 3_000;
         }));
         world.all_run("web");
@@ -145,7 +145,7 @@ fn a_batch_that_was_out_of_contact_is_done_once_and_all_of_it() {
 }
 
 #[test]
-fn what_shares_a_follow_up_that_was_given_up_has_another() {
+fn a_cancelled_shared_follow_up_is_replaced() {
     let mut world = World::new();
     world.add_nodes(2, |_, _| {});
     world.run(job("web", 2));
@@ -161,7 +161,7 @@ fn what_shares_a_follow_up_that_was_given_up_has_another() {
 }
 
 #[test]
-fn an_original_that_failed_out_of_contact_is_not_revived() {
+fn an_original_that_failed_while_disconnected_is_not_revived() {
     let mut world = World::new();
     world.add_nodes(2, |_, _| {});
     world.run(disconnecting(1, true));
@@ -176,7 +176,7 @@ fn an_original_that_failed_out_of_contact_is_not_revived() {
 }
 
 #[test]
-fn what_failed_out_of_contact_and_was_not_replaced_goes_on_with_its_files_when_it_is_due() {
+fn an_unreplaced_allocation_that_failed_while_disconnected_is_rescheduled_with_its_disk() {
     let mut world = World::new();
     world.add_nodes(1, |_, _| {});
     world.run(disconnecting(1, false));
@@ -194,14 +194,14 @@ fn what_failed_out_of_contact_and_was_not_replaced_goes_on_with_its_files_when_i
 }
 
 #[test]
-fn what_ended_in_order_with_its_host_is_waited_for_like_what_was_cut_off() {
+fn an_allocation_suspended_by_shutdown_is_treated_as_disconnected() {
     for status in [NodeStatus::Disconnected, NodeStatus::Down] {
         let mut world = World::new();
         world.add_nodes(2, |_, _| {});
         world.run(disconnecting(1, false));
         world.all_run("web");
         let original = world.live("web")[0].clone();
-        world.put_off(original.id);
+        world.suspend(original.id);
         world.node_status(original.node_id, status);
         world.evaluate("web");
         let live = world.live("web");
@@ -210,7 +210,7 @@ fn what_ended_in_order_with_its_host_is_waited_for_like_what_was_cut_off() {
     }
 }
 
-/// A version of the service `db`, which has no other beside it however long its node is away.
+/// A version of the service `db`, which is never replaced while its node is disconnected.
 fn alone(value: &str) -> Job {
     with(job("db", 1), |job| {
         job.task_groups[0].disconnect = Some(DisconnectStrategy::default());
@@ -219,7 +219,7 @@ fn alone(value: &str) -> Job {
 }
 
 #[test]
-fn without_replace_what_speaks_before_its_node_is_back_is_noted_once_for_each_loss() {
+fn without_replace_an_early_report_is_marked_unknown_once_per_disconnect() {
     // `disconnected` because of another job.
     for status in [NodeStatus::Disconnected, NodeStatus::Down] {
         let mut world = World::new();
@@ -241,7 +241,7 @@ fn without_replace_what_speaks_before_its_node_is_back_is_noted_once_for_each_lo
 }
 
 #[test]
-fn what_is_stopped_on_a_node_that_is_waited_for_because_of_others_is_lost_at_once() {
+fn a_stopped_allocation_on_a_node_disconnected_for_others_is_lost_at_once() {
     let mut world = World::new();
     world.add_nodes(2, |_, _| {});
     world.run(alone("1"));
@@ -256,7 +256,7 @@ fn what_is_stopped_on_a_node_that_is_waited_for_because_of_others_is_lost_at_onc
 }
 
 #[test]
-fn without_replace_nothing_begins_elsewhere_whatever_status_the_node_has() {
+fn without_replace_nothing_starts_elsewhere_whatever_status_the_node_has() {
     // `disconnected` because of another job.
     for status in [NodeStatus::Disconnected, NodeStatus::Down] {
         let mut world = World::new();
@@ -276,7 +276,7 @@ fn without_replace_nothing_begins_elsewhere_whatever_status_the_node_has() {
         world.node_status(original.node_id, NodeStatus::Ready);
         world.client(original.id, ClientStatus::Running);
 
-        // The next one waits for the files of the first, and has them as soon as that has ended.
+        // The successor waits for the first allocation's disk, and gets it once that has stopped.
         world.run(alone("2"));
         let waits = only(&world);
         assert_eq!(waits.previous_allocation, original.id);
@@ -288,7 +288,7 @@ fn without_replace_nothing_begins_elsewhere_whatever_status_the_node_has() {
 }
 
 #[test]
-fn what_was_told_to_move_while_it_was_out_of_contact_does_so_when_its_client_has_spoken() {
+fn a_migration_requested_during_a_disconnect_waits_for_the_clients_report() {
     let mut world = World::new();
     world.add_nodes(2, |_, _| {});
     world.run(disconnecting(1, false));
@@ -305,7 +305,7 @@ fn what_was_told_to_move_while_it_was_out_of_contact_does_so_when_its_client_has
 }
 
 #[test]
-fn of_an_original_and_its_replacement_that_were_both_away_the_right_one_goes_on() {
+fn of_an_original_and_its_replacement_that_were_both_away_the_right_one_continues() {
     for (reconcile, together) in
         [("keep_original", false), ("keep_replacement", false), ("keep_original", true), ("keep_replacement", true)]
     {
@@ -341,8 +341,8 @@ fn of_an_original_and_its_replacement_that_were_both_away_the_right_one_goes_on(
 }
 
 #[test]
-fn unless_the_job_says_otherwise_the_one_on_the_better_node_goes_on() {
-    // A small node is better filled by the job.
+fn by_default_the_allocation_with_the_better_score_survives() {
+    // A small node has the better bin-packing score.
     for (cpu, other_cpu, replaced) in [(4_000, 600, true), (600, 4_000, false)] {
         let mut world = World::new();
         world.add_nodes(1, |_, node| node.node_resources.cpu.cpu_shares = cpu);
@@ -363,10 +363,10 @@ fn unless_the_job_says_otherwise_the_one_on_the_better_node_goes_on() {
 }
 
 #[test]
-fn an_original_of_an_older_version_goes_on_unless_its_replacement_is_healthy() {
+fn an_original_of_an_older_version_continues_unless_its_replacement_is_healthy() {
     for (healthy, has_failed) in [(false, false), (false, true), (true, false), (true, true)] {
         let mut world = World::new();
-        // A node has room for one.
+        // Each node fits one allocation.
         world.add_nodes(4, |_, node| node.node_resources.cpu.cpu_shares = 600);
         let version = |value: &str| versioned(disconnecting(2, true), value);
         world.run(version("1"));
@@ -393,7 +393,7 @@ fn an_original_of_an_older_version_goes_on_unless_its_replacement_is_healthy() {
 }
 
 #[test]
-fn what_an_update_has_begun_goes_on_when_the_original_would_be_next() {
+fn an_updated_replacement_survives_if_the_original_would_be_updated_next() {
     let mut world = World::new();
     world.add_nodes(3, |_, _| {});
     let version = |value: &str| versioned(disconnecting(1, true), value);
@@ -414,9 +414,9 @@ fn what_an_update_has_begun_goes_on_when_the_original_would_be_next() {
 }
 
 #[test]
-fn an_original_of_an_older_version_goes_on_while_the_update_replaces_what_does_not_work() {
+fn an_old_original_survives_while_the_update_replaces_broken_allocations() {
     let mut world = World::new();
-    // A node has room for one.
+    // Each node fits one allocation.
     world.add_nodes(6, |_, node| node.node_resources.cpu.cpu_shares = 600);
     let version = |value: &str| versioned(disconnecting(2, true), value);
     world.run(version("1"));
@@ -427,7 +427,7 @@ fn an_original_of_an_older_version_goes_on_while_the_update_replaces_what_does_n
     world.node_status(original.node_id, NodeStatus::Disconnected);
     world.evaluate("web");
     world.healthy(fails.id, false);
-    // It begins with the replacement of the original, which is not healthy yet.
+    // The update starts with the original's replacement, which is not healthy yet.
     world.run(version("2"));
     assert_eq!(world.state.allocation(fails.id).unwrap().desired_status, DesiredStatus::Run);
     world.node_status(original.node_id, NodeStatus::Ready);
@@ -439,11 +439,12 @@ fn an_original_of_an_older_version_goes_on_while_the_update_replaces_what_does_n
 }
 
 #[test]
-fn what_took_the_place_of_an_original_that_is_back_is_given_up_before_another_number() {
-    // Both that are there have failed and are due later or now, or they move; each may have a volume of its own.
+fn the_replacement_of_a_reconnected_original_is_stopped_before_another_index() {
+    // The two reachable allocations have failed (due now or later) or are migrating, with or without per-allocation
+    // volumes.
     for (moves, seconds, per_alloc) in [(false, 0, false), (false, 30, false), (false, 30, true), (true, 0, false)] {
         let mut world = World::new();
-        // A node has room for one.
+        // Each node fits one allocation.
         world.add_nodes(6, |_, node| {
             node.node_resources.cpu.cpu_shares = 600;
             for name in ["data", "data[0]", "data[1]"] {
@@ -479,7 +480,7 @@ fn what_took_the_place_of_an_original_that_is_back_is_given_up_before_another_nu
 }
 
 #[test]
-fn fewer_are_wanted_while_a_node_is_out_of_contact() {
+fn the_count_is_lowered_while_a_node_is_disconnected() {
     let mut world = World::new();
     world.add_nodes(3, |_, _| {});
     let two = disconnecting(2, true);
@@ -496,10 +497,10 @@ fn fewer_are_wanted_while_a_node_is_out_of_contact() {
 }
 
 #[test]
-fn a_smaller_count_gives_up_what_is_out_of_contact_but_no_part_of_a_batch() {
+fn a_lower_count_stops_disconnected_allocations_first_except_in_batch_jobs() {
     for (kind, left) in [(JobType::Service, ["web.g[1]", "web.g[2]"]), (JobType::Batch, ["web.g[0]", "web.g[1]"])] {
         let mut world = World::new();
-        // A node has room for one.
+        // Each node fits one allocation.
         world.add_nodes(3, |_, node| node.node_resources.cpu.cpu_shares = 600);
         let web = |count| with(disconnecting(count, false), |job| job.kind = kind);
         world.run(web(3));
@@ -513,7 +514,7 @@ fn a_smaller_count_gives_up_what_is_out_of_contact_but_no_part_of_a_batch() {
 }
 
 #[test]
-fn an_unknown_allocation_is_lost_when_its_time_is_over() {
+fn an_unknown_allocation_is_lost_after_its_timeout() {
     let mut world = World::new();
     world.add_nodes(2, |_, _| {});
     world.run(disconnecting(1, false));
@@ -521,8 +522,8 @@ fn an_unknown_allocation_is_lost_when_its_time_is_over() {
     let original = world.live("web")[0].clone();
     world.node_status(original.node_id, NodeStatus::Disconnected);
     let evaluation = world.evaluation("web", Trigger::NodeUpdate);
-    let outcome = world.look(&evaluation);
-    // The plan is written a moment later: that is when the allocation is noted as unknown.
+    let outcome = world.dry_run(&evaluation);
+    // The plan is applied slightly later, which is when the allocation is marked unknown.
     world.pass(2);
     world.write(&outcome);
     assert_eq!(world.live("web").len(), 1, "no replacement while it may come back");

@@ -1,4 +1,4 @@
-//! Stories of jobs: what the scheduler does as jobs, allocations and nodes change.
+//! Scenarios for service and batch jobs as jobs, allocations and nodes change.
 
 use nomadd_model::spec::{TaskLifecycle, VolumeRequest};
 use nomadd_model::{
@@ -21,7 +21,7 @@ fn a_new_job_is_placed_with_names_from_zero() {
 }
 
 #[test]
-fn a_second_look_changes_nothing() {
+fn a_second_evaluation_changes_nothing() {
     let mut world = World::new();
     world.add_nodes(3, |_, _| {});
     world.run(job("web", 3));
@@ -71,7 +71,7 @@ fn a_purged_service_that_comes_back_as_a_system_job_runs_once_on_every_node() {
 }
 
 #[test]
-fn what_cannot_be_placed_waits_in_a_blocked_evaluation_with_exact_reasons() {
+fn failed_placements_create_a_blocked_evaluation_with_exact_metrics() {
     let mut world = World::new();
     world.add_nodes(5, |at, node| {
         if at < 3 {
@@ -100,8 +100,8 @@ fn what_cannot_be_placed_waits_in_a_blocked_evaluation_with_exact_reasons() {
     assert!(!blocked.escaped_computed_class);
     assert_eq!(blocked.class_eligibility.values().filter(|eligible| **eligible).count(), 2);
 
-    // Woken up without a change it waits on, as the same evaluation.
-    let mut again = world.look(blocked);
+    // If it is unblocked and nothing has changed, the same evaluation is blocked again.
+    let mut again = world.dry_run(blocked);
     assert_eq!((again.evaluation.id, again.evaluation.status), (blocked.id, EvaluationStatus::Blocked));
     assert!(again.created.is_empty());
     world.add_nodes(2, |_, node| node.node_resources.memory.memory_mb = 200_000);
@@ -116,7 +116,7 @@ fn nothing_of_a_stopped_job_is_queued() {
         let mut world = World::new();
         world.add_nodes(1, |_, node| node.node_resources.memory.memory_mb = 100);
         let waiting = world.run(with(job("sum", 1), |job| job.kind = kind)).created;
-        // Woken up, it finds nothing again.
+        // Once unblocked, it fails to place again.
         world.process(&waiting[0]);
         let queued = |world: &World| world.state.job_summary("default", "sum").unwrap().summary["g"].queued;
         assert_eq!(queued(&world), 1);
@@ -266,7 +266,7 @@ fn a_drained_allocation_moves() {
 }
 
 #[test]
-fn what_was_being_stopped_when_its_node_went_is_lost_and_not_replaced_again() {
+fn a_stopping_allocation_on_a_lost_node_is_lost_and_not_replaced_again() {
     for (kind, purged, status) in [
         (JobType::Service, false, NodeStatus::Down),
         (JobType::Batch, false, NodeStatus::Down),
@@ -300,7 +300,7 @@ fn what_was_being_stopped_when_its_node_went_is_lost_and_not_replaced_again() {
 
 #[test]
 fn a_lost_allocation_that_its_client_stops_by_itself_is_replaced_once_it_has() {
-    // Also by a newer evaluation that comes when the follow-up is due, for which that is given up.
+    // Also with a newer evaluation that arrives when the follow-up is due and supersedes it.
     for newer in [false, true] {
         let mut world = World::new();
         world.add_nodes(2, |_, _| {});
@@ -319,8 +319,8 @@ fn a_lost_allocation_that_its_client_stops_by_itself_is_replaced_once_it_has() {
         let old = world.live("db")[0].clone();
         world.node_status(old.node_id, NodeStatus::Down);
         let evaluation = world.evaluation("db", Trigger::NodeUpdate);
-        let outcome = world.look(&evaluation);
-        // The plan is written a moment later: that is when the allocation is noted as lost.
+        let outcome = world.dry_run(&evaluation);
+        // The plan is applied slightly later, which is when the allocation is marked lost.
         world.pass(1);
         world.write(&outcome);
         let later = outcome.created[0].clone();
@@ -359,7 +359,7 @@ fn the_replacement_of_a_lost_allocation_waits_for_all_that_its_client_ends_one_a
 }
 
 #[test]
-fn what_its_client_has_ended_though_it_is_wanted_goes_on_with_its_files() {
+fn an_allocation_killed_by_its_client_is_replaced_with_its_disk() {
     for kind in [JobType::Service, JobType::Batch] {
         let mut world = World::new();
         world.add_nodes(1, |_, _| {});
@@ -373,7 +373,7 @@ fn what_its_client_has_ended_though_it_is_wanted_goes_on_with_its_files() {
 }
 
 #[test]
-fn what_moves_without_a_place_is_continued_by_the_one_that_finds_one() {
+fn a_migration_without_capacity_gets_its_successor_later() {
     let mut world = World::new();
     world.add_nodes(1, |_, _| {});
     world.run(job("web", 1));
@@ -390,7 +390,7 @@ fn what_moves_without_a_place_is_continued_by_the_one_that_finds_one() {
 }
 
 #[test]
-fn who_can_go_on_where_its_files_are_is_placed_before_one_that_has_to_move() {
+fn sticky_allocations_are_placed_before_those_that_must_move() {
     let mut world = World::new();
     world.add_nodes(2, |_, _| {});
     world.run(with(job("db", 2), |job| {
@@ -404,7 +404,7 @@ fn who_can_go_on_where_its_files_are_is_placed_before_one_that_has_to_move() {
     world.transition(old[0].id, moves.clone());
     world.evaluate("db");
     world.killed(old[0].id);
-    // The first one has no node, and would take that of the second one, which is only begun anew.
+    // The first allocation must move, and would take the node of the second, which is only replaced.
     world.transition(old[1].id, moves);
     world.evaluate("db");
     let live = world.live("db");

@@ -1,0 +1,87 @@
+//! The status of each node during a run: candidate, or excluded for a reason. Counts are updated incrementally, so
+//! metrics are exact and cheap to read.
+
+use crate::fleet::Fleet;
+
+/// The node is not ready, or is outside the job's pool or datacenters.
+pub(super) const OUT_OF_SCOPE: u32 = 0;
+/// The node is a candidate.
+pub(super) const CANDIDATE: u32 = 1;
+
+/// A reason for excluding nodes.
+#[derive(Debug)]
+pub(super) struct Exclusion {
+    /// Nomad's text for it.
+    pub(super) text: String,
+    /// What kind of reason it is.
+    pub(super) kind: ExclusionKind,
+    /// The number of rows excluded for this reason, by node class.
+    pub(super) rows: Vec<i64>,
+}
+
+/// The kinds of reasons.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ExclusionKind {
+    /// The node may not run the group.
+    Filtered,
+    /// Other allocations of the job violate a `distinct_*` constraint there.
+    Distinct,
+    /// A resource of the node is exhausted.
+    Exhausted,
+}
+
+/// The status of every row.
+#[derive(Debug)]
+pub(super) struct RowStatuses {
+    /// Per row: `OUT_OF_SCOPE`, `CANDIDATE`, or 2 plus the index of the reason.
+    pub(super) of: Vec<u32>,
+    pub(super) reasons: Vec<Exclusion>,
+}
+
+impl RowStatuses {
+    /// All rows unseen.
+    pub(super) fn new(of: Vec<u32>) -> Self {
+        Self { of, reasons: Vec::new() }
+    }
+
+    /// The status of a row.
+    pub(super) fn get(&self, row: u32) -> u32 {
+        self.of.get(row as usize).copied().unwrap_or(OUT_OF_SCOPE)
+    }
+
+    /// The kind of reason for which a row is excluded, if it is.
+    pub(super) fn exclusion_kind(&self, row: u32) -> Option<ExclusionKind> {
+        (self.get(row) as usize).checked_sub(2).and_then(|at| self.reasons.get(at)).map(|out| out.kind)
+    }
+
+    /// The status value for a reason, which is registered if it is new.
+    pub(super) fn reason(&mut self, text: impl Into<String> + AsRef<str>, kind: ExclusionKind) -> u32 {
+        let known = self.reasons.iter().position(|out| out.kind == kind && out.text == text.as_ref());
+        let at = known.unwrap_or_else(|| {
+            self.reasons.push(Exclusion { text: text.into(), kind, rows: Vec::new() });
+            self.reasons.len() - 1
+        });
+        at as u32 + 2
+    }
+
+    /// Sets the status of a row.
+    pub(super) fn set(&mut self, fleet: &Fleet, row: u32, status: u32) {
+        let Some(slot) = self.of.get_mut(row as usize) else { return };
+        let before = std::mem::replace(slot, status);
+        if before <= CANDIDATE && status <= CANDIDATE {
+            return;
+        }
+        let class = fleet.row(row).and_then(|row| fleet.classes().get(row.class as usize));
+        let Some(class) = class.map(|class| class.node_class as usize) else { return };
+        for (status, by) in [(before, -1), (status, 1)] {
+            let out = (status as usize).checked_sub(2).and_then(|at| self.reasons.get_mut(at));
+            let Some(out) = out else { continue };
+            if out.rows.len() <= class {
+                out.rows.resize(class + 1, 0);
+            }
+            if let Some(count) = out.rows.get_mut(class) {
+                *count += by;
+            }
+        }
+    }
+}
