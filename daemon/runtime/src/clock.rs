@@ -1,6 +1,6 @@
-//! The clock: wall time in nanoseconds, of the system or set by hand.
+//! The wall clock in nanoseconds: the system's, or a manual one for simulations.
 //!
-//! Waiting is tokio's business (`tokio::time`), which a simulation pauses by itself; this only answers "when is now".
+//! The clock only reads the time. Sleeps and timeouts use `tokio::time`, which a simulation pauses.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, LazyLock};
@@ -8,15 +8,15 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use nomadd_model::{Duration, Time};
 
-/// Tells the time; a clone shows the same.
+/// A source of the current time. Clones share it.
 #[derive(Clone, Debug)]
 pub struct Clock(Option<Arc<Manual>>);
 
-/// What a clock shows that is moved by hand, in ns.
+/// The state of a manual clock, in nanoseconds.
 #[derive(Debug)]
 struct Manual {
     steady: AtomicI64,
-    /// How far the time of day is ahead of that.
+    /// The offset of the wall clock from `steady`.
     ahead: AtomicI64,
 }
 
@@ -29,7 +29,7 @@ impl Clock {
     pub fn manual() -> Self {
         Self(Some(Arc::new(Manual { steady: AtomicI64::new(1_000_000_000), ahead: AtomicI64::new(0) })))
     }
-    /// Now.
+    /// The current wall-clock time.
     pub fn now(&self) -> Time {
         match &self.0 {
             Some(manual) => {
@@ -41,21 +41,21 @@ impl Clock {
             }
         }
     }
-    /// Now on a clock that nobody sets: for deadlines that a change of the wall clock must not move.
+    /// The current monotonic time, for deadlines that a change of the wall clock must not move.
     pub fn steady(&self) -> Time {
-        static BEGUN: LazyLock<Instant> = LazyLock::new(Instant::now);
+        static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
         match &self.0 {
             Some(manual) => Time(manual.steady.load(Ordering::SeqCst)),
-            None => Time(i64::try_from(BEGUN.elapsed().as_nanos()).unwrap_or(i64::MAX)),
+            None => Time(i64::try_from(STARTED.elapsed().as_nanos()).unwrap_or(i64::MAX)),
         }
     }
-    /// Sets the time of day of a manual clock, as people do: no time passes. The system's stays as it is.
+    /// Steps the wall time of a manual clock without advancing its monotonic time. Does nothing on the system clock.
     pub fn set(&self, time: Time) {
         if let Some(manual) = &self.0 {
             manual.ahead.store(time.0.saturating_sub(manual.steady.load(Ordering::SeqCst)), Ordering::SeqCst);
         }
     }
-    /// Lets time pass on a manual clock; the system's stays as it is.
+    /// Advances a manual clock. Does nothing on the system clock.
     pub fn advance(&self, span: Duration) {
         if let Some(manual) = &self.0 {
             manual.steady.fetch_add(span.0, Ordering::SeqCst);

@@ -1,8 +1,7 @@
-//! What a process needs from its surroundings, real and simulated: clock, seeds, the registry of long-lived tasks, a pool
-//! for computations, logs.
+//! The process environment, real or simulated: clock, random seeds, task registry, blocking pool and logging.
 //!
-//! Impure rooms take a `Runtime` and never call the system clock, the random source or `tokio::spawn` by themselves, so that a
-//! simulation can hold them. Uses no other room but `model`.
+//! Crates that do I/O take a [`Runtime`] and never call the system clock, the random source or `tokio::spawn` directly,
+//! so that they can run in the deterministic simulation.
 
 mod backoff;
 pub mod clock;
@@ -20,26 +19,26 @@ pub use pool::Pool;
 pub use seeds::Seeds;
 pub use tasks::{TaskKind, Tasks};
 
-/// The surroundings of a component; a clone shares them.
+/// The environment of a component. Clones share it.
 #[derive(Clone, Debug)]
 pub struct Runtime {
-    /// Tells the time.
+    /// The time source.
     pub clock: Clock,
-    /// Gives seeds and ids.
+    /// The source of random seeds and ids.
     pub seeds: Seeds,
-    /// Knows every long-lived task.
+    /// The registry of long-lived tasks.
     pub tasks: Tasks,
     /// Runs computations and blocking work.
     pub pool: Pool,
 }
 
 impl Runtime {
-    /// The real surroundings: system clock, system randomness, a pool of `threads` computations at a time.
+    /// The real environment: system clock, system randomness, and a pool that runs `threads` operations at a time.
     pub fn real(threads: usize) -> Self {
         Self { clock: Clock::system(), seeds: Seeds::random(), tasks: Tasks::new(), pool: Pool::threads(threads) }
     }
 
-    /// Simulated surroundings: a clock that is set by hand, seeds from `seed`, blocking work done inline.
+    /// A simulated environment: a manual clock, seeds derived from `seed`, and blocking work run inline.
     pub fn simulated(seed: u64) -> Self {
         Self { clock: Clock::manual(), seeds: Seeds::from_seed(seed), tasks: Tasks::new(), pool: Pool::inline() }
     }

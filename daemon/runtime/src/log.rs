@@ -1,7 +1,6 @@
-//! Logs: one line per event to standard error in the shape people know, and a bounded broadcast for `monitor`.
+//! Logging: one line per event in Nomad's format, and a bounded broadcast channel for `monitor`.
 //!
-//! Rotated log files are `log/file.rs`'s. Levels are the five of the agent's configuration; the level can be changed while
-//! the agent runs (SIGHUP).
+//! The level can be changed while the agent runs (SIGHUP). `log/file.rs` rotates log files.
 
 mod file;
 
@@ -23,12 +22,12 @@ pub use file::{FileError, RotatedFile};
 use crate::Clock;
 
 words! {
-    /// How much is logged; each level includes those above it.
+    /// The log level. Each level includes the ones before it.
     pub enum Level { Error = "ERROR", Warn = "WARN", #[default] Info = "INFO", Debug = "DEBUG", Trace = "TRACE" }
 }
 
 impl Level {
-    /// Reads a level in any letter case; `warning` and `err` are understood.
+    /// Parses a level, ignoring case. Also accepts `warning` and `err`.
     pub fn parse(text: &str) -> Option<Self> {
         match text.to_ascii_uppercase().as_str() {
             "ERROR" | "ERR" => Some(Self::Error),
@@ -59,50 +58,50 @@ pub enum Format {
     Json,
 }
 
-/// One line of the log, in both forms.
+/// One log line, in both formats.
 #[derive(Clone, Debug)]
 pub struct Line {
-    /// Its level.
+    /// The level of the event.
     pub level: Level,
-    /// The text form, without a line end.
+    /// The text format, without a trailing newline.
     pub text: Arc<str>,
-    /// The JSON form, without a line end.
+    /// The JSON format, without a trailing newline.
     pub json: Arc<str>,
 }
 
-/// The handle of the process's log.
+/// A handle to the process's logger.
 #[derive(Clone, Debug)]
 pub struct Log {
     level: Arc<AtomicU8>,
     lines: broadcast::Sender<Line>,
 }
 
-/// Where the log goes, besides `monitor`.
+/// The log outputs other than `monitor`.
 #[derive(Debug)]
 pub struct Options {
     /// The least important level that is written.
     pub level: Level,
-    /// The form of standard error and the file.
+    /// The format for standard error and the file.
     pub format: Format,
-    /// Whether standard error gets it.
+    /// Whether to write to standard error.
     pub stderr: bool,
-    /// A file that gets it too.
+    /// An optional log file.
     pub file: Option<RotatedFile>,
 }
 
 impl Log {
-    /// Installs the log of this process; a second call leaves the first in place.
+    /// Installs the global logger. A second call leaves the first logger in place.
     pub fn install(options: Options, clock: Clock) -> Self {
         let (lines, _) = broadcast::channel(512);
         let log = Self { level: Arc::new(AtomicU8::new(options.level as u8)), lines };
-        let layer = Lines {
+        let layer = LogLayer {
             log: log.clone(),
             clock,
             format: options.format,
             stderr: options.stderr,
             file: options.file.map(Mutex::new),
         };
-        // A second subscriber (tests in one process) is refused by tracing; the first one goes on.
+        // tracing rejects a second subscriber, which happens when tests share a process.
         let _already = tracing::subscriber::set_global_default(tracing_subscriber::registry().with(layer));
         log
     }
@@ -110,14 +109,14 @@ impl Log {
     pub fn set_level(&self, level: Level) {
         self.level.store(level as u8, Ordering::Relaxed);
     }
-    /// The lines from now on; a reader that is too slow is told how many it missed. More detailed levels than the log's own
-    /// are seen by subscribers too.
+    /// Subscribes to future lines of all levels, including those below the configured one. A slow receiver is told how
+    /// many it missed.
     pub fn subscribe(&self) -> broadcast::Receiver<Line> {
         self.lines.subscribe()
     }
 }
 
-struct Lines {
+struct LogLayer {
     log: Log,
     clock: Clock,
     format: Format,
@@ -125,17 +124,17 @@ struct Lines {
     file: Option<Mutex<RotatedFile>>,
 }
 
-impl Lines {
-    /// Whether anything of this place in the code could ever be a line: spans are none, and libraries speak only when
-    /// something is wrong. What could not costs its callers nothing (the consensus tells of every message it handles).
-    fn could_be_a_line(metadata: &Metadata<'_>) -> bool {
-        metadata.is_event() && (is_ours(metadata) || Level::of(*metadata.level()) <= foreign(metadata))
+impl LogLayer {
+    /// Whether this call site can ever produce a line. Spans never do, and dependencies log only warnings and errors.
+    /// Disabled call sites cost nothing, which matters because openraft traces every message.
+    fn is_loggable(metadata: &Metadata<'_>) -> bool {
+        metadata.is_event() && (is_ours(metadata) || Level::of(*metadata.level()) <= dependency_level(metadata))
     }
 }
 
-/// What is logged of crates that are not ours. The consensus warns of each of its heartbeats that a dead server did not take,
-/// twenty times a second; the rooms say once that it is gone.
-fn foreign(metadata: &Metadata<'_>) -> Level {
+/// The most detailed level logged for a dependency. openraft warns about every failed heartbeat to a dead server,
+/// twenty times a second, whereas nomadd reports the dead server once.
+fn dependency_level(metadata: &Metadata<'_>) -> Level {
     if metadata.target().starts_with("openraft") { Level::Error } else { Level::Warn }
 }
 
@@ -143,12 +142,12 @@ fn is_ours(metadata: &Metadata<'_>) -> bool {
     metadata.target().starts_with("nomadd")
 }
 
-impl<S: Subscriber> Layer<S> for Lines {
+impl<S: Subscriber> Layer<S> for LogLayer {
     fn register_callsite(&self, metadata: &'static Metadata<'static>) -> Interest {
-        if Self::could_be_a_line(metadata) { Interest::always() } else { Interest::never() }
+        if Self::is_loggable(metadata) { Interest::always() } else { Interest::never() }
     }
     fn enabled(&self, metadata: &Metadata<'_>, _: Context<'_, S>) -> bool {
-        Self::could_be_a_line(metadata)
+        Self::is_loggable(metadata)
     }
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let level = Level::of(*event.metadata().level());
@@ -166,7 +165,7 @@ impl<S: Subscriber> Layer<S> for Lines {
         json.insert("@level".into(), level.as_str().to_ascii_lowercase().into());
         json.insert("@message".into(), fields.message.into());
         json.insert("@module".into(), module.into());
-        json.insert("@timestamp".into(), stamp(now, 6).into());
+        json.insert("@timestamp".into(), format_timestamp(now, 6).into());
         for (name, value) in fields.rest {
             json.insert(name.into(), value.into());
         }
@@ -177,14 +176,14 @@ impl<S: Subscriber> Layer<S> for Lines {
                 Format::Json => &line.json,
             };
             if self.stderr {
-                // Nobody to tell when standard error is gone.
+                // There is nowhere to report that standard error is closed.
                 let _gone = writeln!(std::io::stderr().lock(), "{out}");
             }
             if let Some(file) = &self.file {
                 file.lock().unwrap_or_else(PoisonError::into_inner).write_line(out, self.clock.now());
             }
         }
-        let _nobody_listens = self.log.lines.send(line);
+        let _no_subscribers = self.log.lines.send(line);
     }
 }
 
@@ -192,7 +191,7 @@ impl<S: Subscriber> Layer<S> for Lines {
 /// nor control the terminal.
 fn text_line(now: Time, level: Level, module: &str, fields: &Fields) -> String {
     let message = escape_control(&fields.message);
-    let mut text = format!("{} {:<7} {module}: {message}", stamp(now, 3), format!("[{level}]"));
+    let mut text = format!("{} {:<7} {module}: {message}", format_timestamp(now, 3), format!("[{level}]"));
     for (index, (name, value)) in fields.rest.iter().enumerate() {
         let quoted = value.is_empty() || value.contains([' ', '"', '=']) || value.contains(is_terminal_control);
         let colon = if index == 0 { ":" } else { "" };
@@ -202,8 +201,8 @@ fn text_line(now: Time, level: Level, module: &str, fields: &Fields) -> String {
     text
 }
 
-/// A time of one width, so that the lines of a log stand in columns: digits after the second are as many as are asked for.
-fn stamp(time: Time, digits: usize) -> String {
+/// Formats a timestamp with exactly `digits` fractional digits, so that log lines align.
+fn format_timestamp(time: Time, digits: usize) -> String {
     let nanos = time.0.rem_euclid(1_000_000_000);
     let whole = Time(time.0 - nanos).to_rfc3339();
     let fraction = format!("{nanos:09}");
@@ -240,9 +239,9 @@ mod tests {
     #[test]
     fn times_of_lines_are_of_one_width() {
         let noon = Time(1_795_262_400_000_000_000);
-        assert_eq!(stamp(noon, 3), "2026-11-21T12:00:00.000Z");
-        assert_eq!(stamp(Time(noon.0 + 7_000_999), 3), "2026-11-21T12:00:00.007Z");
-        assert_eq!(stamp(Time(noon.0 + 120_456_789), 6), "2026-11-21T12:00:00.120456Z");
+        assert_eq!(format_timestamp(noon, 3), "2026-11-21T12:00:00.000Z");
+        assert_eq!(format_timestamp(Time(noon.0 + 7_000_999), 3), "2026-11-21T12:00:00.007Z");
+        assert_eq!(format_timestamp(Time(noon.0 + 120_456_789), 6), "2026-11-21T12:00:00.120456Z");
     }
 
     #[test]

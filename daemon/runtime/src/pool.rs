@@ -1,32 +1,32 @@
-//! The pool for computations and blocking work: scheduling, hashing, files. Bounded, never on the reactor.
+//! A bounded pool for CPU-heavy and blocking work, such as scheduling, hashing and file I/O.
 
 use std::sync::Arc;
 
 use tokio::sync::Semaphore;
 
-/// Runs computations beside the reactor; a clone shares the bound.
+/// Runs work off the async reactor. Clones share the concurrency limit.
 #[derive(Clone, Debug)]
 pub struct Pool(Option<Arc<Semaphore>>);
 
-/// The computation panicked or the process is going down.
+/// The work panicked, or the process is shutting down.
 #[derive(Debug, thiserror::Error)]
 #[error("the blocking operation did not finish: it panicked, or the agent is shutting down")]
 pub struct Unfinished;
 
 impl Pool {
-    /// At most `most` computations at a time.
-    pub fn threads(most: usize) -> Self {
-        Self(Some(Arc::new(Semaphore::new(most.max(1)))))
+    /// A pool that runs at most `max` operations at a time.
+    pub fn threads(max: usize) -> Self {
+        Self(Some(Arc::new(Semaphore::new(max.max(1)))))
     }
-    /// Work is done where it is asked for (simulation).
+    /// A pool that runs work on the calling thread, for simulations.
     pub fn inline() -> Self {
         Self(None)
     }
-    /// Whether work is done where it is asked for.
+    /// Whether work runs on the calling thread.
     pub fn is_inline(&self) -> bool {
         self.0.is_none()
     }
-    /// Runs `work` and returns what it made. Waits for a free place first.
+    /// Waits for a free slot, runs `work` and returns its result.
     pub async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Unfinished> {
         let Some(semaphore) = &self.0 else { return Ok(work()) };
         let permit = Arc::clone(semaphore).acquire_owned().await.map_err(|_| Unfinished)?;

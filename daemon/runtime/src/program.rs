@@ -6,11 +6,11 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
-/// Finds a helper: the file that is named, or one of this name near this program. The error lists the places searched.
+/// Finds a helper at the path `named`, or else near the running binary. The error lists the paths searched.
 pub fn find(name: &str, named: Option<PathBuf>) -> Result<PathBuf, Vec<PathBuf>> {
     let candidates = match named {
         Some(named) => vec![named],
-        None => beside(&env::current_exe().unwrap_or_default(), name),
+        None => search_paths(&env::current_exe().unwrap_or_default(), name),
     };
     match candidates.iter().find(|path| path.is_file() && writable_by_others(path).is_none()) {
         Some(found) => Ok(std::path::absolute(found).unwrap_or_else(|_| found.clone())),
@@ -18,7 +18,7 @@ pub fn find(name: &str, named: Option<PathBuf>) -> Result<PathBuf, Vec<PathBuf>>
     }
 }
 
-/// The message for a helper that [`find`] did not find in `places`, with the way to get it.
+/// The error message for a helper that [`find`] did not find in `places`, with installation advice.
 pub fn missing(name: &str, places: &[PathBuf]) -> String {
     let describe = |place: &PathBuf| match writable_by_others(place).filter(|_| place.is_file()) {
         Some(open) => format!("{} (ignored, because other users can write to {})", place.display(), open.display()),
@@ -32,8 +32,8 @@ pub fn missing(name: &str, places: &[PathBuf]) -> String {
     )
 }
 
-/// Beside a program; one directory up (cargo keeps test programs in `deps/`); where a package keeps helpers.
-fn beside(program: &Path, name: &str) -> Vec<PathBuf> {
+/// The candidate paths: next to the binary, above cargo's `deps/` for test binaries only, and the package directories.
+fn search_paths(program: &Path, name: &str) -> Vec<PathBuf> {
     let directory = program.parent().unwrap_or(Path::new("/"));
     let up = directory.parent().unwrap_or(Path::new("/"));
     let build_tree = directory.ends_with("deps").then(|| up.join(name));
@@ -72,11 +72,11 @@ mod tests {
 
     #[test]
     fn a_package_and_a_build_tree_are_both_searched() {
-        let places = beside(Path::new("/usr/bin/nomadd"), "nomadd-executor");
+        let places = search_paths(Path::new("/usr/bin/nomadd"), "nomadd-executor");
         assert!(places.contains(&"/usr/bin/nomadd-executor".into()));
         assert!(places.contains(&"/usr/libexec/nomadd/nomadd-executor".into()));
         assert!(!places.contains(&"/usr/nomadd-executor".into()));
-        assert!(beside(Path::new("/t/debug/deps/x-1"), "nomadd-image").contains(&"/t/debug/nomadd-image".into()));
+        assert!(search_paths(Path::new("/t/debug/deps/x-1"), "nomadd-image").contains(&"/t/debug/nomadd-image".into()));
     }
 
     #[test]

@@ -1,16 +1,16 @@
-//! Seeds and random ids: from the system, or a fixed sequence for simulations.
+//! Random seeds and ids: from the system, or a fixed sequence for simulations.
 //!
 //! Not for secrets: keys come from `ring`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Gives seeds; a clone draws from the same sequence.
+/// A source of seeds. Clones draw from the same sequence.
 #[derive(Clone, Debug)]
 pub struct Seeds(Arc<AtomicU64>);
 
 impl Seeds {
-    /// A sequence that starts at a random place.
+    /// A sequence with a random starting point.
     pub fn random() -> Self {
         let mut bytes = [0; 8];
         // Without the random source ids would repeat over restarts: fall back to time and process id.
@@ -40,8 +40,8 @@ impl Seeds {
         bytes[8..].copy_from_slice(&self.seed().to_le_bytes());
         bytes
     }
-    /// A span between 0 and `most`, for jitter.
-    pub fn jitter(&self, most: std::time::Duration) -> std::time::Duration {
-        most.mul_f64((self.seed() >> 11) as f64 / (1_u64 << 53) as f64)
+    /// A random duration between zero and `max`.
+    pub fn jitter(&self, max: std::time::Duration) -> std::time::Duration {
+        max.mul_f64((self.seed() >> 11) as f64 / (1_u64 << 53) as f64)
     }
 }

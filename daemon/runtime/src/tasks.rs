@@ -1,6 +1,6 @@
-//! The registry of long-lived tasks: every one has a kind, and its kind says what its end means.
+//! The registry of long-lived async tasks. A task's kind determines whether its exit is fatal.
 //!
-//! Nobody calls `tokio::spawn`; whoever needs a task of its own asks here, and shutdown cancels and waits for all.
+//! Code spawns tasks here instead of calling `tokio::spawn`, so that shutdown can cancel and await them all.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -16,7 +16,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::Backoff;
 
-/// The pause before a loop is restarted for the first time; it doubles with each restart.
+/// The backoff between restarts of a loop.
 const MIN_RESTART_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_RESTART_BACKOFF: Duration = Duration::from_secs(30);
 
@@ -33,9 +33,9 @@ pub enum TaskKind {
     RpcConnection,
     /// One call, subscription or tunnel of such a connection.
     RpcStream,
-    /// The raft room's own tasks.
+    /// A task of the Raft node.
     Raft,
-    /// Everything that only the leader does.
+    /// A loop that runs only on the leader.
     LeaderDuty,
     /// A scheduling worker.
     Worker,
@@ -51,25 +51,25 @@ pub enum TaskKind {
     TaskRunner,
     /// Watches a process that a task runs.
     Supervision,
-    /// Serves a request beside its connection (streams, exec).
+    /// Serves a long-running request, such as a stream or an exec session.
     Request,
-    /// Membership: the loop, its listener and what is asked of other members.
+    /// The gossip event loop, its listener and its exchanges with other members.
     Gossip,
     /// Housekeeping that may end at any time.
     Background,
 }
 
-/// What it means that a task ended without being told to.
+/// The consequence of a task exiting without being cancelled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// Ordinary.
+    /// The exit is expected.
     Fine,
-    /// The agent cannot go on: it shuts down with an error.
+    /// The agent shuts down with an error.
     Fatal,
 }
 
 impl TaskKind {
-    /// What the end of such a task means.
+    /// The consequence of a task of this kind exiting.
     pub const fn end(self) -> End {
         match self {
             Self::HttpListener | Self::RpcListener | Self::Raft | Self::PlanApplier | Self::ClientLoop => End::Fatal,
@@ -78,7 +78,7 @@ impl TaskKind {
     }
 }
 
-/// The registry; a clone is the same registry, `child` one that can be cancelled by itself.
+/// The task registry. Clones share it; [`Self::child`] creates one that can be cancelled separately.
 #[derive(Clone, Debug)]
 pub struct Tasks {
     tracker: TaskTracker,
@@ -104,7 +104,7 @@ impl Tasks {
         }
     }
 
-    /// A part of this registry that can be cancelled without the rest (leader duties, one allocation).
+    /// A child registry that can be cancelled on its own, for example for the leader's loops or one allocation.
     pub fn child(&self) -> Self {
         Self {
             tracker: TaskTracker::new(),
@@ -120,8 +120,8 @@ impl Tasks {
         F: Future + Send + 'static,
         F::Output: Send + 'static,
     {
-        let (token, fatal, running) = (self.token.clone(), self.fatal.clone(), Counted::new(kind, &self.running));
-        // Each future around it would hold room for it twice: as what it was given, and as what it waits for.
+        let (token, fatal, running) = (self.token.clone(), self.fatal.clone(), RunningGuard::new(kind, &self.running));
+        // Boxed, because each enclosing future would store it twice: as a captured value and while awaiting it.
         let future = Box::pin(future);
         self.tracker.spawn(async move {
             let _running = running;
@@ -161,14 +161,14 @@ impl Tasks {
             loop {
                 let future = Box::pin(start());
                 let exit = run_to_exit(future).await;
-                // A loop whose input closes during shutdown is cancelled within this pause, and logs nothing.
+                // A loop whose input closes during shutdown is cancelled during this backoff, and so logs nothing.
                 backoff.sleep().await;
                 tracing::error!(name, ?exit, "a background loop exited unexpectedly; restarting it");
             }
         });
     }
 
-    /// Resolves when the registry is cancelled: the signal to stop in order.
+    /// Resolves when the registry is cancelled, which signals a graceful shutdown.
     pub async fn cancelled(&self) {
         self.token.cancelled().await;
     }
@@ -176,11 +176,11 @@ impl Tasks {
     pub fn is_cancelled(&self) -> bool {
         self.token.is_cancelled()
     }
-    /// Resolves when a task ended without which the agent cannot go on.
+    /// Resolves when a critical task has exited.
     pub async fn failed(&self) {
         self.fatal.cancelled().await;
     }
-    /// Says that the agent cannot go on.
+    /// Reports a fatal failure, which shuts the agent down.
     pub fn fail(&self) {
         self.fatal.cancel();
     }
@@ -215,15 +215,15 @@ async fn run_to_exit(mut future: impl Future<Output = ()> + Unpin) -> Exit {
     .await
 }
 
-struct Counted(TaskKind, Arc<Mutex<BTreeMap<TaskKind, usize>>>);
+struct RunningGuard(TaskKind, Arc<Mutex<BTreeMap<TaskKind, usize>>>);
 
-impl Counted {
+impl RunningGuard {
     fn new(kind: TaskKind, running: &Arc<Mutex<BTreeMap<TaskKind, usize>>>) -> Self {
         *running.lock().unwrap_or_else(PoisonError::into_inner).entry(kind).or_default() += 1;
         Self(kind, Arc::clone(running))
     }
 }
-impl Drop for Counted {
+impl Drop for RunningGuard {
     fn drop(&mut self) {
         let mut running = self.1.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(count) = running.get_mut(&self.0) {
@@ -235,7 +235,7 @@ impl Drop for Counted {
     }
 }
 
-/// A panic of a task that the agent needs is its end, too.
+/// Treats the panic of a critical task like its exit.
 struct OnPanic {
     kind: TaskKind,
     fatal: CancellationToken,

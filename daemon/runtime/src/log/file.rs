@@ -1,4 +1,4 @@
-//! A log file that is rotated by size and age; old files carry the time at which they were closed.
+//! A log file that is rotated by size and age. Rotated files have the time of rotation in their names.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write as _;
@@ -10,9 +10,9 @@ use nomadd_model::{Duration, Time};
 #[derive(Debug)]
 pub struct RotatedFile {
     path: PathBuf,
-    most_bytes: u64,
-    most_age: Duration,
-    most_files: usize,
+    max_bytes: u64,
+    max_age: Duration,
+    max_files: usize,
     file: File,
     written: u64,
     opened: Time,
@@ -28,34 +28,35 @@ pub struct FileError {
 }
 
 impl RotatedFile {
-    /// Opens (appends to) `path`; a folder gets `nomad.log` in it. Zero means no limit: bytes, age; `most_files` 0 keeps all.
+    /// Opens `path` for appending, or `nomad.log` inside it if it is a directory. A limit of zero means no limit.
     pub fn open(
         path: &Path,
-        most_bytes: u64,
-        most_age: Duration,
-        most_files: usize,
+        max_bytes: u64,
+        max_age: Duration,
+        max_files: usize,
         now: Time,
     ) -> Result<Self, FileError> {
-        let as_folder = path.as_os_str().as_encoded_bytes().ends_with(b"/") || path.is_dir();
-        let path = if as_folder { path.join("nomad.log") } else { path.to_owned() };
+        let is_directory = path.as_os_str().as_encoded_bytes().ends_with(b"/") || path.is_dir();
+        let path = if is_directory { path.join("nomad.log") } else { path.to_owned() };
         let open = || -> std::io::Result<(File, u64)> {
-            if let Some(folder) = path.parent() {
-                fs::create_dir_all(folder)?;
+            if let Some(directory) = path.parent() {
+                fs::create_dir_all(directory)?;
             }
             let file = OpenOptions::new().create(true).append(true).open(&path)?;
             let length = file.metadata()?.len();
             Ok((file, length))
         };
         match open() {
-            Ok((file, written)) => Ok(Self { path, most_bytes, most_age, most_files, file, written, opened: now }),
+            Ok((file, written)) => Ok(Self { path, max_bytes, max_age, max_files, file, written, opened: now }),
             Err(source) => Err(FileError { path, source }),
         }
     }
 
-    /// Writes one line; rotates first when size or age ask for it. A failing disk loses log lines, never the agent.
+    /// Writes one line, rotating first if the size or age limit is reached. Write errors drop the line and never stop
+    /// the agent.
     pub fn write_line(&mut self, line: &str, now: Time) {
-        let full = self.most_bytes > 0 && self.written > 0 && self.written + line.len() as u64 > self.most_bytes;
-        let old = self.most_age.0 > 0 && now.since(self.opened) >= self.most_age;
+        let full = self.max_bytes > 0 && self.written > 0 && self.written + line.len() as u64 > self.max_bytes;
+        let old = self.max_age.0 > 0 && now.since(self.opened) >= self.max_age;
         if full || old {
             self.rotate(now);
         }
@@ -67,7 +68,7 @@ impl RotatedFile {
     fn rotate(&mut self, now: Time) {
         let (stem, extension) = self.name_parts();
         let closed = self.path.with_file_name(format!("{stem}-{}{extension}", now.unix_nanos()));
-        // One that somebody removed or moved away has gone already; what is written to it would take room that nobody sees.
+        // If the file was removed or moved, open a new one: writes to a deleted file would use disk space invisibly.
         if fs::rename(&self.path, closed).is_err_and(|error| error.kind() != std::io::ErrorKind::NotFound) {
             return;
         }
@@ -80,7 +81,7 @@ impl RotatedFile {
     fn prune(&self) {
         let (stem, extension) = self.name_parts();
         let prefix = format!("{stem}-");
-        let Some(entries) = self.path.parent().and_then(|folder| fs::read_dir(folder).ok()) else { return };
+        let Some(entries) = self.path.parent().and_then(|directory| fs::read_dir(directory).ok()) else { return };
         let mut closed: Vec<PathBuf> = entries
             .flatten()
             .map(|entry| entry.path())
@@ -91,9 +92,9 @@ impl RotatedFile {
             })
             .collect();
         closed.sort();
-        let surplus = if self.most_files == 0 { 0 } else { closed.len().saturating_sub(self.most_files) };
+        let surplus = if self.max_files == 0 { 0 } else { closed.len().saturating_sub(self.max_files) };
         for path in closed.into_iter().take(surplus) {
-            // Another try comes with the next rotation.
+            // The next rotation retries.
             let _still_there = fs::remove_file(path);
         }
     }
@@ -110,15 +111,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_that_somebody_removed_is_begun_anew_when_it_is_full() {
-        let folder = std::env::temp_dir().join(format!("nomadd-log-{}", std::process::id()));
-        let path = folder.join("nomad.log");
+    fn deleted_log_file_is_recreated_on_rotation() {
+        let directory = std::env::temp_dir().join(format!("nomadd-log-{}", std::process::id()));
+        let path = directory.join("nomad.log");
         let mut log = RotatedFile::open(&path, 10, Duration(0), 1, Time(1)).unwrap();
         log.write_line("first line", Time(2));
         fs::remove_file(&path).unwrap();
         log.write_line("second line", Time(3));
         let written = fs::read_to_string(&path);
-        fs::remove_dir_all(&folder).unwrap();
+        fs::remove_dir_all(&directory).unwrap();
         assert_eq!(written.unwrap(), "second line\n");
     }
 }
