@@ -1,4 +1,4 @@
-//! The plugins of a network one after the other: each gets the result of the one before; taken down in reverse order.
+//! Runs a network's CNI plugins in order, passing each the previous result. Teardown runs them in reverse.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -10,72 +10,77 @@ use crate::configuration::{Configuration, type_of};
 use crate::namespace;
 use crate::plugin::{self, Call, PluginError, PortMapping};
 
-/// The device in a namespace.
+/// The name of the interface inside a namespace.
 pub const INTERFACE: &str = "eth0";
 
-/// What a network is set up for.
+/// The per-allocation arguments of a CNI call.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Wish {
-    /// Who is connected.
+pub struct RuntimeConf {
+    /// The container ID (`CNI_CONTAINERID`).
     pub id: String,
-    /// The namespace.
+    /// The path of the network namespace.
     pub namespace: PathBuf,
-    /// The ports that lead into it.
+    /// The host ports to forward into the namespace.
     pub ports: Vec<PortMapping>,
-    /// `KEY=VALUE;…`.
+    /// `CNI_ARGS`, as `KEY=VALUE;…`.
     pub arguments: String,
 }
 
-/// Where the plugins are and how long each may take.
+/// The plugin search path and timeout.
 #[derive(Clone, Debug)]
 pub struct Plugins {
-    /// The folders.
-    pub folders: Vec<PathBuf>,
-    /// The limit of one call.
+    /// The directories searched.
+    pub directories: Vec<PathBuf>,
+    /// The timeout of one call.
     pub limit: Duration,
 }
 
 impl Plugins {
-    /// Whether all plugins are there.
+    /// Checks that all plugins of a network are installed.
     pub fn check(&self, configuration: &Configuration) -> Result<(), PluginError> {
-        configuration.plugins.iter().try_for_each(|plugin| plugin::find(&self.folders, type_of(plugin)).map(drop))
+        configuration.plugins.iter().try_for_each(|plugin| plugin::find(&self.directories, type_of(plugin)).map(drop))
     }
 
-    /// Has one plugin do its part, with the result of the one before; its own. The caller keeps that at once: those before it need
-    /// it to take down what they did.
+    /// Runs `ADD` on one plugin with the previous result and returns the new result. The caller must persist it at
+    /// once, because the earlier plugins need it for `DEL`.
     pub async fn add(
         &self,
         configuration: &Configuration,
         plugin: &Map<String, Value>,
-        wish: &Wish,
+        runtime_conf: &RuntimeConf,
         previous: &Value,
     ) -> Result<Value, PluginError> {
-        let program = plugin::find(&self.folders, type_of(plugin))?;
-        let input = input(configuration, plugin, wish, previous);
-        let answer = self.call(&program, "ADD", wish, &wish.namespace, &input).await?;
-        // A plugin of the end of a chain may answer nothing: then what was before stands.
-        if answer.iter().all(u8::is_ascii_whitespace) {
+        let program = plugin::find(&self.directories, type_of(plugin))?;
+        let input = input(configuration, plugin, runtime_conf, previous);
+        let stdout_bytes = self.call(&program, "ADD", runtime_conf, &runtime_conf.namespace, &input).await?;
+        // A plugin at the end of a chain may print nothing, which keeps the previous result.
+        if stdout_bytes.iter().all(u8::is_ascii_whitespace) {
             return Ok(previous.clone());
         }
-        serde_json::from_slice(&answer)
-            .map_err(|error| PluginError::Nonsense { name: type_of(plugin).to_owned(), reason: error.to_string() })
+        serde_json::from_slice(&stdout_bytes)
+            .map_err(|error| PluginError::InvalidResult { name: type_of(plugin).to_owned(), reason: error.to_string() })
     }
 
-    /// Takes a network down, as far as it was set up; goes on over plugins that fail and tells of the first. `result` is what the
-    /// last plugin came to that did its part.
-    pub async fn del(&self, configuration: &Configuration, wish: &Wish, result: &Value) -> Result<(), PluginError> {
-        // Plugins clean the host's side also without the namespace. Its addresses may be others' by then, as after a boot of the
-        // host: who removes rules by address is told none.
-        let (namespace, result) = match namespace::is_one(&wish.namespace) {
-            true => (wish.namespace.as_path(), result),
+    /// Runs `DEL` on all plugins, continuing past failures, and returns the first error. `result` is the last
+    /// successful `ADD` result.
+    pub async fn del(
+        &self,
+        configuration: &Configuration,
+        runtime_conf: &RuntimeConf,
+        result: &Value,
+    ) -> Result<(), PluginError> {
+        // Plugins clean up the host side even without the namespace. By then, for example after a reboot, its addresses
+        // may belong to other allocations, so omit the result: some plugins remove rules by address.
+        let (namespace, result) = match namespace::is_namespace(&runtime_conf.namespace) {
+            true => (runtime_conf.namespace.as_path(), result),
             false => (Path::new(""), &Value::Null),
         };
         let mut first = Ok(());
         for plugin in configuration.plugins.iter().rev() {
-            let outcome = match plugin::find(&self.folders, type_of(plugin)) {
+            let outcome = match plugin::find(&self.directories, type_of(plugin)) {
                 Ok(program) => {
-                    let input = input(configuration, plugin, wish, result);
-                    self.call(&program, "DEL", wish, namespace, &input).await.map(drop)
+                    let input = input(configuration, plugin, runtime_conf, result);
+                    self.call(&program, "DEL", runtime_conf, namespace, &input).await.map(drop)
                 }
                 Err(error) => Err(error),
             };
@@ -88,31 +93,36 @@ impl Plugins {
         &self,
         program: &Path,
         command: &str,
-        wish: &Wish,
+        runtime_conf: &RuntimeConf,
         namespace: &Path,
         input: &Value,
     ) -> Result<Vec<u8>, PluginError> {
-        let path = plugin::search_path(&self.folders);
+        let path = plugin::search_path(&self.directories);
         let call = Call {
             command,
-            container: &wish.id,
+            container: &runtime_conf.id,
             namespace,
             interface: INTERFACE,
-            arguments: &wish.arguments,
+            arguments: &runtime_conf.arguments,
             path: &path,
         };
         plugin::call(program, &call, input, self.limit).await
     }
 }
 
-/// What one plugin is told.
-fn input(configuration: &Configuration, plugin: &Map<String, Value>, wish: &Wish, previous: &Value) -> Value {
+/// Builds the JSON input of one plugin.
+fn input(
+    configuration: &Configuration,
+    plugin: &Map<String, Value>,
+    runtime_conf: &RuntimeConf,
+    previous: &Value,
+) -> Value {
     let mut input = plugin.clone();
     input.insert("cniVersion".to_owned(), json!(configuration.version));
     input.insert("name".to_owned(), json!(configuration.name));
     let mut runtime = Map::new();
-    if plugin.get("capabilities").is_some_and(|able| able["portMappings"] == true) && !wish.ports.is_empty() {
-        runtime.insert("portMappings".to_owned(), json!(wish.ports));
+    if plugin.get("capabilities").is_some_and(|able| able["portMappings"] == true) && !runtime_conf.ports.is_empty() {
+        runtime.insert("portMappings".to_owned(), json!(runtime_conf.ports));
     }
     if !runtime.is_empty() {
         input.insert("runtimeConfig".to_owned(), Value::Object(runtime));
@@ -123,7 +133,7 @@ fn input(configuration: &Configuration, plugin: &Map<String, Value>, wish: &Wish
     Value::Object(input)
 }
 
-/// Arguments as plugins get them. What would end an argument in a value is replaced by `_`.
+/// Formats `CNI_ARGS`. Separators inside a name or value are replaced by `_`.
 pub fn arguments<'a>(pairs: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
     let safe = |text: &str| text.replace([';', '=', '\0', '\n'], "_");
     let texts = pairs.into_iter().map(|(name, value)| {
@@ -146,8 +156,8 @@ mod tests {
         let configuration = Configuration::bridge(&Bridge::default());
         let port =
             PortMapping { host_port: 80, container_port: 8080, protocol: "tcp".to_owned(), host_ip: String::new() };
-        let wish = Wish { id: "a".to_owned(), ports: vec![port], ..Wish::default() };
-        let told = |at: usize| input(&configuration, &configuration.plugins[at], &wish, &json!({ "ips": [] }));
+        let runtime_conf = RuntimeConf { id: "a".to_owned(), ports: vec![port], ..RuntimeConf::default() };
+        let told = |at: usize| input(&configuration, &configuration.plugins[at], &runtime_conf, &json!({ "ips": [] }));
         assert!(told(0)["runtimeConfig"].is_null());
         let ports = &told(2)["runtimeConfig"]["portMappings"];
         assert_eq!(*ports, json!([{ "hostPort": 80, "containerPort": 8080, "protocol": "tcp" }]));

@@ -1,6 +1,6 @@
-//! Which plugins a network is made of: the bridge's own list, and those that the operator keeps as files.
+//! CNI network configurations: the built-in bridge network, and the operator's files.
 //!
-//! Files are CNI's: a list (`plugins`) or one plugin (`type`). Nothing is run here.
+//! A file holds a plugin list (`plugins`) or a single plugin (`type`). This module runs no plugins.
 
 use std::fs;
 use std::io;
@@ -10,19 +10,19 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-/// The version of CNI that the bridge's plugins are spoken to in: what the reference plugins have understood since 1.0.
+/// The CNI version used for the bridge network. The reference plugins support it since their release 1.0.
 const BRIDGE_VERSION: &str = "1.0.0";
-/// The versions of CNI whose operations are all implemented, the lowest first.
+/// The fully supported CNI versions, in ascending order.
 const VERSIONS: [&str; 4] = ["0.3.0", "0.3.1", "0.4.0", "1.0.0"];
-/// A configuration file is never that long, in bytes.
-const LONGEST_FILE: u64 = 1 << 20;
-/// No network has more plugins.
-const MOST_PLUGINS: usize = 32;
-/// How many files of a folder are looked at.
-const MOST_FILES: usize = 256;
-/// The endings of configuration files.
-const ENDINGS: [&str; 3] = ["conf", "conflist", "json"];
-/// The chain of iptables in which operators allow or forbid what goes through the bridge.
+/// The size limit of a configuration file, in bytes.
+const MAX_FILE_SIZE: u64 = 1 << 20;
+/// The maximum number of plugins in one network.
+const MAX_PLUGINS: usize = 32;
+/// The maximum number of files read from one directory.
+const MAX_FILES: usize = 256;
+/// The extensions of configuration files.
+const EXTENSIONS: [&str; 3] = ["conf", "conflist", "json"];
+/// The iptables chain in which operators allow or deny bridge traffic.
 pub const ADMIN_CHAIN: &str = "NOMAD-ADMIN";
 
 /// The configuration of a plugin or of a list.
@@ -33,22 +33,22 @@ type Plugin = Map<String, Value>;
 pub struct Bridge {
     /// The device (`client.bridge_network_name`).
     pub name: String,
-    /// Its IPv4 addresses, such as `172.26.64.0/20` (`client.bridge_network_subnet`).
+    /// The IPv4 subnet, such as `172.26.64.0/20` (`client.bridge_network_subnet`).
     pub subnet: String,
-    /// Its IPv6 addresses, if it has some (`client.bridge_network_subnet_ipv6`).
+    /// The optional IPv6 subnet (`client.bridge_network_subnet_ipv6`).
     pub subnet6: Option<String>,
-    /// Whether an allocation reaches itself by a port of the host (`client.bridge_network_hairpin_mode`).
+    /// Hairpin mode (`client.bridge_network_hairpin_mode`).
     pub hairpin: Hairpin,
-    /// Where the plugin `host-local` notes which addresses are taken. Does not outlast the host's boot, as the networks do not.
+    /// Where the `host-local` plugin records address leases. Like the networks, it must not survive a reboot.
     pub addresses: PathBuf,
 }
 
-/// Whether an allocation on the bridge reaches itself by a port of the host.
+/// Whether an allocation on the bridge can reach itself through a host port.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Hairpin {
-    /// It does.
+    /// Hairpin mode is enabled.
     On,
-    /// It does not.
+    /// Hairpin mode is disabled.
     #[default]
     Off,
 }
@@ -65,30 +65,30 @@ impl Default for Bridge {
     }
 }
 
-/// The plugins of a network in their order.
+/// A CNI network: an ordered list of plugins.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Configuration {
     /// The network's name.
     pub name: String,
-    /// The version of CNI that its plugins are spoken to in.
+    /// The CNI version passed to the plugins.
     pub version: String,
-    /// What each plugin is told, with its `type`.
+    /// The configuration of each plugin, including its `type`.
     pub plugins: Vec<Map<String, Value>>,
 }
 
-/// Why there is no configuration.
+/// An error finding or reading a CNI configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigurationError {
-    /// The folder or a file cannot be read.
+    /// The directory or a file cannot be read.
     #[error("cannot read {}", path.display())]
     Read {
         /// The path.
         path: PathBuf,
-        /// The system's reason.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
-    /// It is not what CNI calls a configuration.
+    /// The file is not a valid CNI configuration.
     #[error("{} is not a valid CNI configuration: {reason}", path.display())]
     Malformed {
         /// The file.
@@ -96,20 +96,20 @@ pub enum ConfigurationError {
         /// What is wrong.
         reason: String,
     },
-    /// No file has it.
-    #[error("no CNI network {name:?} in {}; known: {known}", folder.display())]
+    /// No file defines the network.
+    #[error("no CNI network {name:?} in {}; known: {known}", directory.display())]
     Unknown {
         /// The network's name.
         name: String,
-        /// Where it was looked for.
-        folder: PathBuf,
-        /// The names that are there, or `none`.
+        /// The directory searched.
+        directory: PathBuf,
+        /// The networks that were found, or `none`.
         known: String,
     },
 }
 
 impl Configuration {
-    /// The bridge's: a device on the bridge with an address, a way through the host's firewall, and its ports.
+    /// The built-in bridge network: the `bridge`, `firewall` and `portmap` plugins.
     pub fn bridge(bridge: &Bridge) -> Self {
         let Bridge { name, subnet, subnet6, hairpin, addresses } = bridge;
         let mut ranges = vec![json!([{ "subnet": subnet }])];
@@ -131,42 +131,43 @@ impl Configuration {
         Self { name: name.clone(), version: BRIDGE_VERSION.to_owned(), plugins }
     }
 
-    /// What is asked of these loopback addresses of the host stays there, though ports lead in from everywhere.
-    pub fn spare(&mut self, loopback: &[IpAddr]) {
+    /// Excludes these loopback addresses from port mappings that otherwise apply to all host addresses.
+    pub fn exclude_loopback(&mut self, loopback: &[IpAddr]) {
         let four = loopback.iter().filter_map(|address| match address {
             IpAddr::V4(address) => Some(u32::from(*address)),
             IpAddr::V6(_) => None,
         });
-        let mut spared = Vec::new();
-        // A rule can leave out one range: the smallest that has them all.
+        let mut excluded = Vec::new();
+        // A rule can exclude only one range, so use the smallest that covers them all.
         if let (Some(first), Some(last)) = (four.clone().min(), four.max()) {
-            spared.push(("conditionsV4", format!("{}/{}", Ipv4Addr::from(first), (first ^ last).leading_zeros())));
+            excluded.push(("conditionsV4", format!("{}/{}", Ipv4Addr::from(first), (first ^ last).leading_zeros())));
         }
         if loopback.iter().any(IpAddr::is_ipv6) {
-            spared.push(("conditionsV6", "::1".to_owned()));
+            excluded.push(("conditionsV6", "::1".to_owned()));
         }
         for plugin in self.plugins.iter_mut().filter(|plugin| type_of(plugin) == "portmap") {
-            for (key, range) in &spared {
-                // What the plugin asks anyway comes first: its release 1.6.0 refuses conditions that begin with an exclamation mark.
+            for (key, range) in &excluded {
+                // portmap 1.6.0 rejects conditions that start with `!`, so lead with a match that the plugin makes
+                // anyway.
                 let conditions = json!(["-m", "addrtype", "--dst-type", "LOCAL", "!", "-d", range]);
                 plugin.insert((*key).to_owned(), conditions);
             }
         }
     }
 
-    /// Reads a file's content: a list of plugins, or one.
+    /// Parses a configuration file: a plugin list or a single plugin.
     pub fn parse(text: &[u8]) -> Result<Self, String> {
         Self::assemble(object(&nomadd_text::decode(text).map_err(|error| error.to_string())?)?, |_| Ok(Vec::new()))
     }
 
-    /// The same, with the plugins that `beside` finds for the network's name after those of the list.
-    fn assemble(top: Plugin, beside: impl FnOnce(&str) -> Result<Vec<Plugin>, String>) -> Result<Self, String> {
+    /// Builds a configuration and appends the plugins that `extra_plugins` returns for the network's name.
+    fn assemble(top: Plugin, extra_plugins: impl FnOnce(&str) -> Result<Vec<Plugin>, String>) -> Result<Self, String> {
         let text = |key: &str| top.get(key).and_then(Value::as_str).unwrap_or_default().to_owned();
         let (name, version) = (text("name"), highest_version(&top).unwrap_or_else(|| text("cniVersion")));
         if name.is_empty() {
             return Err("\"name\" is missing".to_owned());
         }
-        // Older ones have another form of results.
+        // Older versions use a different result format.
         if matches!(version.as_str(), "" | "0.1.0" | "0.2.0") {
             return Err(format!("cniVersion {version:?} is too old: 0.3.0 or later is expected"));
         }
@@ -181,10 +182,10 @@ impl Configuration {
             None => Vec::new(),
         };
         if !is_closed {
-            plugins.extend(beside(&name)?);
+            plugins.extend(extra_plugins(&name)?);
         }
-        if plugins.is_empty() || plugins.len() > MOST_PLUGINS {
-            return Err(format!("it has {} plugins; 1 to {MOST_PLUGINS} are expected", plugins.len()));
+        if plugins.is_empty() || plugins.len() > MAX_PLUGINS {
+            return Err(format!("it has {} plugins; 1 to {MAX_PLUGINS} are expected", plugins.len()));
         }
         for plugin in &plugins {
             match type_of(plugin) {
@@ -199,7 +200,7 @@ impl Configuration {
     }
 }
 
-/// The highest of `cniVersion` and `cniVersions` that is spoken here, as the specification demands.
+/// The highest supported version among `cniVersion` and `cniVersions`, as the specification requires.
 fn highest_version(top: &Plugin) -> Option<String> {
     let listed = top.get("cniVersions").and_then(Value::as_array).into_iter().flatten();
     let offered: Vec<&str> = listed.chain(top.get("cniVersion")).filter_map(Value::as_str).collect();
@@ -208,7 +209,7 @@ fn highest_version(top: &Plugin) -> Option<String> {
 
 fn read_object(path: &Path) -> Result<Plugin, ConfigurationError> {
     let malformed = |reason| ConfigurationError::Malformed { path: path.to_owned(), reason };
-    let text = nomadd_fs::read_text(path, LONGEST_FILE).map_err(|error| match error.kind {
+    let text = nomadd_fs::read_text(path, MAX_FILE_SIZE).map_err(|error| match error.kind {
         nomadd_fs::ReadErrorKind::Io(source) => ConfigurationError::Read { path: path.to_owned(), source },
         other => malformed(other.to_string()),
     })?;
@@ -222,60 +223,61 @@ fn object(text: &str) -> Result<Plugin, String> {
     }
 }
 
-/// The plugins in `FOLDER/NETWORK/*.conf`, by the files' names.
-fn plugins_beside(folder: &Path, network: &str) -> Result<Vec<Plugin>, String> {
+/// Reads the plugins in `DIRECTORY/NETWORK/*.conf`, in file name order.
+fn plugins_in_subdirectory(directory: &Path, network: &str) -> Result<Vec<Plugin>, String> {
     if network.contains('/') || network.starts_with('.') {
         return Ok(Vec::new());
     }
-    let paths = fs::read_dir(folder.join(network)).into_iter().flatten().flatten().map(|entry| entry.path());
+    let paths = fs::read_dir(directory.join(network)).into_iter().flatten().flatten().map(|entry| entry.path());
     let paths = paths.filter(|path| !nomadd_fs::is_editor_or_os_file(path));
     let mut paths: Vec<PathBuf> =
-        paths.filter(|path| path.extension() == Some("conf".as_ref())).take(MOST_FILES).collect();
+        paths.filter(|path| path.extension() == Some("conf".as_ref())).take(MAX_FILES).collect();
     paths.sort();
     paths.iter().map(|path| read_object(path).map_err(|error| nomadd_text::error_chain(&error))).collect()
 }
 
-/// The program of a plugin.
+/// The name of a plugin's binary.
 pub fn type_of(plugin: &Map<String, Value>) -> &str {
     plugin.get("type").and_then(Value::as_str).unwrap_or_default()
 }
 
-/// The network of that name among the files of a folder.
-pub fn find(folder: &Path, name: &str) -> Result<Configuration, ConfigurationError> {
-    let (found, problems) = all(folder)?;
+/// Finds a network by name in a configuration directory.
+pub fn find(directory: &Path, name: &str) -> Result<Configuration, ConfigurationError> {
+    let (found, problems) = all(directory)?;
     let known: Vec<String> = found.iter().map(|configuration| configuration.name.clone()).collect();
     match found.into_iter().find(|configuration| configuration.name == name) {
         Some(configuration) => Ok(configuration),
-        // The file that cannot be read may be the one that is meant.
+        // An unreadable file may be the one that defines the network, so report it.
         None => Err(problems.into_iter().next().unwrap_or(ConfigurationError::Unknown {
             name: name.to_owned(),
-            folder: folder.to_owned(),
+            directory: directory.to_owned(),
             known: if known.is_empty() { "none".to_owned() } else { known.join(", ") },
         })),
     }
 }
 
-/// Every network among the files of a folder, by the files' names, and what is wrong with other files. A folder that is not there
-/// has none.
-pub fn all(folder: &Path) -> Result<(Vec<Configuration>, Vec<ConfigurationError>), ConfigurationError> {
-    let entries = match fs::read_dir(folder) {
+/// Returns the networks of a directory in file name order, and the errors of its invalid files. A missing directory has
+/// no networks.
+pub fn all(directory: &Path) -> Result<(Vec<Configuration>, Vec<ConfigurationError>), ConfigurationError> {
+    let entries = match fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok((Vec::new(), Vec::new())),
-        entries => entries.map_err(|source| ConfigurationError::Read { path: folder.to_owned(), source })?,
+        entries => entries.map_err(|source| ConfigurationError::Read { path: directory.to_owned(), source })?,
     };
-    let is_one = |path: &PathBuf| {
-        path.extension().and_then(|end| end.to_str()).is_some_and(|end| ENDINGS.contains(&end))
+    let is_config_file = |path: &PathBuf| {
+        path.extension().and_then(|end| end.to_str()).is_some_and(|end| EXTENSIONS.contains(&end))
             && !nomadd_fs::is_editor_or_os_file(path)
     };
-    let mut paths: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).filter(is_one).take(MOST_FILES).collect();
+    let mut paths: Vec<PathBuf> =
+        entries.flatten().map(|entry| entry.path()).filter(is_config_file).take(MAX_FILES).collect();
     paths.sort();
     let (mut found, mut problems) = (Vec::<Configuration>::new(), Vec::new());
     for path in paths {
         let parsed = read_object(&path).and_then(|top| {
-            Configuration::assemble(top, |name| plugins_beside(folder, name))
+            Configuration::assemble(top, |name| plugins_in_subdirectory(directory, name))
                 .map_err(|reason| ConfigurationError::Malformed { path, reason })
         });
         match parsed {
-            // As elsewhere the first file of a name counts.
+            // As in other CNI runtimes, the first file that defines a name wins.
             Ok(configuration) if found.iter().any(|known| known.name == configuration.name) => {}
             Ok(configuration) => found.push(configuration),
             Err(problem) => problems.push(problem),
@@ -305,20 +307,20 @@ mod tests {
     }
 
     #[test]
-    fn what_is_asked_of_loopback_addresses_in_use_is_not_led_in() {
-        let spared = |addresses: &[&str]| {
+    fn loopback_addresses_in_use_are_not_forwarded() {
+        let excluded = |addresses: &[&str]| {
             let mut made = Configuration::bridge(&Bridge::default());
-            made.spare(&addresses.iter().map(|address| address.parse().unwrap()).collect::<Vec<IpAddr>>());
+            made.exclude_loopback(&addresses.iter().map(|address| address.parse().unwrap()).collect::<Vec<IpAddr>>());
             ["conditionsV4", "conditionsV6"].map(|key| made.plugins[2].get(key).cloned())
         };
         let but = |range: &str| Some(json!(["-m", "addrtype", "--dst-type", "LOCAL", "!", "-d", range]));
-        assert_eq!(spared(&[]), [None, None]);
-        assert_eq!(spared(&["::1", "127.0.0.1"]), [but("127.0.0.1/32"), but("::1")]);
-        assert_eq!(spared(&["127.0.0.54", "127.0.0.53"]), [but("127.0.0.53/30"), None]);
+        assert_eq!(excluded(&[]), [None, None]);
+        assert_eq!(excluded(&["::1", "127.0.0.1"]), [but("127.0.0.1/32"), but("::1")]);
+        assert_eq!(excluded(&["127.0.0.54", "127.0.0.53"]), [but("127.0.0.53/30"), None]);
     }
 
     #[test]
-    fn lists_and_single_plugins_are_read_and_others_are_said_to_be_wrong() {
+    fn lists_and_single_plugins_parse_and_invalid_files_are_explained() {
         let one = Configuration::parse(br#"{"cniVersion":"0.4.0","name":"mine","type":"ptp","mtu":9}"#).unwrap();
         assert_eq!((one.name.as_str(), type_of(&one.plugins[0]), &one.plugins[0]["mtu"]), ("mine", "ptp", &json!(9)));
         let list = br#"{"cniVersion":"1.0.0","name":"two","plugins":[{"type":"a"},{"type":"b"}]}"#;
@@ -338,36 +340,36 @@ mod tests {
     }
 
     #[test]
-    fn the_highest_common_version_is_spoken_and_plugins_beside_a_list_follow_its_own() {
-        let folder = tempfile::tempdir().unwrap();
-        fs::create_dir(folder.path().join("mine")).unwrap();
-        let write = |name: &str, value: Value| fs::write(folder.path().join(name), value.to_string()).unwrap();
+    fn highest_common_version_is_used_and_subdirectory_plugins_are_appended() {
+        let directory = tempfile::tempdir().unwrap();
+        fs::create_dir(directory.path().join("mine")).unwrap();
+        let write = |name: &str, value: Value| fs::write(directory.path().join(name), value.to_string()).unwrap();
         write("mine/20.conf", json!({"type": "portmap"}));
         write("mine/10.conf", json!({"type": "tuning"}));
         let mut list = json!({"name": "mine", "cniVersion": "0.3.1", "cniVersions": ["9.0.0", "1.0.0", "0.4.0"], "plugins": [{"type": "ptp"}]});
         write("mine.conflist", list.clone());
-        let found = find(folder.path(), "mine").unwrap();
+        let found = find(directory.path(), "mine").unwrap();
         assert_eq!(
             (found.version.as_str(), found.plugins.iter().map(type_of).collect()),
             ("1.0.0", vec!["ptp", "tuning", "portmap"])
         );
         list["loadOnlyInlinedPlugins"] = json!(true);
         write("mine.conflist", list);
-        assert_eq!(find(folder.path(), "mine").unwrap().plugins.len(), 1);
+        assert_eq!(find(directory.path(), "mine").unwrap().plugins.len(), 1);
     }
 
     #[test]
     fn a_network_is_found_by_its_name_and_one_that_is_missing_is_named_with_those_that_are_there() {
-        let folder = tempfile::tempdir().unwrap();
-        let write = |name: &str, text: &str| fs::write(folder.path().join(name), text).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let write = |name: &str, text: &str| fs::write(directory.path().join(name), text).unwrap();
         write("10-mine.conflist", r#"{"cniVersion":"1.0.0","name":"mine","plugins":[{"type":"ptp"}]}"#);
         write("README", "not one");
-        assert_eq!(find(folder.path(), "mine").unwrap().name, "mine");
-        let error = find(folder.path(), "other").unwrap_err().to_string();
+        assert_eq!(find(directory.path(), "mine").unwrap().name, "mine");
+        let error = find(directory.path(), "other").unwrap_err().to_string();
         assert!(error.contains("\"other\"") && error.contains("mine"), "{error}");
         write("20-torn.conf", "{");
-        assert!(matches!(find(folder.path(), "other"), Err(ConfigurationError::Malformed { .. })));
-        assert_eq!(all(&folder.path().join("nowhere")).unwrap().0, []);
+        assert!(matches!(find(directory.path(), "other"), Err(ConfigurationError::Malformed { .. })));
+        assert_eq!(all(&directory.path().join("nowhere")).unwrap().0, []);
     }
 
     #[test]

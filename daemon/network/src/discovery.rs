@@ -1,4 +1,4 @@
-//! What the networks of allocations need to know about the agent's DNS and catalog listeners.
+//! The interface between allocation networks and the agent's DNS and catalog listeners.
 
 use std::fmt::Debug;
 use std::pin::Pin;
@@ -9,9 +9,9 @@ use crate::resolver::TaskResolver;
 /// The agent's service discovery. By default there is none.
 #[derive(Clone, Debug, Default)]
 pub struct Discovery {
-    /// The listeners that give way to a job's static port.
+    /// The listeners that release their port to a job's static port.
     pub listeners: Option<Arc<dyn ReleasePorts>>,
-    /// Leads the DNS queries of isolated tasks to the agent.
+    /// Redirects the DNS queries of isolated tasks to the agent.
     pub resolver: Option<Arc<TaskResolver>>,
 }
 

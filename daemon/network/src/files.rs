@@ -1,14 +1,13 @@
-//! The files of a namespace that programs look names up in: `hosts`, `resolv.conf`, `hostname`. This makes their
-//! text; `networks` writes them.
+//! Renders the `hosts` and `resolv.conf` files of a network namespace. `networks` writes them.
 
 use std::net::{IpAddr, Ipv4Addr};
 
 use nomadd_model::spec::DNSConfig;
 
-/// Where the host's resolver really is, on hosts whose own file only names a stub on a loopback address.
-pub const BEHIND_STUB: &str = "/run/systemd/resolve/resolv.conf";
+/// The upstream name servers of hosts whose `/etc/resolv.conf` lists only systemd's loopback stub.
+pub const SYSTEMD_UPSTREAM_RESOLV_CONF: &str = "/run/systemd/resolve/resolv.conf";
 
-/// The `hosts` of a namespace: loopback, the way out by the name that systemd gives it, and its own name at its addresses.
+/// Renders `hosts`: the loopback entries, `_gateway` (systemd's name for the default gateway), and the hostname.
 pub fn hosts(gateway: Option<IpAddr>, addresses: &[&str], hostname: &str) -> String {
     let mut text = String::from(
         "127.0.0.1 localhost\n::1 localhost ip6-localhost ip6-loopback\nfe00::0 ip6-localnet\nff00::0 ip6-mcastprefix\n\
@@ -25,9 +24,9 @@ pub fn hosts(gateway: Option<IpAddr>, addresses: &[&str], hostname: &str) -> Str
     text
 }
 
-/// The `resolv.conf` of a namespace: what is wished, and of what is not wished the host's. In a namespace of its own the host's
-/// loopback cannot be reached, so name servers there are left out: `behind` is what the host's stub asks.
-pub fn resolv_conf(wished: Option<&DNSConfig>, host: &str, behind: &str, own_namespace: OwnNamespace) -> String {
+/// Renders `resolv.conf` from the requested values, with the host's as defaults. A separate namespace cannot reach the
+/// host's loopback, so those name servers are dropped; `behind` then supplies the upstream servers of the host's stub.
+pub fn resolv_conf(requested: Option<&DNSConfig>, host: &str, behind: &str, own_namespace: OwnNamespace) -> String {
     let mut known = read(host);
     if own_namespace == OwnNamespace::Yes {
         let reachable = |servers: &[String]| servers.iter().filter(|server| !is_loopback(server)).cloned().collect();
@@ -39,12 +38,12 @@ pub fn resolv_conf(wished: Option<&DNSConfig>, host: &str, behind: &str, own_nam
     }
     let (servers, searches, options) = known;
     let pick = |wish: Option<&Option<Vec<String>>>, known: Vec<String>| match wish {
-        Some(Some(wished)) if !wished.is_empty() => wished.clone(),
+        Some(Some(requested)) if !requested.is_empty() => requested.clone(),
         _ => known,
     };
-    let servers = pick(wished.map(|dns| &dns.servers), servers);
-    let searches = pick(wished.map(|dns| &dns.searches), searches);
-    let options = pick(wished.map(|dns| &dns.options), options);
+    let servers = pick(requested.map(|dns| &dns.servers), servers);
+    let searches = pick(requested.map(|dns| &dns.searches), searches);
+    let options = pick(requested.map(|dns| &dns.options), options);
     let mut text = String::new();
     if !searches.is_empty() {
         text.push_str(&format!("search {}\n", searches.join(" ")));
@@ -59,10 +58,10 @@ pub fn resolv_conf(wished: Option<&DNSConfig>, host: &str, behind: &str, own_nam
 }
 
 /// [`resolv_conf`] from the files of this host.
-pub fn of_host(wished: Option<&DNSConfig>, own_namespace: OwnNamespace) -> String {
-    let [host, behind] =
-        ["/etc/resolv.conf", BEHIND_STUB].map(|path| std::fs::read_to_string(path).unwrap_or_default());
-    resolv_conf(wished, &host, &behind, own_namespace)
+pub fn of_host(requested: Option<&DNSConfig>, own_namespace: OwnNamespace) -> String {
+    let [host, behind] = ["/etc/resolv.conf", SYSTEMD_UPSTREAM_RESOLV_CONF]
+        .map(|path| std::fs::read_to_string(path).unwrap_or_default());
+    resolv_conf(requested, &host, &behind, own_namespace)
 }
 
 /// The IPv4 name servers of a `resolv.conf`, in order.
@@ -83,16 +82,16 @@ pub(crate) fn with_first_server(text: &str, first: Ipv4Addr) -> String {
     resolv_conf(Some(&dns), "", "", OwnNamespace::No)
 }
 
-/// Whether the files are for a namespace of its own.
+/// Whether the tasks run in their own network namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OwnNamespace {
-    /// The host's loopback is out of reach.
+    /// They do, so the host's loopback is unreachable.
     Yes,
-    /// It is the host's.
+    /// They use the host's network.
     No,
 }
 
-/// Name servers, search domains and options of a file.
+/// Parses the name servers, search domains and options of a `resolv.conf`.
 fn read(text: &str) -> (Vec<String>, Vec<String>, Vec<String>) {
     let (mut servers, mut searches, mut options) = (Vec::new(), Vec::new(), Vec::new());
     for line in text.lines() {
@@ -100,7 +99,7 @@ fn read(text: &str) -> (Vec<String>, Vec<String>, Vec<String>) {
         let rest = |words: std::str::SplitAsciiWhitespace<'_>| words.map(str::to_owned).collect::<Vec<_>>();
         match words.next() {
             Some("nameserver") => servers.extend(words.next().map(str::to_owned)),
-            // The last one counts.
+            // The last such line wins.
             Some("search" | "domain") => searches = rest(words),
             Some("options") => options.extend(rest(words)),
             _ => {}
@@ -114,8 +113,8 @@ fn is_loopback(server: &str) -> bool {
     plain.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
-/// A value that would end its line in such a file, if there is one.
-pub fn unfit(dns: &DNSConfig) -> Option<&str> {
+/// Returns the first value that is empty or would break its line in `resolv.conf`.
+pub fn invalid_value(dns: &DNSConfig) -> Option<&str> {
     let all = [&dns.servers, &dns.searches, &dns.options];
     let texts = all.into_iter().flatten().flatten();
     texts.map(String::as_str).find(|text| !is_single_field(text))
@@ -135,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_namespace_does_not_ask_the_hosts_loopback() {
+    fn namespace_does_not_use_the_hosts_loopback_resolver() {
         let host = "# stub\nnameserver 127.0.0.53\noptions edns0 trust-ad\nsearch lan\n";
         let behind = "nameserver 10.0.0.1\nnameserver 10.0.0.2\n";
         let text = resolv_conf(None, host, behind, OwnNamespace::Yes);
@@ -146,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_job_wishes_replaces_the_hosts_part_of_the_same_kind() {
+    fn job_dns_settings_override_the_hosts_per_field() {
         let wish = DNSConfig { servers: list(&["1.1.1.1"]), searches: None, options: list(&[]) };
         let text = resolv_conf(Some(&wish), "search lan\nnameserver 9.9.9.9\noptions a\n", "", OwnNamespace::Yes);
         assert_eq!(text, "search lan\nnameserver 1.1.1.1\noptions a\n");
@@ -163,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn the_own_name_stands_at_every_address_and_the_gateway_has_one() {
+    fn hosts_lists_the_hostname_and_the_gateway() {
         let gateway = Some(IpAddr::from([172, 26, 64, 1]));
         let text = hosts(gateway, &["172.26.64.2", "fd00::2", ""], "web.lan");
         assert!(text.ends_with("\n172.26.64.1 _gateway\n172.26.64.2 web.lan web\nfd00::2 web.lan web\n"), "{text}");
@@ -173,7 +172,7 @@ mod tests {
     #[test]
     fn a_value_that_would_end_its_line_is_found() {
         let wish = DNSConfig { servers: list(&["1.1.1.1"]), searches: list(&["a\nnameserver 6.6.6.6"]), options: None };
-        assert_eq!(unfit(&wish), Some("a\nnameserver 6.6.6.6"));
-        assert_eq!(unfit(&DNSConfig { servers: list(&["1.1.1.1"]), ..DNSConfig::default() }), None);
+        assert_eq!(invalid_value(&wish), Some("a\nnameserver 6.6.6.6"));
+        assert_eq!(invalid_value(&DNSConfig { servers: list(&["1.1.1.1"]), ..DNSConfig::default() }), None);
     }
 }

@@ -1,4 +1,4 @@
-//! What networks this host can give: the versions of its plugins, whether it has bridges, the operator's own networks.
+//! Fingerprints the host's networking: CNI plugin versions and kernel bridge support.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,20 +10,20 @@ use tokio::process::Command;
 
 use crate::plugin;
 
-/// Plugins that say nothing in this time are not there.
-const LIMIT: Duration = Duration::from_secs(5);
-/// How many programs of all folders are asked.
-const MOST: usize = 64;
+/// A plugin that does not report its version within this time counts as missing.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// The maximum number of plugins fingerprinted, over all directories.
+const MAX_PLUGINS: usize = 64;
 
-/// The version of each plugin by name: what it says of itself, or the newest protocol that it speaks, which its version is not
-/// below (Debian builds them without a version).
+/// Returns each plugin's version. Debian builds plugins without one; the newest protocol version that they support is
+/// then used as a lower bound.
 pub async fn versions(programs: &BTreeMap<String, PathBuf>) -> BTreeMap<String, String> {
     let mut versions = BTreeMap::new();
     for (name, path) in programs {
         let mut command = Command::new(path);
         command.arg("--version");
-        let Ok(said) = plugin::run(command, path, b"", LIMIT).await else { continue };
-        let text = [said.answer, said.complaint].concat();
+        let Ok(output) = plugin::run(command, path, b"", TIMEOUT).await else { continue };
+        let text = [output.stdout_bytes, output.stderr_start].concat();
         if let Some(version) = version(&String::from_utf8_lossy(&text)) {
             versions.insert(name.clone(), version);
         }
@@ -31,14 +31,14 @@ pub async fn versions(programs: &BTreeMap<String, PathBuf>) -> BTreeMap<String, 
     versions
 }
 
-/// The programs in the folders; of two with one name the first counts.
-pub fn programs(folders: &[PathBuf]) -> BTreeMap<String, PathBuf> {
+/// Lists the executables in the directories. The first one with a given name wins.
+pub fn programs(directories: &[PathBuf]) -> BTreeMap<String, PathBuf> {
     let mut found = BTreeMap::new();
-    for entry in folders.iter().filter_map(|folder| fs::read_dir(folder).ok()).flatten().flatten() {
+    for entry in directories.iter().filter_map(|directory| fs::read_dir(directory).ok()).flatten().flatten() {
         let is_program = fs::metadata(entry.path())
             .is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o111 != 0);
         if let (true, Ok(name)) = (
-            is_program && found.len() < MOST && !nomadd_fs::is_editor_or_os_file(entry.path()),
+            is_program && found.len() < MAX_PLUGINS && !nomadd_fs::is_editor_or_os_file(entry.path()),
             entry.file_name().into_string(),
         ) {
             found.entry(name).or_insert_with(|| entry.path());
@@ -47,12 +47,12 @@ pub fn programs(folders: &[PathBuf]) -> BTreeMap<String, PathBuf> {
     found
 }
 
-/// The version in what a plugin says: `CNI bridge plugin v1.1.1`, or the last of the protocol versions.
+/// Extracts the version from a plugin's output: `CNI bridge plugin v1.1.1`, or else the last protocol version.
 fn version(text: &str) -> Option<String> {
     let number = |word: &str| {
         let plain = word.trim_matches(',').trim_start_matches('v');
-        let is_one = plain.starts_with(|first: char| first.is_ascii_digit()) && plain.contains('.');
-        is_one.then(|| plain.to_owned())
+        let is_version = plain.starts_with(|first: char| first.is_ascii_digit()) && plain.contains('.');
+        is_version.then(|| plain.to_owned())
     };
     let own = text.lines().find(|line| line.starts_with("CNI ") && line.contains(" plugin "));
     let own = own.and_then(|line| number(line.split_ascii_whitespace().last()?));
@@ -62,7 +62,7 @@ fn version(text: &str) -> Option<String> {
     })
 }
 
-/// Whether the kernel has bridges, loaded or to be loaded.
+/// Whether the kernel supports bridges, built in or as a module.
 pub fn has_bridges() -> bool {
     if Path::new("/sys/module/bridge").exists() || Path::new("/proc/sys/net/bridge").exists() {
         return true;

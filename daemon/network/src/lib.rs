@@ -1,8 +1,7 @@
-//! The network of allocations: their namespaces, the CNI plugins that connect these, the files that name hosts and name servers,
-//! and who holds which port of the host.
+//! Allocation networking: network namespaces, CNI plugins, `hosts` and `resolv.conf`, and host port conflicts.
 //!
-//! Knows nothing of jobs: `client` says which mode, ports and names are wanted and hands the namespace to whoever starts
-//! processes. What was set up is kept in a folder, so that another agent finds it again or takes it down.
+//! This crate knows nothing about jobs. The client requests a mode, ports and names, and passes the namespace to the
+//! drivers. Each network is recorded on disk, so that a restarted agent can restore or remove it.
 
 pub mod chain;
 pub mod configuration;

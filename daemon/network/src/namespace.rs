@@ -1,7 +1,6 @@
-//! Network namespaces as files: made by a helper process, which leaves a mount of its own namespace behind; nothing runs in one
-//! to hold it.
+//! Creates and removes network namespaces. A bind mount on a file keeps each one alive, so it needs no pause process.
 //!
-//! The daemon has threads and must never unshare; the helper is `nomadd-executor netns PATH`.
+//! The agent is multithreaded and must never call `unshare`, so the helper `nomadd-executor netns PATH` creates them.
 
 use std::fs;
 use std::io;
@@ -13,57 +12,57 @@ use tokio::process::Command;
 
 use crate::plugin::{self, PluginError};
 
-/// What the kernel calls the file system of namespaces (`NSFS_MAGIC`).
+/// The file system type of namespace files (`NSFS_MAGIC`).
 const NSFS: u64 = 0x6e73_6673;
-/// The helper does a handful of system calls.
-const LIMIT: Duration = Duration::from_secs(20);
+/// The timeout of the helper, which makes only a few system calls.
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Why there is no namespace.
+/// An error creating or removing a namespace.
 #[derive(Debug, thiserror::Error)]
 pub enum NamespaceError {
     /// The helper did not run.
     #[error("cannot run the helper that creates network namespaces")]
     Helper(#[from] PluginError),
-    /// The helper ran and says why.
+    /// The helper ran and failed.
     #[error("cannot create the network namespace {}: {reason}", path.display())]
     Refused {
-        /// Its file.
+        /// The namespace file.
         path: PathBuf,
-        /// The helper's words.
+        /// The helper's error message.
         reason: String,
     },
-    /// It does not go away.
+    /// The namespace cannot be removed.
     #[error("cannot remove the network namespace {}", path.display())]
     Remove {
-        /// Its file.
+        /// The namespace file.
         path: PathBuf,
-        /// The system's reason.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
 }
 
-/// Makes a namespace whose loopback device is up, at a path that does not exist.
+/// Creates a namespace with its loopback interface up. `path` must not exist.
 pub async fn make(helper: &Path, path: &Path) -> Result<(), NamespaceError> {
     let mut command = Command::new(helper);
     command.arg("netns").arg(path);
-    let said = plugin::run(command, helper, b"", LIMIT).await?;
-    if said.success && is_one(path) {
+    let output = plugin::run(command, helper, b"", TIMEOUT).await?;
+    if output.success && is_namespace(path) {
         return Ok(());
     }
-    let reason = String::from_utf8_lossy(&said.complaint).trim().chars().take(500).collect::<String>();
+    let reason = String::from_utf8_lossy(&output.stderr_start).trim().chars().take(500).collect::<String>();
     let reason = if reason.is_empty() { "the helper gave no reason".to_owned() } else { reason };
     Err(NamespaceError::Refused { path: path.to_owned(), reason })
 }
 
-/// Whether a path is a namespace: after a boot of the host only its empty file is left.
-pub fn is_one(path: &Path) -> bool {
+/// Whether `path` is a mounted namespace. After a reboot only the empty file remains.
+pub fn is_namespace(path: &Path) -> bool {
     rustix::fs::statfs(path).is_ok_and(|of| u64::try_from(of.f_type).is_ok_and(|kind| kind == NSFS))
 }
 
-/// Removes a namespace, with its devices as soon as nothing runs in it any more; also what is left of one.
+/// Removes a namespace or its leftover file. The kernel deletes its interfaces once no process uses it.
 pub fn remove(path: &Path) -> Result<(), NamespaceError> {
-    while is_one(path) {
+    while is_namespace(path) {
         rustix::mount::unmount(path, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)
             .map_err(|error| NamespaceError::Remove { path: path.to_owned(), source: error.into() })?;
     }

@@ -1,7 +1,7 @@
-//! Sets networks of allocations up and takes them down; finds again what an earlier agent set up.
+//! Sets up and tears down allocation networks, and restores those of a previous agent.
 //!
-//! Each has a folder: its namespace, a record of what was set up, and the files that its tasks see. The folder goes only when
-//! everything was taken down, so that what failed once is tried again.
+//! Each network has a directory with its namespace, its record, and the files that its tasks see. The directory is
+//! removed only after a complete teardown, so that a failed teardown is retried.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder};
@@ -17,7 +17,7 @@ use nomadd_runtime::{Backoff, Runtime};
 use nomadd_text::error_chain;
 use tokio::sync::{Mutex, OnceCell, Semaphore};
 
-use crate::chain::{Plugins, Wish};
+use crate::chain::{Plugins, RuntimeConf};
 use crate::configuration::{self, Bridge, Configuration, ConfigurationError};
 use crate::discovery::Discovery;
 use crate::files::{self, OwnNamespace};
@@ -28,142 +28,142 @@ use crate::ports::{Listeners, Protocol};
 use crate::record::Record;
 use crate::{outcome, rules};
 
-/// How many networks are set up or taken down at a time: plugins mostly wait for the one lock of iptables.
-const AT_A_TIME: usize = 4;
-/// How often setting up is tried: plugins that run beside each other make the same chains.
-const TRIES: u32 = 3;
-/// The pause before the second try; doubled before each that follows.
-const PAUSE: Duration = Duration::from_millis(100);
-/// The longest pause before a network that nobody uses is taken down again.
-const LONGEST_PAUSE: Duration = Duration::from_secs(60);
-/// The namespace in its folder.
+/// How many networks are set up or torn down at once. Plugins mostly wait for the global iptables lock.
+const MAX_CONCURRENT: usize = 4;
+/// How often setup is attempted. Concurrent plugins race to create the same chains.
+const MAX_ATTEMPTS: u32 = 3;
+/// The first backoff between attempts.
+const MIN_BACKOFF: Duration = Duration::from_millis(100);
+/// The maximum backoff between attempts to tear down an unused network.
+const MAX_BACKOFF: Duration = Duration::from_secs(60);
+/// The name of the namespace file in a network's directory.
 const NAMESPACE: &str = "namespace";
 
-/// How the host's networks are set up.
+/// The host's network settings.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Where networks are kept.
-    pub folder: PathBuf,
-    /// The program that makes namespaces, `nomadd-executor`.
+    /// The directory that holds the state of all networks.
+    pub directory: PathBuf,
+    /// The binary that creates namespaces, `nomadd-executor`.
     pub helper: PathBuf,
-    /// Where plugins are (`client.cni_path`).
+    /// The plugin directories (`client.cni_path`).
     pub plugins: Vec<PathBuf>,
-    /// Where the operator's networks are (`client.cni_config_dir`).
+    /// The directory of CNI configurations (`client.cni_config_dir`).
     pub configurations: PathBuf,
     /// The bridge that allocations share.
     pub bridge: Bridge,
-    /// How long a plugin may work.
+    /// The timeout of one plugin call.
     pub limit: Duration,
     /// The agent's DNS and catalog listeners.
     pub discovery: Discovery,
 }
 
 impl Config {
-    /// Nomad's defaults, and where distributions have the plugins.
-    pub fn new(folder: PathBuf, helper: PathBuf) -> Self {
+    /// Nomad's defaults, plus the directories where distributions install the plugins.
+    pub fn new(directory: PathBuf, helper: PathBuf) -> Self {
         Self {
-            folder,
+            directory,
             helper,
             plugins: ["/opt/cni/bin", "/usr/libexec/cni", "/usr/lib/cni"].map(PathBuf::from).into(),
             configurations: "/opt/cni/config".into(),
             bridge: Bridge::default(),
-            limit: plugin::LIMIT,
+            limit: plugin::TIMEOUT,
             discovery: Discovery::default(),
         }
     }
 }
 
-/// What kind of network is wanted.
+/// The network mode.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Mode {
-    /// The host's own: only the files are made.
+    /// The host's network. Only the files are created.
     #[default]
     Host,
     /// A namespace with nothing but a loopback device.
     None,
-    /// On the bridge.
+    /// The built-in bridge network.
     Bridge,
-    /// One of the operator's.
+    /// A named CNI network.
     Cni(String),
 }
 
 /// A network to set up.
 #[derive(Clone, Debug, Default)]
 pub struct Request {
-    /// Whose it is: a name that CNI takes, letters, digits, `-`, `_` and `.`.
+    /// The container ID. CNI allows letters, digits, `-`, `_` and `.`.
     pub id: String,
-    /// Which kind.
+    /// The network mode.
     pub mode: Mode,
-    /// The ports that lead into it.
+    /// The host ports to forward into the namespace.
     pub ports: Vec<PortMapping>,
-    /// What plugins are told besides, `KEY=VALUE;…`.
+    /// `CNI_ARGS`, as `KEY=VALUE;…`.
     pub arguments: String,
-    /// Its host name, or "".
+    /// The hostname, or "".
     pub hostname: String,
-    /// Name servers, if not the host's.
+    /// DNS settings that override the host's.
     pub dns: Option<DNSConfig>,
 }
 
 /// A network that is set up.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Attachment {
-    /// The namespace; `None` is the host's.
+    /// The namespace, or `None` for the host's.
     pub namespace: Option<PathBuf>,
-    /// The device inside, or "".
+    /// The interface inside the namespace, or "".
     pub interface: String,
     /// Its IPv4 address, or "".
     pub address: String,
     /// Its IPv6 address, or "".
     pub address6: String,
-    /// The name servers, where they are not the host's.
+    /// The DNS settings, if they differ from the host's.
     pub dns: Option<DNSConfig>,
-    /// Its host name.
+    /// The hostname.
     pub hostname: Option<String>,
-    /// Files that tasks with a root of their own see: where they are, and as what.
+    /// The files to mount into tasks that have their own root, as (source, target).
     pub files: Vec<(PathBuf, PathBuf)>,
 }
 
-/// What an earlier agent left of a network.
+/// The state in which a previous agent left a network.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Kept {
-    /// It is as it was.
+    /// The network is intact.
     Whole(Arc<Attachment>),
-    /// It is incomplete or was lost with a boot of the host: take it down before it is set up anew.
+    /// The network is incomplete or was lost in a reboot. Tear it down before setting it up again.
     Broken,
-    /// There was none.
+    /// There is no such network.
     Nothing,
 }
 
-/// Why a network is not set up. Nothing of it is left, unless that is said.
+/// An error setting up a network. The partial setup has been removed unless the error says otherwise.
 #[derive(Debug, thiserror::Error)]
 pub enum AttachError {
-    /// The files of it.
+    /// The network's files cannot be written.
     #[error("cannot write {}", path.display())]
     Files {
-        /// Where.
+        /// The network's directory.
         path: PathBuf,
-        /// The system's reason.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
-    /// The namespace.
+    /// The namespace cannot be created.
     #[error(transparent)]
     Namespace(#[from] NamespaceError),
-    /// The operator's network.
+    /// The CNI configuration is missing or invalid.
     #[error(transparent)]
     Configuration(#[from] ConfigurationError),
-    /// A plugin.
+    /// A plugin failed.
     #[error("failed to configure network{}", left.as_ref().map(|left| format!(" (cleanup is incomplete and will be retried: {left})")).unwrap_or_default())]
     Plugin {
-        /// What failed.
+        /// The plugin's error.
         #[source]
         source: PluginError,
-        /// Why something of it is left.
+        /// Why the cleanup failed, if it did.
         left: Option<String>,
     },
-    /// The wish itself.
+    /// A DNS setting would break its line in `resolv.conf`.
     #[error("{0:?} is not a valid resolv.conf value")]
-    Unfit(String),
+    InvalidDns(String),
     /// The hostname would break its line in `hosts`.
     #[error("hostname {0:?} is not a valid DNS name")]
     InvalidHostname(String),
@@ -179,26 +179,26 @@ pub struct Networks {
     plugins: Plugins,
     runtime: Runtime,
     permits: Semaphore,
-    /// Held by who lets the bridge's traffic through: two at a time would both add the rules.
-    admitting: Mutex<()>,
-    /// Those that are set up, as far as this agent has asked.
+    /// Serializes firewall changes: two concurrent checks would both add the rules.
+    firewall_lock: Mutex<()>,
+    /// The networks that this agent has set up or restored.
     current: std::sync::Mutex<BTreeMap<String, Arc<Attachment>>>,
-    /// Those that are to be taken down, or of which something stayed when they were.
+    /// The networks whose teardown is pending or has failed.
     left: std::sync::Mutex<BTreeSet<String>>,
-    /// Looked for when the first network with plugins is taken down.
+    /// Plugin processes of a previous agent. Scanned on the first teardown that runs plugins.
     orphans: OnceCell<Orphans>,
 }
 
 impl Networks {
-    /// Those of a host; sets nothing up.
+    /// Creates the manager without changing the host.
     pub fn new(config: Config, runtime: Runtime) -> Self {
-        let plugins = Plugins { folders: config.plugins.clone(), limit: config.limit };
-        let (permits, admitting) = (Semaphore::new(AT_A_TIME), Mutex::new(()));
+        let plugins = Plugins { directories: config.plugins.clone(), limit: config.limit };
+        let (permits, firewall_lock) = (Semaphore::new(MAX_CONCURRENT), Mutex::new(()));
         let (current, left, orphans) = Default::default();
-        Self { config, plugins, runtime, permits, admitting, current, left, orphans }
+        Self { config, plugins, runtime, permits, firewall_lock, current, left, orphans }
     }
 
-    /// A network that is set up.
+    /// Returns a network that is set up.
     pub fn current(&self, id: &str) -> Option<Arc<Attachment>> {
         self.lock().get(id).cloned()
     }
@@ -215,12 +215,12 @@ impl Networks {
         attachment
     }
 
-    /// How they are set up.
+    /// The network settings.
     pub fn config(&self) -> &Config {
         &self.config
     }
 
-    /// Has the agent close its own DNS or catalog listener if a job was given that port.
+    /// Closes the agent's own DNS or catalog listener if a job was assigned its port.
     pub async fn release_ports(&self, ports: &[u16]) {
         if let Some(listeners) = &self.config.discovery.listeners {
             listeners.release(ports).await;
@@ -232,8 +232,8 @@ impl Networks {
         self.config.discovery.resolver.as_ref()?.host_resolv_conf().await
     }
 
-    /// Leads the DNS queries of a network on the bridge to the agent, unless its job names servers of its own.
-    async fn redirect_dns(&self, record: &Record, folder: &Path) {
+    /// Redirects the DNS queries of a bridge network to the agent, unless its job sets its own name servers.
+    async fn redirect_dns(&self, record: &Record, directory: &Path) {
         let Some(resolver) = &self.config.discovery.resolver else { return };
         let own_servers = record.dns.as_ref().and_then(|dns| dns.servers.as_ref()).is_some_and(|list| !list.is_empty());
         let device =
@@ -241,7 +241,7 @@ impl Networks {
         if own_servers || !record.configuration.iter().flat_map(|configuration| &configuration.plugins).any(device) {
             return;
         }
-        let path = folder.join("resolv.conf");
+        let path = directory.join("resolv.conf");
         let Ok(old) = fs::read_to_string(&path) else { return };
         if let Some(new) = resolver.redirect_bridge(&old).await.filter(|new| *new != old)
             && let Err(error) = fs::write(&path, new)
@@ -250,52 +250,52 @@ impl Networks {
         }
     }
 
-    fn folder(&self, id: &str) -> PathBuf {
-        self.config.folder.join(id)
+    fn directory(&self, id: &str) -> PathBuf {
+        self.config.directory.join(id)
     }
 
-    /// Sets a network up. What an earlier agent left of it has to be taken down before.
+    /// Sets up a network. Leftovers of a previous agent must be torn down first.
     pub async fn attach(&self, request: &Request) -> Result<Arc<Attachment>, AttachError> {
-        if let Some(unfit) = request.dns.as_ref().and_then(files::unfit) {
-            return Err(AttachError::Unfit(unfit.to_owned()));
+        if let Some(invalid_value) = request.dns.as_ref().and_then(files::invalid_value) {
+            return Err(AttachError::InvalidDns(invalid_value.to_owned()));
         }
         if !request.hostname.is_empty() && !files::is_single_field(&request.hostname) {
             return Err(AttachError::InvalidHostname(request.hostname.clone()));
         }
-        let folder = self.folder(&request.id);
+        let directory = self.directory(&request.id);
         let configuration = match &request.mode {
             Mode::Host | Mode::None => None,
             Mode::Bridge => {
                 let mut bridge = Configuration::bridge(&self.config.bridge);
-                bridge.spare(&self.loopback_in_use(&request.ports).await);
+                bridge.exclude_loopback(&self.loopback_in_use(&request.ports).await);
                 Some(bridge)
             }
             Mode::Cni(name) => Some(configuration::find(&self.config.configurations, name)?),
         };
-        let wish = Wish {
+        let runtime_conf = RuntimeConf {
             id: request.id.clone(),
-            namespace: if request.mode == Mode::Host { PathBuf::new() } else { folder.join(NAMESPACE) },
+            namespace: if request.mode == Mode::Host { PathBuf::new() } else { directory.join(NAMESPACE) },
             ports: request.ports.clone(),
             arguments: request.arguments.clone(),
         };
-        let mut record = Record::new(configuration, wish);
+        let mut record = Record::new(configuration, runtime_conf);
         record.hostname.clone_from(&request.hostname);
         record.dns.clone_from(&request.dns);
         let _permit = self.permits.acquire().await.map_err(|_| AttachError::ShuttingDown)?;
-        self.write(&folder, record.clone()).await?;
+        self.write(&directory, record.clone()).await?;
         match self.set_up(&mut record, request).await {
             Ok(()) => {
                 record.complete = true;
-                let written = self.write(&folder, record.clone()).await;
+                let written = self.write(&directory, record.clone()).await;
                 if let Err(error) = written {
-                    self.take_down(&record, &folder).await;
+                    self.tear_down(&record, &directory).await;
                     return Err(error);
                 }
-                self.redirect_dns(&record, &folder).await;
-                Ok(self.remember(&request.id, attachment(&record, &folder)))
+                self.redirect_dns(&record, &directory).await;
+                Ok(self.remember(&request.id, attachment(&record, &directory)))
             }
             Err(mut error) => {
-                let remains = self.take_down(&record, &folder).await;
+                let remains = self.tear_down(&record, &directory).await;
                 if let AttachError::Plugin { left, .. } = &mut error {
                     *left = remains;
                 }
@@ -304,8 +304,8 @@ impl Networks {
         }
     }
 
-    /// The loopback addresses on which programs of the host listen at ports that lead in from everywhere: a database, a resolver, the
-    /// agent itself. Who asks for those must not get to the allocation.
+    /// Returns the loopback addresses on which host processes, such as a database, a resolver or the agent, listen on a
+    /// port that is mapped from all addresses. Traffic to them must not be forwarded to the allocation.
     async fn loopback_in_use(&self, ports: &[PortMapping]) -> Vec<IpAddr> {
         let everywhere = ports.iter().filter(|port| port.host_ip.is_empty());
         let numbers: Vec<u16> = everywhere.map(|port| port.host_port).collect();
@@ -323,119 +323,121 @@ impl Networks {
         if let Some(configuration) = &record.configuration
             && let Err(source) = self.plugins.check(configuration)
         {
-            // Nothing was called, so nothing has to be taken down.
+            // No plugin ran, so there is nothing to tear down.
             record.configuration = None;
             return Err(AttachError::Plugin { source, left: None });
         }
-        namespace::make(&self.config.helper, &record.wish.namespace).await?;
+        namespace::make(&self.config.helper, &record.runtime_conf.namespace).await?;
         if request.mode == Mode::Bridge {
-            self.admit().await;
+            self.allow_bridge_traffic().await;
         }
         let Some(configuration) = record.configuration.clone() else { return Ok(()) };
-        let mut backoff = Backoff::new(PAUSE, LONGEST_PAUSE).with_jitter(&self.runtime.seeds, 1.0);
+        let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF).with_jitter(&self.runtime.seeds, 1.0);
         for attempt in 1.. {
             let error = match self.add(record, &configuration).await {
                 Ok(result) => match outcome::read(&result) {
                     Ok(outcome) => {
-                        record.came_to(outcome);
+                        record.set_outcome(outcome);
                         return Ok(());
                     }
                     Err(reason) => {
                         let name = configuration.plugins.last().map(configuration::type_of).unwrap_or_default();
-                        PluginError::Nonsense { name: name.to_owned(), reason }
+                        PluginError::InvalidResult { name: name.to_owned(), reason }
                     }
                 },
                 Err(AttachError::Plugin { source, .. }) => source,
                 Err(error) => return Err(error),
             };
-            // One that was missing or slow is so the next time.
-            let hopeless = !matches!(error, PluginError::Failed { .. });
-            if hopeless || attempt >= TRIES {
+            // A missing or slow plugin would fail again.
+            let is_permanent = !matches!(error, PluginError::Failed { .. });
+            if is_permanent || attempt >= MAX_ATTEMPTS {
                 return Err(AttachError::Plugin { source: error, left: None });
             }
             tracing::warn!(id = request.id, %error, attempt, "network setup failed; retrying");
-            // A plugin that does not find what it has not made says so: the next try tells.
-            drop(self.plugins.del(&configuration, &record.wish, &record.result).await);
+            // `DEL` may fail on what `ADD` never created. The next attempt shows whether that matters.
+            drop(self.plugins.del(&configuration, &record.runtime_conf, &record.result).await);
             record.result = serde_json::Value::Null;
             backoff.sleep().await;
         }
         Ok(())
     }
 
-    /// One plugin after the other; the result of the last. After each the newest that names addresses is kept: the plugins before
-    /// need it to take down what they did.
+    /// Runs `ADD` on each plugin and returns the last result. After each call, persists the newest result that has
+    /// addresses, because the earlier plugins need it for `DEL`.
     async fn add(&self, record: &mut Record, configuration: &Configuration) -> Result<serde_json::Value, AttachError> {
         let mut result = serde_json::Value::Null;
         for plugin in &configuration.plugins {
-            let added = self.plugins.add(configuration, plugin, &record.wish, &result).await;
+            let added = self.plugins.add(configuration, plugin, &record.runtime_conf, &result).await;
             result = added.map_err(|source| AttachError::Plugin { source, left: None })?;
             if outcome::read(&result).is_err() {
                 continue;
             }
             record.result.clone_from(&result);
-            let (record, folder) = (record.clone(), self.folder(&record.wish.id));
+            let (record, directory) = (record.clone(), self.directory(&record.runtime_conf.id));
             let written = self
                 .runtime
                 .pool
-                .run(move || record.write(&folder).map_err(|source| AttachError::Files { path: folder, source }));
+                .run(move || record.write(&directory).map_err(|source| AttachError::Files { path: directory, source }));
             written.await.unwrap_or(Err(AttachError::ShuttingDown))?;
         }
         Ok(result)
     }
 
-    /// Makes the bridge's rules where it is in use: an earlier release made fewer, and who loads the host's own removes them.
+    /// Restores the firewall and DNS rules of existing bridge networks. An earlier release added fewer rules, and
+    /// reloading the host's firewall removes them.
     pub async fn admit_kept(&self) {
         if Path::new("/sys/class/net").join(&self.config.bridge.name).exists() {
-            self.admit().await;
+            self.allow_bridge_traffic().await;
         }
-        for folder in self.beginning_with("").iter().map(|id| self.folder(id)) {
-            if let Some(record) = Record::read(&folder).ok().flatten().filter(|record| record.complete) {
-                self.redirect_dns(&record, &folder).await;
+        for directory in self.beginning_with("").iter().map(|id| self.directory(id)) {
+            if let Some(record) = Record::read(&directory).ok().flatten().filter(|record| record.complete) {
+                self.redirect_dns(&record, &directory).await;
             }
         }
     }
 
-    /// Lets the bridge's traffic through, but not to the host's loopback addresses. For each network anew: who loads the
-    /// host's own rules removes these.
-    async fn admit(&self) {
-        let _alone = self.admitting.lock().await;
-        // The plugins tell what is missing; on hosts that forward by themselves it works without.
-        if let Err(error) = rules::admit(&self.config.bridge).await {
+    /// Allows bridge traffic, except to the host's loopback addresses. Runs for every new network, because reloading
+    /// the host's firewall removes the rules.
+    async fn allow_bridge_traffic(&self) {
+        let _alone = self.firewall_lock.lock().await;
+        // Not fatal: hosts that forward by default work without the rule, and the plugins report missing tools.
+        if let Err(error) = rules::allow_bridge_traffic(&self.config.bridge).await {
             tracing::warn!(%error, "cannot add the firewall rule that accepts traffic to the bridge");
         }
-        if let Err(error) = rules::guard(&self.config.bridge).await {
+        if let Err(error) = rules::block_loopback_access(&self.config.bridge).await {
             tracing::warn!(%error, "cannot add the firewall rule that keeps bridge allocations from reaching this host's 127.0.0.1");
         }
     }
 
-    /// Networks that were to be taken down and are still there in part, which lead one of these ports of the host somewhere.
+    /// Returns the networks with an incomplete teardown that still forward one of these host ports.
     pub fn left_with_port(&self, ports: &BTreeSet<u16>) -> Vec<(String, u16)> {
         let left = self.left().clone();
         let led = left.into_iter().filter_map(|id| {
-            let record = Record::read(&self.folder(&id)).ok()??;
-            let port = record.wish.ports.iter().map(|port| port.host_port).find(|port| ports.contains(port))?;
+            let record = Record::read(&self.directory(&id)).ok()??;
+            let port = record.runtime_conf.ports.iter().map(|port| port.host_port).find(|port| ports.contains(port))?;
             Some((id, port))
         });
         led.collect()
     }
 
-    /// Takes a network down, whoever set it up and however far. Says why something is left; then it has to be tried again.
+    /// Tears down a network in any state, including one of a previous agent. After an error the caller must retry.
     pub async fn detach(&self, id: &str) -> Result<(), String> {
-        let folder = self.folder(id);
+        let directory = self.directory(id);
         self.lock().remove(id);
-        if !folder.exists() {
+        if !directory.exists() {
             self.left().remove(id);
             return Ok(());
         }
-        let record = Record::read(&folder).map_err(|error| error_chain(&error))?;
+        let record = Record::read(&directory).map_err(|error| error_chain(&error))?;
         if record.as_ref().is_some_and(|record| record.configuration.is_some()) {
-            self.outwait_orphans(id).await;
+            self.wait_for_orphans(id).await;
         }
         let _permit = self.permits.acquire().await.map_err(|_| "the agent is shutting down".to_owned())?;
-        // Without a record nothing but the namespace can be there: it is written first.
-        let wish = Wish { id: id.to_owned(), namespace: folder.join(NAMESPACE), ..Wish::default() };
-        let record = record.unwrap_or_else(|| Record::new(None, wish));
-        let remains = self.take_down(&record, &folder).await;
+        // The record is written first, so without one at most the namespace exists.
+        let runtime_conf =
+            RuntimeConf { id: id.to_owned(), namespace: directory.join(NAMESPACE), ..RuntimeConf::default() };
+        let record = record.unwrap_or_else(|| Record::new(None, runtime_conf));
+        let remains = self.tear_down(&record, &directory).await;
         match remains {
             None => {
                 self.left().remove(id);
@@ -448,34 +450,34 @@ impl Networks {
         }
     }
 
-    /// Waits until no plugin that an earlier agent has called works on a network any more.
-    async fn outwait_orphans(&self, id: &str) {
+    /// Waits until no plugin started by a previous agent is still working on the network.
+    async fn wait_for_orphans(&self, id: &str) {
         let plugins = plugin::search_path(&self.config.plugins);
         let find = || {
             let plugins = plugins.clone();
             async { self.runtime.pool.run(move || Orphans::find(&plugins)).await.unwrap_or_default() }
         };
-        self.orphans.get_or_init(find).await.outwait(id, &plugins, self.config.limit).await;
+        self.orphans.get_or_init(find).await.wait_or_kill(id, &plugins, self.config.limit).await;
     }
 
-    /// Why something is left.
-    async fn take_down(&self, record: &Record, folder: &Path) -> Option<String> {
+    /// Returns an error message if the teardown is incomplete.
+    async fn tear_down(&self, record: &Record, directory: &Path) -> Option<String> {
         let mut problem = None;
         if let Some(configuration) = &record.configuration
-            && let Err(error) = self.plugins.del(configuration, &record.wish, &record.result).await
+            && let Err(error) = self.plugins.del(configuration, &record.runtime_conf, &record.result).await
         {
-            // Once more: another program may have held the lock of iptables for too long.
-            let again = self.plugins.del(configuration, &record.wish, &record.result).await;
+            // Retry once: another process may have held the iptables lock for too long.
+            let again = self.plugins.del(configuration, &record.runtime_conf, &record.result).await;
             problem = again.err().map(|_| error_chain(&error));
         }
-        let (path, folder, complete) = (folder.join(NAMESPACE), folder.to_owned(), problem.is_none());
+        let (path, directory, complete) = (directory.join(NAMESPACE), directory.to_owned(), problem.is_none());
         let removed = self.runtime.pool.run(move || {
-            // With the namespace its devices go, whatever the plugins did.
+            // Removing the namespace removes its interfaces, even if the plugins failed.
             namespace::remove(&path).map_err(|error| error_chain(&error))?;
             if !complete {
                 return Ok(());
             }
-            match fs::remove_dir_all(&folder) {
+            match fs::remove_dir_all(&directory) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error_chain(&error)),
                 _ => Ok(()),
             }
@@ -484,46 +486,45 @@ impl Networks {
         problem.or(removed.err())
     }
 
-    /// What an earlier agent left of a network.
+    /// Restores a network that a previous agent set up.
     pub fn kept(&self, id: &str) -> Kept {
-        let folder = self.folder(id);
-        match Record::read(&folder) {
+        let directory = self.directory(id);
+        match Record::read(&directory) {
             Ok(Some(record)) => {
-                let own = record.wish.namespace.as_os_str();
-                let alive = own.is_empty() || namespace::is_one(&record.wish.namespace);
+                let own = record.runtime_conf.namespace.as_os_str();
+                let alive = own.is_empty() || namespace::is_namespace(&record.runtime_conf.namespace);
                 if !record.complete || !alive {
                     return Kept::Broken;
                 }
-                Kept::Whole(self.remember(id, attachment(&record, &folder)))
+                Kept::Whole(self.remember(id, attachment(&record, &directory)))
             }
-            Ok(None) if !folder.exists() => Kept::Nothing,
+            Ok(None) if !directory.exists() => Kept::Nothing,
             Ok(None) | Err(_) => Kept::Broken,
         }
     }
 
-    /// The ports that lead into a network, as it was asked for.
+    /// The port mappings that were requested for a network.
     pub fn ports(&self, id: &str) -> Vec<PortMapping> {
-        let record = Record::read(&self.folder(id)).ok().flatten();
-        record.map(|record| record.wish.ports).unwrap_or_default()
+        let record = Record::read(&self.directory(id)).ok().flatten();
+        record.map(|record| record.runtime_conf.ports).unwrap_or_default()
     }
 
-    /// The networks whose ids begin so; all for "".
+    /// Lists the networks whose id starts with `prefix`.
     pub fn beginning_with(&self, prefix: &str) -> Vec<String> {
-        let entries = fs::read_dir(&self.config.folder).into_iter().flatten().flatten();
+        let entries = fs::read_dir(&self.config.directory).into_iter().flatten().flatten();
         let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
         names.filter(|name| name.starts_with(prefix)).collect()
     }
 
-    /// Takes these networks down, which nobody uses any more. What does not go is tried again until it does: its rules would
-    /// lead the packets of others astray.
+    /// Tears down unused networks, retrying until it succeeds: their rules would misroute other allocations' packets.
     pub async fn sweep(&self, ids: Vec<String>) {
-        // Who gets one of their ports before it is their turn has to know.
+        // Mark them all first, so that an allocation that gets one of their ports detects the conflict.
         self.left().extend(ids.iter().cloned());
-        let mut backoff = Backoff::new(PAUSE, LONGEST_PAUSE);
+        let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
         loop {
             let mut is_clean = true;
             for id in &ids {
-                // Somebody may have taken it down since, or use it again.
+                // It may have been torn down or reused in the meantime.
                 if !self.left().contains(id) {
                     continue;
                 }
@@ -543,15 +544,15 @@ impl Networks {
     }
 
     /// Writes the record and the files that tasks see.
-    async fn write(&self, folder: &Path, record: Record) -> Result<(), AttachError> {
-        let folder = folder.to_owned();
+    async fn write(&self, directory: &Path, record: Record) -> Result<(), AttachError> {
+        let directory = directory.to_owned();
         let written = self.runtime.pool.run(move || {
-            let made = DirBuilder::new().recursive(true).mode(0o700).create(&folder);
-            let written = made.and_then(|()| record.write(&folder)).and_then(|()| {
+            let made = DirBuilder::new().recursive(true).mode(0o700).create(&directory);
+            let written = made.and_then(|()| record.write(&directory)).and_then(|()| {
                 let texts = texts(&record);
-                texts.iter().try_for_each(|(name, text)| fs::write(folder.join(name), text))
+                texts.iter().try_for_each(|(name, text)| fs::write(directory.join(name), text))
             });
-            written.map_err(|source| AttachError::Files { path: folder, source })
+            written.map_err(|source| AttachError::Files { path: directory, source })
         });
         written.await.unwrap_or(Err(AttachError::ShuttingDown))
     }
@@ -559,13 +560,13 @@ impl Networks {
 
 /// The files that tasks see, by name, with their content.
 fn texts(record: &Record) -> BTreeMap<&'static str, String> {
-    let own = if record.wish.namespace.as_os_str().is_empty() { OwnNamespace::No } else { OwnNamespace::Yes };
+    let own = if record.runtime_conf.namespace.as_os_str().is_empty() { OwnNamespace::No } else { OwnNamespace::Yes };
     let mut texts = BTreeMap::new();
     if own == OwnNamespace::Yes || record.dns.is_some() {
         texts.insert("resolv.conf", files::of_host(record.dns.as_ref(), own));
     }
     if own == OwnNamespace::Yes {
-        // Without a device its name still leads to itself.
+        // Without an interface the hostname resolves to loopback.
         let none = record.address.is_empty() && record.address6.is_empty();
         let first = if none { "127.0.0.1" } else { &record.address };
         let gateway = outcome::gateway(&record.result);
@@ -577,11 +578,11 @@ fn texts(record: &Record) -> BTreeMap<&'static str, String> {
     texts
 }
 
-fn attachment(record: &Record, folder: &Path) -> Attachment {
+fn attachment(record: &Record, directory: &Path) -> Attachment {
     let Record {
         version: _,
         configuration: _,
-        wish,
+        runtime_conf,
         result: _,
         complete: _,
         interface,
@@ -590,10 +591,11 @@ fn attachment(record: &Record, folder: &Path) -> Attachment {
         dns,
         hostname,
     } = record;
-    let files =
-        ["hosts", "resolv.conf", "hostname"].into_iter().map(|name| (folder.join(name), Path::new("/etc").join(name)));
+    let files = ["hosts", "resolv.conf", "hostname"]
+        .into_iter()
+        .map(|name| (directory.join(name), Path::new("/etc").join(name)));
     Attachment {
-        namespace: (!wish.namespace.as_os_str().is_empty()).then(|| wish.namespace.clone()),
+        namespace: (!runtime_conf.namespace.as_os_str().is_empty()).then(|| runtime_conf.namespace.clone()),
         interface: interface.clone(),
         address: address.clone(),
         address6: address6.clone(),

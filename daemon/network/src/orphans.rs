@@ -1,5 +1,7 @@
-//! Plugins that an agent had called when it was killed. They go on without it, and what one of them sets up after the next agent has
-//! taken its network down stays for ever: an address, a rule that leads a port astray. Called by `networks`.
+//! Finds CNI plugins that were still running when the previous agent was killed.
+//!
+//! An address or port rule that such a plugin adds after the new agent's teardown would leak permanently, so teardown
+//! waits for them.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -8,34 +10,35 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal};
 
-/// How often it is looked whether a plugin has ended.
-const LOOK: Duration = Duration::from_millis(20);
+/// How often to check whether a plugin has exited.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The process groups of such plugins, by the network that they work on.
+/// The process groups of orphaned plugins, by container ID.
 #[derive(Debug, Default)]
 pub(crate) struct Orphans(BTreeMap<String, Vec<Pid>>);
 
 impl Orphans {
-    /// Looks through the host's processes; blocking. Plugins that this agent runs just now are found, too, and have ended when it counts.
+    /// Scans `/proc`; blocks. This agent's running plugins match too, but they have exited by the time of their
+    /// teardown.
     pub(crate) fn find(plugins: &str) -> Self {
         let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
         let pids = entries.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?));
         let mut orphans = Self::default();
         for pid in pids.filter(|pid| may_be_plugin(*pid)) {
-            if let Some(id) = works_on(pid, plugins) {
+            if let Some(id) = container_id_of(pid, plugins) {
                 orphans.0.entry(id).or_default().push(pid);
             }
         }
         orphans
     }
 
-    /// Waits for the end of those of a network, and kills who takes longer than a plugin may. One that is killed early may leave
-    /// half a note, which no plugin takes back.
-    pub(crate) async fn outwait(&self, id: &str, plugins: &str, limit: Duration) {
+    /// Waits for a network's orphaned plugins to exit, and kills those that exceed the plugin timeout. Killing one
+    /// earlier could leave a half-written address lease that no plugin removes.
+    pub(crate) async fn wait_or_kill(&self, id: &str, plugins: &str, limit: Duration) {
         for &pid in self.0.get(id).into_iter().flatten() {
             let ended = async {
-                while works_on(pid, plugins).is_some_and(|found| found == id) {
-                    tokio::time::sleep(LOOK).await;
+                while container_id_of(pid, plugins).is_some_and(|found| found == id) {
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
             };
             if tokio::time::timeout(limit, ended).await.is_err() {
@@ -46,20 +49,20 @@ impl Orphans {
     }
 }
 
-/// Whether a process is this user's, leads its group and no session, as plugins do. Only of those the environment is read: that of
-/// a process which hangs in the kernel may not be had before it goes on.
+/// Whether a process belongs to this user and leads a process group but no session, as plugins do. This filter comes
+/// first because reading the environment of a process that hangs in the kernel can block.
 fn may_be_plugin(pid: Pid) -> bool {
-    let folder = format!("/proc/{}", pid.as_raw_pid());
-    let stat = fs::read_to_string(format!("{folder}/stat")).unwrap_or_default();
-    // Behind the name: state, parent, group, session.
+    let directory = format!("/proc/{}", pid.as_raw_pid());
+    let stat = fs::read_to_string(format!("{directory}/stat")).unwrap_or_default();
+    // The fields after the name are state, parent, process group and session.
     let fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields).split_ascii_whitespace();
     let mut leads = fields.skip(2).map(|leader| leader.parse() == Ok(pid.as_raw_pid()));
     (leads.next(), leads.next()) == (Some(true), Some(false))
-        && fs::metadata(folder).is_ok_and(|found| found.uid() == rustix::process::geteuid().as_raw())
+        && fs::metadata(directory).is_ok_and(|found| found.uid() == rustix::process::geteuid().as_raw())
 }
 
-/// The network for which a process was called as one of our plugins; none when it has ended.
-fn works_on(pid: Pid, plugins: &str) -> Option<String> {
+/// The container ID of a running process that was started as one of our plugins.
+fn container_id_of(pid: Pid, plugins: &str) -> Option<String> {
     let environment = fs::read(format!("/proc/{}/environ", pid.as_raw_pid())).ok()?;
     let value = |name: &str| environment.split(|byte| *byte == 0).find_map(|pair| pair.strip_prefix(name.as_bytes()));
     value("CNI_PATH=").filter(|path| *path == plugins.as_bytes())?;

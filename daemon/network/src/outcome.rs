@@ -1,38 +1,38 @@
-//! What a network came to, read from the result of its last plugin. Pure.
+//! Parses a CNI result into the interface, addresses and DNS settings of a network. Pure.
 
 use std::net::IpAddr;
 
 use nomadd_model::spec::DNSConfig;
 use serde_json::Value;
 
-/// No result has more addresses or devices.
-const MOST: usize = 256;
+/// The maximum number of addresses or interfaces in a result.
+const MAX_ENTRIES: usize = 256;
 
-/// The device, addresses and name servers that a namespace got.
+/// The interface, addresses and DNS settings assigned to a namespace.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Outcome {
-    /// The device inside.
+    /// The interface inside the namespace.
     pub interface: String,
     /// Its IPv4 address, or "".
     pub address: String,
     /// Its IPv6 address, or "".
     pub address6: String,
-    /// The name servers that the network brings along.
+    /// The DNS settings that the plugins returned.
     pub dns: Option<DNSConfig>,
 }
 
-/// Reads a result of CNI 0.3.0 or later; what is wrong, in a clause.
+/// Parses a result of CNI 0.3.0 or later. The error is a clause for a longer message.
 pub fn read(result: &Value) -> Result<Outcome, String> {
     let list = |key: &str| result[key].as_array().map(Vec::as_slice).unwrap_or_default();
     let (interfaces, addresses) = (list("interfaces"), list("ips"));
-    if interfaces.len() > MOST || addresses.len() > MOST {
-        return Err(format!("it lists more than {MOST} interfaces or addresses"));
+    if interfaces.len() > MAX_ENTRIES || addresses.len() > MAX_ENTRIES {
+        return Err(format!("it lists more than {MAX_ENTRIES} interfaces or addresses"));
     }
-    // A device with a sandbox is in the namespace; the others are the host's.
+    // An interface with a `sandbox` is inside the namespace; the others are on the host.
     let inside = |interface: &Value| interface["sandbox"].as_str().is_some_and(|sandbox| !sandbox.is_empty());
     let own = |address: &Value| {
         let at = address["interface"].as_u64().and_then(|at| usize::try_from(at).ok());
-        // Without devices everything that has an address is inside.
+        // If no interfaces are listed, every address belongs to the namespace.
         at.map_or(interfaces.is_empty(), |at| interfaces.get(at).is_some_and(inside))
     };
     let mut outcome = Outcome::default();
@@ -58,9 +58,9 @@ pub fn read(result: &Value) -> Result<Outcome, String> {
     Ok(outcome)
 }
 
-/// Where a result of CNI leads what is not for the network itself: the host's address on a bridge.
+/// The first gateway in a CNI result. On a bridge it is the host's address.
 pub fn gateway(result: &Value) -> Option<IpAddr> {
-    let addresses = result["ips"].as_array()?.iter().take(MOST);
+    let addresses = result["ips"].as_array()?.iter().take(MAX_ENTRIES);
     addresses.filter_map(|address| address["gateway"].as_str()).find_map(|text| text.parse().ok())
 }
 
@@ -69,7 +69,7 @@ fn dns(value: &Value) -> Option<DNSConfig> {
         let list = value[key].as_array().map(Vec::as_slice).unwrap_or_default();
         let texts: Vec<String> = list
             .iter()
-            .take(MOST)
+            .take(MAX_ENTRIES)
             .filter_map(Value::as_str)
             .filter(|text| crate::files::is_single_field(text))
             .map(str::to_owned)
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_result_without_an_address_or_with_a_wrong_one_is_said_to_be_so() {
+    fn result_without_a_valid_address_is_rejected() {
         for (result, expected) in [
             (json!({}), "no address"),
             (json!(null), "no address"),

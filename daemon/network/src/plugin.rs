@@ -1,6 +1,6 @@
-//! One call of a CNI plugin: the program, its environment, its input, and its answer, bounded in size and time.
+//! Runs one CNI plugin, with limits on its run time and output size.
 //!
-//! A plugin that hangs is killed with everything that it started. Called by `chain` and `fingerprint`.
+//! A plugin that hangs is killed together with its process group.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -12,18 +12,18 @@ use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::{Child, Command};
 
-/// How long a plugin may work: iptables waits for its lock, addresses may come from DHCP.
-pub const LIMIT: Duration = Duration::from_secs(60);
-/// An answer is never that long, in bytes.
-const LONGEST_ANSWER: usize = 1 << 20;
-/// How much of what a plugin complains is read, in bytes.
-const LONGEST_COMPLAINT: usize = 16 << 10;
-/// How much of that is shown.
-const SHOWN: usize = 1000;
-/// Where plugins find iptables and the like, whatever the agent was started with.
+/// The plugin timeout. It is long because iptables waits for its lock and addresses may come from DHCP.
+pub const TIMEOUT: Duration = Duration::from_secs(60);
+/// The limit of a plugin's standard output, in bytes.
+const MAX_STDOUT: usize = 1 << 20;
+/// How much of a plugin's standard error is kept, in bytes.
+const MAX_STDERR: usize = 16 << 10;
+/// How many characters of a plugin's error are shown.
+const MAX_MESSAGE: usize = 1000;
+/// The `PATH` in which plugins find iptables and other tools, independent of the agent's.
 const SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// A port of the host that leads into the namespace, in CNI's words.
+/// A host port forwarded into the namespace, with CNI's field names.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PortMapping {
     /// The port on the host.
@@ -34,73 +34,73 @@ pub struct PortMapping {
     pub container_port: u16,
     /// `tcp` or `udp`.
     pub protocol: String,
-    /// The host's address; every one of its own when it is empty.
+    /// The host address. Empty means all addresses.
     #[serde(rename = "hostIP", default, skip_serializing_if = "String::is_empty")]
     pub host_ip: String,
 }
 
-/// What a plugin is called for.
+/// The `CNI_*` environment of a plugin call.
 #[derive(Clone, Debug)]
 pub struct Call<'a> {
     /// `ADD` or `DEL`.
     pub command: &'a str,
-    /// Who is connected.
+    /// The container ID.
     pub container: &'a str,
     /// The namespace's path; empty when it is gone.
     pub namespace: &'a Path,
-    /// The device inside.
+    /// The interface inside the namespace.
     pub interface: &'a str,
     /// `KEY=VALUE;…`.
     pub arguments: &'a str,
-    /// Where plugins are, for those that call others.
+    /// The plugin search path, for plugins that delegate to others.
     pub path: &'a str,
 }
 
-/// Why a plugin did not do what it was called for.
+/// An error running a plugin.
 #[derive(Debug, thiserror::Error)]
 pub enum PluginError {
-    /// It is nowhere.
+    /// The plugin is not installed.
     #[error("the CNI plugin {name:?} is missing; looked for in {searched}")]
     Missing {
         /// The plugin.
         name: String,
-        /// The folders.
+        /// The directories searched.
         searched: String,
     },
-    /// It could not be started or spoken to.
+    /// The plugin could not be started, or its pipes failed.
     #[error("cannot run the CNI plugin {}", program.display())]
     System {
-        /// The program.
+        /// The plugin's binary.
         program: PathBuf,
-        /// The system's reason.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
-    /// It took too long.
+    /// The plugin timed out.
     #[error("the CNI plugin {} was killed: it took more than {} s", program.display(), limit.as_secs())]
-    Slow {
-        /// The program.
+    TimedOut {
+        /// The plugin's binary.
         program: PathBuf,
-        /// How long it had.
+        /// The timeout.
         limit: Duration,
     },
-    /// It answers without end.
-    #[error("the CNI plugin {} was killed: its output is longer than {LONGEST_ANSWER} bytes", program.display())]
-    Endless {
-        /// The program.
+    /// The plugin's output exceeded the limit.
+    #[error("the CNI plugin {} was killed: its output is longer than {MAX_STDOUT} bytes", program.display())]
+    OutputTooLarge {
+        /// The plugin's binary.
         program: PathBuf,
     },
-    /// It says so itself.
+    /// The plugin reported an error.
     #[error("the CNI plugin {name:?} failed: {message}")]
     Failed {
         /// The plugin.
         name: String,
-        /// In its words.
+        /// The plugin's message.
         message: String,
     },
-    /// Its answer is none.
+    /// The plugin's output is not a valid result.
     #[error("the CNI plugin {name:?} returned an invalid result: {reason}")]
-    Nonsense {
+    InvalidResult {
         /// The plugin.
         name: String,
         /// What is wrong.
@@ -108,18 +108,18 @@ pub enum PluginError {
     },
 }
 
-/// Where a plugin is: the first of the folders that has it.
-pub fn find(folders: &[PathBuf], name: &str) -> Result<PathBuf, PluginError> {
-    let found = folders.iter().map(|folder| folder.join(name)).find(|path| path.is_file());
-    found.ok_or_else(|| PluginError::Missing { name: name.to_owned(), searched: search_path(folders) })
+/// Finds a plugin in the first directory that has it.
+pub fn find(directories: &[PathBuf], name: &str) -> Result<PathBuf, PluginError> {
+    let found = directories.iter().map(|directory| directory.join(name)).find(|path| path.is_file());
+    found.ok_or_else(|| PluginError::Missing { name: name.to_owned(), searched: search_path(directories) })
 }
 
-/// Folders as `CNI_PATH` has them.
-pub fn search_path(folders: &[PathBuf]) -> String {
-    folders.iter().map(|folder| folder.display().to_string()).collect::<Vec<_>>().join(":")
+/// Formats directories as `CNI_PATH`.
+pub fn search_path(directories: &[PathBuf]) -> String {
+    directories.iter().map(|directory| directory.display().to_string()).collect::<Vec<_>>().join(":")
 }
 
-/// Calls a plugin; its answer.
+/// Calls a plugin and returns its standard output.
 pub async fn call(program: &Path, call: &Call<'_>, input: &Value, limit: Duration) -> Result<Vec<u8>, PluginError> {
     let Call { command, container, namespace, interface, arguments, path } = call;
     let mut process = Command::new(program);
@@ -130,26 +130,32 @@ pub async fn call(program: &Path, call: &Call<'_>, input: &Value, limit: Duratio
         .env("CNI_IFNAME", interface)
         .env("CNI_ARGS", arguments)
         .env("CNI_PATH", path);
-    let Said { success, answer, complaint } = run(process, program, input.to_string().as_bytes(), limit).await?;
+    let PluginOutput { success, stdout_bytes, stderr_start } =
+        run(process, program, input.to_string().as_bytes(), limit).await?;
     if success {
-        return Ok(answer);
+        return Ok(stdout_bytes);
     }
     let name = program.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    Err(PluginError::Failed { name, message: message(&answer, &complaint) })
+    Err(PluginError::Failed { name, message: message(&stdout_bytes, &stderr_start) })
 }
 
-/// What a program said.
-pub struct Said {
+/// The exit status and output of a process.
+pub struct PluginOutput {
     /// Whether it exited with 0.
     pub success: bool,
     /// Its standard output.
-    pub answer: Vec<u8>,
+    pub stdout_bytes: Vec<u8>,
     /// The beginning of its standard error.
-    pub complaint: Vec<u8>,
+    pub stderr_start: Vec<u8>,
 }
 
-/// Runs a program to its end with nothing of the agent's environment but what was set.
-pub async fn run(mut command: Command, program: &Path, input: &[u8], limit: Duration) -> Result<Said, PluginError> {
+/// Runs a process to completion with only the environment variables set on `command`.
+pub async fn run(
+    mut command: Command,
+    program: &Path,
+    input: &[u8],
+    limit: Duration,
+) -> Result<PluginOutput, PluginError> {
     let failed = |source| PluginError::System { program: program.to_owned(), source };
     let own: Vec<_> =
         command.as_std().get_envs().filter_map(|(name, value)| Some((name.to_owned(), value?.to_owned()))).collect();
@@ -164,14 +170,14 @@ pub async fn run(mut command: Command, program: &Path, input: &[u8], limit: Dura
         .process_group(0)
         .kill_on_drop(true);
     let mut child = command.spawn().map_err(failed)?;
-    let told = tokio::time::timeout(limit, talk(&mut child, input)).await;
-    let outcome = match told {
-        Err(_) => Err(PluginError::Slow { program: program.to_owned(), limit }),
-        Ok(Ok(Some(said))) => return Ok(said),
-        Ok(Ok(None)) => Err(PluginError::Endless { program: program.to_owned() }),
+    let result = tokio::time::timeout(limit, communicate(&mut child, input)).await;
+    let outcome = match result {
+        Err(_) => Err(PluginError::TimedOut { program: program.to_owned(), limit }),
+        Ok(Ok(Some(output))) => return Ok(output),
+        Ok(Ok(None)) => Err(PluginError::OutputTooLarge { program: program.to_owned() }),
         Ok(Err(source)) => Err(failed(source)),
     };
-    // With what it started: iptables, other plugins.
+    // Kill its children too, such as iptables and delegated plugins.
     if let Some(group) = child.id().and_then(|id| rustix::process::Pid::from_raw(id.cast_signed())) {
         let _gone = rustix::process::kill_process_group(group, rustix::process::Signal::KILL);
     }
@@ -179,56 +185,56 @@ pub async fn run(mut command: Command, program: &Path, input: &[u8], limit: Dura
     outcome
 }
 
-/// `None` when the answer does not end.
-async fn talk(child: &mut Child, input: &[u8]) -> io::Result<Option<Said>> {
+/// Writes the input and collects the output. Returns `None` if the output exceeds the limit.
+async fn communicate(child: &mut Child, input: &[u8]) -> io::Result<Option<PluginOutput>> {
     let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
     let (Some(mut stdin), Some(stdout), Some(mut stderr)) = (stdin, stdout, stderr) else {
         return Err(io::ErrorKind::BrokenPipe.into());
     };
-    let tell = async move {
-        // One that does not read its input may still have an answer.
+    let write_input = async move {
+        // A plugin that does not read its input may still succeed.
         drop(stdin.write_all(input).await);
         drop(stdin.shutdown().await);
     };
-    let mut answer = Vec::new();
-    let hear = async {
-        let read = stdout.take(LONGEST_ANSWER as u64 + 1).read_to_end(&mut answer).await?;
-        Ok::<bool, io::Error>(read <= LONGEST_ANSWER)
+    let mut stdout_bytes = Vec::new();
+    let read_output = async {
+        let read = stdout.take(MAX_STDOUT as u64 + 1).read_to_end(&mut stdout_bytes).await?;
+        Ok::<bool, io::Error>(read <= MAX_STDOUT)
     };
-    let ((), complete, complaint) = tokio::join!(tell, hear, beginning(&mut stderr));
+    let ((), complete, stderr_start) = tokio::join!(write_input, read_output, read_start(&mut stderr));
     if !complete? {
         return Ok(None);
     }
     let status = child.wait().await?;
-    Ok(Some(Said { success: status.success(), answer, complaint: complaint? }))
+    Ok(Some(PluginOutput { success: status.success(), stdout_bytes, stderr_start: stderr_start? }))
 }
 
-/// Reads everything and keeps the beginning.
-async fn beginning(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
+/// Drains a stream and returns its first bytes.
+async fn read_start(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
     let (mut kept, mut buffer) = (Vec::new(), [0; 4096]);
     loop {
         let read = stream.read(&mut buffer).await?;
         if read == 0 {
             return Ok(kept);
         }
-        let room = LONGEST_COMPLAINT.saturating_sub(kept.len()).min(read);
+        let room = MAX_STDERR.saturating_sub(kept.len()).min(read);
         kept.extend_from_slice(&buffer[..room]);
     }
 }
 
-/// Why it failed, in CNI's form (`msg`, `details`) or else as it was written; one line.
-fn message(answer: &[u8], complaint: &[u8]) -> String {
-    let value: Option<Value> = serde_json::from_slice(answer).ok();
+/// A one-line error message: CNI's `msg` and `details`, or else the raw output.
+fn message(stdout_bytes: &[u8], stderr_start: &[u8]) -> String {
+    let value: Option<Value> = serde_json::from_slice(stdout_bytes).ok();
     let text = |key: &str| value.as_ref().and_then(|value| value[key].as_str()).unwrap_or_default().trim().to_owned();
     let (message, details) = (text("msg"), text("details"));
     let whole = match (message.is_empty(), details.is_empty()) {
         (false, false) => format!("{message}: {details}"),
         (false, true) => message,
-        _ if complaint.is_empty() => String::from_utf8_lossy(answer).into_owned(),
-        _ => String::from_utf8_lossy(complaint).into_owned(),
+        _ if stderr_start.is_empty() => String::from_utf8_lossy(stdout_bytes).into_owned(),
+        _ => String::from_utf8_lossy(stderr_start).into_owned(),
     };
     let line: String =
-        whole.trim().chars().map(|letter| if letter.is_control() { ' ' } else { letter }).take(SHOWN).collect();
+        whole.trim().chars().map(|letter| if letter.is_control() { ' ' } else { letter }).take(MAX_MESSAGE).collect();
     if line.is_empty() { "it gave no reason".to_owned() } else { line }
 }
 
@@ -238,14 +244,14 @@ mod tests {
 
     #[test]
     fn the_reason_of_a_failure_is_one_line() {
-        for (answer, complaint, expected) in [
+        for (stdout_bytes, stderr_start, expected) in [
             (r#"{"code":11,"msg":"no address","details":"all\ntaken"}"#, "", "no address: all taken"),
             (r#"{"msg":"no address"}"#, "noise", "no address"),
             ("", "panic:\nx", "panic: x"),
             ("strange", "", "strange"),
             ("", "", "it gave no reason"),
         ] {
-            assert_eq!(message(answer.as_bytes(), complaint.as_bytes()), expected);
+            assert_eq!(message(stdout_bytes.as_bytes(), stderr_start.as_bytes()), expected);
         }
     }
 
@@ -259,8 +265,8 @@ mod tests {
         let slow = run_shell("sleep 1000 & sleep 1000", Duration::from_millis(50)).await.unwrap();
         assert!(slow.contains("took more than"), "{slow}");
         let endless =
-            run_shell("while :; do echo xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx; done", LIMIT).await.unwrap();
+            run_shell("while :; do echo xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx; done", TIMEOUT).await.unwrap();
         assert!(endless.contains("longer than"), "{endless}");
-        assert_eq!(run_shell("cat >/dev/null", LIMIT).await, None);
+        assert_eq!(run_shell("cat >/dev/null", TIMEOUT).await, None);
     }
 }

@@ -1,31 +1,30 @@
-//! Who holds a port of the host: programs that listen, whoever started them. Looked at before a task is told that a port is its, and
-//! before ports lead into a network.
+//! Finds the process that listens on a host port. The client checks this before it gives a port to a task or maps it.
 //!
-//! A port is a number for TCP and UDP alike: which of the two a task wants nobody says, and packets of both are led into
-//! networks of their own. Whoever wants one only, and knows the other's holder, says so with `ignore_collision`.
+//! A port number covers both TCP and UDP, because jobs do not specify a protocol and both are forwarded. A job that
+//! knowingly shares a number sets `ignore_collision`.
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-/// What a port is of.
+/// A transport protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
-    /// Connections.
+    /// TCP.
     Tcp,
-    /// Packets.
+    /// UDP.
     Udp,
 }
 
-/// A program that listens.
+/// A process that listens on a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Holder {
-    /// For what.
+    /// The socket's protocol.
     pub protocol: Protocol,
-    /// Where.
+    /// The socket's local address.
     pub address: SocketAddr,
-    /// Who, if /proc tells: process id and name.
+    /// The process ID and name, if `/proc` shows them.
     pub process: Option<(u32, String)>,
-    /// The allocation that its environment names, or "".
+    /// The `NOMAD_ALLOC_ID` in its environment, or "".
     pub allocation: String,
 }
 
@@ -42,12 +41,12 @@ impl std::fmt::Display for Holder {
     }
 }
 
-/// The listening sockets of this network namespace: one look for any number of ports.
+/// A snapshot of the listening sockets in this network namespace.
 #[derive(Debug, Default)]
 pub struct Listeners(Vec<(Protocol, SocketAddr, u64)>);
 
 impl Listeners {
-    /// Looks for listeners of these protocols.
+    /// Reads the listening sockets of these protocols.
     pub fn read(protocols: &[Protocol]) -> Self {
         let mut found = Vec::new();
         for protocol in protocols {
@@ -56,7 +55,7 @@ impl Listeners {
                 Protocol::Udp => ["udp", "udp6"],
             };
             for name in tables {
-                // Of the thread, not the process: tests live in a namespace of their own.
+                // `thread-self`, because each test thread runs in its own network namespace.
                 let table = fs::read_to_string(format!("/proc/thread-self/net/{name}")).unwrap_or_default();
                 let lines = table.lines().filter_map(|line| listening(*protocol, line));
                 found.extend(lines.map(|(address, inode)| (*protocol, address, inode)));
@@ -65,15 +64,15 @@ impl Listeners {
         Self(found)
     }
 
-    /// Who would be in the way of a listener at this address and port.
+    /// Returns the process that would conflict with a listener on this address and port.
     pub fn holder(&self, ip: IpAddr, port: u16) -> Option<Holder> {
-        let in_the_way = |(_, address, _): &&(Protocol, SocketAddr, u64)| {
+        let conflicts = |(_, address, _): &&(Protocol, SocketAddr, u64)| {
             let other = address.ip();
-            // An IPv6 socket on all addresses takes IPv4 as well, unless it says otherwise: it is believed to.
+            // Assume that a wildcard IPv6 socket also accepts IPv4; `/proc` does not show `IPV6_V6ONLY`.
             let all = other.is_unspecified() && (other.is_ipv6() || ip.is_ipv4());
             address.port() == port && (all || other.to_canonical() == ip.to_canonical() || ip.is_unspecified())
         };
-        let (protocol, address, inode) = self.0.iter().find(in_the_way)?;
+        let (protocol, address, inode) = self.0.iter().find(conflicts)?;
         let pid = owner(*inode);
         let process = pid.map(|pid| {
             let name = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
@@ -83,18 +82,18 @@ impl Listeners {
         Some(Holder { protocol: *protocol, address: *address, process, allocation })
     }
 
-    /// The loopback addresses on which somebody listens at one of these ports.
+    /// The loopback addresses that have a listener on one of these ports.
     pub fn on_loopback(&self, ports: &[u16]) -> Vec<IpAddr> {
         let addresses = self.0.iter().filter(|(_, address, _)| ports.contains(&address.port()));
         addresses.map(|(_, address, _)| address.ip().to_canonical()).filter(IpAddr::is_loopback).collect()
     }
 }
 
-/// A line of /proc/net/tcp, udp or their IPv6 kin that is about a listening socket: its address and inode.
+/// Parses a line of `/proc/net/{tcp,udp}{,6}`. Returns the address and inode if the socket is listening.
 fn listening(protocol: Protocol, line: &str) -> Option<(SocketAddr, u64)> {
     let mut words = line.split_ascii_whitespace().skip(1);
     let (local, _remote, state) = (words.next()?, words.next()?, words.next()?);
-    // A socket for packets that is connected to somebody is a client's.
+    // A connected UDP socket is a client's.
     let expected = match protocol {
         Protocol::Tcp => "0A",
         Protocol::Udp => "07",
@@ -118,7 +117,7 @@ fn listening(protocol: Protocol, line: &str) -> Option<(SocketAddr, u64)> {
     Some((SocketAddr::new(ip, port), inode))
 }
 
-/// The process that has a socket open; the kernel keeps no way from one to the other, so all are asked.
+/// Finds the process that owns a socket. The kernel has no such index, so this scans all processes.
 fn owner(inode: u64) -> Option<u32> {
     let wanted = format!("socket:[{inode}]");
     for entry in fs::read_dir("/proc").ok()?.flatten() {
@@ -159,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_listener_on_all_addresses_is_in_the_way_of_each() {
+    fn wildcard_listener_conflicts_with_every_address() {
         let table = |address: &str| Listeners(vec![(Protocol::Tcp, address.parse().unwrap(), 0)]);
         for (listener, ip, expected) in [
             ("0.0.0.0:80", "10.0.0.1", true),
@@ -177,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn listeners_on_loopback_addresses_are_told_by_port() {
+    fn loopback_listeners_are_found_by_port() {
         let listeners = ["127.0.0.53:53", "10.0.0.1:53", "[::ffff:127.0.0.1]:53", "[::1]:53", "127.0.0.2:54"];
         let table = Listeners(listeners.map(|text| (Protocol::Udp, text.parse::<SocketAddr>().unwrap(), 0)).into());
         let found = ["127.0.0.53", "127.0.0.1", "::1"].map(|ip| ip.parse::<IpAddr>().unwrap());

@@ -1,7 +1,7 @@
-//! What was set up for whom, on disk: written before the first plugin is called, so that whoever comes after a crash can take it
-//! down, and again with the result.
+//! The on-disk record of a network. It is written before the first plugin runs, so that the next agent can tear the
+//! network down after a crash, and again with the result.
 //!
-//! JSON, so that people can read it; unknown fields are ignored, missing ones are empty.
+//! The format is JSON. Unknown fields are ignored and missing ones default to empty.
 
 use std::fs;
 use std::io;
@@ -12,7 +12,7 @@ use nomadd_model::spec::DNSConfig;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::chain::Wish;
+use crate::chain::RuntimeConf;
 use crate::configuration::Configuration;
 use crate::outcome::Outcome;
 
@@ -21,53 +21,54 @@ const VERSION: u32 = 1;
 /// The record's file.
 const FILE: &str = "network.json";
 
-/// What was set up.
+/// The persisted state of a network.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Record {
-    /// The form of the record.
+    /// The format version.
     pub version: u32,
-    /// The plugins; `None` where none is called.
+    /// The CNI configuration, or `None` if no plugins run.
     pub configuration: Option<Configuration>,
-    /// What they were called for.
-    pub wish: Wish,
-    /// What they answered; null until they have.
+    /// The arguments of the plugin calls.
+    #[serde(rename = "wish")]
+    pub runtime_conf: RuntimeConf,
+    /// The plugins' latest result; null until there is one.
     pub result: Value,
     /// Whether everything was set up.
     pub complete: bool,
-    /// What it came to.
+    /// The interface inside the namespace.
     pub interface: String,
     /// Its IPv4 address, or "".
     pub address: String,
     /// Its IPv6 address, or "".
     pub address6: String,
-    /// The name servers that the allocation uses, where they are not the host's.
+    /// The allocation's DNS settings, if they differ from the host's.
     pub dns: Option<DNSConfig>,
-    /// Its host name, or "".
+    /// The hostname, or "".
     pub hostname: String,
 }
 
 impl Record {
     /// A record of what is about to be set up.
-    pub fn new(configuration: Option<Configuration>, wish: Wish) -> Self {
-        Self { version: VERSION, configuration, wish, ..Self::default() }
+    pub fn new(configuration: Option<Configuration>, runtime_conf: RuntimeConf) -> Self {
+        Self { version: VERSION, configuration, runtime_conf, ..Self::default() }
     }
 
-    /// Notes what it came to.
-    pub fn came_to(&mut self, outcome: Outcome) {
+    /// Stores the result of the setup.
+    pub fn set_outcome(&mut self, outcome: Outcome) {
         let Outcome { interface, address, address6, dns } = outcome;
         (self.interface, self.address, self.address6) = (interface, address, address6);
         self.dns = self.dns.take().or(dns);
     }
 
-    /// Writes it into a folder, whole or not at all.
-    pub fn write(&self, folder: &Path) -> io::Result<()> {
-        write_atomic(folder.join(FILE), serde_json::to_vec_pretty(self)?, 0o600, Durability::Unsynced)
+    /// Writes the record atomically into a network's directory.
+    pub fn write(&self, directory: &Path) -> io::Result<()> {
+        write_atomic(directory.join(FILE), serde_json::to_vec_pretty(self)?, 0o600, Durability::Unsynced)
     }
 
-    /// Reads it; `None` where there is none that this release understands.
-    pub fn read(folder: &Path) -> io::Result<Option<Self>> {
-        let text = match fs::read(folder.join(FILE)) {
+    /// Reads the record. Returns `None` if it is missing, invalid or from a newer release.
+    pub fn read(directory: &Path) -> io::Result<Option<Self>> {
+        let text = match fs::read(directory.join(FILE)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             text => text?,
         };
@@ -82,19 +83,19 @@ mod tests {
     use crate::configuration::Bridge;
 
     #[test]
-    fn a_record_comes_back_and_a_torn_or_later_one_does_not() {
-        let folder = tempfile::tempdir().unwrap();
-        assert_eq!(Record::read(folder.path()).unwrap(), None);
-        let wish = Wish { id: "x".to_owned(), namespace: "/n".into(), ..Wish::default() };
-        let mut record = Record::new(Some(Configuration::bridge(&Bridge::default())), wish);
-        record.came_to(Outcome { address: "10.0.0.2".to_owned(), ..Outcome::default() });
-        record.write(folder.path()).unwrap();
-        assert_eq!(Record::read(folder.path()).unwrap(), Some(record.clone()));
+    fn record_round_trips_and_a_torn_or_newer_one_is_ignored() {
+        let directory = tempfile::tempdir().unwrap();
+        assert_eq!(Record::read(directory.path()).unwrap(), None);
+        let runtime_conf = RuntimeConf { id: "x".to_owned(), namespace: "/n".into(), ..RuntimeConf::default() };
+        let mut record = Record::new(Some(Configuration::bridge(&Bridge::default())), runtime_conf);
+        record.set_outcome(Outcome { address: "10.0.0.2".to_owned(), ..Outcome::default() });
+        record.write(directory.path()).unwrap();
+        assert_eq!(Record::read(directory.path()).unwrap(), Some(record.clone()));
         record.version = VERSION + 1;
-        record.write(folder.path()).unwrap();
-        assert_eq!(Record::read(folder.path()).unwrap(), None);
-        fs::write(folder.path().join(FILE), "{").unwrap();
-        assert_eq!(Record::read(folder.path()).unwrap(), None);
+        record.write(directory.path()).unwrap();
+        assert_eq!(Record::read(directory.path()).unwrap(), None);
+        fs::write(directory.path().join(FILE), "{").unwrap();
+        assert_eq!(Record::read(directory.path()).unwrap(), None);
     }
 
     #[test]
@@ -103,9 +104,9 @@ mod tests {
         let record: Record = serde_json::from_str(text).unwrap();
         assert!(record.complete);
         assert_eq!((record.address.as_str(), record.interface.as_str()), ("172.26.64.2", "eth0"));
-        assert_eq!(record.wish.ports[0].host_port, 28_080);
+        assert_eq!(record.runtime_conf.ports[0].host_port, 28_080);
         assert_eq!(record.configuration.unwrap().plugins.len(), 3);
-        // Nothing of it is passed over.
+        // No field is dropped.
         let again: Record = serde_json::from_str(text).unwrap();
         let (written, kept): (Value, Value) =
             (serde_json::to_value(again).unwrap(), serde_json::from_str(text).unwrap());

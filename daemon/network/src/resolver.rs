@@ -1,8 +1,8 @@
-//! Leads the DNS queries of isolated tasks to the agent.
+//! Redirects the DNS queries of isolated tasks to the agent.
 //!
-//! A task's `resolv.conf` keeps the host's name servers, so names still resolve while the agent is down. While the agent
-//! runs, an nftables table redirects the queries to it; nothing listens on port 53. The table belongs to an `nft` process
-//! that reads from a pipe of the agent, so the kernel removes it however the agent ends.
+//! A task's `resolv.conf` keeps the host's name servers, so names still resolve while the agent is down. While the
+//! agent runs, an nftables table redirects the queries to it; nothing listens on port 53. The table is owned by an
+//! `nft` process that reads from a pipe of the agent, so the kernel removes it however the agent exits.
 
 mod ruleset;
 
@@ -106,7 +106,7 @@ impl TaskResolver {
     pub async fn host_resolv_conf(&self) -> Option<PathBuf> {
         let (path, first) = (self.config.file.clone(), ruleset::host_address(&self.config.file));
         let text = files::with_first_server(&files::of_host(None, OwnNamespace::No), first);
-        // The lock is held to the end, so that tasks that start together do not write the same temporary file.
+        // Hold the lock to the end, so that tasks that start together write the file only once.
         let mut state = self.state.lock().await;
         if !self.install(&mut state, &text, None).await {
             return None;
@@ -129,7 +129,7 @@ impl TaskResolver {
         self.install(&mut *self.state.lock().await, &text, Some(first)).await.then_some(text)
     }
 
-    /// Removes the redirect for good.
+    /// Removes the redirect permanently.
     pub async fn stop(&self) {
         let mut state = self.state.lock().await;
         state.stopped = true;
@@ -152,7 +152,7 @@ impl TaskResolver {
             return false;
         }
         if let (true, Some(bridge)) = (first_on_bridge.is_some() && !state.firewall_opened, &self.config.bridge) {
-            match rules::admit_redirected_dns(&bridge.device).await {
+            match rules::allow_redirected_dns(&bridge.device).await {
                 Ok(()) => state.firewall_opened = true,
                 Err(error) => tracing::warn!(%error, "the host's firewall may drop DNS queries from the bridge"),
             }

@@ -19,7 +19,7 @@ const PRIORITY: i32 = -110;
 pub struct Servers {
     /// All of them; never empty in a script.
     pub listed: BTreeSet<Ipv4Addr>,
-    /// Those that stand first for a bridge allocation.
+    /// The servers that are listed first for some bridge allocation.
     pub first_on_bridge: BTreeSet<Ipv4Addr>,
 }
 

@@ -1,4 +1,4 @@
-//! Namespaces on the bridge, alone and with others, and what is left of them.
+//! Bridge networks: setup, connectivity and cleanup.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream, UdpSocket};
@@ -8,7 +8,7 @@ use nomadd_network::{Kept, Mode};
 
 use crate::support::{CLEAN, World, alone, inside, port, request, sh};
 
-/// A program that says its name to whoever connects, in a namespace; ends with this value.
+/// A server in a namespace that sends its name to every client. It is killed on drop.
 struct Greeter(std::process::Child);
 
 impl Greeter {
@@ -30,7 +30,7 @@ impl Drop for Greeter {
     }
 }
 
-/// What is said at an address, once somebody listens there.
+/// Waits for a listener at the address and returns what it sends.
 fn hear(address: &str) -> String {
     let address: SocketAddr = address.parse().unwrap();
     for _ in 0..1200 {
@@ -47,7 +47,7 @@ fn hear(address: &str) -> String {
 }
 
 #[test]
-fn a_port_of_the_host_leads_into_the_namespace_and_nothing_is_left_of_it() {
+fn host_port_is_forwarded_and_teardown_is_complete() {
     alone(async |world: World| {
         let networks = world.networks(world.config());
         let mut wanted = request("a-1", Mode::Bridge);
@@ -78,7 +78,7 @@ fn a_port_of_the_host_leads_into_the_namespace_and_nothing_is_left_of_it() {
 }
 
 #[test]
-fn who_asks_a_program_of_the_host_on_a_loopback_address_does_not_get_into_a_namespace() {
+fn traffic_to_a_host_loopback_listener_is_not_forwarded() {
     alone(async |world: World| {
         let networks = world.networks(world.config());
         let program = std::net::TcpListener::bind("127.0.0.1:28082").unwrap();
@@ -102,16 +102,16 @@ fn who_asks_a_program_of_the_host_on_a_loopback_address_does_not_get_into_a_name
 }
 
 #[test]
-fn what_is_sent_from_a_namespace_to_a_loopback_address_of_the_host_does_not_arrive() {
+fn namespace_cannot_reach_the_hosts_loopback() {
     alone(async |world: World| {
         let networks = world.networks(world.config());
         let mut wanted = request("a-1", Mode::Bridge);
-        // Only with a port does the kernel take packets for loopback addresses from the bridge.
+        // The kernel accepts loopback-addressed packets from the bridge only once a port is mapped.
         wanted.ports = vec![port(28_083, 80)];
         let attached = networks.attach(&wanted).await.unwrap();
         let program = UdpSocket::bind("0.0.0.0:28084").unwrap();
         program.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-        // Bound to the device, they do not stay on the loopback of the namespace.
+        // Bind to the interface, so that packets do not stay on the namespace's own loopback.
         let script = "import socket as s\n\
              c=s.socket(s.AF_INET, s.SOCK_DGRAM); c.setsockopt(s.SOL_SOCKET, s.SO_BINDTODEVICE, b'eth0')\n\
              for host in ('127.0.0.1', '172.26.64.1'): c.sendto(host.encode(), (host, 28084))";
@@ -152,7 +152,7 @@ fn two_namespaces_have_addresses_and_loopbacks_of_their_own() {
 }
 
 #[test]
-fn another_agent_finds_a_network_again_and_takes_down_what_nobody_uses() {
+fn next_agent_restores_networks_and_removes_unused_ones() {
     alone(async |world: World| {
         let earlier = world.networks(world.config());
         let mut wanted = request("kept", Mode::Bridge);
@@ -166,7 +166,7 @@ fn another_agent_finds_a_network_again_and_takes_down_what_nobody_uses() {
         assert_eq!(later.kept("other"), Kept::Nothing);
         let mut all = later.beginning_with("");
         all.sort();
-        // What is used again before it is its turn stays.
+        // A network that is reused before the sweep reaches it is kept.
         let ((), kept) = tokio::join!(later.sweep(all), async { later.kept("kept") });
         assert_eq!(kept, Kept::Whole(attached.clone()));
         assert_eq!(later.kept("gone"), Kept::Nothing);
@@ -185,7 +185,7 @@ fn another_agent_finds_a_network_again_and_takes_down_what_nobody_uses() {
 }
 
 #[test]
-fn a_network_that_a_boot_took_leaves_its_address_to_the_next_one() {
+fn network_lost_in_a_reboot_frees_its_address() {
     alone(async |world: World| {
         let networks = world.networks(world.config());
         let old = networks.attach(&request("old", Mode::Bridge)).await.unwrap();
@@ -203,7 +203,7 @@ fn a_network_that_a_boot_took_leaves_its_address_to_the_next_one() {
 }
 
 #[test]
-fn the_bridge_is_let_through_again_after_the_hosts_rules_were_loaded_anew() {
+fn bridge_rules_are_restored_after_a_firewall_reload() {
     alone(async |world: World| {
         let networks = world.networks(world.config());
         networks.attach(&request("a-1", Mode::Bridge)).await.unwrap();

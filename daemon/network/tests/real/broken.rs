@@ -1,4 +1,5 @@
-//! Plugins that fail, hang, talk nonsense or are missing; an agent that ends half-way. The host is clean after each.
+//! Plugins that fail, hang, print garbage or are missing, and an agent that dies during setup. Each must leave the host
+//! clean.
 
 use std::collections::BTreeSet;
 use std::io::Read as _;
@@ -10,14 +11,14 @@ use nomadd_network::{Kept, Mode};
 
 use crate::support::{CLEAN, World, alone, port, request};
 
-/// Far more than any plugin takes that does not hang.
+/// Far longer than any working plugin takes.
 const LONG: Duration = Duration::from_secs(120);
 
-/// What a network comes to whose last plugin is this script; each plugin may take so long.
+/// Sets up a network whose last plugin is this script, with the given plugin timeout.
 async fn with_portmap(world: &World, script: &str, limit: Duration) -> String {
-    let folder = world.plugin("portmap", script);
+    let directory = world.plugin("portmap", script);
     let mut config = world.config();
-    config.plugins.insert(0, folder);
+    config.plugins.insert(0, directory);
     config.limit = limit;
     let networks = world.networks(config);
     let mut wanted = request("a-1", Mode::Bridge);
@@ -34,7 +35,7 @@ fn chain(error: &dyn std::error::Error) -> String {
 }
 
 #[test]
-fn a_plugin_that_fails_half_way_is_said_and_the_rest_is_taken_down() {
+fn plugin_failure_is_reported_and_rolled_back() {
     alone(async |world: World| {
         let script = r#"cat >/dev/null; [ "$CNI_COMMAND" = DEL ] && exit 0; echo '{"code":7,"msg":"no more ports","details":"28080"}'; exit 1"#;
         let text = with_portmap(&world, script, LONG).await;
@@ -44,7 +45,7 @@ fn a_plugin_that_fails_half_way_is_said_and_the_rest_is_taken_down() {
 }
 
 #[test]
-fn a_plugin_that_hangs_or_talks_nonsense_or_without_end_is_said() {
+fn hanging_invalid_or_endless_plugin_is_reported() {
     alone(async |world: World| {
         let on_add = |script: &str| format!("cat >/dev/null; [ \"$CNI_COMMAND\" = DEL ] && exit 0; {script}");
         for (script, limit, expected) in [
@@ -73,9 +74,9 @@ fn a_missing_plugin_is_named_with_where_it_was_looked_for() {
 }
 
 #[test]
-fn a_network_that_does_not_go_when_an_agent_starts_is_known_by_its_port_and_goes_later() {
+fn failed_teardown_at_startup_blocks_its_port_and_is_retried() {
     alone(async |world: World| {
-        // Fails as often as it is tried at once.
+        // Fails on every immediate retry.
         let script = "cat >/dev/null; [ $CNI_COMMAND = ADD ] && exit 0; echo >>$0.tried; [ $(wc -l <$0.tried) -gt 2 ]";
         let mut config = world.config();
         config.plugins.insert(0, world.plugin("portmap", script));
@@ -92,13 +93,13 @@ fn a_network_that_does_not_go_when_an_agent_starts_is_known_by_its_port_and_goes
 }
 
 #[test]
-fn what_an_agent_that_died_half_way_left_is_taken_down_by_the_next() {
+fn partial_setup_of_a_dead_agent_is_removed() {
     alone(async |world: World| {
-        let folder = world
+        let directory = world
             .plugin("portmap", r#"cat >/dev/null; [ "$CNI_COMMAND" = DEL ] && exit 0; echo >$0.hangs; sleep 1000"#);
-        let hangs = folder.join("portmap.hangs");
+        let hangs = directory.join("portmap.hangs");
         let mut config = world.config();
-        config.plugins.insert(0, folder);
+        config.plugins.insert(0, directory);
         let networks = world.networks(config);
         let wanted = request("a-1", Mode::Bridge);
         {
@@ -131,12 +132,12 @@ fn a_plugin_that_outlives_its_agent_is_waited_for_or_killed_before_its_network_i
     for (work, limit, expected) in [("sleep 2", LONG, "ADD\nDEL\n"), ("sleep 1000", Duration::from_secs(10), "DEL\n")] {
         alone(async move |world: World| {
             let script = r#"cat >/dev/null; [ -z "$WORK" ] || { echo; $WORK; }; [ -z "$WORK" -a $CNI_COMMAND = ADD ] || echo $CNI_COMMAND >>$0.done"#;
-            let folder = world.plugin("portmap", script);
+            let directory = world.plugin("portmap", script);
             let mut config = world.config();
-            config.plugins.insert(0, folder.clone());
+            config.plugins.insert(0, directory.clone());
             world.networks(config.clone()).attach(&request("a-1", Mode::Bridge)).await.unwrap();
-            // As an agent calls it; it says when it is at work.
-            let mut orphan = Command::new(folder.join("portmap"))
+            // Start the plugin as an agent would. It signals when it is running.
+            let mut orphan = Command::new(directory.join("portmap"))
                 .envs([("CNI_COMMAND", "ADD"), ("CNI_CONTAINERID", "a-1"), ("WORK", work)])
                 .env("CNI_PATH", nomadd_network::plugin::search_path(&config.plugins))
                 .stdin(Stdio::null())
@@ -149,7 +150,7 @@ fn a_plugin_that_outlives_its_agent_is_waited_for_or_killed_before_its_network_i
             config.limit = limit;
             world.networks(config).detach("a-1").await.unwrap();
             orphan.wait().unwrap();
-            assert_eq!(std::fs::read_to_string(folder.join("portmap.done")).unwrap(), expected);
+            assert_eq!(std::fs::read_to_string(directory.join("portmap.done")).unwrap(), expected);
             assert_eq!(world.left(), CLEAN);
         });
     }

@@ -1,7 +1,7 @@
-//! The network room with the reference plugins of CNI, real namespaces and real rules. Each test lives in a network namespace of
-//! its own: the machine's rules and devices are not touched.
+//! Tests with the CNI reference plugins, real namespaces and real firewall rules. Each test runs in its own network
+//! namespace, so the host's rules and interfaces are not changed.
 //!
-//! Needs root and the packages containernetworking-plugins, iptables, iproute2, and the executor's binary beside the tests.
+//! Needs root, the packages containernetworking-plugins, iptables and iproute2, and a built `nomadd-executor`.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot set itself up has failed")]
 

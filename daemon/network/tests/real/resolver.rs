@@ -15,7 +15,7 @@ const PORT: u16 = 4053;
 
 fn agent(world: &World) -> (Arc<TaskResolver>, Arc<Networks>) {
     let bridge = BridgeTarget { device: "nomad".into(), gateway: Ipv4Addr::new(172, 26, 64, 1), port: PORT };
-    let file = world.folder.path().join("resolv.conf");
+    let file = world.directory.path().join("resolv.conf");
     let settings = Config { file, host_port: PORT, bridge: Some(bridge), forwarded_ttl: 77 };
     let resolver = Arc::new(TaskResolver::new(settings, world.runtime.pool.clone()));
     let mut config = world.config();

@@ -1,4 +1,4 @@
-//! A network namespace for one test, the room in it, and looks at what is set up.
+//! Test support: a network namespace per test, and checks of what is set up in it.
 
 use std::future::Future;
 use std::path::{Path, PathBuf};
@@ -10,19 +10,19 @@ use nomadd_network::{Attachment, Config, Mode, Networks, PortMapping, Request};
 use nomadd_runtime::Runtime;
 use tempfile::TempDir;
 
-/// A host of one test: a network namespace, and folders.
+/// The simulated host of one test: a network namespace and its directories.
 pub struct World {
-    pub folder: TempDir,
+    pub directory: TempDir,
     pub runtime: Runtime,
 }
 
-/// Runs a test in a network namespace of its own, which only root may make; threads and processes that it starts inherit it.
+/// Runs a test in a new network namespace, which its threads and processes inherit. Needs root.
 pub fn alone<F: Future<Output = ()>>(test: impl FnOnce(World) -> F + Send + 'static) {
     let outcome = std::thread::spawn(move || {
         nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
         sh("ip link set lo up && ip link add up0 type bridge && ip addr add 10.99.0.1/24 dev up0 && ip link set up0 up");
         let reactor = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-        let world = World { folder: tempfile::tempdir().unwrap(), runtime: Runtime::real(2) };
+        let world = World { directory: tempfile::tempdir().unwrap(), runtime: Runtime::real(2) };
         reactor.block_on(test(world));
     })
     .join();
@@ -32,37 +32,37 @@ pub fn alone<F: Future<Output = ()>>(test: impl FnOnce(World) -> F + Send + 'sta
 }
 
 impl World {
-    /// How the room is set up here.
+    /// The network settings for this test.
     pub fn config(&self) -> Config {
-        let mut config = Config::new(self.folder.path().join("networks"), helper());
-        config.configurations = self.folder.path().join("configurations");
-        config.bridge.addresses = self.folder.path().join("addresses");
+        let mut config = Config::new(self.directory.path().join("networks"), helper());
+        config.configurations = self.directory.path().join("configurations");
+        config.bridge.addresses = self.directory.path().join("addresses");
         config
     }
-    /// The room, as an agent has it.
+    /// A network manager as an agent would create it.
     pub fn networks(&self, config: Config) -> Arc<Networks> {
         Arc::new(Networks::new(config, self.runtime.clone()))
     }
     /// Writes a plugin that is a shell script.
     pub fn plugin(&self, name: &str, script: &str) -> PathBuf {
-        let folder = self.folder.path().join("plugins");
-        std::fs::create_dir_all(&folder).unwrap();
-        let (draft, path) = (self.folder.path().join("draft"), folder.join(name));
+        let directory = self.directory.path().join("plugins");
+        std::fs::create_dir_all(&directory).unwrap();
+        let (draft, path) = (self.directory.path().join("draft"), directory.join(name));
         std::fs::write(&draft, format!("#!/bin/sh\n{script}\n")).unwrap();
-        // Another process writes it: what is open for writing cannot be executed, and a process that another test starts at this
-        // moment has all files of this one open for an instant.
+        // Write the script from another process. A file that is open for writing cannot be executed, and a process
+        // forked by a parallel test briefly inherits all of this process's open files.
         sh(&format!("install -m 755 {} {}", draft.display(), path.display()));
-        folder
+        directory
     }
-    /// Leaves of a network what a boot of the host does: its files, but no namespace, no rules and no notes of addresses.
+    /// Simulates a reboot: the network's files remain, but its namespace, rules and address leases are gone.
     pub fn boot(&self, attached: &Attachment) {
         sh(&format!(
             "umount -l {} && iptables -F && iptables -t nat -F && iptables -t nat -X && rm -r {}",
             attached.namespace.as_ref().unwrap().display(),
-            self.folder.path().join("addresses").display()
+            self.directory.path().join("addresses").display()
         ));
     }
-    /// Waits until nothing is left after a boot: the kernel takes the devices of a namespace a little later than the namespace.
+    /// Waits until the host is clean. The kernel removes a namespace's interfaces asynchronously.
     pub async fn until_clean(&self) {
         let deadline = Instant::now() + Duration::from_secs(60);
         while self.left() != CLEAN && Instant::now() < deadline {
@@ -70,10 +70,10 @@ impl World {
         }
         assert_eq!(self.left(), CLEAN);
     }
-    /// Everything that plugins leave on a host: namespaces, devices of pairs, taken addresses, rules of single allocations.
+    /// Lists everything that plugins leave on a host: namespaces, veth pairs, address leases and per-allocation rules.
     pub fn left(&self) -> String {
-        let addresses = self.folder.path().join("addresses");
-        let networks = self.folder.path().join("networks");
+        let addresses = self.directory.path().join("addresses");
+        let networks = self.directory.path().join("networks");
         let links = "ip -o link show type veth | wc -l";
         let rules = "iptables -t nat -S | grep -cE 'CNI-(DN-|[0-9a-f])|--to-destination'";
         let shown = sh(&format!(
@@ -86,18 +86,18 @@ impl World {
     }
 }
 
-/// What `World::left` says of a clean host.
+/// The result of `World::left` on a clean host.
 pub const CLEAN: &str = "veth=0 rules=0 admitted=0";
 
-/// The executor's binary; cargo puts it beside the folder of test programs when the workspace is built.
+/// The path of the executor, which a workspace build puts above the directory of test binaries.
 fn helper() -> PathBuf {
     let this = std::env::current_exe().unwrap();
-    let beside = this.parent().and_then(Path::parent).unwrap().join("nomadd-executor");
-    assert!(beside.is_file(), "{} is missing: build the workspace's binaries first", beside.display());
-    beside
+    let executor = this.parent().and_then(Path::parent).unwrap().join("nomadd-executor");
+    assert!(executor.is_file(), "{} is missing: build the workspace's binaries first", executor.display());
+    executor
 }
 
-/// Runs a line in a shell; what it printed.
+/// Runs a shell command and returns its output.
 #[track_caller]
 pub fn sh(line: &str) -> String {
     let output = Command::new("sh").args(["-c", line]).output().unwrap();
@@ -106,7 +106,7 @@ pub fn sh(line: &str) -> String {
     out.trim().to_owned()
 }
 
-/// Runs a line in a namespace; what it printed.
+/// Runs a shell command in a namespace and returns its output.
 #[track_caller]
 pub fn inside(namespace: &Path, line: &str) -> String {
     sh(&format!("nsenter --net={} sh -c '{line}'", namespace.display()))
