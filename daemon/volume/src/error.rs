@@ -1,4 +1,4 @@
-//! Why an operation on a volume failed.
+//! The error type of volume operations.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,16 +13,16 @@ pub enum Error {
     /// A CSI plugin failed or could not be reached.
     #[error(transparent)]
     Call(#[from] CallError),
-    /// No task on this node is the plugin.
+    /// The plugin is not running on this node.
     #[error("the CSI {role} plugin {id:?} is not running on this node; see `nomadctl plugin status {id}`")]
     NoPlugin { id: String, role: Role },
-    /// The plugin says that it is not ready.
+    /// The plugin reports that it is not ready.
     #[error("the plugin reports that it is not ready")]
     NotReady,
     /// The plugin does not declare the capability.
     #[error("plugin does not support {0}")]
     Unsupported(&'static str),
-    /// The request, or a plugin's answer, makes no sense.
+    /// The request or the plugin's response is invalid.
     #[error("{0}")]
     Invalid(String),
     /// The plugin's mount did not reach the host, so a task would write to the node's own disk.

@@ -39,7 +39,7 @@ pub struct HostVolumes {
 }
 
 impl HostVolumes {
-    /// Touches nothing on disk.
+    /// Creates the manager without accessing the disk.
     pub fn new(settings: HostSettings) -> Self {
         Self { records: Records(settings.records_dir.clone()), settings, names: KeyedLock::default() }
     }
@@ -58,7 +58,7 @@ impl HostVolumes {
 
     /// Creates, updates or registers a volume, and returns it with its path and capacity. A failure deletes nothing.
     pub async fn create(&self, volume: HostVolume) -> Result<HostVolume, Error> {
-        let _turn = self.names.lock(&volume.name).await;
+        let _guard = self.names.lock(&volume.name).await;
         let recorded = self.recorded().await?;
         if let Some(other) = recorded.iter().find(|it| it.name == volume.name && it.id != volume.id) {
             let HostVolume { name, id, .. } = other;
@@ -69,14 +69,14 @@ impl HostVolumes {
 
     /// Makes a recorded volume available again, as after a reboot. Returns nothing if it was deleted meanwhile.
     pub async fn restore(&self, volume: &HostVolume) -> Result<Option<HostVolume>, Error> {
-        let _turn = self.names.lock(&volume.name).await;
+        let _guard = self.names.lock(&volume.name).await;
         let Some(volume) = self.records.get(&volume.id).await? else { return Ok(None) };
         self.provision(volume).await.map(Some)
     }
 
     /// Deletes a volume and its data. Of a registered volume only the record is removed.
     pub async fn delete(&self, volume: HostVolume) -> Result<(), Error> {
-        let _turn = self.names.lock(&volume.name).await;
+        let _guard = self.names.lock(&volume.name).await;
         let volume = self.records.get(&volume.id).await?.unwrap_or(volume);
         match volume.plugin_id.as_str() {
             "" => {}

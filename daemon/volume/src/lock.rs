@@ -1,11 +1,11 @@
-//! One operation at a time for each key.
+//! A mutex per key.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use tokio::sync::OwnedMutexGuard;
 
-/// Locks that exist while somebody holds or awaits them. Waiters get their turn in the order of their arrival.
+/// Fair (FIFO) locks that exist only while they are held or awaited.
 #[derive(Debug, Default)]
 pub(crate) struct KeyedLock(Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>);
 

@@ -38,12 +38,12 @@ pub struct CallError {
     pub call: &'static str,
     /// The gRPC status.
     pub code: Code,
-    /// What the plugin said, without the secrets of the request.
+    /// The plugin's message, with the request's secrets redacted.
     pub message: String,
 }
 
 impl CallError {
-    /// Whether the same call may succeed later without anybody changing the request.
+    /// Whether the same request may succeed later.
     pub fn is_transient(&self) -> bool {
         use Code::{Aborted, Cancelled, DeadlineExceeded, FailedPrecondition, ResourceExhausted, Unavailable};
         matches!(
@@ -79,7 +79,7 @@ impl CsiClient {
         Self { timeout, ..self }
     }
 
-    /// Asks the plugin about itself, once. `path` is like `/csi.v1.Identity/Probe`.
+    /// Sends an identity or capability query, without retries. `path` is like `/csi.v1.Identity/Probe`.
     pub async fn query<A>(&self, path: &'static str) -> Result<A, CallError>
     where
         A: prost::Message + Default + 'static,

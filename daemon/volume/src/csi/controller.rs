@@ -23,7 +23,7 @@ pub async fn validate(plugins: &Registry, volume: &CSIVolume) -> Outcome {
     let path = "/csi.v1.Controller/ValidateVolumeCapabilities";
     let wire::ValidateResponse { confirmed, message } = client.call(path, request, &volume.secrets).await?;
     let modes = |it: &wire::VolumeCapability| (it.access_mode.clone(), it.block.is_some());
-    // Some plugins confirm nothing and object to nothing, which counts as consent.
+    // Some plugins neither confirm nor object, which counts as confirmation.
     let is_refused = confirmed.map_or(!message.is_empty(), |confirmed| {
         let confirmed: Vec<_> = confirmed.volume_capabilities.iter().map(modes).collect();
         !confirmed.is_empty() && !requested.iter().all(|it| confirmed.contains(&modes(it)))
@@ -56,7 +56,7 @@ pub async fn create(plugins: &Registry, volume: &CSIVolume) -> Outcome {
 
 /// Deletes the volume and its data.
 pub async fn delete(plugins: &Registry, volume: &CSIVolume) -> Outcome {
-    let _turn = plugins.lock_controller(&volume.plugin_id).await;
+    let _guard = plugins.lock_controller(&volume.plugin_id).await;
     let (client, can) = controller(plugins, &volume.plugin_id).await?;
     require(can.supports_create_delete, "deleting volumes")?;
     let request = wire::DeleteRequest { id: convert::external_id(volume), secrets: volume.secrets.0.clone() };
@@ -66,7 +66,7 @@ pub async fn delete(plugins: &Registry, volume: &CSIVolume) -> Outcome {
 
 /// Grows the volume to its requested capacity.
 pub async fn expand(plugins: &Registry, volume: &CSIVolume) -> Outcome {
-    let _turn = plugins.lock_controller(&volume.plugin_id).await;
+    let _guard = plugins.lock_controller(&volume.plugin_id).await;
     let (client, can) = controller(plugins, &volume.plugin_id).await?;
     require(can.supports_expand, "expanding volumes")?;
     let request = wire::ControllerExpandRequest {
@@ -83,7 +83,7 @@ pub async fn expand(plugins: &Registry, volume: &CSIVolume) -> Outcome {
 
 /// Attaches the volume to a node, if the plugin has that step.
 pub async fn attach(plugins: &Registry, volume: &CSIVolume, node_id: String, usage: &VolumeUsage) -> Outcome {
-    let _turn = plugins.lock_controller(&volume.plugin_id).await;
+    let _guard = plugins.lock_controller(&volume.plugin_id).await;
     let (client, can) = controller(plugins, &volume.plugin_id).await?;
     if !can.supports_attach_detach {
         return Ok(VolumeOutcome::default());
@@ -107,7 +107,7 @@ pub async fn detach(plugins: &Registry, volume: &CSIVolume, node_id: String) -> 
         // The plugin would detach the volume from every node.
         return Err(Error::Invalid("cannot detach a volume without the provider's ID of the node".to_owned()));
     }
-    let _turn = plugins.lock_controller(&volume.plugin_id).await;
+    let _guard = plugins.lock_controller(&volume.plugin_id).await;
     let (client, can) = controller(plugins, &volume.plugin_id).await?;
     require(can.supports_attach_detach, "detaching volumes")?;
     let (volume_id, secrets) = (convert::external_id(volume), volume.secrets.0.clone());

@@ -1,4 +1,4 @@
-//! Asks a plugin whether it is healthy and what it can do.
+//! Fingerprints a CSI plugin: its health and capabilities.
 
 use nomadd_model::{CSIControllerInfo, CSIInfo, CSINodeInfo};
 
@@ -18,7 +18,7 @@ pub enum PluginKind {
 }
 
 impl PluginKind {
-    /// Reads the word of a job file.
+    /// Parses the `type` of a `csi_plugin` block.
     pub fn from_word(word: &str) -> Option<Self> {
         match word {
             "controller" => Some(Self::Controller),

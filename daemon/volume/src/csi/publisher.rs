@@ -24,13 +24,13 @@ use crate::records::{Records, create_private, path_component};
 /// A claim that servers have granted.
 #[derive(Clone, Debug)]
 pub struct Grant {
-    /// Who has claimed.
+    /// The allocation that holds the claim.
     pub allocation: AllocationId,
     /// The label of the job's `volume` block.
     pub label: String,
     /// The volume, with its secrets.
     pub volume: CSIVolume,
-    /// How it is used.
+    /// The access mode, attachment mode and mount options.
     pub usage: VolumeUsage,
     /// What the controller returned when it attached the volume.
     pub publish_context: Map,
@@ -126,12 +126,12 @@ impl Publisher {
     pub async fn publish(self: &Arc<Self>, grant: Grant) -> Result<PathBuf, Error> {
         let plugin = self.plugins.get(&grant.volume.plugin_id, Role::Node).await?;
         let record = Record::new(&grant, &plugin);
-        let turn = self.lock(&record).await;
-        // Before anything can be cancelled, so that `unpublish` finds the record and waits for its turn.
+        let guard = self.lock(&record).await;
+        // Insert before the first cancellation point, so that `unpublish` finds the record and waits for the lock.
         self.records.send_modify(|all| drop(all.insert(record.key(), record.clone())));
         let this = Arc::clone(self);
         let work = self.tasks.spawn(TaskKind::Background, async move {
-            let _turn = turn;
+            let _guard = guard;
             this.mount(&plugin, grant, record).await
         });
         work.await.ok().flatten().unwrap_or(Err(Error::ShuttingDown))
@@ -166,7 +166,7 @@ impl Publisher {
     pub async fn expand(&self, allocation: AllocationId, volume: &CSIVolume, usage: &VolumeUsage) -> Result<(), Error> {
         let Some(record) = self.select(|it| it.is_of(allocation, volume)).pop() else { return Ok(()) };
         let plugin = self.plugins.get(&record.plugin_id, Role::Node).await?;
-        let _turn = self.lock(&record).await;
+        let _guard = self.lock(&record).await;
         if !self.records.borrow().get(&record.key()).is_some_and(|it| it.published) {
             return Ok(());
         }
@@ -175,9 +175,9 @@ impl Publisher {
         }
         let request = wire::NodeExpandRequest {
             volume_id: record.external_id,
-            volume_path: seen_by(&plugin, Some(&record.target)),
+            volume_path: path_in_plugin(&plugin, Some(&record.target)),
             capacity_range: convert::capacity_range(volume),
-            staging_target_path: seen_by(&plugin, record.staging.as_ref()),
+            staging_target_path: path_in_plugin(&plugin, record.staging.as_ref()),
             volume_capability: Some(convert::used_capability(usage)?),
             secrets: volume.secrets.0.clone(),
         };
@@ -210,7 +210,7 @@ impl Publisher {
         drop(directories);
         creation?;
 
-        let staging_target_path = seen_by(plugin, record.staging.as_ref());
+        let staging_target_path = path_in_plugin(plugin, record.staging.as_ref());
         if record.staging.is_some() {
             let request = wire::NodeStageRequest {
                 volume_id: record.external_id.clone(),
@@ -226,7 +226,7 @@ impl Publisher {
             volume_id: record.external_id.clone(),
             publish_context,
             staging_target_path,
-            target_path: seen_by(plugin, Some(&record.target)),
+            target_path: path_in_plugin(plugin, Some(&record.target)),
             volume_capability: capability,
             readonly: usage.read_only,
             secrets: volume.secrets.0.clone(),
@@ -241,7 +241,7 @@ impl Publisher {
     }
 
     async fn unmount(&self, record: Record) -> Result<(), Error> {
-        let _turn = self.lock(&record).await;
+        let _guard = self.lock(&record).await;
         let Some(record) = self.records.borrow().get(&record.key()).cloned() else { return Ok(()) };
         let plugin = self.plugins.get(&record.plugin_id, Role::Node).await?;
         if record.published {
@@ -257,7 +257,7 @@ impl Publisher {
         for (call, path) in steps {
             let Some(path) = path else { continue };
             let (volume_id, on_host) = (record.external_id.clone(), base.join(path));
-            let request = wire::NodeUnmountRequest { volume_id, path: seen_by(&plugin, Some(path)) };
+            let request = wire::NodeUnmountRequest { volume_id, path: path_in_plugin(&plugin, Some(path)) };
             ignore_not_found::<Empty>(plugin.client.call(call, request, &Map::new()).await)?;
             if is_mounted(&on_host).await? {
                 return Err(Error::StillMounted(on_host));
@@ -270,7 +270,7 @@ impl Publisher {
             let unused = path.ancestors().take(3).take_while(|it| !needed.iter().any(|path| path.starts_with(it)));
             let unused: Vec<_> = unused.map(|it| base.join(it)).collect();
             blocking(move || {
-                // What is not empty stays: it is the plugin's.
+                // A non-empty directory belongs to the plugin and stays.
                 unused.iter().for_each(|path| drop(fs::remove_dir(path)));
                 Ok(())
             })
@@ -298,7 +298,7 @@ impl Publisher {
 }
 
 /// A path below the base directory as the plugin sees it; empty for none.
-fn seen_by(plugin: &Plugin, path: Option<&PathBuf>) -> String {
+fn path_in_plugin(plugin: &Plugin, path: Option<&PathBuf>) -> String {
     path.map(|path| plugin.base_dir.join(path).to_string_lossy().into_owned()).unwrap_or_default()
 }
 

@@ -50,7 +50,7 @@ impl Options {
         if path.try_exists()? {
             return Ok(());
         }
-        // It gets its name last, so that a crash cannot leave it with the wrong owner.
+        // Rename it into place last, so that a crash cannot leave it with the wrong owner.
         let new = path.with_added_extension("new");
         fs::create_dir_all(&new)?;
         std::os::unix::fs::chown(&new, self.uid, self.gid)?;
