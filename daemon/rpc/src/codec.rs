@@ -1,4 +1,4 @@
-//! The encoding on the wire: a format byte, then MessagePack with names. Bounded before it is parsed.
+//! The wire encoding: a format byte, then MessagePack with field names. Size limits are checked before parsing.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -7,36 +7,36 @@ use serde::de::DeserializeOwned;
 pub const MAX_MESSAGE: usize = 64 << 20;
 const FORMAT: u8 = 1;
 
-/// A message that cannot be written or read.
+/// An error encoding or decoding a message.
 #[derive(Debug, thiserror::Error)]
 pub enum CodecError {
-    /// Too large.
+    /// The message exceeds [`MAX_MESSAGE`].
     #[error("the message has {size} bytes; at most {MAX_MESSAGE} are allowed")]
     TooLarge {
         /// Its size in bytes.
         size: usize,
     },
-    /// Another format, or nothing at all.
+    /// The format byte is unknown or missing.
     #[error("the message has {}, but this agent supports format 1: does the peer run another version?", .found.map_or_else(|| "no format".to_owned(), |byte| format!("format {byte}")))]
     Format {
         /// The first byte.
         found: Option<u8>,
     },
-    /// It claims to hold more than it can.
+    /// Decoding the message would take far more memory than its size.
     #[error("the message of {size} bytes was rejected: it contains too many empty objects")]
-    Hollow {
+    TooManyObjects {
         /// Its size in bytes.
         size: usize,
     },
-    /// Not what was expected.
+    /// The message does not match the expected type.
     #[error("the message cannot be decoded")]
     Decode(#[source] rmp_serde::decode::Error),
-    /// Cannot be written.
+    /// The value cannot be serialized.
     #[error("the message cannot be encoded")]
     Encode(#[source] rmp_serde::encode::Error),
 }
 
-/// Writes a message.
+/// Encodes a message.
 pub fn encode<T: Serialize + ?Sized>(message: &T) -> Result<Vec<u8>, CodecError> {
     let mut bytes = vec![FORMAT];
     let mut serializer = rmp_serde::Serializer::new(&mut bytes).with_struct_map();
@@ -44,36 +44,36 @@ pub fn encode<T: Serialize + ?Sized>(message: &T) -> Result<Vec<u8>, CodecError>
     if bytes.len() > MAX_MESSAGE { Err(CodecError::TooLarge { size: bytes.len() }) } else { Ok(bytes) }
 }
 
-/// Reads a message.
+/// Decodes a message.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     if bytes.len() > MAX_MESSAGE {
         return Err(CodecError::TooLarge { size: bytes.len() });
     }
     match bytes.split_first() {
-        Some((&FORMAT, rest)) if is_hollow(rest) => Err(CodecError::Hollow { size: rest.len() }),
+        Some((&FORMAT, rest)) if has_too_many_objects(rest) => Err(CodecError::TooManyObjects { size: rest.len() }),
         Some((&FORMAT, rest)) => rmp_serde::from_slice(rest).map_err(CodecError::Decode),
         other => Err(CodecError::Format { found: other.map(|(byte, _)| *byte) }),
     }
 }
 
-/// Smaller messages hold little, whatever is in them.
-const SMALL: usize = 64 << 10;
-/// Objects and lists that somebody means take so many bytes each, on average.
-const LEAST: usize = 12;
+/// Messages below this size cannot use much memory and are not checked.
+const MIN_CHECKED_SIZE: usize = 64 << 10;
+/// The minimum average size of a map or array in a legitimate message, in bytes.
+const MIN_BYTES_PER_OBJECT: usize = 12;
 
-/// Whether a message would need a multiple of its size in memory: an empty object is one byte in it and hundreds decoded. Looks at
-/// the heads of MessagePack's values only.
-fn is_hollow(mut rest: &[u8]) -> bool {
-    if rest.len() < SMALL {
+/// Whether a message would expand greatly in memory: an empty object is one byte on the wire and hundreds decoded.
+/// Scans only the MessagePack markers.
+fn has_too_many_objects(mut rest: &[u8]) -> bool {
+    if rest.len() < MIN_CHECKED_SIZE {
         return false;
     }
-    let most = rest.len() / LEAST;
+    let max = rest.len() / MIN_BYTES_PER_OBJECT;
     let mut objects = 0;
     while let Some((&head, after)) = rest.split_first() {
         let length = |bytes: usize| {
             after.get(..bytes).map_or(0, |length| length.iter().fold(0, |sum, byte| sum << 8 | usize::from(*byte)))
         };
-        // What follows the head and is no value of its own.
+        // The number of bytes after the marker that are not values themselves.
         let skipped = match head {
             0x80..=0x9f | 0xc0 | 0xdc..=0xdf => {
                 objects += 1;
@@ -100,7 +100,7 @@ fn is_hollow(mut rest: &[u8]) -> bool {
             0xd8 => 17,
             _ => 0,
         };
-        if objects > most {
+        if objects > max {
             return true;
         }
         rest = after.get(skipped..).unwrap_or_default();
@@ -163,7 +163,7 @@ mod tests {
 
     #[test]
     fn a_list_that_claims_to_be_endless_takes_no_memory() {
-        // A map with one entry, "Updates", an array of 2^32 - 1 elements, and nothing of it.
+        // A map with the one entry "Updates", whose array claims 2^32 - 1 elements and has none.
         let mut bytes = vec![FORMAT, 0x81, 0xa7];
         bytes.extend(b"Updates");
         bytes.extend([0xdd, 0xff, 0xff, 0xff, 0xff]);
@@ -171,13 +171,13 @@ mod tests {
     }
 
     #[test]
-    fn another_format_is_told() {
+    fn unknown_format_is_reported() {
         let error = decode::<NodeOrder>(&[2, 0xc0]).unwrap_err();
         assert!(error.to_string().contains("has format 2, but this agent supports format 1"), "{error}");
     }
 
     #[test]
-    fn a_message_that_is_small_and_would_be_large_is_refused() {
+    fn message_that_expands_in_memory_is_rejected() {
         let updates = |one: crate::message::AllocationUpdate| {
             encode(&NodeAllocationUpdateRequest { updates: vec![one; 100_000], ..Default::default() }).unwrap()
         };

@@ -1,7 +1,7 @@
-//! The connection with a server: calls, subscriptions that the server pushes on, and tunnels.
+//! The connection to a server: calls, server-push subscriptions and tunnels.
 //!
-//! `InProcess` joins the two halves of one process. It carries encoded bytes all the same, so that what works here works over
-//! a network.
+//! [`InProcess`] connects the client and server of one agent. It still carries encoded bytes, so that it behaves like a
+//! network connection.
 
 use std::sync::Arc;
 
@@ -12,11 +12,11 @@ use tokio::sync::mpsc;
 use crate::codec::{CodecError, decode, encode};
 use crate::error::{Reach, RpcError};
 use crate::method::Method;
-use crate::network::Pushed;
+use crate::network::SubscriptionStream;
 use crate::peer::Peer;
 use crate::tunnel::{TUNNEL_BUFFER, Tunnel, TunnelHello};
 
-/// The pushed half of a subscription; bounded: a node that does not read makes the server wait, not grow.
+/// The receiving end of a subscription. It is bounded, so a node that does not read applies backpressure to the server.
 #[derive(Debug)]
 pub struct Updates {
     source: Source,
@@ -26,15 +26,15 @@ pub struct Updates {
 #[derive(Debug)]
 enum Source {
     Channel(mpsc::Receiver<Vec<u8>>),
-    Network(Box<Pushed>),
+    Network(Box<SubscriptionStream>),
 }
 
 impl Updates {
-    /// Joins a bounded channel.
+    /// Wraps a bounded channel.
     pub fn new(receiver: mpsc::Receiver<Vec<u8>>) -> Self {
         Self { source: Source::Channel(receiver), ended: None }
     }
-    pub(crate) fn network(pushed: Pushed) -> Self {
+    pub(crate) fn network(pushed: SubscriptionStream) -> Self {
         Self { source: Source::Network(Box::new(pushed)), ended: None }
     }
     /// The next message, or `None` when the subscription has ended: subscribe again.
@@ -50,11 +50,11 @@ impl Updates {
             },
         }
     }
-    /// Why it ended, after `next` said `None`: nothing when the server ended it in order.
+    /// The error that ended the subscription, after `next` returned `None`. `None` if the server closed it gracefully.
     pub fn ended(&self) -> Option<&RpcError> {
         self.ended.as_ref()
     }
-    /// The next message as it came, to be passed on.
+    /// The next message, still encoded, for forwarding.
     pub async fn next_encoded(&mut self) -> Option<Vec<u8>> {
         match &mut self.source {
             Source::Channel(receiver) => receiver.recv().await,
@@ -69,22 +69,22 @@ impl Updates {
     }
 }
 
-/// Opens connections by address; what keeps and shares them stands behind it.
+/// Provides connections by address. Implementations pool them.
 #[async_trait]
 pub trait Dial: Send + Sync + std::fmt::Debug {
-    /// The connection with `HOST:PORT`. It is opened when it is first used.
+    /// The connection to `HOST:PORT`. It is opened on first use.
     fn dial(&self, address: &str) -> Arc<dyn Connection>;
-    /// The connection with a server of another region, whose certificate names that region.
+    /// The connection to a server in another region, whose certificate names that region.
     fn dial_region(&self, address: &str, _region: &Text) -> Arc<dyn Connection> {
         self.dial(address)
     }
-    /// Whether the host of `HOST:PORT` answers to a bare connection, refuses it, or is silent.
+    /// Probes `HOST:PORT` with a plain TCP connection.
     async fn probe(&self, _address: &str) -> Reach {
         Reach::Unknown
     }
 }
 
-/// The dialer's end of a connection.
+/// The calling side of a connection.
 #[async_trait]
 pub trait Connection: Send + Sync + std::fmt::Debug {
     /// Calls a method with an encoded request; returns the encoded response.
@@ -95,12 +95,12 @@ pub trait Connection: Send + Sync + std::fmt::Debug {
     async fn tunnel(&self, hello: TunnelHello) -> Result<Tunnel, RpcError>;
 }
 
-/// The server's end of a connection.
+/// The serving side of a connection.
 #[async_trait]
 pub trait Service: Send + Sync {
-    /// Answers a call.
+    /// Handles a call.
     async fn call(&self, peer: &Peer, method: Method, request: &[u8]) -> Result<Vec<u8>, RpcError>;
-    /// Begins to serve a subscription in a task of its own, which ends when the node is gone (`updates` closed), and returns.
+    /// Spawns a task that serves the subscription until `updates` is closed, and returns.
     async fn subscribe(
         &self,
         peer: &Peer,
@@ -108,7 +108,7 @@ pub trait Service: Send + Sync {
         request: &[u8],
         updates: mpsc::Sender<Vec<u8>>,
     ) -> Result<(), RpcError>;
-    /// Begins to serve a tunnel in a task of its own and returns; an error refuses it.
+    /// Spawns a task that serves the tunnel, and returns. An error rejects the tunnel.
     async fn tunnel(&self, peer: &Peer, hello: TunnelHello, stream: Tunnel) -> Result<(), RpcError>;
 }
 
@@ -126,11 +126,11 @@ where
 #[derive(Clone)]
 pub struct InProcess(Arc<dyn Service>, Peer);
 
-/// How many pushed messages may wait for a node.
+/// How many pushed messages may be queued for a node.
 pub(crate) const UPDATES_IN_FLIGHT: usize = 16;
 
 impl InProcess {
-    /// Joins a node to a server of the same process.
+    /// Connects to a server in the same process.
     pub fn new(service: Arc<dyn Service>) -> Self {
         Self(service, Peer::in_process())
     }
@@ -146,7 +146,7 @@ impl Connection for InProcess {
     async fn call(&self, method: Method, request: Vec<u8>) -> Result<Vec<u8>, RpcError> {
         self.0.call(&self.1, method, &request).await
     }
-    /// The service's `subscribe` returns at once and goes on pushing in a task of its own.
+    /// The service's `subscribe` returns at once and keeps pushing from its own task.
     async fn subscribe(&self, method: Method, request: Vec<u8>) -> Result<Updates, RpcError> {
         let (sender, receiver) = mpsc::channel(UPDATES_IN_FLIGHT);
         self.0.subscribe(&self.1, method, &request, sender).await?;

@@ -1,48 +1,48 @@
-//! Why a call failed, told apart so that callers know whether to try again and whether the host is alive.
+//! RPC errors, classified so that callers know whether to retry and whether the peer's host is alive.
 
 use crate::codec::CodecError;
 
-/// Why a call failed.
+/// A failed call.
 #[derive(Debug, thiserror::Error)]
 pub enum RpcError {
-    /// No server could be reached: try again later.
+    /// No server could be reached. Retryable.
     #[error("no server can be reached")]
     Unreachable,
-    /// The host answers, but nobody listens there: its agent is down or restarting.
+    /// The host is up but the port is closed: its agent is down or restarting.
     #[error("{address} refuses connections: is the agent there running, and is this its RPC port?")]
     ConnectionRefused {
         /// `HOST:PORT`.
         address: String,
     },
-    /// The host does not answer at all.
+    /// The host does not respond at all.
     #[error("{address} does not respond")]
     Silent {
         /// `HOST:PORT`.
         address: String,
     },
-    /// The connection was closed or reset; whether the call had an effect is not known.
+    /// The connection was closed or reset. The call may have taken effect.
     #[error("the connection with {address} was lost: {reason}")]
     Lost {
         /// `HOST:PORT`.
         address: String,
-        /// What is known of the reason.
+        /// The reason, as far as it is known.
         reason: String,
     },
-    /// No answer in time over a living connection; whether the call had an effect is not known.
+    /// The call timed out on a working connection. It may have taken effect.
     #[error("{address} did not respond in time")]
     Deadline {
         /// `HOST:PORT`.
         address: String,
     },
-    /// The address does not name a host.
+    /// The address cannot be resolved.
     #[error("the address {address:?} cannot be resolved: {reason}")]
     Address {
-        /// As it was configured.
+        /// The address as configured.
         address: String,
-        /// What the resolver says.
+        /// The resolver's error.
         reason: String,
     },
-    /// Certificates, names, encryption: one of the two sides has another configuration.
+    /// The TLS or region settings of the two agents do not match.
     #[error("{address}: {reason}")]
     Security {
         /// `HOST:PORT`.
@@ -50,35 +50,35 @@ pub enum RpcError {
         /// What is wrong and which setting to change.
         reason: String,
     },
-    /// There is no leader at the moment: try again later.
+    /// The cluster has no leader. Retryable.
     #[error("the servers have no leader at the moment")]
     NoLeader,
-    /// The server, or the connection with it, has too much to do: try again later.
+    /// The server or the connection is at its limit. Retryable.
     #[error("the server is busy")]
     Busy,
-    /// The server refused the call; trying again does not help.
+    /// The server rejected the call. Not retryable.
     #[error("the server refused: {0}")]
     Refused(String),
-    /// A message could not be written or read.
+    /// A message could not be encoded or decoded.
     #[error(transparent)]
     Codec(#[from] CodecError),
 }
 
-/// What an error tells of the other host.
+/// What an error implies about the peer's host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reach {
-    /// Its agent answered, or closed the connection.
+    /// Its agent responded or closed the connection.
     Answers,
-    /// The host is alive and refuses the connection: nobody listens (any more).
+    /// The host is up, but the port is closed.
     Refuses,
-    /// Nothing is heard of it.
+    /// The host does not respond.
     Silent,
     /// The error says nothing about the host.
     Unknown,
 }
 
 impl RpcError {
-    /// Whether the same call may succeed later, without anyone changing a setting.
+    /// Whether the same call may succeed later without a configuration change.
     pub const fn is_transient(&self) -> bool {
         match self {
             Self::Unreachable
@@ -98,7 +98,7 @@ impl RpcError {
         matches!(self, Self::Lost { .. } | Self::Deadline { .. } | Self::Silent { .. } | Self::Unreachable)
     }
 
-    /// What the error tells of the other host. Only silence counts as gone.
+    /// What the error implies about the peer's host. Only silence suggests that the host is down.
     pub const fn reach(&self) -> Reach {
         match self {
             Self::ConnectionRefused { .. } => Reach::Refuses,

@@ -1,8 +1,8 @@
-//! What nodes say to servers and servers to nodes and to each other.
+//! RPC between clients and servers, and among servers.
 //!
-//! Owns the messages, their stored encoding, the methods with the roles that may call them, and the `Connection` that carries
-//! the encoded bytes: within a process (`InProcess`) or over the network. Called by `client` (dials), `raft` (dials) and
-//! `server` (serves); knows nothing of who listens.
+//! This crate defines the messages, their encoding, the methods and the roles that may call them, and the
+//! [`Connection`] that carries them in process or over the network. `client` and `raft` make calls and `server` handles
+//! them.
 
 pub mod codec;
 pub mod connection;

@@ -1,4 +1,4 @@
-//! The messages between nodes and servers, and between servers. What raft says, the raft room encodes.
+//! The messages between nodes and servers, and among servers. Raft's messages are defined in the `raft` crate.
 
 use std::sync::Arc;
 
@@ -8,59 +8,59 @@ use nomadd_model::{
 };
 use std::collections::BTreeMap;
 
-/// The message of the event by which an agent that stops in order says that it is expected back.
+/// The message of the node event with which a gracefully stopping agent announces that it will return.
 pub const AGENT_STOPS: &str = "Agent stops and is expected back";
 
 noun! {
-    /// A node says that it is here, what it has, and proves that it is the same node with its secret.
+    /// Registers a node. The secret proves that it is the node that first registered this ID.
     pub struct NodeRegisterRequest {
         pub node: Node = "Node",
         pub secret: NodeSecret = "Secret",
     }
 
-    /// The node is known now.
+    /// Confirms a registration.
     pub struct NodeRegisterResponse {
         pub index: u64 = "Index",
         /// How long until the next heartbeat is due.
         pub heartbeat_ttl: Duration = "HeartbeatTTL",
-        /// The number of the node's newest batch of updates that servers have; the next ones are above it.
+        /// The sequence number of the node's latest accepted update batch. Later batches must use higher numbers.
         pub reported: u64 = "Reported",
     }
 
-    /// A node is still here.
+    /// A node's heartbeat.
     pub struct NodeHeartbeatRequest {
         pub node_id: NodeId = "NodeID",
         pub secret: NodeSecret = "Secret",
         pub status: NodeStatus = "Status",
     }
 
-    /// The heartbeat was noted.
+    /// Confirms a heartbeat.
     pub struct NodeHeartbeatResponse {
         pub index: u64 = "Index",
         pub heartbeat_ttl: Duration = "HeartbeatTTL",
-        /// The server does not know the node (any more): register again.
+        /// The server does not know the node, which must register again.
         pub unknown: bool = "Unknown",
     }
 
-    /// What became of allocations; sent in batches, in order. A batch that comes after a newer one of its node is not taken.
+    /// A batch of allocation status updates. A batch that arrives after a newer one from the same node is ignored.
     pub struct NodeAllocationUpdateRequest {
         pub node_id: NodeId = "NodeID",
         pub secret: NodeSecret = "Secret",
         pub updates: Vec<AllocationUpdate> = "Updates",
-        /// Rises with every batch, the same one sent again included; zero: taken in any order.
+        /// The sequence number. It increases with every batch, including retries. Zero disables the ordering check.
         pub number: u64 = "Number",
     }
 
-    /// The updates are durable, unless a newer batch was there already.
+    /// Confirms that the updates are durable, unless a newer batch had already arrived.
     pub struct NodeAllocationUpdateResponse {
         pub index: u64 = "Index",
-        /// The number of the node's newest batch; one above the batch's own: this one was not taken.
+        /// The sequence number of the node's latest batch. If it exceeds the request's, the request was ignored.
         pub reported: u64 = "Reported",
         /// The cluster cannot store services until all its servers are upgraded: send them again later.
         pub services_deferred: bool = "ServicesDeferred",
     }
 
-    /// What a client says of one allocation.
+    /// The client's status of one allocation.
     pub struct AllocationUpdate {
         pub id: AllocationId = "ID",
         pub client_status: ClientStatus = "ClientStatus",
@@ -73,32 +73,33 @@ noun! {
         pub services: Option<Vec<ServiceInstance>> = "Services",
     }
 
-    /// Things that happened to a node.
+    /// Reports node events.
     pub struct NodeEventsRequest {
         pub node_id: NodeId = "NodeID",
         pub secret: NodeSecret = "Secret",
         pub events: Vec<NodeEvent> = "Events",
     }
 
-    /// Done.
+    /// A generic acknowledgement.
     pub struct Acknowledged {
         pub index: u64 = "Index",
     }
 
-    /// A node wants its allocations: first all, then what changes.
+    /// Subscribes a node to its allocations: the full set first, then changes.
     pub struct NodeAllocationsRequest {
         pub node_id: NodeId = "NodeID",
         pub secret: NodeSecret = "Secret",
-        /// The node reads the lean form: see `NodeAllocations::jobs`. Earlier releases do not ask for it.
+        /// The node supports the deduplicated format of `NodeAllocations::jobs`. Earlier releases do not set this.
         pub lean: bool = "Lean",
-        /// Of the agent's HTTP API, as it registered: it gets nothing once another agent is the node. Earlier releases do not say.
+        /// The HTTP address that the agent registered. It receives nothing once another agent has registered the node.
+        /// Earlier releases leave it empty.
         pub address: Text = "Address",
-        /// What it has already: see `NodeAllocations::same`. Earlier releases do not say.
+        /// The allocations that the node already has; see `NodeAllocations::same`. Earlier releases leave it empty.
         pub known: Vec<KnownAllocation> = "Known",
     }
 
-    /// What shows whether node and server have an allocation alike. Its index is not enough: a restored backup may have lost what the
-    /// node said of it, and counts on from where it was made.
+    /// The fields that show whether node and server agree on an allocation. The index alone is not enough: a restored
+    /// snapshot may lack the node's updates, and indexes continue from the snapshot's.
     pub struct KnownAllocation {
         pub id: AllocationId = "ID",
         pub alloc_modify_index: u64 = "AllocModifyIndex",
@@ -106,68 +107,67 @@ noun! {
         pub client_status: ClientStatus = "ClientStatus",
     }
 
-    /// Allocations of a node. `full` carries all of them (a resync): what is not in it is gone.
+    /// The allocations of a node. With `full`, the message is a resync, and allocations that it does not list are gone.
     pub struct NodeAllocations {
         pub index: u64 = "Index",
         pub full: bool = "Full",
         pub changed: Vec<AssignedAllocation> = "Changed",
         /// Allocations that the server no longer has: remove them.
         pub removed: Vec<AllocationId> = "Removed",
-        /// The lean form: the job versions of `changed`, once each and encoded (`encode`), and no `job` in `changed`. The
-        /// version of an allocation that the node was told of before, and that has the same one, is left out, as are the
-        /// scheduler's metrics, which no node needs.
+        /// The deduplicated format: each job version of `changed` is encoded here once, and `changed` has no `job`. A
+        /// version that the node already received for the allocation is omitted, as are the scheduler's metrics.
         pub jobs: Vec<Bytes> = "Jobs",
-        /// Allocations that the node has as the server has them, as it said when it subscribed: they count as sent. Also those that it
-        /// said to be over before and did not name now: it may no longer have them. And those for which a full message had no room: they
-        /// come with the next one.
+        /// Allocations that are not sent in a full message but are not gone: those that the node reported as up to date
+        /// when it subscribed, those that it reported as terminal earlier and did not list, and those deferred to the
+        /// next message for size.
         pub same: Vec<AllocationId> = "Same",
-        /// When the servers' cluster began: of what is from before it they know nothing until a backup is restored. Earlier releases do
-        /// not say.
+        /// When the cluster was created. Its servers know nothing of older allocations until a snapshot is restored.
+        /// Earlier releases leave it zero.
         pub founded: Time = "Founded",
     }
 
-    /// An allocation and the version of the job that it runs; in the lean form that is among the jobs of the message.
+    /// An allocation and the job version that it runs. In the deduplicated format the job is in the message's `jobs`.
     pub struct AssignedAllocation {
         pub allocation: Allocation = "Allocation",
         pub job: Option<Arc<Job>> = "Job",
     }
 
-    /// A node offers its control stream: servers reach it through that (`NodeOrder`).
+    /// Opens a node's control stream, over which servers send it `NodeOrder` messages.
     pub struct NodeControlRequest {
         pub node_id: NodeId = "NodeID",
         pub secret: NodeSecret = "Secret",
     }
 
-    /// Who are you? Says who asks, so that both sides can tell a foreign cluster.
+    /// Asks a server to identify itself. It names the caller, so that both sides can detect a foreign cluster.
     pub struct ServerHelloRequest {
-        /// The asking server, or none when a client asks.
+        /// The calling server's ID; zero when a client calls.
         pub id: NodeId = "ID",
         pub region: Text = "Region",
-        /// Asks for the promise to form a new cluster with nobody but the asking server.
+        /// Asks the server to promise that it will bootstrap a cluster only with the caller.
         pub bootstrap: bool = "Bootstrap",
     }
 
-    /// A server introduces itself.
+    /// A server's identity and cluster state.
     pub struct ServerHelloResponse {
-        /// The id of its raft folder.
+        /// The server ID, from its Raft directory.
         pub id: NodeId = "ID",
         /// `NAME.REGION`.
         pub name: Text = "Name",
         pub region: Text = "Region",
         pub datacenter: Text = "Datacenter",
-        /// Of the build.
+        /// The release version.
         pub version: Text = "Version",
         /// `bootstrap_expect`; 0 where it is not set.
         pub expect: u32 = "Expect",
-        /// The leader that it knows.
+        /// The leader, if known.
         pub leader: Option<ServerAddress> = "Leader",
         /// The servers of its raft configuration; empty before the bootstrap.
         pub members: Vec<ServerAddress> = "Members",
         /// Whether its raft log has a configuration.
         pub bootstrapped: bool = "Bootstrapped",
-        /// Whether it gives the promise that was asked for.
+        /// Whether it grants the requested bootstrap promise.
         pub promised: bool = "Promised",
-        /// The newest set of commands that it can apply; 0 of a release that does not know of sets.
+        /// The newest command set that it can apply; 0 for releases without command sets.
         pub commands: u32 = "Commands",
     }
 
@@ -177,16 +177,16 @@ noun! {
         pub name: Text = "Name",
         /// `HOST:PORT` of the RPC port.
         pub rpc: Text = "RPC",
-        /// `HOST:PORT` of the HTTP API, for people.
+        /// `HOST:PORT` of the HTTP API, for display.
         pub http: Text = "HTTP",
         pub voter: bool = "Voter",
     }
 
-    /// A follower wants to answer a consistent read.
+    /// Asks the leader for the index that a follower needs for a consistent read.
     pub struct ReadIndexRequest {
     }
 
-    /// Everything up to here was acknowledged: answer when it is applied.
+    /// The index that covers all acknowledged writes. The follower serves the read once it has applied it.
     pub struct ReadIndexResponse {
         pub index: u64 = "Index",
     }
@@ -194,16 +194,16 @@ noun! {
     /// A server without root keys asks for them, wrapped for its public key.
     pub struct KeyringWrapRequest {
         pub server: NodeId = "Server",
-        /// The server's public wrapping key, of this request only; empty when it brings `wrapped`.
+        /// The server's ephemeral public wrapping key; empty if `wrapped` is set.
         pub public_key: Bytes = "PublicKey",
-        /// The keys as its own keystore wrapped them, to be written.
+        /// The keys as wrapped by the server's own keystore, for the leader to store.
         pub wrapped: Vec<WrappedKey> = "Wrapped",
     }
 
-    /// The root keys, each wrapped for that key.
+    /// The root keys, each wrapped for the request's public key.
     pub struct KeyringWrapResponse {
         pub keys: Vec<WrappedKey> = "Keys",
-        /// The leader's public key, of this answer only.
+        /// The leader's ephemeral public key.
         pub public_key: Bytes = "PublicKey",
     }
 
@@ -213,48 +213,50 @@ noun! {
         pub wrapped: Bytes = "Wrapped",
     }
 
-    /// Do you hold the control stream of this node?
+    /// Asks a server whether it holds a node's control stream.
     pub struct NodeHereRequest {
         pub node_id: NodeId = "NodeID",
-        /// Looks whether the host of this `HOST:PORT` is alive, too; empty: does not.
+        /// If set, the server also probes this `HOST:PORT`.
         pub probe: Text = "Probe",
-        /// Which nodes do you hear? Nothing else is answered then.
+        /// Asks only for the list of all nodes that the server is in contact with.
         pub all: bool = "All",
-        /// With `all`: nodes that were last changed up to this index may still come back after a time without a leader; 0: none.
+        /// With `all`: nodes last modified at or before this index may still reconnect after a leaderless period; 0 for
+        /// none.
         pub awaited: u64 = "Awaited",
     }
 
-    /// Whether the asked server holds it.
+    /// Whether the server holds the node's control stream.
     pub struct NodeHereResponse {
         pub here: bool = "Here",
-        /// The node is silent there since then; 0 where it is not.
+        /// When the node stopped responding to this server; 0 if it has not.
         pub silent_since: Time = "SilentSince",
-        /// What the look at the host showed: `answers`, `refuses`, `silent`; empty: nothing.
+        /// The probe's result: `answers`, `refuses`, `silent`, or empty.
         pub reach: Text = "Reach",
-        /// All nodes that are heard there; only when `told_all`, which earlier releases never say.
+        /// All nodes in contact with this server. Valid only with `told_all`, which earlier releases never set.
         pub heard: Vec<NodeId> = "Heard",
         pub told_all: bool = "ToldAll",
     }
 
-    /// A node's stream ended or went silent at a server.
+    /// Reports that a node's stream to a server closed or stopped responding.
     pub struct NodeSilentRequest {
         pub node_id: NodeId = "NodeID",
-        /// When it was last heard.
+        /// The time of the last contact.
         pub last_heard: Time = "LastHeard",
-        /// The node's host refuses connections or closed its stream: it is alive and its agent may be restarting.
+        /// The node closed its stream or its port refuses connections, so the host is up and its agent may be
+        /// restarting.
         pub closed: bool = "Closed",
     }
 }
 
 impl KnownAllocation {
-    /// Of an allocation that is in this status, as whoever asks knows it.
+    /// Summarizes an allocation with the client status that the caller knows.
     pub fn of(allocation: &Allocation, client_status: ClientStatus) -> Self {
         let Allocation { id, alloc_modify_index, desired_status, .. } = *allocation;
         Self { id, alloc_modify_index, desired_status, client_status }
     }
 }
 
-/// The secret that proves that a node is the one that registered first; its Debug prints nothing.
+/// The secret that authenticates a node. `Debug` redacts it.
 #[derive(Clone, Copy, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct NodeSecret(pub [u8; 16]);
 

@@ -1,13 +1,12 @@
-//! The methods: their names on the wire, who may call them, whether they are calls or subscriptions, how large a request
-//! may be.
+//! The method table: wire name, kind, required access and request size limit.
 //!
-//! The listener checks all of that before a `Service` sees a call; the service checks node secrets and tokens.
+//! The listener enforces these before a `Service` sees a call. The service checks node secrets and ACL tokens.
 
 use crate::peer::Role;
 
 macro_rules! methods {
     ($( $(#[$meta:meta])* $name:ident = $text:literal, $kind:ident, $access:ident, $limit:expr; )*) => {
-        /// What can be asked of a server (subscriptions included).
+        /// An RPC method: a call or a subscription.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
         pub enum Method { $( $(#[$meta])* $name, )* }
 
@@ -18,26 +17,26 @@ macro_rules! methods {
             pub const fn as_str(self) -> &'static str { match self { $(Self::$name => $text),* } }
             /// Whether it is a call or a subscription.
             pub const fn kind(self) -> Kind { match self { $(Self::$name => Kind::$kind),* } }
-            /// What its caller must prove.
+            /// The credentials that the caller needs.
             pub const fn access(self) -> Access { match self { $(Self::$name => Access::$access),* } }
             /// The largest request, in bytes.
             pub const fn request_limit(self) -> usize { match self { $(Self::$name => $limit),* } }
-            /// The method of a name on the wire.
+            /// Looks up a method by its wire name.
             pub fn from_name(name: &str) -> Option<Self> { match name { $($text => Some(Self::$name),)* _ => None } }
         }
     };
 }
 
-/// How a method answers.
+/// How a method responds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Once.
+    /// With one message.
     Call,
     /// With a stream of messages.
     Subscription,
 }
 
-/// What the caller of a method must prove. Certificates are checked only where mutual TLS is on.
+/// The credentials that a method requires. Certificates are checked only if mutual TLS is enabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
     /// The certificate of any agent.
@@ -61,7 +60,7 @@ methods! {
     NodeRegister = "node-register", Call, Node, NODE;
     /// `NodeHeartbeatRequest` → `NodeHeartbeatResponse`.
     NodeHeartbeat = "node-heartbeat", Call, Node, SMALL;
-    /// `NodeAllocationUpdateRequest` → `NodeAllocationUpdateResponse`; a batch is applied whole before it is answered.
+    /// `NodeAllocationUpdateRequest` → `NodeAllocationUpdateResponse`; the whole batch is applied before the response.
     NodeUpdateAllocations = "node-update-allocations", Call, Node, LARGE;
     /// `NodeEventsRequest` → `Acknowledged`.
     NodeEvents = "node-events", Call, Node, NODE;
@@ -69,21 +68,22 @@ methods! {
     NodeAllocations = "node-allocations", Subscription, Node, SMALL;
     /// A subscription: `NodeControlRequest` → a stream of `NodeOrder`; it is how servers reach a node.
     NodeControl = "node-control", Subscription, Node, SMALL;
-    /// A subscription: `VolumeRelayRequest` → one `VolumeRelayResponse`. It is no call, because a plugin may take longer than a call.
+    /// A subscription: `VolumeRelayRequest` → one `VolumeRelayResponse`. A plugin may take longer than the call
+    /// timeout.
     VolumeRelay = "volume-relay", Subscription, Server, SMALL;
-    /// Entries of the log, as the raft room encodes them.
+    /// Raft's AppendEntries, encoded by the `raft` crate.
     RaftAppend = "raft-append", Call, Server, LARGE;
     /// A candidate asks for a vote.
     RaftVote = "raft-vote", Call, Server, SMALL;
     /// A would-be candidate asks whether it would get one.
     RaftPreVote = "raft-pre-vote", Call, Server, SMALL;
-    /// A piece of a snapshot.
+    /// A chunk of a snapshot.
     RaftSnapshot = "raft-snapshot", Call, Server, LARGE;
-    /// The leader hands over.
+    /// A Raft control message, such as a leadership transfer.
     RaftTransfer = "raft-transfer", Call, Server, SMALL;
-    /// `ServerHelloRequest` → `ServerHelloResponse`: who are you?
+    /// `ServerHelloRequest` → `ServerHelloResponse`: identifies a server.
     ServerHello = "server-hello", Call, Agent, SMALL;
-    /// `ReadIndexRequest` → `ReadIndexResponse`: the leader answers an applied index.
+    /// `ReadIndexRequest` → `ReadIndexResponse`: the leader returns the index for a consistent read.
     ReadIndex = "read-index", Call, Server, SMALL;
     /// A worker's plan, for the leader's applier.
     PlanSubmit = "plan-submit", Call, Server, LARGE;
@@ -97,7 +97,7 @@ methods! {
     EvaluationsWrite = "evaluations-write", Call, Server, LARGE;
     /// `KeyringWrapRequest` → `KeyringWrapResponse`: the leader wraps the root keys for a new server.
     KeyringWrap = "keyring-wrap", Call, Server, SMALL;
-    /// `NodeHereRequest` → `NodeHereResponse`: do you hold the control stream of this node?
+    /// `NodeHereRequest` → `NodeHereResponse`: asks whether a server holds a node's control stream.
     NodeHere = "node-here", Call, Server, SMALL;
     /// `NodeSilentRequest` → `Acknowledged`: a server tells the leader that a node's stream went silent.
     NodeSilent = "node-silent", Call, Server, SMALL;
@@ -130,7 +130,7 @@ methods! {
 }
 
 impl Method {
-    /// The roles that may call it. Servers run clients, too, and those present the server's certificate.
+    /// The roles that may call it. A client in a server's agent presents the server's certificate.
     pub const fn roles(self) -> &'static [Role] {
         match self.access() {
             Access::Agent | Access::Node | Access::Token => &[Role::Client, Role::Server],

@@ -1,18 +1,18 @@
-//! The network: one HTTP/2 connection per address and class, kept open, dialled anew at once when it is lost.
+//! The network transport: one persistent HTTP/2 connection per address and class, redialled on demand.
 //!
-//! `Network` dials and holds the certificates; `RpcListener` accepts with the same. What goes over it is the business of
-//! `connection`. Everything is bounded: connections, calls in flight, sizes, waits.
+//! [`Network`] dials and holds the certificates, which [`RpcListener`] shares. Connections, calls in flight, message
+//! sizes and waits are all bounded.
 
-mod calls;
 mod channel;
-mod complaints;
 mod dial;
 mod listener;
+mod log_limiter;
+mod monitored;
+mod multiplex;
 mod refusal;
 mod serve;
 mod sockets;
 mod stream;
-mod watched;
 mod wire;
 
 use std::collections::BTreeMap;
@@ -26,22 +26,22 @@ use tokio::time::Instant;
 use crate::connection::Connection;
 use crate::error::Reach;
 use crate::peer::{Identity, Role};
-use crate::tls::{Own, Tls, TlsError, TlsFiles};
+use crate::tls::{LocalIdentity, Tls, TlsError, TlsFiles};
 use channel::Dialed;
-use complaints::Complaints;
 use dial::Slot;
+use log_limiter::LogLimiter;
 
-pub(crate) use channel::Pushed;
+pub(crate) use channel::SubscriptionStream;
 pub use listener::{ListenError, RpcListener};
+pub(crate) use monitored::ConnectionStats;
 pub use sockets::{Accept, Sockets, Tcp, TcpAccept};
-pub(crate) use watched::Notes;
 
-/// What a connection is for: classes do not wait for each other.
+/// The traffic class. Each class has its own connection, so that one cannot block another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Class {
     /// Raft's entries and votes.
     Raft,
-    /// Everything else that is short.
+    /// All other short calls.
     Calls,
     /// Snapshots, tunnels with files and logs.
     Bulk,
@@ -50,19 +50,19 @@ pub enum Class {
 /// The limits of connections; the defaults suit a cluster of thousands of nodes.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// How long a TCP connection may take.
+    /// The TCP connect timeout.
     pub connect: Duration,
-    /// How long TLS may take, and how long a listener waits for the first byte (`limits.rpc_handshake_timeout`).
+    /// The timeout of the TLS handshake, and of a listener's wait for the first byte (`limits.rpc_handshake_timeout`).
     pub handshake: Duration,
-    /// How long a call may take, and the opening of a subscription or tunnel.
+    /// The timeout of a call, and of opening a subscription or tunnel.
     pub call: Duration,
-    /// How often both sides of a connection say something at least.
+    /// The keepalive ping interval of both sides.
     pub ping: Duration,
-    /// After this long without a word a connection is dead.
+    /// A connection that receives nothing for this long is dead.
     pub silence: Duration,
     /// Calls in flight per address and class, at the dialer; more are `Busy`.
     pub calls_per_connection: usize,
-    /// Calls in flight at a listener, and as many of what only servers may call; more are `Busy`.
+    /// Calls in flight at a listener, with a separate equal limit for server-only methods; more are `Busy`.
     pub calls: usize,
     /// Subscriptions and tunnels at a listener; more are `Busy`.
     pub streams: usize,
@@ -72,9 +72,9 @@ pub struct Limits {
     pub watches_per_connection: usize,
     /// Connections at a listener.
     pub connections: usize,
-    /// Connections of one address at a listener (`limits.rpc_max_conns_per_client`); 0: as many as there may be.
+    /// Connections per remote address at a listener (`limits.rpc_max_conns_per_client`); 0 for no limit.
     pub connections_per_address: usize,
-    /// Bytes of requests that a listener holds at a time, and as many of what only servers may call; more are `Busy`.
+    /// Request bytes that a listener buffers, with a separate equal limit for server-only methods; more are `Busy`.
     pub request_bytes: usize,
 }
 
@@ -98,33 +98,33 @@ impl Default for Limits {
     }
 }
 
-/// Whether a listener takes connections without TLS although certificates are set.
+/// Whether an agent with certificates also allows plaintext connections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Upgrade {
-    /// It does not.
+    /// Only TLS is allowed.
     #[default]
     Strict,
-    /// It does, and dialers fall back to plain connections (`tls.rpc_upgrade_mode`): while a cluster is moved to TLS.
+    /// Listeners accept plaintext and dialers fall back to it (`tls.rpc_upgrade_mode`), for migrating a cluster to TLS.
     Mixed,
 }
 
-/// How an agent takes part in the network.
+/// An agent's RPC settings.
 #[derive(Clone, Debug)]
 pub struct NetworkConfig {
     /// Its region.
     pub region: Text,
-    /// What it is to others, as its certificate has to say.
+    /// Its role, which its certificate must match.
     pub role: Role,
     /// Certificates; `None`: no TLS (`tls.rpc = false`).
     pub tls: Option<TlsFiles>,
-    /// Whether peers must carry the names `server.REGION.nomad` and `client.REGION.nomad`. A certificate that carries one is
-    /// held to it anyway.
+    /// Whether peers must have the name `server.REGION.nomad` or `client.REGION.nomad`. If a certificate has such a
+    /// name, its role and region are enforced in any case.
     pub verify_server_hostname: bool,
     /// `tls.rpc_upgrade_mode`.
     pub upgrade: Upgrade,
     /// The limits.
     pub limits: Limits,
-    /// Where connections come from.
+    /// The socket implementation.
     pub sockets: Arc<dyn Sockets>,
 }
 
@@ -147,40 +147,40 @@ impl NetworkConfig {
     }
 }
 
-/// What a connection takes in before it is read, in bytes, over all its streams. Each may hold 1 MB of it: with little, a few logs that
-/// somebody has paused hold up all else, a node's heartbeats included; without a bound, one peer could fill the memory.
+/// The HTTP/2 connection window, in bytes. Each stream may use 1 MB of it. With a small window a few paused log streams
+/// would block everything else, including heartbeats; without a limit one peer could exhaust memory.
 const WINDOW: u32 = 256 << 20;
 
-/// An address, what the connection is for, and the region that it leads to.
+/// The pool key: address, traffic class and target region.
 type Key = (String, Class, Text);
 
-/// What dialers and listeners of an agent share.
+/// The state shared by an agent's dialers and listeners.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) config: NetworkConfig,
     pub(crate) tls: Tls,
     pub(crate) runtime: Runtime,
-    pub(crate) complaints: Complaints,
+    pub(crate) log_limiter: LogLimiter,
     pool: Mutex<BTreeMap<Key, Arc<Slot>>>,
 }
 
-/// Dials; a clone shares the pool.
+/// The dialer. Clones share the connection pool.
 #[derive(Clone, Debug)]
 pub struct Network(Arc<Shared>);
 
-/// Addresses that nobody has asked for since then are forgotten.
-const FORGET: Duration = Duration::from_secs(600);
+/// Pool entries that are unused for this long are dropped.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
 impl Network {
     /// Reads the certificates; dials nothing yet.
     pub fn new(config: NetworkConfig, runtime: Runtime) -> Result<Self, TlsError> {
         let identity = Identity { role: config.role, region: config.region.clone() };
-        let own = Own { identity, check_name: config.verify_server_hostname };
+        let own = LocalIdentity { identity, check_name: config.verify_server_hostname };
         let tls = Tls::new(config.tls.as_ref(), own)?;
         if config.tls.is_some() {
             dial::server_name(&config.region).ok_or_else(|| TlsError::Region { region: config.region.to_string() })?;
         }
-        Ok(Self(Arc::new(Shared { config, tls, runtime, complaints: Complaints::default(), pool: Mutex::default() })))
+        Ok(Self(Arc::new(Shared { config, tls, runtime, log_limiter: LogLimiter::default(), pool: Mutex::default() })))
     }
 
     /// A connection to a server of this region, by `HOST:PORT`; it is dialled when it is first used.
@@ -196,7 +196,7 @@ impl Network {
             Arc::clone(slot)
         } else {
             let now = Instant::now();
-            pool.retain(|_, slot| Arc::strong_count(slot) > 1 || !slot.unused_for(FORGET, now));
+            pool.retain(|_, slot| Arc::strong_count(slot) > 1 || !slot.unused_for(IDLE_TIMEOUT, now));
             let slot = Arc::new(Slot::new(address.to_owned(), region.clone(), &self.0.config.limits));
             pool.insert(key, Arc::clone(&slot));
             slot
@@ -205,13 +205,13 @@ impl Network {
         Arc::new(Dialed::new(Arc::clone(&self.0), slot))
     }
 
-    /// Reads certificates anew: new connections use them, old ones stay. On an error, such as a certificate that other agents
-    /// would refuse in place of one that they take, all stays as it was.
+    /// Reloads the certificates for new connections. On an error the old ones stay in use. Replacing a valid
+    /// certificate by one that other agents would reject is an error.
     pub fn reload(&self, tls: &TlsFiles) -> Result<(), TlsError> {
         self.0.tls.reload(tls)
     }
 
-    /// Whether the host of an address answers to a bare TCP connection, refuses it, or is silent.
+    /// Probes an address with a plain TCP connection.
     pub async fn probe(&self, address: &str) -> Reach {
         match dial::connect(&self.0, address, &Mutex::default()).await {
             Ok(_) => Reach::Answers,

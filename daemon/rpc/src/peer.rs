@@ -1,7 +1,6 @@
-//! Who is at the other end of a connection, what its certificate lets it do, and how the connection ended.
+//! The peer of a connection: its address, its authenticated identity, and how its connection closed.
 //!
-//! Made by the listener (from the certificate) or by `InProcess`; read by services. Which methods a role may call stands
-//! in `method`.
+//! The listener or `InProcess` creates it and services read it. `method` defines which role may call which method.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -10,28 +9,28 @@ use std::time::Duration;
 use nomadd_model::Text;
 use tokio::sync::watch;
 
-use crate::network::Notes;
+use crate::network::ConnectionStats;
 
-/// Who is at the other end, as transport security proved it.
+/// The remote side of a connection, as authenticated by TLS.
 #[derive(Clone, Debug)]
 pub struct Peer {
-    /// Where it connects from; the unspecified address and port 0 within the process.
+    /// The remote address; `0.0.0.0:0` in process.
     pub address: SocketAddr,
-    /// What its certificate says; `None` without TLS, within the process, and for a certificate without a role where
+    /// The identity in its certificate. `None` without TLS, in process, or for a certificate without a role when
     /// `verify_server_hostname` is off.
     pub identity: Option<Identity>,
-    /// The connection, to learn how it ends.
+    /// Reports when and how the connection closes.
     pub link: Link,
 }
 
 impl Peer {
-    /// The other half of this process.
+    /// The peer for calls within this process.
     pub fn in_process() -> Self {
         Self { address: (Ipv4Addr::UNSPECIFIED, 0).into(), identity: None, link: Link::new().1 }
     }
 }
 
-/// What a certificate proves: from its name `server.REGION.nomad` or `client.REGION.nomad`.
+/// The identity in a certificate, from the name `server.REGION.nomad` or `client.REGION.nomad`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// The role.
@@ -40,7 +39,7 @@ pub struct Identity {
     pub region: Text,
 }
 
-/// What a peer is.
+/// The role of a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Role {
     /// A server (which may be a client, too).
@@ -69,49 +68,50 @@ impl std::fmt::Display for Role {
 pub enum LinkEnd {
     /// The other side closed it, or its host reset it: the host is alive.
     Closed,
-    /// The other side no longer answers pings: its host, or the way to it, is gone.
+    /// The peer stopped responding to pings: its host or the network is down.
     Silent,
 }
 
-/// The end of a connection, to wait for; a clone watches the same connection.
+/// A handle to observe a connection closing. Clones observe the same connection.
 #[derive(Clone, Debug)]
 pub struct Link {
     end: watch::Receiver<Option<LinkEnd>>,
-    /// Of a network connection.
-    notes: Option<Arc<Notes>>,
+    /// `None` in process.
+    stats: Option<Arc<ConnectionStats>>,
 }
 
-/// Says how a connection ended; dropped without a word it was closed.
+/// Reports how a connection ended. Dropping it reports [`LinkEnd::Closed`].
 #[derive(Debug)]
-pub(crate) struct LinkEnds(watch::Sender<Option<LinkEnd>>);
+pub(crate) struct LinkCloser(watch::Sender<Option<LinkEnd>>);
 
-impl LinkEnds {
+impl LinkCloser {
     pub(crate) fn end(&self, end: LinkEnd) {
         self.0.send_replace(Some(end));
     }
 }
 
 impl Link {
-    pub(crate) fn new() -> (LinkEnds, Self) {
+    pub(crate) fn new() -> (LinkCloser, Self) {
         Self::joined(None)
     }
-    /// The link of a connection whose bytes are watched.
-    pub(crate) fn of(notes: Arc<Notes>) -> (LinkEnds, Self) {
-        Self::joined(Some(notes))
+    /// Creates the link of a monitored network connection.
+    pub(crate) fn of(stats: Arc<ConnectionStats>) -> (LinkCloser, Self) {
+        Self::joined(Some(stats))
     }
-    fn joined(notes: Option<Arc<Notes>>) -> (LinkEnds, Self) {
+    fn joined(stats: Option<Arc<ConnectionStats>>) -> (LinkCloser, Self) {
         let (sender, end) = watch::channel(None);
-        (LinkEnds(sender), Self { end, notes })
+        (LinkCloser(sender), Self { end, stats })
     }
-    /// For how long nothing at all was heard; both sides say something each second. Within the process: zero.
+    /// The time since data was last received; both sides ping every second. Zero in process.
     pub fn quiet(&self) -> Duration {
-        self.notes.as_ref().map_or(Duration::ZERO, |notes| notes.quiet())
+        self.stats.as_ref().map_or(Duration::ZERO, |stats| stats.quiet())
     }
-    /// How it ended; nothing while it lives.
+    /// How the connection ended, or `None` while it is open.
     pub fn end(&self) -> Option<LinkEnd> {
         *self.end.borrow()
     }
-    /// Waits until the connection has ended. Ask after a subscription or tunnel has ended; within the process: closed.
+    /// Waits until the connection has ended. Call it after a subscription or tunnel ends. In process it returns
+    /// `Closed`.
     pub async fn ended(&self) -> LinkEnd {
         let mut receiver = self.end.clone();
         let end = receiver.wait_for(Option::is_some).await;

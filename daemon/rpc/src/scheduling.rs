@@ -1,12 +1,12 @@
-//! What workers on followers and the leader say to each other: evaluations, plans, acknowledgements.
+//! The messages between scheduler workers on followers and the leader: evaluations, plans and acknowledgements.
 
 use nomadd_model::{Duration, Evaluation, EvaluationId, Plan, Text, Time, noun};
 
 noun! {
-    /// A worker wants an evaluation, and waits for one so long.
+    /// Dequeues an evaluation, waiting up to `wait` for one.
     pub struct EvaluationDequeueRequest {
         pub wait: Duration = "Wait",
-        /// Which worker it is, by a number of its own: it has nothing in hand any more when it asks. 0: it does not say.
+        /// The worker's ID, or 0 if unknown. A dequeue implies that this worker holds no earlier evaluation.
         pub worker: u64 = "Worker",
         /// The scheduler types that the worker runs; empty for all.
         pub schedulers: Vec<Text> = "Schedulers",
@@ -15,19 +15,19 @@ noun! {
     /// An evaluation, when there is one.
     pub struct EvaluationDequeueResponse {
         pub evaluation: Option<Evaluation> = "Evaluation",
-        /// Proof of the delivery, of one leadership only.
+        /// Identifies this delivery. It is valid only under the current leader.
         pub token: u64 = "Token",
-        /// The leader's clock. Zero: it does not say.
+        /// The leader's clock, or zero if not sent.
         pub now: Time = "Now",
     }
 
-    /// A worker is done with a delivery, or could not finish it.
+    /// Acknowledges or rejects a delivered evaluation.
     pub struct EvaluationDoneRequest {
         pub id: EvaluationId = "ID",
         pub token: u64 = "Token",
     }
 
-    /// A plan and the evaluations that it refers to; answered by a `PlanResult`.
+    /// A plan and the evaluations that it refers to. The response is a `PlanResult`.
     pub struct PlanSubmitRequest {
         pub id: EvaluationId = "ID",
         pub token: u64 = "Token",
@@ -35,12 +35,12 @@ noun! {
         pub evaluations: Vec<Evaluation> = "Evaluations",
     }
 
-    /// What came of an evaluation; answered by `Acknowledged`.
+    /// The evaluations that a worker updated or created. The response is `Acknowledged`.
     pub struct EvaluationsWriteRequest {
         pub evaluations: Vec<Evaluation> = "Evaluations",
         /// The evaluation that was delivered.
         pub id: EvaluationId = "ID",
-        /// Of its delivery. 0: the worker does not say.
+        /// The delivery token, or 0 if not sent.
         pub token: u64 = "Token",
     }
 }

@@ -1,13 +1,13 @@
-//! Certificates: what an agent presents, whom it trusts, and who a peer is by its certificate. Reloaded while running.
+//! TLS configuration: the agent's certificate, its trusted CAs, and peer identities. All can be reloaded at run time.
 //!
-//! RPC is mutual TLS 1.3 under one CA; HTTPS takes 1.2, too, and asks callers for certificates only where it is told to.
-//! Used by `network`, and by the HTTP room for its listener (`Https`).
+//! RPC uses mutual TLS 1.3. HTTPS ([`Https`]) also allows TLS 1.2 and requires client certificates only if configured
+//! to.
 
+mod diagnosis;
 mod files;
+mod local_identity;
 mod names;
-mod own;
 mod rules;
-mod text;
 mod trust;
 mod verify;
 
@@ -19,63 +19,64 @@ use rustls::pki_types::UnixTime;
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
+pub(crate) use diagnosis::{not_tls, refused_by_dialer, refused_by_listener};
 pub use files::{Oldest, TlsError, TlsFiles, TlsRules};
-pub(crate) use names::{Named, named, names};
-pub(crate) use own::Own;
+pub(crate) use local_identity::LocalIdentity;
+pub(crate) use names::{CertificateRole, named, names};
 pub use rules::cipher_suites;
-pub(crate) use text::{not_tls, refused_by_dialer, refused_by_listener};
 pub use trust::Trust;
 
 use files::Material;
 use trust::Roots;
 
-/// Certificates as they are used now.
+/// The rustls configurations in use.
 #[derive(Debug)]
 pub(crate) struct Loaded {
     pub(crate) client: Arc<ClientConfig>,
     pub(crate) server: Arc<ServerConfig>,
 }
 
-/// The certificates of the RPC port and of outgoing connections; `None` inside: no TLS.
+/// The TLS state of the RPC port and of outgoing connections. It is empty if TLS is off.
 #[derive(Debug)]
 pub(crate) struct Tls {
     current: ArcSwapOption<Loaded>,
-    /// Whether others take the certificate in force. Where they do not, another one that they refuse is no loss.
-    is_good: AtomicBool,
-    own: Own,
+    /// Whether other agents accept the current certificate. If not, loading another bad one does no harm.
+    is_accepted: AtomicBool,
+    own: LocalIdentity,
     roots: Roots,
 }
 
 impl Tls {
-    /// A certificate that other agents refuse is only told: the agent's tasks need it all the same.
-    pub(crate) fn new(files: Option<&TlsFiles>, own: Own) -> Result<Self, TlsError> {
-        let (current, is_good) = (ArcSwapOption::empty(), AtomicBool::new(false));
-        let tls = Self { current, is_good, own, roots: Roots::default() };
+    /// A certificate that other agents would reject causes only a warning, because the agent must still start to manage
+    /// its tasks.
+    pub(crate) fn new(files: Option<&TlsFiles>, own: LocalIdentity) -> Result<Self, TlsError> {
+        let (current, is_accepted) = (ArcSwapOption::empty(), AtomicBool::new(false));
+        let tls = Self { current, is_accepted, own, roots: Roots::default() };
         files.map_or(Ok(()), |files| tls.reload(files))?;
         Ok(tls)
     }
-    /// Reads the files anew; on an error all stays as it was. A certificate that other agents would refuse is an error,
-    /// unless they refuse the one in force, too.
+    /// Reloads the files; on an error nothing changes. A certificate that other agents would reject is an error, unless
+    /// they also reject the current one.
     pub(crate) fn reload(&self, files: &TlsFiles) -> Result<(), TlsError> {
         let material = files.load()?;
         let checked = self.own.check(files, &material, UnixTime::now());
-        let is_good = checked.is_ok();
+        let is_accepted = checked.is_ok();
         match checked {
-            Err(error) if self.is_good.load(Ordering::Acquire) => return Err(error),
+            Err(error) if self.is_accepted.load(Ordering::Acquire) => return Err(error),
             Err(error) => tracing::warn!("other agents will reject this agent's certificate: {error}"),
             Ok(()) => {}
         }
         let (loaded, roots) = load(files, material, self.own.check_name)?;
         self.current.store(Some(Arc::new(loaded)));
-        self.is_good.store(is_good, Ordering::Release);
-        // Last: whose connection ends comes back at once.
+        self.is_accepted.store(is_accepted, Ordering::Release);
+        // Do this last: peers whose connections it closes reconnect at once.
         self.roots.replace(roots);
         Ok(())
     }
     pub(crate) fn current(&self) -> Option<Arc<Loaded>> {
         self.current.load_full()
     }
-    /// Of a connection that is about to be made: ask for this before `current`.
+    /// The trust handle for a new connection. Call this before `current`.
     pub(crate) fn trust(&self) -> Arc<Trust> {
         self.roots.trust()
     }
@@ -95,9 +96,9 @@ fn load(files: &TlsFiles, material: Material, check_name: bool) -> Result<(Loade
         .with_single_cert(chain.clone(), key.clone_key())
         .map_err(wrong)?;
     server.alpn_protocols = vec![b"h2".to_vec()];
-    // Every connection proves itself anew.
+    // Disable session resumption, so that every connection is authenticated in full.
     server.send_tls13_tickets = 0;
-    let verifier = verify::Servers::new(Arc::clone(&roots), provider(), check_name)
+    let verifier = verify::ServerVerifier::new(Arc::clone(&roots), provider(), check_name)
         .map_err(|source| TlsError::Roots { file: files.ca.clone(), source })?;
     let mut client = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
@@ -116,7 +117,7 @@ fn load(files: &TlsFiles, material: Material, check_name: bool) -> Result<(Loade
 pub enum HttpsClients {
     /// Anyone may call (`verify_https_client = false`).
     Anyone,
-    /// Only who presents one (`verify_https_client = true`).
+    /// Callers need a certificate (`verify_https_client = true`).
     Verified,
 }
 
@@ -136,16 +137,16 @@ impl Https {
         roots.replace(counting);
         Ok(Self { current: ArcSwap::new(config), clients, roots })
     }
-    /// What the next connection uses, and how long it may last.
+    /// The configuration and trust handle for a new connection.
     pub fn config(&self) -> (Arc<ServerConfig>, Arc<Trust>) {
         let trust = self.roots.trust();
         (self.current.load_full(), trust)
     }
-    /// Reads the files anew; on an error all stays as it was.
+    /// Reloads the files; on an error nothing changes.
     pub fn reload(&self, files: &TlsFiles) -> Result<(), TlsError> {
         let (config, roots) = https(files, self.clients)?;
         self.current.store(config);
-        // Who has proven nothing stays.
+        // Connections without client certificates are not affected by a CA change.
         if self.clients == HttpsClients::Verified {
             self.roots.replace(roots);
         }
@@ -153,7 +154,7 @@ impl Https {
     }
 }
 
-/// The server side of HTTPS from files: TLS 1.3, and 1.2 unless the rules forbid it; HTTP/1.1.
+/// Builds the HTTPS server configuration: HTTP/1.1 over TLS 1.3, and over 1.2 unless the rules forbid it.
 fn https(files: &TlsFiles, clients: HttpsClients) -> Result<(Arc<ServerConfig>, Arc<RootCertStore>), TlsError> {
     let Material { roots, chain, key } = files.load()?;
     let provider = || rules::provider(&files.rules);

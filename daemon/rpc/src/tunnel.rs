@@ -1,7 +1,6 @@
-//! Tunnels: duplex byte streams between agents, over which HTTP/1.1 is spoken, and what is said when one opens.
+//! Tunnels: duplex byte streams between agents that carry HTTP/1.1, and the messages that open them.
 //!
-//! Carries bytes and knows nothing of HTTP. Used by the agent's router (serves them as it serves sockets) and by whoever
-//! forwards requests.
+//! This module does not parse HTTP. The agent's router serves a tunnel like a socket, and request forwarding uses them.
 
 use nomadd_model::{NodeId, VolumeOperation};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -15,15 +14,15 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
 /// An open tunnel; dropping it closes it.
 pub type Tunnel = Box<dyn ByteStream>;
 
-/// How many bytes may wait in each direction of a tunnel within the process.
+/// The buffer size for each direction of an in-process tunnel.
 pub(crate) const TUNNEL_BUFFER: usize = 64 << 10;
 
 /// What a tunnel is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum TunnelHello {
-    /// Serve your whole HTTP API to me.
+    /// The caller wants to use the callee's HTTP API.
     Http,
-    /// This is the tunnel that you ordered over the node's control stream: speak HTTP to my node.
+    /// A node opens the tunnel that the server requested over the control stream. The node serves HTTP on it.
     Reverse {
         /// The order's id.
         id: [u8; 16],
@@ -34,17 +33,18 @@ pub enum TunnelHello {
     },
 }
 
-/// What a server tells a node over its control stream.
+/// A request from a server to a node, sent over the control stream.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 pub enum NodeOrder {
-    /// Open a tunnel to me and serve your HTTP API on it: `TunnelHello::Reverse` with this id.
+    /// Asks the node to open a `TunnelHello::Reverse` tunnel with this id and serve its HTTP API on it.
     OpenTunnel {
         /// The order's id.
         id: [u8; 16],
     },
-    /// Nothing to do; the stream is alive.
+    /// A keepalive.
     Ping,
-    /// Run this and answer with `Method::NodeVolumeResult`. Sent only to nodes that advertise the feature.
+    /// Asks the node to run an operation and reply with `Method::NodeVolumeResult`. Sent only to nodes that advertise
+    /// the feature.
     Volume {
         /// The order's id.
         id: [u8; 16],

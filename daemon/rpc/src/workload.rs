@@ -33,7 +33,7 @@ noun! {
         pub jwt: Redacted<String> = "JWT",
     }
 
-    /// A refusal that an agent passes on to its HTTP caller.
+    /// An error that an agent passes on to its HTTP caller.
     pub struct CallError {
         pub status: u16 = "Status",
         pub message: String = "Message",
@@ -104,7 +104,7 @@ noun! {
         pub operation: Option<VolumeOperation> = "Operation",
     }
 
-    /// What the node answered.
+    /// The node's result.
     pub struct VolumeRelayResponse {
         pub outcome: VolumeOutcome = "Outcome",
         pub error: Option<VolumeError> = "Error",

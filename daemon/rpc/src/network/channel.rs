@@ -19,8 +19,8 @@ use tonic::client::Grpc;
 use tonic::{Code, Request, Status, Streaming};
 
 use super::Shared;
-use super::calls::{self, Part};
-use super::dial::{Failure, Live, Slot};
+use super::dial::{Failure, OpenConnection, Slot};
+use super::multiplex::{self, Part};
 use super::stream::{StreamTunnel, outgoing};
 use super::wire::{self, Raw};
 use crate::codec::{MAX_MESSAGE, encode};
@@ -29,8 +29,8 @@ use crate::error::RpcError;
 use crate::method::Method;
 use crate::tunnel::{Tunnel, TunnelHello};
 
-/// How long calls go alone after another agent would not open a stream for them.
-const OPEN_AGAIN: Duration = Duration::from_secs(10);
+/// How long to wait before retrying after a peer rejected a multiplexed stream.
+const REOPEN_DELAY: Duration = Duration::from_secs(10);
 
 /// A connection of the pool; dialled when it is used.
 #[derive(Debug)]
@@ -39,7 +39,7 @@ pub(crate) struct Dialed {
     slot: Arc<Slot>,
 }
 
-/// No connection, as an error that travels through tonic.
+/// A connection failure, wrapped as an error that can pass through tonic.
 #[derive(Debug)]
 pub(crate) struct Unconnected(Failure);
 impl std::fmt::Display for Unconnected {
@@ -49,12 +49,12 @@ impl std::fmt::Display for Unconnected {
 }
 impl std::error::Error for Unconnected {}
 
-/// The way of one call to the connection, and on which one it went.
+/// The tower service for one call. It records which connection the call used.
 #[derive(Clone, Debug)]
 pub(crate) struct Route {
     shared: Arc<Shared>,
     slot: Arc<Slot>,
-    used: Arc<Mutex<Option<Arc<Live>>>>,
+    used: Arc<Mutex<Option<Arc<OpenConnection>>>>,
 }
 
 impl tower_service::Service<http::Request<Body>> for Route {
@@ -69,7 +69,7 @@ impl tower_service::Service<http::Request<Body>> for Route {
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
         let Self { shared, slot, used } = self.clone();
         Box::pin(async move {
-            let mut again = true;
+            let mut may_retry = true;
             loop {
                 let live = slot.live(&shared).await.map_err(Unconnected)?;
                 *used.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(&live));
@@ -79,9 +79,9 @@ impl tower_service::Service<http::Request<Body>> for Route {
                 };
                 slot.forget(&live);
                 match error.take_message() {
-                    // It was never sent: the connection had ended unnoticed.
-                    Some(unsent) if again => {
-                        again = false;
+                    // The request was never sent, because the connection had closed unnoticed. Retry once.
+                    Some(unsent) if may_retry => {
+                        may_retry = false;
                         request = unsent;
                     }
                     _ => {
@@ -95,7 +95,7 @@ impl tower_service::Service<http::Request<Body>> for Route {
 }
 
 impl Route {
-    /// What a failed call means.
+    /// Converts a gRPC status into an [`RpcError`].
     async fn error(&self, status: Status) -> RpcError {
         if let Some(error) = wire::from_status(&status, &self.slot.address) {
             return error;
@@ -113,10 +113,10 @@ impl Route {
         }
     }
 
-    /// Why the connection that was used ended; if that is not known, what was said of it.
-    async fn failure(&self, said: &str) -> Failure {
+    /// Why the call's connection closed, falling back to the given message.
+    async fn failure(&self, output: &str) -> Failure {
         let live = self.used.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let otherwise = || Failure::Lost(said.to_owned());
+        let otherwise = || Failure::Lost(output.to_owned());
         match live {
             Some(live) => live.failure(otherwise).await,
             None => otherwise(),
@@ -158,20 +158,20 @@ impl Dialed {
         Ok(request)
     }
 
-    /// The stream that small calls share. One is opened as soon as many are on their way; until it is there, and with agents that
-    /// know none, each call goes alone.
-    fn sharing(&self, size: usize) -> Option<Arc<calls::Shared>> {
+    /// Returns the multiplexer if this call should use it. It is opened once many calls are in flight. Until then, and
+    /// with peers that do not support it, each call uses its own stream.
+    fn multiplexer(&self, size: usize) -> Option<Arc<multiplex::Multiplexer>> {
         let in_flight = self.shared.config.limits.calls_per_connection - self.slot.calls.available_permits();
-        if size > calls::SMALL || in_flight < calls::MANY {
+        if size > multiplex::MAX_REQUEST || in_flight < multiplex::MIN_IN_FLIGHT {
             return None;
         }
-        let open = self.slot.sharing.load_full();
+        let open = self.slot.multiplexer.load_full();
         if open.is_none() && !self.slot.opening.swap(true, Ordering::AcqRel) {
             let this = Self::new(Arc::clone(&self.shared), Arc::clone(&self.slot));
             drop(self.shared.runtime.tasks.spawn(TaskKind::RpcStream, async move {
-                if let Err(error) = this.share().await {
+                if let Err(error) = this.run_multiplexer().await {
                     tracing::debug!(%error, "cannot open a multiplexed call stream to another agent");
-                    tokio::time::sleep(OPEN_AGAIN).await;
+                    tokio::time::sleep(REOPEN_DELAY).await;
                 }
                 this.slot.opening.store(false, Ordering::Release);
             }));
@@ -179,33 +179,35 @@ impl Dialed {
         open
     }
 
-    /// Opens a stream and hands out what comes on it until it ends.
-    async fn share(&self) -> Result<(), RpcError> {
-        let (requests, messages) = calls::outgoing();
+    /// Opens a multiplexed stream and dispatches its responses until it ends.
+    async fn run_multiplexer(&self) -> Result<(), RpcError> {
+        let (requests, messages) = multiplex::outgoing();
         let request = self.request("calls", messages)?;
         let (grpc, route) = self.grpc();
-        // The largest answer may have company.
-        let mut grpc = grpc.max_decoding_message_size(MAX_MESSAGE + calls::MESSAGE);
+        // The largest response may be batched with others.
+        let mut grpc = grpc.max_decoding_message_size(MAX_MESSAGE + multiplex::MAX_BATCH);
         let open = grpc.streaming(request, PathAndQuery::from_static(wire::CALLS), Raw);
-        let mut incoming = match timeout(self.limit(), open).await.map_err(|_| self.late())? {
+        let mut incoming = match timeout(self.limit(), open).await.map_err(|_| self.deadline_error())? {
             Ok(answer) => answer.into_inner(),
             Err(status) => return Err(route.error(status).await),
         };
-        let sharing = Arc::new(calls::Shared::new(requests));
-        self.slot.sharing.store(Some(Arc::clone(&sharing)));
+        let multiplexer = Arc::new(multiplex::Multiplexer::new(requests));
+        self.slot.multiplexer.store(Some(Arc::clone(&multiplexer)));
         let end = loop {
             match incoming.message().await {
-                Ok(Some(message)) => calls::parts(message).flatten().for_each(|answer| sharing.answered(answer)),
+                Ok(Some(message)) => {
+                    multiplex::parts(message).flatten().for_each(|answer| multiplexer.complete(answer))
+                }
                 Ok(None) => break "the peer closed the stream".to_owned(),
                 Err(status) => break status.message().to_owned(),
             }
         };
-        self.slot.sharing.store(None);
-        sharing.end(&route.failure(&end).await);
+        self.slot.multiplexer.store(None);
+        multiplexer.end(&route.failure(&end).await);
         Ok(())
     }
 
-    fn late(&self) -> RpcError {
+    fn deadline_error(&self) -> RpcError {
         RpcError::Deadline { address: self.slot.address.clone() }
     }
 
@@ -227,12 +229,12 @@ impl Connection for Dialed {
     async fn call(&self, method: Method, request: Vec<u8>) -> Result<Vec<u8>, RpcError> {
         let request = checked(method, request)?;
         let _permit = self.slot.calls.try_acquire().map_err(|_| RpcError::Busy)?;
-        if let Some(sharing) = self.sharing(request.len()) {
-            let answer = timeout(self.limit(), sharing.ask(method.as_str(), request.clone())).await;
-            match answer.map_err(|_| self.late())? {
-                Some(Ok(answer)) if answer.word.is_empty() => return Ok(answer.body.into()),
-                Some(Ok(Part { word, body, .. })) => {
-                    return Err(wire::read(&word, String::from_utf8_lossy(&body).into_owned(), &self.slot.address));
+        if let Some(multiplexer) = self.multiplexer(request.len()) {
+            let answer = timeout(self.limit(), multiplexer.request_response(method.as_str(), request.clone())).await;
+            match answer.map_err(|_| self.deadline_error())? {
+                Some(Ok(answer)) if answer.tag.is_empty() => return Ok(answer.body.into()),
+                Some(Ok(Part { tag, body, .. })) => {
+                    return Err(wire::read(&tag, String::from_utf8_lossy(&body).into_owned(), &self.slot.address));
                 }
                 Some(Err(failure)) => return Err(failure.at(&self.slot.address)),
                 None => {}
@@ -241,7 +243,7 @@ impl Connection for Dialed {
         let request = self.request(method.as_str(), request)?;
         let (mut grpc, route) = self.grpc();
         let call = grpc.unary(request, PathAndQuery::from_static(wire::CALL), Raw);
-        match timeout(self.limit(), call).await.map_err(|_| self.late())? {
+        match timeout(self.limit(), call).await.map_err(|_| self.deadline_error())? {
             Ok(answer) => Ok(answer.into_inner().into()),
             Err(status) => Err(route.error(status).await),
         }
@@ -257,8 +259,10 @@ impl Connection for Dialed {
         let _permit = self.slot.calls.try_acquire().map_err(|_| RpcError::Busy)?;
         let (mut grpc, route) = self.grpc();
         let open = grpc.server_streaming(request, PathAndQuery::from_static(wire::SUBSCRIBE), Raw);
-        match timeout(self.limit(), open).await.map_err(|_| self.late())? {
-            Ok(answer) => Ok(Updates::network(Pushed { stream: answer.into_inner(), route, _watch: watch })),
+        match timeout(self.limit(), open).await.map_err(|_| self.deadline_error())? {
+            Ok(answer) => {
+                Ok(Updates::network(SubscriptionStream { stream: answer.into_inner(), route, _watch: watch }))
+            }
             Err(status) => Err(route.error(status).await),
         }
     }
@@ -271,7 +275,7 @@ impl Connection for Dialed {
         let _permit = self.slot.calls.try_acquire().map_err(|_| RpcError::Busy)?;
         let (mut grpc, route) = self.grpc();
         let open = grpc.streaming(request, PathAndQuery::from_static(wire::TUNNEL), Raw);
-        match timeout(self.limit(), open).await.map_err(|_| self.late())? {
+        match timeout(self.limit(), open).await.map_err(|_| self.deadline_error())? {
             Ok(answer) => Ok(Box::new(StreamTunnel::new(answer.into_inner(), sender))),
             Err(status) => Err(route.error(status).await),
         }
@@ -280,13 +284,13 @@ impl Connection for Dialed {
 
 /// The messages of a subscription over the network.
 #[derive(Debug)]
-pub(crate) struct Pushed {
+pub(crate) struct SubscriptionStream {
     stream: Streaming<Bytes>,
     route: Route,
     _watch: Option<tokio::sync::OwnedSemaphorePermit>,
 }
 
-impl Pushed {
+impl SubscriptionStream {
     /// The next message; `None` when the server ended the subscription; an error when the connection did.
     pub(crate) async fn next(&mut self) -> Option<Result<Bytes, RpcError>> {
         match self.stream.message().await {

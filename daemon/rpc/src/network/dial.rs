@@ -1,4 +1,4 @@
-//! Dialling: name, TCP, TLS, HTTP/2; and the slot of the pool that holds what was dialled and says why it ended.
+//! Dials a peer (DNS, TCP, TLS, HTTP/2), and the pool slot that holds the connection and diagnoses its failure.
 
 use std::io;
 use std::net::SocketAddr;
@@ -20,15 +20,15 @@ use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsConnector;
 use tonic::body::Body;
 
-use super::calls;
+use super::monitored::{CloseReason, ConnectionStats, MonitoredStream, Silence};
+use super::multiplex;
 use super::refusal::{self, Refusal};
-use super::watched::{Notes, Seen, Silence, Watched};
 use super::{Limits, Shared, Spawn, Upgrade, WINDOW};
 use crate::error::{Reach, RpcError};
 use crate::tls::{not_tls, refused_by_dialer};
 use crate::tunnel::Tunnel;
 
-/// Why there is no connection (any more).
+/// Why a connection failed or closed.
 #[derive(Clone, Debug)]
 pub(crate) enum Failure {
     Refused,
@@ -36,7 +36,7 @@ pub(crate) enum Failure {
     Lost(String),
     Address(String),
     Security(String),
-    /// The other side speaks without TLS, or nothing that this side knows.
+    /// The peer does not use TLS.
     NotTls,
     Busy,
     /// This agent is shutting down.
@@ -71,36 +71,36 @@ impl Failure {
     }
 }
 
-/// The name that a server of a region proves.
+/// The name that the certificate of a server in `region` must have.
 pub(crate) fn server_name(region: &str) -> Option<ServerName<'static>> {
     ServerName::try_from(format!("server.{region}.nomad")).ok()
 }
 
-/// One living connection.
+/// An established connection.
 #[derive(Debug)]
-pub(crate) struct Live {
+pub(crate) struct OpenConnection {
     pub(crate) send: SendRequest<Body>,
-    notes: Arc<Notes>,
+    stats: Arc<ConnectionStats>,
     ended: watch::Receiver<bool>,
     stopping: nomadd_runtime::Tasks,
 }
 
-/// How long the end of a connection may take to become known after a call on it has failed.
-const AFTERMATH: Duration = Duration::from_millis(250);
+/// How long to wait for the close reason of a connection after a call on it has failed.
+const CLOSE_GRACE: Duration = Duration::from_millis(250);
 
-impl Live {
-    /// Why a call on it failed: what is known of the connection's end, else `otherwise`.
+impl OpenConnection {
+    /// Why a call on this connection failed: the connection's close reason if known, else `otherwise`.
     pub(crate) async fn failure(&self, otherwise: impl FnOnce() -> Failure) -> Failure {
         let mut ended = self.ended.clone();
-        if self.notes.seen().is_none() {
-            drop(timeout(AFTERMATH, ended.wait_for(|ended| *ended)).await);
+        if self.stats.close_reason().is_none() {
+            drop(timeout(CLOSE_GRACE, ended.wait_for(|ended| *ended)).await);
         }
         if self.stopping.is_cancelled() {
             return Failure::Stopping;
         }
-        let first = self.notes.first();
-        match (refusal::read(&first), self.notes.seen()) {
-            (Some((Refusal::Security, sentence)), _) => Failure::Security(sentence),
+        let first = self.stats.first();
+        match (refusal::read(&first), self.stats.close_reason()) {
+            (Some((Refusal::Security, explanation)), _) => Failure::Security(explanation),
             (Some((Refusal::Busy, _)), _) => Failure::Busy,
             // A TLS record where HTTP/2 should begin.
             (None, _) if matches!(first.first(), Some(0x15 | 0x16)) => Failure::Security(
@@ -109,19 +109,19 @@ impl Live {
             (None, _) if first.starts_with(b"HTTP/1") => {
                 Failure::Security("this is an HTTP server: use the RPC port (ports.rpc), not the HTTP port".to_owned())
             }
-            (None, Some(Seen::Failed { tls: Some(error), .. })) => Failure::Security(refused_by_dialer(&error)),
-            (None, Some(Seen::Failed { text, .. })) => Failure::Lost(text),
-            (None, Some(Seen::Closed)) => Failure::Lost("the peer closed it".to_owned()),
-            (None, Some(Seen::Silent)) => Failure::Silent,
+            (None, Some(CloseReason::Failed { tls: Some(error), .. })) => Failure::Security(refused_by_dialer(&error)),
+            (None, Some(CloseReason::Failed { text, .. })) => Failure::Lost(text),
+            (None, Some(CloseReason::Closed)) => Failure::Lost("the peer closed it".to_owned()),
+            (None, Some(CloseReason::Silent)) => Failure::Silent,
             (None, None) => otherwise(),
         }
     }
 }
 
-/// The lookup of a name that is under way.
-type UnderWay = Mutex<Option<futures_util::future::Shared<BoxFuture<'static, Result<Vec<SocketAddr>, String>>>>>;
+/// A DNS lookup in progress.
+type PendingLookup = Mutex<Option<futures_util::future::Shared<BoxFuture<'static, Result<Vec<SocketAddr>, String>>>>>;
 
-/// One address and class of the pool.
+/// The pool entry for one address and class.
 #[derive(Debug)]
 pub(crate) struct Slot {
     pub(crate) address: String,
@@ -129,13 +129,13 @@ pub(crate) struct Slot {
     pub(crate) calls: Arc<Semaphore>,
     /// Keeps subscriptions to data from taking the streams that heartbeats need.
     pub(crate) watches: Arc<Semaphore>,
-    live: ArcSwapOption<Live>,
-    /// Held while dialling; what the last attempt came to and when.
+    live: ArcSwapOption<OpenConnection>,
+    /// Held while dialling. Stores the time and failure of the last attempt.
     dialling: Arc<tokio::sync::Mutex<Option<(Instant, Failure)>>>,
     used: Mutex<Instant>,
-    lookup: UnderWay,
-    /// The stream that small calls share when they are many, and whether somebody opens one.
-    pub(crate) sharing: ArcSwapOption<calls::Shared>,
+    lookup: PendingLookup,
+    /// The multiplexed stream for small calls. `opening` is set while a task opens or runs it.
+    pub(crate) multiplexer: ArcSwapOption<multiplex::Multiplexer>,
     pub(crate) opening: AtomicBool,
 }
 
@@ -150,7 +150,7 @@ impl Slot {
             dialling: Arc::default(),
             used: Mutex::new(Instant::now()),
             lookup: Mutex::default(),
-            sharing: ArcSwapOption::empty(),
+            multiplexer: ArcSwapOption::empty(),
             opening: AtomicBool::new(false),
         }
     }
@@ -159,20 +159,22 @@ impl Slot {
         now.duration_since(*self.used.lock().unwrap_or_else(PoisonError::into_inner)) >= span
     }
 
-    fn living(&self) -> Option<Arc<Live>> {
+    fn open_connection(&self) -> Option<Arc<OpenConnection>> {
         self.live.load_full().filter(|live| !live.send.is_closed())
     }
 
-    /// The connection, dialled if there is none. Who waited while another dialled shares what came of it. It goes on when they give up:
-    /// servers wait for a vote for less time than it takes to pass over a silent address of a name, and would never get one.
-    pub(crate) async fn live(self: &Arc<Self>, shared: &Arc<Shared>) -> Result<Arc<Live>, Failure> {
+    /// Returns the connection, dialling if necessary. Concurrent callers share one attempt and its result.
+    ///
+    /// The attempt continues after its callers time out. A vote request's timeout is shorter than the time needed to
+    /// skip an unresponsive address of a name, so votes could otherwise never get through.
+    pub(crate) async fn live(self: &Arc<Self>, shared: &Arc<Shared>) -> Result<Arc<OpenConnection>, Failure> {
         let asked = Instant::now();
         *self.used.lock().unwrap_or_else(PoisonError::into_inner) = asked;
-        if let Some(live) = self.living() {
+        if let Some(live) = self.open_connection() {
             return Ok(live);
         }
         let mut last = Arc::clone(&self.dialling).lock_owned().await;
-        if let Some(live) = self.living() {
+        if let Some(live) = self.open_connection() {
             return Ok(live);
         }
         if let Some((when, failure)) = &*last
@@ -192,8 +194,8 @@ impl Slot {
         dialling.await.ok().flatten().unwrap_or(Err(Failure::Stopping))
     }
 
-    /// Drops a connection that does not work, unless another one is in its place.
-    pub(crate) fn forget(&self, live: &Arc<Live>) {
+    /// Drops a broken connection, unless it has already been replaced.
+    pub(crate) fn forget(&self, live: &Arc<OpenConnection>) {
         let current = self.live.load();
         if current.as_ref().is_some_and(|current| Arc::ptr_eq(current, live)) {
             self.live.compare_and_swap(&*current, None);
@@ -201,24 +203,24 @@ impl Slot {
     }
 }
 
-/// The addresses of `HOST:PORT`. A lookup that takes longer than a dial may goes on, and the next dial has its answer: with a name
-/// server that is down before one that answers, each takes five seconds.
-async fn resolve(shared: &Shared, address: &str, under_way: &UnderWay) -> Result<Vec<SocketAddr>, Failure> {
-    let under_way = || under_way.lock().unwrap_or_else(PoisonError::into_inner);
+/// Resolves `HOST:PORT`. A lookup that outlasts the connect timeout continues, and the next dial uses its result: if
+/// the first name server is down, every lookup takes five seconds.
+async fn resolve(shared: &Shared, address: &str, pending_lookup: &PendingLookup) -> Result<Vec<SocketAddr>, Failure> {
+    let pending_lookup = || pending_lookup.lock().unwrap_or_else(PoisonError::into_inner);
     let begin = || {
         let (sockets, address) = (Arc::clone(&shared.config.sockets), address.to_owned());
         async move { sockets.resolve(&address).await.map_err(|error| error.to_string()) }.boxed().shared()
     };
-    let lookup = under_way().get_or_insert_with(begin).clone();
+    let lookup = pending_lookup().get_or_insert_with(begin).clone();
     let Ok(found) = timeout(shared.config.limits.connect, lookup).await else {
         return Err(Failure::Address("the DNS lookup timed out".to_owned()));
     };
-    *under_way() = None;
+    *pending_lookup() = None;
     found.map_err(Failure::Address)
 }
 
-/// A bare connection.
-pub(crate) async fn connect(shared: &Shared, address: &str, lookup: &UnderWay) -> Result<Tunnel, Failure> {
+/// Opens a plain TCP connection.
+pub(crate) async fn connect(shared: &Shared, address: &str, lookup: &PendingLookup) -> Result<Tunnel, Failure> {
     let (sockets, limits) = (&shared.config.sockets, &shared.config.limits);
     let mut failure = Failure::Address("the name has no address".to_owned());
     for address in resolve(shared, address, lookup).await? {
@@ -247,7 +249,7 @@ async fn encrypt(shared: &Shared, stream: Tunnel, region: &str) -> Result<Tunnel
     }
 }
 
-async fn dial(shared: &Arc<Shared>, slot: &Slot) -> Result<Live, Failure> {
+async fn dial(shared: &Arc<Shared>, slot: &Slot) -> Result<OpenConnection, Failure> {
     if shared.runtime.tasks.is_cancelled() {
         return Err(Failure::Stopping);
     }
@@ -255,18 +257,18 @@ async fn dial(shared: &Arc<Shared>, slot: &Slot) -> Result<Live, Failure> {
     let connect = || connect(shared, &slot.address, &slot.lookup);
     let trust = shared.tls.trust();
     let stream = match encrypt(shared, connect().await?, &slot.region).await {
-        // A cluster on its way to TLS: this one is not there yet.
+        // The cluster is migrating to TLS and this peer has not switched yet.
         Err(Failure::NotTls) if shared.config.upgrade == Upgrade::Mixed => connect().await?,
         stream => stream?,
     };
-    let (stream, notes) = Watched::new(stream, Silence(limits.silence), trust);
+    let (stream, stats) = MonitoredStream::new(stream, Silence(limits.silence), trust);
     let mut builder = Builder::new(Spawn(shared.runtime.clone()));
     builder
         .timer(TokioTimer::new())
         .initial_stream_window_size(1 << 20)
         .initial_connection_window_size(WINDOW)
         .keep_alive_interval(limits.ping)
-        // `Watched` is stricter, and tells silence from an end.
+        // `MonitoredStream` has the stricter timeout, and distinguishes silence from a close.
         .keep_alive_timeout(limits.silence * 8);
     let (send, connection) =
         builder.handshake(TokioIo::new(stream)).await.map_err(|error| Failure::Lost(error.to_string()))?;
@@ -277,5 +279,5 @@ async fn dial(shared: &Arc<Shared>, slot: &Slot) -> Result<Live, Failure> {
         }
         end.send_replace(true);
     }));
-    Ok(Live { send, notes, ended, stopping: shared.runtime.tasks.clone() })
+    Ok(OpenConnection { send, stats, ended, stopping: shared.runtime.tasks.clone() })
 }

@@ -1,4 +1,4 @@
-//! The listener: takes connections, tells TLS from plain ones, learns who calls, refuses with a sentence.
+//! The RPC listener: accepts connections, detects TLS, authenticates peers, and explains rejections to them.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,31 +14,31 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
+use super::monitored::{CloseReason, MonitoredStream, Prefixed, Silence};
 use super::refusal::{self, Refusal};
-use super::serve::Serving;
+use super::serve::Dispatcher;
 use super::sockets::{Accept, TcpAccept};
-use super::watched::{Prefixed, Seen, Silence, Watched};
 use super::{Network, Shared, Spawn, Upgrade, WINDOW};
 use crate::connection::Service;
 use crate::peer::{Identity, Link, LinkEnd, Peer, Role};
-use crate::tls::{Named, Trust, named, names, refused_by_listener};
+use crate::tls::{CertificateRole, Trust, named, names, refused_by_listener};
 use crate::tunnel::Tunnel;
 
-/// Why nothing can be served.
+/// The RPC port cannot be bound.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "cannot listen for RPC at {address}: check that the port is free and that the address belongs to this host \
      (bind_addr, ports.rpc)"
 )]
 pub struct ListenError {
-    /// Where.
+    /// The bind address.
     pub address: SocketAddr,
-    /// Why not.
+    /// The underlying error.
     #[source]
     pub source: io::Error,
 }
 
-/// A socket that listens for other agents; serves when it is told to.
+/// A bound RPC socket. It accepts connections once [`Self::serve`] is called.
 #[derive(Debug)]
 pub struct RpcListener(Box<dyn Accept>);
 
@@ -46,33 +46,33 @@ pub struct RpcListener(Box<dyn Accept>);
 const TLS: u8 = 0x16;
 /// The first byte of HTTP/2's preface.
 const HTTP2: u8 = b'P';
-/// After a failed accept (too many open files) the listener waits a moment.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// A refused peer may take that long to read why, and send that much meanwhile.
+/// The delay after a failed accept, usually for lack of file descriptors.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
+/// How long a rejected peer has to read the reason, and how much of its input is drained meanwhile.
 const LINGER: Duration = Duration::from_secs(1);
 const LINGER_BYTES: u64 = 256 << 10;
 
 impl RpcListener {
-    /// Listens, TCP.
+    /// Binds a TCP socket.
     pub async fn bind(address: SocketAddr) -> Result<Self, ListenError> {
         let accept = TcpAccept::bind(address).await.map_err(|source| ListenError { address, source })?;
         Ok(Self(Box::new(accept)))
     }
-    /// Listens on a socket of another kind.
+    /// Uses a custom socket, as in the simulation.
     pub fn over(accept: impl Accept + 'static) -> Self {
         Self(Box::new(accept))
     }
-    /// Where it listens: with the port that the kernel chose.
+    /// The bound address, including a port that the kernel chose.
     pub fn address(&self) -> SocketAddr {
         self.0.address()
     }
 
-    /// Serves in tasks of the runtime until that is shut down. Certificates, region and limits are the network's.
+    /// Serves connections until the runtime shuts down, with the certificates, region and limits of `network`.
     pub fn serve(self, network: &Network, service: Arc<dyn Service>, runtime: &Runtime) {
         let shared = Arc::clone(network.shared());
         let limits = shared.config.limits;
-        let inner = Arc::new(Listening {
-            serving: Arc::new(Serving::new(Arc::clone(&shared), service)),
+        let inner = Arc::new(Acceptor {
+            dispatcher: Arc::new(Dispatcher::new(Arc::clone(&shared), service)),
             connections: Arc::new(Semaphore::new(limits.connections)),
             per_address: Mutex::default(),
             shared,
@@ -88,7 +88,7 @@ impl RpcListener {
                     }
                     Err(error) => {
                         tracing::debug!(%error, "cannot accept an RPC connection");
-                        tokio::time::sleep(ACCEPT_PAUSE).await;
+                        tokio::time::sleep(ACCEPT_BACKOFF).await;
                     }
                 }
             }
@@ -97,23 +97,23 @@ impl RpcListener {
 }
 
 #[derive(Debug)]
-struct Listening {
+struct Acceptor {
     shared: Arc<Shared>,
-    serving: Arc<Serving>,
+    dispatcher: Arc<Dispatcher>,
     connections: Arc<Semaphore>,
     per_address: Mutex<BTreeMap<IpAddr, usize>>,
     runtime: Runtime,
 }
 
-/// Counts a connection while it lives.
-struct Counted(Arc<Listening>, IpAddr);
+/// Counts a connection against its address's limit until dropped.
+struct ConnectionGuard(Arc<Acceptor>, IpAddr);
 
-impl Counted {
-    fn new(listening: &Arc<Listening>, address: IpAddr) -> Option<Self> {
-        let most = listening.shared.config.limits.connections_per_address;
+impl ConnectionGuard {
+    fn new(listening: &Arc<Acceptor>, address: IpAddr) -> Option<Self> {
+        let max = listening.shared.config.limits.connections_per_address;
         let mut counts = listening.per_address.lock().unwrap_or_else(PoisonError::into_inner);
         let count = counts.entry(address).or_default();
-        if most > 0 && *count >= most {
+        if max > 0 && *count >= max {
             return None;
         }
         *count += 1;
@@ -121,7 +121,7 @@ impl Counted {
         Some(Self(Arc::clone(listening), address))
     }
 }
-impl Drop for Counted {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         let mut counts = self.0.per_address.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(count) = counts.get_mut(&self.1) {
@@ -133,14 +133,14 @@ impl Drop for Counted {
     }
 }
 
-/// Tells a peer why it is refused, in bytes that it can read, and gives it time to.
-async fn refuse(mut stream: Tunnel, why: Refusal, sentence: &str) {
-    if stream.write_all(&refusal::write(why, sentence)).await.is_ok() {
+/// Sends a peer the reason for its rejection and gives it time to read it.
+async fn refuse(mut stream: Tunnel, why: Refusal, explanation: &str) {
+    if stream.write_all(&refusal::write(why, explanation)).await.is_ok() {
         linger(stream).await;
     }
 }
 
-/// Closes so that what was written last arrives: a socket with unread bytes would be reset.
+/// Closes gracefully. Closing a socket with unread input would reset it and could discard the last write.
 async fn linger(mut stream: Tunnel) {
     drop(
         timeout(LINGER, async {
@@ -151,20 +151,20 @@ async fn linger(mut stream: Tunnel) {
     );
 }
 
-impl Listening {
-    fn complain(&self, from: SocketAddr, reason: &'static str, sentence: &str) {
-        self.shared.complaints.warn(from.ip(), reason, sentence);
+impl Acceptor {
+    fn log_rejection(&self, from: SocketAddr, reason: &'static str, explanation: &str) {
+        self.shared.log_limiter.warn(from.ip(), reason, explanation);
     }
 
     async fn connection(self: Arc<Self>, stream: Tunnel, from: SocketAddr) {
         let Ok(_permit) = Arc::clone(&self.connections).try_acquire_owned() else {
-            self.complain(from, "too many connections", "there are too many connections");
+            self.log_rejection(from, "too many connections", "there are too many connections");
             return refuse(stream, Refusal::Busy, "too many connections").await;
         };
-        let Some(_counted) = Counted::new(&self, from.ip()) else {
-            let sentence = "this address has too many connections (limits.rpc_max_conns_per_client)";
-            self.complain(from, "too many connections of one address", sentence);
-            return refuse(stream, Refusal::Busy, sentence).await;
+        let Some(_counted) = ConnectionGuard::new(&self, from.ip()) else {
+            let explanation = "this address has too many connections (limits.rpc_max_conns_per_client)";
+            self.log_rejection(from, "too many connections of one address", explanation);
+            return refuse(stream, Refusal::Busy, explanation).await;
         };
         let trust = self.shared.tls.trust();
         if let Some((stream, identity)) = self.admit(stream, from).await {
@@ -172,9 +172,9 @@ impl Listening {
         }
     }
 
-    /// Looks at what the peer speaks; takes it or tells it why not.
+    /// Detects the peer's protocol from its first byte, and accepts or rejects it.
     async fn admit(&self, mut stream: Tunnel, from: SocketAddr) -> Option<(Tunnel, Option<Identity>)> {
-        // Who closes at once only wanted to know whether this host is alive.
+        // A peer that closes at once was only probing this host.
         let first = timeout(self.shared.config.limits.handshake, stream.read_u8()).await.ok()?.ok()?;
         let stream: Tunnel = Box::new(Prefixed { first: Some(first), inner: stream });
         let tls = self.shared.tls.current();
@@ -182,31 +182,31 @@ impl Listening {
         match (first, tls) {
             (TLS, Some(tls)) => self.handshake(stream, from, Arc::clone(&tls.server)).await,
             (TLS, None) => {
-                let sentence = "the caller uses TLS and this agent does not: set tls { rpc = true } here, too";
-                self.complain(from, "TLS", sentence);
-                refuse(stream, Refusal::Security, sentence).await;
+                let explanation = "the caller uses TLS and this agent does not: set tls { rpc = true } here, too";
+                self.log_rejection(from, "TLS", explanation);
+                refuse(stream, Refusal::Security, explanation).await;
                 None
             }
             (HTTP2, Some(_)) if mixed => {
-                let sentence = "the caller does not use TLS, which tls.rpc_upgrade_mode allows: set tls { rpc = true } there, \
+                let explanation = "the caller does not use TLS, which tls.rpc_upgrade_mode allows: set tls { rpc = true } there, \
                      and turn the mode off when all agents use TLS";
-                self.shared.complaints.warn_taken(from.ip(), "plain, taken", sentence);
+                self.shared.log_limiter.warn_accepted(from.ip(), "plain, taken", explanation);
                 Some((stream, None))
             }
             (HTTP2, Some(_)) => {
-                self.complain(
+                self.log_rejection(
                     from,
                     "plain",
                     "the caller does not use TLS: set tls { rpc = true } and certificates there (or \
                      tls.rpc_upgrade_mode here while the cluster migrates to TLS)",
                 );
-                let sentence = "it accepts only TLS connections: set tls { rpc = true } and certificates here";
-                refuse(stream, Refusal::Security, sentence).await;
+                let explanation = "it accepts only TLS connections: set tls { rpc = true } and certificates here";
+                refuse(stream, Refusal::Security, explanation).await;
                 None
             }
             (HTTP2, None) => Some((stream, None)),
             _ => {
-                self.complain(
+                self.log_rejection(
                     from,
                     "garbage",
                     "the caller does not use nomadd's RPC protocol: is another program configured with this address?",
@@ -227,9 +227,9 @@ impl Listening {
             Ok(stream) => stream,
             Err((error, stream)) => {
                 if let Some(error) = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
-                    let (reason, sentence) = refused_by_listener(error);
-                    self.complain(from, reason, &sentence);
-                    // The alert is on its way.
+                    let (reason, explanation) = refused_by_listener(error);
+                    self.log_rejection(from, reason, &explanation);
+                    // Let the TLS alert reach the peer.
                     linger(stream).await;
                 }
                 return None;
@@ -239,7 +239,7 @@ impl Listening {
         let names = certificate.map(names).unwrap_or_default();
         let region = &self.shared.config.region;
         let wrong = match named(&names, region) {
-            Named::Agent(identity) if identity.role == Role::Client && identity.region != *region => Some((
+            CertificateRole::Agent(identity) if identity.role == Role::Client && identity.region != *region => Some((
                 "region",
                 format!(
                     "the caller's certificate is for client.{}.nomad, but this server is in region {region}: check \
@@ -247,14 +247,14 @@ impl Listening {
                     identity.region
                 ),
             )),
-            Named::Agent(identity) => return Some((Box::new(stream), Some(identity))),
-            Named::CommandLine => Some((
+            CertificateRole::Agent(identity) => return Some((Box::new(stream), Some(identity))),
+            CertificateRole::Cli => Some((
                 "command line",
                 "the caller's certificate is for the command line: set tls.cert_file to one from nomadctl tls cert \
                  create -server or -client"
                     .to_owned(),
             )),
-            Named::Nobody if self.shared.config.verify_server_hostname => Some((
+            CertificateRole::Unrecognized if self.shared.config.verify_server_hostname => Some((
                 "name",
                 format!(
                     "the caller's certificate is for {}, which is neither server.{region}.nomad nor \
@@ -263,13 +263,13 @@ impl Listening {
                     if names.is_empty() { "no name".to_owned() } else { names.join(", ") }
                 ),
             )),
-            Named::Nobody => None,
+            CertificateRole::Unrecognized => None,
         };
         match wrong {
             None => Some((Box::new(stream), None)),
-            Some((reason, sentence)) => {
-                self.complain(from, reason, &sentence);
-                refuse(Box::new(stream), Refusal::Security, &sentence).await;
+            Some((reason, explanation)) => {
+                self.log_rejection(from, reason, &explanation);
+                refuse(Box::new(stream), Refusal::Security, &explanation).await;
                 None
             }
         }
@@ -277,13 +277,13 @@ impl Listening {
 
     async fn serve(&self, stream: Tunnel, from: SocketAddr, identity: Option<Identity>, trust: Arc<Trust>) {
         let limits = self.shared.config.limits;
-        let (stream, notes) = Watched::new(stream, Silence(limits.silence), trust);
-        let (ends, link) = Link::of(Arc::clone(&notes));
+        let (stream, stats) = MonitoredStream::new(stream, Silence(limits.silence), trust);
+        let (ends, link) = Link::of(Arc::clone(&stats));
         let peer = Arc::new(Peer { address: from, identity, link });
-        let serving = Arc::clone(&self.serving);
+        let dispatcher = Arc::clone(&self.dispatcher);
         let service = hyper::service::service_fn(move |request| {
-            let (serving, peer) = (Arc::clone(&serving), Arc::clone(&peer));
-            async move { Ok::<_, std::convert::Infallible>(serving.answer(peer, request).await) }
+            let (dispatcher, peer) = (Arc::clone(&dispatcher), Arc::clone(&peer));
+            async move { Ok::<_, std::convert::Infallible>(dispatcher.answer(peer, request).await) }
         });
         let mut builder = Builder::new(Spawn(self.runtime.clone()));
         builder
@@ -299,7 +299,7 @@ impl Listening {
         if let Err(error) = builder.serve_connection(TokioIo::new(stream), service).await {
             tracing::debug!(%error, peer = %from, "a connection from another agent closed");
         }
-        let silent = matches!(notes.seen(), Some(Seen::Silent));
+        let silent = matches!(stats.close_reason(), Some(CloseReason::Silent));
         ends.end(if silent { LinkEnd::Silent } else { LinkEnd::Closed });
     }
 }

@@ -1,9 +1,9 @@
-//! What a listener says to a connection that it does not take: a sentence in an HTTP/2 GOAWAY frame, before anything else.
+//! The rejection message of a listener: a text in an HTTP/2 GOAWAY frame, sent before anything else.
 //!
-//! It reaches a dialer whether or not the two agree about TLS. The dialer reads it from the first bytes that came.
+//! It reaches the dialer even if the two sides disagree about TLS. The dialer parses it from the first bytes received.
 
 /// Refusals are at most this long, in bytes.
-pub(crate) const MOST_REFUSAL: usize = 1024;
+pub(crate) const MAX_REFUSAL: usize = 1024;
 const MARK: &[u8] = b"nomadd: ";
 const FRAME: usize = 9;
 const GOAWAY: u8 = 7;
@@ -11,7 +11,7 @@ const SETTINGS: u8 = 4;
 const INADEQUATE_SECURITY: u8 = 12;
 const ENHANCE_YOUR_CALM: u8 = 11;
 
-/// Why a connection is not taken.
+/// Why a connection is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Refusal {
     /// A setting of one side is wrong.
@@ -21,13 +21,13 @@ pub(crate) enum Refusal {
 }
 
 /// The bytes of a refusal: an empty SETTINGS frame, as HTTP/2 demands, and the GOAWAY frame.
-pub(crate) fn write(why: Refusal, sentence: &str) -> Vec<u8> {
+pub(crate) fn write(why: Refusal, explanation: &str) -> Vec<u8> {
     let code = match why {
         Refusal::Security => INADEQUATE_SECURITY,
         Refusal::Busy => ENHANCE_YOUR_CALM,
     };
-    let mut text = sentence.as_bytes().to_vec();
-    text.truncate(MOST_REFUSAL - 2 * FRAME - 8 - MARK.len());
+    let mut text = explanation.as_bytes().to_vec();
+    text.truncate(MAX_REFUSAL - 2 * FRAME - 8 - MARK.len());
     let length = u16::try_from(8 + MARK.len() + text.len()).unwrap_or_default().to_be_bytes();
     let mut bytes = vec![0, 0, 0, SETTINGS, 0, 0, 0, 0, 0];
     bytes.extend([0, length[0], length[1], GOAWAY, 0, 0, 0, 0, 0]);
@@ -37,7 +37,7 @@ pub(crate) fn write(why: Refusal, sentence: &str) -> Vec<u8> {
     bytes
 }
 
-/// The refusal in the first bytes of a connection, if they are one.
+/// Parses a refusal from the first bytes of a connection.
 pub(crate) fn read(bytes: &[u8]) -> Option<(Refusal, String)> {
     let goaway = bytes.get(FRAME..)?;
     let code = match (bytes.get(3)?, goaway.get(3)?, goaway.get(FRAME + 7)?) {
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_refused_is_read_and_nothing_else() {
+    fn refusal_round_trips_and_other_bytes_are_ignored() {
         assert_eq!(read(&write(Refusal::Busy, "too many")), Some((Refusal::Busy, "too many".to_owned())));
         assert_eq!(read(&write(Refusal::Security, &"x".repeat(5000))).map(|(_, text)| text.len()), Some(990));
         for cut in 0..40 {

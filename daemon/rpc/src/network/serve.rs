@@ -1,4 +1,4 @@
-//! Answers calls: checks format, region, role and size before the service sees anything, and bounds what is held.
+//! Dispatches calls to the service, after checking format, region, role, size and the listener's limits.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -20,7 +20,7 @@ use tonic::body::Body;
 use tonic::server::{Grpc, ServerStreamingService, StreamingService, UnaryService};
 use tonic::{Status, Streaming};
 
-use super::calls::{self, Part};
+use super::multiplex::{self, Part};
 use super::stream::{StreamTunnel, outgoing};
 use super::wire::{self, Raw};
 use super::{Limits, Shared};
@@ -31,33 +31,33 @@ use crate::method::{Kind, Method};
 use crate::peer::{Peer, Role};
 use crate::tunnel::TunnelHello;
 
-/// How long an answer on a shared stream may wait to be taken; then the caller's own limit ends the call.
-const TAKING: std::time::Duration = std::time::Duration::from_secs(5);
-/// A tunnel's messages are pieces; nobody sends larger ones. Each tunnel may hold one that is not whole.
+/// How long a multiplexed response may wait for queue space. After that the caller's own timeout ends the call.
+const SEND_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
+/// The largest tunnel message. Each tunnel may buffer one incomplete message.
 const TUNNEL_MESSAGE: usize = 64 << 10;
 
-/// The answering half of a listener.
-pub(crate) struct Serving {
+/// The request handler of a listener.
+pub(crate) struct Dispatcher {
     shared: Arc<Shared>,
     service: Arc<dyn Service>,
     nodes: Budget,
-    /// For what only servers may call: whatever nodes do, a leader is heard.
+    /// A separate budget for server-only methods, so that nodes cannot starve Raft.
     servers: Budget,
     streams: Arc<Semaphore>,
     /// Subscriptions to data have their own limit, so that they cannot keep a node from getting its allocations.
     watches: Arc<Semaphore>,
 }
 
-impl std::fmt::Debug for Serving {
+impl std::fmt::Debug for Dispatcher {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Serving")
     }
 }
 
-/// What calls may take at a time.
+/// Limits on concurrent calls and their buffered requests.
 struct Budget {
     calls: Arc<Semaphore>,
-    /// Of requests, in KiB.
+    /// Request bytes, in KiB.
     bytes: Arc<Semaphore>,
 }
 
@@ -67,21 +67,21 @@ impl Budget {
         Self { calls, bytes }
     }
 
-    /// A place for a call, if there is one.
-    fn place(&self) -> Result<OwnedSemaphorePermit, RpcError> {
+    /// Acquires a slot for a call, or fails with `Busy`.
+    fn try_acquire(&self) -> Result<OwnedSemaphorePermit, RpcError> {
         Arc::clone(&self.calls).try_acquire_owned().map_err(|_| RpcError::Busy)
     }
 
-    fn metered(&self, request: Request<Incoming>) -> (Request<Metered>, Held) {
-        let held = Held::default();
+    fn metered(&self, request: Request<Incoming>) -> (Request<Metered>, BudgetPermit) {
+        let held = BudgetPermit::default();
         let budget = Arc::clone(&self.bytes);
         let request = request.map(|inner| Metered { inner, prefix: Vec::new(), budget, held: Arc::clone(&held) });
         (request, held)
     }
 }
 
-fn refused(sentence: impl Into<String>) -> RpcError {
-    RpcError::Refused(sentence.into())
+fn refused(explanation: impl Into<String>) -> RpcError {
+    RpcError::Refused(explanation.into())
 }
 fn security(reason: String) -> RpcError {
     RpcError::Security { address: String::new(), reason }
@@ -91,7 +91,7 @@ fn header<'h>(headers: &'h HeaderMap, name: &str) -> &'h str {
     headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
 
-impl Serving {
+impl Dispatcher {
     pub(crate) fn new(shared: Arc<Shared>, service: Arc<dyn Service>) -> Self {
         let limits = &shared.config.limits;
         let (nodes, servers) = (Budget::new(limits), Budget::new(limits));
@@ -100,14 +100,14 @@ impl Serving {
         Self { shared, service, nodes, servers, streams, watches }
     }
 
-    /// What a call counts against. Who is only a client takes nothing of the servers', whatever it asks for.
+    /// The budget for a call. A client never uses the servers' budget, whichever method it names.
     fn budget(&self, peer: &Peer, method: Option<Method>) -> &Budget {
         let is_client = peer.identity.as_ref().is_some_and(|identity| identity.role == Role::Client);
         let of_servers = !is_client && method.is_some_and(|method| !method.roles().contains(&Role::Client));
         if of_servers { &self.servers } else { &self.nodes }
     }
 
-    /// Answers one request, whatever it is.
+    /// Handles one HTTP/2 request.
     pub(crate) async fn answer(self: Arc<Self>, peer: Arc<Peer>, request: Request<Incoming>) -> Response<Body> {
         let address = peer.address;
         let answer = match request.uri().path() {
@@ -118,19 +118,19 @@ impl Serving {
             _ => return Status::unimplemented("no such path").into_http(),
         };
         answer.unwrap_or_else(|error| {
-            self.complain(address, &error);
+            self.log_rejection(address, &error);
             wire::to_status(&error).into_http()
         })
     }
 
-    /// Tells the operator what was refused, if it will be again.
-    fn complain(&self, address: SocketAddr, error: &RpcError) {
+    /// Logs a rejection, unless it is transient.
+    fn log_rejection(&self, address: SocketAddr, error: &RpcError) {
         if !error.is_transient() {
-            let sentence = match error {
+            let explanation = match error {
                 RpcError::Security { reason, .. } => reason.clone(),
                 other => other.to_string(),
             };
-            self.shared.complaints.warn(address.ip(), "call", &sentence);
+            self.shared.log_limiter.warn(address.ip(), "call", &explanation);
         }
     }
 
@@ -152,16 +152,16 @@ impl Serving {
         self.admit(peer, header(headers, wire::METHOD), header(headers, wire::REGION), kind)
     }
 
-    fn admit(&self, peer: &Peer, name: &str, meant: &str, kind: Kind) -> Result<Method, RpcError> {
+    fn admit(&self, peer: &Peer, name: &str, wanted_region: &str, kind: Kind) -> Result<Method, RpcError> {
         let method = Method::from_name(name)
             .ok_or_else(|| refused(format!("this release does not know the method {name:?}: upgrade servers first")))?;
         if method.kind() != kind {
             return Err(refused(format!("{method} is a {:?}, not a {kind:?}", method.kind())));
         }
         let own = &self.shared.config.region;
-        if meant != &**own && !method.crosses_regions() {
+        if wanted_region != &**own && !method.crosses_regions() {
             return Err(security(format!(
-                "this agent is in region {own}, but the caller wants region {meant}: check the caller's region, \
+                "this agent is in region {own}, but the caller wants region {wanted_region}: check the caller's region, \
                  server_join and retry_join"
             )));
         }
@@ -185,9 +185,9 @@ impl Serving {
     async fn call(&self, peer: Arc<Peer>, request: Request<Incoming>) -> Result<Response<Body>, RpcError> {
         let method = self.admit_request(&peer, request.headers(), Kind::Call)?;
         let budget = self.budget(&peer, Some(method));
-        let permit = budget.place()?;
+        let permit = budget.try_acquire()?;
         let (request, held) = budget.metered(request);
-        let answer = Answer { service: Arc::clone(&self.service), peer, method, held };
+        let answer = CallHandler { service: Arc::clone(&self.service), peer, method, held };
         let mut grpc =
             Grpc::new(Raw).max_decoding_message_size(method.request_limit()).max_encoding_message_size(MAX_MESSAGE);
         let answered = timeout(self.shared.config.limits.call, grpc.unary(answer, request)).await;
@@ -199,28 +199,29 @@ impl Serving {
         Self::check_format(request.headers())?;
         let region = header(request.headers(), wire::REGION).to_owned();
         let permit = Arc::clone(&self.streams).try_acquire_owned().map_err(|_| RpcError::Busy)?;
-        let open = OpenCalls { serving: Arc::clone(self), peer, region, permit: Some(permit) };
-        let mut grpc = Grpc::new(Raw).max_decoding_message_size(calls::MESSAGE);
+        let open = OpenCalls { dispatcher: Arc::clone(self), peer, region, permit: Some(permit) };
+        let mut grpc = Grpc::new(Raw).max_decoding_message_size(multiplex::MAX_BATCH);
         Ok(grpc.streaming(open, request).await)
     }
 
-    /// Answers one of the calls that share a stream.
+    /// Handles one multiplexed call.
     async fn part(&self, peer: &Peer, region: &str, request: &Part) -> Part {
         let limit = self.shared.config.limits.call;
         let answer = async {
-            let name = std::str::from_utf8(&request.word).unwrap_or_default();
-            let method =
-                self.admit(peer, name, region, Kind::Call).inspect_err(|error| self.complain(peer.address, error))?;
+            let name = std::str::from_utf8(&request.tag).unwrap_or_default();
+            let method = self
+                .admit(peer, name, region, Kind::Call)
+                .inspect_err(|error| self.log_rejection(peer.address, error))?;
             let answered = timeout(limit, self.service.call(peer, method, &request.body)).await;
             answered.map_err(|_| RpcError::Deadline { address: "the server".to_owned() })?
         };
-        answer_part(request.number, answer.await)
+        response_part(request.number, answer.await)
     }
 
     async fn subscribe(&self, peer: Arc<Peer>, request: Request<Incoming>) -> Result<Response<Body>, RpcError> {
         let method = self.admit_request(&peer, request.headers(), Kind::Subscription)?;
-        let places = if method == Method::NodeWatch { &self.watches } else { &self.streams };
-        let permit = Arc::clone(places).try_acquire_owned().map_err(|_| RpcError::Busy)?;
+        let semaphore = if method == Method::NodeWatch { &self.watches } else { &self.streams };
+        let permit = Arc::clone(semaphore).try_acquire_owned().map_err(|_| RpcError::Busy)?;
         let (request, held) = self.budget(&peer, Some(method)).metered(request);
         let subscribe = Subscribe { service: Arc::clone(&self.service), peer, method, held, permit: Some(permit) };
         let mut grpc =
@@ -232,36 +233,37 @@ impl Serving {
     async fn tunnel(self: &Arc<Self>, peer: Arc<Peer>, request: Request<Incoming>) -> Result<Response<Body>, RpcError> {
         Self::check_format(request.headers())?;
         let own = &self.shared.config.region;
-        let meant = header(request.headers(), wire::REGION);
-        if meant != &**own {
+        let wanted_region = header(request.headers(), wire::REGION);
+        if wanted_region != &**own {
             return Err(security(format!(
-                "this agent is in region {own}, but the caller wants region {meant}: check the caller's region and \
+                "this agent is in region {own}, but the caller wants region {wanted_region}: check the caller's region and \
                  server addresses"
             )));
         }
         let permit = Arc::clone(&self.streams).try_acquire_owned().map_err(|_| RpcError::Busy)?;
-        let open = OpenTunnel { serving: Arc::clone(self), peer, permit: Some(permit) };
+        let open = OpenTunnel { dispatcher: Arc::clone(self), peer, permit: Some(permit) };
         let mut grpc = Grpc::new(Raw).max_decoding_message_size(TUNNEL_MESSAGE);
         let opened = timeout(self.shared.config.limits.call, grpc.streaming(open, request)).await;
         opened.map_err(|_| RpcError::Deadline { address: "the server".to_owned() })
     }
 }
 
-/// The bytes that a request holds of the listener's budget, until it is answered.
-type Held = Arc<Mutex<Option<OwnedSemaphorePermit>>>;
+/// The share of the byte budget that a request holds until it has been handled.
+type BudgetPermit = Arc<Mutex<Option<OwnedSemaphorePermit>>>;
 
-/// A request's body, which asks for its size from the budget before it is read.
+/// A request body that reserves its declared size from the budget before it is read.
 struct Metered {
     inner: Incoming,
-    /// The bytes that gRPC puts before a message: a flag and the length; complete once it was asked.
+    /// gRPC's message prefix: a flag and the length. The budget is charged once it is complete.
     prefix: Vec<u8>,
     budget: Arc<Semaphore>,
-    held: Held,
+    held: BudgetPermit,
 }
 
 const PREFIX: usize = 5;
-/// Requests up to this many bytes are bounded by the count of calls: whoever claims the whole budget does not stop heartbeats.
-const UNCOUNTED: u32 = 64 << 10;
+/// Requests up to this size are limited only by the call count, so that an exhausted byte budget cannot block
+/// heartbeats.
+const MAX_UNMETERED: u32 = 64 << 10;
 
 impl HttpBody for Metered {
     type Data = Bytes;
@@ -277,7 +279,7 @@ impl HttpBody for Metered {
             this.prefix.extend(data.chunk().iter().take(PREFIX - this.prefix.len()));
             if let [_, a, b, c, d] = *this.prefix {
                 let size = u32::from_be_bytes([a, b, c, d]).min(u32::try_from(MAX_MESSAGE).unwrap_or(u32::MAX));
-                if size > UNCOUNTED {
+                if size > MAX_UNMETERED {
                     let permit = Arc::clone(&this.budget).try_acquire_many_owned((size >> 10) + 1);
                     let permit = permit.map_err(|_| wire::to_status(&RpcError::Busy))?;
                     *this.held.lock().unwrap_or_else(PoisonError::into_inner) = Some(permit);
@@ -291,18 +293,18 @@ impl HttpBody for Metered {
     }
 }
 
-type Answered<T> = BoxFuture<'static, Result<tonic::Response<T>, Status>>;
+type ResponseFuture<T> = BoxFuture<'static, Result<tonic::Response<T>, Status>>;
 
-struct Answer {
+struct CallHandler {
     service: Arc<dyn Service>,
     peer: Arc<Peer>,
     method: Method,
-    held: Held,
+    held: BudgetPermit,
 }
 
-impl UnaryService<Bytes> for Answer {
+impl UnaryService<Bytes> for CallHandler {
     type Response = Bytes;
-    type Future = Answered<Bytes>;
+    type Future = ResponseFuture<Bytes>;
     fn call(&mut self, request: tonic::Request<Bytes>) -> Self::Future {
         let (service, peer, method) = (Arc::clone(&self.service), Arc::clone(&self.peer), self.method);
         let held = Arc::clone(&self.held);
@@ -314,19 +316,19 @@ impl UnaryService<Bytes> for Answer {
     }
 }
 
-fn answer_part(number: u32, answer: Result<Vec<u8>, RpcError>) -> Part {
-    let (word, body) = match answer {
+fn response_part(number: u32, answer: Result<Vec<u8>, RpcError>) -> Part {
+    let (tag, body) = match answer {
         Ok(bytes) => ("", bytes),
         Err(error) => {
-            let (word, text) = wire::spell(&error);
-            (word, text.into_bytes())
+            let (tag, text) = wire::encode_error(&error);
+            (tag, text.into_bytes())
         }
     };
-    Part { number, word: Bytes::from_static(word.as_bytes()), body: body.into() }
+    Part { number, tag: Bytes::from_static(tag.as_bytes()), body: body.into() }
 }
 
 struct OpenCalls {
-    serving: Arc<Serving>,
+    dispatcher: Arc<Dispatcher>,
     peer: Arc<Peer>,
     region: String,
     permit: Option<OwnedSemaphorePermit>,
@@ -335,33 +337,34 @@ struct OpenCalls {
 impl StreamingService<Bytes> for OpenCalls {
     type Response = Bytes;
     type ResponseStream = BoxStream<'static, Result<Bytes, Status>>;
-    type Future = Answered<Self::ResponseStream>;
+    type Future = ResponseFuture<Self::ResponseStream>;
     fn call(&mut self, request: tonic::Request<Streaming<Bytes>>) -> Self::Future {
-        let (serving, peer, permit) = (Arc::clone(&self.serving), Arc::clone(&self.peer), self.permit.take());
-        let (answers, messages) = calls::outgoing();
+        let (dispatcher, peer, permit) = (Arc::clone(&self.dispatcher), Arc::clone(&self.peer), self.permit.take());
+        let (responses, messages) = multiplex::outgoing();
         let region: Arc<str> = self.region.as_str().into();
-        let tasks = serving.shared.runtime.tasks.clone();
+        let tasks = dispatcher.shared.runtime.tasks.clone();
         drop(tasks.clone().spawn(TaskKind::RpcStream, async move {
             let mut incoming = request.into_inner();
             while let Ok(Some(message)) = incoming.message().await {
-                for part in calls::parts(message) {
-                    // Whoever sends what is no request gets no answer to anything any more.
+                for part in multiplex::parts(message) {
+                    // A malformed request ends the whole stream.
                     let Some(part) = part else { return };
-                    let method = std::str::from_utf8(&part.word).ok().and_then(Method::from_name);
-                    let Ok(permit) = serving.budget(&peer, method).place() else {
-                        let _gone = answers.send(answer_part(part.number, Err(RpcError::Busy))).await;
+                    let method = std::str::from_utf8(&part.tag).ok().and_then(Method::from_name);
+                    let Ok(permit) = dispatcher.budget(&peer, method).try_acquire() else {
+                        let _gone = responses.send(response_part(part.number, Err(RpcError::Busy))).await;
                         continue;
                     };
-                    let (serving, peer, region) = (Arc::clone(&serving), Arc::clone(&peer), Arc::clone(&region));
-                    let answers = answers.clone();
+                    let (dispatcher, peer, region) = (Arc::clone(&dispatcher), Arc::clone(&peer), Arc::clone(&region));
+                    let responses = responses.clone();
                     drop(tasks.spawn(TaskKind::RpcStream, async move {
                         tokio::select! {
-                            answer = serving.part(&peer, &region, &part) => {
-                                // Who does not take its answers keeps no place for long.
-                                drop(timeout(TAKING, answers.send(answer)).await);
+                            answer = dispatcher.part(&peer, &region, &part) => {
+                                // A caller that does not read its responses must not hold slots for long.
+                                drop(timeout(SEND_TIMEOUT, responses.send(answer)).await);
                             }
-                            // A caller that went away must not take an evaluation with it.
-                            () = answers.closed() => {}
+                            // Cancel the call when the caller disconnects, so that it does not dequeue an evaluation
+                            // that no worker receives.
+                            () = responses.closed() => {}
                         }
                         drop(permit);
                     }));
@@ -380,14 +383,14 @@ struct Subscribe {
     service: Arc<dyn Service>,
     peer: Arc<Peer>,
     method: Method,
-    held: Held,
+    held: BudgetPermit,
     permit: Option<OwnedSemaphorePermit>,
 }
 
 impl ServerStreamingService<Bytes> for Subscribe {
     type Response = Bytes;
     type ResponseStream = BoxStream<'static, Result<Bytes, Status>>;
-    type Future = Answered<Self::ResponseStream>;
+    type Future = ResponseFuture<Self::ResponseStream>;
     fn call(&mut self, request: tonic::Request<Bytes>) -> Self::Future {
         let (service, peer, method) = (Arc::clone(&self.service), Arc::clone(&self.peer), self.method);
         let (held, permit) = (Arc::clone(&self.held), self.permit.take());
@@ -406,20 +409,20 @@ impl ServerStreamingService<Bytes> for Subscribe {
 }
 
 struct OpenTunnel {
-    serving: Arc<Serving>,
+    dispatcher: Arc<Dispatcher>,
     peer: Arc<Peer>,
     permit: Option<OwnedSemaphorePermit>,
 }
 
 impl OpenTunnel {
     async fn open(
-        serving: &Serving,
+        dispatcher: &Dispatcher,
         peer: &Peer,
         mut incoming: Streaming<Bytes>,
     ) -> Result<super::stream::Outgoing, RpcError> {
         let hello = incoming.message().await.map_err(|status| refused(status.message()))?;
         let hello: TunnelHello = decode(&hello.unwrap_or_default())?;
-        let own = &serving.shared.config.region;
+        let own = &dispatcher.shared.config.region;
         if let Some(identity) = &peer.identity
             && identity.region != *own
             && (identity.role, hello) != (Role::Server, TunnelHello::Http)
@@ -431,7 +434,7 @@ impl OpenTunnel {
             )));
         }
         let (sender, receiver) = outgoing();
-        serving.service.tunnel(peer, hello, Box::new(StreamTunnel::new(incoming, sender))).await?;
+        dispatcher.service.tunnel(peer, hello, Box::new(StreamTunnel::new(incoming, sender))).await?;
         Ok(receiver)
     }
 }
@@ -439,11 +442,11 @@ impl OpenTunnel {
 impl StreamingService<Bytes> for OpenTunnel {
     type Response = Bytes;
     type ResponseStream = BoxStream<'static, Result<Bytes, Status>>;
-    type Future = Answered<Self::ResponseStream>;
+    type Future = ResponseFuture<Self::ResponseStream>;
     fn call(&mut self, request: tonic::Request<Streaming<Bytes>>) -> Self::Future {
-        let (serving, peer, permit) = (Arc::clone(&self.serving), Arc::clone(&self.peer), self.permit.take());
+        let (dispatcher, peer, permit) = (Arc::clone(&self.dispatcher), Arc::clone(&self.peer), self.permit.take());
         Box::pin(async move {
-            let opened = Self::open(&serving, &peer, request.into_inner()).await;
+            let opened = Self::open(&dispatcher, &peer, request.into_inner()).await;
             let receiver = opened.map_err(|error| wire::to_status(&error))?;
             let messages = ReceiverStream::new(receiver).map(move |bytes| {
                 let _held_while_it_lives = &permit;

@@ -1,4 +1,4 @@
-//! Sockets behind two small traits, so that a simulation can put its own in their place.
+//! Socket traits, so that the simulation can replace TCP.
 
 use std::io;
 use std::net::SocketAddr;
@@ -8,25 +8,25 @@ use tokio::net::{TcpListener, TcpStream, lookup_host};
 
 use crate::tunnel::Tunnel;
 
-/// Where connections come from.
+/// Resolves addresses and opens connections.
 #[async_trait]
 pub trait Sockets: Send + Sync + std::fmt::Debug {
     /// The addresses of `HOST:PORT`, best first.
     async fn resolve(&self, address: &str) -> io::Result<Vec<SocketAddr>>;
-    /// Connects; the caller sets a limit.
+    /// Connects. The caller applies the timeout.
     async fn connect(&self, address: SocketAddr) -> io::Result<Tunnel>;
 }
 
-/// A socket that listens.
+/// A listening socket.
 #[async_trait]
 pub trait Accept: Send + Sync + std::fmt::Debug {
     /// The next connection.
     async fn accept(&self) -> io::Result<(Tunnel, SocketAddr)>;
-    /// Where it listens.
+    /// The local address.
     fn address(&self) -> SocketAddr;
 }
 
-/// TCP of this host.
+/// Real TCP sockets.
 #[derive(Clone, Copy, Debug)]
 pub struct Tcp;
 
@@ -42,12 +42,12 @@ impl Sockets for Tcp {
     }
 }
 
-/// A TCP listener of this host.
+/// A real TCP listener.
 #[derive(Debug)]
 pub struct TcpAccept(TcpListener, SocketAddr);
 
 impl TcpAccept {
-    /// Listens.
+    /// Binds the address.
     pub async fn bind(address: SocketAddr) -> io::Result<Self> {
         let listener = nomadd_runtime::listen::bind(address).await?;
         let address = listener.local_addr()?;
@@ -60,7 +60,7 @@ impl Accept for TcpAccept {
     async fn accept(&self) -> io::Result<(Tunnel, SocketAddr)> {
         let (stream, from) = self.0.accept().await?;
         stream.set_nodelay(true)?;
-        // Who comes by IPv4 is known by that address wherever this listens.
+        // Report IPv4 peers by their IPv4 address, even on a dual-stack socket.
         Ok((Box::new(stream), SocketAddr::new(from.ip().to_canonical(), from.port())))
     }
     fn address(&self) -> SocketAddr {

@@ -1,4 +1,4 @@
-//! A tunnel over one HTTP/2 stream: bytes in messages, in both directions, with HTTP/2's flow control behind them.
+//! A bidirectional byte tunnel over one HTTP/2 stream, with HTTP/2 flow control.
 
 use std::io;
 use std::pin::Pin;
@@ -11,12 +11,12 @@ use tokio::sync::mpsc;
 use tokio_util::sync::PollSender;
 use tonic::{Status, Streaming};
 
-/// The most bytes in one message.
-const PIECE: usize = 32 << 10;
+/// The maximum size of one message, in bytes.
+const MAX_CHUNK: usize = 32 << 10;
 /// How many messages may wait for HTTP/2's window.
-const WAITING: usize = 4;
+const MAX_QUEUED: usize = 4;
 
-/// What the other direction's half is made of: the messages to send.
+/// The receiver of the messages to send.
 pub(crate) type Outgoing = mpsc::Receiver<Bytes>;
 
 /// One end of a tunnel.
@@ -26,9 +26,9 @@ pub(crate) struct StreamTunnel {
     outgoing: PollSender<Bytes>,
 }
 
-/// The two halves of the sending direction.
+/// Creates the channel for outgoing messages.
 pub(crate) fn outgoing() -> (mpsc::Sender<Bytes>, Outgoing) {
-    mpsc::channel(WAITING)
+    mpsc::channel(MAX_QUEUED)
 }
 
 impl StreamTunnel {
@@ -61,7 +61,7 @@ impl AsyncWrite for StreamTunnel {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let closed = |_| io::Error::new(io::ErrorKind::BrokenPipe, "the tunnel is closed");
         ready!(self.outgoing.poll_reserve(cx)).map_err(closed)?;
-        let piece = buf.get(..buf.len().min(PIECE)).unwrap_or_default();
+        let piece = buf.get(..buf.len().min(MAX_CHUNK)).unwrap_or_default();
         self.outgoing.send_item(Bytes::copy_from_slice(piece)).map_err(closed)?;
         Poll::Ready(Ok(piece.len()))
     }

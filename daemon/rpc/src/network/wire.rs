@@ -1,4 +1,4 @@
-//! How calls look on HTTP/2: paths, the metadata with method, region and format, the codec of plain bytes, and errors as statuses.
+//! The mapping of calls to gRPC: paths, metadata (method, region, format), the pass-through codec, and error statuses.
 
 use bytes::{Buf, BufMut, Bytes};
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
@@ -8,22 +8,22 @@ use tonic::{Code, Status};
 use crate::error::RpcError;
 
 pub(crate) const CALL: &str = "/nomadd.Rpc/Call";
-/// Many calls in one stream (`calls`).
+/// The multiplexed stream (`multiplex`).
 pub(crate) const CALLS: &str = "/nomadd.Rpc/Calls";
 pub(crate) const SUBSCRIBE: &str = "/nomadd.Rpc/Subscribe";
 pub(crate) const TUNNEL: &str = "/nomadd.Rpc/Tunnel";
 
 pub(crate) const METHOD: &str = "nomadd-method";
-/// The region that the caller means.
+/// The region that the caller wants to reach.
 pub(crate) const REGION: &str = "nomadd-region";
 pub(crate) const FORMAT: &str = "nomadd-format";
-/// The format of metadata and frames; what is in the frames has its own format byte.
+/// The version of the metadata and framing. Payloads have their own format byte.
 pub(crate) const FORMAT_VERSION: &str = "1";
 const ERROR: &str = "nomadd-error";
-/// A sentence longer than that would not fit into headers.
-const MOST_TEXT: usize = 2048;
+/// Error messages are truncated to this many bytes so that they fit into headers.
+const MAX_ERROR_TEXT: usize = 2048;
 
-/// Frames are bytes; what they mean is the business of `codec`.
+/// A tonic codec that passes bytes through; `codec` encodes the payloads.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Raw;
 
@@ -56,9 +56,9 @@ impl Decoder for Raw {
     }
 }
 
-/// An error as it travels: a word for programs, a sentence for people.
-pub(crate) fn spell(error: &RpcError) -> (&'static str, String) {
-    let word = match error {
+/// Encodes an error as a machine-readable code and a message.
+pub(crate) fn encode_error(error: &RpcError) -> (&'static str, String) {
+    let tag = match error {
         RpcError::NoLeader => "no-leader",
         RpcError::Busy => "busy",
         RpcError::Refused(_) => "refused",
@@ -76,16 +76,16 @@ pub(crate) fn spell(error: &RpcError) -> (&'static str, String) {
         RpcError::Codec(error) => nomadd_text::error_chain(error),
         other => other.to_string(),
     };
-    if text.len() > MOST_TEXT {
-        let cut = (0..=MOST_TEXT).rev().find(|at| text.is_char_boundary(*at)).unwrap_or_default();
+    if text.len() > MAX_ERROR_TEXT {
+        let cut = (0..=MAX_ERROR_TEXT).rev().find(|at| text.is_char_boundary(*at)).unwrap_or_default();
         text.truncate(cut);
     }
-    (word, text)
+    (tag, text)
 }
 
-/// The error that another agent spelled.
-pub(crate) fn read(word: &[u8], text: String, address: &str) -> RpcError {
-    match word {
+/// Decodes an error that another agent sent.
+pub(crate) fn read(tag: &[u8], text: String, address: &str) -> RpcError {
+    match tag {
         b"no-leader" => RpcError::NoLeader,
         b"busy" => RpcError::Busy,
         b"unreachable" => RpcError::Unreachable,
@@ -94,10 +94,10 @@ pub(crate) fn read(word: &[u8], text: String, address: &str) -> RpcError {
     }
 }
 
-/// An error as the end of a stream.
+/// Converts an error into a gRPC status.
 pub(crate) fn to_status(error: &RpcError) -> Status {
-    let (word, text) = spell(error);
-    let code = match word {
+    let (tag, text) = encode_error(error);
+    let code = match tag {
         "busy" => Code::ResourceExhausted,
         "refused" => Code::FailedPrecondition,
         "security" => Code::PermissionDenied,
@@ -105,12 +105,12 @@ pub(crate) fn to_status(error: &RpcError) -> Status {
         _ => Code::Unavailable,
     };
     let mut status = Status::new(code, text);
-    status.metadata_mut().insert(ERROR, MetadataValue::from_static(word));
+    status.metadata_mut().insert(ERROR, MetadataValue::from_static(tag));
     status
 }
 
-/// The error that another agent sent; `None` when the status was made on the way.
+/// The error that another agent sent, or `None` if the status came from the transport.
 pub(crate) fn from_status(status: &Status, address: &str) -> Option<RpcError> {
-    let word = status.metadata().get(ERROR)?;
-    Some(read(word.as_bytes(), status.message().to_owned(), address))
+    let tag = status.metadata().get(ERROR)?;
+    Some(read(tag.as_bytes(), status.message().to_owned(), address))
 }

@@ -1,4 +1,4 @@
-//! The files of `tls { ca_file, cert_file, key_file }`: read, checked for what can be checked alone, named in errors.
+//! Reads and validates the files of `tls { ca_file, cert_file, key_file }`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -7,19 +7,19 @@ use rustls::RootCertStore;
 use rustls::pki_types::pem::{Error as PemError, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-/// The largest file of certificates or of a key, in bytes: all CAs that a distribution trusts have a twentieth of it.
+/// The size limit of a certificate or key file, in bytes. A distribution's whole CA bundle is a twentieth of it.
 const MAX_FILE: u64 = 4 << 20;
 
-/// Which TLS is spoken with the certificates.
+/// The allowed TLS versions and cipher suites.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsRules {
-    /// The oldest version (`tls.tls_min_version`). Agents among themselves speak the newest anyway.
+    /// The minimum version (`tls.tls_min_version`). RPC always uses TLS 1.3.
     pub oldest: Oldest,
-    /// The suites that may be used, by their registered names (`tls.tls_cipher_suites`); none: all of `cipher_suites`.
+    /// The allowed suites by IANA name (`tls.tls_cipher_suites`). Empty allows all of `cipher_suites`.
     pub suites: Vec<String>,
 }
 
-/// The oldest version of TLS that callers of HTTPS may speak.
+/// The minimum TLS version for HTTPS.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Oldest {
     /// TLS 1.2.
@@ -29,20 +29,20 @@ pub enum Oldest {
     Tls13,
 }
 
-/// Where the certificates are, and how they are used.
+/// The paths of the TLS files, and the protocol rules.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsFiles {
     /// The certificates of the CA, PEM (`tls.ca_file`).
     pub ca: PathBuf,
-    /// The agent's certificate and those between it and the CA, PEM (`tls.cert_file`).
+    /// The agent's certificate and any intermediates, PEM (`tls.cert_file`).
     pub cert: PathBuf,
     /// Its private key, PEM (`tls.key_file`).
     pub key: PathBuf,
-    /// Which TLS is spoken.
+    /// The allowed versions and cipher suites.
     pub rules: TlsRules,
 }
 
-/// Why certificates cannot be used.
+/// An error loading the TLS files.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// A file that cannot be read or is not PEM.
@@ -52,11 +52,11 @@ pub enum TlsError {
         setting: &'static str,
         /// The file.
         file: PathBuf,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: PemError,
     },
-    /// A file without what it is for.
+    /// A file that lacks the expected PEM section.
     #[error("{setting} {file:?} holds no {what}{hint}")]
     Empty {
         /// The setting that names it.
@@ -73,16 +73,16 @@ pub enum TlsError {
     Roots {
         /// The file.
         file: PathBuf,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: rustls::client::VerifierBuilderError,
     },
-    /// A certificate of a CA that is none.
+    /// A CA certificate that is invalid.
     #[error("tls.ca_file {file:?} holds a certificate that cannot be used")]
     Root {
         /// The file.
         file: PathBuf,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: rustls::Error,
     },
@@ -91,19 +91,19 @@ pub enum TlsError {
     Unusable {
         /// The file.
         file: PathBuf,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: rustls::Error,
     },
-    /// A certificate that other agents refuse.
+    /// A certificate that other agents would reject.
     #[error("tls.cert_file {file:?} {reason}")]
     Refused {
         /// The file.
         file: PathBuf,
-        /// Why, and what to do; the end of a sentence that begins with the file.
+        /// The reason and the remedy, worded to follow the file name.
         reason: String,
     },
-    /// None of the suites goes with the key.
+    /// No configured cipher suite works with the key.
     #[error(
         "tls.tls_cipher_suites has no suite of TLS 1.2 for the {kind} key in tls.key_file {file:?}: add one, such as {example}, or set tls.tls_min_version = \"tls13\""
     )]
@@ -112,10 +112,10 @@ pub enum TlsError {
         file: PathBuf,
         /// `RSA` or `ECDSA`.
         kind: &'static str,
-        /// A suite that does.
+        /// A suite that would work.
         example: String,
     },
-    /// A region that cannot stand in a certificate.
+    /// A region that is not valid in a certificate name.
     #[error("the region {region:?} cannot be part of a certificate's name: use letters, digits, '-' and '_'")]
     Region {
         /// The region.
@@ -123,7 +123,7 @@ pub enum TlsError {
     },
 }
 
-/// What the files hold.
+/// The parsed contents of the files.
 pub(crate) struct Material {
     pub(crate) roots: Arc<RootCertStore>,
     pub(crate) chain: Vec<CertificateDer<'static>>,

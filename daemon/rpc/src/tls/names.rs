@@ -1,31 +1,31 @@
-//! The names in a certificate, and the role and region that they stand for.
+//! Derives a role and region from the names in a certificate.
 
 use nomadd_model::Text;
 use rustls::pki_types::CertificateDer;
 
 use crate::peer::{Identity, Role};
 
-/// What the names of a certificate say.
+/// The role that a certificate's names grant.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Named {
-    /// An agent's.
+pub(crate) enum CertificateRole {
+    /// A server or client.
     Agent(Identity),
-    /// One for `nomadctl`: good for HTTPS only.
-    CommandLine,
+    /// `nomadctl`, which may use only HTTPS.
+    Cli,
     /// No name that nomadd knows.
-    Nobody,
+    Unrecognized,
 }
 
-/// The DNS names of a certificate; none where it cannot be read.
+/// The DNS names of a certificate; empty if it cannot be parsed.
 pub(crate) fn names(certificate: &CertificateDer<'_>) -> Vec<String> {
     webpki::EndEntityCert::try_from(certificate)
         .map(|certificate| certificate.valid_dns_names().map(str::to_owned).collect())
         .unwrap_or_default()
 }
 
-/// Who that is, as an agent of region `own` sees it. A certificate with several such names is the most powerful of them; of
-/// several regions (Nomad writes `global` beside another one) it is the own one.
-pub(crate) fn named(names: &[String], own: &str) -> Named {
+/// Classifies a certificate for an agent in region `own`. With several roles the most privileged wins. With several
+/// regions (Nomad adds `global`) `own` wins.
+pub(crate) fn named(names: &[String], own: &str) -> CertificateRole {
     let role = |word: &str| {
         let region =
             |name: &String| Some(name.strip_prefix(word)?.strip_prefix('.')?.strip_suffix(".nomad")?.to_owned());
@@ -33,15 +33,15 @@ pub(crate) fn named(names: &[String], own: &str) -> Named {
         let first = regions.next()?;
         Some(if regions.any(|region| region == own) { own.to_owned() } else { first })
     };
-    let agent = |role, region: String| Named::Agent(Identity { role, region: Text::from(region.as_str()) });
+    let agent = |role, region: String| CertificateRole::Agent(Identity { role, region: Text::from(region.as_str()) });
     if let Some(region) = role("server") {
         agent(Role::Server, region)
     } else if let Some(region) = role("client") {
         agent(Role::Client, region)
     } else if role("cli").is_some() {
-        Named::CommandLine
+        CertificateRole::Cli
     } else {
-        Named::Nobody
+        CertificateRole::Unrecognized
     }
 }
 
@@ -51,21 +51,21 @@ mod tests {
 
     #[test]
     fn names_stand_for_a_role_and_a_region() {
-        let check = |names: &[&str], expected: Named| {
+        let check = |names: &[&str], expected: CertificateRole| {
             let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
             assert_eq!(named(&names, "global"), expected, "{names:?}");
         };
-        let agent = |role, region: &str| Named::Agent(Identity { role, region: region.into() });
+        let agent = |role, region: &str| CertificateRole::Agent(Identity { role, region: region.into() });
         check(&["localhost", "server.global.nomad"], agent(Role::Server, "global"));
         check(&["client.eu-west.nomad"], agent(Role::Client, "eu-west"));
         check(&["client.a.nomad", "server.a.nomad"], agent(Role::Server, "a"));
         check(&["server.west.nomad", "server.global.nomad", "localhost"], agent(Role::Server, "global"));
         check(&["server.west.nomad", "server.east.nomad"], agent(Role::Server, "west"));
-        check(&["cli.global.nomad", "localhost"], Named::CommandLine);
-        check(&["server..nomad"], Named::Nobody);
-        check(&["server.nomad"], Named::Nobody);
-        check(&["server.global.nomad.example"], Named::Nobody);
-        check(&["xserver.global.nomad"], Named::Nobody);
-        check(&[], Named::Nobody);
+        check(&["cli.global.nomad", "localhost"], CertificateRole::Cli);
+        check(&["server..nomad"], CertificateRole::Unrecognized);
+        check(&["server.nomad"], CertificateRole::Unrecognized);
+        check(&["server.global.nomad.example"], CertificateRole::Unrecognized);
+        check(&["xserver.global.nomad"], CertificateRole::Unrecognized);
+        check(&[], CertificateRole::Unrecognized);
     }
 }

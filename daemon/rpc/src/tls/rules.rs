@@ -8,7 +8,7 @@ use rustls::{ProtocolVersion, SignatureAlgorithm, SupportedCipherSuite, Supporte
 
 use super::files::{Oldest, TlsError, TlsFiles, TlsRules};
 
-/// The versions that HTTPS speaks.
+/// The TLS versions that HTTPS offers.
 pub(super) fn versions(oldest: Oldest) -> Vec<&'static SupportedProtocolVersion> {
     match oldest {
         Oldest::Tls12 => vec![&version::TLS13, &version::TLS12],
@@ -16,7 +16,7 @@ pub(super) fn versions(oldest: Oldest) -> Vec<&'static SupportedProtocolVersion>
     }
 }
 
-/// The registered name of a suite; rustls writes those of TLS 1.3 its own way.
+/// The IANA name of a suite. rustls names the TLS 1.3 suites differently.
 fn name(suite: &SupportedCipherSuite) -> String {
     format!("{:?}", suite.suite()).replace("TLS13_", "TLS_")
 }
@@ -41,7 +41,8 @@ pub(super) fn provider(rules: &TlsRules) -> Arc<CryptoProvider> {
     Arc::new(provider)
 }
 
-/// Whether callers that speak TLS 1.2 can use the key with the suites that are left; the outer error is the key's.
+/// Checks that TLS 1.2 clients can use the key with the configured suites. The outer error means that the key is
+/// unusable.
 pub(super) fn check(files: &TlsFiles, key: &PrivateKeyDer<'static>) -> Result<Result<(), TlsError>, rustls::Error> {
     let provider = provider(&files.rules);
     let kind = match provider.key_provider.load_private_key(key.clone_key())?.algorithm() {

@@ -1,6 +1,6 @@
-//! What a certificate has proven holds as long as its CA counts: a connection outlives the certificate, but not the CA.
+//! Closes connections when a CA is removed. A connection may outlive its certificate's expiry, but not its CA.
 //!
-//! `tls` says which CAs count. RPC's connections (`network/watched.rs`) and those of HTTPS end when one is taken out.
+//! This applies to RPC connections (`network/monitored.rs`) and to HTTPS.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use rustls::RootCertStore;
 use tokio::sync::Notify;
 
-/// Whether every CA still counts that did when a connection was made.
+/// Tracks whether all CAs that were trusted when a connection opened are still trusted.
 #[derive(Debug, Default)]
 pub struct Trust {
     is_over: AtomicBool,
@@ -16,13 +16,13 @@ pub struct Trust {
 }
 
 impl Trust {
-    /// Whether one of them was taken out of `tls.ca_file`.
+    /// Whether one of the CAs has been removed from `tls.ca_file`.
     pub fn is_over(&self) -> bool {
         self.is_over.load(Ordering::Acquire)
     }
-    /// Resolves when one is.
+    /// Resolves when one of the CAs is removed.
     pub async fn over(&self) {
-        // From here on no end is missed.
+        // Register before checking, so that no notification is missed.
         let ends = self.ends.notified();
         if !self.is_over() {
             ends.await;
@@ -34,17 +34,16 @@ impl Trust {
     }
 }
 
-/// The CAs that count, and the trust of the connections that are made meanwhile.
+/// The trusted CAs, and the trust handle shared by the connections opened under them.
 #[derive(Debug, Default)]
 pub(super) struct Roots(Mutex<(Option<Arc<RootCertStore>>, Arc<Trust>)>);
 
 impl Roots {
-    /// For a connection that is about to be made.
+    /// The trust handle for a new connection.
     pub(super) fn trust(&self) -> Arc<Trust> {
         Arc::clone(&self.0.lock().unwrap_or_else(PoisonError::into_inner).1)
     }
-    /// Puts other CAs in their place. Where one is missing among them, the connections that were made until now end: which CA
-    /// vouched for whom is not kept.
+    /// Replaces the CAs. If one was removed, all existing connections close, because their issuers are not tracked.
     pub(super) fn replace(&self, new: Arc<RootCertStore>) {
         let mut roots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (old, trust) = &mut *roots;

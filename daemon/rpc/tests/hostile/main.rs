@@ -1,4 +1,5 @@
-//! A hostile peer, in a process of its own because memory is measured: garbage, half messages, lies about sizes, many connections. The listener goes on and does not grow.
+//! A hostile peer sends garbage, partial messages, false sizes and many connections. The listener must keep serving
+//! without growing. This is a separate binary because it measures memory.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot set itself up has failed")]
 
@@ -16,7 +17,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use certificates::Ca;
-use harness::{Listening, ask, dial, quick};
+use harness::{Acceptor, ask, dial, quick};
 
 fn resident() -> usize {
     let statm = std::fs::read_to_string("/proc/self/statm").unwrap();
@@ -67,7 +68,7 @@ fn lie(stream: u32) -> Vec<u8> {
     [call(stream, "/nomadd.Rpc/Call"), frame(0, 0, stream, &[0, 4, 0, 0, 0, 1, 2, 3])].concat()
 }
 
-/// A stream of calls: some that nobody knows, then one that claims more than its message has.
+/// A multiplexed stream: unknown methods, then a part whose length exceeds its message.
 fn broken_calls(stream: u32) -> Vec<u8> {
     let unknown = [0, 0, 0, 1, 1, b'x', 0, 0, 0, 0].repeat(50);
     let message = [&unknown, [0, 0, 0, 2, 9, b'y'].as_slice()].concat();
@@ -76,7 +77,7 @@ fn broken_calls(stream: u32) -> Vec<u8> {
     [call(stream, "/nomadd.Rpc/Calls"), frame(0, 0, stream, &data)].concat()
 }
 
-/// The bytes of a hostile connection, another one for each number.
+/// The bytes of a hostile connection, different for each number.
 fn poison(number: u32) -> Vec<u8> {
     let mut noise = number.wrapping_mul(2_654_435_761).wrapping_add(1);
     let mut random = |count: usize| -> Vec<u8> {
@@ -123,7 +124,7 @@ fn seconds() -> std::time::Duration {
 }
 
 async fn withstands(listening: NetworkConfig, dialing: NetworkConfig) {
-    let listening = Listening::start(listening).await;
+    let listening = Acceptor::start(listening).await;
     let mut before = 0;
     let end = std::time::Instant::now() + seconds();
     let mut round = 0;
@@ -134,7 +135,7 @@ async fn withstands(listening: NetworkConfig, dialing: NetworkConfig) {
         }
         let connection = dial(dialing.clone(), listening.address);
         assert!(ask(&*connection).await.is_ok(), "after round {round}");
-        // Taken out: what the test remembers of minutes of rounds is no growth of the listener.
+        // Drain the record, so that the test's own memory does not count as growth of the listener.
         let served = listening.echo.peers.lock().unwrap().drain(..).count();
         assert_eq!(served, 1, "a call of the hostile peer was served in round {round}");
         if round == 0 {
@@ -158,7 +159,7 @@ async fn garbage_does_no_harm() {
 
 async fn connections_of_one_address_are_bounded() {
     let limits = Limits { connections_per_address: 3, ..Limits::default() };
-    let listening = Listening::start(NetworkConfig { limits, ..NetworkConfig::plain("global") }).await;
+    let listening = Acceptor::start(NetworkConfig { limits, ..NetworkConfig::plain("global") }).await;
     let mut idle = Vec::new();
     for _ in 0..3 {
         let mut stream = TcpStream::connect(listening.address).await.unwrap();

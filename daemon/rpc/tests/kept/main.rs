@@ -1,5 +1,5 @@
-//! What each release says to others is read by this one, field by field. `messages.json` says what the messages are: one of each
-//! kind, with every part that it can have. A message that gets a field gets one more sample, with it.
+//! Checks that the RPC messages of every release still decode, field by field. `messages.json` has one sample of each
+//! message with all of its fields. A new field needs a new sample.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot read what is kept has failed")]
 
@@ -14,7 +14,7 @@ fn sample<T: Serialize + DeserializeOwned + PartialEq + Debug>(kept: &mut Kept, 
     let write = |message: &T| encode(message).unwrap();
     kept.check(name, samples, write, |bytes| {
         let message: T = decode(bytes).unwrap();
-        // A field whose name is no longer known is passed over in silence: here it would be missing afterwards.
+        // Unknown fields are ignored when decoding, so a renamed field would be missing here.
         assert_eq!(write(&message), bytes, "{message:?}");
         message
     });
@@ -34,7 +34,7 @@ macro_rules! messages {
 }
 
 #[test]
-fn what_every_release_says_is_read_as_it_was_meant() {
+fn messages_of_every_release_decode() {
     let mut kept = Kept::of(env!("CARGO_MANIFEST_DIR"), env!("CARGO_PKG_VERSION"));
     messages!(kept:
         NodeRegisterRequest, NodeRegisterResponse, NodeHeartbeatRequest, NodeHeartbeatResponse, NodeAllocationUpdateRequest,

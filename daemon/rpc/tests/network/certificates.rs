@@ -10,25 +10,25 @@ use rcgen::{
 use tempfile::TempDir;
 
 pub struct Ca {
-    folder: TempDir,
+    directory: TempDir,
     issuer: Issuer<'static, KeyPair>,
 }
 
 impl Ca {
     pub fn new() -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::DigitalSignature];
         params.distinguished_name.push(DnType::CommonName, "A CA");
         let key = KeyPair::generate().unwrap();
         let certificate = params.self_signed(&key).unwrap();
-        std::fs::write(folder.path().join("ca.pem"), certificate.pem()).unwrap();
-        Self { folder, issuer: Issuer::new(params, key) }
+        std::fs::write(directory.path().join("ca.pem"), certificate.pem()).unwrap();
+        Self { directory, issuer: Issuer::new(params, key) }
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.directory.path().join(name)
     }
 
     /// A certificate for these names.
@@ -36,7 +36,7 @@ impl Ca {
         self.issue_until(names, 2099)
     }
 
-    /// One that ends with the first of January of a year.
+    /// A certificate that expires on 1 January of `year`.
     pub fn issue_until(&self, names: &[&str], year: i32) -> TlsFiles {
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         let file = format!("{}-{year}", names.join("+"));
@@ -67,7 +67,7 @@ impl Ca {
     }
 }
 
-/// Puts the contents of some files in the place of others.
+/// Overwrites one set of TLS files with another.
 pub fn replace(old: &TlsFiles, new: &TlsFiles) {
     let copy = |from: &Path, to: &Path| {
         std::fs::copy(from, to).unwrap();

@@ -1,4 +1,4 @@
-//! An agent that listens and answers by echo, an agent that dials, and what was logged.
+//! Test harness: an echo server, a dialing agent, and log capture.
 
 use std::io::Write;
 use std::net::SocketAddr;
@@ -14,13 +14,13 @@ use nomadd_rpc::{
 use nomadd_runtime::{Runtime, TaskKind};
 use tokio::sync::{Notify, Semaphore, mpsc};
 
-/// Answers.
+/// The echo service.
 pub struct Echo {
     runtime: Runtime,
     pub peers: Mutex<Vec<Peer>>,
     /// Calls of `NodeEvents` wait for one of these.
     pub gate: Semaphore,
-    /// A subscription was left by its subscriber.
+    /// Signals that a subscriber has disconnected.
     pub left: Notify,
 }
 
@@ -66,7 +66,7 @@ impl Service for Echo {
     }
 }
 
-/// Subscriptions of `Service` go on in a task of their own.
+/// A `Service` serves each subscription in its own task.
 pub struct Spawned(pub Arc<Echo>);
 
 #[async_trait]
@@ -92,7 +92,7 @@ impl Service for Spawned {
     }
 }
 
-/// Port 0 of an address that nobody else has: a port of it that is given up stays free.
+/// Port 0 on a loopback address unique to this test, so that a released port stays free.
 pub fn free() -> SocketAddr {
     static LAST: AtomicU16 = AtomicU16::new(0);
     let [high, low] = LAST.fetch_add(1, Ordering::Relaxed).to_be_bytes();
@@ -100,14 +100,14 @@ pub fn free() -> SocketAddr {
 }
 
 /// An agent that listens.
-pub struct Listening {
+pub struct Acceptor {
     pub address: SocketAddr,
     pub echo: Arc<Echo>,
     pub network: Network,
     runtime: Runtime,
 }
 
-/// Both ends are in this process and stand still together: that is no silence.
+/// Both ends are in this process and stall together, which must not count as silence.
 fn patient(mut config: NetworkConfig) -> NetworkConfig {
     let usual = Limits::default();
     let Limits { silence, handshake, .. } = &mut config.limits;
@@ -119,7 +119,7 @@ fn patient(mut config: NetworkConfig) -> NetworkConfig {
     config
 }
 
-impl Listening {
+impl Acceptor {
     pub async fn start(config: NetworkConfig) -> Self {
         Self::start_at(config, free()).await
     }
@@ -156,7 +156,7 @@ pub fn dial(config: NetworkConfig, address: SocketAddr) -> Arc<dyn Connection> {
     dialer(config).to(&address.to_string(), Class::Calls)
 }
 
-/// Limits that let tests see an end soon, and no end when the machine has no time for them for a moment.
+/// Limits that detect a dead peer quickly but tolerate a briefly overloaded machine.
 pub fn quick(config: NetworkConfig) -> NetworkConfig {
     let limits = Limits {
         ping: Duration::from_millis(500),
@@ -173,7 +173,7 @@ pub async fn ask(connection: &dyn Connection) -> Result<Vec<u8>, RpcError> {
     connection.call(Method::NodeHeartbeat, b"hello".to_vec()).await
 }
 
-/// What was logged by this thread since then.
+/// The log lines of this thread since capture started.
 #[derive(Clone, Default)]
 pub struct Logged(Arc<Mutex<Vec<u8>>>);
 

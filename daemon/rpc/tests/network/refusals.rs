@@ -1,4 +1,4 @@
-//! What is refused, and that both sides are told which setting to change.
+//! Rejected connections and calls: both sides must learn which setting to change.
 
 use bytes::Bytes;
 use http_body::Frame;
@@ -7,18 +7,18 @@ use nomadd_rpc::{Class, Method, NetworkConfig, Role, RpcError, TunnelHello, Upgr
 use tokio::net::TcpStream;
 
 use crate::certificates::Ca;
-use crate::harness::{Listening, Logged, ask, dial, dialer};
+use crate::harness::{Acceptor, Logged, ask, dial, dialer};
 
-/// The call is refused; the dialer and the listener's log say so.
-async fn check(listening: NetworkConfig, dialing: NetworkConfig, method: Method, told: &str, logged: &str) {
-    let listening = Listening::start(listening).await;
+/// Asserts that the call is rejected, and that the dialer's error and the listener's log explain it.
+async fn check(listening: NetworkConfig, dialing: NetworkConfig, method: Method, result: &str, logged: &str) {
+    let listening = Acceptor::start(listening).await;
     let connection = dial(dialing, listening.address);
-    // Not what agents say of their own certificates when they start.
+    // Ignore the warnings that agents log about their own certificates at startup.
     let (log, _guard) = Logged::listen();
     let error = connection.call(method, Vec::new()).await.unwrap_err();
     assert!(matches!(error, RpcError::Security { .. }), "{error:?}");
     let text = error.to_string();
-    assert!(text.contains(told), "told: {text}");
+    assert!(text.contains(result), "told: {text}");
     assert!(text.contains(&listening.address.to_string()), "without an address: {text}");
     assert!(!error.is_transient());
     while !log.text().contains(logged) {
@@ -26,7 +26,7 @@ async fn check(listening: NetworkConfig, dialing: NetworkConfig, method: Method,
         tokio::task::yield_now().await;
     }
     assert!(listening.echo.peers.lock().unwrap().is_empty(), "the service saw a call");
-    // The same once more is not said again.
+    // A repeated warning is suppressed.
     drop(connection.call(method, Vec::new()).await.unwrap_err());
     assert_eq!(log.text().lines().count(), usize::from(!logged.is_empty()), "{}", log.text());
 }
@@ -42,9 +42,9 @@ fn loose(files: nomadd_rpc::TlsFiles) -> NetworkConfig {
 async fn a_client_may_not_call_what_servers_call() {
     let ca = Ca::new();
     for method in [Method::RaftAppend, Method::PlanSubmit, Method::EvaluationDequeue, Method::KeyringWrap] {
-        let sentence = "certificate for server.global.nomad";
-        check(tls(ca.server()), tls(ca.client()), method, sentence, sentence).await;
-        check(loose(ca.server()), loose(ca.client()), method, sentence, sentence).await;
+        let explanation = "certificate for server.global.nomad";
+        check(tls(ca.server()), tls(ca.client()), method, explanation, explanation).await;
+        check(loose(ca.server()), loose(ca.client()), method, explanation, explanation).await;
     }
 }
 
@@ -79,31 +79,37 @@ fn a_client_may_call_what_nodes_need_and_nothing_else() {
 #[tokio::test]
 async fn a_dialer_expects_a_server_of_the_region() {
     let ca = Ca::new();
-    let told = "certificate is for client.global.nomad, localhost, not for server.global.nomad";
+    let result = "certificate is for client.global.nomad, localhost, not for server.global.nomad";
     let logged = "does not accept this agent's certificate";
-    check(tls(ca.client()), tls(ca.server()), Method::RaftVote, told, logged).await;
-    let told = "certificate is for server.west.nomad, not for server.global.nomad";
-    check(tls(ca.issue(&["server.west.nomad"])), tls(ca.server()), Method::RaftVote, told, logged).await;
+    check(tls(ca.client()), tls(ca.server()), Method::RaftVote, result, logged).await;
+    let result = "certificate is for server.west.nomad, not for server.global.nomad";
+    check(tls(ca.issue(&["server.west.nomad"])), tls(ca.server()), Method::RaftVote, result, logged).await;
 }
 
 #[tokio::test]
 async fn agents_of_another_region_are_refused() {
     let ca = Ca::new();
     let client = ca.issue(&["client.west.nomad"]);
-    let sentence = "is for client.west.nomad, but this server is in region global";
-    check(tls(ca.server()), tls(client), Method::NodeHeartbeat, sentence, sentence).await;
+    let explanation = "is for client.west.nomad, but this server is in region global";
+    check(tls(ca.server()), tls(client), Method::NodeHeartbeat, explanation, explanation).await;
     let server = ca.issue(&["server.west.nomad"]);
-    let sentence = "is for server.west.nomad and raft-vote is for region global only";
-    check(tls(ca.server()), tls(server), Method::RaftVote, sentence, sentence).await;
-    let sentence = "this agent is in region global, but the caller wants region west";
-    check(NetworkConfig::plain("global"), NetworkConfig::plain("west"), Method::NodeHeartbeat, sentence, sentence)
-        .await;
+    let explanation = "is for server.west.nomad and raft-vote is for region global only";
+    check(tls(ca.server()), tls(server), Method::RaftVote, explanation, explanation).await;
+    let explanation = "this agent is in region global, but the caller wants region west";
+    check(
+        NetworkConfig::plain("global"),
+        NetworkConfig::plain("west"),
+        Method::NodeHeartbeat,
+        explanation,
+        explanation,
+    )
+    .await;
 }
 
 #[tokio::test]
 async fn servers_of_another_region_may_say_hello_and_forward() {
     let ca = Ca::new();
-    let listening = Listening::start(tls(ca.server())).await;
+    let listening = Acceptor::start(tls(ca.server())).await;
     let network = dialer(NetworkConfig::with_tls("west", ca.issue(&["server.west.nomad"])));
     let connection = network.to_region(&listening.address.to_string(), Class::Calls, &"global".into());
     assert!(connection.call(Method::ServerHello, Vec::new()).await.is_ok());
@@ -114,15 +120,15 @@ async fn servers_of_another_region_may_say_hello_and_forward() {
 #[tokio::test]
 async fn a_certificate_of_the_command_line_or_without_a_role_is_refused() {
     let ca = Ca::new();
-    let sentence = "is for the command line";
+    let explanation = "is for the command line";
     let cli = ca.issue(&["cli.global.nomad"]);
-    check(tls(ca.server()), tls(cli.clone()), Method::NodeHeartbeat, sentence, sentence).await;
-    check(loose(ca.server()), loose(cli), Method::NodeHeartbeat, sentence, sentence).await;
+    check(tls(ca.server()), tls(cli.clone()), Method::NodeHeartbeat, explanation, explanation).await;
+    check(loose(ca.server()), loose(cli), Method::NodeHeartbeat, explanation, explanation).await;
     let nobody = ca.issue(&["web.example"]);
-    let sentence = "web.example, which is neither server.global.nomad nor client.global.nomad";
-    check(tls(ca.server()), tls(nobody.clone()), Method::NodeHeartbeat, sentence, sentence).await;
+    let explanation = "web.example, which is neither server.global.nomad nor client.global.nomad";
+    check(tls(ca.server()), tls(nobody.clone()), Method::NodeHeartbeat, explanation, explanation).await;
     // Without `verify_server_hostname` any certificate of the CA will do, on both sides.
-    let listening = Listening::start(loose(nobody.clone())).await;
+    let listening = Acceptor::start(loose(nobody.clone())).await;
     assert!(ask(&*dial(loose(nobody), listening.address)).await.is_ok());
     assert!(listening.peer().identity.is_none());
 }
@@ -130,50 +136,50 @@ async fn a_certificate_of_the_command_line_or_without_a_role_is_refused() {
 #[tokio::test]
 async fn certificates_of_another_ca_are_refused_on_both_sides() {
     let (ours, theirs) = (Ca::new(), Ca::new());
-    let told = "its certificate was issued by another CA: tls.ca_file must be the CA of all agents";
+    let result = "its certificate was issued by another CA: tls.ca_file must be the CA of all agents";
     let logged = "the caller does not trust the CA";
-    check(tls(ours.server()), tls(theirs.client()), Method::NodeHeartbeat, told, logged).await;
-    // A caller that trusts us but whose certificate is foreign.
+    check(tls(ours.server()), tls(theirs.client()), Method::NodeHeartbeat, result, logged).await;
+    // A caller that trusts our CA but has a certificate from another.
     let mixed = nomadd_rpc::TlsFiles { ca: ours.server().ca, ..theirs.client() };
-    let told = "this agent's certificate was issued by another CA";
+    let result = "this agent's certificate was issued by another CA";
     let logged = "the caller's certificate was issued by another CA";
-    check(tls(ours.server()), tls(mixed), Method::NodeHeartbeat, told, logged).await;
+    check(tls(ours.server()), tls(mixed), Method::NodeHeartbeat, result, logged).await;
 }
 
 #[tokio::test]
 async fn expired_certificates_are_refused_on_both_sides() {
     let ca = Ca::new();
     let old = ca.issue_until(&["server.global.nomad"], 2020);
-    let told = "its certificate expired at 2020-01-01T00:00:00Z: renew its tls.cert_file";
+    let result = "its certificate expired at 2020-01-01T00:00:00Z: renew its tls.cert_file";
     let logged = "this agent's certificate has expired: renew tls.cert_file here";
-    check(tls(old), tls(ca.client()), Method::NodeHeartbeat, told, logged).await;
+    check(tls(old), tls(ca.client()), Method::NodeHeartbeat, result, logged).await;
     let old = ca.issue_until(&["client.global.nomad"], 2020);
-    let told = "this agent's certificate has expired: renew tls.cert_file here";
+    let result = "this agent's certificate has expired: renew tls.cert_file here";
     let logged = "the caller's certificate expired at 2020-01-01T00:00:00Z";
-    check(tls(ca.server()), tls(old), Method::NodeHeartbeat, told, logged).await;
+    check(tls(ca.server()), tls(old), Method::NodeHeartbeat, result, logged).await;
 }
 
 #[tokio::test]
 async fn plain_and_tls_do_not_meet() {
     let ca = Ca::new();
-    let told = "accepts only TLS connections: set tls { rpc = true }";
+    let result = "accepts only TLS connections: set tls { rpc = true }";
     let logged = "the caller does not use TLS: set tls { rpc = true }";
-    check(tls(ca.server()), NetworkConfig::plain("global"), Method::NodeHeartbeat, told, logged).await;
-    let told = "does not use TLS on this port: set tls { rpc = true } there";
+    check(tls(ca.server()), NetworkConfig::plain("global"), Method::NodeHeartbeat, result, logged).await;
+    let result = "does not use TLS on this port: set tls { rpc = true } there";
     let logged = "the caller uses TLS and this agent does not";
-    check(NetworkConfig::plain("global"), tls(ca.client()), Method::NodeHeartbeat, told, logged).await;
+    check(NetworkConfig::plain("global"), tls(ca.client()), Method::NodeHeartbeat, result, logged).await;
 }
 
 #[tokio::test]
 async fn in_upgrade_mode_plain_and_tls_meet() {
     let ca = Ca::new();
     let mixed = |files| NetworkConfig { upgrade: Upgrade::Mixed, ..tls(files) };
-    let listening = Listening::start(mixed(ca.server())).await;
+    let listening = Acceptor::start(mixed(ca.server())).await;
     assert!(ask(&*dial(NetworkConfig::plain("global"), listening.address)).await.is_ok());
     assert!(listening.peer().identity.is_none());
     assert!(ask(&*dial(tls(ca.client()), listening.address)).await.is_ok());
     assert!(listening.peer().identity.is_some());
-    let plain = Listening::start(NetworkConfig::plain("global")).await;
+    let plain = Acceptor::start(NetworkConfig::plain("global")).await;
     assert!(ask(&*dial(mixed(ca.client()), plain.address)).await.is_ok());
 }
 
@@ -193,11 +199,11 @@ impl http_body::Body for Message {
 #[tokio::test]
 async fn another_format_an_unknown_method_and_a_tunnel_with_large_messages_are_refused() {
     let (log, _guard) = Logged::listen();
-    let listening = Listening::start(NetworkConfig::plain("global")).await;
+    let listening = Acceptor::start(NetworkConfig::plain("global")).await;
     let stream = TokioIo::new(TcpStream::connect(listening.address).await.unwrap());
     let (mut send, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await.unwrap();
     let connection = tokio::spawn(connection);
-    for (path, format, method, size, sentence) in [
+    for (path, format, method, size, explanation) in [
         ("Call", "2", "node-heartbeat", 0, "the caller uses RPC format \"2\" and this agent format \"1\""),
         ("Call", "1", "node-dance", 0, "does not know the method \"node-dance\": upgrade servers first"),
         ("Tunnel", "1", "tunnel", 2, "message length too large"),
@@ -208,12 +214,12 @@ async fn another_format_an_unknown_method_and_a_tunnel_with_large_messages_are_r
             .header("nomadd-format", format)
             .header("nomadd-region", "global")
             .header("nomadd-method", method)
-            // It claims so many times 64 KiB.
+            // The message declares this many times 64 KiB.
             .body(Message(Some(Bytes::copy_from_slice(&[0, 0, size, 0, 0]))))
             .unwrap();
         let answer = send.send_request(request).await.unwrap();
         let message = answer.headers()["grpc-message"].to_str().unwrap().replace("%20", " ").replace("%22", "\"");
-        assert!(message.contains(sentence), "{message}");
+        assert!(message.contains(explanation), "{message}");
         assert_eq!(answer.headers()["nomadd-error"], "refused");
     }
     assert!(log.text().contains("the caller uses RPC format"), "{}", log.text());

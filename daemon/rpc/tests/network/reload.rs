@@ -1,4 +1,4 @@
-//! Certificates that change while agents run, files that are wrong, and HTTPS.
+//! Certificate reloads, invalid files, and HTTPS.
 
 use std::sync::Arc;
 
@@ -11,10 +11,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::certificates::{Ca, replace};
-use crate::harness::{Listening, Logged, ask, dial, dialer};
+use crate::harness::{Acceptor, Logged, ask, dial, dialer};
 
-/// From which port a connection asks. A call that finds it ended may fail; the next one opens it anew.
-async fn port(listening: &Listening, connection: &dyn Connection) -> u16 {
+/// The source port of a connection. A call that finds the connection closed may fail; the next one redials.
+async fn port(listening: &Acceptor, connection: &dyn Connection) -> u16 {
     drop(ask(connection).await);
     ask(connection).await.unwrap();
     listening.peer().address.port()
@@ -24,12 +24,12 @@ async fn port(listening: &Listening, connection: &dyn Connection) -> u16 {
 async fn new_connections_use_new_certificates_and_old_ones_stay_as_long_as_their_ca_counts() {
     let (old, new) = (Ca::new(), Ca::new());
     let (server, client) = (old.server(), old.client());
-    let listening = Listening::start(NetworkConfig::with_tls("global", server.clone())).await;
+    let listening = Acceptor::start(NetworkConfig::with_tls("global", server.clone())).await;
     let network = dialer(NetworkConfig::with_tls("global", client.clone()));
     let before = network.to(&listening.address.to_string(), Class::Calls);
     let first = port(&listening, &*before).await;
 
-    // Both CAs count, and certificates are those of the new one.
+    // Both CAs are trusted, and the certificates come from the new one.
     let both = [&old, &new].map(|ca| std::fs::read_to_string(ca.path("ca.pem")).unwrap()).concat();
     replace(&server, &new.server());
     replace(&client, &new.client());
@@ -43,7 +43,7 @@ async fn new_connections_use_new_certificates_and_old_ones_stay_as_long_as_their
     assert!(ask(&*fresh).await.is_ok());
     assert_eq!(port(&listening, &*before).await, first, "an old connection broke");
 
-    // Whoever has proven itself by the old one has to do so anew, to the listener and to the dialer.
+    // Peers authenticated by the old CA must reconnect, on both the listening and the dialing side.
     std::fs::copy(new.path("ca.pem"), &server.ca).unwrap();
     listening.network.reload(&server).unwrap();
     let second = port(&listening, &*before).await;
@@ -59,11 +59,11 @@ fn agent(role: Role, files: TlsFiles) -> NetworkConfig {
 #[tokio::test]
 async fn a_certificate_that_others_would_refuse_is_not_taken() {
     let (ca, other) = (Ca::new(), Ca::new());
-    let listening = Listening::start(agent(Role::Server, ca.server())).await;
+    let listening = Acceptor::start(agent(Role::Server, ca.server())).await;
     let client = dialer(agent(Role::Client, ca.client()));
     let foreign = |files: TlsFiles| TlsFiles { ca: ca.path("ca.pem"), ..files };
     let none_of = "was issued by none of the CAs in tls.ca_file";
-    for (network, files, sentence) in [
+    for (network, files, explanation) in [
         (&listening.network, foreign(other.server()), none_of),
         (&client, foreign(other.client()), none_of),
         (&listening.network, ca.issue_until(&["server.global.nomad"], 2020), "expired at 2020-01-01T00:00:00Z"),
@@ -76,11 +76,11 @@ async fn a_certificate_that_others_would_refuse_is_not_taken() {
     ] {
         let error = network.reload(&files).unwrap_err();
         assert!(matches!(&error, TlsError::Refused { file, .. } if *file == files.cert), "{error:?}");
-        assert!(error.to_string().contains(sentence), "{error}");
+        assert!(error.to_string().contains(explanation), "{error}");
     }
     assert!(ask(&*client.to(&listening.address.to_string(), Class::Calls)).await.is_ok());
 
-    // A server's is good for a client, too, and without `verify_server_hostname` any name that is no agent's.
+    // A client may use a server certificate, and without `verify_server_hostname` one without an agent name.
     client.reload(&ca.server()).unwrap();
     let loose = dialer(NetworkConfig { verify_server_hostname: false, ..agent(Role::Server, ca.server()) });
     loose.reload(&ca.issue(&["web.example"])).unwrap();
@@ -94,7 +94,7 @@ async fn a_certificate_that_others_would_refuse_is_not_taken() {
 #[tokio::test]
 async fn a_certificate_that_others_refuse_anyway_can_be_renewed() {
     let (ca, other) = (Ca::new(), Ca::new());
-    // As of a server alone, which needs it for HTTPS.
+    // Like a single server that needs the certificate only for HTTPS.
     let foreign = || TlsFiles { ca: ca.path("ca.pem"), ..other.server() };
     let network = dialer(agent(Role::Server, foreign()));
     network.reload(&foreign()).unwrap();
@@ -103,7 +103,7 @@ async fn a_certificate_that_others_refuse_anyway_can_be_renewed() {
 }
 
 #[tokio::test]
-async fn each_round_of_a_new_ca_is_taken() {
+async fn every_step_of_a_ca_rotation_is_accepted() {
     let (old, new) = (Ca::new(), Ca::new());
     let both = old.path("both.pem");
     std::fs::write(&both, [&old, &new].map(|ca| std::fs::read_to_string(ca.path("ca.pem")).unwrap()).concat()).unwrap();
@@ -127,7 +127,7 @@ async fn an_agent_starts_with_an_expired_certificate_and_says_so() {
 async fn files_that_are_wrong_are_named_and_change_nothing() {
     let ca = Ca::new();
     let good = ca.server();
-    let listening = Listening::start(NetworkConfig::with_tls("global", good.clone())).await;
+    let listening = Acceptor::start(NetworkConfig::with_tls("global", good.clone())).await;
     let missing = TlsFiles { ca: ca.path("nope.pem"), ..good.clone() };
     let error = listening.network.reload(&missing).unwrap_err();
     assert!(matches!(error, TlsError::File { setting: "tls.ca_file", .. }), "{error:?}");
@@ -151,7 +151,7 @@ async fn files_that_are_wrong_are_named_and_change_nothing() {
     assert!(connection.call(Method::NodeHeartbeat, Vec::new()).await.is_ok());
 }
 
-/// Whether a caller with these certificates, or none, is answered over HTTPS.
+/// Whether HTTPS serves a caller with these certificates, or with none.
 async fn https_answers(https: &Https, ca: &TlsFiles, with: Option<&TlsFiles>) -> bool {
     https_speaks(https, ca, with, rustls::ALL_VERSIONS).await.is_some()
 }
@@ -221,15 +221,15 @@ async fn only_the_versions_and_suites_of_the_configuration_are_spoken() {
     let newest = with(Oldest::Tls13, &[]);
     assert_eq!(agreed(newest.clone(), &[&TLS12]).await, None);
     assert_eq!(agreed(newest, &[&TLS13]).await.unwrap().0, TLSv1_3);
-    // What is named of a version is all of it; TLS 1.3 stays where only suites of TLS 1.2 are named.
+    // Listed suites replace the defaults of their TLS version. TLS 1.3 is unaffected if only TLS 1.2 suites are listed.
     let one = with(Oldest::Tls12, &["TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256"]);
     assert_eq!(agreed(one.clone(), &[&TLS12]).await.unwrap().1, "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256");
     assert_eq!(agreed(one, &[&TLS13]).await.unwrap().0, TLSv1_3);
     let other = with(Oldest::Tls12, &["TLS_CHACHA20_POLY1305_SHA256"]);
     assert_eq!(agreed(other.clone(), &[&TLS12]).await, None);
     assert_eq!(agreed(other.clone(), &[&TLS13]).await.unwrap().1, "TLS13_CHACHA20_POLY1305_SHA256");
-    // The same among agents: two that have no suite in common do not talk.
-    let listening = Listening::start(NetworkConfig::with_tls("global", other)).await;
+    // RPC too: agents without a common suite cannot connect.
+    let listening = Acceptor::start(NetworkConfig::with_tls("global", other)).await;
     let caller = |suite: &str| {
         let rules = TlsRules { suites: vec![suite.to_owned()], ..TlsRules::default() };
         dial(NetworkConfig::with_tls("global", TlsFiles { rules, ..ca.client() }), listening.address)
@@ -237,7 +237,7 @@ async fn only_the_versions_and_suites_of_the_configuration_are_spoken() {
     assert!(ask(&*caller("TLS_CHACHA20_POLY1305_SHA256")).await.is_ok());
     let error = ask(&*caller("TLS_AES_128_GCM_SHA256")).await.unwrap_err().to_string();
     assert!(error.contains("tls_cipher_suites"), "{error}");
-    // A key that none of the suites can prove is found when the agent starts.
+    // A key that fits none of the suites is rejected at startup.
     let useless = with(Oldest::Tls12, &["TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"]);
     let error = Https::new(&useless, HttpsClients::Anyone).unwrap_err().to_string();
     assert!(error.contains("no suite of TLS 1.2 for the ECDSA key") && error.contains("TLS_ECDHE_ECDSA_"), "{error}");
@@ -257,7 +257,7 @@ async fn https_asks_for_certificates_where_it_should_and_reloads() {
     open.reload(&other.server()).unwrap();
     assert!(!https_answers(&open, &server, None).await);
     assert!(https_answers(&open, &other.server(), None).await);
-    // Who had to prove something is cut off when its CA is gone.
+    // A client that presented a certificate is disconnected when its CA is removed.
     let [anybody, proven] = [&open, &closed].map(|https| https.config().1);
     open.reload(&server).unwrap();
     closed.reload(&server).unwrap();

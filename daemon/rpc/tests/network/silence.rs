@@ -1,4 +1,4 @@
-//! Hosts that refuse, vanish, come back, or say nothing any more.
+//! Peers that refuse connections, disappear, return or stop responding.
 
 use std::io;
 use std::net::SocketAddr;
@@ -13,11 +13,11 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::harness::{Listening, ask, dial, dialer, free, quick};
+use crate::harness::{Acceptor, ask, dial, dialer, free, quick};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// A way to a listener that can be cut without anyone being told.
+/// A proxy to a listener that can silently drop all traffic.
 async fn cuttable(to: SocketAddr) -> (SocketAddr, Arc<watch::Sender<bool>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -60,13 +60,13 @@ async fn nobody_listening_is_a_refusal() {
 }
 
 #[tokio::test]
-async fn an_address_without_a_host_is_told() {
+async fn unresolvable_address_is_reported() {
     let network = dialer(NetworkConfig::plain("global"));
     let error = ask(&*network.to("nowhere.invalid:4647", Class::Calls)).await.unwrap_err();
     assert!(matches!(error, RpcError::Address { .. }), "{error:?}");
 }
 
-/// A name server that answers only when whoever asked has given up.
+/// A name server that responds only after the caller has timed out.
 #[derive(Debug)]
 struct Slow {
     answer: SocketAddr,
@@ -87,7 +87,7 @@ impl Sockets for Slow {
 
 #[tokio::test]
 async fn a_name_that_is_known_too_late_for_one_dial_serves_the_next() {
-    let listening = Listening::start(NetworkConfig::plain("global")).await;
+    let listening = Acceptor::start(NetworkConfig::plain("global")).await;
     let given_up = Arc::new(watch::channel(false).0);
     let names = Slow { answer: listening.address, given_up: Arc::clone(&given_up) };
     let config = NetworkConfig { sockets: Arc::new(names), ..NetworkConfig::plain("global") };
@@ -98,7 +98,7 @@ async fn a_name_that_is_known_too_late_for_one_dial_serves_the_next() {
     assert_eq!(ask(&*connection).await.unwrap(), b"hello");
 }
 
-/// A name with two addresses, of which the first says nothing.
+/// A name with two addresses, the first of which does not respond.
 #[derive(Debug)]
 struct HalfSilent {
     addresses: [SocketAddr; 2],
@@ -122,7 +122,7 @@ impl Sockets for HalfSilent {
 
 #[tokio::test]
 async fn a_connection_that_comes_too_late_for_one_call_serves_the_next() {
-    let listening = Listening::start(NetworkConfig::plain("global")).await;
+    let listening = Acceptor::start(NetworkConfig::plain("global")).await;
     let tries = Arc::new(watch::channel(0).0);
     let names = HalfSilent { addresses: [free(), listening.address], tries: Arc::clone(&tries) };
     let config = NetworkConfig { sockets: Arc::new(names), ..NetworkConfig::plain("global") };
@@ -130,7 +130,7 @@ async fn a_connection_that_comes_too_late_for_one_call_serves_the_next() {
     let mut tried = tries.subscribe();
     tokio::select! {
         answer = ask(&*connection) => panic!("it should still wait: {answer:?}"),
-        // Whoever asks gives up before the silent address is passed over.
+        // The caller times out before the unresponsive address is skipped.
         _ = tried.changed() => {}
     }
     assert_eq!(ask(&*connection).await.unwrap(), b"hello");
@@ -138,8 +138,8 @@ async fn a_connection_that_comes_too_late_for_one_call_serves_the_next() {
 }
 
 #[tokio::test]
-async fn a_listener_that_vanishes_ends_subscriptions_and_is_dialled_anew_when_it_is_back() {
-    let listening = Listening::start(NetworkConfig::plain("global")).await;
+async fn lost_listener_ends_subscriptions_and_is_redialled() {
+    let listening = Acceptor::start(NetworkConfig::plain("global")).await;
     let connection = dial(NetworkConfig::plain("global"), listening.address);
     let mut updates = connection.subscribe(Method::NodeAllocations, Vec::new()).await.unwrap();
     let address = listening.stop().await;
@@ -147,17 +147,17 @@ async fn a_listener_that_vanishes_ends_subscriptions_and_is_dialled_anew_when_it
     assert!(updates.ended().is_none_or(|error| error.reach() == Reach::Answers), "{:?}", updates.ended());
     let error = ask(&*connection).await.unwrap_err();
     assert_eq!(error.reach(), Reach::Refuses, "{error:?}");
-    let again = Listening::start_at(NetworkConfig::plain("global"), address).await;
+    let again = Acceptor::start_at(NetworkConfig::plain("global"), address).await;
     assert!(ask(&*connection).await.is_ok());
-    // And once more, while nothing is under way.
+    // Again, with no dial in progress.
     let address = again.stop().await;
-    let _again = Listening::start_at(NetworkConfig::plain("global"), address).await;
+    let _again = Acceptor::start_at(NetworkConfig::plain("global"), address).await;
     assert!(ask(&*connection).await.is_ok());
 }
 
 #[tokio::test]
-async fn a_silent_way_is_noticed_on_both_sides() {
-    let listening = Listening::start(quick(NetworkConfig::plain("global"))).await;
+async fn silent_link_is_detected_on_both_sides() {
+    let listening = Acceptor::start(quick(NetworkConfig::plain("global"))).await;
     let (way, cut) = cuttable(listening.address).await;
     let connection = dial(quick(NetworkConfig::plain("global")), way);
     let mut updates = connection.subscribe(Method::NodeAllocations, Vec::new()).await.unwrap();
@@ -168,7 +168,7 @@ async fn a_silent_way_is_noticed_on_both_sides() {
     assert_eq!(updates.ended().unwrap().reach(), Reach::Silent, "{:?}", updates.ended());
     timeout(LIMIT, listening.echo.left.notified()).await.unwrap();
     assert_eq!(timeout(LIMIT, peer.link.ended()).await.unwrap(), LinkEnd::Silent);
-    // A host that takes connections and never says a word.
+    // A host that accepts connections and never sends anything.
     let error = ask(&*connection).await.unwrap_err();
     assert_eq!(error.reach(), Reach::Silent, "{error:?}");
 }
@@ -176,14 +176,14 @@ async fn a_silent_way_is_noticed_on_both_sides() {
 #[tokio::test]
 async fn an_idle_connection_and_a_quiet_subscription_stay() {
     let config = || quick(NetworkConfig::plain("global"));
-    let listening = Listening::start(config()).await;
+    let listening = Acceptor::start(config()).await;
     let connection = dial(config(), listening.address);
     let mut updates = connection.subscribe(Method::NodeAllocations, Vec::new()).await.unwrap();
     let peer = listening.peer();
     for _ in 0..3 {
         updates.next::<u64>().await.unwrap().unwrap();
     }
-    // Longer than the silence that is allowed: nothing may come, not even an end.
+    // Wait longer than the silence limit. Nothing may arrive, not even a close.
     let long = config().limits.silence * 3 / 2;
     let quiet = timeout(long, updates.next::<u64>()).await;
     assert!(quiet.is_err(), "{quiet:?}");
@@ -194,8 +194,8 @@ async fn an_idle_connection_and_a_quiet_subscription_stay() {
 }
 
 #[tokio::test]
-async fn a_dialer_that_goes_away_in_order_is_not_silent() {
-    let listening = Listening::start(quick(NetworkConfig::plain("global"))).await;
+async fn graceful_close_is_not_reported_as_silence() {
+    let listening = Acceptor::start(quick(NetworkConfig::plain("global"))).await;
     let connection = dial(quick(NetworkConfig::plain("global")), listening.address);
     let updates = connection.subscribe(Method::NodeAllocations, Vec::new()).await.unwrap();
     while listening.echo.peers.lock().unwrap().is_empty() {

@@ -1,13 +1,13 @@
-//! What works: calls, subscriptions and tunnels, plain and with certificates; errors as they travel; bounds.
+//! Calls, subscriptions and tunnels, with and without TLS; error propagation; limits.
 
 use nomadd_rpc::{Class, Connection, Limits, Method, NetworkConfig, Role, RpcError, TunnelHello};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::certificates::Ca;
-use crate::harness::{Listening, ask, dial, dialer};
+use crate::harness::{Acceptor, ask, dial, dialer};
 
-async fn everything_works(listening: NetworkConfig, dialing: NetworkConfig) -> Listening {
-    let listening = Listening::start(listening).await;
+async fn everything_works(listening: NetworkConfig, dialing: NetworkConfig) -> Acceptor {
+    let listening = Acceptor::start(listening).await;
     let connection = dial(dialing, listening.address);
     assert_eq!(ask(&*connection).await.unwrap(), b"hello");
 
@@ -52,13 +52,13 @@ async fn calls_subscriptions_and_tunnels_work_with_tls_and_say_who_calls() {
 
 #[tokio::test]
 async fn tunnels_that_nobody_reads_hold_up_nothing_else() {
-    let listening = Listening::start(NetworkConfig::plain("global")).await;
+    let listening = Acceptor::start(NetworkConfig::plain("global")).await;
     let connection = dial(NetworkConfig::plain("global"), listening.address);
     let mut tunnels = Vec::new();
     for _ in 0..40 {
         tunnels.push(connection.tunnel(TunnelHello::Http).await.unwrap());
     }
-    // More than comes back unread: then the echo reads no further either, and both directions are full.
+    // Write more than can be buffered, so that the echo stops reading and both directions are full.
     let bytes = vec![7; 1_500_000];
     let filling = futures_util::future::join_all(tunnels.iter_mut().map(|tunnel| tunnel.write_all(&bytes)));
     let filled = tokio::time::timeout(std::time::Duration::from_secs(30), filling).await;
@@ -68,7 +68,7 @@ async fn tunnels_that_nobody_reads_hold_up_nothing_else() {
 
 #[tokio::test]
 async fn errors_arrive_as_they_were_sent() {
-    let listening = Listening::start(NetworkConfig::plain("global")).await;
+    let listening = Acceptor::start(NetworkConfig::plain("global")).await;
     let connection = dial(NetworkConfig::plain("global"), listening.address);
     let error = connection.call(Method::NodeRegister, Vec::new()).await.unwrap_err();
     assert!(matches!(&error, RpcError::Refused(text) if text == "not you\n — really"), "{error:?}");
@@ -83,7 +83,7 @@ async fn errors_arrive_as_they_were_sent() {
 
 #[tokio::test]
 async fn messages_of_the_largest_size_pass_and_larger_ones_are_refused() {
-    let listening = Listening::start(NetworkConfig::plain("global")).await;
+    let listening = Acceptor::start(NetworkConfig::plain("global")).await;
     let connection = dial(NetworkConfig::plain("global"), listening.address);
     let largest = vec![7_u8; nomadd_rpc::MAX_MESSAGE];
     assert!(connection.call(Method::RaftAppend, largest.clone()).await.unwrap() == largest);
@@ -96,7 +96,7 @@ async fn messages_of_the_largest_size_pass_and_larger_ones_are_refused() {
 async fn too_many_calls_are_told_that_the_server_is_busy() {
     let limits = |calls_per_connection, calls| Limits { calls_per_connection, calls, ..Limits::default() };
     let config = |limits| NetworkConfig { limits, ..NetworkConfig::plain("global") };
-    let listening = Listening::start(config(limits(1024, 3))).await;
+    let listening = Acceptor::start(config(limits(1024, 3))).await;
     // The listener's bound, then the dialer's.
     for dialing in [limits(1024, 0), limits(3, 0)] {
         let connection = dial(config(dialing), listening.address);
@@ -113,7 +113,7 @@ async fn too_many_calls_are_told_that_the_server_is_busy() {
     }
 }
 
-/// Calls at once until those that share a stream have one.
+/// Makes concurrent calls until a multiplexed stream is open.
 async fn warmed(connection: &dyn Connection) {
     for _ in 0..20 {
         let all = futures_util::future::join_all((0..16).map(|_| ask(connection))).await;
@@ -124,11 +124,11 @@ async fn warmed(connection: &dyn Connection) {
 #[tokio::test]
 async fn many_small_calls_share_a_stream_and_each_gets_its_own_answer() {
     let few = Limits { calls_per_connection: 16, ..Limits::default() };
-    let listening = Listening::start(NetworkConfig { limits: few, ..NetworkConfig::plain("global") }).await;
+    let listening = Acceptor::start(NetworkConfig { limits: few, ..NetworkConfig::plain("global") }).await;
     let connection = dial(NetworkConfig::plain("global"), listening.address);
     warmed(&*connection).await;
     listening.echo.peers.lock().unwrap().clear();
-    // Alone only 32 of them would get through: that many streams a connection of this listener has.
+    // Without multiplexing only 32 would get through, which is this listener's stream limit.
     let slow = futures_util::future::join_all((0..200).map(|_| connection.call(Method::NodeEvents, Vec::new())));
     let quick = async {
         while listening.echo.peers.lock().unwrap().len() < 200 {
@@ -157,7 +157,7 @@ async fn many_small_calls_share_a_stream_and_each_gets_its_own_answer() {
 async fn calls_that_share_a_stream_are_refused_like_those_that_have_their_own() {
     let ca = Ca::new();
     let config = |files| NetworkConfig::with_tls("global", files);
-    let listening = Listening::start(config(ca.server())).await;
+    let listening = Acceptor::start(config(ca.server())).await;
     let connection = dial(config(ca.client()), listening.address);
     warmed(&*connection).await;
     listening.echo.peers.lock().unwrap().clear();
@@ -170,7 +170,7 @@ async fn calls_that_share_a_stream_are_refused_like_those_that_have_their_own() 
 
 #[tokio::test]
 async fn calls_that_share_a_stream_learn_at_once_that_the_agent_stopped() {
-    let listening = Listening::start(NetworkConfig::plain("global")).await;
+    let listening = Acceptor::start(NetworkConfig::plain("global")).await;
     let connection = dial(NetworkConfig::plain("global"), listening.address);
     warmed(&*connection).await;
     let slow = futures_util::future::join_all((0..50).map(|_| connection.call(Method::NodeEvents, Vec::new())));
@@ -179,7 +179,7 @@ async fn calls_that_share_a_stream_learn_at_once_that_the_agent_stopped() {
         let error = answer.unwrap_err();
         assert!(error.is_transient() && error.may_have_happened(), "{error:?}");
     }
-    let again = Listening::start_at(NetworkConfig::plain("global"), address).await;
+    let again = Acceptor::start_at(NetworkConfig::plain("global"), address).await;
     warmed(&*connection).await;
     drop(again);
 }
@@ -187,14 +187,14 @@ async fn calls_that_share_a_stream_learn_at_once_that_the_agent_stopped() {
 #[tokio::test]
 async fn an_agent_that_opens_no_stream_for_them_gets_small_calls_alone() {
     let limits = Limits { streams: 0, ..Limits::default() };
-    let listening = Listening::start(NetworkConfig { limits, ..NetworkConfig::plain("global") }).await;
+    let listening = Acceptor::start(NetworkConfig { limits, ..NetworkConfig::plain("global") }).await;
     warmed(&*dial(NetworkConfig::plain("global"), listening.address)).await;
 }
 
 #[tokio::test]
 async fn large_requests_beyond_the_budget_are_told_that_the_server_is_busy() {
     let limits = Limits { request_bytes: 4 << 20, ..Limits::default() };
-    let listening = Listening::start(NetworkConfig { limits, ..NetworkConfig::plain("global") }).await;
+    let listening = Acceptor::start(NetworkConfig { limits, ..NetworkConfig::plain("global") }).await;
     let connection = dial(NetworkConfig::plain("global"), listening.address);
     let error = connection.call(Method::RaftAppend, vec![0; 5 << 20]).await.unwrap_err();
     assert!(matches!(error, RpcError::Busy), "{error:?}");
@@ -204,10 +204,10 @@ async fn large_requests_beyond_the_budget_are_told_that_the_server_is_busy() {
 #[tokio::test]
 async fn large_requests_of_nodes_leave_room_for_those_of_servers() {
     let limits = Limits { request_bytes: 4 << 20, ..Limits::default() };
-    let listening = Listening::start(NetworkConfig { limits, ..NetworkConfig::plain("global") }).await;
+    let listening = Acceptor::start(NetworkConfig { limits, ..NetworkConfig::plain("global") }).await;
     let connection = dial(NetworkConfig::plain("global"), listening.address);
     let call = |method| connection.call(method, vec![0; 3 << 20]);
-    // It has no answer before the gate opens.
+    // It cannot complete before the gate opens.
     let slow = async { while matches!(call(Method::NodeEvents).await, Err(RpcError::Busy)) {} };
     let others = async {
         while !matches!(call(Method::NodeUpdateAllocations).await, Err(RpcError::Busy)) {}
@@ -221,9 +221,9 @@ async fn large_requests_of_nodes_leave_room_for_those_of_servers() {
 #[tokio::test]
 async fn a_call_without_an_answer_ends_at_its_deadline() {
     let limits = Limits { call: std::time::Duration::from_millis(500), ..Limits::default() };
-    let listening = Listening::start(NetworkConfig::plain("global")).await;
+    let listening = Acceptor::start(NetworkConfig::plain("global")).await;
     let connection = dial(NetworkConfig { limits, ..NetworkConfig::plain("global") }, listening.address);
-    // The first call pays for the connection; a deadline there is no answer to the question.
+    // The first call also opens the connection, so a timeout there proves nothing.
     while ask(&*connection).await.is_err() {}
     let error = connection.call(Method::NodeEvents, Vec::new()).await.unwrap_err();
     assert!(matches!(error, RpcError::Deadline { .. }) && error.may_have_happened(), "{error:?}");
@@ -232,7 +232,7 @@ async fn a_call_without_an_answer_ends_at_its_deadline() {
 #[tokio::test]
 async fn one_connection_serves_all_calls_of_a_class() {
     let limits = Limits { connections: 2, ..Limits::default() };
-    let listening = Listening::start(NetworkConfig { limits, ..NetworkConfig::plain("global") }).await;
+    let listening = Acceptor::start(NetworkConfig { limits, ..NetworkConfig::plain("global") }).await;
     let network = dialer(NetworkConfig::plain("global"));
     let address = listening.address.to_string();
     let (calls, raft, bulk) =
@@ -248,7 +248,7 @@ async fn one_connection_serves_all_calls_of_a_class() {
 async fn subscriptions_to_data_have_their_own_limit_and_leave_room_for_calls() {
     let limits = Limits { calls_per_connection: 2, streams: 1, watches_per_connection: 20, ..Limits::default() };
     let config = || NetworkConfig { limits, ..NetworkConfig::plain("global") };
-    let listening = Listening::start(config()).await;
+    let listening = Acceptor::start(config()).await;
     let connection = dial(config(), listening.address);
     let mut watches = Vec::new();
     for _ in 0..20 {

@@ -1,7 +1,7 @@
-//! The bytes of a connection, watched: how it ended, what was said before HTTP/2 began, and when the other side went silent.
+//! A stream wrapper that records a connection's first bytes and close reason, and detects a silent peer.
 //!
-//! HTTP/2 pings make both sides send something each second; a connection on which nothing arrives for `Limits::silence` is
-//! dead, whatever the kernel still believes. Used by the dialer and by the listener; decides nothing else.
+//! Both sides send an HTTP/2 ping every second. A connection that receives nothing for `Limits::silence` is dead, even
+//! if the kernel still considers it open. Both dialer and listener use this wrapper.
 
 use std::io;
 use std::pin::Pin;
@@ -13,45 +13,45 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
 
-use super::refusal::MOST_REFUSAL;
+use super::refusal::MAX_REFUSAL;
 use crate::tls::Trust;
 use crate::tunnel::Tunnel;
 
-/// How a connection ended, as its bytes tell.
+/// Why a connection closed.
 #[derive(Clone, Debug)]
-pub(crate) enum Seen {
+pub(crate) enum CloseReason {
     /// The other side closed it.
     Closed,
-    /// The kernel or TLS says why.
+    /// An I/O or TLS error occurred.
     Failed {
         /// The error's text.
         text: String,
-        /// The alert of TLS, where it was one.
+        /// The TLS error, if it was one.
         tls: Option<rustls::Error>,
     },
-    /// Nothing was heard for too long.
+    /// Nothing was received for too long.
     Silent,
 }
 
-/// What is known of a connection; shared with whoever asks why it ended.
+/// Observations about a connection, shared with the code that diagnoses its failure.
 #[derive(Debug)]
-pub(crate) struct Notes {
-    seen: Mutex<Option<Seen>>,
+pub(crate) struct ConnectionStats {
+    close_reason: Mutex<Option<CloseReason>>,
     first: Mutex<Vec<u8>>,
     begun: Instant,
-    /// When something was heard last, in milliseconds since the beginning.
+    /// When data was last received, in milliseconds since `begun`.
     heard: AtomicU64,
 }
 
-impl Default for Notes {
+impl Default for ConnectionStats {
     fn default() -> Self {
-        let (seen, first) = <_>::default();
-        Self { seen, first, begun: Instant::now(), heard: AtomicU64::new(0) }
+        let (close_reason, first) = <_>::default();
+        Self { close_reason, first, begun: Instant::now(), heard: AtomicU64::new(0) }
     }
 }
 
-impl Notes {
-    /// How long nothing was heard.
+impl ConnectionStats {
+    /// The time since data was last received.
     pub(crate) fn quiet(&self) -> Duration {
         self.begun.elapsed().saturating_sub(Duration::from_millis(self.heard.load(Ordering::Relaxed)))
     }
@@ -59,59 +59,66 @@ impl Notes {
         let since = now.saturating_duration_since(self.begun).as_millis();
         self.heard.store(u64::try_from(since).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
-    /// How it ended, if it has.
-    pub(crate) fn seen(&self) -> Option<Seen> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    /// The close reason, if the connection has closed.
+    pub(crate) fn close_reason(&self) -> Option<CloseReason> {
+        self.close_reason.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
-    /// The first bytes that came.
+    /// The first bytes received.
     pub(crate) fn first(&self) -> Vec<u8> {
         self.first.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
-    fn note(&self, seen: Seen) {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(seen);
+    fn note(&self, close_reason: CloseReason) {
+        self.close_reason.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(close_reason);
     }
 }
 
-/// When a connection counts as dead.
+/// The idle time after which a connection counts as dead.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Silence(pub(crate) Duration);
 
-/// If this process itself stood still for so long, the other side gets another chance.
-const OWN_STALL: Duration = Duration::from_millis(500);
+/// If this process itself was stalled for this long, the peer gets more time.
+const LOCAL_STALL: Duration = Duration::from_millis(500);
 
-/// A stream that takes notes.
-pub(crate) struct Watched {
+/// A stream that updates its [`ConnectionStats`].
+pub(crate) struct MonitoredStream {
     inner: Tunnel,
-    notes: Arc<Notes>,
+    stats: Arc<ConnectionStats>,
     silence: Duration,
     heard: Instant,
     timer: Pin<Box<Sleep>>,
-    /// How many of the first bytes are still to be noted.
-    to_note: usize,
-    /// Of who is at the other end.
+    /// How many more of the first bytes to record.
+    prefix_remaining: usize,
+    /// Revoked when a CA is removed, which closes the connection.
     trust: Arc<Trust>,
 }
 
-impl Watched {
-    pub(crate) fn new(inner: Tunnel, silence: Silence, trust: Arc<Trust>) -> (Self, Arc<Notes>) {
-        let notes = Arc::<Notes>::default();
+impl MonitoredStream {
+    pub(crate) fn new(inner: Tunnel, silence: Silence, trust: Arc<Trust>) -> (Self, Arc<ConnectionStats>) {
+        let stats = Arc::<ConnectionStats>::default();
         let heard = Instant::now();
         let timer = Box::pin(tokio::time::sleep_until(heard + silence.0));
-        let watched =
-            Self { inner, notes: Arc::clone(&notes), silence: silence.0, heard, timer, to_note: MOST_REFUSAL, trust };
-        (watched, notes)
+        let watched = Self {
+            inner,
+            stats: Arc::clone(&stats),
+            silence: silence.0,
+            heard,
+            timer,
+            prefix_remaining: MAX_REFUSAL,
+            trust,
+        };
+        (watched, stats)
     }
 
-    /// While nothing comes: whether that has lasted too long.
+    /// Called while I/O is pending. Returns an error once the peer has been silent for too long.
     fn silent(&mut self, cx: &mut Context<'_>) -> Option<io::Error> {
         while self.timer.as_mut().poll(cx).is_ready() {
             let (now, due) = (Instant::now(), self.heard + self.silence);
             if now < due {
                 self.timer.as_mut().reset(due);
-            } else if now > self.timer.deadline() + OWN_STALL {
-                self.timer.as_mut().reset(now + OWN_STALL);
+            } else if now > self.timer.deadline() + LOCAL_STALL {
+                self.timer.as_mut().reset(now + LOCAL_STALL);
             } else {
-                self.notes.note(Seen::Silent);
+                self.stats.note(CloseReason::Silent);
                 return Some(io::Error::new(io::ErrorKind::TimedOut, "the peer stopped responding"));
             }
         }
@@ -120,15 +127,15 @@ impl Watched {
 
     fn failed(&self, error: io::Error) -> io::Error {
         let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()).cloned();
-        self.notes.note(Seen::Failed { text: error.to_string(), tls });
+        self.stats.note(CloseReason::Failed { text: error.to_string(), tls });
         error
     }
 }
 
-impl AsyncRead for Watched {
+impl AsyncRead for MonitoredStream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        // Looked at each second at least, when a ping comes.
+        // Checked at least once a second, when a ping arrives.
         if this.trust.is_over() {
             let reason = "a CA was removed from tls.ca_file after the connection was opened";
             return Poll::Ready(Err(this.failed(io::Error::new(io::ErrorKind::PermissionDenied, reason))));
@@ -138,14 +145,14 @@ impl AsyncRead for Watched {
             Poll::Ready(Ok(())) => {
                 let new = buf.filled().get(before..).unwrap_or_default();
                 if new.is_empty() {
-                    this.notes.note(Seen::Closed);
+                    this.stats.note(CloseReason::Closed);
                 } else {
                     this.heard = Instant::now();
-                    this.notes.heard(this.heard);
-                    if this.to_note > 0 {
-                        let count = new.len().min(this.to_note);
-                        this.to_note -= count;
-                        let mut first = this.notes.first.lock().unwrap_or_else(PoisonError::into_inner);
+                    this.stats.heard(this.heard);
+                    if this.prefix_remaining > 0 {
+                        let count = new.len().min(this.prefix_remaining);
+                        this.prefix_remaining -= count;
+                        let mut first = this.stats.first.lock().unwrap_or_else(PoisonError::into_inner);
                         first.extend_from_slice(new.get(..count).unwrap_or_default());
                     }
                 }
@@ -157,7 +164,7 @@ impl AsyncRead for Watched {
     }
 }
 
-impl AsyncWrite for Watched {
+impl AsyncWrite for MonitoredStream {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         match Pin::new(&mut this.inner).poll_write(cx, buf) {
@@ -195,10 +202,11 @@ impl AsyncWrite for Watched {
     }
 }
 
-impl Watched {
-    /// A failed write says less than what the other side may have sent before it closed: that is read first.
+impl MonitoredStream {
+    /// After a failed write, first reads what the peer sent before it closed, because that explains more than the write
+    /// error.
     fn failed_writing(&mut self, error: io::Error) -> io::Error {
-        let mut space = [0_u8; MOST_REFUSAL];
+        let mut space = [0_u8; MAX_REFUSAL];
         let mut buf = ReadBuf::new(&mut space);
         let mut cx = Context::from_waker(std::task::Waker::noop());
         drop(Pin::new(&mut *self).poll_read(&mut cx, &mut buf));
@@ -206,7 +214,7 @@ impl Watched {
     }
 }
 
-/// A stream whose first byte was looked at.
+/// A stream whose first byte has been read and is replayed.
 pub(crate) struct Prefixed {
     pub(crate) first: Option<u8>,
     pub(crate) inner: Tunnel,

@@ -1,38 +1,40 @@
-//! Whether other agents will take this one's certificate. It is asked when the files are read: connections that are there
-//! would hide a wrong one until the next restart.
+//! Checks that other agents will accept this agent's certificate.
+//!
+//! This runs whenever the files are loaded, because open connections would hide a bad certificate until the next
+//! restart.
 
 use std::time::Duration;
 
 use rustls::pki_types::UnixTime;
 use webpki::{EndEntityCert, KeyUsage};
 
+use super::diagnosis::refused_by_others;
 use super::files::{Material, TlsError, TlsFiles};
-use super::names::{Named, named, names};
+use super::names::{CertificateRole, named, names};
 use super::rules;
-use super::text::refused_by_others;
 use crate::peer::{Identity, Role};
 
-/// How far the clock by which a certificate was dated may be ahead of this host's.
-const AHEAD: Duration = Duration::from_secs(300);
+/// How far the issuer's clock may be ahead of this host's.
+const MAX_CLOCK_SKEW: Duration = Duration::from_secs(300);
 
-/// What this agent has to prove to others.
+/// The identity that this agent's certificate must prove.
 #[derive(Debug)]
-pub(crate) struct Own {
-    /// What it is.
+pub(crate) struct LocalIdentity {
+    /// The agent's role and region.
     pub(crate) identity: Identity,
     /// Whether certificates must carry names of agents (`verify_server_hostname`).
     pub(crate) check_name: bool,
 }
 
-impl Own {
-    /// An error says what others refuse at this time.
+impl LocalIdentity {
+    /// Returns an error that says why other agents would reject the certificate at time `now`.
     pub(super) fn check(&self, files: &TlsFiles, material: &Material, now: UnixTime) -> Result<(), TlsError> {
         let Some((certificate, between)) = material.chain.split_first() else { return Ok(()) };
         let refused = |reason: String| TlsError::Refused { file: files.cert.clone(), reason };
         let Identity { role, region } = &self.identity;
 
         let is_server = *role == Role::Server;
-        // A server without others may have a certificate for HTTPS alone, as public CAs issue them: it calls nobody.
+        // A single server makes no calls, so it may have an HTTPS-only certificate from a public CA.
         let is_caller = !is_server || self.check_name;
         let provider = rules::provider(&files.rules);
         let verify_at = |now: UnixTime, usage: KeyUsage| -> Result<(), webpki::Error> {
@@ -42,9 +44,9 @@ impl Own {
             Ok(())
         };
         let verify = |usage: KeyUsage| match verify_at(now, usage) {
-            // Hosts' clocks differ a little, and not every maker dates certificates back.
+            // Clocks differ slightly between hosts, and not every issuer backdates certificates.
             Err(webpki::Error::CertNotValidYet { .. }) => {
-                let soon = Duration::from_secs(now.as_secs()).saturating_add(AHEAD);
+                let soon = Duration::from_secs(now.as_secs()).saturating_add(MAX_CLOCK_SKEW);
                 verify_at(UnixTime::since_unix_epoch(soon), usage)
             }
             verdict => verdict,
@@ -57,12 +59,14 @@ impl Own {
             .map_err(|error| refused(refused_by_others(&error, &files.ca)))?;
 
         let names = names(certificate);
-        // Listeners hold whoever has an agent's name to it, also where `verify_server_hostname` is off.
+        // Listeners enforce an agent name in a certificate even if `verify_server_hostname` is off.
         let is_refused = match named(&names, region) {
             // A server may do all that a client may.
-            Named::Agent(found) => found.region != *region || (found.role != *role && found.role != Role::Server),
-            Named::CommandLine => true,
-            Named::Nobody => self.check_name,
+            CertificateRole::Agent(found) => {
+                found.region != *region || (found.role != *role && found.role != Role::Server)
+            }
+            CertificateRole::Cli => true,
+            CertificateRole::Unrecognized => self.check_name,
         };
         if is_refused {
             let names = if names.is_empty() { "no name".to_owned() } else { names.join(", ") };
@@ -105,7 +109,8 @@ mod tests {
 
         let [ca, cert, key] = ["ca.pem", "cert.pem", "key.pem"].map(Into::into);
         let files = TlsFiles { ca, cert, key, rules: TlsRules::default() };
-        let own = Own { identity: Identity { role: Role::Client, region: "global".into() }, check_name: true };
+        let own =
+            LocalIdentity { identity: Identity { role: Role::Client, region: "global".into() }, check_name: true };
         let check = |time: u64| own.check(&files, &material, UnixTime::since_unix_epoch(Duration::from_secs(time)));
         let begin = 1_577_836_800;
         check(begin - 300).unwrap();

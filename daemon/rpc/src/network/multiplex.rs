@@ -1,8 +1,8 @@
-//! Small calls that are many at a time share one stream: alone, each is an HTTP/2 stream with headers and trailers of its own,
-//! which costs several times what a write of 1 KiB does.
+//! Multiplexes many concurrent small calls over one stream.
 //!
-//! A message holds what was ready when it was sent, so nothing waits for company. Answers come in any order. Opened by `channel`,
-//! answered by `serve`.
+//! Otherwise each call is an HTTP/2 stream with its own headers and trailers, which costs several times as much as a 1
+//! KiB write. A message batches whatever is ready when it is sent, so no call is delayed, and responses arrive in any
+//! order. `channel` opens the stream and `serve` handles it.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
@@ -13,45 +13,45 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::dial::Failure;
 
-/// So many calls of a connection must be in flight before they share one: whoever calls now and then needs none.
-pub(crate) const MANY: usize = 8;
-/// The largest request that may share a stream.
-pub(crate) const SMALL: usize = 8 << 10;
-/// A message that has this many bytes takes no further part.
-const FULL: usize = 48 << 10;
-/// The largest message of requests. So small that the count of calls bounds what a listener holds of them.
-pub(crate) const MESSAGE: usize = 64 << 10;
+/// Calls are multiplexed only once this many are in flight on a connection.
+pub(crate) const MIN_IN_FLIGHT: usize = 8;
+/// The largest request that is multiplexed.
+pub(crate) const MAX_REQUEST: usize = 8 << 10;
+/// A batch is sent once it reaches this size.
+const FLUSH_SIZE: usize = 48 << 10;
+/// The largest batch of requests. It is small enough that the limit on calls also bounds a listener's memory.
+pub(crate) const MAX_BATCH: usize = 64 << 10;
 /// How many parts may wait for HTTP/2's window.
-const QUEUE: usize = 1024;
+const MAX_QUEUED: usize = 1024;
 
-/// A request or an answer.
+/// A request or a response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Part {
-    /// An answer has its request's.
+    /// Matches a response to its request.
     pub(crate) number: u32,
-    /// The method of a request, the error of an answer; empty when there is none.
-    pub(crate) word: Bytes,
+    /// The method of a request, or the error code of a response; empty on success.
+    pub(crate) tag: Bytes,
     pub(crate) body: Bytes,
 }
 
 impl Part {
     fn write(&self, message: &mut Vec<u8>) {
-        let word = self.word.get(..usize::from(u8::MAX)).unwrap_or(&self.word);
+        let tag = self.tag.get(..usize::from(u8::MAX)).unwrap_or(&self.tag);
         message.put_u32(self.number);
-        message.put_u8(u8::try_from(word.len()).unwrap_or(u8::MAX));
-        message.put_slice(word);
+        message.put_u8(u8::try_from(tag.len()).unwrap_or(u8::MAX));
+        message.put_slice(tag);
         message.put_u32(u32::try_from(self.body.len()).unwrap_or(u32::MAX));
         message.put_slice(&self.body);
     }
 
-    /// Takes the first part off a message; `None` when there is no whole one.
+    /// Splits the first part off a message. Returns `None` if it is incomplete.
     fn read(message: &mut Bytes) -> Option<Self> {
         let number = message.try_get_u32().ok()?;
         let length = message.try_get_u8().ok()?;
-        let word = split(message, length.into())?;
+        let tag = split(message, length.into())?;
         let length = message.try_get_u32().ok()?;
         let body = split(message, usize::try_from(length).ok()?)?;
-        Some(Self { number, word, body })
+        Some(Self { number, tag, body })
     }
 }
 
@@ -59,7 +59,7 @@ fn split(message: &mut Bytes, length: usize) -> Option<Bytes> {
     (length <= message.len()).then(|| message.split_to(length))
 }
 
-/// The parts of a message; `None` in place of what is none.
+/// Iterates over the parts of a message, yielding `None` for a malformed one.
 pub(crate) fn parts(mut message: Bytes) -> impl Iterator<Item = Option<Part>> {
     std::iter::from_fn(move || {
         (!message.is_empty()).then(|| {
@@ -72,13 +72,13 @@ pub(crate) fn parts(mut message: Bytes) -> impl Iterator<Item = Option<Part>> {
     })
 }
 
-/// Where parts are handed in, and the messages that carry them.
+/// Returns a sender for parts and the stream of batches that carries them.
 pub(crate) fn outgoing() -> (mpsc::Sender<Part>, impl Stream<Item = Bytes> + Send + 'static) {
-    let (sender, receiver) = mpsc::channel::<Part>(QUEUE);
+    let (sender, receiver) = mpsc::channel::<Part>(MAX_QUEUED);
     let messages = stream::unfold(receiver, |mut receiver| async move {
         let mut message = Vec::new();
         receiver.recv().await?.write(&mut message);
-        while message.len() < FULL
+        while message.len() < FLUSH_SIZE
             && let Ok(part) = receiver.try_recv()
         {
             part.write(&mut message);
@@ -88,34 +88,34 @@ pub(crate) fn outgoing() -> (mpsc::Sender<Part>, impl Stream<Item = Bytes> + Sen
     (sender, messages)
 }
 
-/// Who waits for an answer. When the stream ends the failure comes instead.
-type Waiting = oneshot::Sender<Result<Part, Failure>>;
+/// Delivers a response, or the failure that ended the stream.
+type Responder = oneshot::Sender<Result<Part, Failure>>;
 
-/// The calling end of a shared stream.
+/// The calling side of a multiplexed stream.
 #[derive(Debug)]
-pub(crate) struct Shared {
+pub(crate) struct Multiplexer {
     requests: mpsc::Sender<Part>,
     /// `None` once the stream has ended.
-    open: Mutex<Option<Open>>,
+    open: Mutex<Option<PendingCalls>>,
 }
 
 #[derive(Debug, Default)]
-struct Open {
+struct PendingCalls {
     last: u32,
-    waiting: HashMap<u32, Waiting>,
+    waiting: HashMap<u32, Responder>,
 }
 
-impl Shared {
+impl Multiplexer {
     pub(crate) fn new(requests: mpsc::Sender<Part>) -> Self {
-        Self { requests, open: Mutex::new(Some(Open::default())) }
+        Self { requests, open: Mutex::new(Some(PendingCalls::default())) }
     }
 
-    fn open(&self) -> std::sync::MutexGuard<'_, Option<Open>> {
+    fn open(&self) -> std::sync::MutexGuard<'_, Option<PendingCalls>> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sends a request and waits for its answer. `None` when the stream had ended before.
-    pub(crate) async fn ask(&self, method: &'static str, body: Bytes) -> Option<Result<Part, Failure>> {
+    /// Sends a request and waits for its response. Returns `None` if the stream had already ended.
+    pub(crate) async fn request_response(&self, method: &'static str, body: Bytes) -> Option<Result<Part, Failure>> {
         let (sender, receiver) = oneshot::channel();
         let number = {
             let mut open = self.open();
@@ -124,21 +124,21 @@ impl Shared {
             open.waiting.insert(open.last, sender);
             open.last
         };
-        // Fails only when the stream ends meanwhile, and then the failure comes as the answer.
-        let _ended = self.requests.send(Part { number, word: Bytes::from_static(method.as_bytes()), body }).await;
+        // Fails only if the stream has ended, in which case the receiver gets the failure.
+        let _ended = self.requests.send(Part { number, tag: Bytes::from_static(method.as_bytes()), body }).await;
         Some(receiver.await.unwrap_or(Err(Failure::Stopping)))
     }
 
-    /// Hands an answer to who waits for it.
-    pub(crate) fn answered(&self, answer: Part) {
+    /// Delivers a response to its caller.
+    pub(crate) fn complete(&self, answer: Part) {
         let waiting = self.open().as_mut().and_then(|open| open.waiting.remove(&answer.number));
         if let Some(waiting) = waiting {
-            // Whose time was up has gone.
+            // The caller may have timed out.
             let _gone = waiting.send(Ok(answer));
         }
     }
 
-    /// Nothing more comes: all that wait are told why.
+    /// Marks the stream as ended and fails all pending calls.
     pub(crate) fn end(&self, failure: &Failure) {
         let open = self.open().take().unwrap_or_default();
         for waiting in open.waiting.into_values() {
@@ -153,12 +153,12 @@ mod tests {
 
     use super::*;
 
-    fn part(number: u32, word: &str, size: usize) -> Part {
-        Part { number, word: Bytes::copy_from_slice(word.as_bytes()), body: Bytes::from(vec![7; size]) }
+    fn part(number: u32, tag: &str, size: usize) -> Part {
+        Part { number, tag: Bytes::copy_from_slice(tag.as_bytes()), body: Bytes::from(vec![7; size]) }
     }
 
     #[tokio::test]
-    async fn what_waits_goes_together_and_comes_out_as_it_went_in() {
+    async fn queued_parts_are_batched_and_round_trip() {
         let (sender, messages) = outgoing();
         let sent: Vec<Part> = (0..100).map(|number| part(number, "node-events", 1000)).collect();
         for part in &sent {
@@ -167,7 +167,7 @@ mod tests {
         drop(sender);
         let messages: Vec<Bytes> = messages.collect().await;
         assert_eq!(messages.len(), 3, "100 KB in messages of 48 KiB");
-        assert!(messages.iter().all(|message| message.len() <= MESSAGE));
+        assert!(messages.iter().all(|message| message.len() <= MAX_BATCH));
         let received: Vec<Part> = messages.into_iter().flat_map(parts).map(Option::unwrap).collect();
         assert_eq!(received, sent);
     }

@@ -1,4 +1,4 @@
-//! What goes wrong between two agents' TLS settings, as sentences that say which setting to change.
+//! Turns TLS handshake errors into messages that name the setting to change.
 
 use std::path::Path;
 
@@ -15,7 +15,7 @@ fn bare(name: &str) -> &str {
     name.split_once('"').and_then(|(_, rest)| rest.rsplit_once('"')).map_or(name, |(bare, _)| bare)
 }
 
-/// What is wrong with a certificate; `whose` begins the sentence: "its", "the caller's".
+/// Explains a certificate error. `whose` starts the message: "its" or "the caller's".
 fn certificate(whose: &str, error: &CertificateError) -> String {
     match error {
         CertificateError::ExpiredContext { not_after, .. } => {
@@ -58,7 +58,7 @@ fn certificate(whose: &str, error: &CertificateError) -> String {
     }
 }
 
-/// What an alert of the other side means.
+/// Explains an alert from the peer.
 fn alert(alert: AlertDescription) -> String {
     match alert {
         AlertDescription::CertificateExpired => {
@@ -88,7 +88,7 @@ fn alert(alert: AlertDescription) -> String {
     }
 }
 
-/// What others will find wrong with the agent's own certificate; goes on after the name of its file.
+/// Explains why others will reject the agent's own certificate. The text follows the file name.
 pub(super) fn refused_by_others(error: &webpki::Error, ca: &Path) -> String {
     match error {
         webpki::Error::CertExpired { not_after, .. } => {
@@ -110,7 +110,7 @@ pub(super) fn refused_by_others(error: &webpki::Error, ca: &Path) -> String {
     }
 }
 
-/// What a dialer finds wrong.
+/// Explains a handshake error on the dialing side.
 pub(crate) fn refused_by_dialer(error: &Error) -> String {
     match error {
         Error::InvalidCertificate(error) => certificate("its", error),
@@ -120,14 +120,14 @@ pub(crate) fn refused_by_dialer(error: &Error) -> String {
     }
 }
 
-/// The other side does not speak TLS.
+/// The message for a peer that does not use TLS.
 pub(crate) fn not_tls() -> String {
     "it does not use TLS on this port: set tls { rpc = true } there, too (or tls.rpc_upgrade_mode while the cluster \
      migrates to TLS), or check that this is its RPC port"
         .to_owned()
 }
 
-/// What a listener finds wrong, of a caller.
+/// Explains a handshake error on the listening side. Returns a rate-limiting key and the message.
 pub(crate) fn refused_by_listener(error: &Error) -> (&'static str, String) {
     match error {
         Error::InvalidCertificate(error) => ("certificate", certificate("the caller's", error)),
